@@ -11,4 +11,10 @@ sum_failed() { sum_of failed "$1"; }
 # In the same form, so that all failures are added up in one way.
 count_failure() { printf 'test %s ... FAILED\ntest result: FAILED. 0 passed; 1 failed;\n' "$2" >>"$1"; }
 
-failed_tests() { grep --extended-regexp '^test .* \.\.\. FAILED$' "$1" | sed 's/^/  /' || true; }
+# With where and why: of a long run's output the end alone may be kept.
+failed_tests() {
+    {
+        grep --text --extended-regexp '^test .* \.\.\. FAILED$' "$1"
+        grep --text --max-count=10 --after-context=3 '^thread .* panicked at ' "$1"
+    } | cut --characters=-300 | sed 's/^/  /' || true
+}

@@ -64,7 +64,7 @@ finish() {
     for title in "${failed[@]}"; do
         echo "failed: $title"
     done
-    failed_tests "$log"
+    ((${#failed[@]} == 0)) || failed_tests "$log"
     echo "$(sum_passed "$log") passed, $(sum_failed "$log") failed"
     ((${#failed[@]} == 0)) && exit 0
     exit 1

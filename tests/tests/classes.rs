@@ -168,7 +168,7 @@ fn closing_and_writing_wait_for_disks_where_the_class_says_so() {
     let beyond = logs[1].write_at(&LINES[..MIB * 3 / 4], 0);
     let outcomes = [
         within.within(Duration::from_millis(900)),
-        beyond.within(Duration::from_millis(1)),
+        beyond.within(Duration::from_millis(300)),
     ];
     drop(frozen);
     // They began side by side, so either may be the one that is within.
@@ -267,6 +267,8 @@ fn closing_goes_by_the_class_that_the_file_has_by_then() {
     assert!(good, "{said}");
     let standbys: Vec<_> = lab.others(active.name()).into_iter().cloned().collect();
     let frozen = [0, 1].map(|at| disks.of(standbys[at].name()).freeze());
+    // Still open when the disks are thawed, as `both` itself is where its thread is slow.
+    let _copy = Held::new(both.try_clone().unwrap());
     let ended = [both, written].map(|mut file| {
         start(move || {
             file.write_all(b"x")?;
@@ -275,7 +277,7 @@ fn closing_goes_by_the_class_that_the_file_has_by_then() {
     });
     let outcome = ended[1].within(SOON);
     assert!(matches!(outcome, Some(Ok(()))), "opened for writing alone: {outcome:?}");
-    let outcome = ended[0].within(Duration::from_millis(1));
+    let outcome = ended[0].within(Duration::from_millis(700));
     assert!(outcome.is_none(), "closed with one disk: {outcome:?}");
     drop(frozen);
     ended[0].within(PATIENCE).expect("closing ends").unwrap();

@@ -70,10 +70,14 @@ impl Server {
         command
             .arg("-c")
             .arg(format!("unix_socket_directories={}", sockets.display()));
-        let server = Self {
-            process: command.current_dir("/").stdout(Stdio::null()).spawn().unwrap(),
+        command.current_dir("/").stdout(Stdio::null()).stderr(Stdio::piped());
+        let mut server = Self {
+            process: command.spawn().unwrap(),
             sockets: sockets.to_owned(),
         };
+        // So it is shown with this test if that fails, and buries no other one's failure.
+        let said = BufReader::new(server.process.stderr.take().unwrap());
+        std::thread::spawn(move || said.lines().map_while(Result::ok).for_each(|line| eprintln!("{line}")));
         wait_for("PostgreSQL to recover", PATIENCE * 2, || Ok(server.try_sql("SELECT 1"))).unwrap();
         server
     }

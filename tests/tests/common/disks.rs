@@ -1,6 +1,7 @@
 //! Disks of the nodes' own: loop devices over image files, which can be frozen, copied at any moment, or full.
 
 use std::fs::{self, Permissions};
+use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -88,11 +89,23 @@ impl Disk {
     pub(crate) fn fail(&self) {
         /// EXT4_IOC_SHUTDOWN: at once, without writing anything more.
         const SHUTDOWN: libc::Ioctl = 0x8004_587d_u32 as libc::Ioctl;
-        let no_flush: u32 = 2;
-        let root = fs::File::open(&self.point).unwrap();
-        // SAFETY: the request reads one u32 behind the pointer, which lives as long as the call.
-        let done = unsafe { libc::ioctl(root.as_raw_fd(), SHUTDOWN, &raw const no_flush) };
-        assert_eq!(done, 0, "{}", std::io::Error::last_os_error());
+        const NO_FLUSH: u32 = 2;
+        tell(&self.point, SHUTDOWN, NO_FLUSH).unwrap();
+    }
+}
+
+/// FIFREEZE and FITHAW. Not by `fsfreeze`: a child closes its copies of the test's open files when it starts, and where closing
+/// waits for the frozen disks it would never come to thaw them.
+const FREEZE: libc::Ioctl = 0xc004_5877_u32 as libc::Ioctl;
+const THAW: libc::Ioctl = 0xc004_5878_u32 as libc::Ioctl;
+
+/// A request to the file system that is mounted there.
+fn tell(point: &Path, request: libc::Ioctl, mut argument: u32) -> io::Result<()> {
+    let root = fs::File::open(point)?;
+    // SAFETY: this file's requests use at most one u32 behind the pointer, which lives as long as the call.
+    match unsafe { libc::ioctl(root.as_raw_fd(), request, &raw mut argument) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
     }
 }
 
@@ -101,7 +114,7 @@ pub(crate) struct Freezer(PathBuf);
 
 impl Freezer {
     pub(crate) fn freeze(&self) -> Frozen {
-        command(&["fsfreeze", "--freeze", text(&self.0)]);
+        tell(&self.0, FREEZE, 0).unwrap();
         Frozen(self.0.clone())
     }
 }
@@ -120,7 +133,9 @@ pub(crate) struct Frozen(PathBuf);
 
 impl Drop for Frozen {
     fn drop(&mut self) {
-        drop(Command::new("fsfreeze").arg("--unfreeze").arg(&self.0).status());
+        if let Err(error) = tell(&self.0, THAW, 0) {
+            eprintln!("thawing {}: {error}", self.0.display());
+        }
     }
 }
 
