@@ -1,9 +1,10 @@
 //! The kernel's end of a FUSE mount: aborting it frees everyone who waits in it, at once; unmounting alone does not.
 
+use crate::table::Entry;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
-use std::fs;
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use tracing::{debug, warn};
@@ -25,8 +26,9 @@ pub(crate) fn ensure_control(number: u32) {
 const READ_AHEAD_KIB: u32 = 1024;
 
 /// In a container this may not be to be written: then reading is slower.
-pub(crate) fn read_ahead(number: u32) {
-    let path = format!("/sys/class/bdi/0:{number}/read_ahead_kb");
+pub(crate) fn read_ahead(Entry { major, minor, .. }: &Entry) {
+    let suffix = if *major == 0 { "" } else { "-fuseblk" };
+    let path = format!("/sys/class/bdi/{major}:{minor}{suffix}/read_ahead_kb");
     if let Err(error) = fs::write(&path, READ_AHEAD_KIB.to_string()) {
         debug!(path, %error, "reading ahead stays as short as the kernel has it");
     }
@@ -45,7 +47,12 @@ pub(crate) fn is_up(device: &OwnedFd) -> bool {
 
 /// Everyone who waits in the connection gets an error now, and so does everyone who comes later.
 pub(crate) fn abort(number: u32) -> io::Result<()> {
-    fs::write(Path::new(CONTROL).join(number.to_string()).join("abort"), "1")
+    abort_file(number)?.write_all(b"1")
+}
+
+/// Any write to it aborts this connection, and never a later one of the same number.
+pub(crate) fn abort_file(number: u32) -> io::Result<File> {
+    File::options().write(true).open(format!("{CONTROL}/{number}/abort"))
 }
 
 /// Takes the mount off its path. MNT_FORCE aborts the connection once more, for where there is no control file system.

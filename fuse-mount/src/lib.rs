@@ -5,6 +5,7 @@
 
 mod attr;
 pub mod backend;
+mod block;
 mod class;
 mod connection;
 mod directory;
@@ -14,7 +15,9 @@ mod error;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
+mod guard;
 mod kernel;
+mod linux;
 mod listings;
 mod mount;
 mod opening;

@@ -2,11 +2,14 @@
 //! mount of the same path when an old daemon died late.
 
 use crate::backend::Backend;
+use crate::block::EmptyDevice;
 use crate::class::ClassRule;
 use crate::connection;
 use crate::doubt::Doubts;
 use crate::error::MountError;
+use crate::guard::Guard;
 use crate::kernel::Kernel;
+use crate::linux::{self, Version};
 use crate::listings::Listings;
 use crate::opens::Opens;
 use crate::orphans;
@@ -19,7 +22,7 @@ use crate::session::{self, Ended};
 use crate::standby::Standby;
 use crate::table;
 use fuser::Filesystem;
-use holdfast_storage::types::MAX_WRITE;
+use holdfast_storage::types::{BLOCK, MAX_WRITE};
 use rustix::fs::{Mode, OFlags, open};
 use rustix::mount::{MountFlags, mount};
 use std::ffi::CString;
@@ -30,9 +33,13 @@ use std::thread;
 use std::time::Duration;
 use tracing::{info, warn};
 
-/// Type of our mounts, as the kernel's table shows it.
-pub(crate) const KIND: &str = "fuse.holdfast";
+/// Types of our mounts, as the kernel's table shows them: without a block device, and with one.
+const PLAIN: &str = "fuse.holdfast";
+const ON_DEVICE: &str = "fuseblk.holdfast";
 const SOURCE: &str = "holdfast";
+
+/// From this Linux on a mount on a block device hears of `sync` and `syncfs`. Before, no FUSE mount does.
+const PASSES_SYNC: Version = [6, 18, 0];
 
 /// How long threads may take to go once the connection is aborted; one may be reading from a slow disk.
 const LEAVE: Duration = Duration::from_secs(5);
@@ -71,6 +78,7 @@ pub struct Mounted {
     ended: Arc<Ended>,
     /// The active node's.
     reads: Option<Arc<Reads>>,
+    guard: Option<Guard>,
     stopped: bool,
 }
 
@@ -107,6 +115,7 @@ impl Mounted {
         let flags = MountFlags::NOSUID | MountFlags::NODEV;
         let (mut mounted, kernel) = begin(path, Active::new(Arc::clone(&desk)), flags, readers + NEVER_READING)?;
         mounted.reads = Some(reads);
+        mounted.guard = Some(Guard::of(mounted.connection).map_err(session_failed)?);
         let kernel = Arc::new(kernel);
         let weak = Arc::downgrade(&desk);
         thread::Builder::new()
@@ -162,7 +171,7 @@ impl Mounted {
         }
         // Another mount may have come to lie on the path since: that one stays.
         match table::on(&self.path) {
-            Ok(Some(entry)) if entry.minor == self.connection => {
+            Ok(Some(entry)) if entry.connection() == self.connection => {
                 if let Err(error) = connection::detach(&self.path) {
                     warn!(path = %self.path.display(), %error, "detaching the mount");
                 }
@@ -189,17 +198,17 @@ fn begin(
     let device = open("/dev/fuse", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())
         .map_err(|source| MountError::Device { source: source.into() })?;
     mount_device(&device, &path, flags)?;
-    let connection = match table::on(&path)? {
-        Some(entry) if entry.kind == KIND => entry.minor,
-        _ => return Err(MountError::Vanished { path }),
+    let Some(entry) = table::on(&path)?.filter(is_ours) else {
+        return Err(MountError::Vanished { path });
     };
+    let connection = entry.connection();
     connection::ensure_control(connection);
     let begun = device
         .try_clone()
         .and_then(|own| Ok((own.try_clone()?, own, session::serve(files, device, threads)?)));
     match begun {
         Ok((device, own, (ended, notifier))) => {
-            connection::read_ahead(connection);
+            connection::read_ahead(&entry);
             info!(path = %path.display(), connection, "mounted");
             Ok((
                 Mounted {
@@ -208,6 +217,7 @@ fn begin(
                     device,
                     ended,
                     reads: None,
+                    guard: None,
                     stopped: false,
                 },
                 Kernel::new(notifier, own),
@@ -221,15 +231,35 @@ fn begin(
     }
 }
 
+pub(crate) fn is_ours(entry: &table::Entry) -> bool {
+    [PLAIN, ON_DEVICE].contains(&entry.kind.as_str())
+}
+
 fn mount_device(device: &OwnedFd, path: &Path, flags: MountFlags) -> Result<(), MountError> {
     let data = format!(
         "fd={},rootmode=40000,user_id=0,group_id=0,default_permissions,allow_other,max_read={MAX_WRITE}",
         device.as_raw_fd()
     );
-    let data = CString::new(data).expect("no NUL in numbers and words");
-    mount(SOURCE, path, KIND, flags, data.as_c_str()).map_err(|source| MountError::Mount {
+    let mount_as = |kind: &str, data: &str| {
+        let data = CString::new(data).expect("no NUL in numbers and words");
+        Ok(mount(SOURCE, path, kind, flags, data.as_c_str())?)
+    };
+    // What can't be written has nothing to sync.
+    if !flags.contains(MountFlags::RDONLY) && linux::running() >= PASSES_SYNC {
+        let on_device = || mount_as(ON_DEVICE, &format!("{data},blksize={BLOCK}"));
+        match EmptyDevice::new().and_then(|empty| empty.named(SOURCE, on_device)) {
+            Ok(()) => return Ok(()),
+            // No reason to leave the PBX without its files.
+            Err(error) => warn!(
+                %error,
+                "mounting without a loop device: `sync` and `syncfs` won't wait for the disks, `fsync` does; \
+                 `modprobe loop`, or give this container loop devices"
+            ),
+        }
+    }
+    mount_as(PLAIN, &data).map_err(|source| MountError::Mount {
         path: path.to_owned(),
-        source: source.into(),
+        source,
     })
 }
 

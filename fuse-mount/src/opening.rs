@@ -3,14 +3,15 @@
 //! Through it, a write that begins or ends within a page leaves a page of which the kernel knows a part, and each such
 //! page is a request of its own, one after the other: most writes of a recorder are two. Around it they are one.
 
+use crate::linux::{self, Version};
 use fuser::{FileHandle, FopenFlags};
 use holdfast_storage::class::{Class, Close};
 
 /// Of Linux. Since then a write around the cache takes away what was read into it meanwhile, too: without, the cache could
 /// keep a last page that ends in zeros where the file goes on. Nothing in FUSE's protocol tells.
-const COHERENT: [u32; 3] = [6, 18, 3];
+const COHERENT: Version = [6, 18, 3];
 /// There the kernel takes the wrong place for that if the write is an append.
-const INCOHERENT: std::ops::Range<[u32; 3]> = [7, 2, 0]..[7, 2, 6];
+const INCOHERENT: std::ops::Range<Version> = [7, 2, 0]..[7, 2, 6];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
@@ -30,15 +31,10 @@ pub(crate) struct Opening {
 impl Opening {
     /// On this machine's kernel.
     pub(crate) fn here() -> Self {
-        let name = rustix::system::uname();
-        Self::on(&name.release().to_string_lossy())
+        Self::on(linux::running())
     }
 
-    fn on(release: &str) -> Self {
-        let mut numbers = release
-            .split(|at: char| !at.is_ascii_digit())
-            .map(|number| number.parse().unwrap_or(0));
-        let version = [(); 3].map(|()| numbers.next().unwrap_or(0));
+    fn on(version: Version) -> Self {
         Self {
             is_coherent: version >= COHERENT && !INCOHERENT.contains(&version),
         }
@@ -139,7 +135,7 @@ mod tests {
 
     #[test]
     fn what_is_written_in_small_pieces_alone_goes_around_the_cache() {
-        let way = |release, flags, class| Opening::on(release).way(flags, || Some(class));
+        let way = |release, flags, class| Opening::on(linux::version(release)).way(flags, || Some(class));
         let new = "6.18.44-cloud-amd64";
         assert_eq!(way("6.18.3", O_WRONLY | O_APPEND, Class::Logs), Way::Around);
         assert_eq!(way("7.0-rc1", O_WRONLY | O_CREAT, Class::Recordings), Way::Around);

@@ -3,7 +3,7 @@
 
 use crate::connection;
 use crate::error::MountError;
-use crate::mount::KIND;
+use crate::mount::is_ours;
 use crate::table;
 use rustix::fs::{IFlags, Mode, OFlags, fchmod, fstat, ioctl_getflags, ioctl_setflags, open, statfs};
 use rustix::io::Errno;
@@ -64,7 +64,7 @@ fn remove_dead(path: &Path) -> Result<(), MountError> {
             path: path.to_owned(),
             by,
         };
-        if entry.kind != KIND {
+        if !is_ours(&entry) {
             return Err(used(format!("{} ({}) is mounted there", entry.source, entry.kind)));
         }
         match probe(path) {
@@ -78,7 +78,7 @@ fn remove_dead(path: &Path) -> Result<(), MountError> {
         }
         info!(path = %path.display(), "removing the mount that a dead daemon left behind");
         // Best effort: it may be aborted already, and detaching is what counts.
-        let _ = connection::abort(entry.minor);
+        let _ = connection::abort(entry.connection());
         connection::detach(path).map_err(|source| MountError::Dead {
             path: path.to_owned(),
             source,

@@ -379,11 +379,15 @@ impl<B: Backend> Desk<B> {
             self.forgive(ino);
             return reply.errno(Errno::EIO);
         }
+        self.when_committed(Scope::File(ino), deadline_ms, reply);
+    }
+
+    pub(crate) fn when_committed(&self, scope: Scope, deadline_ms: u64, reply: ReplyEmpty) {
         let done = move |synced: Result<(), Failure>| match synced {
             Ok(()) => reply.ok(),
             Err(failure) => reply.refuse(failure),
         };
-        self.backend.sync(Scope::File(ino), deadline_ms, Box::new(done));
+        self.backend.sync(scope, deadline_ms, Box::new(done));
     }
 
     /// Once nobody relies any longer on what was lost, the kernel shows what is stored; only then is the loss forgotten.

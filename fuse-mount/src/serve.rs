@@ -17,7 +17,7 @@ use fuser::{
     ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, StatxAttr, StatxMask, TimeOrNow,
     WriteFlags,
 };
-use holdfast_replicator::api::{Failure, Wait};
+use holdfast_replicator::api::{Failure, Scope, Wait};
 use holdfast_storage::class::Class;
 use holdfast_storage::op::{Fallocate, Op, Refusal, SetAttr};
 use holdfast_storage::types::{BLOCK, Ino, MAX_NAME, MAX_WRITE};
@@ -490,6 +490,10 @@ impl<B: Backend> Filesystem for Active<B> {
 
     fn fsyncdir(&self, _req: &Request, number: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
         self.desk.sync(self.desk.deadline_ms(), reply, ino(number));
+    }
+
+    fn syncfs(&self, _req: &Request, _root: INodeNo, reply: ReplyEmpty) {
+        self.desk.when_committed(Scope::All, self.desk.deadline_ms(), reply);
     }
 
     fn opendir(&self, _req: &Request, _ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {

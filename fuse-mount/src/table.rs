@@ -8,11 +8,19 @@ use std::path::{Path, PathBuf};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
-    /// Minor number of the device; of a FUSE mount, the number of its connection.
+    /// Of the device.
+    pub(crate) major: u32,
     pub(crate) minor: u32,
     pub(crate) point: PathBuf,
     pub(crate) kind: String,
     pub(crate) source: String,
+}
+
+impl Entry {
+    /// Of a FUSE mount, its number under /sys/fs/fuse/connections: the device as the kernel counts within.
+    pub(crate) fn connection(&self) -> u32 {
+        self.major << 20 | self.minor
+    }
 }
 
 /// The mount that a path leads to if it is a mount point: of several on top of each other the uppermost.
@@ -25,11 +33,12 @@ pub(crate) fn on(path: &Path) -> Result<Option<Entry>, MountError> {
 pub(crate) fn parse(line: &str) -> Option<Entry> {
     let (place, what) = line.split_once(" - ")?;
     let mut place = place.split(' ');
-    let minor = place.nth(2)?.split_once(':')?.1.parse().ok()?;
+    let (major, minor) = place.nth(2)?.split_once(':')?;
     let point = unescape(place.nth(1)?);
     let mut what = what.split(' ');
     Some(Entry {
-        minor,
+        major: major.parse().ok()?,
+        minor: minor.parse().ok()?,
         point,
         kind: what.next()?.to_owned(),
         source: what.next()?.to_owned(),

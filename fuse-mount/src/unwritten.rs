@@ -1,7 +1,10 @@
-//! The answer to a write that failed. The kernel then takes its pages for never read, with all that a program has stored into them through
-//! a mapping: that has to be written back first, or an `fsync` would say yes to what is gone.
+//! The answer to a write that failed: the kernel has to forget its pages first.
+//!
+//! Before Linux 7.3 it takes them for never read, with all that a program has stored into them through a mapping: that has to be written
+//! back, or an `fsync` would say yes to what is gone. Since then it keeps them, and readers would get bytes that no disk has.
 
 use crate::backend::Backend;
+use crate::linux::{self, Version};
 use crate::reads::{Asked, GiveUp};
 use crate::request::{Desk, Refuse};
 use fuser::{Errno, ReplyWrite};
@@ -11,6 +14,8 @@ use holdfast_storage::types::{BLOCK, Ino};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+const KEEPS_REFUSED: Version = [7, 3, 0];
 
 /// The kernel holds the last page of some writes until they are answered, and waits for that itself here; no mapping has stored into such a
 /// one. The answer comes so long after that, and up to a look of `reads::watch` later.
@@ -65,9 +70,12 @@ impl<B: Backend> Desk<B> {
             if failure == Failure::Deadline {
                 now.doubt(doubt);
             }
+            let may_be_mapped = now.opens.may_be_mapped(ino);
+            // After these two the whole file is forgotten, or the whole mount.
+            let is_kept = linux::running() >= KEEPS_REFUSED && !matches!(failure, Failure::Deadline | Failure::Lost);
             // What a mapping for reading shows of the refused bytes stays until the page is read: to forget it after the answer would
             // take it from the next write.
-            if !now.opens.may_be_mapped(ino) {
+            if !may_be_mapped && !is_kept {
                 return reply.refuse(failure);
             }
             let (asked, is_back) = (Arc::new(Asked::new(Failed(reply, failure))), Arc::default());
@@ -83,9 +91,14 @@ impl<B: Backend> Desk<B> {
                 if desk.backend.now_ms() > turn_until_ms {
                     return;
                 }
-                // What lies behind the end no mapping has.
-                let size = desk.backend.getattr(ino).map_or(0, |inode| inode.size);
-                let end = pages.end.min(size.next_multiple_of(BLOCK));
+                // What lies behind the end nobody reads, and the kernel drops it when the file grows. A mapping has the last page whole.
+                let size = desk.backend.getattr(ino).map_or(pages.end, |inode| inode.size);
+                let seen = if may_be_mapped {
+                    size.next_multiple_of(BLOCK)
+                } else {
+                    size
+                };
+                let end = pages.end.min(seen);
                 let last = (end.saturating_sub(1) / BLOCK * BLOCK).max(pages.start);
                 forget(ino, pages.start..last);
                 is_back.store(true, Ordering::Release);

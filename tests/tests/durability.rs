@@ -84,15 +84,34 @@ const DURABLE: [(&str, Call); 7] = [
         store_in_a_mapping(&file, |at| Ok(unsafe { msync(at, 4096, MsyncFlags::SYNC) }?))
     }),
     ("fsync of a directory", |dir| {
-        fs::write(dir.join("dir/new"), "")?;
+        fs::create_dir(dir.join("dir/new"))?;
         File::open(dir.join("dir"))?.sync_all()
     }),
     ("replace by rename, then fsync of the directory", |dir| {
-        fs::write(dir.join("tmp"), "new")?;
+        ManuallyDrop::new(File::create(dir.join("tmp"))?).write_all(b"new")?;
         fs::rename(dir.join("tmp"), dir.join("old"))?;
         File::open(dir)?.sync_all()
     }),
 ];
+
+/// And these, where the kernel passes them on.
+const WHOLE: [(&str, Call); 2] = [
+    ("syncfs", |dir| {
+        open(dir)?.write_all_at(b"new", 0)?;
+        Ok(rustix::fs::syncfs(File::open(dir)?)?)
+    }),
+    ("sync", |dir| {
+        open(dir)?.write_all_at(b"new", 0)?;
+        rustix::fs::sync();
+        Ok(())
+    }),
+];
+
+fn is_sync_passed_on() -> bool {
+    let release = rustix::system::uname().release().to_string_lossy().into_owned();
+    let version = release.split('.').map_while(|number| number.parse::<u32>().ok());
+    version.ge([6, 18])
+}
 
 /// Every call that changes something.
 const CHANGES: [(&str, Call); 23] = [
@@ -113,9 +132,11 @@ const CHANGES: [(&str, Call); 23] = [
     }),
     // In a process of its own, for meanwhile it can start no thread.
     ("munmap after a store", |dir| {
-        let store = "import mmap, sys; file = open(sys.argv[1], 'r+b'); mmap.mmap(file.fileno(), 4096)[0] = 3";
+        // No descriptor is left whose closing would wait instead.
+        let store = "import mmap, os, sys; mapped = mmap.mmap(os.open(sys.argv[1], os.O_RDWR), 4096); \
+                     os.closerange(3, 100); mapped[0] = 3; mapped.close()";
         let stored = Command::new("python3")
-            .args(["-c", store])
+            .args(["-S", "-c", store])
             .arg(dir.join("old"))
             .output()?;
         match stored.stderr.is_empty() {
@@ -229,6 +250,11 @@ fn no_sync_of_any_kind_returns_before_a_second_disk_has_it_in_any_class() {
     let lab = lab(disks.options().set("mount.request_deadline_ms", 20_000));
     let active = ready(&lab);
     let mut prepared = prepare(&active, &DURABLE);
+    if is_sync_passed_on() {
+        prepared.extend(prepare(&active, &WHOLE));
+        // Else the machine's other file systems would hold `sync` for long enough.
+        rustix::fs::sync();
+    }
     let changes = prepare(&active, &CHANGES).into_iter();
     prepared.extend(changes.filter(|(name, _, _)| name.ends_with("durable")));
     lab.wait_all_up_to_date(PATIENCE).unwrap();
@@ -296,10 +322,6 @@ fn an_fsync_waits_for_every_name_whatever_file_it_is_of() {
     // By itself this waits for memory alone.
     let named = write(root.join("dir/new"), "new").within(SOON);
     assert!(matches!(named, Some(Ok(()))), "{named:?}");
-    // Nothing is promised of it.
-    let folder = root.clone();
-    let whole = apart(move || Ok::<_, io::Error>(rustix::fs::syncfs(File::open(folder)?)?)).within(SOON);
-    assert!(matches!(whole, Some(Ok(()))), "{whole:?}");
     let sync = |path: &str| {
         let path = root.join(path);
         apart(move || File::open(path)?.sync_all())
@@ -328,6 +350,13 @@ fn a_file_replaced_by_rename_is_the_old_or_the_new_one_after_a_crash_in_every_cl
     for round in 0..3 {
         let replaced = CLASSES.map(|class| replace(active.mnt().join(class)));
         pause(Duration::from_millis(400 + 150 * round));
+        for (class, replaced) in CLASSES.iter().zip(&replaced) {
+            assert_eq!(
+                replaced.within(Duration::ZERO),
+                None,
+                "{class}: it failed before the crash"
+            );
+        }
         active.kill().unwrap();
         let next = wait_other(&lab, &active);
         for (class, replaced) in CLASSES.iter().zip(replaced) {

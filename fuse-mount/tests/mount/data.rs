@@ -303,6 +303,46 @@ fn no_fsync_says_yes_to_what_could_not_be_written_back() {
     eventually("it was told", || read_write(&path).sync_all().is_ok());
 }
 
+/// From Linux 7.3 on the kernel keeps such bytes in its cache.
+#[test]
+fn the_bytes_of_a_refused_write_are_never_read() {
+    const OLD: usize = 10_000;
+    const LONGER: u64 = 40_000;
+    let lengthenings: [fn(&File); 3] = [
+        |file| file.set_len(LONGER).unwrap(),
+        |file| file.write_all_at(&[0], LONGER - 1).unwrap(),
+        |file| fallocate(file, FallocateFlags::empty(), 0, LONGER).unwrap(),
+    ];
+    // Within the file, over its end, at it and behind it.
+    let writes = [
+        (100, 50),
+        (0, 8192),
+        (4000, 200),
+        (8192, 12_288),
+        (10_000, 50),
+        (16_384, 8192),
+    ];
+    let fs = Fixture::new();
+    for (offset, len) in writes {
+        for (how, lengthen) in lengthenings.iter().enumerate() {
+            for may_map in [false, true] {
+                let case = format!("{len} at {offset}, lengthening {how}, may be mapped: {may_map}");
+                let path = fs.path(&case);
+                let mut stored = vec![1; OLD];
+                fs::write(&path, &stored).unwrap();
+                assert!(fs::read(&path).unwrap() == stored);
+                let file = OpenOptions::new().read(may_map).write(true).open(&path).unwrap();
+                fs.backend.fail_next(Failure::Refused(Refusal::NoSpace));
+                assert_eq!(errno(file.write_at(&vec![2; len], offset)), libc::ENOSPC);
+                assert!(fs::read(&path).unwrap() == stored, "{case}");
+                lengthen(&file);
+                stored.resize(LONGER as usize, 0);
+                assert!(fs::read(&path).unwrap() == stored, "once it is longer: {case}");
+            }
+        }
+    }
+}
+
 #[test]
 fn a_write_that_is_refused_takes_nothing_from_a_mapping() {
     for failure in [Failure::Refused(Refusal::NoSpace), Failure::Lost] {
@@ -386,11 +426,12 @@ fn is_said_of_the_second_page(fs: &Fixture, attempt: u32) -> bool {
     fs.backend.fail_next(Failure::Refused(Refusal::NoSpace));
     file.write_at(&[3; 200], 4000).unwrap_err();
     // Who reads the second page while the first one is on its way gets what is stored: the kernel has forgotten that it knew better.
+    // From Linux 7.3 on it hasn't, and answers by itself.
     let reads = {
         let file = file.try_clone().unwrap();
         thread::spawn(move || file.read_exact_at(&mut [0], 5000).unwrap())
     };
-    let held = comes_true(|| fs.backend.held() == 2);
+    let held = comes_true(|| fs.backend.held() + usize::from(reads.is_finished()) == 2);
     fs.backend.resume();
     reads.join().unwrap();
     let synced = file.sync_all();

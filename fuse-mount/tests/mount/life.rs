@@ -12,9 +12,11 @@ use std::time::Duration;
 #[test]
 fn without_a_lease_nothing_is_answered_until_it_is_back() {
     let fs = Fixture::new();
-    fs::write(fs.path("a"), "x").unwrap();
+    // In one directory the kernel may let one of them wait for the other's lock.
+    fs::create_dir(fs.path("a")).unwrap();
+    fs::create_dir(fs.path("b")).unwrap();
     fs.backend.suspend();
-    let (read, write) = (fs.path("other"), fs.path("new"));
+    let (read, write) = (fs.path("a/other"), fs.path("b/new"));
     let reader = thread::spawn(move || errno(fs::metadata(read)));
     let writer = thread::spawn(move || File::create(write).and_then(|mut file| file.write_all(b"y")));
     eventually("both are held", || fs.backend.held() >= 2);
@@ -22,7 +24,7 @@ fn without_a_lease_nothing_is_answered_until_it_is_back() {
     fs.backend.resume();
     assert_eq!(reader.join().unwrap(), libc::ENOENT);
     writer.join().unwrap().unwrap();
-    assert_eq!(fs::read_to_string(fs.path("new")).unwrap(), "y");
+    assert_eq!(fs::read_to_string(fs.path("b/new")).unwrap(), "y");
 }
 
 #[test]
@@ -220,6 +222,24 @@ fn a_mount_that_a_dead_daemon_left_is_replaced() {
     fs.mounted.take().unwrap().end();
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap();
     assert!(!table.contains(fs.folder.path().to_str().unwrap()), "no mount is left");
+}
+
+#[test]
+fn a_mount_takes_its_loop_device_with_it() {
+    let mut fs = Fixture::new();
+    let device = fs::metadata(fs.path(".")).unwrap().dev();
+    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    // Before Linux 6.18 it has none.
+    if major == 0 {
+        return;
+    }
+    let table = fs::read_to_string("/proc/self/mountinfo").unwrap();
+    assert!(table.contains(" - fuseblk.holdfast holdfast "), "{table}");
+    // Changes when the device is freed, whoever takes it next.
+    let life = || fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/diskseq")).unwrap();
+    let in_use = life();
+    fs.mounted.take().unwrap().end();
+    eventually("the device is freed", || life() != in_use);
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod classes;
 mod data;
 mod directories;
 mod fixture;
+mod killed;
 mod life;
 mod memory;
 mod names;

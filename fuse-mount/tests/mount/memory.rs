@@ -302,7 +302,10 @@ impl Backend for Memory {
     }
 
     fn sync(&self, scope: Scope, deadline_ms: u64, done: Done<()>) {
-        assert!(matches!(scope, Scope::File(_)));
+        // Any program on this machine may call `sync`: that is neither counted nor held.
+        if matches!(scope, Scope::All) {
+            return done(Ok(()));
+        }
         let mut state = self.state();
         state.syncs += 1;
         if let Some(failure) = state.fail_syncs {

@@ -1,0 +1,78 @@
+//! An empty block device for the active mount to stand on: the kernel passes `sync` and `syncfs` on only to a FUSE
+//! file system that has one (docs/adr/0019-sync.md). Nothing is ever read from it or written to it.
+
+use linux_raw_sys::loop_device::{LO_FLAGS_AUTOCLEAR, LOOP_CONFIGURE, LOOP_CTL_GET_FREE, loop_config};
+use rustix::fs::{MemfdFlags, memfd_create, symlinkat};
+use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
+use rustix::process::fchdir;
+use rustix::thread::{UnshareFlags, unshare_unsafe};
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::thread;
+
+/// Another program may take or remove a free device between the question and its use.
+const ATTEMPTS: usize = 16;
+
+/// A loop device of no length. The kernel frees it when this value and the mount on it are gone, after a crash too.
+pub(crate) struct EmptyDevice {
+    path: String,
+    _open: File,
+}
+
+impl EmptyDevice {
+    pub(crate) fn new() -> io::Result<Self> {
+        let control = open("/dev/loop-control")?;
+        let backing = memfd_create("holdfast", MemfdFlags::CLOEXEC)?;
+        let attempt = || {
+            // SAFETY: the request takes no argument.
+            let number = checked(unsafe { libc::ioctl(control.as_raw_fd(), LOOP_CTL_GET_FREE as libc::Ioctl) })?;
+            let path = format!("/dev/loop{number}");
+            let device = open(&path)?;
+            configure(&device, &backing)?;
+            Ok(Self { path, _open: device })
+        };
+        (1..ATTEMPTS).fold(attempt(), |made, _| made.or_else(|_| attempt()))
+    }
+
+    /// Calls `mount` in a working directory where `name` leads to this device. The table of mounts shows that name then
+    /// and no path in /dev, by which systemd would tie the mount's life to the device's.
+    pub(crate) fn named(&self, name: &str, mount: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
+        let tmpfs = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
+        fsconfig_create(&tmpfs)?;
+        // Mounted nowhere: it goes with its descriptor.
+        let folder = fsmount(&tmpfs, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?;
+        symlinkat(&self.path, &folder, name)?;
+        let in_folder = || {
+            // SAFETY: the working directory becomes this thread's own; descriptors stay shared.
+            unsafe { unshare_unsafe(UnshareFlags::FS) }?;
+            fchdir(&folder)?;
+            mount()
+        };
+        thread::scope(|scope| {
+            let thread = thread::Builder::new().spawn_scoped(scope, in_folder)?;
+            thread.join().expect("system calls don't panic")
+        })
+    }
+}
+
+fn open(path: &str) -> io::Result<File> {
+    let opened = File::options().read(true).write(true).open(path);
+    opened.map_err(|error| io::Error::new(error.kind(), format!("opening {path}: {error}")))
+}
+
+fn configure(device: &File, backing: &OwnedFd) -> io::Result<()> {
+    // SAFETY: it consists of integers, and zero is the kernel's default for each.
+    let mut config: loop_config = unsafe { std::mem::zeroed() };
+    config.fd = backing.as_raw_fd().cast_unsigned();
+    config.info.lo_flags = LO_FLAGS_AUTOCLEAR as u32;
+    // SAFETY: the request reads one `loop_config`, which lives as long as the call.
+    checked(unsafe { libc::ioctl(device.as_raw_fd(), LOOP_CONFIGURE as libc::Ioctl, &raw const config) }).map(drop)
+}
+
+fn checked(returned: libc::c_int) -> io::Result<libc::c_int> {
+    if returned < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(returned)
+}

@@ -1,0 +1,15 @@
+//! Which Linux this is, for what FUSE's protocol doesn't tell.
+
+/// Major, minor and patch level; what the release's name lacks is 0.
+pub(crate) type Version = [u32; 3];
+
+pub(crate) fn running() -> Version {
+    version(&rustix::system::uname().release().to_string_lossy())
+}
+
+pub(crate) fn version(release: &str) -> Version {
+    let mut numbers = release
+        .split(|at: char| !at.is_ascii_digit())
+        .map(|number| number.parse().unwrap_or(0));
+    [(); 3].map(|()| numbers.next().unwrap_or(0))
+}

@@ -1,0 +1,73 @@
+//! A mount whose server is a process of its own, and is killed at the worst moment.
+
+use crate::fixture::{comes_true, folder, open_folder};
+use crate::memory::Memory;
+use holdfast_fuse_mount::{Mounted, Options};
+use holdfast_replicator::api::Failure;
+use holdfast_storage::op::Refusal;
+use rustix::mount::{UnmountFlags, unmount};
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, ErrorKind};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::{env, thread};
+
+/// Set where this program is that server: the mount point.
+const SERVE: &str = "HOLDFAST_TEST_SERVE";
+
+/// Refuses each change, for half a minute at most.
+fn serve(point: &Path) {
+    let backend = Memory::new();
+    let _mounted = Mounted::active(point, Arc::new(backend.clone()), Options::default()).unwrap();
+    File::create(point.join("a")).unwrap().set_len(8192).unwrap();
+    eprintln!("ready");
+    for _ in 0..6 {
+        comes_true(|| {
+            backend.fail_next(Failure::Refused(Refusal::NoSpace));
+            false
+        });
+    }
+}
+
+/// Whether one of its threads has this name and state.
+fn has_thread(pid: u32, name_and_state: &str) -> bool {
+    let mut threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
+    threads.any(|thread| fs::read_to_string(thread.path().join("stat")).is_ok_and(|stat| stat.contains(name_and_state)))
+}
+
+#[test]
+fn a_server_that_is_killed_while_it_waits_for_a_page_ends_and_frees_the_writer() {
+    if let Some(point) = env::var_os(SERVE) {
+        return serve(point.as_ref());
+    }
+    let folder = folder();
+    let point = folder.path().join("mnt");
+    let mut server = Command::new(env::current_exe().unwrap())
+        .args(["killed::", "--nocapture"])
+        .env(SERVE, &point)
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let said = BufReader::new(server.stderr.take().unwrap()).lines().next();
+    assert_eq!(said.unwrap().unwrap(), "ready");
+    let file = File::options().read(true).write(true).open(point.join("a")).unwrap();
+    // Into a page that the kernel doesn't have: it holds that one until the answer.
+    let writer = thread::spawn(move || {
+        while file
+            .write_at(b"x", 100)
+            .err()
+            .is_none_or(|error| error.kind() == ErrorKind::StorageFull)
+        {}
+    });
+    let waited = comes_true(|| has_thread(server.id(), "(fuse-failed) D") && has_thread(server.id(), "(fuse-guard) S"));
+    server.kill().unwrap();
+    let ended = comes_true(|| writer.is_finished() && server.try_wait().unwrap().is_some());
+    unmount(&point, UnmountFlags::FORCE | UnmountFlags::DETACH).unwrap();
+    server.wait().unwrap();
+    open_folder(&point);
+    assert!(waited, "the server never waited for the page");
+    assert!(ended, "server and writer wait for each other");
+}
