@@ -36,7 +36,8 @@ use std::time::Duration;
 const ASKS_WITHIN_MS: u64 = 30_000;
 /// After the copy it starts and gets the entries from the log.
 const STARTS_WITHIN_MS: u64 = 60_000;
-const COMMITTED_WITHIN: Duration = Duration::from_secs(10);
+/// The entry that ends a copy; else the copy is tried again.
+pub const COMMITTED_WITHIN: Duration = Duration::from_secs(10);
 
 /// The entries that receivers of copies will need, as long as the log has room for more.
 #[derive(Default)]
@@ -113,8 +114,29 @@ impl Kept {
 /// `checkpoint`: the last entry in that, committed as all before it. Raft calls the receiver's log no longer than that one, so what the
 /// receiver has confirmed is in there if it is committed, and can't become so if it isn't; and its vote elects nobody whom it couldn't
 /// have elected before. Not so with a new disk, which has forgotten what the one before had confirmed: that one's store is `known`.
-pub fn is_covered(given_up: &GivenUp, known: bool, checkpoint: (Term, LogIndex)) -> bool {
+fn is_covered(given_up: &GivenUp, known: bool, checkpoint: (Term, LogIndex)) -> bool {
     known && given_up.last.1 > LogIndex::ZERO && given_up.last <= checkpoint
+}
+
+/// What a node without a lease knows when it is asked for a copy.
+pub struct Unleased {
+    /// Its disk has failed.
+    pub is_out: bool,
+    /// When it last heard the peer that it follows.
+    pub leader_heard_ms: Option<u64>,
+    /// `pins::print` of the store that it knows the receiver by.
+    pub pinned: Option<u64>,
+    /// Its last one; none if the log doesn't know its term.
+    pub checkpoint: Option<(Term, LogIndex)>,
+}
+
+impl Unleased {
+    /// Whether it gives one: nobody leads who would, and the receiver forgets nothing by it.
+    pub fn covers(&self, given_up: &GivenUp, now_ms: u64) -> bool {
+        let follows = self.leader_heard_ms.is_some_and(|heard_ms| heard_ms + HERE_MS > now_ms);
+        let known = self.pinned == Some(pins::print(&given_up.store));
+        !self.is_out && !follows && self.checkpoint.is_some_and(|at| is_covered(given_up, known, at))
+    }
 }
 
 /// Where a copy begins.
@@ -213,16 +235,15 @@ impl Handle {
 
     /// Whether that node may have a copy of this store also while nobody is active.
     fn covers(&self, node: u64, given_up: &GivenUp, checkpoint: LogIndex) -> bool {
-        let (view, now_ms) = (self.view.latest(), boottime_ms());
-        let is_here = |peer: &PeerView| peer.heard_ms + HERE_MS > now_ms;
-        let follows = view
-            .leader
-            .and_then(|leader| view.peers.get(&leader))
-            .is_some_and(is_here);
-        let knows = view.stores.get(&node) == Some(&pins::print(&given_up.store));
-        let term = self.log.term(checkpoint);
-        let is_covered = term.is_some_and(|term| is_covered(given_up, knows, (term, checkpoint)));
-        !self.is_recovering() && !view.out && !follows && is_covered
+        let view = self.view.latest();
+        let leader = view.leader.and_then(|leader| view.peers.get(&leader));
+        let unleased = Unleased {
+            is_out: view.out,
+            leader_heard_ms: leader.map(|leader| leader.heard_ms),
+            pinned: view.stores.get(&node).copied(),
+            checkpoint: self.log.term(checkpoint).map(|term| (term, checkpoint)),
+        };
+        !self.is_recovering() && unleased.covers(given_up, boottime_ms())
     }
 
     /// A copy for the node of this number may begin, and the log's entries from there on are kept for a while. `begun`: that

@@ -29,6 +29,7 @@ pub mod linger;
 pub mod memory_log;
 pub mod net;
 mod own_store;
+pub mod pace;
 pub mod pins;
 mod promise;
 mod queue;

@@ -208,6 +208,7 @@ impl Replica {
         let apply_queued = Arc::new(AtomicU64::new(0));
         let apply_awaited = Arc::new(AtomicBool::new(false));
         let log_used = Arc::new(AtomicU64::new(log.used()));
+        let log_written = Arc::new(AtomicU64::new(log.written()));
         let health = Arc::new(DiskHealth::default());
         let kept = Arc::new(Kept::default());
         let drops = Arc::new(Drops::default());
@@ -241,6 +242,7 @@ impl Replica {
             to_loop: to_loop.clone(),
             need_checkpoint: ask_checkpoint.clone(),
             used: log_used.clone(),
+            written: log_written.clone(),
             health: health.clone(),
             drops: drops.clone(),
             ended: false,
@@ -264,6 +266,7 @@ impl Replica {
             health: health.clone(),
             kept: kept.clone(),
             log_used: log_used.clone(),
+            log_written,
             log_total,
         };
         let keys_thread = || KeysThread {

@@ -32,8 +32,9 @@ pub(crate) struct LogThread {
     pub(crate) to_loop: ToLoop,
     /// Asks for a checkpoint, since the log has no room left.
     pub(crate) need_checkpoint: SyncSender<()>,
-    /// Bytes of the log in use, for whoever paces checkpoints.
+    /// `Log::used` and `Log::written`, for whoever paces checkpoints.
     pub(crate) used: Arc<AtomicU64>,
+    pub(crate) written: Arc<AtomicU64>,
     pub(crate) health: Arc<DiskHealth>,
     pub(crate) drops: Arc<Drops>,
     pub(crate) ended: bool,
@@ -72,6 +73,7 @@ impl LogThread {
                 let _ = self.to_loop.send(ThreadEvent::Persisted(batch.number));
             }
             self.used.store(self.log.used(), Ordering::Relaxed);
+            self.written.store(self.log.written(), Ordering::Relaxed);
         }
     }
 

@@ -23,6 +23,7 @@ pub struct Log<D: Disk> {
     hard_state: HardState,
     trimmed: LogIndex,
     buffer: AlignedBuf,
+    written: u64,
     failed: bool,
 }
 
@@ -51,7 +52,7 @@ impl<D: Disk> Log<D> {
         let hard_state = recovered.hard_state;
         let shared = Arc::new(Shared::new(log_id, held));
         let buffer = AlignedBuf::default();
-        let log = Self {
+        let mut log = Self {
             disk,
             geometry,
             shared,
@@ -60,8 +61,10 @@ impl<D: Disk> Log<D> {
             hard_state,
             trimmed,
             buffer,
+            written: 0,
             failed: false,
         };
+        log.written = log.used();
         Ok((log, recovered))
     }
 
@@ -157,6 +160,11 @@ impl<D: Disk> Log<D> {
         self.geometry.total_bytes().saturating_sub(self.free_bytes())
     }
 
+    /// Bytes that were in use when it was opened, and all that were appended since: trimming takes nothing from it.
+    pub fn written(&self) -> u64 {
+        self.written
+    }
+
     fn batch_most(&self) -> u64 {
         MAX_BATCH.min(self.geometry.segment_bytes)
     }
@@ -232,6 +240,7 @@ impl<D: Disk> Log<D> {
         }
         self.show(entries, number, padded);
         self.hard_state = state;
+        self.written += padded;
         self.cursor = Cursor {
             offset: self.cursor.offset + padded,
             batch: self.cursor.batch + 1,

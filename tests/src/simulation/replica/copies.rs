@@ -1,9 +1,7 @@
 //! What a replica does for a node that needs a copy, by the rules of `replicator::copy`, and how it makes room for being one.
 
 use super::{Replica, Turn};
-use holdfast_replicator::copy::{Basis, GivenUp, end_mark, is_covered};
-use holdfast_replicator::core::HERE_MS;
-use holdfast_replicator::pins;
+use holdfast_replicator::copy::{Basis, COMMITTED_WITHIN, GivenUp, Unleased, end_mark};
 use holdfast_storage::copy::Joint;
 use holdfast_storage::mend::Since;
 use holdfast_storage::open;
@@ -20,9 +18,6 @@ pub struct Ending {
     since_ms: u64,
 }
 
-/// As the handle has it.
-const COMMITTED_WITHIN_MS: u64 = 10_000;
-
 impl Replica {
     /// A peer can't come back by itself.
     pub fn needs_copy(&self, node: u64) -> bool {
@@ -32,10 +27,13 @@ impl Replica {
     /// Whether that node may have a copy also while nobody is active.
     fn covers(&self, node: u64, given_up: &GivenUp, checkpoint: LogIndex, now_ms: u64) -> bool {
         let leader = self.core.leader().and_then(|leader| self.core.peer(leader));
-        let follows = leader.is_some_and(|leader| leader.heard_ms + HERE_MS > now_ms);
-        let knows = self.pins().prints().get(&node) == Some(&pins::print(&given_up.store));
-        let term = self.reader.term(checkpoint);
-        !self.out && !follows && term.is_some_and(|term| is_covered(given_up, knows, (term, checkpoint)))
+        let unleased = Unleased {
+            is_out: self.out,
+            leader_heard_ms: leader.map(|leader| leader.heard_ms),
+            pinned: self.pins().prints().get(&node).copied(),
+            checkpoint: self.reader.term(checkpoint).map(|term| (term, checkpoint)),
+        };
+        unleased.covers(given_up, now_ms)
     }
 
     pub fn begin_copy(&self, node: u64, begun: bool, given_up: &GivenUp, now_ms: u64) -> Option<Basis> {
@@ -93,7 +91,7 @@ impl Replica {
             return Some(Err(()));
         }
         if self.core.committed() < ending.joined {
-            let is_over = now_ms >= ending.since_ms + COMMITTED_WITHIN_MS;
+            let is_over = now_ms >= ending.since_ms + COMMITTED_WITHIN.as_millis() as u64;
             return is_over.then_some(Err(()));
         }
         if !self.gate.may_answer(now_ms) {

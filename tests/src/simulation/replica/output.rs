@@ -42,7 +42,9 @@ impl Replica {
     fn look_at_log(&mut self) {
         let most = self.threads.log_total() - self.threads.log.geometry().segment_bytes;
         self.core.log_room = most.saturating_sub(self.threads.log.used());
-        self.threads.asked |= self.core.take_log_full();
+        if self.core.take_log_full() {
+            self.threads.pace.starve();
+        }
     }
 
     fn must_look_again(&mut self, turn: &mut Turn<'_>) -> bool {

@@ -7,6 +7,7 @@ use crate::simulation::disk::FaultyDisk;
 use crate::simulation::random::Random;
 use holdfast_replicator::batch::Batch;
 use holdfast_replicator::core::Persist;
+use holdfast_replicator::pace::{Due, Look, Pace};
 use holdfast_storage::apply::{Applier, Committed, Redo};
 use holdfast_storage::check::Part;
 use holdfast_storage::checkpoint;
@@ -33,12 +34,8 @@ pub struct Threads {
     applying: Option<Vec<Committed>>,
     pub apply_awaited: bool,
     pub full_since_ms: Option<u64>,
-    looks: u32,
-    used_then: u64,
-    /// The checkpoint under way was asked for: something waits for room.
-    starved: bool,
-    pub(super) asked: bool,
-    checkpointing: bool,
+    pub(super) pace: Pace,
+    checkpointing: Option<Due>,
     /// Why the batch that was applied beside a checkpoint wasn't.
     failed_beside: Option<String>,
 }
@@ -48,8 +45,7 @@ impl Threads {
         Ok(Self {
             applier: Some(Applier::new(store.clone(), redo)?),
             store,
-            used_then: 0,
-            starved: false,
+            pace: Pace::new(log.geometry().total_bytes(), QUIET_LOOKS),
             log,
             waiting: VecDeque::new(),
             batch: None,
@@ -58,9 +54,7 @@ impl Threads {
             applying: None,
             apply_awaited: false,
             full_since_ms: None,
-            looks: 0,
-            asked: false,
-            checkpointing: false,
+            checkpointing: None,
             failed_beside: None,
         })
     }
@@ -151,7 +145,7 @@ impl Threads {
                     }
                 }
                 _ => {
-                    if self.checkpointing || random.chance(300) {
+                    if self.checkpointing.is_some() || random.chance(300) {
                         let _ = checkpoint::run(&self.store);
                     }
                 }
@@ -225,7 +219,8 @@ impl Replica {
                 self.send_all(free, turn);
             }
             Err(LogError::Full) => {
-                (threads.log_full, threads.asked) = (true, true);
+                threads.log_full = true;
+                threads.pace.starve();
                 threads.batch = Some(batch);
             }
             Err(error) => self.fail(format!("writing the log failed: {}", chain(&error)), turn),
@@ -254,16 +249,17 @@ impl Replica {
     pub(super) fn look_for_checkpoint(&mut self, turn: &mut Turn<'_>) {
         turn.later.push((LOOK_EVERY_US, Event::LookForCheckpoint));
         let threads = &mut self.threads;
-        threads.looks += 1;
-        let (used, total) = (threads.log.used(), threads.log_total());
-        // The product's checkpoint thread reads it before the log's thread has made room.
-        threads.used_then = threads.used_then.min(used);
-        let busy = used.saturating_sub(threads.used_then) > total / 4 || used > total / 10 * 9;
-        if self.out || threads.checkpointing || !(threads.asked || busy || threads.looks >= QUIET_LOOKS) {
+        if self.out || threads.checkpointing.is_some() {
             return;
         }
-        threads.starved = std::mem::take(&mut threads.asked);
-        (threads.looks, threads.checkpointing) = (0, true);
+        threads.checkpointing = threads.pace.look(Look {
+            used: threads.log.used(),
+            written: threads.log.written(),
+            dirty_files: threads.store.data.dirty_files(),
+        });
+        if threads.checkpointing.is_none() {
+            return;
+        }
         let most = turn.random.one_of(&[2000, 50_000, 400_000]);
         turn.later.push((turn.random.between(500, most), Event::CheckpointDone));
     }
@@ -271,10 +267,9 @@ impl Replica {
     pub(super) fn checkpoint_done(&mut self, turn: &mut Turn<'_>) {
         let beside = turn.random.chance(500).then(|| turn.random.between(0, 8));
         let threads = &mut self.threads;
-        threads.checkpointing = false;
-        if self.out {
+        let Some(due) = threads.checkpointing.take().filter(|_| !self.out) else {
             return;
-        }
+        };
         let done = threads.checkpoint(beside);
         if let Some(why) = threads.failed_beside.take() {
             self.halted.get_or_insert(why);
@@ -282,11 +277,9 @@ impl Replica {
         match done {
             Ok(index) => {
                 let threads = &mut self.threads;
-                let (used, total) = (threads.log.used(), threads.log_total());
-                if threads.starved || used > total / 4 * 3 {
+                if due.needs_room {
                     self.kept.give_up();
                 }
-                threads.used_then = threads.log.used();
                 threads.log.trim(self.kept.trim_to(index, turn.now_ms));
                 if threads.log_full {
                     turn.later.push((turn.random.between(100, 2000), Event::LogDone));

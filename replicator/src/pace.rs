@@ -1,0 +1,97 @@
+//! When the next checkpoint is due. No clock and no I/O: the checkpoint thread and the simulation both ask here.
+
+/// More aren't left for one checkpoint to sync.
+const DIRTY_FILES: usize = 4096;
+
+/// What is seen at one look, in bytes of the log unless it says otherwise.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Look {
+    pub used: u64,
+    /// As `Log::written`.
+    pub written: u64,
+    pub dirty_files: usize,
+}
+
+/// A checkpoint begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Due {
+    /// The log can't be kept for copies any longer.
+    pub needs_room: bool,
+}
+
+pub struct Pace {
+    log_total: u64,
+    quiet_looks: u32,
+    looks: u32,
+    /// When the last one began: what is written while it runs isn't in it.
+    written_then: u64,
+    is_starved: bool,
+}
+
+impl Pace {
+    /// `quiet_looks`: between two checkpoints of a node that isn't busy.
+    pub fn new(log_total: u64, quiet_looks: u32) -> Self {
+        Self {
+            log_total,
+            quiet_looks,
+            looks: 0,
+            written_then: 0,
+            is_starved: false,
+        }
+    }
+
+    /// Something waits for room in the log.
+    pub fn starve(&mut self) {
+        self.is_starved = true;
+    }
+
+    pub fn look(&mut self, look: Look) -> Option<Due> {
+        self.looks += 1;
+        // So redo stays short, and so does the log that follows a copy; and room is made in time.
+        let is_busy = look.written - self.written_then > self.log_total / 4
+            || look.used > self.log_total / 10 * 9
+            || look.dirty_files > DIRTY_FILES;
+        if !(self.is_starved || is_busy || self.looks >= self.quiet_looks) {
+            return None;
+        }
+        (self.looks, self.written_then) = (0, look.written);
+        Some(Due {
+            needs_room: std::mem::take(&mut self.is_starved) || look.used > self.log_total / 4 * 3,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn due(pace: &mut Pace, used: u64, written: u64) -> Option<bool> {
+        let look = Look {
+            used,
+            written,
+            dirty_files: 0,
+        };
+        pace.look(look).map(|due| due.needs_room)
+    }
+
+    #[test]
+    fn what_was_written_during_a_checkpoint_counts_for_the_next() {
+        let mut pace = Pace::new(100, 120);
+        assert_eq!(due(&mut pace, 25, 25), None);
+        assert_eq!(due(&mut pace, 50, 50), Some(false));
+        assert_eq!(due(&mut pace, 40, 90), Some(false));
+        assert_eq!(due(&mut pace, 0, 90), None);
+    }
+
+    #[test]
+    fn a_log_is_kept_for_a_copy_until_its_room_is_needed() {
+        let mut pace = Pace::new(100, 3);
+        assert_eq!(due(&mut pace, 60, 60), Some(false));
+        let quiet = [(); 3].map(|()| due(&mut pace, 60, 60));
+        assert_eq!(quiet, [None, None, Some(false)]);
+        pace.starve();
+        assert_eq!(due(&mut pace, 60, 60), Some(true));
+        assert_eq!(due(&mut pace, 60, 60), None);
+        assert_eq!(due(&mut pace, 86, 86), Some(true));
+    }
+}
