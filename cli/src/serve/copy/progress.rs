@@ -19,9 +19,11 @@ pub(super) struct Progress {
     pub(super) source: String,
     pub(super) keys: u64,
     pub(super) keys_total: u64,
-    /// How far it is in the key space, of `ALL`; and what all numbers of inodes are below (0: a source of an earlier version doesn't say that).
-    place: u64,
+    /// How far it is in the key space, of `ALL`, after the first piece; and what all numbers of inodes are below (0: a source of an earlier version doesn't say that).
+    place: Option<u64>,
     inodes: u64,
+    /// Of the pass, from 0 to 1.
+    passed: f64,
     pub(super) bytes: u64,
     /// Passes so far, this one included: each later one compares what was changed during the one before.
     pub(super) passes: u32,
@@ -74,7 +76,7 @@ impl Shown {
         let now_ms = boottime_ms();
         source.clone_into(&mut inner.source);
         (inner.keys, inner.keys_total) = (0, keys);
-        (inner.place, inner.inodes) = (0, inodes);
+        (inner.place, inner.inodes, inner.passed) = (None, inodes, 0.0);
         inner.marks = [(now_ms, 0); 2];
         inner.preparing = None;
         if inner.trouble.is_none() {
@@ -115,8 +117,18 @@ fn place(key: &[u8], inodes: u64) -> u64 {
 impl Progress {
     /// So many keys more are as the source has them; it goes on at `to`.
     pub(super) fn has(&mut self, keys: u64, to: &[u8]) {
+        let place = place(to, self.inodes);
+        let of_the_rest = match self.place.replace(place) {
+            _ if to.is_empty() => 1.0,
+            Some(before) if place > before => (place - before) as f64 / (ALL.max(place) - before) as f64,
+            // Within one long file its keys alone tell. So they do at the beginning: the files with lower numbers are gone.
+            _ => match self.keys_total.saturating_sub(self.keys) {
+                left if left > keys => keys as f64 / left as f64,
+                _ => 0.0,
+            },
+        };
+        self.passed += (1.0 - self.passed) * of_the_rest;
         self.keys = self.keys.saturating_add(keys);
-        self.place = place(to, self.inodes);
     }
 
     fn share(&self) -> f64 {
@@ -128,7 +140,7 @@ impl Progress {
         match self.inodes {
             // The number of keys is the source's guess.
             0 => (self.keys, self.keys_total.max(self.keys)),
-            _ => (self.place, ALL),
+            _ => ((self.passed * ALL as f64).round() as u64, ALL),
         }
     }
 
@@ -286,6 +298,28 @@ mod tests {
                 .all(|two| two[0] < two[1] && place(&two[0]) < place(&two[1]))
         );
         assert_eq!(place(b""), ALL);
+    }
+
+    #[test]
+    fn it_moves_evenly_through_one_long_file_and_through_the_last_of_many() {
+        let long: fn(u64) -> key::Key = |piece| key::sums(Ino(2), piece * 64);
+        let last: fn(u64) -> key::Key = |piece| key::sums(Ino(6400 + piece * 64), 0);
+        for (to, inodes, keys_total) in [(long, 3, 6405), (last, 12_800, 25_600)] {
+            let mut progress = Progress {
+                inodes,
+                keys_total,
+                ..Progress::default()
+            };
+            for piece in 1..=50 {
+                progress.has(64, &to(piece));
+                progress.moved(piece * 1000);
+            }
+            let (share, left_ms) = (progress.share(), progress.left_ms(50_000));
+            assert!((0.4..0.55).contains(&share), "{share} of {inodes}");
+            assert!((45_000..75_000).contains(&left_ms), "{left_ms} of {inodes}");
+            progress.has(5, b"");
+            assert_eq!(progress.message().permille, 1000);
+        }
     }
 
     /// A copy that goes on where it was broken off passes what it has at once.
