@@ -11,8 +11,10 @@ echo "check: lints"
 cargo clippy --release --locked --workspace --all-targets -- -D warnings
 echo "check: what the fuzzers are built from, without RocksDB"
 CARGO_TARGET_DIR=$CARGO_TARGET_DIR-fuzz RUSTFLAGS="--cfg fuzzing" cargo check --manifest-path fuzz/Cargo.toml --release --locked
-echo "check: deliberate bugs"
-git apply --check tests/mutations.patch || { echo "check: tests/mutations.patch no longer fits what it breaks: make it anew"; exit 1; }
+echo "check: deliberate bugs, and builds to compare with"
+for patch in tests/mutations.patch tests/builds/*.patch; do
+    git apply --check "$patch" || { echo "check: $patch no longer fits what it changes: make it anew"; exit 1; }
+done
 if command -v cargo-deny >/dev/null; then
     echo "check: licences, advisories, bans"
     cargo deny --locked check

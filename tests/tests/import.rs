@@ -440,9 +440,11 @@ fn what_cannot_be_imported_is_said_before_anything_is_done() {
         &format!("call it on {}", active.name()),
     );
 
-    imported(&lab, &active, &[text(source.path()), "--into", "part"]);
+    let first = imported(&lab, &active, &[text(source.path()), "--into", "part"]);
+    assert!(first.contains("1 file verified by hash, 0 unchanged"), "{first}");
     refused(&active, &[text(other.path()), "--into", "part"], "was begun in");
-    imported(&lab, &active, &[text(source.path()), "--into", "part", "--final"]);
+    let second = imported(&lab, &active, &[text(source.path()), "--into", "part", "--final"]);
+    assert!(second.contains("; 0 B written"), "{second}");
     assert_as_in(source.path(), &mount.join("part"));
 
     // A volume that isn't mounted, on the same path; one that is gone from inside; a part while the whole is under way.

@@ -141,6 +141,19 @@ fn rot_that_nobody_meets_is_mended_too() {
     let mended = wait_for("the scrub", seconds(150), || Ok(is_sound(standby, ino).then_some(())));
     mended.unwrap_or_else(|error| panic!("{error:#}: {}", notices(standby)));
     wait_notice(standby, "given back their bytes", true);
+    let shown = wait_for("its result in status", PATIENCE, || {
+        let (output, _) = holdfast(&active, &["status", "--json"]);
+        let status: serde_json::Value = serde_json::from_slice(&output.stdout)?;
+        let mut scrubs = status["nodes"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(|node| &node["scrub"]);
+        Ok(scrubs
+            .any(|scrub| scrub["ended_unix_ms"].is_u64() && scrub["mended"] == 1)
+            .then_some(()))
+    });
+    shown.unwrap_or_else(|error| panic!("{error:#}: {}", notices(&active)));
     assert_same(&lab);
 }
 
@@ -383,7 +396,7 @@ fn differences_put_in_by_hand_are_named_and_mended() {
     assert!(said.contains(&format!("{} is the odd one out", odd.name())), "{said}");
     wait_notice(&active, &format!("{} doesn't hold the same", odd.name()), true);
 
-    let (output, said) = holdfast(&active, &["check"]);
+    let (output, said) = holdfast(&active, &["check", "--full"]);
     assert_eq!(output.status.code(), Some(1), "{said}");
     let named = [
         format!("attributes (size, owner, mode, times) of inode {ino} (/file)"),

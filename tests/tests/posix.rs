@@ -540,7 +540,7 @@ fn reading(folder: &Path) {
         shown.contains(StatVfsMountFlags::NOSUID | StatVfsMountFlags::NODEV),
         "{shown:?}"
     );
-    shell(folder, "mknod null c 1 3; ! cat null; ! cp file null");
+    shell(folder, "mknod null c 1 3; ! cat null && ! cp file null");
     // Set-group-ID goes when somebody who isn't in the group changes the list.
     shell(
         folder,

@@ -2,10 +2,11 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::sync::mpsc::channel;
 use std::time::Duration;
 
-use super::Pending;
 use super::apart::apart;
+use super::{PATIENCE, Pending};
 use holdfast_tests::clock::pause;
 
 const VERSION_BYTES: usize = 150_000;
@@ -20,20 +21,25 @@ pub(crate) fn version(number: u64) -> Vec<u8> {
     bytes
 }
 
-/// Replaces a file by rename, without any fsync, until it is told to stop; the last version that was there on return.
+/// Replaces a file by rename, without any fsync, until that fails; the last version that was there on return. Returns after the first time.
 pub(crate) fn replace(dir: PathBuf) -> Pending<u64> {
-    apart(move || {
+    let (replaced, first) = channel();
+    let pending = apart(move || {
         for number in 1.. {
             let new = dir.join("new");
             let done = fs::write(&new, version(number)).and_then(|()| fs::rename(&new, dir.join("file")));
             if done.is_err() {
                 return number - 1;
             }
+            // Nobody listens after the first.
+            let _ = replaced.send(());
             // Not more than the shortest log holds between the copies of two disks.
             pause(Duration::from_millis(20));
         }
         0
-    })
+    });
+    first.recv_timeout(PATIENCE).expect("a file can be replaced");
+    pending
 }
 
 /// Which version these bytes are, whole and nothing else.

@@ -49,6 +49,13 @@ pub(in super::super) fn forget(store: &Path) {
 }
 
 impl Record {
+    /// When the next one is to begin; never 0.
+    pub(super) fn due(&mut self, unix_ms: u64, every_ms: u64) -> u64 {
+        // A wall clock that was in the future once must not put it off until then.
+        self.began_unix_ms = self.began_unix_ms.min(unix_ms);
+        self.began_unix_ms.saturating_add(every_ms).max(1)
+    }
+
     /// The next one, which begins then.
     pub(super) fn begin(&self, unix_ms: u64) -> Self {
         let has_ended = self.next.is_none() && self.ended_unix_ms > 0;
@@ -116,6 +123,22 @@ mod tests {
             ..next
         };
         assert!(differs.begin(5000).metadata_differ);
+    }
+
+    #[test]
+    fn the_next_is_due_a_day_after_the_last_began_whatever_the_clock_said_then() {
+        const DAY: u64 = 24 * 3_600_000;
+        let every_ms = holdfast_config::Scrub::default().every.as_millis() as u64;
+        assert!(
+            Record::default().due(10 * DAY, every_ms) <= 10 * DAY,
+            "the first at once"
+        );
+        for began in [10 * DAY, 400 * DAY] {
+            let mut record = Record::default().begin(began);
+            for now in [10 * DAY, 11 * DAY - 1, 12 * DAY] {
+                assert_eq!(record.due(now, every_ms), 11 * DAY);
+            }
+        }
     }
 
     #[test]

@@ -140,9 +140,7 @@ pub(in super::super) async fn follow(healer: Arc<Healer>) {
     loop {
         let (is_running, left_ms) = {
             let mut state = scrubber.state();
-            // A wall clock that was in the future once must not put it off until then.
-            state.record.began_unix_ms = state.record.began_unix_ms.min(unix_ms());
-            state.next_unix_ms = state.record.began_unix_ms.saturating_add(every_ms).max(1);
+            state.next_unix_ms = state.record.due(unix_ms(), every_ms);
             let left_ms = state.next_unix_ms.saturating_sub(unix_ms());
             (state.record.next.is_some(), left_ms)
         };
