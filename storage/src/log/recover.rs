@@ -128,14 +128,14 @@ fn sound<F: DiskFile>(
         LogError::Io { path, source, .. } => format!("{path}: {source}"),
         _ => return Err(why),
     };
-    let mut segments = scanner.refused + 1;
+    let mut segments = scanner.suspects();
     while segments < used.len() {
         let mut scanner = Scanner::new(log_id, geometry, &used[segments..]);
         match scanner.scan(trimmed) {
             // What holds no batch has no hard state either.
             Ok(sound) if sound.replay.batch > 0 => return Ok((sound, Some(Passed { segments, why: place }))),
             Ok(_) => break,
-            Err(_) => segments += scanner.refused + 1,
+            Err(_) => segments += scanner.suspects(),
         }
     }
     Err(why)
@@ -185,6 +185,12 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
         self.refuse_batches_after(&end, replay.batch)?;
         replay.refuse_gaps(trimmed)?;
         Ok(Sound { replay, end })
+    }
+
+    /// After a refusal: so many segments to leave out before the next try. The refused one may be sound and only not fit those
+    /// before it, which were given up at an earlier start and wait to be used again; so it is tried as the first one.
+    fn suspects(&self) -> usize {
+        self.refused.max(1)
     }
 
     fn follow(&mut self, replay: &mut Replay) -> Result<End, LogError> {
