@@ -4,6 +4,7 @@
 //! a page or a directory that an unanswered request holds, and no signal ends that wait: the daemon would never end, nor that request.
 
 use crate::connection;
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use std::convert::Infallible;
 use std::io;
 use std::mem::MaybeUninit;
@@ -22,6 +23,9 @@ pub(crate) struct Guard {
 
 impl Guard {
     pub(crate) fn of(connection: u32) -> io::Result<Self> {
+        // For a core dump (a panic, systemd's watchdog) the kernel waits until all threads stand still, with their descriptors open,
+        // even where the limit allows none: the one that waits for a page would never come, and the guard never hear of the end.
+        set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
         let (lives, ended) = channel();
         thread::Builder::new().name("fuse-guard".into()).spawn(move || {
             if let Err(error) = keep(connection, &ended) {

@@ -6,6 +6,7 @@ use holdfast_fuse_mount::{Mounted, Options};
 use holdfast_replicator::api::Failure;
 use holdfast_storage::op::Refusal;
 use rustix::mount::{UnmountFlags, unmount};
+use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, ErrorKind};
 use std::os::unix::fs::FileExt;
@@ -42,6 +43,12 @@ fn a_server_that_is_killed_while_it_waits_for_a_page_ends_and_frees_the_writer()
     if let Some(point) = env::var_os(SERVE) {
         return serve(point.as_ref());
     }
+    ends_by(Signal::KILL);
+    // A panic, or systemd's watchdog.
+    ends_by(Signal::ABORT);
+}
+
+fn ends_by(signal: Signal) {
     let folder = folder();
     let point = folder.path().join("mnt");
     let mut server = Command::new(env::current_exe().unwrap())
@@ -63,11 +70,11 @@ fn a_server_that_is_killed_while_it_waits_for_a_page_ends_and_frees_the_writer()
         {}
     });
     let waited = comes_true(|| has_thread(server.id(), "(fuse-failed) D") && has_thread(server.id(), "(fuse-guard) S"));
-    server.kill().unwrap();
+    kill_process(Pid::from_child(&server), signal).unwrap();
     let ended = comes_true(|| writer.is_finished() && server.try_wait().unwrap().is_some());
     unmount(&point, UnmountFlags::FORCE | UnmountFlags::DETACH).unwrap();
     server.wait().unwrap();
     open_folder(&point);
     assert!(waited, "the server never waited for the page");
-    assert!(ended, "server and writer wait for each other");
+    assert!(ended, "after {signal:?} server and writer wait for each other");
 }
