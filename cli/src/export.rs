@@ -71,7 +71,8 @@ pub fn run(config: &holdfast_config::Config, out: &Path) -> anyhow::Result<()> {
     ))?;
     problems += done.problems;
     if problems > 0 {
-        bail!("with {problems} problems, told above; the other nodes' stores may hold what is damaged here");
+        let problems = crate::words::count(problems, "problem");
+        bail!("the export has {problems}, told above; the other nodes' stores may hold what is damaged here");
     }
     Ok(())
 }

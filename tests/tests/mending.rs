@@ -7,7 +7,7 @@ use std::process::Output;
 
 use crate::common::{
     Appender, PATIENCE, SLACK, assert_records, assert_same, content, lab, ready, seconds, start, stop, wait_logged,
-    wait_other,
+    wait_other, write,
 };
 use bytes::Bytes;
 use holdfast_storage::data::{self, sums};
@@ -124,7 +124,7 @@ fn a_read_that_meets_rot_gets_what_was_written() {
     assert!(is_sound(&active, ino), "its disk has the bytes again");
     let said = notices(&active);
     assert!(
-        said.contains("4 blocks") && said.contains("given back their bytes"),
+        said.contains("4 blocks") && said.contains("given the right bytes back"),
         "{said}"
     );
     assert_same(&lab);
@@ -140,21 +140,41 @@ fn rot_that_nobody_meets_is_mended_too() {
     rot(standby, ino, &[5]);
     let mended = wait_for("the scrub", seconds(150), || Ok(is_sound(standby, ino).then_some(())));
     mended.unwrap_or_else(|error| panic!("{error:#}: {}", notices(standby)));
-    wait_notice(standby, "given back their bytes", true);
-    let shown = wait_for("its result in status", PATIENCE, || {
-        let (output, _) = holdfast(&active, &["status", "--json"]);
-        let status: serde_json::Value = serde_json::from_slice(&output.stdout)?;
-        let mut scrubs = status["nodes"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(|node| &node["scrub"]);
-        Ok(scrubs
-            .any(|scrub| scrub["ended_unix_ms"].is_u64() && scrub["mended"] == 1)
-            .then_some(()))
+    wait_notice(standby, "given the right bytes back", true);
+    wait_scrub(&lab, standby, |scrub| {
+        scrub["ended_unix_ms"].is_u64() && scrub["mended"] == 1
     });
-    shown.unwrap_or_else(|error| panic!("{error:#}: {}", notices(&active)));
     assert_same(&lab);
+}
+
+/// Until status shows the node's scrub like that. The first one begins a minute after its start.
+fn wait_scrub(lab: &Lab, node: &Node, is_so: impl Fn(&serde_json::Value) -> bool) {
+    let shown = wait_for("the scrub in status", seconds(150), || {
+        Ok(is_so(&cluster_status::entry(&lab.status()?, node.name())["scrub"]).then_some(()))
+    });
+    shown.unwrap_or_else(|error| panic!("{error:#}: {}", notices(node)));
+}
+
+/// It was told the figures of a further one that had just begun: "sound".
+#[test]
+fn a_scrub_asked_for_during_the_daily_one_tells_its_own_findings() {
+    let lab = lab(LabOptions::default().set("scrub.mib_s", 1));
+    let active = ready(&lab);
+    let ino = with_file(&lab, &active, "file");
+    let written = write(active.mnt().join("a minute's reading"), vec![7; 60 << 20]);
+    written.within(PATIENCE).expect("writing ends").unwrap();
+    let standby = lab.others(active.name())[0];
+    wait_scrub(&lab, standby, |scrub| scrub["bytes"].as_u64() > Some(1 << 20));
+    // Where the daily one has been.
+    rot(standby, ino, &[5]);
+    let (output, said) = holdfast(standby, &["scrub"]);
+    assert!(
+        output.status.success() && said.contains("1 block damaged, 1 mended"),
+        "{said}"
+    );
+    let status = lab.status().unwrap();
+    let scrub = &cluster_status::entry(&status, standby.name())["scrub"];
+    assert_eq!(scrub["running"], false, "another one has begun: {scrub}");
 }
 
 /// Nobody has what was written: EIO, as long as that is so, and status says why.

@@ -391,7 +391,7 @@ fn of_damage(damage: &Damage) -> Vec<Notice> {
     if damage.mended > 0 {
         found.push(notice(
             format!(
-                "{} on this node's disk had rotted and were given back their bytes by a peer",
+                "{} on this node's disk had rotted, and a peer has given the right bytes back",
                 words::count(damage.mended, "block")
             ),
             "Nothing is lost. Look at the disk's health (`smartctl`): what rots once rots again.",

@@ -350,7 +350,10 @@ async fn verify(
     tracing::error!(
         "the metadata stored here aren't what was applied: the comparison with the others will say whether they differ"
     );
-    shared.handle.correct_digest(mismatch).await.ok_or(HALTED)?;
+    if shared.handle.correct_digest(mismatch).await.is_none() {
+        // It is a finding all the same.
+        tracing::warn!(why = HALTED, "the digest couldn't be corrected");
+    }
     Ok(false)
 }
 

@@ -68,8 +68,7 @@ impl Record {
             unjudged: self.unjudged,
         };
         Self {
-            // Two are never of the same moment.
-            began_unix_ms: unix_ms.max(self.began_unix_ms + 1),
+            began_unix_ms: unix_ms,
             ended_unix_ms: self.ended_unix_ms,
             next: Some(String::new()),
             last: if has_ended { Some(own()) } else { self.last },
@@ -115,7 +114,7 @@ mod tests {
         (record.keys, record.found, record.next, record.ended_unix_ms) = (7, 3, None, 2000);
         let next = record.begin(900);
         let last = next.last.unwrap();
-        assert_eq!((next.began_unix_ms, next.ended_unix_ms, next.keys), (1001, 2000, 0));
+        assert_eq!((next.began_unix_ms, next.ended_unix_ms, next.keys), (900, 2000, 0));
         assert_eq!((last.keys, last.found), (7, 3));
         assert_eq!(next.begin(5000).last, next.last, "broken off, and begun anew");
         let differs = Record {

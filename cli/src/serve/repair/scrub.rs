@@ -15,7 +15,7 @@ use holdfast_storage::scrub::{self, Step};
 use holdfast_storage::types::Ino;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tonic::Status;
 
 /// After a start others have a need of the disk first.
@@ -42,33 +42,26 @@ struct State {
     keys_total: u64,
     next_unix_ms: u64,
     trouble: Option<String>,
-    /// Those who wait for it, and therefore no pace.
-    asking: u64,
-    /// One that isn't under way is to begin.
+    /// Operators, each of whom is told what it came to: by then the record may be that of the next one.
+    waiting: Vec<oneshot::Sender<Scrub>>,
+    /// A new one is to begin, in the place of any that is under way. Only the task changes the record.
     begin_now: bool,
-    /// Scrubs that came to their end since the start.
-    ended: u64,
 }
 
-impl Scrubber {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(in super::super) fn message(&self) -> Scrub {
-        let state = self.state();
-        let record = &state.record;
+impl State {
+    fn message(&self) -> Scrub {
+        let record = &self.record;
         Scrub {
             running: record.next.is_some(),
             began_unix_ms: record.began_unix_ms,
             ended_unix_ms: record.ended_unix_ms,
             keys: record.keys,
-            keys_total: state.keys_total,
+            keys_total: self.keys_total,
             bytes: record.bytes,
             found: record.found,
             mended: record.mended,
-            next_unix_ms: if record.next.is_some() { 0 } else { state.next_unix_ms },
-            trouble: state.trouble.clone().unwrap_or_default(),
+            next_unix_ms: if record.next.is_some() { 0 } else { self.next_unix_ms },
+            trouble: self.trouble.clone().unwrap_or_default(),
             metadata_differ: record.metadata_differ,
             unjudged: record.unjudged,
             last: record.last.map(|last| ScrubResult {
@@ -82,46 +75,68 @@ impl Scrubber {
         }
     }
 
+    /// Somebody waits for it, and therefore it has no pace.
+    fn is_asked(&mut self) -> bool {
+        self.waiting.retain(|operator| !operator.is_closed());
+        !self.waiting.is_empty()
+    }
+
+    /// For who waits: nothing of one that is about to be given up.
+    fn progress(&self) -> Result<ScrubEvent, Status> {
+        match &self.trouble {
+            Some(why) => Err(Status::unavailable(why)),
+            None => Ok(ScrubEvent {
+                scrub: (!self.begin_now).then(|| self.message()),
+                ..ScrubEvent::default()
+            }),
+        }
+    }
+
+    /// Whether one is under way now: the one that was, or a new one if that is asked for or due.
+    fn begin_if_due(&mut self, unix_ms: u64, every_ms: u64) -> bool {
+        self.next_unix_ms = self.record.due(unix_ms, every_ms);
+        let is_due = self.record.next.is_none() && self.next_unix_ms <= unix_ms;
+        if std::mem::take(&mut self.begin_now) || is_due {
+            self.record = self.record.begin(unix_ms);
+        }
+        self.record.next.is_some()
+    }
+}
+
+impl Scrubber {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(in super::super) fn message(&self) -> Scrub {
+        self.state().message()
+    }
+
     /// Until a whole one has ended, which begins now or is another operator's, or nobody listens any more.
     pub(in super::super) async fn run_now(&self, healer: &Healer, events: mpsc::Sender<Result<ScrubEvent, Status>>) {
-        let wanted = {
+        let (tell, mut told) = oneshot::channel();
+        {
             let mut state = self.state();
-            state.asking += 1;
             state.trouble = None;
             // What a paced one has read before doesn't count: it begins anew. Another operator's is joined.
-            let is_running = state.record.next.is_some();
-            if state.asking == 1 && is_running {
-                state.record = state.record.begin(unix_ms());
-            }
-            // One whose operator is still being told of its end is no other.
-            state.begin_now |= state.asking == 1 || !is_running;
-            state.ended + 1
-        };
+            state.begin_now |= !state.is_asked();
+            state.waiting.push(tell);
+        }
         self.now.notify_one();
         loop {
-            let (done, trouble) = {
-                let state = self.state();
-                (state.ended >= wanted, state.trouble.clone())
+            let event = match tokio::time::timeout(TELL_EVERY, &mut told).await {
+                Ok(outcome) => Ok(ScrubEvent {
+                    scrub: Some(outcome.expect("who waits is told")),
+                    damaged: healer.shared().still_damaged(),
+                    done: true,
+                }),
+                Err(_) => self.state().progress(),
             };
-            if let Some(why) = trouble.filter(|_| !done) {
-                let _ = events.send(Err(Status::unavailable(why))).await;
-                break;
+            let goes_on = event.as_ref().is_ok_and(|event| !event.done);
+            if events.send(event).await.is_err() || !goes_on {
+                return;
             }
-            let event = ScrubEvent {
-                scrub: Some(self.message()),
-                damaged: if done {
-                    healer.shared().still_damaged()
-                } else {
-                    Vec::new()
-                },
-                done,
-            };
-            if events.send(Ok(event)).await.is_err() || done {
-                break;
-            }
-            tokio::time::sleep(TELL_EVERY).await;
         }
-        self.state().asking -= 1;
     }
 }
 
@@ -138,23 +153,12 @@ pub(in super::super) async fn follow(healer: Arc<Healer>) {
     }
     let _ = tokio::time::timeout(SETTLE, scrubber.now.notified()).await;
     loop {
-        let (is_running, left_ms) = {
-            let mut state = scrubber.state();
-            state.next_unix_ms = state.record.due(unix_ms(), every_ms);
-            let left_ms = state.next_unix_ms.saturating_sub(unix_ms());
-            (state.record.next.is_some(), left_ms)
-        };
-        if !is_running {
-            let is_due = left_ms == 0 || scrubber.state().begin_now;
-            if !is_due {
-                // Or for another reason: looked at again in any case.
-                let _ = tokio::time::timeout(Duration::from_millis(left_ms), scrubber.now.notified()).await;
-                continue;
-            }
-            let mut state = scrubber.state();
-            state.record = state.record.begin(unix_ms());
+        if !scrubber.state().begin_if_due(unix_ms(), every_ms) {
+            let left_ms = scrubber.state().next_unix_ms.saturating_sub(unix_ms());
+            // Or for another reason: looked at again in any case.
+            let _ = tokio::time::timeout(Duration::from_millis(left_ms), scrubber.now.notified()).await;
+            continue;
         }
-        scrubber.state().begin_now = false;
         match through(&healer).await {
             Ok(()) => scrubber.state().trouble = None,
             Err(error) => {
@@ -184,7 +188,7 @@ async fn save(healer: &Healer) {
     }
 }
 
-/// From where it was to the end.
+/// From where it was to the end, or until a new one is asked for.
 async fn through(healer: &Arc<Healer>) -> Result<(), StoreError> {
     let scrubber = &healer.shared().scrubber;
     let store = healer.shared().handle.store().clone();
@@ -199,24 +203,29 @@ async fn through(healer: &Arc<Healer>) -> Result<(), StoreError> {
         // Gone with this future, when the daemon ends: then there is no rest any more.
         let (_here, gone) = std::sync::mpsc::channel::<()>();
         let pause = move || {
-            if shared.scrubber.state().asking == 0 {
+            if !shared.scrubber.state().is_asked() {
                 let took_ms = boottime_ms().saturating_sub(since);
                 let _ = gone.recv_timeout(rest(0, digest::KEYS_AT_ONCE, rate, took_ms));
             }
             since = boottime_ms();
         };
         match healer.verify_at_pace(pause).await {
-            Ok(as_applied) => scrubber.state().record.metadata_differ |= !as_applied,
+            Ok(true) => {}
+            Ok(false) => {
+                scrubber.state().record.metadata_differ = true;
+                // The digest has been corrected: after a restart this wouldn't be found again.
+                save(healer).await;
+            }
             Err(why) => tracing::warn!(why, "the digest couldn't be verified"),
         }
     }
     loop {
-        let (from, began) = {
+        let from = {
             let state = scrubber.state();
-            (
-                state.record.next.clone().unwrap_or_default(),
-                state.record.began_unix_ms,
-            )
+            if state.begin_now {
+                return Ok(());
+            }
+            state.record.next.clone().unwrap_or_default()
         };
         // Digits of its own making; others begin it anew.
         let from = bytes_of(&from).unwrap_or_default();
@@ -256,8 +265,8 @@ async fn through(healer: &Arc<Healer>) -> Result<(), StoreError> {
         let is_last = next.is_none();
         let asked = {
             let mut state = scrubber.state();
-            // Somebody had it begin anew.
-            if state.record.began_unix_ms != began || state.record.next.is_none() {
+            // Its end would be taken for that of the one that was asked for meanwhile.
+            if state.begin_now {
                 return Ok(());
             }
             let record = &mut state.record;
@@ -271,9 +280,12 @@ async fn through(healer: &Arc<Healer>) -> Result<(), StoreError> {
             if is_last {
                 record.ended_unix_ms = unix_ms();
                 record.last = None;
-                state.ended += 1;
+                for operator in std::mem::take(&mut state.waiting) {
+                    // Fails for one who has gone.
+                    let _ = operator.send(state.message());
+                }
             }
-            state.asking > 0
+            state.is_asked()
         };
         if is_last {
             let Scrub {
