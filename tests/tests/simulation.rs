@@ -8,9 +8,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// About half a minute on two cores.
 const SAMPLE: u64 = 220;
 
-/// Found more in memory than a short log holds, and nodes that nobody could copy a store from. Seeds from before faults were drawn as they are now show
+/// Found more in memory than a short log holds, nodes that nobody could copy a store from, and faults of the simulation itself. Seeds from before faults were drawn as they are now show
 /// nothing of what they found, and are gone.
-const KNOWN: [u64; 6] = [40_004_883, 70_000_492, 90_002_914, 90_007_046, 300_008_939, 510_006_101];
+const KNOWN: [u64; 7] = [
+    40_004_883,
+    70_000_492,
+    90_002_914,
+    90_007_046,
+    300_008_939,
+    510_006_101,
+    1_225_002_258,
+];
 
 fn outcome_of(seed: u64) -> Outcome {
     run(&Options {

@@ -181,6 +181,15 @@ impl Machine {
         self.forget_process(power, random);
     }
 
+    /// Never for less than it is frozen already: its ticks are put off until then, and it would run without them.
+    pub fn freeze_daemon(&mut self, until_us: u64) {
+        self.daemon_frozen_us = self.daemon_frozen_us.max(until_us);
+    }
+
+    pub fn freeze_agent(&mut self, until_us: u64) {
+        self.agent_frozen_us = self.agent_frozen_us.max(until_us);
+    }
+
     /// What is left when its process is gone.
     pub fn forget_process(&mut self, power: bool, random: &mut Random) {
         self.daemon = None;

@@ -88,15 +88,16 @@ impl World {
             }
             Kind::Weather => self.net.change(Weather::drawn(&mut dice)),
             Kind::Heal => self.net.heal(),
-            Kind::FreezeDaemon => self.machines[any as usize - 1].daemon_frozen_us = now_us + pause,
+            Kind::FreezeDaemon => self.machines[any as usize - 1].freeze_daemon(now_us + pause),
             Kind::FreezeAgent => {
                 let id = self.active_or(any);
-                self.machines[id as usize - 1].agent_frozen_us = now_us + pause;
+                self.machines[id as usize - 1].freeze_agent(now_us + pause);
             }
             Kind::FreezeNode => {
                 let id = if dice.chance(500) { self.active_or(any) } else { any };
                 let machine = &mut self.machines[id as usize - 1];
-                (machine.daemon_frozen_us, machine.agent_frozen_us) = (now_us + pause, now_us + pause);
+                machine.freeze_daemon(now_us + pause);
+                machine.freeze_agent(now_us + pause);
             }
             Kind::KillAgent => {
                 self.kill_agent(any);

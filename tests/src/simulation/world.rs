@@ -209,7 +209,7 @@ impl World {
                 self.tell(&format!("n{id} is cut off"));
             }
             What::AgentFails(id, Some(until_us)) if !self.calm => {
-                self.machines[id as usize - 1].agent_frozen_us = until_us;
+                self.machines[id as usize - 1].freeze_agent(until_us);
                 self.tell(&format!("n{id}'s agent hangs"));
             }
             What::AgentFails(id, None) if !self.calm => {
