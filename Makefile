@@ -3,7 +3,7 @@
 help:
 	@echo "make demo    three nodes on this machine, a crash, a cut and a switch under load, then the reckoning (root)"
 	@echo "make evening  a carrier's evening: 1,000 calls recorded at once, PostgreSQL, NATS and a log on one mount, a crash in the middle; how long the calls' writes took, then the reckoning (CALLS=n, MINUTES=n; root)"
-	@echo "make soak    the demo's load under random faults for an hour (MINUTES=n, SEED=n), the reckoning, then make evening, make pjdfstest, make kernel, make torture, make crash, make power with 300 cuts, make checks, make catch-up, make many, make sim with 10,000 seeds, make mutations, make fuzz and make properties, whatever those before have found (STEPS=\"faults sim\" for some; root)"
+	@echo "make soak    the demo's load under random faults for an hour (MINUTES=n, SEED=n), the reckoning, then make evening, make pjdfstest, make kernel, make torture, make crash, make power with 300 cuts, make checks, make catch-up with 10 GiB, make digest, make many, make sim with 10,000 seeds, make mutations, make fuzz and make properties, whatever those before have found (STEPS=\"faults sim\" for some; root)"
 	@echo "make sim     the whole product simulated in one thread under a virtual clock: a thousand seeds full of faults, others each time (SEEDS=n, FROM=n; SEED=n for one)"
 	@echo "make mutations  deliberate bugs, one after the other: does make sim find each (SEEDS=n)"
 	@echo "make pjdfstest  the 8,827 POSIX checks of pjdfstest on a mount with three live nodes (SUITE=folder of a checkout; else it is cloned; root)"

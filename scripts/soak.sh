@@ -2,7 +2,7 @@
 # Every long test, one after the other, whatever the ones before it have found; ends with a table. It takes hours.
 #   STEPS="faults torture"  those alone
 #   MINUTES=60 SEED=n       of random faults, and of `torture`
-#   CYCLES=200 CUTS=300 FILES=10000000 OPEN=1000000 SUITE=folder    as with each test's own command
+#   CYCLES=200 CUTS=300 MIB=10240 FILES=10000000 OPEN=1000000 SUITE=folder    as with each test's own command
 set -uo pipefail
 cd "$(dirname "$0")/.."
 
@@ -15,14 +15,15 @@ declare -A steps=(
     [crash]="scripts/crash.sh ${CYCLES:-200} ${SEED:-}"
     [power]="scripts/power.sh ${CUTS:-300} ${SEED:-}"
     [checks]="scripts/checks.sh $MINUTES"
-    [catch-up]="scripts/catch-up.sh"
+    [catch-up]="scripts/catch-up.sh --mib ${MIB:-10240}"
+    [digest]="scripts/digest.sh --rounds 10"
     [many]="scripts/many.sh --files ${FILES:-10000000} --open ${OPEN:-1000000}"
     [sim]="env SEED= SEEDS=10000 scripts/sim.sh"
     [mutations]="scripts/mutations.sh"
     [fuzz]="env SEED= SECONDS_EACH=120 scripts/fuzz.sh"
     [properties]="scripts/properties.sh"
 )
-read -ra wanted <<<"${STEPS:-faults evening pjdfstest kernel torture crash power checks catch-up many sim mutations fuzz properties}"
+read -ra wanted <<<"${STEPS:-faults evening pjdfstest kernel torture crash power checks catch-up digest many sim mutations fuzz properties}"
 for name in "${wanted[@]}"; do
     [[ -n ${steps[$name]:-} ]] || { echo "soak: there is no step $name, only: ${!steps[*]}" >&2; exit 2; }
 done

@@ -11,6 +11,7 @@ use std::time::Duration;
 use crate::common::classes::{CLASSES, directory_of};
 use crate::common::disks::Disks;
 use crate::common::{Held, PATIENCE, Pending, assert_same, content, lab, ready, start, wait_other, write};
+use holdfast_tests::clock::pause;
 use holdfast_tests::lab::{LabOptions, Node};
 use rustix::fs::lgetxattr;
 
@@ -160,6 +161,18 @@ fn closing_and_writing_wait_for_disks_where_the_class_says_so() {
     for synced in &synced {
         assert!(synced.within(PATIENCE).expect("fsync returns"));
     }
+
+    // The time alone: a few bytes, and a few more right after their second.
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    let frozen = [0, 1].map(|at| disks.of(standbys[at].name()).freeze());
+    let early = logs[0].write_at(&LINES[..10], 0).within(SOON);
+    assert!(matches!(early, Some(Ok(_))), "a log waits for a disk: {early:?}");
+    pause(Duration::from_millis(1050));
+    let late = logs[1].write_at(&LINES[..10], 0);
+    let outcome = late.within(Duration::from_millis(300));
+    assert!(outcome.is_none(), "logs more than a second ahead: {outcome:?}");
+    drop(frozen);
+    late.within(PATIENCE).expect("the write returns").unwrap();
 
     // The amount alone: quicker than a second.
     lab.wait_all_up_to_date(PATIENCE).unwrap();

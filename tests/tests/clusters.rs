@@ -17,6 +17,7 @@ mod full_disks;
 mod import;
 mod lab;
 mod log_rot;
+mod many;
 mod mending;
 mod nodes;
 mod posix;

@@ -64,8 +64,8 @@ fn store_in_a_mapping(file: &File, then: impl FnOnce(*mut c_void) -> io::Result<
     }
 }
 
-/// Every call that promises two disks, whatever the class.
-const DURABLE: [(&str, Call); 7] = [
+/// Every call that promises two disks for bytes, whatever the class.
+const BYTES: [(&str, Call); 5] = [
     ("fsync", |dir| {
         let file = open(dir)?;
         file.write_all_at(b"new", 0)?;
@@ -83,6 +83,10 @@ const DURABLE: [(&str, Call); 7] = [
         // SAFETY: the mapping is there until this has returned.
         store_in_a_mapping(&file, |at| Ok(unsafe { msync(at, 4096, MsyncFlags::SYNC) }?))
     }),
+];
+
+/// And for names.
+const NAMES: [(&str, Call); 2] = [
     ("fsync of a directory", |dir| {
         fs::create_dir(dir.join("dir/new"))?;
         File::open(dir.join("dir"))?.sync_all()
@@ -249,22 +253,26 @@ fn no_sync_of_any_kind_returns_before_a_second_disk_has_it_in_any_class() {
     let disks = Disks::ext4([900; 3]);
     let lab = lab(disks.options().set("mount.request_deadline_ms", 20_000));
     let active = ready(&lab);
-    let mut prepared = prepare(&active, &DURABLE);
+    let mut bytes = prepare(&active, &BYTES);
     if is_sync_passed_on() {
-        prepared.extend(prepare(&active, &WHOLE));
+        bytes.extend(prepare(&active, &WHOLE));
         // Else the machine's other file systems would hold `sync` for long enough.
         rustix::fs::sync();
     }
     let changes = prepare(&active, &CHANGES).into_iter();
-    prepared.extend(changes.filter(|(name, _, _)| name.ends_with("durable")));
-    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    let mut names = prepare(&active, &NAMES);
+    names.extend(changes.filter(|(name, _, _)| name.ends_with("durable")));
     let standbys: Vec<_> = lab.others(active.name()).into_iter().cloned().collect();
-    let frozen = [0, 1].map(|at| disks.of(standbys[at].name()).freeze());
-    let calls = call_all(prepared);
-    pause(HELD);
-    assert_held(&calls);
-    drop(frozen);
-    assert_all_succeed(&lab, calls);
+    // One after the other: each sync waits for all names, so a single new one would hold it whether it minds its bytes or not.
+    for prepared in [bytes, names] {
+        lab.wait_all_up_to_date(PATIENCE).unwrap();
+        let frozen = [0, 1].map(|at| disks.of(standbys[at].name()).freeze());
+        let calls = call_all(prepared);
+        pause(HELD);
+        assert_held(&calls);
+        drop(frozen);
+        assert_all_succeed(&lab, calls);
+    }
     assert_same(&lab);
 }
 
@@ -272,6 +280,7 @@ fn no_sync_of_any_kind_returns_before_a_second_disk_has_it_in_any_class() {
 fn no_change_returns_before_a_second_node_has_it_where_the_class_says_so() {
     let options = LabOptions::default()
         .set("mount.request_deadline_ms", 20_000)
+        .set("timers.election_ticks", 40)
         .set("timers.grace_ms", 15_000);
     let lab = lab(options);
     let active = ready(&lab);
@@ -284,9 +293,11 @@ fn no_change_returns_before_a_second_node_has_it_where_the_class_says_so() {
         standby.pause().unwrap();
     }
     let began = holdfast_tests::clock::now();
-    let mut free = call_all(free);
+    // These first: 100 ms after one of the others was answered every change waits, whatever its class.
     let waiting = call_all(waiting);
-    pause(Duration::from_millis(300));
+    pause(Duration::from_millis(150));
+    let mut free = call_all(free);
+    pause(Duration::from_millis(400));
     assert_held(&waiting);
     // So it was the class that held the others, and not the end of the lease.
     let before = free.len();

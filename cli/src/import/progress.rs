@@ -80,3 +80,19 @@ impl Progress {
         )
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_line_says_how_far_it_is_how_long_it_takes_and_where() {
+        let (progress, path) = (Progress::new(4_000_000, 4), Path::new("pbx/call.wav"));
+        progress.bytes(1_000_000, path);
+        progress.inode(path);
+        let line = progress.line(Duration::from_secs(10), path);
+        assert!(line.starts_with("[######..................]  25 %"), "{line}");
+        assert!(line.contains("1 of 4 inodes"), "{line}");
+        assert!(line.ends_with("about 30 s left  pbx/call.wav"), "{line}");
+    }
+}

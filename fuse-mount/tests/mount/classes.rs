@@ -146,6 +146,13 @@ fn each_class_waits_for_what_it_promises() {
         assert_eq!(fs.backend.waits().last(), Some(&write), "a write in {directory}");
         file.set_len(9).unwrap();
         assert_eq!(fs.backend.waits().last(), Some(&write), "a truncation in {directory}");
+        let beside = |name| fs.path(directory).join(name);
+        fs::hard_link(&path, beside("b")).unwrap();
+        assert_eq!(fs.backend.waits().last(), Some(&write), "a link in {directory}");
+        fs::rename(beside("b"), beside("c")).unwrap();
+        assert_eq!(fs.backend.waits().last(), Some(&write), "a rename in {directory}");
+        std::os::unix::fs::symlink("a", beside("d")).unwrap();
+        assert_eq!(fs.backend.waits().last(), Some(&write), "a symlink in {directory}");
         let before = fs.backend.syncs();
         file.sync_all().unwrap();
         assert!(fs.backend.syncs() > before, "fsync in {directory}");

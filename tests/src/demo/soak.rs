@@ -130,7 +130,7 @@ impl Soak<'_> {
             .collect();
         say(
             self.began,
-            &format!("{}; memory: {}", outcome.said.trim(), resident.join(", ")),
+            &format!("the replicas are the same; memory: {}", resident.join(", ")),
         );
         Ok(())
     }

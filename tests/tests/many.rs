@@ -1,0 +1,14 @@
+//! `make many` in small: files that are all open at once, within the daemons' memory, through a failover and a check.
+
+use std::process::Command;
+
+use crate::common::seconds;
+use holdfast_tests::process::run_ok;
+
+#[test]
+fn twenty_thousand_open_files_go_through_a_failover() {
+    let mut many = Command::new(env!("CARGO_BIN_EXE_holdfast-bench"));
+    many.args(["many", "--files", "20000", "--open", "20000"]);
+    let said = run_ok(&mut many, seconds(400)).unwrap();
+    assert!(said.contains("memory with them open, active node"), "{said}");
+}
