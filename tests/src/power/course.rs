@@ -183,13 +183,13 @@ impl Run<'_> {
         self.put_in_order()?;
         pause(Duration::from_millis(self.random.random_range(0..100)));
         let (transactions, totals) = (self.client.acks().len(), self.ledger.totals());
-        let (struck, gone) = {
+        let struck = {
             let _step = self.interrupt.step()?;
             cut.strike(self.lab, &mut self.random)?
         };
         pause(cut.off);
         let back = if cut.leaves_a_majority() {
-            let first = self.first_commit_after(gone)? + (gone - struck);
+            let first = self.first_commit_after(struck.silent)? + (struck.silent - struck.began);
             cut.end(self.lab, self.interrupt)?;
             self.figures.note(&cut, first);
             first
@@ -198,7 +198,7 @@ impl Run<'_> {
             self.read_notes()?;
             self.ledger.excuse_received();
             let back = now();
-            self.nothing_acknowledged(gone, back)?;
+            self.nothing_acknowledged(struck.gone, back)?;
             let returned = cut.end(self.lab, self.interrupt)?;
             let first = self.first_commit_after(returned)?;
             self.figures.note(&cut, first);

@@ -27,6 +27,15 @@ pub struct Cut {
     pub late: Duration,
 }
 
+/// The moments of a cut.
+pub struct Struck {
+    pub began: Instant,
+    /// Cables and disks are gone.
+    pub silent: Instant,
+    /// And the processes. That can be seconds later, for one that waits in its own mount and whose guard has died with it.
+    pub gone: Instant,
+}
+
 impl Cut {
     /// Of one node it is the active one as often as both others together.
     pub fn draw(random: &mut StdRng, names: &[String], active: &str) -> Self {
@@ -84,9 +93,7 @@ impl Cut {
 
     /// Power goes. First the cables: nothing that a node says while it dies is heard. Then its disk, in the midst of
     /// whatever it is doing. Its processes last: until then nothing that they can still do reaches anyone.
-    ///
-    /// Returns the moment before the first, and the one after which no node is there any more.
-    pub fn strike(&self, lab: &Lab, random: &mut StdRng) -> Result<(Instant, Instant)> {
+    pub fn strike(&self, lab: &Lab, random: &mut StdRng) -> Result<Struck> {
         let began = now();
         lab.cut_together(&self.nodes)?;
         for (name, cache) in self.nodes.iter().zip(&self.caches) {
@@ -94,10 +101,12 @@ impl Cut {
                 .cut(*cache, random)
                 .with_context(|| format!("cutting the power of {name}"))?;
         }
+        let silent = now();
         for name in &self.nodes {
             lab.find(name)?.kill()?;
         }
-        Ok((began, now()))
+        let gone = now();
+        Ok(Struck { began, silent, gone })
     }
 
     /// Power is back, for all but the last if that one is late. Returns the moment.
