@@ -53,7 +53,7 @@ pub struct Receiver {
     pub target: Target<FaultyDisk, SimMeta>,
     pub identity: Identity,
     pub session: Option<Session>,
-    /// Files of which the source had blocks that it couldn't read, or that didn't fit their checksums.
+    /// Files of which the source had blocks that it couldn't read, or that didn't fit their checksums; and those that rotted here meanwhile.
     pub damaged: BTreeSet<Ino>,
 }
 

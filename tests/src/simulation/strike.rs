@@ -344,6 +344,10 @@ impl World {
             return None;
         }
         self.is_damaged(id, ino);
+        // A copy reads the files here at its beginning alone: what rots later is still rotten at its end.
+        if let Some(receiver) = self.machines[id as usize - 1].receiver_mut() {
+            receiver.damaged.insert(ino);
+        }
         self.struck(Kind::Rot);
         self.tell(&format!("n{id}: byte {offset} of inode {ino} rots"));
         let block = (ino, offset / BLOCK);
