@@ -99,6 +99,31 @@ fn a_checkpoint_whose_sync_failed_does_not_count_after_a_restart() {
     assert!(refused > 20, "{refused}");
 }
 
+/// Redo finds the file as short as it should be, in the page cache.
+#[test]
+fn a_cut_whose_sync_failed_is_done_again() {
+    let disk = SimDisk::new();
+    let mut node = four_blocks(&disk);
+    let set = SetAttr {
+        size: Some(100),
+        ..SetAttr::default()
+    };
+    node.propose(at(2), &Op::SetAttr { ino: FILE, set }).expect("cuts");
+    settle(&mut node);
+    disk.fail_sync_after(0);
+    assert!(node.checkpoint().is_err());
+    let meta = node.meta.clone();
+    drop(node);
+    let mut node = Node::open(disk.clone(), meta.clone()).expect("opens");
+    settle(&mut node);
+    node.checkpoint().expect("checkpoints");
+    drop(node);
+    disk.crash(1);
+    meta.crash(1);
+    let node = Node::open(disk, meta).expect("opens");
+    assert_eq!(node.store.read(FILE, 0, 100).expect("is sound"), vec![b'w'; 100]);
+}
+
 fn is_rot(read: &Result<bytes::Bytes, ReadError>, block: u64) -> bool {
     matches!(read, Err(ReadError::Store(StoreError::Rot { ino: FILE, offset })) if *offset == block * BLOCK)
 }

@@ -220,7 +220,8 @@ impl<D: Disk> DataFiles<D> {
             return Ok(());
         };
         let path = path(ino);
-        if file.len().map_err(StoreError::disk("reading the length of", &path))? > len {
+        // Also one that has this length: after a sync that failed, redo sees a cut that the disk never got.
+        if file.len().map_err(StoreError::disk("reading the length of", &path))? >= len {
             file.set_len(len).map_err(StoreError::disk("truncating", &path))?;
             self.changed(ino, file);
         }
