@@ -3,6 +3,7 @@
 //! One owner steps it: the daemon's loop or the simulator. Events come in, `Output` comes out. The order
 //! "persist, then send" is kept here: what must follow a sync is held until `persisted` says that it is done.
 
+mod catch_up;
 mod election;
 mod facts;
 mod join;
@@ -18,7 +19,7 @@ pub use standby::Unfit;
 
 use crate::forgetful::{Forgetful, Permission};
 use crate::lease::{Lease, Timing};
-use crate::memory_log::{MemoryLog, OldEntries, Unread, Wanted};
+use crate::memory_log::{MemoryLog, OldEntries, Wanted};
 use crate::wire::PeerMessage;
 use bytes::Bytes;
 use holdfast_proto::stream;
@@ -149,6 +150,7 @@ pub struct Core<O: OldEntries> {
     committed_at_ms: u64,
     /// Reading the log for a peer has failed there: whoever needs what is before it gets a copy.
     unreadable_at: u64,
+    throttle: catch_up::Throttle,
     /// Last index that a role of this reign left behind when it ended: the next one plans on what it did.
     left_at: u64,
     transfer: Option<Transfer>,
@@ -244,6 +246,7 @@ impl<O: OldEntries> Core<O> {
             committed_then: 0,
             committed_at_ms: 0,
             unreadable_at: 0,
+            throttle: catch_up::Throttle::default(),
             left_at: 0,
             transfer: None,
             asked_to_lead: 0,
@@ -425,34 +428,6 @@ impl<O: OldEntries> Core<O> {
         if self.node.store().bytes_after(self.applied) > UNAPPLIED_MAX {
             let (handed_out, spread) = (self.node.store().handed_out.min(self.durable()), self.spread());
             self.node.mut_store().release(handed_out, spread);
-        }
-    }
-
-    /// Every peer that answers this leader holds the entries up to here; to a follower all others are the leader's care.
-    fn spread(&self) -> u64 {
-        if !self.is_leader() {
-            return u64::MAX;
-        }
-        let here = self
-            .peers
-            .iter()
-            .filter(|(_, peer)| peer.heard_ms + HERE_MS >= self.now_ms);
-        let matched = |(id, _): (&u64, _)| self.node.raft.prs().get(*id).map_or(0, |progress| progress.matched);
-        here.map(matched).min().unwrap_or(u64::MAX)
-    }
-
-    /// What `Output::fetch` asked for was read.
-    pub fn fetched(&mut self, wanted: Wanted, read: Result<Vec<Entry>, Unread>) {
-        if matches!(read, Err(Unread::Failed(_))) {
-            self.unreadable_at = self.unreadable_at.max(wanted.low);
-        }
-        let entries = read.unwrap_or_default();
-        let unread = entries.is_empty();
-        self.node.mut_store().put_fetched(wanted.low, entries);
-        // What couldn't be read is asked for again with the peer's next answer, not at once and for ever.
-        if !unread {
-            self.node.on_entries_fetched(wanted.context);
-            self.node.mut_store().end_fetched();
         }
     }
 

@@ -71,9 +71,7 @@ pub fn from_raft(entry: &Entry) -> LogEntry {
     }
 }
 
-/// Bytes of a catch-up read: several messages.
-const FETCH_BYTES: usize = 4 << 20;
-/// Of a read that the loop waits for.
+/// Bytes of a read that the loop waits for.
 const REDO_BYTES: usize = 1 << 20;
 /// Bytes of applied entries that no peer lacks, kept in memory. Few, for memory that is used again at once is still in the
 /// processor's cache.
@@ -117,7 +115,32 @@ pub struct MemoryLog<O> {
 pub struct Wanted {
     pub low: u64,
     pub high: u64,
+    pub portion: Portion,
     pub context: GetEntriesContext,
+}
+
+/// How much of them, and when.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Portion {
+    /// At most, but one entry at least.
+    pub bytes: usize,
+    /// To be waited before.
+    pub rest_ms: u64,
+}
+
+impl Portion {
+    /// Several messages, at once.
+    pub const FULL: Self = Self {
+        bytes: 4 << 20,
+        rest_ms: 0,
+    };
+}
+
+impl Wanted {
+    /// Runs off the loop.
+    pub fn read(&self, old: &impl OldEntries) -> Result<Vec<Entry>, Unread> {
+        fetch(old, self.low, self.high, self.portion.bytes)
+    }
 }
 
 /// As the log on disk has it; it isn't asked for what is before all.
@@ -248,6 +271,11 @@ impl<O: OldEntries> MemoryLog<O> {
         self.bytes
     }
 
+    /// Of all entries since the start that weren't replaced.
+    pub fn appended_bytes(&self) -> u64 {
+        self.appended.log
+    }
+
     /// Remembers where in the bytes an entry begins, `MARKS` times at most.
     fn mark(&mut self, index: u64) {
         let is_far =
@@ -263,6 +291,15 @@ impl<O: OldEntries> MemoryLog<O> {
     /// About how many bytes the entries behind `index` have. Those from before the start are guessed.
     pub fn bytes_after(&self, index: u64) -> u64 {
         self.after(index, |tally| tally.log)
+    }
+
+    /// About how many bytes of entries from this one on would have to be read from the disk.
+    pub fn bytes_released_from(&self, index: u64) -> u64 {
+        if index >= self.first {
+            return 0;
+        }
+        self.bytes_after(index.saturating_sub(1))
+            .saturating_sub(self.bytes as u64)
     }
 
     /// About how many they take when they are applied.
@@ -292,6 +329,11 @@ impl<O: OldEntries> MemoryLog<O> {
         self.fetched.replace(entries);
     }
 
+    /// The first of them that hasn't been taken.
+    pub fn next_fetched(&self) -> Option<u64> {
+        self.fetched.borrow().first().map(|entry| entry.index)
+    }
+
     pub fn end_fetched(&mut self) {
         self.fetched.get_mut().clear();
     }
@@ -311,9 +353,8 @@ impl<O: OldEntries> MemoryLog<O> {
     }
 }
 
-/// Reads what a peer wants; runs off the loop.
-pub fn fetch(old: &impl OldEntries, low: u64, high: u64, max_bytes: usize) -> Result<Vec<Entry>, Unread> {
-    let read = old.read(LogIndex(low), LogIndex(high), max_bytes.min(FETCH_BYTES))?;
+fn fetch(old: &impl OldEntries, low: u64, high: u64, max_bytes: usize) -> Result<Vec<Entry>, Unread> {
+    let read = old.read(LogIndex(low), LogIndex(high), max_bytes)?;
     Ok(read.into_iter().map(to_raft).collect())
 }
 
@@ -362,6 +403,7 @@ impl<O: OldEntries> Storage for MemoryLog<O> {
                 self.wanted.borrow_mut().push(Wanted {
                     low,
                     high: high.min(self.first),
+                    portion: Portion::FULL,
                     context,
                 });
             }

@@ -38,7 +38,7 @@ impl<O: OldEntries> Core<O> {
             self.node.mut_store().handed_out = last.index.0;
         }
         self.release_unapplied();
-        out.fetch = self.node.mut_store().take_wanted();
+        out.fetch = self.take_wanted();
         out.broken = self.node.store().broken();
         self.send_state(&mut out);
         out

@@ -3,7 +3,7 @@
 
 use super::{ThreadEvent, ToLoop};
 use crate::disk_health::DiskHealth;
-use crate::memory_log::{self, Unread, Wanted};
+use crate::memory_log::{Unread, Wanted};
 use holdfast_storage::RealStore;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::chain;
@@ -11,6 +11,7 @@ use holdfast_storage::key::Key;
 use holdfast_storage::log::LogReader;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
+use std::time::Duration;
 
 /// For a request that the loop keeps under this number: it has a deadline, and this disk may have none.
 pub(crate) struct KeysWanted {
@@ -51,8 +52,12 @@ impl EntriesThread {
     /// Until the loop hangs up.
     pub(crate) fn run(self) {
         while let Ok(wanted) = self.work.recv() {
-            let read = || memory_log::fetch(&self.reader, wanted.low, wanted.high, usize::MAX);
-            let read = self.health.reading(read);
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "nothing is waited for: the time is the clients'"
+            )]
+            std::thread::sleep(Duration::from_millis(wanted.portion.rest_ms));
+            let read = self.health.reading(|| wanted.read(&self.reader));
             if let Err(Unread::Failed(why)) = &read {
                 self.health.unreadable(why.clone());
             }

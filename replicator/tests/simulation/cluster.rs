@@ -8,7 +8,7 @@ use bytes::Bytes;
 use holdfast_proto::stream;
 use holdfast_replicator::core::Output;
 use holdfast_replicator::lease::Timing;
-use holdfast_replicator::memory_log::{self, Wanted};
+use holdfast_replicator::memory_log::Wanted;
 use holdfast_replicator::wire::PeerMessage;
 use holdfast_storage::types::LogIndex;
 use std::collections::BTreeMap;
@@ -373,7 +373,7 @@ impl Cluster {
             }
             Event::Fetched { wanted } => {
                 running.fetching -= 1;
-                let read = memory_log::fetch(&node.disk.reader(), wanted.low, wanted.high, usize::MAX);
+                let read = wanted.read(&node.disk.reader());
                 running.core.fetched(wanted, read);
             }
             Event::Client => self.client(id),
@@ -449,7 +449,7 @@ impl Cluster {
                 running.fetching += 1;
                 assert!(running.fetching <= FETCHES_MAX, "reads of old entries pile up");
             }
-            let at = now_us + self.random.between(100, 20_000);
+            let at = now_us + 1000 * wanted.portion.rest_ms + self.random.between(100, 20_000);
             self.schedule(at, id, Event::Fetched { wanted });
         }
         if let Some(last) = output.committed.last() {

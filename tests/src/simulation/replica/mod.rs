@@ -34,7 +34,7 @@ use holdfast_replicator::disk_health::DiskTrouble;
 use holdfast_replicator::fitness::{Fitness, PLANNED};
 use holdfast_replicator::gather::Gather;
 use holdfast_replicator::handover::{HandOver, Step};
-use holdfast_replicator::memory_log::{self, Unread};
+use holdfast_replicator::memory_log::Unread;
 use holdfast_replicator::pins::Pins;
 use holdfast_replicator::roles::{Reign, Role};
 use holdfast_replicator::sequencer::{Propose, Sequencer, Submitted};
@@ -303,7 +303,7 @@ impl Replica {
             Event::LookForCheckpoint => self.look_for_checkpoint(turn),
             Event::CheckpointDone => self.checkpoint_done(turn),
             Event::Entries(wanted) => {
-                let read = memory_log::fetch(&self.reader, wanted.low, wanted.high, usize::MAX);
+                let read = wanted.read(&self.reader);
                 self.unreadable |= matches!(read, Err(Unread::Failed(_)));
                 self.core.fetched(wanted, read);
             }

@@ -87,7 +87,7 @@ impl Replica {
         turn.committed.extend(output.committed.iter().cloned());
         self.unapplied.push(output.committed, turn.now_ms);
         for wanted in output.fetch {
-            let takes = turn.random.between(100, 20_000);
+            let takes = 1000 * wanted.portion.rest_ms + turn.random.between(100, 20_000);
             turn.later.push((takes, Event::Entries(wanted)));
         }
         if let Some(why) = output.broken {
