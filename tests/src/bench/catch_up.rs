@@ -12,6 +12,7 @@ use clap::Args;
 use holdfast_storage::disk::aligned::AlignedBuf;
 use rustix::fs::{Mode, OFlags, XattrFlags, setxattr};
 
+use super::aside::{self, Aside};
 use super::figures::{Figure, Laps, megabytes};
 use super::files::Recorders;
 use super::report::{HOLDFAST, Report};
@@ -23,8 +24,8 @@ const MIB: usize = 1 << 20;
 const CHANGED_MIB: usize = 64;
 /// Of the second lab: changes soon outrun it.
 const SHORT_LOG_MIB: u64 = 64;
-/// It still has these.
-const MISSED_MIB: usize = 24;
+/// Of the first lab's log, which is 1 GiB long.
+const MISSED_MIB: usize = 256;
 const LIMIT: Duration = Duration::from_secs(300);
 /// As a check reads.
 const READ_AT_ONCE: usize = 4 * MIB;
@@ -44,6 +45,19 @@ pub struct CatchUp {
     /// Only what recordings notice.
     #[arg(long)]
     recordings: bool,
+    /// The node that comes back competes with the recordings for this machine's processors, which it doesn't where the nodes are three machines.
+    #[arg(long)]
+    equal_share: bool,
+}
+
+/// What goes on beside the recordings.
+enum Phase {
+    Alone,
+    /// A node comes back.
+    Return,
+    Check,
+    /// A node is killed, and what it misses is written: counted as alone, that would flatter every ratio.
+    Preparing,
 }
 
 struct Measured(Report);
@@ -52,6 +66,19 @@ impl Measured {
     fn add(&mut self, figure: Figure) {
         say(HOLDFAST, &figure);
         self.0.add(HOLDFAST, figure);
+    }
+
+    /// The writes of recordings beside something, and without it.
+    fn beside(&mut self, what: &str, with: &Laps, without: &Laps) {
+        for (name, part) in [("median", 0.5), ("p99", 0.99)] {
+            for (how, laps) in [("without", without), ("beside", with)] {
+                let row = format!("a recording's write {how} {what}, {name}");
+                self.add(Figure::less(row.leak(), "µs", laps.quantile(part)));
+            }
+        }
+        let ratio = with.quantile(0.99) / without.quantile(0.99);
+        let row = format!("p99 beside {what} to p99 without");
+        self.add(Figure::less(row.leak(), "×", ratio));
     }
 }
 
@@ -104,42 +131,13 @@ fn back(lab: &Lab, node: &Node) -> Result<f64> {
     Ok(began.elapsed().as_secs_f64())
 }
 
-/// As on a machine of its own, which has processors that the PBX's machine doesn't miss: it gets here what the other two nodes and the load leave.
-fn back_aside(lab: &Lab, node: &Node) -> Result<f64> {
-    let began = now();
-    node.start()?;
-    schedule(node, libc::SCHED_IDLE)?;
-    lab.wait_all_up_to_date(LIMIT)?;
-    let took = began.elapsed().as_secs_f64();
-    schedule(node, libc::SCHED_OTHER)?;
-    Ok(took)
-}
-
-/// All threads of the node's daemon. What one of them starts later has its policy.
-fn schedule(node: &Node, policy: i32) -> Result<()> {
-    let daemon = node.daemon("holdfast").context("its daemon has ended")?;
-    let parameter = libc::sched_param { sched_priority: 0 };
-    // Again for those that were started meanwhile.
-    for _ in 0..2 {
-        for thread in fs::read_dir(format!("/proc/{}/task", daemon.id.pid))? {
-            if let Some(thread) = thread?.file_name().to_str().and_then(|name| name.parse().ok()) {
-                // SAFETY: takes numbers and a structure that outlives the call. A thread that has ended is none to schedule.
-                unsafe { libc::sched_setscheduler(thread, policy, &raw const parameter) };
-            }
-        }
-    }
-    Ok(())
-}
-
 impl CatchUp {
     /// # Errors
     /// A node doesn't come back, or only by much more than what changed, or the replicas differ.
     pub fn run(&self, dir: &Path) -> Result<Report> {
         println!("three nodes in network namespaces of this machine");
         let mut measured = Measured(Report::default());
-        if !self.recordings {
-            self.by_log(dir, &mut measured)?;
-        }
+        self.by_log(dir, &mut measured)?;
 
         println!("a log of {SHORT_LOG_MIB} MiB, a store of {} MiB", self.mib);
         let lab = Lab::up(LabOptions {
@@ -170,9 +168,12 @@ impl CatchUp {
             ..LabOptions::default()
         })?;
         lab.wait_ready(LIMIT)?;
-        for round in 0..u64::from(self.rounds) {
-            by_the_log(&lab, round, measured)?;
+        if !self.recordings {
+            for round in 0..u64::from(self.rounds) {
+                by_the_log(&lab, round, measured)?;
+            }
         }
+        self.by_log_under_load(&lab, measured)?;
         same(&lab)?;
         lab.down(false)
     }
@@ -239,81 +240,86 @@ impl CatchUp {
         Ok(())
     }
 
-    /// A standby that missed something, a new disk, then checks, while 200 calls are recorded at their own pace.
-    fn under_load(&self, lab: &Lab, active: &str, measured: &mut Measured) -> Result<()> {
-        println!(
-            "200 calls are recorded at their pace: alone, beside a standby that comes back by the log, beside a copy, and beside a check"
-        );
-        let calls = lab.node(active).mnt().join("calls");
-        fs::create_dir(&calls)?;
-        setxattr(&calls, "holdfast.class", b"recordings", XattrFlags::empty())?;
-        let lost = lab.others(active)[0];
-        let (phase, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
-        let recorders = Recorders::new(&calls)?;
-        let (laps, copies) = std::thread::scope(|scope| {
-            let recording = scope.spawn(|| recorders.run(&phase, &stop));
-            let beside = || -> Result<Vec<f64>> {
-                let mut copies = Vec::new();
-                for round in 0..u64::from(self.rounds) {
-                    lost.kill()?;
-                    write(&lab.node(active).mnt().join("missed"), MISSED_MIB, round << 8 | 2)?;
-                    pause(QUIET / 4);
-                    phase.store(3, Ordering::Relaxed);
-                    back_aside(lab, lost)?;
-                    phase.store(0, Ordering::Relaxed);
-                    pause(QUIET / 4);
-                }
-                for _ in 0..self.rounds {
-                    pause(QUIET);
-                    lose_store(lost)?;
-                    phase.store(1, Ordering::Relaxed);
-                    copies.push(back_aside(lab, lost)?);
-                    phase.store(0, Ordering::Relaxed);
-                }
-                pause(QUIET);
-                for _ in 0..self.rounds {
-                    phase.store(2, Ordering::Relaxed);
-                    same(lab)?;
-                    phase.store(0, Ordering::Relaxed);
-                    pause(QUIET / 4);
-                }
-                Ok(copies)
-            };
-            let copies = beside();
-            stop.store(true, Ordering::Relaxed);
-            let laps = recording.join().expect("a recorder doesn't panic")?;
-            anyhow::Ok((laps, copies?))
+    /// Seconds until it is up to date.
+    fn back_beside(&self, lab: &Lab, active: &str, node: &Node) -> Result<f64> {
+        let began = now();
+        node.start()?;
+        let aside = (!self.equal_share).then(|| Aside::new(node)).transpose()?;
+        // Each look starts a process, and nobody looks while the recordings are measured alone.
+        aside::run(|| lab.wait_up_to_date_with(active, LIMIT))?;
+        drop(aside);
+        Ok(began.elapsed().as_secs_f64())
+    }
+
+    /// A standby comes back by the log, while 200 calls are recorded at their own pace.
+    fn by_log_under_load(&self, lab: &Lab, measured: &mut Measured) -> Result<()> {
+        println!("200 calls are recorded at their pace: alone, and beside a standby that has missed {MISSED_MIB} MiB");
+        let active = &lab.wait_ready(LIMIT)?;
+        let away = lab.others(active)[0];
+        let [alone, by_the_log, ..] = recorded(lab, active, |enter| {
+            for round in 0..u64::from(self.rounds) {
+                pause(QUIET / 2);
+                enter(Phase::Preparing);
+                away.kill()?;
+                write(&lab.node(active).mnt().join("missed"), MISSED_MIB, round << 8 | 2)?;
+                pause(QUIET / 4);
+                enter(Phase::Return);
+                let took = self.back_beside(lab, active, away)?;
+                enter(Phase::Alone);
+                let row = "256 MiB missed, under recordings: back after";
+                measured.add(Figure::less(row, "s", took));
+            }
+            Ok(())
         })?;
-        let [without, with, checked, by_the_log]: [Laps; 4] = laps;
-        for took in copies {
-            let speed = (self.mib * MIB) as f64 / 1e6 / took;
-            measured.add(Figure::less("a new disk under recordings: back after", "s", took));
-            measured.add(Figure::more("a new disk under recordings: copied", "MB/s", speed));
-        }
-        for (row, laps, part) in [
-            ("a recording's write without a copy, median", &without, 0.5),
-            ("a recording's write beside a copy, median", &with, 0.5),
-            ("a recording's write without a copy, p99", &without, 0.99),
-            ("a recording's write beside a copy, p99", &with, 0.99),
-            ("a recording's write beside a check, p99", &checked, 0.99),
-            (
-                "a recording's write beside catching up by the log, p99",
-                &by_the_log,
-                0.99,
-            ),
-        ] {
-            measured.add(Figure::less(row, "µs", laps.quantile(part)));
-        }
-        for (row, laps) in [
-            ("p99 beside a copy to p99 without", &with),
-            ("p99 beside a check to p99 without", &checked),
-            ("p99 beside catching up by the log to p99 without", &by_the_log),
-        ] {
-            let ratio = laps.quantile(0.99) / without.quantile(0.99);
-            measured.add(Figure::less(row, "×", ratio));
-        }
+        measured.beside("catching up by the log", &by_the_log, &alone);
         Ok(())
     }
+
+    /// A new disk, then checks, under the same load.
+    fn under_load(&self, lab: &Lab, active: &str, measured: &mut Measured) -> Result<()> {
+        println!("200 calls are recorded at their pace: alone, beside a copy, and beside a check");
+        let lost = lab.others(active)[0];
+        let [alone, copied, checked, _] = recorded(lab, active, |enter| {
+            for _ in 0..self.rounds {
+                pause(QUIET);
+                enter(Phase::Preparing);
+                lose_store(lost)?;
+                enter(Phase::Return);
+                let took = self.back_beside(lab, active, lost)?;
+                enter(Phase::Alone);
+                let speed = (self.mib * MIB) as f64 / 1e6 / took;
+                measured.add(Figure::less("a new disk under recordings: back after", "s", took));
+                measured.add(Figure::more("a new disk under recordings: copied", "MB/s", speed));
+            }
+            pause(QUIET);
+            for _ in 0..self.rounds {
+                enter(Phase::Check);
+                same(lab)?;
+                enter(Phase::Alone);
+                pause(QUIET / 4);
+            }
+            Ok(())
+        })?;
+        measured.beside("a copy", &copied, &alone);
+        measured.beside("a check", &checked, &alone);
+        Ok(())
+    }
+}
+
+/// How long the writes of recordings took in each `Phase` that the work enters.
+fn recorded(lab: &Lab, active: &str, work: impl FnOnce(&dyn Fn(Phase)) -> Result<()>) -> Result<[Laps; 4]> {
+    let calls = lab.node(active).mnt().join("calls");
+    fs::create_dir(&calls)?;
+    setxattr(&calls, "holdfast.class", b"recordings", XattrFlags::empty())?;
+    let (phase, stop) = (AtomicUsize::new(Phase::Alone as usize), AtomicBool::new(false));
+    let recorders = Recorders::new(&calls)?;
+    std::thread::scope(|scope| {
+        let recording = scope.spawn(|| recorders.run(&phase, &stop));
+        let worked = work(&|next| phase.store(next as usize, Ordering::Relaxed));
+        stop.store(true, Ordering::Relaxed);
+        let laps = recording.join().expect("a recorder doesn't panic")?;
+        worked.map(|()| laps)
+    })
 }
 
 /// A standby was away, then the active node crashed; what came meanwhile is in the log.

@@ -1,6 +1,7 @@
 //! The same loads on a local disk, on GlusterFS and on Holdfast, by turns on one machine, with the least that any
 //! replicated write could cost beside them. What counts is the ratios of one run.
 
+mod aside;
 pub mod builds;
 pub mod catch_up;
 pub mod database;

@@ -265,9 +265,18 @@ impl Lab {
 
     /// Waits until all three nodes take part and have applied what was committed when the waiting began.
     pub fn wait_all_up_to_date(&self, limit: Duration) -> Result<()> {
+        Self::wait_up_to_date_in(limit, || self.status())
+    }
+
+    /// The same, asking this node alone.
+    pub fn wait_up_to_date_with(&self, node: &str, limit: Duration) -> Result<()> {
+        Self::wait_up_to_date_in(limit, || cluster_status::of_node(self.find(node)?))
+    }
+
+    fn wait_up_to_date_in(limit: Duration, status: impl Fn() -> Result<Value>) -> Result<()> {
         let mut goal = None;
         wait_for("all three nodes up to date", limit, || {
-            let view = self.status()?;
+            let view = status()?;
             let active = cluster_status::active(&view).context("no node is active")?;
             let committed = cluster_status::entry(&view, active)["committed"].as_u64().unwrap_or(0);
             cluster_status::all_applied(&view, *goal.get_or_insert(committed))?;
