@@ -591,7 +591,7 @@ fn first_view(recovered: &holdfast_storage::log::Recovered, checkpoint: LogIndex
         handover: None,
         waiting: 0,
         has_room: true,
-        unapplied: 0,
+        unapplied: Lag::default(),
         room: 0,
     }
 }

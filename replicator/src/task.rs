@@ -161,6 +161,8 @@ pub(crate) struct State {
     /// As the active node: up to here a sync was asked for.
     sync_asked: u64,
     lag: Lag,
+    /// Of applying, behind its own log.
+    backlog: Lag,
     space: holdfast_storage::disk::Space,
     /// As in the view.
     room: u64,

@@ -2,7 +2,8 @@
 
 use super::shared::Shared;
 use super::status;
-use holdfast_proto::control::Notice;
+use crate::status::{Stall, stall};
+use holdfast_proto::control::{NodeStatus, Notice, Role};
 use holdfast_replicator::clock::boottime_ms;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -81,6 +82,18 @@ impl Told {
     }
 }
 
+/// Status has it from the figures, with the figures.
+fn stalled(status: &NodeStatus) -> Option<Notice> {
+    let Stall { why, advice } = stall(status).filter(|_| status.role() == Role::CatchingUp)?;
+    Some(Notice {
+        // Without the reason: when that changes it isn't over.
+        what: "this node is catching up and doesn't come nearer".into(),
+        advice: format!("The reason: {why}. {advice}"),
+        serious: true,
+        ..Notice::default()
+    })
+}
+
 pub(super) async fn follow(shared: Arc<Shared>) {
     let mut told = Told::default();
     loop {
@@ -95,7 +108,8 @@ pub(super) async fn follow(shared: Arc<Shared>) {
         let Ok(status) = tokio::task::spawn_blocking(look).await else {
             return;
         };
-        for line in told.look(boottime_ms(), status.notices) {
+        let stalled = stalled(&status);
+        for line in told.look(boottime_ms(), status.notices.into_iter().chain(stalled).collect()) {
             match line {
                 Line::Begins {
                     what,

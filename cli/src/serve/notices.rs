@@ -442,10 +442,12 @@ pub(super) fn cannot_take_over(
         ));
     }
     because.extend(offer.map(|active| format!("{active} says that it needs a copy of the store")));
-    if view.unapplied > UNAPPLIED_MAX {
-        because.push(format!(
-            "it is still applying {} of what it has received: its disk is slower than the others', or it was just started",
-            words::bytes(view.unapplied)
+    if view.unapplied.bytes > UNAPPLIED_MAX {
+        let (backlog, now_ms) = (&view.unapplied, view.at_ms);
+        because.push(applying(
+            backlog.bytes,
+            backlog.left_ms(now_ms),
+            backlog.still_ms(now_ms),
         ));
     }
     if !view.has_room {
@@ -457,9 +459,29 @@ pub(super) fn cannot_take_over(
     because
 }
 
+/// Times of 0: it isn't known how long it takes; it does become less.
+fn applying(bytes: u64, left_ms: u64, still_ms: u64) -> String {
+    let outlook = match (left_ms, still_ms) {
+        (0, 0) => String::new(),
+        (_, 0) => format!(", about {} left", words::seconds(left_ms)),
+        _ => format!(", and for {} that hasn't become less", words::seconds(still_ms)),
+    };
+    format!(
+        "it is still applying {} of what it has received{outlook}: its disk is slower than the others', or it was just started",
+        words::bytes(bytes)
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_backlog_says_how_long_it_takes_or_that_it_stands_still() {
+        assert!(applying(200 << 20, 0, 0).contains("200.0 MiB of what it has received: its disk"));
+        assert!(applying(200 << 20, 2500, 0).contains("received, about 2.50 s left: "));
+        assert!(applying(200 << 20, 2500, 7000).contains("received, and for 7.00 s that hasn't become less: "));
+    }
 
     #[test]
     fn a_certificate_is_warned_of_from_thirty_days_before_its_end() {

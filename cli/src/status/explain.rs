@@ -1,6 +1,6 @@
 //! Every abnormal state in a sentence, and what to do about it in another.
 
-use holdfast_proto::control::{Notice, Role};
+use holdfast_proto::control::{NodeStatus, Notice, Role};
 
 use super::view::{Cluster, Node};
 use crate::clock::Clock;
@@ -155,30 +155,43 @@ fn out_of_reach(node: &Node<'_>, clock: &Clock) -> Finding {
     serious(what, advice)
 }
 
+/// A node catches up by the log and doesn't come nearer.
+pub(crate) struct Stall {
+    pub(crate) why: &'static str,
+    pub(crate) advice: String,
+}
+
+pub(crate) fn stall(status: &NodeStatus) -> Option<Stall> {
+    let name = &status.name;
+    match (status.lag_still_ms, status.lag_silent_ms) {
+        (0, _) => None,
+        (_, 0) => Some(Stall {
+            why: "as much is written as comes",
+            advice: format!(
+                "{name} can't keep up: look at its disk (`iostat -x 1`) and at its network. It catches up when less is written."
+            ),
+        }),
+        _ => Some(Stall {
+            why: "nothing has been taken in",
+            advice: format!(
+                "It is tried again all the time. Look at the network between {name} and the active node, at {name}'s disk (`df`, \
+                 `iostat -x 1`), and at `journalctl -u holdfast` on both."
+            ),
+        }),
+    }
+}
+
 fn catching_up(node: &Node<'_>) -> Finding {
     let (name, status) = (node.name, &node.status);
     let behind = words::behind(status.lag_bytes, status.lag_ms);
-    if status.lag_still_ms > 0 {
+    if let Some(Stall { why, advice }) = stall(status) {
         let still = words::seconds(status.lag_still_ms);
-        let (why, advice) = if status.lag_silent_ms > 0 {
-            let silent = words::seconds(status.lag_silent_ms);
-            (
-                format!("nothing has been taken in for {silent}"),
-                format!(
-                    "It is tried again all the time. Look at the network between {name} and the active node, at {name}'s disk (`df`, \
-                     `iostat -x 1`), and at `journalctl -u holdfast` on both."
-                ),
-            )
-        } else {
-            (
-                "as much is written as comes".to_owned(),
-                format!(
-                    "{name} can't keep up: look at its disk (`iostat -x 1`) and at its network. It catches up when less is written."
-                ),
-            )
+        let since = match status.lag_silent_ms {
+            0 => String::new(),
+            ms => format!(" for {}", words::seconds(ms)),
         };
         return serious(
-            format!("{name} is catching up: {behind} behind, and for {still} that hasn't become less: {why}"),
+            format!("{name} is catching up: {behind} behind, and for {still} that hasn't become less: {why}{since}"),
             advice,
         );
     }

@@ -19,6 +19,7 @@ use crate::clock::Clock;
 use crate::error::Result;
 use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
 use crate::output;
+pub(crate) use explain::{Stall, stall};
 pub use json::json;
 pub use text::text;
 use view::Cluster;

@@ -36,6 +36,7 @@ impl Task {
             .filter(|leader| leader.last_index > self.core.last())
             .map_or(0, |leader| leader.lag_bytes.max(1));
         self.state.lag.look(now, behind, self.core.last());
+        self.state.backlog.look(now, self.core.unapplied(), self.core.applied);
         for (id, view) in &mut self.state.peers {
             if let Some(peer) = self.core.peer(*id) {
                 view.heard_ms = peer.heard_ms;
@@ -80,7 +81,7 @@ impl Task {
             }),
             waiting: self.sequencer.waiting(),
             has_room: self.has_room(),
-            unapplied: self.core.unapplied(),
+            unapplied: self.state.backlog,
             room: self.state.room,
         };
         self.channels.view.send_replace(Arc::new(view));

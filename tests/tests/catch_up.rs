@@ -1,0 +1,50 @@
+//! A standby that comes back by the log says how it goes. How fast it is, and what the others notice: `make catch-up`.
+
+use crate::common::disks::Disks;
+use crate::common::{PATIENCE, assert_same, lab, ready, seconds, wait_logged, write_synced};
+use holdfast_tests::clock::wait_for;
+use holdfast_tests::lab::{LabOptions, Node};
+
+fn wait_status(node: &Node, words: &[&str]) {
+    let status = || {
+        let said = node.exec_within(&["holdfast", "status"], seconds(10)).unwrap();
+        String::from_utf8_lossy(&said.stdout).into_owned()
+    };
+    let has_all = |line: &str| words.iter().all(|word| line.contains(word));
+    let shown = wait_for("a line of status", PATIENCE, || {
+        Ok(status().lines().any(has_all).then_some(()))
+    });
+    shown.unwrap_or_else(|error| panic!("{error:#} with {words:?}:\n{}", status()));
+}
+
+#[test]
+fn it_says_that_it_stands_still_and_why_and_then_how_long_the_rest_takes() {
+    let disks = Disks::ext4([1500; 3]);
+    let lab = lab(LabOptions {
+        log_mib: 256,
+        ..disks.options()
+    });
+    let active = ready(&lab);
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    let standby = lab.others(active.name())[0];
+    let frozen = disks.of(standby.name()).freeze();
+    // Twice what it holds in memory for such a disk.
+    let written = write_synced(active.mnt().join("missed"), vec![7; 100 << 20]);
+    written.within(PATIENCE).expect("nobody waits for it").unwrap();
+    let catches_up = format!("{} is catching up", standby.name());
+    wait_status(
+        &active,
+        &[&catches_up, "hasn't become less", "nothing has been taken in"],
+    );
+    wait_logged(
+        standby,
+        "holdfast",
+        &["doesn't come nearer", "nothing has been taken in"],
+    );
+
+    // The rest takes seconds then.
+    lab.slow_down(80).unwrap();
+    drop(frozen);
+    wait_status(&active, &[&catches_up, "about", "s left"]);
+    assert_same(&lab);
+}
