@@ -281,14 +281,14 @@ impl Healer {
     /// Whether the metadata are what was applied. If not, the digest says what they are from now on: the comparison with the
     /// others is to show it. Whether they are.
     pub(super) async fn verify(&self) -> Result<bool, String> {
-        self.verify_at_pace(|| {}).await
+        self.verify_at_pace(|| {}).await.map_err(|error| chain(&error))
     }
 
     /// `verify`, with a rest now and then.
-    pub(super) async fn verify_at_pace(&self, rest: impl FnMut() + Send + 'static) -> Result<bool, String> {
+    pub(super) async fn verify_at_pace(&self, rest: impl FnMut() + Send + 'static) -> Result<bool, StoreError> {
         // To its end, also if whoever asked has gone.
         let verified = tokio::spawn(verify(self.shared.clone(), self.verifying.clone(), rest)).await;
-        verified.map_err(|panic| panic.to_string())?
+        verified.map_err(|_| no_thread())?
     }
 
     /// The outer error: a request that makes no sense.
@@ -339,12 +339,11 @@ async fn verify(
     shared: Arc<Shared>,
     turn: Arc<tokio::sync::Mutex<()>>,
     mut rest: impl FnMut() + Send + 'static,
-) -> Result<bool, String> {
+) -> Result<bool, StoreError> {
     let _one_at_a_time = turn.lock().await;
     let store = shared.handle.store().clone();
     let verified = behind::run("hf-verify", move || digest::verify_at_pace(&store.meta, &mut rest)).await;
-    let verified = verified.ok_or("there is no thread that could read all metadata")?;
-    let Some(mismatch) = verified.map_err(|error| chain(&error))? else {
+    let Some(mismatch) = verified.ok_or_else(no_thread)?? else {
         return Ok(true);
     };
     tracing::error!(
@@ -355,6 +354,15 @@ async fn verify(
         tracing::warn!(why = HALTED, "the digest couldn't be corrected");
     }
     Ok(false)
+}
+
+/// For reading; no fault of the disk.
+pub(super) fn no_thread() -> StoreError {
+    StoreError::Disk {
+        what: "starting a thread that reads",
+        path: "everything".into(),
+        source: rustix::io::Errno::NOMEM.into(),
+    }
 }
 
 fn disk_does_not_hold() -> StoreError {

@@ -2,6 +2,7 @@
 
 use super::super::behind;
 use super::Healer;
+use super::healer::no_thread;
 use super::record::Record;
 use bytes::Bytes;
 use holdfast_proto::control::{Scrub, ScrubEvent, ScrubResult};
@@ -197,6 +198,7 @@ async fn through(healer: &Arc<Healer>) -> Result<(), StoreError> {
     let mut saved_ms = boottime_ms();
     scrubber.state().keys_total = store.meta.count()?;
     let is_beginning = scrubber.state().record.next.as_deref() == Some("");
+    let mut unverified = None;
     if is_beginning {
         let shared = healer.shared().clone();
         let mut since = boottime_ms();
@@ -216,7 +218,12 @@ async fn through(healer: &Arc<Healer>) -> Result<(), StoreError> {
                 // The digest has been corrected: after a restart this wouldn't be found again.
                 save(healer).await;
             }
-            Err(why) => tracing::warn!(why, "the digest couldn't be verified"),
+            // The blocks are looked at all the same.
+            Err(error @ StoreError::Meta { .. }) => {
+                healer.shared().handle.read_failed(&error);
+                unverified = Some(error);
+            }
+            Err(error) => return Err(error),
         }
     }
     loop {
@@ -235,14 +242,7 @@ async fn through(healer: &Arc<Healer>) -> Result<(), StoreError> {
             let step = scrub::step(&reading, &from, &mut buffer);
             (step, buffer)
         });
-        let Some((step, given_back)) = read.await else {
-            return Err(StoreError::Disk {
-                what: "reading",
-                path: "everything".into(),
-                // No fault of the disk.
-                source: rustix::io::Errno::NOMEM.into(),
-            });
-        };
+        let (step, given_back) = read.await.ok_or_else(no_thread)?;
         buffer = given_back;
         let Step {
             next,
@@ -263,6 +263,11 @@ async fn through(healer: &Arc<Healer>) -> Result<(), StoreError> {
             healed.join(healer.heal(&again).await);
         }
         let is_last = next.is_none();
+        if let Some(error) = unverified.take_if(|_| is_last) {
+            // Not "sound": it begins anew, with the digest.
+            scrubber.state().begin_now = true;
+            return Err(error);
+        }
         let asked = {
             let mut state = scrubber.state();
             // Its end would be taken for that of the one that was asked for meanwhile.
