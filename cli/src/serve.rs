@@ -127,7 +127,7 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
             replica.handle.inherit_dropped(dropped);
         }
         let store = Arc::downgrade(replica.handle.store());
-        let shared = Arc::new(Shared::new(config, live.clone(), replica.handle.clone()));
+        let shared = Arc::new(Shared::new(config, live.clone(), replica.handle.clone(), protocol));
         let ended = runtime.block_on(serve(shared.clone(), &replica, &listened(&mut stop)?));
         if matches!(ended, Ok(Ended::NeedsCopy)) {
             between = Some(notify::Alive::tell());

@@ -261,6 +261,32 @@ fn kinds() -> Vec<Kind> {
                 done: true,
             },
         ),
+        kind(
+            "scrub-result",
+            control::ScrubResult {
+                keys: 1,
+                bytes: 2,
+                found: 3,
+                mended: 4,
+                metadata_differ: true,
+                unjudged: 5,
+            },
+        ),
+        kind(
+            "change-request",
+            control::ChangeRequest {
+                member: Some(member()),
+                change: control::change_request::Change::Replace.into(),
+            },
+        ),
+        kind(
+            "change-answer",
+            control::ChangeAnswer {
+                members: None,
+                took: vec!["n1".into()],
+                not_yet: vec!["n2: why".into()],
+            },
+        ),
         kind("list-classes-request", control::ListClassesRequest {}),
         kind("classes", classes()),
         kind("configuration-request", control::ConfigurationRequest {}),

@@ -39,6 +39,14 @@ const STARTS_WITHIN_MS: u64 = 60_000;
 /// The entry that ends a copy; else the copy is tried again.
 pub const COMMITTED_WITHIN: Duration = Duration::from_secs(10);
 
+/// What a copy would take the place of. An end of the log that isn't on the disk yet counts as one of the node's `term`: none can be later.
+pub fn given_up<D: Disk>(store: &str, log: &LogReader<D>, last: LogIndex, term: Term) -> GivenUp {
+    GivenUp {
+        store: store.to_owned(),
+        last: (log.term(last).unwrap_or(term), last),
+    }
+}
+
 /// The entries that receivers of copies will need, as long as the log has room for more.
 #[derive(Default)]
 pub struct Kept(Mutex<BTreeMap<u64, Keep>>);
@@ -213,12 +221,7 @@ impl Handle {
     /// What this node would give up for a copy.
     pub fn given_up(&self) -> GivenUp {
         let view = self.view.latest();
-        let last = LogIndex(view.sequenced);
-        let term = self.log.term(last).unwrap_or(Term(view.term));
-        GivenUp {
-            store: self.store_id.to_string(),
-            last: (term, last),
-        }
+        given_up(&self.store_id, &self.log, LogIndex(view.sequenced), Term(view.term))
     }
 
     /// Or be the only replica that is left: then nothing changes here, and there is nobody who could lead.

@@ -82,7 +82,7 @@ pub(crate) fn outrun_the_log(mnt: PathBuf) {
     made.within(seconds(200)).expect("churning ends").unwrap();
 }
 
-fn lose_store(node: &Node) {
+pub(crate) fn lose_store(node: &Node) {
     node.kill().unwrap();
     fs::remove_dir_all(node.dir().join("store")).unwrap();
 }

@@ -1,6 +1,7 @@
 //! A rolling upgrade: nodes one release apart work together in any role, those further apart refuse each other in words.
 
 use crate::common::{PATIENCE, assert_same, content, lab, log, ready, seconds, stop, wait_logged, write_synced};
+use crate::copies::lose_store;
 use holdfast_replicator::net::PROTOCOL;
 use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::{Lab, LabOptions, Node};
@@ -23,6 +24,20 @@ fn switch_to(lab: &Lab, to: &Node) {
     })
     .unwrap();
     lab.wait_writable(to.name(), PATIENCE).unwrap();
+}
+
+/// The active node of another release gives a copy, and then gets one.
+fn copies_go_both_ways(lab: &Lab, other: &Node, protocol: u32, third: &Node) {
+    lose_store(third);
+    third.start().unwrap();
+    wait_logged(other, "holdfast", &["all of the copy has been read", third.name()]);
+    assert_same(lab);
+    switch_to(lab, third);
+    stop(other);
+    std::fs::remove_dir_all(other.dir().join("store")).unwrap();
+    other.start_release(protocol).unwrap();
+    wait_logged(third, "holdfast", &["all of the copy has been read", other.name()]);
+    assert_same(lab);
 }
 
 fn works_as(protocol: u32) {
@@ -52,6 +67,7 @@ fn works_as(protocol: u32) {
     for name in ["received-there", "written-there"] {
         assert_eq!(content(&other.mnt().join(name)), name.as_bytes());
     }
+    copies_go_both_ways(&lab, other, protocol, third);
     // The upgrade's end: this release again, on all of them.
     restart_as(other, PROTOCOL);
     assert_same(&lab);

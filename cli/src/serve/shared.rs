@@ -22,6 +22,8 @@ pub(super) struct Shared {
     pub(super) config: Arc<Config>,
     pub(super) live: Arc<Live>,
     pub(super) handle: Handle,
+    /// The version of the stream that this daemon speaks.
+    pub(super) protocol: u32,
     pub(super) started_ms: u64,
     inner: Mutex<Inner>,
     last_changed: OnceLock<String>,
@@ -83,7 +85,7 @@ pub(super) enum MountKind {
 }
 
 impl Shared {
-    pub(super) fn new(config: Arc<Config>, live: Arc<Live>, handle: Handle) -> Self {
+    pub(super) fn new(config: Arc<Config>, live: Arc<Live>, handle: Handle, protocol: u32) -> Self {
         let inner = Inner {
             agent_gone_since: Some(unix_ms()),
             ..Inner::default()
@@ -92,6 +94,7 @@ impl Shared {
             config,
             live,
             handle,
+            protocol,
             started_ms: unix_ms(),
             inner: Mutex::new(inner),
             last_changed: OnceLock::new(),

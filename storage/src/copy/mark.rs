@@ -33,9 +33,9 @@ impl Voted {
     /// `had`: the history of what was here before, 0: nothing was. Half of that has been written over as soon as something has come, so the copy may go on
     /// with what was made the truth since; but not with less than what has come: whether that is to be given up isn't for this node to decide.
     pub(super) fn accepts(&self, had: u64, from: Origin<'_>) -> bool {
-        let is_same = had == 0 || had == from.history;
         let has_come = self.reached != LogIndex::ZERO;
-        from.history != 0 && (is_same || has_come && from.succeeds.contains(&had) && from.checkpoint >= self.reached)
+        let goes_on = from.history != 0 && has_come && from.succeeds.contains(&had) && from.checkpoint >= self.reached;
+        super::may_copy_over(had, from.history) || goes_on
     }
 }
 

@@ -66,6 +66,11 @@ pub fn history(meta: &impl Meta) -> Result<u64, StoreError> {
     Ok((nanos ^ epoch).max(1))
 }
 
+/// Whether a store of one history may begin to get a copy from one of another: that has the same file system, or this one has none.
+pub fn may_copy_over(own: u64, source: u64) -> bool {
+    source != 0 && (own == 0 || own == source)
+}
+
 /// The histories from which this one goes on since forced recoveries. Stores that have one of them count no more.
 pub fn succeeds(meta: &impl Meta) -> Result<Vec<u64>, StoreError> {
     let told = meta.get(&key::own(key::SUCCEEDS))?.unwrap_or_default();

@@ -5,9 +5,9 @@ use super::machine::Daemon;
 use super::promises::Rot;
 use super::receiver::{Progress, Receiver};
 use super::world::{What, Whom, World};
-use holdfast_replicator::copy::GivenUp;
+use holdfast_replicator::copy::{GivenUp, given_up};
 use holdfast_replicator::roles::Role;
-use holdfast_storage::copy::{Joint, Origin, Source, history};
+use holdfast_storage::copy::{Joint, Origin, Source, history, may_copy_over};
 use holdfast_storage::error::StoreError;
 use holdfast_storage::types::{LogIndex, Term};
 
@@ -57,13 +57,9 @@ impl World {
         };
         let known_otherwise = own.pins.lock().expect("one thread").is_strange(peer);
         let own_history = history(&own.store.meta).unwrap_or(0);
-        let same = theirs.core.history != 0 && (own_history == 0 || own_history == theirs.core.history);
-        let last = LogIndex(own.core.last());
-        let term = own.reader.term(last).unwrap_or(Term(own.core.term()));
-        let given_up = GivenUp {
-            store: own.store_id(),
-            last: (term, last),
-        };
+        let same = may_copy_over(own_history, theirs.core.history);
+        let (last, term) = (LogIndex(own.core.last()), Term(own.core.term()));
+        let given_up = given_up(&own.store_id(), &own.reader, last, term);
         let basis = theirs.begin_copy(id, false, &given_up, source.clock.at_ms(now_us));
         !known_otherwise && same && basis.is_some()
     }

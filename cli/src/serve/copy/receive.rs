@@ -23,7 +23,6 @@ use holdfast_proto::copy::{BeginRequest, Begun, BlocksRequest, EndRequest, KeysR
 use holdfast_replicator::Options;
 use holdfast_replicator::clock::unix_ms;
 use holdfast_replicator::copy::{GivenUp, Receiver};
-use holdfast_replicator::net::PROTOCOL;
 use holdfast_storage::copy::{self, Blocks, Joint, Origin, Piece, Wanted, is_copied};
 use holdfast_storage::error::StoreError;
 use holdfast_storage::types::{Ino, LogIndex, Term};
@@ -105,7 +104,13 @@ pub(in super::super) async fn offered(shared: &Shared) -> bool {
             Ok(channel) => {
                 let mut client = CopyClient::new(channel);
                 // The loop that waits for it also hears SIGTERM, and systemd waits for it.
-                let asked = begin(&mut client, &shared.config, false, shared.handle.given_up());
+                let asked = begin(
+                    &mut client,
+                    &shared.config,
+                    shared.protocol,
+                    false,
+                    shared.handle.given_up(),
+                );
                 tokio::time::timeout(OFFER_WITHIN, asked)
                     .await
                     .unwrap_or_else(|_| Err(silent()))
@@ -124,11 +129,17 @@ pub(in super::super) async fn offered(shared: &Shared) -> bool {
     false
 }
 
-async fn begin(client: &mut Client, config: &Config, begun: bool, given_up: GivenUp) -> Result<Begun, Failure> {
+async fn begin(
+    client: &mut Client,
+    config: &Config,
+    protocol: u32,
+    begun: bool,
+    given_up: GivenUp,
+) -> Result<Begun, Failure> {
     let request = BeginRequest {
         node: config.cluster.nodes[config.this].name.clone(),
         begun,
-        protocol: PROTOCOL,
+        protocol,
         version: env!("CARGO_PKG_VERSION").into(),
         store: given_up.store,
         log_term: given_up.last.0.0,
@@ -137,9 +148,8 @@ async fn begin(client: &mut Client, config: &Config, begun: bool, given_up: Give
     within(client.begin(request)).await
 }
 
-/// The source has the file system that this node has, or this node has none.
 fn same_history(begun: &Begun, own: u64) -> Result<(), Failure> {
-    if begun.history != 0 && (own == 0 || own == begun.history) {
+    if copy::may_copy_over(own, begun.history) {
         return Ok(());
     }
     Err(other_history(begun))
@@ -210,6 +220,7 @@ pub(in super::super) async fn receive(
                 stop,
                 runtime: &runtime,
                 reserve: options.log_bytes,
+                protocol: options.protocol,
             }
             .run(&options, sound)
         })
@@ -255,6 +266,7 @@ struct Work<'a> {
     runtime: &'a Runtime,
     /// Bytes that stay free, as on any node.
     reserve: u64,
+    protocol: u32,
 }
 
 impl Work<'_> {
@@ -390,7 +402,7 @@ impl Work<'_> {
             let mut client = CopyClient::new(opened.map_err(|error| Failure::Passing(format!("{error:#}")))?);
             match self
                 .runtime
-                .block_on(begin(&mut client, self.config, true, given_up.clone()))
+                .block_on(begin(&mut client, self.config, self.protocol, true, given_up.clone()))
             {
                 Ok(begun) => return Ok((client, begun)),
                 Err(Failure::Passing(refused)) => why.push(format!("{}: {refused}", node.name)),

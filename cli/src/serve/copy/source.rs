@@ -11,7 +11,7 @@ use holdfast_proto::copy::{
 };
 use holdfast_replicator::clock::boottime;
 use holdfast_replicator::copy::{Basis, GivenUp};
-use holdfast_replicator::net::{PROTOCOL, Speaker, agreed};
+use holdfast_replicator::net::{Speaker, agreed};
 use holdfast_storage::copy::{BLOCKS_MAX, Blocks, Source};
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::{StoreError, chain};
@@ -247,7 +247,7 @@ impl Copy for CopyService {
         let BeginRequest { protocol, version, .. } = request.get_ref();
         let own = Speaker {
             node: &self.shared.node().name,
-            protocol: PROTOCOL,
+            protocol: self.shared.protocol,
             version: env!("CARGO_PKG_VERSION"),
         };
         let theirs = Speaker {
