@@ -193,7 +193,11 @@ fn last_files(opened: &Opened<RealDisk, Rocks>) -> Vec<String> {
             Some(format!("a new one called {:?}", String::from_utf8_lossy(name)))
         }
     };
-    changed.files.iter().filter_map(name).take(FILES_NAMED).collect()
+    let mut files = changed.files.iter();
+    let mut names: Vec<String> = files.by_ref().filter_map(name).take(FILES_NAMED).collect();
+    // Not counted: to find a name takes a search of its directory.
+    names.extend(files.find_map(name).map(|_| "and more".to_owned()));
+    names
 }
 
 fn others(config: &Config) -> impl Iterator<Item = &str> {
@@ -246,4 +250,24 @@ fn next_steps(config: &Config) -> String {
          3. the same for {}, when you like\n",
         others[0], others[1]
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_says_what_the_node_lacked_when_it_last_heard_a_leader() {
+        let said = |leader: &str, lacked| {
+            let heard = LastHeard {
+                leader: leader.into(),
+                unix_ms: 1_700_000_000_000,
+                lacked,
+            };
+            last_heard("n1", Some(heard))
+        };
+        assert!(said("n1", 0).starts_with("n1 itself led until"));
+        assert!(said("n2", 0).contains("n1 had all that it had then"));
+        assert!(said("n2", 3 << 20).contains("n1 lacked 3.0 MiB of its log then"));
+    }
 }

@@ -7,7 +7,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::common::sampler::Sampler;
-use crate::common::{Appender, PATIENCE, assert_records, assert_same, lab, ready, seconds, wait_other, write};
+use crate::common::{
+    Appender, PATIENCE, assert_records, assert_same, lab, ready, seconds, wait_logged, wait_other, write,
+};
 use holdfast_tests::clock::pause;
 use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status};
 use holdfast_tests::process::run_ok;
@@ -123,4 +125,22 @@ fn clocks_that_jump_by_hours_move_no_role_and_lose_nothing() {
     pause(seconds(1));
     sampler.finish();
     assert_same(&lab);
+}
+
+/// The lab's certificates are made for twenty years of 365 days.
+#[test]
+fn a_certificate_that_runs_out_soon_is_warned_of() {
+    let clocks = Clocks::new();
+    let lab = lab(clocks.options());
+    let node = ready(&lab);
+    let said_before_the_end = |days: i64| {
+        clocks.set(node.name(), (20 * 365 - days) * 24 - 12);
+        let output = node.exec_within(&["holdfast", "status"], seconds(10)).unwrap();
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    let said = said_before_the_end(31);
+    assert!(said.contains(node.name()) && !said.contains("runs out"), "{said}");
+    let said = said_before_the_end(30);
+    assert!(said.contains("runs out on") && said.contains("in 30 days"), "{said}");
+    wait_logged(&node, "holdfast", &["the certificate", "in 30 days"]);
 }

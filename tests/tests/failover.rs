@@ -17,7 +17,7 @@ use crate::common::{
     Appender, Held, PATIENCE, Reader, SLACK, assert_records, assert_same, content, lab, pbx, read, ready, seconds,
     wait_other, write,
 };
-use crate::common::{holds_vip, log, start, stop, write_synced};
+use crate::common::{holds_vip, log, start, stop, wait_logged, write_synced};
 use holdfast_tests::clock::{now, pause, wait_for};
 use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status};
 use holdfast_tests::process::ProcessId;
@@ -292,6 +292,11 @@ fn a_cut_active_node_falls_silent_and_gives_the_address_up() {
     let said = String::from_utf8_lossy(&said.stdout);
     let is_said = said.contains("dropped when it followed the active node") && said.contains("/alone");
     assert!(is_said, "{said}");
+    wait_logged(
+        &old,
+        "holdfast",
+        &["dropped when it followed the active node", "/alone"],
+    );
     let unheard = unheard.within(seconds(10)).expect("its mount has ended");
     assert!(
         unheard.is_err(),

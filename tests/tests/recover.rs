@@ -58,6 +58,11 @@ fn goes_on_alone(beyond: bool) {
     // An old store that counted would vote by then.
     let lab = lab(LabOptions::default().set("timers.forgetful_wait_ms", 2000));
     let active = ready(&lab);
+    // More than are named.
+    for number in 0..24 {
+        let written = write_synced(active.mnt().join(format!("older-{number}")), "x");
+        written.within(PATIENCE).expect("ends").unwrap();
+    }
     write_synced(active.mnt().join("call-1.wav"), "what was there")
         .within(PATIENCE)
         .expect("ends")
@@ -87,6 +92,7 @@ fn goes_on_alone(beyond: bool) {
         said.contains(if beyond { "large" } else { "call-1.wav" }),
         "the files changed last: {said}"
     );
+    assert!(beyond || said.contains(", and more."), "{said}");
     let had_all = format!("{} led until", active.name());
     assert!(
         said.contains(&had_all) && said.contains("had all that it had then"),
