@@ -147,6 +147,7 @@ impl SimDisk {
     fn sync<T>(
         &self,
         boot: Option<u64>,
+        is_for: impl Fn(u64) -> bool,
         before: impl FnOnce(&mut State) -> io::Result<()>,
         sync: impl FnOnce(&mut State) -> io::Result<T>,
     ) -> io::Result<T> {
@@ -157,7 +158,7 @@ impl SimDisk {
         if dies {
             return Err(crashed());
         }
-        if state.fails_to_sync() {
+        if state.fails_to_sync(is_for) {
             return Err(io::Error::from_raw_os_error(libc::EIO));
         }
         while state.hold && !state.dead && state.boot == boot {
@@ -210,12 +211,13 @@ impl Disk for SimDisk {
     }
 
     fn sync_dir(&self, path: &str) -> io::Result<()> {
-        self.sync(None, |_| Ok(()), |state| state.sync_dir(path))
+        self.sync(None, |_| false, |_| Ok(()), |state| state.sync_dir(path))
     }
 
     fn sync_all(&self) -> io::Result<()> {
         self.sync(
             None,
+            |_| true,
             |_| Ok(()),
             |state| {
                 state.sync_all();
@@ -284,6 +286,7 @@ impl DiskFile for SimFile {
         };
         self.disk.sync(
             Some(self.boot),
+            |ino| ino == self.ino,
             |state| state.change_data(self.ino, write),
             |state| {
                 state.sync_data(self.ino);
@@ -316,6 +319,7 @@ impl DiskFile for SimFile {
     fn sync_data(&self) -> io::Result<()> {
         self.disk.sync(
             Some(self.boot),
+            |ino| ino == self.ino,
             |_| Ok(()),
             |state| {
                 state.sync_data(self.ino);

@@ -47,7 +47,10 @@ pub fn touched(change: &Change, files: &Files) -> Vec<Ino> {
         | Change::SetMode { ino, .. }
         | Change::Reap { ino } => vec![*ino],
         Change::Link { ino, dir, .. } => vec![*dir, *ino],
-        Change::Rename { from: one, to: other } | Change::Exchange { one, other } => {
+        Change::Rename {
+            from: one, to: other, ..
+        }
+        | Change::Exchange { one, other } => {
             let inos = [files.names.get(one), files.names.get(other)];
             [one.0, other.0]
                 .into_iter()
@@ -114,7 +117,8 @@ fn rename((from, to): ((Ino, Bytes), (Ino, Bytes)), how: Rename) -> Chosen {
     let change = if how == Rename::Exchange {
         Change::Exchange { one: from, other: to }
     } else {
-        Change::Rename { from, to }
+        let replaces = how == Rename::Replace;
+        Change::Rename { from, to, replaces }
     };
     Chosen::Change(op, change)
 }

@@ -2,7 +2,8 @@
 
 use super::choice::{Chosen, choose, created, touched, write};
 use super::clock::SECOND;
-use super::model::Change;
+use super::model::{Change, Files};
+use super::promises::answers_are_linearizable as linearizable;
 use super::replica::{Event, Proposed};
 use super::timers;
 use super::world::{What, Whom, World};
@@ -62,6 +63,12 @@ impl Clients {
     pub fn are_done(&self) -> bool {
         self.quiet && self.running.is_empty()
     }
+}
+
+type Answered = (Change, Result<(), Refusal>);
+
+fn keep_wrong(doubted: &mut Vec<Answered>, files: &Files) {
+    doubted.retain(|(change, answer)| !linearizable::is_right(*answer, change, files));
 }
 
 impl World {
@@ -211,6 +218,7 @@ impl World {
 
     /// What was sequenced on a node just now.
     pub(super) fn placed(&mut self, id: u64, proposed: Vec<Proposed>) {
+        let mut doubted = self.answered_without_entry(id, &proposed);
         for Proposed { index, term, data, op } in proposed {
             let Some(running) = op.and_then(|op| self.clients.running.get_mut(&op)) else {
                 continue;
@@ -224,6 +232,9 @@ impl World {
             }
             let machine = &mut self.machines[id as usize - 1];
             let Some(files) = &mut machine.sequenced else { continue };
+            keep_wrong(&mut doubted, files);
+            let allowed = linearizable::is_allowed(&change, files);
+            self.judge.judge(self.now_us, linearizable::PROMISE, allowed);
             let touched = touched(&change, files);
             files.apply(&change);
             // What removes an inode leaves none that could have a class.
@@ -244,6 +255,31 @@ impl World {
             machine.role_ops.push((index, term, touched, names));
             self.judge.order.propose(index, term, change);
         }
+        if let Some(files) = &self.machines[id as usize - 1].sequenced {
+            keep_wrong(&mut doubted, files);
+            if let Some((change, answer)) = doubted.first() {
+                let facts = format!("n{id} answered {answer:?} to {change:?}, and made no entry");
+                self.judge.blame(self.now_us, linearizable::PROMISE, facts);
+            }
+        }
+    }
+
+    /// By the planner, in this turn. Whether there is room isn't in the model.
+    fn answered_without_entry(&self, id: u64, proposed: &[Proposed]) -> Vec<Answered> {
+        let answered = |(op, outcome): &(u64, Result<Option<Reply>, Failure>)| {
+            let running = self.clients.running.get(op).filter(|running| running.node == id)?;
+            if running.placed.is_some() || proposed.iter().any(|entry| entry.op == Some(*op)) {
+                return None;
+            }
+            let answer = match outcome {
+                Ok(_) => Ok(()),
+                Err(Failure::Refused(refusal)) if *refusal != Refusal::NoSpace => Err(*refusal),
+                Err(_) => return None,
+            };
+            Some((running.change.clone()?, answer))
+        };
+        let outcomes = self.clients.outcomes.lock().expect("one thread");
+        outcomes.iter().filter_map(answered).collect()
     }
 
     /// What clients were told just now.

@@ -46,6 +46,8 @@ struct Wires {
     refuses: [bool; 3],
     /// So do reads of data.
     unreadable: bool,
+    /// Until one fails.
+    good_syncs: Option<(Kind, u64)>,
     /// Syncs say that they are done and aren't.
     lies: bool,
     /// What another thread of the process does just before this call.
@@ -112,6 +114,7 @@ impl FaultyDisk {
             refuses,
             unreadable,
             lies,
+            good_syncs: wires.good_syncs,
             unwritten: std::mem::take(&mut wires.unwritten),
             is_harmed: wires.is_harmed,
             ..Wires::default()
@@ -140,9 +143,32 @@ impl FaultyDisk {
     /// All is well again.
     pub fn mend(&self) {
         let mut wires = self.wires();
-        (wires.refuses, wires.unreadable) = ([false; 3], false);
+        (wires.refuses, wires.unreadable, wires.good_syncs) = ([false; 3], false, None);
         drop(wires);
         self.disk.full(LARGE);
+    }
+
+    /// So many syncs of this kind work; the next one fails and drops what it was for.
+    pub fn fail_sync_after(&self, kind: Kind, syncs: u64) {
+        self.wires().good_syncs = Some((kind, syncs));
+    }
+
+    /// Counted here, for the simulation's own syncs aren't to fail.
+    fn before_sync(&self, kind: Kind) {
+        let mut wires = self.wires();
+        match wires.good_syncs.take_if(|(of, _)| *of == kind) {
+            Some((_, 0)) => self.disk.fail_sync_after(0),
+            Some((_, left)) => wires.good_syncs = Some((kind, left - 1)),
+            None => {}
+        }
+    }
+
+    /// What the log's segments take.
+    pub fn log_bytes(&self) -> u64 {
+        let len = |name: &String| self.disk.open(&format!("log/{name}"), OpenHow::default())?.len();
+        let names = self.disk.list("log").unwrap_or_default();
+        let segments = names.iter().filter(|name| !name.starts_with("format"));
+        segments.map(|name| len(name).expect("it was listed")).sum()
     }
 
     /// Somebody has said how much is free.
@@ -248,7 +274,11 @@ impl FaultyDisk {
         if self.pass(process, kind)? {
             return Err(died());
         }
-        if self.wires().lies { Ok(()) } else { sync() }
+        if self.wires().lies {
+            return Ok(());
+        }
+        self.before_sync(kind);
+        sync()
     }
 
     fn alive(&self, process: Option<u64>) -> io::Result<()> {
@@ -352,6 +382,7 @@ impl DiskFile for FaultyFile {
             self.disk.wires().harms.push(harm);
             return Ok(());
         }
+        self.disk.before_sync(self.kind);
         self.file.write_synced(data, offset)
     }
 

@@ -11,8 +11,9 @@ use holdfast_storage::types::Ino;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Bytes of a file, or why they can't be read. Errors on blocks whose rot is known are no difference.
-pub fn file(store: &Store, ino: Ino, model: &[u8], rot: &Rot) -> Result<(), String> {
+/// Bytes of a file, or why they can't be read. Errors on blocks whose rot is known are no difference, nor those of a disk that
+/// `is_failing`; other bytes are.
+pub fn file(store: &Store, ino: Ino, model: &[u8], rot: &Rot, is_failing: bool) -> Result<(), String> {
     if rot.is_doubtful(ino) {
         return Ok(());
     }
@@ -26,7 +27,7 @@ pub fn file(store: &Store, ino: Ino, model: &[u8], rot: &Rot) -> Result<(), Stri
     let bytes = match store.read(ino, 0, model.len()) {
         Ok(bytes) => bytes,
         Err(ReadError::Store(StoreError::Rot { .. } | StoreError::InFlux { .. } | StoreError::Disk { .. }))
-            if rot.contains(ino) =>
+            if is_failing || rot.contains(ino) =>
         {
             return Ok(());
         }
@@ -47,7 +48,7 @@ pub fn file(store: &Store, ino: Ino, model: &[u8], rot: &Rot) -> Result<(), Stri
 }
 
 /// The whole tree.
-pub fn tree(store: &Store, model: &Files, rot: &Rot) -> Result<(), String> {
+pub fn tree(store: &Store, model: &Files, rot: &Rot, is_failing: bool) -> Result<(), String> {
     let mut names = BTreeMap::new();
     for dir in model.directories.keys() {
         let listed = match store.readdir(*dir, 0, 10_000) {
@@ -70,7 +71,7 @@ pub fn tree(store: &Store, model: &Files, rot: &Rot) -> Result<(), String> {
         return Err(format!("names {names:?} are there, {:?} should be", model.names));
     }
     for (ino, bytes) in &model.files {
-        file(store, *ino, bytes, rot)?;
+        file(store, *ino, bytes, rot, is_failing)?;
         attributes(store, *ino, model)?;
     }
     model.directories.keys().try_for_each(|dir| counts(store, *dir, model))

@@ -56,6 +56,7 @@ pub enum Change {
     Rename {
         from: (Ino, Bytes),
         to: (Ino, Bytes),
+        replaces: bool,
     },
     Exchange {
         one: (Ino, Bytes),
@@ -172,7 +173,7 @@ impl Files {
                 self.orphans.remove(ino);
                 self.names.insert((*dir, name.clone()), *ino);
             }
-            Change::Rename { from, to } => {
+            Change::Rename { from, to, .. } => {
                 if let Some(ino) = self.names.remove(from) {
                     let replaced = self.names.insert(to.clone(), ino);
                     self.lost_name(replaced);

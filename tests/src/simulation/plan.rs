@@ -62,6 +62,10 @@ pub enum Kind {
     StopsForgetful,
     /// A block rots that programs write to at this time.
     RotUnderWrites,
+    /// The small files of the store can't be written: the checkpoint, the marks.
+    MarksRefuse,
+    /// A sync fails once. What it was for stays in the page cache, counts as written, and never gets to the disk.
+    SyncFails,
 }
 
 impl Kind {
@@ -166,6 +170,7 @@ impl Plan {
         harm_logs(seed, ends_us, &mut faults);
         break_pbx(seed, ends_us, &mut faults);
         add_sequences(seed, ends_us, &mut faults);
+        fail_syncs(seed, ends_us, &mut faults);
         Self { faults, ends_us }
     }
 }
@@ -202,6 +207,14 @@ fn add_sequences(seed: u64, ends_us: u64, faults: &mut Vec<Fault>) {
     if random.chance(500) {
         let kind = |random: &mut Random| random.one_of(&Kind::SEQUENCES);
         add(&mut random, 4, 2 * SECOND..ends_us, kind, faults);
+    }
+}
+
+fn fail_syncs(seed: u64, ends_us: u64, faults: &mut Vec<Fault>) {
+    let mut random = Random::of(seed, 6);
+    if random.chance(300) {
+        let kind = |random: &mut Random| random.one_of(&[Kind::MarksRefuse, Kind::SyncFails, Kind::SyncFails]);
+        add(&mut random, 4, SECOND..ends_us, kind, faults);
     }
 }
 

@@ -29,6 +29,7 @@ impl World {
         if self.calm {
             return;
         }
+        self.measure_logs();
         let mut dice = Random::of(fault.seed, 0);
         let any = dice.between(1, 4);
         let now_us = self.now_us;
@@ -110,6 +111,15 @@ impl World {
             }
             Kind::LogRefuses => self.bad_disk(any, disk::Kind::Log, pause),
             Kind::DataRefuses => self.bad_disk(any, disk::Kind::Data, pause),
+            Kind::MarksRefuse => self.bad_disk(any, disk::Kind::Other, pause),
+            Kind::SyncFails => {
+                let of = dice.one_of(&[disk::Kind::Log, disk::Kind::Data, disk::Kind::Data, disk::Kind::Other]);
+                let machine = &mut self.machines[any as usize - 1];
+                machine.disk.fail_sync_after(of, dice.between(0, 3));
+                machine.has_faulty_reads = true;
+                // Long enough for a checkpoint to come.
+                self.schedule(pause.max(3 * SECOND), Whom::World, What::DiskIsMended(any, true));
+            }
             Kind::Unreadable => {
                 let machine = &mut self.machines[any as usize - 1];
                 machine.disk.unreadable(true);

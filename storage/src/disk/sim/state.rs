@@ -269,11 +269,11 @@ impl State {
     }
 
     /// Whether this sync is the one that fails. The kernel says so once, and calls what it didn't write clean.
-    pub(super) fn fails_to_sync(&mut self) -> bool {
+    pub(super) fn fails_to_sync(&mut self, is_for: impl Fn(u64) -> bool) -> bool {
         let fails = self.fail_sync == Some(0);
         self.fail_sync = self.fail_sync.and_then(|left| left.checked_sub(1));
         if fails {
-            for inode in self.inodes.values_mut() {
+            for (_, inode) in self.inodes.iter_mut().filter(|(ino, _)| is_for(**ino)) {
                 inode.is_lost |= !inode.unsynced.is_empty();
                 inode.unsynced.clear();
             }

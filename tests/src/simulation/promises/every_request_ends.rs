@@ -1,4 +1,4 @@
-//! Every request ends by its deadline, as long as the daemon that has it runs.
+//! No deadlock: every request ends by its deadline, as long as the daemon that has it runs. That they succeed again is `it_recovers`.
 
 use crate::simulation::world::World;
 

@@ -34,15 +34,20 @@ impl Shadow {
 }
 
 /// Only what is applied is compared, and only where nothing is pending over it.
-fn compare(replica: &Replica, shadow: &mut Shadow, order: &OneOrder, rot: &Rot) -> Option<Result<(), String>> {
+fn compare(
+    replica: &Replica,
+    shadow: &mut Shadow,
+    order: &OneOrder,
+    (rot, is_failing): (&Rot, bool),
+) -> Option<Result<(), String>> {
     let applied = replica.store.applied().0;
     let comparable = replica.is_redone() && applied >= shadow.index && replica.store.overlay.pending_bytes() == 0;
     if !comparable || order.last() == 0 || applied == 0 {
         return None;
     }
     shadow.advance(applied, order);
-    let same =
-        look::tree(&replica.store, &shadow.files, rot).and_then(|()| look::orphans(&replica.store, &shadow.files));
+    let same = look::tree(&replica.store, &shadow.files, rot, is_failing)
+        .and_then(|()| look::orphans(&replica.store, &shadow.files));
     Some(same.map_err(|what| format!("n{} at entry {applied}: {what}", replica.id)))
 }
 
@@ -52,10 +57,8 @@ impl World {
         let Some(replica) = machine.daemon.as_ref().and_then(|daemon| daemon.replica()) else {
             return false;
         };
-        if machine.has_faulty_reads {
-            return false;
-        }
-        let verdict = compare(replica, &mut machine.shadow, &self.judge.order, &machine.rot);
+        let disk = (&machine.rot, machine.has_faulty_reads);
+        let verdict = compare(replica, &mut machine.shadow, &self.judge.order, disk);
         let Some(verdict) = verdict else { return false };
         self.figures.looks += 1;
         self.judge.judge(self.now_us, "files have their history", verdict);

@@ -63,6 +63,7 @@ impl World {
     pub(in crate::simulation) fn judge_the_end(&mut self) {
         let now_us = self.now_us;
         let (order, received) = (self.judge.durable.at_the_end(), self.judge.received.at_the_end());
+        self.measure_logs();
         let mended = self.mend();
         let agree = replicas_agree::at_the_end(&self.machines);
         let judge: &mut Judge = &mut self.judge;

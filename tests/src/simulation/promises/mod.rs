@@ -1,10 +1,12 @@
 //! What must hold whatever happens; one file a promise. The first that is broken ends the run.
 
+pub mod answers_are_linearizable;
 mod copies_end;
 mod durable_stays;
 mod every_request_ends;
 mod files_have_their_history;
 mod it_recovers;
+mod log_is_bounded;
 mod memory_is_bounded;
 mod no_stale_read;
 mod one_address;
@@ -54,6 +56,12 @@ impl Judge {
 }
 
 impl World {
+    /// At each fault, and at the end: it takes a look at the disks.
+    pub(in crate::simulation) fn measure_logs(&mut self) {
+        let bounded = log_is_bounded::check(&self.machines);
+        self.judge.judge(self.now_us, "the log is bounded", bounded);
+    }
+
     /// After each event.
     pub(in crate::simulation) fn suspect(&mut self) {
         let now_us = self.now_us;

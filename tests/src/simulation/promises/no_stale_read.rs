@@ -11,13 +11,10 @@ impl World {
         let (Some(replica), Some(sequenced)) = (machine.replica(), &machine.sequenced) else {
             return;
         };
-        if machine.has_faulty_reads {
-            return;
-        }
         let verdict = match ino {
-            None => look::tree(&replica.store, sequenced, &machine.rot),
+            None => look::tree(&replica.store, sequenced, &machine.rot, machine.has_faulty_reads),
             Some(ino) => match sequenced.files.get(&ino) {
-                Some(bytes) => look::file(&replica.store, ino, bytes, &machine.rot),
+                Some(bytes) => look::file(&replica.store, ino, bytes, &machine.rot, machine.has_faulty_reads),
                 None => Ok(()),
             },
         };
