@@ -1,21 +1,8 @@
 //! A standby that comes back by the log says how it goes. How fast it is, and what the others notice: `make catch-up`.
 
 use crate::common::disks::Disks;
-use crate::common::{PATIENCE, assert_same, lab, ready, seconds, wait_logged, write_synced};
-use holdfast_tests::clock::wait_for;
-use holdfast_tests::lab::{LabOptions, Node};
-
-fn wait_status(node: &Node, words: &[&str]) {
-    let status = || {
-        let said = node.exec_within(&["holdfast", "status"], seconds(10)).unwrap();
-        String::from_utf8_lossy(&said.stdout).into_owned()
-    };
-    let has_all = |line: &str| words.iter().all(|word| line.contains(word));
-    let shown = wait_for("a line of status", PATIENCE, || {
-        Ok(status().lines().any(has_all).then_some(()))
-    });
-    shown.unwrap_or_else(|error| panic!("{error:#} with {words:?}:\n{}", status()));
-}
+use crate::common::{PATIENCE, assert_same, lab, ready, wait_logged, wait_status, write_synced};
+use holdfast_tests::lab::LabOptions;
 
 #[test]
 fn it_says_that_it_stands_still_and_why_and_then_how_long_the_rest_takes() {

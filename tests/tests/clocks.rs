@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::common::sampler::Sampler;
 use crate::common::{
-    Appender, PATIENCE, assert_records, assert_same, lab, ready, seconds, wait_logged, wait_other, write,
+    Appender, PATIENCE, assert_records, assert_same, lab, ready, seconds, status, wait_logged, wait_other, write,
 };
 use holdfast_tests::clock::pause;
 use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status};
@@ -135,8 +135,7 @@ fn a_certificate_that_runs_out_soon_is_warned_of() {
     let node = ready(&lab);
     let said_before_the_end = |days: i64| {
         clocks.set(node.name(), (20 * 365 - days) * 24 - 12);
-        let output = node.exec_within(&["holdfast", "status"], seconds(10)).unwrap();
-        String::from_utf8_lossy(&output.stdout).into_owned()
+        status(&node)
     };
     let said = said_before_the_end(31);
     assert!(said.contains(node.name()) && !said.contains("runs out"), "{said}");

@@ -5,7 +5,7 @@ use std::fs;
 use std::io::Write as _;
 use std::process::Stdio;
 
-use crate::common::{PATIENCE, assert_same, content, lab, ready, seconds, start, write_synced};
+use crate::common::{PATIENCE, assert_same, content, lab, ready, seconds, start, status, write_synced};
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::{Lab, LabOptions, Node};
 
@@ -27,11 +27,6 @@ pub(crate) fn recover(node: &Node, words: &[&str], typed: &str) -> (bool, String
     let output = child.wait_with_output().unwrap();
     let said = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text).into_owned());
     (output.status.success(), said.concat())
-}
-
-fn status(node: &Node) -> String {
-    let output = node.exec_within(&["holdfast", "status"], seconds(10)).unwrap();
-    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 /// Writes more than the log holds, so that nobody can come back by it.

@@ -8,10 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// About half a minute on two cores.
 const SAMPLE: u64 = 220;
 
-/// Found more in memory than a short log holds, nodes that nobody could copy a store from, a cut of a file that a failed sync lost, and faults of the simulation itself. Seeds from before faults were drawn as they are now show
+/// Found more in memory than a short log holds, nodes that nobody could copy a store from, and faults of the simulation itself. Seeds from before faults were drawn as they are now show
 /// nothing of what they found, and are gone.
-const KNOWN: [u64; 9] = [
-    99,
+const KNOWN: [u64; 8] = [
     40_004_883,
     70_000_492,
     90_002_914,

@@ -1,6 +1,6 @@
 //! A rolling upgrade: nodes one release apart work together in any role, those further apart refuse each other in words.
 
-use crate::common::{PATIENCE, assert_same, content, lab, log, ready, seconds, stop, wait_logged, write_synced};
+use crate::common::{PATIENCE, assert_same, content, lab, log, ready, stop, wait_logged, wait_status, write_synced};
 use crate::copies::lose_store;
 use holdfast_replicator::net::PROTOCOL;
 use holdfast_tests::clock::wait_for;
@@ -81,19 +81,6 @@ fn the_release_after_works_with_this_one() {
 #[test]
 fn the_release_before_works_with_this_one() {
     works_as(PROTOCOL - 1);
-}
-
-fn status(node: &Node) -> String {
-    let output = node.exec_within(&["holdfast", "status"], seconds(10)).unwrap();
-    String::from_utf8_lossy(&output.stdout).into_owned()
-}
-
-fn wait_status(node: &Node, words: &[&str]) {
-    let shown = wait_for("a sentence in status", PATIENCE, || {
-        let text = status(node);
-        Ok(words.iter().all(|word| text.contains(word)).then_some(()))
-    });
-    shown.unwrap_or_else(|error| panic!("{error:#} with {words:?}:\n{}", status(node)));
 }
 
 #[test]

@@ -166,7 +166,11 @@ impl FaultyDisk {
     /// What the log's segments take.
     pub fn log_bytes(&self) -> u64 {
         let len = |name: &String| self.disk.open(&format!("log/{name}"), OpenHow::default())?.len();
-        let names = self.disk.list("log").unwrap_or_default();
+        let names = match self.disk.list("log") {
+            // It isn't formatted yet.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return 0,
+            names => names.expect("the simulated disk under the wires does as it is told"),
+        };
         let segments = names.iter().filter(|name| !name.starts_with("format"));
         segments.map(|name| len(name).expect("it was listed")).sum()
     }

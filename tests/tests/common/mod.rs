@@ -295,6 +295,21 @@ impl Drop for Held {
     }
 }
 
+/// What `holdfast status` says there.
+pub(crate) fn status(node: &Node) -> String {
+    let output = node.exec_within(&["holdfast", "status"], seconds(10)).unwrap();
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Waits until that has all these words in one line.
+pub(crate) fn wait_status(node: &Node, words: &[&str]) {
+    let has_all = |line: &str| words.iter().all(|word| line.contains(word));
+    let shown = wait_for("a line of status", PATIENCE, || {
+        Ok(status(node).lines().any(has_all).then_some(()))
+    });
+    shown.unwrap_or_else(|error| panic!("{error:#} with {words:?}:\n{}", status(node)));
+}
+
 /// The text of a daemon's log.
 pub(crate) fn log(node: &Node, daemon: &str) -> String {
     let text = fs::read(node.files().log(daemon)).unwrap_or_default();
