@@ -115,6 +115,10 @@ struct Running {
 fn lineage(opened: &Opened<RealDisk, Rocks>) -> Result<Arc<Lineage>, ReplicaError> {
     let (meta, disk) = (&opened.store.meta, opened.store.data.disk());
     let lineage = Lineage::new(copy::history(meta)?, copy::succeeds(meta)?);
+    // Not only from the first tick on: an old node that is greeted before it keeps that connection, and would never hear of it.
+    if !recover::is_recovering(disk)? {
+        lineage.tell();
+    }
     if let Some(by) = recover::outlived(disk)? {
         lineage.is_outlived_by(&by);
     }

@@ -51,7 +51,7 @@ impl Throttle {
 
 impl<O: OldEntries> Core<O> {
     /// Every peer that memory is kept for holds the entries up to here; to a follower all others are the leader's care. Nothing is kept for
-    /// one that is far behind. It would fill all the room meanwhile, then let go of an entry for each that comes, and so stay ahead of every read.
+    /// one that is far behind: memory would fill up meanwhile, then let go of an entry for each that comes, and so stay ahead of every read.
     pub(super) fn spread(&self) -> u64 {
         if !self.is_leader() {
             return u64::MAX;
