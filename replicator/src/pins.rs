@@ -143,10 +143,16 @@ pub fn print(store: &str) -> u64 {
 
 /// In place of a store's id: the leader knows it, this node doesn't.
 const DISPUTED: &str = "?";
+/// Before a print in place of a store's id: a leader has told of it, this node hasn't met it.
+const TOLD: char = '#';
 
 impl Known {
     fn print(&self) -> u64 {
-        if self.store == DISPUTED { 0 } else { print(&self.store) }
+        match self.store.strip_prefix(TOLD) {
+            Some(print) => print.parse().unwrap_or(0),
+            None if self.store == DISPUTED => 0,
+            None => print(&self.store),
+        }
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -202,7 +208,7 @@ impl Pins {
             joined,
         };
         let known = self.known.entry(peer).or_insert_with(|| shown.clone());
-        if joined > known.joined {
+        if joined > known.joined || (known.store.starts_with(TOLD) && known.print() == shown.print()) {
             *known = shown.clone();
         }
         self.shown.insert(peer, shown);
@@ -231,6 +237,16 @@ impl Pins {
         (!self.is_strange(peer)).then_some(peer)
     }
 
+    /// The leader knows the third node with the store of this print. If this node has never met that one, it knows it so from now on:
+    /// a disk that is new by the time they meet has forgotten what the leader has counted on.
+    pub fn told(&mut self, third: u64, print: u64) {
+        if print != 0 && !self.known.contains_key(&third) {
+            let store = format!("{TOLD}{print}");
+            self.known.insert(third, Known { store, joined: 0 });
+            self.write_down(third);
+        }
+    }
+
     /// The leader knows the third node with another store than this node, to which it has shown nothing else: this node came later. What the
     /// store before had confirmed counts for the leader, so the new one must not vote with this node. Returns the third node.
     pub fn disputed(&mut self, leader: u64, print: u64) -> Option<u64> {
@@ -250,10 +266,8 @@ impl Pins {
     /// Print of the store with which the node that is neither this one nor `to` is known for good; 0: with none.
     pub fn vouches(&self, to: u64) -> u64 {
         let third = self.known.iter().find(|(peer, _)| **peer != to);
-        third.map_or(
-            0,
-            |(peer, known)| if self.is_written(*peer) { known.print() } else { 0 },
-        )
+        let met = third.filter(|(peer, known)| self.is_written(**peer) && !known.store.starts_with(TOLD));
+        met.map_or(0, |(_, known)| known.print())
     }
 
     /// Print of the store with which each peer is known.
@@ -377,6 +391,23 @@ mod tests {
         pins.set_apart(2);
         assert_eq!(pins.vouched(3, other.vouches(1)), None, "another file system stays one");
         assert!(pins.is_strange(2));
+    }
+
+    #[test]
+    fn a_store_that_was_only_told_of_is_known_too() {
+        let folder = tempfile::tempdir().unwrap();
+        let load = || Pins::load(folder.path()).unwrap();
+        let mut pins = load();
+        pins.told(2, 0);
+        pins.told(2, print("old"));
+        pins.told(2, print("new"));
+        drop(pins);
+        let mut pins = load();
+        assert_eq!(pins.vouches(3), 0, "hearsay");
+        assert!(!pins.accepts(2, "new", 0), "it has forgotten what it confirmed");
+        assert!(pins.accepts(2, "old", 0) && !pins.accepts(2, "new", 0));
+        pins.told(3, print("old"));
+        assert!(pins.accepts(3, "new", 5), "copied");
     }
 
     #[test]

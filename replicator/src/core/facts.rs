@@ -23,6 +23,10 @@ impl<O: OldEntries> Core<O> {
     pub fn leader(&self) -> Option<u64> {
         Some(self.node.raft.leader_id).filter(|id| *id != INVALID_ID)
     }
+    /// The peer that isn't this one.
+    pub fn third(&self, peer: u64) -> Option<u64> {
+        self.config.peers.iter().copied().find(|other| *other != peer)
+    }
     /// Last index in the log, in memory.
     pub fn last(&self) -> u64 {
         self.node.raft.raft_log.last_index()

@@ -137,6 +137,9 @@ impl Task {
             return;
         }
         let print = state.third_store;
+        if let Some(third) = self.core.third(from).filter(|_| state.leader == from) {
+            self.pins.told(third, print);
+        }
         if state.leader == from
             && let Some(peer) = self.pins.disputed(from, print)
         {

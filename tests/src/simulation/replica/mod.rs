@@ -398,7 +398,8 @@ impl Replica {
         match message {
             PeerMessage::CheckPart(_) => {}
             PeerMessage::State(state) if !self.core.is_leader() => {
-                if state.leader == from {
+                if let Some(third) = self.core.third(from).filter(|_| state.leader == from) {
+                    self.pins().told(third, state.third_store);
                     self.pins().disputed(from, state.third_store);
                 }
                 self.pins().vouched(from, state.third_store);
