@@ -122,8 +122,9 @@ impl Kept {
 /// `checkpoint`: the last entry in that, committed as all before it. Raft calls the receiver's log no longer than that one, so what the
 /// receiver has confirmed is in there if it is committed, and can't become so if it isn't; and its vote elects nobody whom it couldn't
 /// have elected before. Not so with a new disk, which has forgotten what the one before had confirmed: that one's store is `known`.
+/// A known one with an empty log has never confirmed anything; a node that is empty itself has nothing to give.
 fn is_covered(given_up: &GivenUp, known: bool, checkpoint: (Term, LogIndex)) -> bool {
-    known && given_up.last.1 > LogIndex::ZERO && given_up.last <= checkpoint
+    known && checkpoint.1 > LogIndex::ZERO && given_up.last <= checkpoint
 }
 
 /// What a node without a lease knows when it is asked for a copy.
@@ -429,7 +430,25 @@ mod tests {
             !is_covered(&given_up(3, 7), false, checkpoint),
             "another disk had confirmed more"
         );
-        assert!(!covers(0, 0), "a new one, or not known");
+        assert!(covers(0, 0), "it has never got an entry");
+        let empty = given_up(0, 0);
+        assert!(!is_covered(&empty, true, empty.last), "nothing to give");
+    }
+
+    #[test]
+    fn what_an_older_release_gives_up_is_not_known() {
+        let unleased = Unleased {
+            is_out: false,
+            leader_heard_ms: None,
+            pinned: Some(pins::print("aa")),
+            checkpoint: Some((Term(4), LogIndex(100))),
+        };
+        let empty = |store: &str| GivenUp {
+            store: store.into(),
+            ..GivenUp::default()
+        };
+        assert!(unleased.covers(&empty("aa"), 0));
+        assert!(!unleased.covers(&empty(""), 0) && !unleased.covers(&empty("bb"), 0));
     }
 
     #[test]

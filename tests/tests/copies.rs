@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::common::{
-    Appender, PATIENCE, apart::apart, assert_records, assert_same, content, forget_log, lab, log, ready, seconds,
-    start, stop, wait_logged, wait_other, write_synced,
+    Appender, Held, PATIENCE, apart::apart, assert_records, assert_same, content, forget_log, lab, log, ready, seconds,
+    start, stop, wait_logged, wait_other, wait_status, write_synced,
 };
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::{Lab, LabOptions, Node};
@@ -364,6 +364,83 @@ fn nobody_serves_without_the_only_disk_that_has_all() {
     let elected = lab.wait_active(seconds(15));
     assert!(elected.is_err(), "{elected:?} lacks what was acknowledged");
     last.start().unwrap();
+    let next = lab.wait_ready(PATIENCE).unwrap();
+    assert_eq!(content(&lab.node(&next).mnt().join("late")), b"acknowledged");
+    assert_same(&lab);
+}
+
+#[test]
+fn a_tail_that_is_given_up_for_a_copy_is_told_of() {
+    let lab = lab(LabOptions::default());
+    let old = ready(&lab);
+    let alone = Held::new(File::create(old.mnt().join("alone")).unwrap());
+    alone.sync().within(PATIENCE).expect("syncing ends").unwrap();
+    lab.cut(old.name()).unwrap();
+    let unheard = alone.write_at(b"unheard", 0);
+    let new = wait_other(&lab, &old);
+    outrun_the_log(new.mnt());
+    assert!(unheard.within(PATIENCE).expect("its mount ends").is_err());
+    lab.heal().unwrap();
+    wait_logged(&old, "holdfast", &["is given up with the copy", "/alone"]);
+    wait_logged(&old, "holdfast", &["the copy is whole"]);
+    wait_status(&old, &["given up when its store was copied"]);
+    wait_status(&old, &["They belonged to", "/alone"]);
+    assert_eq!(content(&new.mnt().join("alone")), b"");
+    assert_same(&lab);
+}
+
+/// A cluster of which one node has never run, and the two others; the active one first.
+fn before_the_third_node() -> (Lab, [Node; 3]) {
+    let lab = lab(LabOptions::default());
+    ready(&lab);
+    lab.nodes().iter().for_each(lose_store);
+    let [one, other, late] = [0, 1, 2].map(|at| lab.nodes()[at].clone());
+    one.start().unwrap();
+    other.start().unwrap();
+    let active = lab.node(&lab.wait_active(PATIENCE).unwrap()).clone();
+    lab.wait_writable(active.name(), PATIENCE).unwrap();
+    let standby = third(&lab, &active, &late);
+    (lab, [active, standby, late])
+}
+
+/// The node with all data needs the help of one that has never got an entry, and the empty third one mustn't stand in the way.
+#[test]
+fn a_node_that_has_never_got_an_entry_is_copied_and_helps() {
+    let (lab, [lost, last, late]) = before_the_third_node();
+    outrun_the_log(lost.mnt());
+    let written = write_synced(lost.mnt().join("late"), "acknowledged");
+    written.within(PATIENCE).expect("two are enough").unwrap();
+    lose_store(&lost);
+    lost.start().unwrap();
+    late.start().unwrap();
+    let next = lab.wait_ready(seconds(60));
+    let next = next.unwrap_or_else(|error| panic!("{error:#}\n{}", last.log_tails(30)));
+    assert_eq!(content(&lab.node(&next).mnt().join("late")), b"acknowledged");
+    assert_same(&lab);
+}
+
+/// Two of the three have never met, so neither could tell a new disk of the other from its first one; the active node has told them.
+#[test]
+fn a_new_disk_is_not_taken_for_the_first_by_a_node_that_never_met_that() {
+    let (lab, [active, behind, late]) = before_the_third_node();
+    lab.cut_between(behind.name(), late.name()).unwrap();
+    late.start().unwrap();
+    // If that never comes, the rest shows what it costs.
+    let _told = wait_for("the word of the third store", PATIENCE, || {
+        let known = fs::read_to_string(behind.dir().join("store/peers"))?;
+        Ok((known.lines().count() == 2).then_some(()))
+    });
+    behind.kill().unwrap();
+    let written = write_synced(active.mnt().join("late"), "acknowledged");
+    written.within(PATIENCE).expect("two are enough").unwrap();
+    active.kill().unwrap();
+    lose_store(&late);
+    lab.heal().unwrap();
+    late.start().unwrap();
+    behind.start().unwrap();
+    let elected = lab.wait_active(seconds(15));
+    assert!(elected.is_err(), "{elected:?} lacks what was acknowledged");
+    active.start().unwrap();
     let next = lab.wait_ready(PATIENCE).unwrap();
     assert_eq!(content(&lab.node(&next).mnt().join("late")), b"acknowledged");
     assert_same(&lab);

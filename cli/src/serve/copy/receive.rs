@@ -155,6 +155,23 @@ fn same_history(begun: &Begun, own: u64) -> Result<(), Failure> {
     Err(other_history(begun))
 }
 
+/// From now on something of that source may be here.
+fn take_from(receiver: &mut Receiver, begun: Begun) -> Result<Begun, Failure> {
+    if begun.checkpoint >= NUMBER_MAX {
+        return Err(bad_answer());
+    }
+    let source = Origin {
+        history: begun.history,
+        succeeds: &begun.succeeds,
+        checkpoint: LogIndex(begun.checkpoint),
+    };
+    if receiver.target.begin_from(source)? {
+        Ok(begun)
+    } else {
+        Err(other_history(&begun))
+    }
+}
+
 fn other_history(begun: &Begun) -> Failure {
     Failure::Passing(format!(
         "the file system of {} isn't the one that this node has: they were made at different times. Nothing is copied over this node's; see `A new replica` in the runbook",
@@ -347,18 +364,7 @@ impl Work<'_> {
     /// Passes until one is short enough for the log.
     fn once(&self, receiver: &mut Receiver) -> Result<Joint, Failure> {
         loop {
-            let (mut client, begun) = self.find_source(receiver.target.given_up())?;
-            if begun.checkpoint >= NUMBER_MAX {
-                return Err(bad_answer());
-            }
-            let source = Origin {
-                history: begun.history,
-                succeeds: &begun.succeeds,
-                checkpoint: LogIndex(begun.checkpoint),
-            };
-            if !receiver.target.begin_from(source)? {
-                return Err(other_history(&begun));
-            }
+            let (mut client, begun) = self.find_source(receiver)?;
             self.progress.begins(&begun.source, begun.keys, begun.inodes);
             let request = EndRequest { session: begun.session };
             let of_source = |failure| match failure {
@@ -389,8 +395,9 @@ impl Work<'_> {
         }
     }
 
-    /// Whichever peer agrees: the active node, or where nobody can be that, one that holds all that this one had.
-    fn find_source(&self, given_up: &GivenUp) -> Result<(Client, Begun), Failure> {
+    /// Whichever peer agrees: the active node, or where nobody can be that, one that holds all that this one had. One of which nothing may be taken
+    /// doesn't stand in the other's way.
+    fn find_source(&self, receiver: &mut Receiver) -> Result<(Client, Begun), Failure> {
         let mut why = Vec::new();
         let current = self.live.now();
         for (at, node) in current.config.cluster.nodes.iter().enumerate() {
@@ -400,9 +407,12 @@ impl Work<'_> {
             self.go_on()?;
             let opened = self.runtime.block_on(async { channel(&current, node) });
             let mut client = CopyClient::new(opened.map_err(|error| Failure::Passing(format!("{error:#}")))?);
+            let given_up = receiver.target.given_up().clone();
+            let asked = begin(&mut client, self.config, self.protocol, true, given_up);
             match self
                 .runtime
-                .block_on(begin(&mut client, self.config, self.protocol, true, given_up.clone()))
+                .block_on(asked)
+                .and_then(|begun| take_from(receiver, begun))
             {
                 Ok(begun) => return Ok((client, begun)),
                 Err(Failure::Passing(refused)) => why.push(format!("{}: {refused}", node.name)),
