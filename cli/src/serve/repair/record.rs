@@ -16,6 +16,8 @@ pub(super) struct Record {
     pub(super) bytes: u64,
     pub(super) found: u64,
     pub(super) mended: u64,
+    /// Whether the metadata are what was applied is still to be found out: it doesn't end before.
+    pub(super) unverified: bool,
     /// The metadata weren't what was applied when it began.
     pub(super) metadata_differ: bool,
     /// Blocks of which it couldn't be told whether they are damaged.
@@ -71,11 +73,17 @@ impl Record {
             began_unix_ms: unix_ms,
             ended_unix_ms: self.ended_unix_ms,
             next: Some(String::new()),
+            unverified: true,
             last: if has_ended { Some(own()) } else { self.last },
             // Of one that was broken off: the digest has been corrected, so it shows no second time.
             metadata_differ: self.next.is_some() && self.metadata_differ,
             ..Self::default()
         }
+    }
+
+    /// Also of one that an older release has begun and that has read nothing yet.
+    pub(super) fn is_to_verify(&self) -> bool {
+        self.unverified || self.next.as_deref() == Some("")
     }
 
     /// One that can't be read is no reason not to begin anew.
@@ -122,6 +130,17 @@ mod tests {
             ..next
         };
         assert!(differs.begin(5000).metadata_differ);
+    }
+
+    #[test]
+    fn one_that_goes_on_without_its_digest_verifies_that_first() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut record = Record::default().begin(1000);
+        record.next = Some("6200".into());
+        record.write(folder.path()).unwrap();
+        assert!(Record::read(folder.path()).is_to_verify());
+        record.unverified = false;
+        assert!(!record.is_to_verify());
     }
 
     #[test]

@@ -197,9 +197,9 @@ async fn through(healer: &Arc<Healer>) -> Result<(), StoreError> {
     let mut buffer = AlignedBuf::default();
     let mut saved_ms = boottime_ms();
     scrubber.state().keys_total = store.meta.count()?;
-    let is_beginning = scrubber.state().record.next.as_deref() == Some("");
+    let is_to_verify = scrubber.state().record.is_to_verify();
     let mut unverified = None;
-    if is_beginning {
+    if is_to_verify {
         let shared = healer.shared().clone();
         let mut since = boottime_ms();
         // Gone with this future, when the daemon ends: then there is no rest any more.
@@ -212,8 +212,9 @@ async fn through(healer: &Arc<Healer>) -> Result<(), StoreError> {
             since = boottime_ms();
         };
         match healer.verify_at_pace(pause).await {
-            Ok(true) => {}
+            Ok(true) => scrubber.state().record.unverified = false,
             Ok(false) => {
+                scrubber.state().record.unverified = false;
                 scrubber.state().record.metadata_differ = true;
                 // The digest has been corrected: after a restart this wouldn't be found again.
                 save(healer).await;
