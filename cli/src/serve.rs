@@ -198,7 +198,7 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
             peers: peers.clone(),
         }));
     let remote = Routes::new(control)
-        .add_service(CopyServer::new(CopyService::new(shared.clone())))
+        .add_service(CopyServer::new(CopyService::new(shared.clone(), healer.clone())))
         .add_service(RepairServer::new(RepairService(healer.clone())));
     let servers = listen::start(shared.live.clone(), local, remote).await?;
     peers.watch(&shared);

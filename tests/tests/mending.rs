@@ -130,6 +130,23 @@ fn a_read_that_meets_rot_gets_what_was_written() {
     assert_same(&lab);
 }
 
+/// Else two nodes would lack those blocks until a scrub, and the third would be the only one that has them.
+#[test]
+fn rot_that_a_copy_meets_is_mended_before_it_is_given() {
+    let lab = lab(LabOptions::default());
+    let active = ready(&lab);
+    let ino = with_file(&lab, &active, "file");
+    let new = lab.others(active.name())[0];
+    crate::copies::lose_store(new);
+    rot(&active, ino, &[0, 7, 8, BLOCKS - 1]);
+    new.start().unwrap();
+    wait_logged(new, "holdfast", &["what differed has been copied"]);
+    let copied = std::fs::read(stored(new, ino)).unwrap();
+    assert!(copied.starts_with(&bytes()), "{}", new.log_tails(10));
+    assert!(is_sound(&active, ino));
+    assert_same(&lab);
+}
+
 /// Nobody reads it and nobody asks: each node reads all that it has from time to time, and begins a minute after its start.
 #[test]
 fn rot_that_nobody_meets_is_mended_too() {

@@ -10,7 +10,7 @@ const SAMPLE: u64 = 220;
 
 /// Found more in memory than a short log holds, nodes that nobody could copy a store from, and faults of the simulation itself. Seeds from before faults were drawn as they are now show
 /// nothing of what they found, and are gone.
-const KNOWN: [u64; 8] = [
+const KNOWN: [u64; 10] = [
     40_004_883,
     70_000_492,
     90_002_914,
@@ -19,6 +19,8 @@ const KNOWN: [u64; 8] = [
     510_006_101,
     1_225_002_258,
     1_225_107_660,
+    1_226_018_633,
+    1_226_030_035,
 ];
 
 fn outcome_of(seed: u64) -> Outcome {

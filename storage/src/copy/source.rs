@@ -32,6 +32,14 @@ pub struct Blocks {
     pub data: Bytes,
 }
 
+impl Blocks {
+    /// Numbers of those that the source can't read.
+    pub fn damaged(&self) -> impl Iterator<Item = u64> {
+        let numbered = self.sums.iter().zip(self.first..);
+        numbered.filter_map(|(sum, number)| (*sum == sums::DAMAGED).then_some(number))
+    }
+}
+
 pub struct Source<D: Disk, M: Meta> {
     store: Arc<Store<D, M>>,
     piece_keys: usize,
@@ -216,6 +224,11 @@ impl<D: Disk, M: Meta> Source<D, M> {
         }
         known.retain(|_, (_, left)| *left > 0);
         found
+    }
+
+    /// The block has been written anew: the disk is asked for it again.
+    pub fn was_mended(&self, ino: Ino, number: u64) {
+        self.unreadable().remove(&(ino, number));
     }
 
     fn unreadable(&self) -> MutexGuard<'_, BTreeMap<(Ino, u64), (Sum, u8)>> {

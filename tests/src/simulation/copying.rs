@@ -2,6 +2,7 @@
 
 use super::clock::SECOND;
 use super::machine::Daemon;
+use super::mending::MENDS_US;
 use super::promises::Rot;
 use super::receiver::{Progress, Receiver};
 use super::world::{What, Whom, World};
@@ -122,6 +123,12 @@ impl World {
         let pause = match stepped {
             None => return,
             Some(Ok(Progress::GoesOn)) => self.random.between(300, 4000) * self.net.slows_copies(source, id),
+            Some(Ok(Progress::Mends(ino, numbers))) => {
+                numbers
+                    .into_iter()
+                    .for_each(|number| self.look_at(source, (ino, number), MENDS_US));
+                2 * MENDS_US
+            }
             Some(Ok(Progress::AtEnd)) => {
                 let ending = self.with_replica(source, |replica, turn| {
                     let ending = replica.mark_end(id, &basis, turn);

@@ -2,6 +2,7 @@
 //! that another machine's store gave a while before. And at the end, when all have applied the same: each is found by the product's scrub.
 
 use super::Store;
+use super::clock::SECOND;
 use super::world::{What, Whom, World};
 use bytes::Bytes;
 use holdfast_storage::data::sums::{self, Sum};
@@ -10,6 +11,9 @@ use holdfast_storage::mend::{self, Block, Mended, Since, State};
 use holdfast_storage::scrub;
 use holdfast_storage::types::{Ino, LogIndex};
 use std::sync::Arc;
+
+/// From asking for a block that was met to putting it in place.
+pub(super) const MENDS_US: u64 = 20_000;
 
 /// All that may be damaged, by a walk through the whole store.
 fn suspects(store: &Store) -> Result<Vec<(Ino, u64)>, String> {
@@ -56,6 +60,16 @@ pub struct Given {
 }
 
 impl World {
+    /// Once a second: what reads, applying and copying have met.
+    pub(super) fn look_at_met(&mut self, id: u64) {
+        let machine = &self.machines[id as usize - 1];
+        let met = machine.replica().map(|replica| replica.store.take_rotten());
+        self.schedule(SECOND, Whom::Daemon(id, machine.start), What::LookAtMet);
+        met.into_iter()
+            .flatten()
+            .for_each(|block| self.look_at(id, block, MENDS_US));
+    }
+
     /// The bytes are asked for now, of those that can be reached, and put in place later.
     pub(super) fn look_at(&mut self, id: u64, (ino, number): (Ino, u64), takes_us: u64) {
         let now_us = self.now_us;

@@ -50,6 +50,7 @@ impl World {
                     self.schedule(1, Whom::Daemon(id, start), What::Daemon(Event::Tick));
                     self.schedule(500_000, Whom::Daemon(id, start), What::Daemon(Event::LookForCheckpoint));
                     self.schedule(SECOND, Whom::Daemon(id, start), What::LookForCopy);
+                    self.schedule(SECOND, Whom::Daemon(id, start), What::LookAtMet);
                     self.schedule(1000, Whom::Agent(id, agent_start), What::AgentTick);
                 }
             }

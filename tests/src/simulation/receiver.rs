@@ -5,7 +5,6 @@ use super::disk::FaultyDisk;
 use bytes::Bytes;
 use holdfast_replicator::copy::Basis;
 use holdfast_storage::copy::{Joint, Piece, Source, Target, Wanted};
-use holdfast_storage::data::sums::DAMAGED;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::identity::Identity;
 use holdfast_storage::mend::Since;
@@ -23,6 +22,8 @@ pub struct Session {
     pub from: Source<FaultyDisk, SimMeta>,
     torn: Since,
     at: At,
+    /// The source has just tried to mend what is wanted next.
+    has_waited: bool,
 }
 
 enum At {
@@ -44,6 +45,8 @@ enum At {
 /// What a question has come to.
 pub enum Progress {
     GoesOn,
+    /// The source has these blocks of a file damaged, and mends them before it answers.
+    Mends(Ino, Vec<u64>),
     /// All has been compared: the source is to mark the end.
     AtEnd,
     Ending(Ending),
@@ -77,6 +80,7 @@ impl Receiver {
             from,
             torn,
             at,
+            has_waited: false,
         });
     }
 
@@ -110,10 +114,17 @@ impl Receiver {
                 next,
                 mut wanted,
             } => match wanted.pop_front() {
-                Some(Wanted { ino, blocks }) => {
-                    let blocks = source.blocks(ino, blocks, &session.torn)?;
-                    if blocks.sums.contains(&DAMAGED) {
-                        self.damaged.insert(ino);
+                Some(asked) => {
+                    let blocks = source.blocks(asked.ino, asked.blocks.clone(), &session.torn)?;
+                    let damaged: Vec<u64> = blocks.damaged().collect();
+                    session.has_waited = !damaged.is_empty() && !session.has_waited;
+                    if session.has_waited {
+                        wanted.push_front(asked);
+                        session.at = At::Blocks { piece, next, wanted };
+                        return Ok(Progress::Mends(blocks.ino, damaged));
+                    }
+                    if !damaged.is_empty() {
+                        self.damaged.insert(blocks.ino);
                     }
                     target.put(&blocks)?;
                     At::Blocks { piece, next, wanted }

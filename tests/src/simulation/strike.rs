@@ -339,7 +339,13 @@ impl World {
         Some((ino, dice.between(0, size)))
     }
 
+    /// Any number of its blocks.
     pub(super) fn is_damaged(&mut self, id: u64, ino: Ino) {
+        self.has_a_damaged_block(id, ino);
+        self.machines[id as usize - 1].rot.insert_all_of(ino);
+    }
+
+    fn has_a_damaged_block(&mut self, id: u64, ino: Ino) {
         let machine = &mut self.machines[id as usize - 1];
         machine.rot.insert(ino);
         if !machine.replica().is_some_and(super::replica::Replica::is_redone) {
@@ -353,7 +359,7 @@ impl World {
         if !self.machines[id as usize - 1].disk.rot(&data::path(ino), offset) {
             return None;
         }
-        self.is_damaged(id, ino);
+        self.has_a_damaged_block(id, ino);
         // A copy reads the files here at its beginning alone: what rots later is still rotten at its end.
         if let Some(receiver) = self.machines[id as usize - 1].receiver_mut() {
             receiver.damaged.insert(ino);

@@ -43,6 +43,7 @@ pub enum What {
     /// It notices that its connection to that start of the other end is gone.
     Broken(u64, u64, (u64, u64)),
     LookForCopy,
+    LookAtMet,
     CopyStep,
     DiskIsMended(u64, bool),
     /// A damaged block is met; what another machine gives for it is here after so many microseconds.
@@ -252,6 +253,7 @@ impl World {
                 }
             }
             What::LookForCopy => self.look_for_copy(id),
+            What::LookAtMet => self.look_at_met(id),
             What::CopyStep => self.copy_step(id),
             What::LookAt(ino, number, takes_us) => self.look_at(id, (ino, number), takes_us),
             What::Mend(given) => self.mend_one(id, &given),

@@ -3,6 +3,7 @@
 
 use super::super::behind;
 use super::super::peers::asking;
+use super::super::repair::Healer;
 use super::super::shared::Shared;
 use holdfast_proto::copy::copy_server::Copy;
 use holdfast_proto::copy::{
@@ -12,7 +13,7 @@ use holdfast_proto::copy::{
 use holdfast_replicator::clock::boottime;
 use holdfast_replicator::copy::{Basis, GivenUp};
 use holdfast_replicator::net::{Speaker, agreed};
-use holdfast_storage::copy::{BLOCKS_MAX, Blocks, Source};
+use holdfast_storage::copy::{BLOCKS_MAX, Source};
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::{StoreError, chain};
 use holdfast_storage::mend::Since;
@@ -24,7 +25,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
@@ -44,6 +45,7 @@ const REST_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(in super::super) struct CopyService {
     shared: Arc<Shared>,
+    healer: Arc<Healer>,
     sessions: Arc<Mutex<BTreeMap<u64, Session>>>,
     answering: Arc<Semaphore>,
     source: Arc<Source<RealDisk, Rocks>>,
@@ -80,10 +82,11 @@ struct Session {
 type Answers<T> = ReceiverStream<Result<T, Status>>;
 
 impl CopyService {
-    pub(in super::super) fn new(shared: Arc<Shared>) -> Self {
+    pub(in super::super) fn new(shared: Arc<Shared>, healer: Arc<Healer>) -> Self {
         Self {
             source: Arc::new(Source::new(shared.handle.store().clone())),
             shared,
+            healer,
             sessions: Arc::default(),
             answering: Arc::new(Semaphore::new(ANSWERS_MAX)),
             busy: Arc::default(),
@@ -206,26 +209,42 @@ fn pieces(source: &Source<RealDisk, Rocks>, to: &mut Giver<Piece>) -> Result<(),
     }
 }
 
+/// As a task: this thread may outlive the runtime, whose timers panic then.
+fn are_mended(runtime: &Handle, healer: Arc<Healer>, blocks: Vec<(Ino, u64)>) -> bool {
+    let (tell, told) = oneshot::channel();
+    runtime.spawn(async move { tell.send(healer.heal_for_a_reader(&blocks).await) });
+    told.blocking_recv().unwrap_or(false)
+}
+
+/// What is damaged here is mended before it is given, for else two nodes would lack it. Where that fails, the rest of this answer doesn't wait.
 fn blocks(
     source: &Source<RealDisk, Rocks>,
+    healer: &Arc<Healer>,
     ranges: Vec<Range>,
     to: &mut Giver<BlocksAnswer>,
 ) -> Result<(), StoreError> {
+    let mut mends = true;
     for range in ranges {
         let mut first = range.first;
         while first < range.end {
             let end = range.end.min(first + BLOCKS_MAX);
-            let Blocks {
-                ino,
-                first: at,
-                sums,
-                data,
-            } = source.blocks(Ino(range.ino), first..end, &to.session.torn)?;
+            let read = || source.blocks(Ino(range.ino), first..end, &to.session.torn);
+            let mut blocks = read()?;
+            let damaged: Vec<_> = blocks.damaged().map(|number| (blocks.ino, number)).collect();
+            if mends && !damaged.is_empty() {
+                mends = are_mended(&to.runtime, healer.clone(), damaged.clone());
+                if mends {
+                    damaged
+                        .iter()
+                        .for_each(|(ino, number)| source.was_mended(*ino, *number));
+                }
+                blocks = read()?;
+            }
             let answer = BlocksAnswer {
-                ino: ino.0,
-                first: at,
-                sums: bytes::Bytes::copy_from_slice(sums.as_flattened()),
-                data,
+                ino: blocks.ino.0,
+                first: blocks.first,
+                sums: bytes::Bytes::copy_from_slice(blocks.sums.as_flattened()),
+                data: blocks.data,
             };
             if !to.give(answer) {
                 return Ok(());
@@ -322,7 +341,7 @@ impl Copy for CopyService {
 
     async fn blocks(&self, request: Request<BlocksRequest>) -> Result<Response<Self::BlocksStream>, Status> {
         let session = self.session(&request, request.get_ref().session)?;
-        let source = self.source.clone();
+        let (source, healer) = (self.source.clone(), self.healer.clone());
         let ranges = request.into_inner().ranges;
         let fits = |range: &Range| range.first < range.end && range.end <= MAX_FILE / BLOCK + 1;
         if ranges.len() > RANGES_MAX || !ranges.iter().all(fits) {
@@ -330,7 +349,7 @@ impl Copy for CopyService {
                 "too many ranges at once, or some that no file can have",
             ));
         }
-        let answers = self.answer(&session, move |to| blocks(&source, ranges, to))?;
+        let answers = self.answer(&session, move |to| blocks(&source, &healer, ranges, to))?;
         Ok(Response::new(answers))
     }
 

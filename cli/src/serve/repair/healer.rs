@@ -20,6 +20,8 @@ use std::time::Duration;
 
 /// A peer that doesn't answer for so long is passed over.
 const WITHIN: Duration = Duration::from_secs(2);
+/// A part of what a request may take.
+pub(super) const READER_WAITS: Duration = Duration::from_secs(4);
 /// Applying stands still longer only for want of room.
 const LOOK_WITHIN: Duration = Duration::from_secs(30);
 /// All metadata are read for it.
@@ -71,6 +73,15 @@ impl Healer {
         }
         self.shared.healed(&healed, blocks);
         healed
+    }
+
+    /// `heal`, for as long as somebody can wait who wants to read them; what isn't mended by then is later. Whether all are sound now.
+    pub(in super::super) async fn heal_for_a_reader(&self, blocks: &[(Ino, u64)]) -> bool {
+        let Ok(healed) = tokio::time::timeout(READER_WAITS, self.heal(blocks)).await else {
+            self.shared.damage().look_again(blocks);
+            return false;
+        };
+        healed.left.is_empty() && healed.again.is_empty()
     }
 
     async fn heal_some(&self, blocks: &[(Ino, u64)], healed: &mut Healed) {

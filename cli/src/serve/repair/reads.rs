@@ -1,6 +1,7 @@
 //! Blocks that a read or a write met as rotten are mended at once; the read waits for it. What can't be mended now is tried
 //! again until it can.
 
+use super::healer::READER_WAITS;
 use super::{Healer, doubts};
 use holdfast_storage::types::BLOCK;
 use std::sync::Arc;
@@ -10,8 +11,6 @@ use tokio::sync::Semaphore;
 /// Reads that are mended for at the same time, and such that wait for it.
 const TOGETHER: usize = 8;
 const WAITING: usize = 256;
-/// A part of what a request may take.
-const WITHIN: Duration = Duration::from_secs(4);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const RETRY_EVERY: Duration = Duration::from_secs(30);
 /// Of those that were left, in one go: what is found meanwhile waits for no more. The next are tried at once if any was mended.
@@ -41,7 +40,7 @@ async fn reads(healer: Arc<Healer>) {
                 let _turn = together.acquire().await;
                 healer.heal(&blocks).await
             };
-            if tokio::time::timeout(WITHIN, heal).await.is_err() {
+            if tokio::time::timeout(READER_WAITS, heal).await.is_err() {
                 // The read is answered as it is; what is mended later serves the next one.
                 healer.shared().damage().look_again(&blocks);
             }

@@ -9,6 +9,9 @@
 use holdfast_storage::types::Ino;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// More blocks than are ever mended.
+const MANY: u64 = u32::MAX as u64;
+
 #[derive(Clone, Default)]
 pub struct Rot {
     /// How often.
@@ -25,7 +28,7 @@ impl Rot {
 
     /// Nobody knows how many of its blocks don't fit their checksums.
     pub fn insert_all_of(&mut self, ino: Ino) {
-        self.rotten.insert(ino, u64::MAX / 2);
+        self.rotten.insert(ino, MANY);
     }
 
     pub fn is_empty(&self) -> bool {
@@ -82,7 +85,8 @@ impl Rot {
     /// The store was copied from one where these are rotten.
     pub fn spreads_from(&mut self, source: &Self) {
         for (ino, times) in &source.rotten {
-            *self.rotten.entry(*ino).or_default() += times;
+            let own = self.rotten.entry(*ino).or_default();
+            *own = (*own + times).min(MANY);
         }
         self.doubtful.extend(source.doubtful.iter().copied());
         self.undecided.extend(source.undecided.iter().copied());
