@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::common::{PATIENCE, Pending, apart::apart, assert_same, lab, lab_for, ready, seconds, start};
+use crate::common::{PATIENCE, Pending, apart::apart, assert_same, lab, lab_for, ready, seconds, start, write_synced};
 use holdfast_storage::data;
 use holdfast_storage::types::Ino;
 use holdfast_tests::clock::now;
@@ -16,6 +16,29 @@ use holdfast_tests::lab::{CheckVerdict, LabOptions};
 
 /// A file's last byte, behind a hole that nobody can walk through.
 const FAR: u64 = 5 << 40;
+
+#[test]
+fn a_terminal_sees_how_far_it_is() {
+    let lab = lab(LabOptions::default());
+    let active = ready(&lab);
+    let written = write_synced(active.mnt().join("large"), vec![7; 40 << 20]);
+    written.within(PATIENCE).expect("writing ends").unwrap();
+    let in_a_terminal = [
+        "script",
+        "--quiet",
+        "--return",
+        "--command",
+        "holdfast check",
+        "/dev/null",
+    ];
+    let output = active.exec_within(&in_a_terminal, PATIENCE).unwrap();
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{said}");
+    let share = |line: &str| line.strip_prefix('[')?.split_whitespace().nth(1)?.parse().ok();
+    let shares: Vec<u32> = said.split('\r').filter_map(share).collect();
+    assert!(shares.is_sorted() && shares.last() == Some(&100), "{said}");
+    assert!(shares[0] < 100 && said.contains(" left"), "{said}");
+}
 
 #[test]
 fn a_byte_behind_a_hole_of_terabytes_is_compared() {

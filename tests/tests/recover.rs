@@ -168,7 +168,9 @@ fn goes_on_alone(beyond: bool) {
     }
     let are_outlived = || {
         for node in &lost {
-            if !status(node).contains("what this node has is from before") {
+            // Status shows the other one's notice, too.
+            let is_own = |line: &str| line.contains(&format!("{}: what this node has is from before", node.name()));
+            if !status(node).lines().any(is_own) {
                 return Ok(None);
             }
         }

@@ -269,6 +269,15 @@ impl CatchUp {
                 let row = "256 MiB missed, under recordings: back after";
                 measured.add(Figure::less(row, "s", took));
             }
+            // Too short to tell what the recordings notice.
+            enter(Phase::Preparing);
+            for round in 0..u64::from(self.rounds) {
+                away.kill()?;
+                write(&lab.node(active).mnt().join("missed"), CHANGED_MIB, round << 8 | 3)?;
+                let took = self.back_beside(lab, active, away)?;
+                let row = "64 MiB missed, under recordings: back after";
+                measured.add(Figure::less(row, "s", took));
+            }
             Ok(())
         })?;
         measured.beside("catching up by the log", &by_the_log, &alone);
