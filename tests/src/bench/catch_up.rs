@@ -11,13 +11,14 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use holdfast_storage::disk::aligned::AlignedBuf;
 use rustix::fs::{Mode, OFlags, XattrFlags, setxattr};
+use rustix::process::Signal;
 
 use super::aside::{self, Aside};
 use super::figures::{Figure, Laps, megabytes};
 use super::files::Recorders;
 use super::report::{HOLDFAST, Report};
 use super::run::say;
-use crate::clock::{now, pause};
+use crate::clock::{now, pause, wait_for};
 use crate::lab::{CheckVerdict, Lab, LabOptions, Node};
 
 const MIB: usize = 1 << 20;
@@ -122,6 +123,14 @@ fn lose_store(node: &Node) -> Result<()> {
     node.kill()?;
     let store = node.dir().join("store");
     fs::remove_dir_all(&store).with_context(|| format!("removing {}", store.display()))
+}
+
+/// In order: a node that was killed first does again all since its last checkpoint, however little it has missed.
+fn stop(node: &Node) -> Result<()> {
+    node.signal_daemon("holdfast", Signal::TERM)?;
+    wait_for("the end of the daemon", LIMIT, || {
+        Ok(node.daemon("holdfast").is_none().then_some(()))
+    })
 }
 
 fn back(lab: &Lab, node: &Node) -> Result<f64> {
@@ -272,10 +281,10 @@ impl CatchUp {
             // Too short to tell what the recordings notice.
             enter(Phase::Preparing);
             for round in 0..u64::from(self.rounds) {
-                away.kill()?;
+                stop(away)?;
                 write(&lab.node(active).mnt().join("missed"), CHANGED_MIB, round << 8 | 3)?;
                 let took = self.back_beside(lab, active, away)?;
-                let row = "64 MiB missed, under recordings: back after";
+                let row = "64 MiB missed after a stop, under recordings: back after";
                 measured.add(Figure::less(row, "s", took));
             }
             Ok(())
