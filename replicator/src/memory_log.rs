@@ -12,6 +12,10 @@ use std::collections::{BTreeSet, VecDeque};
 /// Entries on disk, for those that are no longer in memory.
 pub trait OldEntries {
     fn first_index(&self) -> LogIndex;
+    /// False: older ones may yet be found, soon after a start.
+    fn is_whole(&self) -> bool {
+        true
+    }
     fn term(&self, index: LogIndex) -> Option<Term>;
     /// `low..high`, at most about `max_bytes` but at least one.
     fn read(&self, low: LogIndex, high: LogIndex, max_bytes: usize) -> Result<Vec<LogEntry>, Unread>;
@@ -29,6 +33,9 @@ pub enum Unread {
 impl<D: holdfast_storage::disk::Disk> OldEntries for holdfast_storage::log::LogReader<D> {
     fn first_index(&self) -> LogIndex {
         self.first_index()
+    }
+    fn is_whole(&self) -> bool {
+        self.is_whole()
     }
     fn term(&self, index: LogIndex) -> Option<Term> {
         self.term(index)
@@ -198,6 +205,11 @@ fn fitting<'a>(entries: impl Iterator<Item = &'a Entry>, max_bytes: usize) -> us
 }
 
 impl<O: OldEntries> MemoryLog<O> {
+    /// As `OldEntries::is_whole`.
+    pub fn is_whole(&self) -> bool {
+        self.old.is_whole()
+    }
+
     /// A log whose last entry on disk is `last`, which keeps so many bytes of applied entries for peers that lack them.
     pub fn new(old: O, hard_state: HardState, last: LogIndex, voters: Vec<u64>, kept_max: usize) -> Self {
         Self {

@@ -27,6 +27,7 @@ use crate::threads::apply::ApplyThread;
 use crate::threads::checkpoint::CheckpointThread;
 use crate::threads::fetch::{EntriesThread, KeysThread};
 use crate::threads::log::{LogThread, LogWork};
+use crate::threads::older;
 use crate::threads::spawn;
 use crate::unapplied::Unapplied;
 use crate::view::{View, Watch};
@@ -198,6 +199,7 @@ impl Replica {
             redo,
         } = opened;
         let reader = log.reader();
+        older::read(log.reader())?;
         let (log_total, log_segment) = (log.geometry().total_bytes(), log.geometry().segment_bytes);
         let store_id = local.store_id.clone();
         let lineage = local.lineage.clone();

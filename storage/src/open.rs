@@ -7,7 +7,7 @@ use crate::data::DataFiles;
 use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::error::StoreError;
 use crate::identity::Identity;
-use crate::log::{self, Geometry, Log, Recovered};
+use crate::log::{self, Extent, Geometry, Log, Recovered};
 use crate::meta::Meta;
 use crate::recover;
 use crate::store::Store;
@@ -51,10 +51,12 @@ pub fn format_as<D: Disk>(disk: &D, identity: &Identity, log: Geometry) -> Resul
 
 /// Opens a formatted store to go on with it; `meta` is the metadata store beside it.
 pub fn open<D: Disk, M: Meta>(disk: D, meta: M, identity: Identity) -> Result<Opened<D, M>, StoreError> {
-    open_with_log(disk, meta, identity, 0)
+    let opened = open_with_log(disk, meta, identity, 0)?;
+    opened.log.reader().read_older(|| {});
+    Ok(opened)
 }
 
-/// As `open`; a log of fewer bytes than these is made longer, if the last stop was in order and there is room for it.
+/// As `open`, but `LogReader::read_older` is left to the caller; a log of fewer bytes than these is made longer, if the last stop was in order and there is room for it.
 pub fn open_with_log<D: Disk, M: Meta>(
     disk: D,
     meta: M,
@@ -73,7 +75,7 @@ pub fn open_with_log<D: Disk, M: Meta>(
                 .into(),
         });
     }
-    let mut opened = open_to_read(disk, meta, identity)?;
+    let mut opened = open_to(disk, meta, identity, Extent::Recent)?;
     // After a crash others wait for this node.
     if opened.clean {
         grow(&mut opened.log, opened.store.data.disk(), log_bytes);
@@ -122,6 +124,10 @@ pub fn unmark<D: Disk, M: Meta>(opened: &Opened<D, M>) -> Result<(), StoreError>
 
 /// As `open`, for a caller that appends nothing: the mark of a clean stop is left for the next start.
 pub fn open_to_read<D: Disk, M: Meta>(disk: D, meta: M, identity: Identity) -> Result<Opened<D, M>, StoreError> {
+    open_to(disk, meta, identity, Extent::All)
+}
+
+fn open_to<D: Disk, M: Meta>(disk: D, meta: M, identity: Identity, extent: Extent) -> Result<Opened<D, M>, StoreError> {
     if copy::is_copying(&disk)? {
         return Err(StoreError::Identity {
             path: "copying".into(),
@@ -135,7 +141,7 @@ pub fn open_to_read<D: Disk, M: Meta>(disk: D, meta: M, identity: Identity) -> R
         });
     }
     let checkpoint = checkpoint::published(&disk)?;
-    let (log, recovered) = Log::open(disk.clone(), identity.store, checkpoint)?;
+    let (log, recovered) = Log::open_to(disk.clone(), identity.store, checkpoint, extent)?;
     // The cut is final: whoever opens the log next would take it for the end that the mark speaks of.
     if recovered.torn.is_some() {
         unmark_clean(&disk)?;

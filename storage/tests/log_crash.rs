@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use holdfast_storage::disk::Disk as _;
 use holdfast_storage::disk::sim::SimDisk;
-use holdfast_storage::log::{Geometry, HardState, Log, LogEntry, LogError, Recovered};
+use holdfast_storage::log::{Extent, Geometry, HardState, Log, LogEntry, LogError, Recovered};
 use holdfast_storage::types::{LogIndex, Term};
 use proptest::prelude::*;
 
@@ -36,6 +36,12 @@ enum Op {
         keep: u64,
     },
     Restart,
+    /// Without reading the older segments.
+    QuickRestart,
+    /// Those, while so many entries are appended after each.
+    ReadOlder {
+        count: u64,
+    },
     Grow,
 }
 
@@ -51,6 +57,8 @@ fn op() -> impl Strategy<Value = Op> {
         1 => (1..4_u64).prop_map(|candidate| Op::Vote { candidate }),
         2 => (0..6_u64).prop_map(|keep| Op::Trim { keep }),
         1 => Just(Op::Restart),
+        2 => Just(Op::QuickRestart),
+        2 => (0..9_u64).prop_map(|count| Op::ReadOlder { count }),
         1 => Just(Op::Grow),
     ]
 }
@@ -126,7 +134,7 @@ impl Model {
                     entries: Vec::new(),
                 })
             }
-            Op::Trim { .. } | Op::Restart | Op::Grow => None,
+            Op::Trim { .. } | Op::Restart | Op::QuickRestart | Op::ReadOlder { .. } | Op::Grow => None,
         }
     }
 
@@ -220,7 +228,11 @@ impl Run {
     }
 
     fn reopen(&mut self, in_flight: Option<&InFlight>) -> Result<(), LogError> {
-        let (log, found) = Log::open(self.disk.clone(), ID, self.model.trimmed)?;
+        self.reopen_to(in_flight, Extent::All)
+    }
+
+    fn reopen_to(&mut self, in_flight: Option<&InFlight>, extent: Extent) -> Result<(), LogError> {
+        let (log, found) = Log::open_to(self.disk.clone(), ID, self.model.trimmed, extent)?;
         self.log = log;
         // A crash while it was made longer leaves it so, or as it was.
         let segments = u64::from(self.log.geometry().segments);
@@ -252,10 +264,18 @@ impl Run {
                 self.log.trim(self.model.trimmed);
                 Ok(())
             }
-            Op::Restart => self.reopen(None).map_err(|error| {
-                assert!(matches!(error, LogError::Io { .. }), "{error}");
-                None
-            }),
+            Op::Restart | Op::QuickRestart => {
+                let extent = if matches!(op, Op::Restart) {
+                    Extent::All
+                } else {
+                    Extent::Recent
+                };
+                self.reopen_to(None, extent).map_err(|error| {
+                    assert!(matches!(error, LogError::Io { .. }), "{error}");
+                    None
+                })
+            }
+            Op::ReadOlder { count } => self.read_older(*count),
             Op::Grow => {
                 let before = self.log.free_bytes();
                 let longer = self.log.geometry().total_bytes() + SMALL.segment_bytes;
@@ -275,6 +295,24 @@ impl Run {
                 self.append(begun)
             }
         }
+    }
+
+    /// Afterwards the log holds what was appended, and no less of it than one that is read whole.
+    fn read_older(&mut self, count: u64) -> Result<(), Crashed> {
+        let (reader, mut went) = (self.log.reader(), Ok(()));
+        let (size, commit) = (7000, true);
+        reader.read_older(|| {
+            if went.is_ok() && count > 0 {
+                went = self.step(&Op::Append { count, size, commit });
+            }
+        });
+        went?;
+        // A crash in its midst shows here.
+        let (_, whole) = Log::open(self.disk.clone(), ID, self.model.trimmed).map_err(|_| None)?;
+        assert!(reader.is_whole() && reader.first_index() <= whole.first, "{whole:?}");
+        let first = reader.first_index();
+        self.model.settle(&self.log, &Recovered { first, ..whole }, None);
+        Ok(())
     }
 
     fn append(&mut self, begun: InFlight) -> Result<(), Crashed> {
@@ -326,7 +364,7 @@ fn crash_everywhere(ops: &[Op], seed: u64) {
             let _ = Log::open(run.disk.clone(), ID, run.model.trimmed);
             run.disk.crash(seed + again);
         }
-        run.reopen(in_flight.as_ref())
+        run.reopen_to(in_flight.as_ref(), [Extent::All, Extent::Recent][seed as usize % 2])
             .unwrap_or_else(|error| panic!("after a crash in call {calls}: {error}"));
         run.run(ops).unwrap_or_else(|_| panic!("nothing fails any more"));
         run.reopen(None).expect("opens");

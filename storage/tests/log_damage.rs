@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::disk::{Disk, DiskFile, OpenHow};
-use holdfast_storage::log::{Geometry, HardState, Log, LogEntry, LogError};
+use holdfast_storage::log::{Extent, Geometry, HardState, Log, LogEntry, LogError};
 use holdfast_storage::types::{LogIndex, Term};
 
 const ID: [u8; 16] = [0x1d; 16];
@@ -167,6 +167,44 @@ fn rot_in_what_is_checkpointed_is_passed() {
             );
             go_round(&disk, &mut log, trimmed, 29);
         }
+    }
+}
+
+/// However long the log is.
+#[test]
+fn a_start_reads_what_is_not_checkpointed_and_the_rest_later() {
+    for (trimmed, first) in [(0, 1), (7, 1), (8, 9), (15, 9), (16, 17), (28, 17)] {
+        let (disk, _) = with_entries(28);
+        let (log, found) = Log::open_to(disk, ID, LogIndex(trimmed), Extent::Recent).expect("opens");
+        let reader = log.reader();
+        assert_eq!(
+            (found.first, reader.is_whole()),
+            (LogIndex(first), first == 1),
+            "{trimmed}"
+        );
+        reader.read_older(|| {});
+        let all = reader.read(LogIndex(1), LogIndex(29), usize::MAX).expect("reads");
+        assert!(reader.is_whole() && all.into_iter().eq((1..=28).map(|index| entry(index, 1, 1000))));
+    }
+}
+
+#[test]
+fn damage_in_what_is_read_later_is_passed_too() {
+    for (segment, at) in [
+        (1, 0),
+        (1, 500),
+        (1, 7 * 4096),
+        (2, 0),
+        (2, 3 * 4096 + 8),
+        (2, 7 * 4096 + 130),
+    ] {
+        let (disk, _) = with_entries(28);
+        disk.rot(&format!("log/{segment:016x}.seg"), at).expect("there");
+        let (mut log, _) = Log::open_to(disk.clone(), ID, LogIndex(16), Extent::Recent).expect("opens");
+        let reader = log.reader();
+        reader.read_older(|| {});
+        assert_eq!(reader.first_index(), LogIndex(segment * 8 + 1), "{segment} {at}");
+        go_round(&disk, &mut log, 16, 29);
     }
 }
 

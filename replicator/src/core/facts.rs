@@ -177,9 +177,18 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// Peers whose next entry is no longer in this leader's log, or can't be read there: they can't catch up by it. Theirs ends
-    /// before it begins, or with a tail that nobody took over, and all that this log holds is of later terms.
+    /// `out_of_reach`, for good: not while the log may yet begin earlier.
     pub fn left_behind(&self) -> Vec<u64> {
+        if self.node.store().is_whole() {
+            self.out_of_reach()
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Peers whose next entry isn't in this leader's log, or can't be read there: they can't catch up by it. Theirs ends
+    /// before it begins, or with a tail that nobody took over, and all that this log holds is of later terms.
+    pub(super) fn out_of_reach(&self) -> Vec<u64> {
         let first = self.first();
         let before = self.node.raft.raft_log.term(first.saturating_sub(1)).unwrap_or(0);
         let behind = |id: u64, peer: &Peer| {

@@ -37,7 +37,7 @@ impl<O: OldEntries> Core<O> {
     fn has_all(&self, id: u64, state: &NodeState) -> Result<(), Unfit> {
         if state.forgetful {
             Err(Unfit::Forgetful)
-        } else if self.left_behind().contains(&id) {
+        } else if self.out_of_reach().contains(&id) {
             Err(Unfit::LeftBehind)
         } else if !self.is_up_to_date(id) {
             Err(Unfit::Behind(self.behind(id)))

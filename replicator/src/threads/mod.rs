@@ -1,9 +1,10 @@
-//! The plain threads beside the loop: one writes and syncs the log, one applies, one checkpoints, a few fetch.
+//! The plain threads beside the loop: one writes and syncs the log, one applies, one checkpoints, a few fetch; one reads the older part of the log after a start.
 
 pub(crate) mod apply;
 pub(crate) mod checkpoint;
 pub(crate) mod fetch;
 pub(crate) mod log;
+pub(crate) mod older;
 
 use crate::error::ReplicaError;
 use crate::memory_log::{Unread, Wanted};

@@ -13,7 +13,7 @@ use crate::disk::{Disk, Space};
 use crate::error::StoreError;
 use crate::identity::{Identity, hex};
 use crate::key;
-use crate::log::Log;
+use crate::log::{Extent, Log};
 use crate::meta::{Change, Meta};
 use crate::types::{BLOCK, Ino, LogIndex};
 use bytes::Bytes;
@@ -71,7 +71,7 @@ impl<D: Disk, M: Meta> Target<D, M> {
             mark::read(&disk)?
         } else {
             let published = checkpoint::published(&disk)?;
-            let (_, recovered) = Log::open(disk.clone(), identity.store, published)?;
+            let (_, recovered) = Log::open_to(disk.clone(), identity.store, published, Extent::Recent)?;
             let voted = Voted {
                 term: recovered.hard_state.term,
                 vote: recovered.hard_state.vote,

@@ -122,6 +122,13 @@ fn go_on(disk: &SimDisk, trimmed: LogIndex, before: &[LogEntry], last: LogIndex,
         Err(error) => panic!("{error}"),
     }
     drop(log);
+    let (quick, recovered) = Log::open_to(disk.clone(), ID, trimmed, super::Extent::Recent).expect("as the daemon");
+    quick.reader().read_older(|| {});
+    assert_eq!(
+        read_all(&quick).last().map(|entry| entry.index),
+        (quick.reader().first_index() <= recovered.last).then_some(recovered.last)
+    );
+    drop(quick);
     let (log, _) = Log::open(disk.clone(), ID, trimmed).expect("what was appended is whole");
     let all = read_all(&log);
     assert_eq!(all.last(), Some(&next));

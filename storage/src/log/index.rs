@@ -119,6 +119,17 @@ impl Index {
         }
     }
 
+    /// Begins with what the segments before its own hold, if that reaches up to here. What they have beyond was replaced since.
+    pub(super) fn prepend(&mut self, mut older: Self) {
+        older.truncate(self.first(), None);
+        if older.is_empty() || older.last() != self.before.0 {
+            return;
+        }
+        older.batches.append(&mut self.batches);
+        older.runs.append(&mut self.runs);
+        *self = older;
+    }
+
     /// The batch that holds an entry.
     pub(super) fn find(&self, index: LogIndex) -> Option<BatchRef> {
         let after = self.batches.partition_point(|batch| batch.first <= index);

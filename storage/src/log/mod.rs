@@ -21,6 +21,7 @@
 //!   back to life later. A crash before leaves it torn, to be cut again.
 //! - *Going past damage* in what is checkpointed. The segments up to its end are used again, the lowest number first, before
 //!   any other; until then each start finds the damage again, or what is left of it.
+//! - *Reading the older segments* after a start changes nothing on the disk.
 //!
 //! After a failed write or sync nothing more is written (`LogError::Failed`); the caller ends the process.
 
@@ -32,6 +33,7 @@ mod format;
 pub(crate) mod fuzzing;
 mod grow;
 mod index;
+mod older;
 mod reader;
 mod recover;
 mod segments;
@@ -82,6 +84,14 @@ impl Synced {
     pub fn term(&self) -> Option<Term> {
         self.term
     }
+}
+
+/// How much of a log is read to open it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Extent {
+    All,
+    /// What isn't checkpointed, and a little more. The log begins there until `LogReader::read_older`.
+    Recent,
 }
 
 /// What was found when the log was opened.

@@ -5,6 +5,7 @@ use super::ahead::Ahead;
 use super::error::LogError;
 use super::format::{self, BadRecord, HEADER, Header, Record};
 use super::index::BatchRef;
+use super::older;
 use super::segments::{Shared, segment_path};
 use crate::disk::aligned::AlignedBuf;
 use crate::disk::{Disk, DiskFile};
@@ -43,6 +44,17 @@ impl<D: Disk> LogReader<D> {
     /// The oldest entry held; `last_index` + 1 if there is none.
     pub fn first_index(&self) -> LogIndex {
         self.shared.read().index.first()
+    }
+
+    /// False: it was opened to `Extent::Recent`, and may yet begin earlier.
+    pub fn is_whole(&self) -> bool {
+        self.shared.read().unread.is_none()
+    }
+
+    /// Makes it whole, beside the writer; that takes as long as reading it, and `rest` after each segment. Damage is said in the log output:
+    /// it begins behind that. Ends early when the writer is gone.
+    pub fn read_older(&self, rest: impl FnMut()) {
+        older::read(&self.shared, rest);
     }
 
     pub fn last_index(&self) -> LogIndex {

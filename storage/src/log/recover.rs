@@ -1,12 +1,13 @@
-//! Opening a log: reads all segments, follows the chain, cuts a torn tail; goes past damage in what is checkpointed, refuses it elsewhere.
+//! Opening a log: reads its segments, follows the chain, cuts a torn tail; goes past damage in what is checkpointed, refuses it elsewhere.
 
 use super::create::read_description;
 use super::error::LogError;
 use super::format::{self, BadRecord, Geometry, HEADER, Hash, Header, NoHeader, Record};
 use super::grow;
 use super::index::{BatchRef, Index};
+use super::older::{self, Unread};
 use super::segments::{Files, Free, Held, Segment, segment_path};
-use super::{HardState, Recovered};
+use super::{Extent, HardState, Recovered};
 use crate::disk::aligned::AlignedBuf;
 use crate::disk::{Disk, DiskFile};
 use crate::error::is_unreadable;
@@ -34,7 +35,12 @@ pub(super) struct Opened<F> {
     pub(super) recovered: Recovered,
 }
 
-pub(super) fn open<D: Disk>(disk: &D, log_id: Hash, trimmed: LogIndex) -> Result<Opened<D::File>, LogError> {
+pub(super) fn open<D: Disk>(
+    disk: &D,
+    log_id: Hash,
+    trimmed: LogIndex,
+    extent: Extent,
+) -> Result<Opened<D::File>, LogError> {
     let (found, geometry) = read_description(disk)?;
     if found != log_id {
         let hex = |id: Hash| format!("{:032x}", u128::from_be_bytes(id));
@@ -45,7 +51,12 @@ pub(super) fn open<D: Disk>(disk: &D, log_id: Hash, trimmed: LogIndex) -> Result
     }
     grow::finish(disk, geometry)?;
     let Files { mut used, mut free } = Files::open(disk, geometry)?;
-    let (Sound { replay, end }, passed) = sound(log_id, geometry, used.make_contiguous(), trimmed)?;
+    let all = used.make_contiguous();
+    let recent = (extent == Extent::Recent).then(|| recent(log_id, geometry, all, trimmed));
+    let ((Sound { replay, end }, passed), unread) = match recent.flatten() {
+        Some((sound, unread)) => ((sound, None), Some(unread)),
+        None => (sound(log_id, geometry, all, trimmed)?, None),
+    };
     let Replay {
         index,
         hard_state,
@@ -83,7 +94,12 @@ pub(super) fn open<D: Disk>(disk: &D, log_id: Hash, trimmed: LogIndex) -> Result
     };
     Ok(Opened {
         geometry,
-        held: Held { index, segments: used },
+        held: Held {
+            index,
+            segments: used,
+            unread,
+            damaged_to: 0,
+        },
         free,
         cursor,
         recovered,
@@ -108,6 +124,21 @@ struct Sound {
 struct Passed {
     segments: usize,
     why: String,
+}
+
+/// The log as if the segments that aren't needed had been used again. None: there are no such, or something is amiss, of which all of it tells more.
+fn recent<F: DiskFile>(
+    log_id: Hash,
+    geometry: Geometry,
+    used: &[Segment<F>],
+    trimmed: LogIndex,
+) -> Option<(Sound, Unread)> {
+    let (skipped, unread) = older::unneeded(log_id, geometry, used, trimmed)?;
+    let scanned = Scanner::new(log_id, geometry, &used[skipped..]).scan(trimmed);
+    let mut sound = scanned.ok().filter(|sound| sound.replay.batch > 0)?;
+    sound.end.segment += skipped;
+    sound.end.torn.iter_mut().for_each(|torn| torn.segment += skipped);
+    Some((sound, unread))
 }
 
 /// All of the log; or if that is damaged, the segments behind the damage, which hold whatever isn't checkpointed and, as each
@@ -153,7 +184,7 @@ enum At {
     Torn(String),
 }
 
-struct Scanner<'a, F> {
+pub(super) struct Scanner<'a, F> {
     log_id: Hash,
     geometry: Geometry,
     segments: &'a [Segment<F>],
@@ -167,7 +198,7 @@ struct Scanner<'a, F> {
 }
 
 impl<'a, F: DiskFile> Scanner<'a, F> {
-    fn new(log_id: Hash, geometry: Geometry, segments: &'a [Segment<F>]) -> Self {
+    pub(super) fn new(log_id: Hash, geometry: Geometry, segments: &'a [Segment<F>]) -> Self {
         Self {
             log_id,
             geometry,
@@ -185,6 +216,11 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
         self.refuse_batches_after(&end, replay.batch)?;
         replay.refuse_gaps(trimmed)?;
         Ok(Sound { replay, end })
+    }
+
+    /// Whether they begin with the next batch of that chain, which is followed to its end.
+    pub(super) fn goes_on(mut self, replay: &mut Replay) -> bool {
+        self.follow(replay).is_ok_and(|end| end.offset > 0)
     }
 
     /// After a refusal: so many segments to leave out before the next try. The refused one may be sound and only not fit those
@@ -390,12 +426,12 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
 }
 
 /// What the batches so far add up to.
-struct Replay {
-    index: Index,
+pub(super) struct Replay {
+    pub(super) index: Index,
     hard_state: HardState,
     /// Number of the last one; 0 before the first.
-    batch: u64,
-    chain: Hash,
+    pub(super) batch: u64,
+    pub(super) chain: Hash,
 }
 
 #[derive(Clone, Copy)]

@@ -3,6 +3,7 @@
 use super::error::LogError;
 use super::format::{Geometry, Hash};
 use super::index::Index;
+use super::older::Unread;
 use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::types::NUMBER_MAX;
 use std::collections::VecDeque;
@@ -64,9 +65,18 @@ pub(super) struct Held<F> {
     pub(super) index: Index,
     /// Ascending, without gaps; the last one is being written.
     pub(super) segments: VecDeque<Segment<F>>,
+    /// The index doesn't know the oldest of them yet.
+    pub(super) unread: Option<Unread>,
+    /// Number of the last one that was found damaged when those were read; 0: none.
+    pub(super) damaged_to: u64,
 }
 
 impl<F> Held<F> {
+    /// Number of the first segment; 0: there is none.
+    pub(super) fn oldest(&self) -> u64 {
+        self.segments.front().map_or(0, |segment| segment.number)
+    }
+
     pub(super) fn file(&self, number: u64) -> Option<Arc<F>> {
         let oldest = self.segments.front()?.number;
         let place = usize::try_from(number.checked_sub(oldest)?).ok()?;

@@ -7,7 +7,7 @@ use super::grow;
 use super::index::{BatchRef, Index};
 use super::recover::{self, Cursor, Opened};
 use super::segments::{FOLDER, Free, Segment, Shared, segment_path};
-use super::{HardState, LogEntry, LogReader, MAX_BATCH, Recovered, Synced};
+use super::{Extent, HardState, LogEntry, LogReader, MAX_BATCH, Recovered, Synced};
 use crate::disk::aligned::AlignedBuf;
 use crate::disk::{Disk, DiskFile};
 use crate::types::{LogIndex, Term};
@@ -42,13 +42,18 @@ impl<D: Disk> Log<D> {
     /// Reads all segments and checks the chain. A torn tail is cut and said; so is a damaged beginning if all up to its end is
     /// checkpointed (entries up to `trimmed` may be absent). Other damage is refused.
     pub fn open(disk: D, log_id: Hash, trimmed: LogIndex) -> Result<(Self, Recovered), LogError> {
+        Self::open_to(disk, log_id, trimmed, Extent::All)
+    }
+
+    /// `open`, reading so much of it.
+    pub fn open_to(disk: D, log_id: Hash, trimmed: LogIndex, extent: Extent) -> Result<(Self, Recovered), LogError> {
         let Opened {
             geometry,
             held,
             free,
             cursor,
             recovered,
-        } = recover::open(&disk, log_id, trimmed)?;
+        } = recover::open(&disk, log_id, trimmed, extent)?;
         let hard_state = recovered.hard_state;
         let shared = Arc::new(Shared::new(log_id, held));
         let buffer = AlignedBuf::default();
@@ -365,7 +370,16 @@ impl<D: Disk> Log<D> {
             return None;
         }
         held.index.forget_segment(oldest);
-        held.segments.pop_front().map(|segment| segment.given_up(false))
+        // What hasn't been read yet may be.
+        let damaged = held.unread.is_some() || oldest <= held.damaged_to;
+        held.segments.pop_front().map(|segment| segment.given_up(damaged))
+    }
+}
+
+/// Its files may become another log's now.
+impl<D: Disk> Drop for Log<D> {
+    fn drop(&mut self) {
+        self.shared.write().unread = None;
     }
 }
 

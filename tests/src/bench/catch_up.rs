@@ -25,7 +25,9 @@ const MIB: usize = 1 << 20;
 const CHANGED_MIB: usize = 64;
 /// Of the second lab: changes soon outrun it.
 const SHORT_LOG_MIB: u64 = 64;
-/// Of the first lab's log, which is 1 GiB long.
+/// Of the first lab, as by default.
+const LOG_MIB: usize = 1024;
+/// Of that log.
 const MISSED_MIB: usize = 256;
 const LIMIT: Duration = Duration::from_secs(300);
 /// As a check reads.
@@ -173,10 +175,17 @@ impl CatchUp {
     fn by_log(&self, dir: &Path, measured: &mut Measured) -> Result<()> {
         let lab = Lab::up(LabOptions {
             dir: Some(dir.join("lab")),
-            log_mib: 1024,
+            log_mib: LOG_MIB as u64,
             ..LabOptions::default()
         })?;
-        lab.wait_ready(LIMIT)?;
+        // As after a day in use: the log is full, and that is checkpointed.
+        let active = lab.wait_ready(LIMIT)?;
+        write(&lab.node(&active).mnt().join("before"), LOG_MIB, 1 << 21)?;
+        for node in lab.nodes() {
+            lab.wait_all_up_to_date(LIMIT)?;
+            stop(node)?;
+            node.start()?;
+        }
         if !self.recordings {
             for round in 0..u64::from(self.rounds) {
                 by_the_log(&lab, round, measured)?;

@@ -51,6 +51,9 @@ impl World {
                     self.schedule(500_000, Whom::Daemon(id, start), What::Daemon(Event::LookForCheckpoint));
                     self.schedule(SECOND, Whom::Daemon(id, start), What::LookForCopy);
                     self.schedule(SECOND, Whom::Daemon(id, start), What::LookAtMet);
+                    // Not drawn: seeds keep their faults' outcomes where this makes no difference.
+                    let takes_us = [1000, SECOND / 2, 2 * SECOND, 5 * SECOND][self.now_us as usize / 1000 % 4];
+                    self.schedule(takes_us, Whom::Daemon(id, start), What::ReadOlder);
                     self.schedule(1000, Whom::Agent(id, agent_start), What::AgentTick);
                 }
             }

@@ -44,6 +44,8 @@ pub enum What {
     Broken(u64, u64, (u64, u64)),
     LookForCopy,
     LookAtMet,
+    /// The older part of the log has been read.
+    ReadOlder,
     CopyStep,
     DiskIsMended(u64, bool),
     /// A damaged block is met; what another machine gives for it is here after so many microseconds.
@@ -253,6 +255,11 @@ impl World {
                 }
             }
             What::LookForCopy => self.look_for_copy(id),
+            What::ReadOlder => {
+                if let Some(replica) = self.machines[id as usize - 1].replica() {
+                    replica.reader.read_older(|| {});
+                }
+            }
             What::LookAtMet => self.look_at_met(id),
             What::CopyStep => self.copy_step(id),
             What::LookAt(ino, number, takes_us) => self.look_at(id, (ino, number), takes_us),

@@ -180,7 +180,7 @@ impl Replica {
         now_ms: u64,
         random: &mut Random,
     ) -> Result<Self, StoreError> {
-        let opened = open::open(disk.clone(), meta.clone(), identity)?;
+        let opened = open::open_with_log(disk.clone(), meta.clone(), identity, 0)?;
         let Opened {
             mut store,
             log,
