@@ -6,7 +6,7 @@ use crate::copy::hash_pair;
 use crate::data::blocks;
 use crate::data::sums::{self, Sum};
 use crate::digest;
-use crate::disk::{Disk, aligned::AlignedBuf};
+use crate::disk::{Disk, huge::HugePage};
 use crate::effects::CheckPart;
 use crate::error::StoreError;
 use crate::key;
@@ -56,7 +56,7 @@ impl Found {
 pub const LISTED: u32 = 64;
 pub const NO_MORE: u64 = u64::MAX;
 
-/// Whatever is asked for, no more than this is read in one piece.
+/// Whatever is asked for, no more than this is read for one part.
 const DATA_MAX: u64 = 16 << 20;
 
 /// Parts of data that are read and hashed at the same time. One disk is kept busy by few; the rest is for their hashes.
@@ -65,8 +65,8 @@ const AT_ONCE: usize = 4;
 /// Answers questions that follow each other in the log with nothing in between.
 #[derive(Default)]
 pub(crate) struct Parts {
-    /// One for each part that is in work; after a lone question one is left.
-    buffers: Vec<AlignedBuf>,
+    /// One for each part that is in work. A question of the digest, which comes every few seconds, leaves one.
+    buffers: Vec<HugePage>,
 }
 
 impl Parts {
@@ -77,14 +77,16 @@ impl Parts {
         parts: &[CheckPart],
     ) -> VecDeque<Result<Found, String>> {
         let at_once = if D::MANY_AT_ONCE { AT_ONCE.min(parts.len()) } else { 1 };
-        self.buffers.resize_with(at_once, AlignedBuf::default);
+        if self.buffers.len() < at_once || matches!(parts, [CheckPart::Meta { .. }]) {
+            self.buffers.resize_with(at_once, HugePage::default);
+        }
         let todo = Mutex::new(parts.iter().enumerate());
-        let work = |buffer: &mut AlignedBuf| {
+        let work = |buffer: &mut HugePage| {
             let next = || todo.lock().unwrap_or_else(PoisonError::into_inner).next();
             let found = std::iter::from_fn(next).map(|(at, part)| (at, one(store, part, buffer)));
             found.collect::<Vec<_>>()
         };
-        let (own, others) = self.buffers.split_first_mut().expect("at least one");
+        let (own, others) = self.buffers[..at_once].split_first_mut().expect("at least one");
         let mut found = std::thread::scope(|scope| {
             let helper = || std::thread::Builder::new().name("hf-check".into());
             // Where there is no thread to be had, the others do its part.
@@ -103,7 +105,7 @@ impl Parts {
     }
 }
 
-fn one<D: Disk, M: Meta>(store: &Store<D, M>, part: &CheckPart, buffer: &mut AlignedBuf) -> Result<Found, String> {
+fn one<D: Disk, M: Meta>(store: &Store<D, M>, part: &CheckPart, buffer: &mut HugePage) -> Result<Found, String> {
     match part {
         CheckPart::Meta { from, limit } => metadata(store, from, *limit),
         CheckPart::Data { ino, offset, len } => data(store, *ino, *offset, *len, buffer),
@@ -179,7 +181,7 @@ fn data<D: Disk, M: Meta>(
     ino: Ino,
     offset: u64,
     len: u64,
-    buffer: &mut AlignedBuf,
+    buffer: &mut HugePage,
 ) -> Result<Found, String> {
     let failed = |error: StoreError| crate::error::chain(&error);
     let size = match store.meta.get(&key::inode(ino)).map_err(failed)? {
@@ -190,7 +192,7 @@ fn data<D: Disk, M: Meta>(
     let range = blocks(offset, end.saturating_sub(offset));
     let mut sums = sums::read(&store.meta, ino, range.clone()).map_err(failed)?;
     let next = sums::next(&store.meta, ino, offset.saturating_add(len).div_ceil(BLOCK)).map_err(failed)?;
-    for block in scrub::wrong(store, ino, range.start, &sums, buffer) {
+    for block in scrub::wrong(store, ino, range.start, &sums, buffer.bytes()) {
         sums[(block - range.start) as usize] = sums::DAMAGED;
         // Mended also if this check is to mend nothing.
         store.met_rotten(ino, block);

@@ -52,6 +52,7 @@ pub fn step<D: Disk, M: Meta>(store: &Store<D, M>, from: &[u8], buffer: &mut Ali
         }
         true
     })?;
+    buffer.grow((GROUP * BLOCK) as usize);
     for (ino, group, value) in groups {
         let stored = sums::Group::decode(&value).0;
         let first = group * GROUP;
@@ -71,12 +72,26 @@ pub fn step<D: Disk, M: Meta>(store: &Store<D, M>, from: &[u8], buffer: &mut Ali
 }
 
 /// Of consecutive blocks with these checksums, those whose bytes on the disk don't fit. What can't be read doesn't either.
+/// They are read into `buffer`, whole blocks that are aligned for that, as often as it takes.
 pub(crate) fn wrong<D: Disk, M: Meta>(
     store: &Store<D, M>,
     ino: Ino,
     first: u64,
     sums: &[Sum],
-    buffer: &mut AlignedBuf,
+    buffer: &mut [u8],
+) -> Vec<u64> {
+    let at_once = buffer.len() / BLOCK as usize;
+    let pieces = sums.chunks(at_once).zip((first..).step_by(at_once));
+    let wrong = pieces.flat_map(|(sums, first)| wrong_in_piece(store, ino, first, sums, buffer));
+    wrong.collect()
+}
+
+fn wrong_in_piece<D: Disk, M: Meta>(
+    store: &Store<D, M>,
+    ino: Ino,
+    first: u64,
+    sums: &[Sum],
+    buffer: &mut [u8],
 ) -> Vec<u64> {
     let is_block = |sum: &Sum| *sum != sums::HOLE;
     let (Some(begin), Some(last)) = (sums.iter().position(is_block), sums.iter().rposition(is_block)) else {
@@ -84,7 +99,6 @@ pub(crate) fn wrong<D: Disk, M: Meta>(
     };
     let (sums, first) = (&sums[begin..=last], first + begin as u64);
     let len = sums.len() * BLOCK as usize;
-    buffer.grow(len);
     let read = store.data.read_from_disk(ino, &mut buffer[..len], first * BLOCK);
     if read.is_err() {
         return one_by_one(store, ino, first, sums);

@@ -167,6 +167,25 @@ fn rot_is_found_by_reads_and_by_the_checker() {
     assert_eq!(damaged(&found), [1]);
 }
 
+/// It is read in pieces of 512 blocks.
+#[test]
+fn rot_is_found_at_its_place_in_every_piece_of_a_long_part() {
+    let disk = SimDisk::new();
+    let mut node = four_blocks(&disk);
+    let rotten = [3, 511, 512, 700, 1023];
+    for block in rotten {
+        node.propose(at(2), &write(block * BLOCK, BLOCK as usize))
+            .expect("writes");
+    }
+    settle(&mut node);
+    node.checkpoint().expect("checkpoints");
+    for block in rotten {
+        disk.rot(&data::path(FILE), block * BLOCK).expect("the file is there");
+    }
+    let found = check(&mut node, data_part(FILE)).found.expect("answers");
+    assert_eq!(damaged(&found), rotten);
+}
+
 #[test]
 fn rot_is_not_served_beside_what_is_pending_over_it() {
     let disk = SimDisk::new();

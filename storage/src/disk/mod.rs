@@ -5,6 +5,7 @@
 use std::io;
 
 pub mod aligned;
+pub mod huge;
 pub mod real;
 pub mod sim;
 

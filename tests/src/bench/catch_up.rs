@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use holdfast_storage::disk::aligned::AlignedBuf;
+use holdfast_storage::disk::huge::HugePage;
 use rustix::fs::{Mode, OFlags, XattrFlags, setxattr};
 use rustix::process::Signal;
 
@@ -30,7 +31,7 @@ const LOG_MIB: usize = 1024;
 /// Of that log.
 const MISSED_MIB: usize = 256;
 const LIMIT: Duration = Duration::from_secs(300);
-/// As a check reads.
+/// A part of a check.
 const READ_AT_ONCE: usize = 4 * MIB;
 /// Where one per cent of the store has changed, no more of it may cross the network.
 const CROSSES_AT_MOST_PERCENT: f64 = 5.0;
@@ -48,6 +49,9 @@ pub struct CatchUp {
     /// Only what recordings notice.
     #[arg(long)]
     recordings: bool,
+    /// Only what needs no recordings.
+    #[arg(long, conflicts_with = "recordings")]
+    no_recordings: bool,
     /// The node that comes back competes with the recordings for this machine's processors, which it doesn't where the nodes are three machines.
     #[arg(long)]
     equal_share: bool,
@@ -164,7 +168,9 @@ impl CatchUp {
                 self.by_differences(&lab, &active, round, &mut measured)?;
             }
         }
-        self.under_load(&lab, &active, &mut measured)?;
+        if !self.no_recordings {
+            self.under_load(&lab, &active, &mut measured)?;
+        }
         if !self.recordings {
             self.compared(&lab, &mut measured)?;
         }
@@ -191,29 +197,35 @@ impl CatchUp {
                 by_the_log(&lab, round, measured)?;
             }
         }
-        self.by_log_under_load(&lab, measured)?;
+        if !self.no_recordings {
+            self.by_log_under_load(&lab, measured)?;
+        }
         same(&lab)?;
         lab.down(false)
     }
 
-    /// `holdfast check` beside the rate at which the disk gives the same bytes to three readers at once, just before and just after.
+    /// `holdfast check` beside the rate at which the disk gives the same bytes to three readers at once, just before and just after; and to
+    /// three that read into huge pages, as a check does and `dd` doesn't.
     fn compared(&self, lab: &Lab, measured: &mut Measured) -> Result<()> {
         println!("the replicas are compared, nothing else goes on");
         let stores = lab.nodes().iter().map(|node| files(&node.dir().join("store/data")));
         let stores = stores.collect::<Result<Vec<_>>>()?;
         // Disks that are rented give more for the first seconds after a rest.
-        read_together(&stores)?;
-        let mut before = read_together(&stores)?;
+        read_together(&stores, Pages::Ordinary)?;
+        let mut before = read_together(&stores, Pages::Ordinary)?;
         for _ in 0..self.rounds {
             let (began, busy_before) = (now(), busy(lab.dir()));
             same(lab)?;
             let took = began.elapsed();
             let busy_after = busy(lab.dir());
-            let after = read_together(&stores)?;
+            let after = read_together(&stores, Pages::Ordinary)?;
+            let at_best = read_together(&stores, Pages::Huge)?.rate;
             let (read, checked) = (before.rate.midpoint(after.rate), megabytes(after.bytes, took));
             measured.add(Figure::more("three replicas read, no check", "MB/s", read));
             measured.add(Figure::more("three replicas checked", "MB/s", checked));
             measured.add(Figure::more("the latter to the former", "×", checked / read));
+            measured.add(Figure::more("three replicas read into huge pages", "MB/s", at_best));
+            measured.add(Figure::more("the check to that", "×", checked / at_best));
             if let (Some(before), Some(after)) = (busy_before, busy_after) {
                 let share = (after - before).as_secs_f64() * 100.0 / took.as_secs_f64();
                 measured.add(Figure::more("the disk was busy meanwhile", "% of the time", share));
@@ -410,13 +422,25 @@ struct Read {
     rate: f64,
 }
 
+/// What is read into.
+#[derive(Clone, Copy)]
+enum Pages {
+    Ordinary,
+    Huge,
+}
+
 /// The files of each store by a reader of its own.
-fn read_together(stores: &[Vec<PathBuf>]) -> Result<Read> {
+fn read_together(stores: &[Vec<PathBuf>], pages: Pages) -> Result<Read> {
     let began = now();
     let bytes = std::thread::scope(|scope| {
         let readers: Vec<_> = stores
             .iter()
-            .map(|files| scope.spawn(|| read_directly(files)))
+            .map(|files| {
+                scope.spawn(move || match pages {
+                    Pages::Ordinary => read_directly(files, &mut AlignedBuf::zeroed(READ_AT_ONCE)),
+                    Pages::Huge => read_directly(files, HugePage::default().bytes()),
+                })
+            })
             .collect();
         let read = readers
             .into_iter()
@@ -428,9 +452,9 @@ fn read_together(stores: &[Vec<PathBuf>]) -> Result<Read> {
 }
 
 /// Around the page cache. Gives the bytes that were read.
-fn read_directly(files: &[PathBuf]) -> Result<u64> {
+fn read_directly(files: &[PathBuf], block: &mut [u8]) -> Result<u64> {
     let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC;
-    let (mut block, mut read) = (AlignedBuf::zeroed(READ_AT_ONCE), 0);
+    let mut read = 0;
     for path in files {
         let file =
             rustix::fs::open(path, flags, Mode::empty()).with_context(|| format!("opening {}", path.display()))?;
@@ -438,7 +462,7 @@ fn read_directly(files: &[PathBuf]) -> Result<u64> {
         loop {
             let len = rustix::io::pread(&file, &mut block[..], at)?;
             at += len as u64;
-            if len < READ_AT_ONCE {
+            if len < block.len() {
                 break;
             }
         }
