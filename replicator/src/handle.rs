@@ -6,6 +6,7 @@ use crate::copy::Kept;
 use crate::disk_health::DiskHealth;
 use crate::dropped::{Dropped, Drops};
 use crate::gate::Gate;
+use crate::last_changed::BeforeCrash;
 use crate::lineage::Lineage;
 use crate::roles::Reign;
 use crate::synced::Synced;
@@ -110,7 +111,7 @@ pub struct Handle {
     pub(crate) synced: Arc<Synced>,
     pub(crate) store: Arc<RealStore>,
     pub(crate) view: Watch,
-    pub(crate) last_changed: Arc<[Ino]>,
+    pub(crate) before_crash: Arc<BeforeCrash<RealDisk>>,
     pub(crate) last_before: LogIndex,
     /// Up to here a crash before this start may have broken off applying.
     pub(crate) broken_off: LogIndex,
@@ -242,9 +243,9 @@ impl Handle {
         self.drops.inherit(dropped);
     }
 
-    /// After an unclean stop: the inodes that were changed last before it, newest first, as this node's log has it.
+    /// After an unclean stop: the inodes that were changed last before it, newest first, as this node's log has it. Right after the start it may read that.
     pub fn last_changed(&self) -> &[Ino] {
-        &self.last_changed
+        self.before_crash.files()
     }
 
     /// Where this node's log ended when it started.

@@ -1,6 +1,7 @@
 //! Which files a part of a node's log changes: the last before it stopped, for after a crash of several nodes what was received of
 //! them and never synced may be missing; and those of a tail that is dropped.
 
+use crate::disk_health::DiskHealth;
 use bytes::Bytes;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::effects::{Effect, Entry};
@@ -9,6 +10,7 @@ use holdfast_storage::log::LogReader;
 use holdfast_storage::record::Dirent;
 use holdfast_storage::types::{Ino, LogIndex};
 use std::collections::{BTreeMap, HashSet};
+use std::sync::OnceLock;
 
 /// More than a busy PBX changes in a second: a recording is written five times in it.
 const ENTRIES: u64 = 8192;
@@ -25,6 +27,34 @@ pub struct Changed {
     pub files: Vec<Ino>,
     /// Names that were given: if the entries are dropped, the inode's number may become another file's.
     pub named: BTreeMap<Ino, Bytes>,
+}
+
+/// The files that were changed last before a crash. A start doesn't wait for them: whoever asks first reads the log.
+pub(crate) struct BeforeCrash<D: Disk> {
+    log: LogReader<D>,
+    /// Where it ended; zero: it was no crash.
+    last: LogIndex,
+    files: OnceLock<Vec<Ino>>,
+}
+
+impl<D: Disk> BeforeCrash<D> {
+    pub(crate) fn new(log: LogReader<D>, last: LogIndex) -> Self {
+        let files = OnceLock::new();
+        Self { log, last, files }
+    }
+
+    pub(crate) fn files(&self) -> &[Ino] {
+        // A reader keeps the batch that it read last.
+        self.files
+            .get_or_init(|| last_changed(&self.log.clone(), self.last).files)
+    }
+
+    /// Entries from this index on are about to be written: what stands there is read first, which may take longer than a write may.
+    pub(crate) fn keep_from(&self, index: LogIndex, health: &DiskHealth) {
+        if index <= self.last {
+            health.scanning(|| self.files());
+        }
+    }
 }
 
 pub fn last_changed<D: Disk>(log: &LogReader<D>, last: LogIndex) -> Changed {
@@ -68,4 +98,43 @@ pub(crate) fn changed_between<D: Disk>(log: &LogReader<D>, from: LogIndex, last:
         high = low;
     }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_storage::disk::sim::SimDisk;
+    use holdfast_storage::log::{Geometry, Log, LogEntry};
+    use holdfast_storage::types::Term;
+
+    fn write(index: u64, term: u64, ino: u64) -> LogEntry {
+        let (term, ino, offset, data) = (Term(term), Ino(ino), 0, Bytes::from_static(b"x"));
+        let effects = vec![Effect::Write { ino, offset, data }];
+        LogEntry {
+            index: LogIndex(index),
+            term,
+            kind: 0,
+            data: Entry { term, effects }.encode(),
+        }
+    }
+
+    #[test]
+    fn what_was_changed_before_a_crash_is_known_after_another_leader_has_replaced_it() {
+        let geometry = Geometry {
+            segment_bytes: 512 << 10,
+            segments: 4,
+        };
+        let disk = SimDisk::new();
+        Log::format_as(disk.clone(), geometry, [1; 16]).unwrap();
+        let (mut log, _) = Log::open(disk, [1; 16], LogIndex::ZERO).unwrap();
+        log.append(None, &[write(1, 1, 7), write(2, 1, 8)]).unwrap();
+        let crashed = BeforeCrash::new(log.reader(), LogIndex(2));
+        let stopped = BeforeCrash::new(log.reader(), LogIndex::ZERO);
+        for entry in [write(3, 1, 9), write(2, 2, 10)] {
+            crashed.keep_from(entry.index, &DiskHealth::default());
+            log.append(None, &[entry]).unwrap();
+        }
+        assert_eq!(crashed.files(), [Ino(8), Ino(7)]);
+        assert_eq!(stopped.files(), []);
+    }
 }

@@ -10,7 +10,7 @@ use crate::gate::Gate;
 use crate::gather::Gather;
 use crate::handle::Handle;
 use crate::lag::Lag;
-use crate::last_changed::last_changed;
+use crate::last_changed::BeforeCrash;
 use crate::lease::Timing;
 use crate::lineage::Lineage;
 use crate::net::reach::{Reach, Reachable};
@@ -199,7 +199,9 @@ impl Replica {
             redo,
         } = opened;
         let reader = log.reader();
-        older::read(log.reader())?;
+        let broken_off = if clean { LogIndex::ZERO } else { recovered.last };
+        let before_crash = Arc::new(BeforeCrash::new(log.reader(), broken_off));
+        older::read(log.reader(), before_crash.clone())?;
         let (log_total, log_segment) = (log.geometry().total_bytes(), log.geometry().segment_bytes);
         let store_id = local.store_id.clone();
         let lineage = local.lineage.clone();
@@ -251,6 +253,7 @@ impl Replica {
             written: log_written.clone(),
             health: health.clone(),
             drops: drops.clone(),
+            before_crash: before_crash.clone(),
             ended: false,
         };
         let apply_thread = ApplyThread {
@@ -293,11 +296,6 @@ impl Replica {
         let stable = recovered.hard_state;
         let (view, shown) = watch::channel(Arc::new(first_view(&recovered, checkpoint)));
         let alive = Arc::new(AtomicU64::new(0));
-        let last_changed = if clean {
-            Vec::new()
-        } else {
-            last_changed(&reader, recovered.last).files
-        };
         let handle = Handle {
             commands,
             reign: Reign::default(),
@@ -305,10 +303,10 @@ impl Replica {
             synced: synced.clone(),
             store: store.clone(),
             view: Watch::new(shown),
-            last_changed: last_changed.into(),
+            before_crash,
             drops,
             last_before: recovered.last.max(identity.joined),
-            broken_off: if clean { LogIndex::ZERO } else { recovered.last },
+            broken_off,
             log: reader.clone(),
             kept,
             menders: Arc::default(),
@@ -376,6 +374,7 @@ impl Replica {
                         source,
                     })?,
                     local,
+                    outgoing.iter().map(|(id, link)| (*id, link.called.clone())).collect(),
                     to_net,
                 ));
                 let channels = Channels {

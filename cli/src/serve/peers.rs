@@ -189,12 +189,12 @@ impl Peers {
         }
     }
 
-    /// Asks those peers that answered last time once more, for an answer that shows this moment. Whoever doesn't
+    /// Asks those peers that answered last time, or replicate again, once more, for an answer that shows this moment. Whoever doesn't
     /// answer at once stays as it was last seen.
     pub(super) async fn refresh(&self, shared: &Arc<Shared>) {
         let mut asked = tokio::task::JoinSet::new();
         for Peer { name, control, .. } in self.all() {
-            if !shared.inner().silent.contains_key(&name) {
+            if replicates(shared, &name) || !shared.inner().silent.contains_key(&name) {
                 let shared = shared.clone();
                 asked.spawn(async move { ask(&shared, &name, control).await });
             }
@@ -203,6 +203,17 @@ impl Peers {
         let _ = tokio::time::timeout(AT_ONCE, async { while asked.join_next().await.is_some() {} }).await;
         asked.detach_all();
     }
+}
+
+/// It was heard on the replication stream since it would last have been asked.
+fn replicates(shared: &Shared, name: &str) -> bool {
+    let since_ms = boottime_ms().saturating_sub(EVERY.as_millis() as u64);
+    let view = shared.view();
+    let mut heard = view
+        .peers
+        .iter()
+        .filter(|(_, peer)| peer.up && peer.heard_ms > since_ms);
+    heard.any(|(id, _)| shared.name_of(*id) == name)
 }
 
 async fn ask(shared: &Arc<Shared>, peer: &str, mut client: ControlClient<Channel>) {

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, BufReader};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
 use tokio_rustls::TlsAcceptor;
 
 /// Connections that are still greeting, from where the peers are; more are closed unheard.
@@ -45,8 +46,11 @@ impl Told {
     }
 }
 
+/// `Outgoing::called` of each peer.
+type Callers = HashMap<u64, Rc<Notify>>;
+
 /// Serves until the loop is gone.
-pub(crate) async fn listen(listener: TcpListener, local: Arc<Local>, to_loop: ToLoop) {
+pub(crate) async fn listen(listener: TcpListener, local: Arc<Local>, callers: Callers, to_loop: ToLoop) {
     let places = |count| Arc::new(tokio::sync::Semaphore::new(count));
     let (greeting, strangers) = (places(GREETING_MAX), places(STRANGERS_MAX));
     let told = Rc::new(RefCell::new(Told::default()));
@@ -73,9 +77,9 @@ pub(crate) async fn listen(listener: TcpListener, local: Arc<Local>, to_loop: To
             local.clone(),
             to_loop.clone(),
         );
-        let told = told.clone();
+        let (told, callers) = (told.clone(), callers.clone());
         tokio::task::spawn_local(async move {
-            if let Err(error) = serve(stream, acceptor, &local, to_loop, place).await
+            if let Err(error) = serve(stream, acceptor, &local, &callers, to_loop, place).await
                 && told.borrow_mut().is_new(address.ip(), &in_words(&error), boottime_ms())
             {
                 tracing::warn!(%address, error = in_words(&error), "a connection on the replication port was closed");
@@ -88,6 +92,7 @@ async fn serve(
     stream: TcpStream,
     acceptor: TlsAcceptor,
     local: &Local,
+    callers: &Callers,
     to_loop: ToLoop,
     place: tokio::sync::OwnedSemaphorePermit,
 ) -> io::Result<()> {
@@ -125,6 +130,9 @@ async fn serve(
         .is_err()
     {
         return Ok(());
+    }
+    if let Some(called) = callers.get(&from) {
+        called.notify_one();
     }
     let mut reach = local.reach.clone();
     tokio::select! {

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::net::{TcpSocket, TcpStream};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 const RETRY_FIRST: Duration = Duration::from_millis(50);
@@ -44,6 +44,8 @@ pub(crate) struct Outgoing {
     urgent: mpsc::Sender<PeerMessage>,
     bytes: Rc<Cell<usize>>,
     up: Rc<Cell<bool>>,
+    /// The peer has called, so it is there again.
+    pub(crate) called: Rc<Notify>,
 }
 
 impl Outgoing {
@@ -51,6 +53,7 @@ impl Outgoing {
         let (queue, messages) = mpsc::channel(QUEUE_MESSAGES);
         let (urgent, urgent_messages) = mpsc::channel(QUEUE_MESSAGES);
         let (bytes, up) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(false)));
+        let called = Rc::new(Notify::new());
         let link = Link {
             remote,
             reach: local.reach.clone(),
@@ -60,6 +63,7 @@ impl Outgoing {
             urgent_messages,
             bytes: bytes.clone(),
             up: up.clone(),
+            called: called.clone(),
             batch: Batch::default(),
             term: 0,
         };
@@ -69,6 +73,7 @@ impl Outgoing {
             urgent,
             bytes,
             up,
+            called,
         }
     }
 
@@ -127,6 +132,12 @@ fn keep_unsent_short(stream: &TcpStream) -> io::Result<()> {
     }
 }
 
+/// Between two tries. A peer that calls ends it, but not at once: two that refuse each other would do nothing else.
+async fn rest(pause: Duration, called: &Notify) {
+    tokio::time::sleep(RETRY_FIRST).await;
+    let _ = tokio::time::timeout(pause.saturating_sub(RETRY_FIRST), called.notified()).await;
+}
+
 struct Link {
     remote: Remote,
     reach: Reachable,
@@ -136,6 +147,7 @@ struct Link {
     urgent_messages: mpsc::Receiver<PeerMessage>,
     bytes: Rc<Cell<usize>>,
     up: Rc<Cell<bool>>,
+    called: Rc<Notify>,
     batch: Batch,
     /// Of the messages sent to it, the latest.
     term: u64,
@@ -178,12 +190,10 @@ impl Link {
             {
                 return;
             }
-            // It is there at once where it has moved to.
-            let moved = tokio::time::timeout(pause, self.reach.moved(self.remote.id, place)).await;
-            pause = if moved.is_ok() {
-                RETRY_FIRST
-            } else {
-                (pause * 2).min(RETRY_MAX)
+            pause = tokio::select! {
+                // It is there at once where it has moved to.
+                () = self.reach.moved(self.remote.id, place) => RETRY_FIRST,
+                () = rest(pause, &self.called) => (pause * 2).min(RETRY_MAX),
             };
         }
     }

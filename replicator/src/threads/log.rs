@@ -5,6 +5,7 @@ use crate::batch::Batch;
 use crate::core::Persist;
 use crate::disk_health::{DiskHealth, Work};
 use crate::dropped::Drops;
+use crate::last_changed::BeforeCrash;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::chain;
 use holdfast_storage::log::{Log, LogError};
@@ -37,6 +38,7 @@ pub(crate) struct LogThread {
     pub(crate) written: Arc<AtomicU64>,
     pub(crate) health: Arc<DiskHealth>,
     pub(crate) drops: Arc<Drops>,
+    pub(crate) before_crash: Arc<BeforeCrash<RealDisk>>,
     pub(crate) ended: bool,
 }
 
@@ -87,6 +89,7 @@ impl LogThread {
 
     fn write(&mut self, batch: &Batch, waiting: &mut VecDeque<Persist>) -> Result<(), LogError> {
         if let Some(first) = batch.entries.first() {
+            self.before_crash.keep_from(first.index, &self.health);
             let note = || self.drops.note(&self.log.reader(), first.index, false);
             self.health.watch(Work::Log, note);
         }
