@@ -172,7 +172,8 @@ impl DiskHealth {
         self.running_ms.load(Ordering::Relaxed).max(1)
     }
 
-    fn begin(&self, work: Work) {
+    /// Also for work that shows that it gets on: its time begins anew.
+    pub(crate) fn begin(&self, work: Work) {
         self.began(work).store(self.running(), Ordering::Relaxed);
     }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::effects::{Effect, Entry};
 use holdfast_storage::key;
-use holdfast_storage::log::LogReader;
+use holdfast_storage::log::{Log, LogReader};
 use holdfast_storage::record::Dirent;
 use holdfast_storage::types::{Ino, LogIndex};
 use std::collections::{BTreeMap, HashSet};
@@ -34,13 +34,19 @@ pub(crate) struct BeforeCrash<D: Disk> {
     log: LogReader<D>,
     /// Where it ended; zero: it was no crash.
     last: LogIndex,
+    /// `Log::written` from which on new entries may lie where the last ones lay.
+    comes_round: u64,
     files: OnceLock<Vec<Ino>>,
 }
 
 impl<D: Disk> BeforeCrash<D> {
-    pub(crate) fn new(log: LogReader<D>, last: LogIndex) -> Self {
-        let files = OnceLock::new();
-        Self { log, last, files }
+    pub(crate) fn new(log: &Log<D>, last: LogIndex) -> Self {
+        Self {
+            log: log.reader(),
+            last,
+            comes_round: log.written() + (log.geometry().total_bytes() / 2).saturating_sub(BYTES as u64),
+            files: OnceLock::new(),
+        }
     }
 
     pub(crate) fn files(&self) -> &[Ino] {
@@ -49,9 +55,10 @@ impl<D: Disk> BeforeCrash<D> {
             .get_or_init(|| last_changed(&self.log.clone(), self.last).files)
     }
 
-    /// Entries from this index on are about to be written: what stands there is read first, which may take longer than a write may.
-    pub(crate) fn keep_from(&self, index: LogIndex, health: &DiskHealth) {
-        if index <= self.last {
+    /// Entries from this index on are about to be written. If they may take the place of those that tell the files, by their index or
+    /// because the log comes round, those are read first, which may take longer than a write may.
+    pub(crate) fn keep_from(&self, index: LogIndex, log: &Log<D>, health: &DiskHealth) {
+        if self.files.get().is_none() && (index <= self.last || log.written() >= self.comes_round) {
             health.scanning(|| self.files());
         }
     }
@@ -104,7 +111,7 @@ pub(crate) fn changed_between<D: Disk>(log: &LogReader<D>, from: LogIndex, last:
 mod tests {
     use super::*;
     use holdfast_storage::disk::sim::SimDisk;
-    use holdfast_storage::log::{Geometry, Log, LogEntry};
+    use holdfast_storage::log::{Geometry, LogEntry};
     use holdfast_storage::types::Term;
 
     fn write(index: u64, term: u64, ino: u64) -> LogEntry {
@@ -118,23 +125,47 @@ mod tests {
         }
     }
 
-    #[test]
-    fn what_was_changed_before_a_crash_is_known_after_another_leader_has_replaced_it() {
-        let geometry = Geometry {
-            segment_bytes: 512 << 10,
-            segments: 4,
-        };
-        let disk = SimDisk::new();
-        Log::format_as(disk.clone(), geometry, [1; 16]).unwrap();
+    fn log_of_two_writes(segment_bytes: u64) -> Log<SimDisk> {
+        let (disk, segments) = (SimDisk::new(), 4);
+        Log::format_as(
+            disk.clone(),
+            Geometry {
+                segment_bytes,
+                segments,
+            },
+            [1; 16],
+        )
+        .unwrap();
         let (mut log, _) = Log::open(disk, [1; 16], LogIndex::ZERO).unwrap();
         log.append(None, &[write(1, 1, 7), write(2, 1, 8)]).unwrap();
-        let crashed = BeforeCrash::new(log.reader(), LogIndex(2));
-        let stopped = BeforeCrash::new(log.reader(), LogIndex::ZERO);
+        log
+    }
+
+    #[test]
+    fn what_was_changed_before_a_crash_is_known_after_another_leader_has_replaced_it() {
+        // So long that it doesn't come round.
+        let mut log = log_of_two_writes(BYTES as u64 * 5 / 8);
+        let crashed = BeforeCrash::new(&log, LogIndex(2));
+        let stopped = BeforeCrash::new(&log, LogIndex::ZERO);
         for entry in [write(3, 1, 9), write(2, 2, 10)] {
-            crashed.keep_from(entry.index, &DiskHealth::default());
+            assert!(crashed.files.get().is_none(), "nothing has waited for it");
+            crashed.keep_from(entry.index, &log, &DiskHealth::default());
             log.append(None, &[entry]).unwrap();
         }
         assert_eq!(crashed.files(), [Ino(8), Ino(7)]);
         assert_eq!(stopped.files(), []);
+    }
+
+    #[test]
+    fn and_after_the_log_has_come_round() {
+        let mut log = log_of_two_writes(512 << 10);
+        let crashed = BeforeCrash::new(&log, LogIndex(2));
+        for index in 3..1000 {
+            crashed.keep_from(LogIndex(index), &log, &DiskHealth::default());
+            log.append(None, &[write(index, 1, 9)]).unwrap();
+            log.trim(LogIndex(index));
+        }
+        assert!(log.reader().first_index() > LogIndex(2));
+        assert_eq!(crashed.files(), [Ino(8), Ino(7)]);
     }
 }

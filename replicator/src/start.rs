@@ -27,8 +27,7 @@ use crate::threads::apply::ApplyThread;
 use crate::threads::checkpoint::CheckpointThread;
 use crate::threads::fetch::{EntriesThread, KeysThread};
 use crate::threads::log::{LogThread, LogWork};
-use crate::threads::older;
-use crate::threads::spawn;
+use crate::threads::{older, spawn, watchdog};
 use crate::unapplied::Unapplied;
 use crate::view::{View, Watch};
 use holdfast_storage::apply::Applier;
@@ -46,7 +45,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
+use std::sync::mpsc::{Sender, SyncSender, channel, sync_channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -200,7 +199,7 @@ impl Replica {
         } = opened;
         let reader = log.reader();
         let broken_off = if clean { LogIndex::ZERO } else { recovered.last };
-        let before_crash = Arc::new(BeforeCrash::new(log.reader(), broken_off));
+        let before_crash = Arc::new(BeforeCrash::new(&log, broken_off));
         older::read(log.reader(), before_crash.clone())?;
         let (log_total, log_segment) = (log.geometry().total_bytes(), log.geometry().segment_bytes);
         let store_id = local.store_id.clone();
@@ -347,7 +346,7 @@ impl Replica {
         ];
         let (stop_watchdog, stopped) = sync_channel(0);
         let alive_in_loop = alive.clone();
-        spawn("hf-watchdog", move || watchdog(&alive, &stopped))?;
+        spawn("hf-watchdog", move || watchdog::run(&alive, &stopped))?;
         let running = Running {
             watchdog: stop_watchdog,
             log: spawn("hf-log", move || log_thread.run())?,
@@ -542,27 +541,6 @@ fn bind(address: SocketAddr) -> Result<std::net::TcpListener, ReplicaError> {
     socket.bind(&address.into()).map_err(failed)?;
     socket.listen(64).map_err(failed)?;
     Ok(socket.into())
-}
-
-/// Looks at the loop this often; it turns at every tick.
-const WATCH_EVERY: Duration = Duration::from_secs(5);
-
-/// A loop that stands still holds every request without a deadline: better dead, for the peers go on. Only this
-/// process's own running time counts, so a machine that was stopped as a whole isn't killed for it.
-fn watchdog(alive: &AtomicU64, stopped: &Receiver<()>) {
-    let mut seen = u64::MAX;
-    let mut still = 0;
-    while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(WATCH_EVERY) {
-        let now = alive.load(std::sync::atomic::Ordering::Relaxed);
-        still = if now == seen { still + 1 } else { 0 };
-        seen = now;
-        if still == 2 {
-            tracing::error!(
-                "the replicator's loop hasn't turned for {WATCH_EVERY:?} twice; ending the process, the other nodes go on"
-            );
-            std::process::abort();
-        }
-    }
 }
 
 fn first_view(recovered: &holdfast_storage::log::Recovered, checkpoint: LogIndex) -> View {

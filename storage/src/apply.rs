@@ -10,12 +10,12 @@ mod runs;
 
 pub use redo::Redo;
 
-use crate::check::{Part, Parts};
+use crate::check::{Part, Parts, Question};
 use crate::data::sums::{self, Working};
 use crate::digest::Digest;
 use crate::disk::Disk;
 use crate::disk::aligned::AlignedBuf;
-use crate::effects::{self, CheckPart, Effect, Entry};
+use crate::effects::{self, Effect, Entry};
 use crate::error::StoreError;
 use crate::key;
 use crate::meta::{Change, Meta};
@@ -24,7 +24,6 @@ use crate::store::Store;
 use crate::types::{BLOCK, Ino, LogIndex, Term};
 use bytes::{BufMut, Bytes, BytesMut};
 use runs::{Run, Runs};
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Keys of one replica alone; never planned, never compared.
@@ -46,16 +45,6 @@ pub const BEHIND: &str = "it has fallen behind, and many more were asked since";
 
 /// What a replica says that is asked for a part of its state at an entry at or below which it may have applied more before.
 pub const REDOING: &str = "it is still doing again what it had done before it was stopped or copied";
-
-fn sole_check(entry: &Committed) -> Option<CheckPart> {
-    if !effects::is_check(&entry.data) {
-        return None;
-    }
-    match Entry::decode(entry.index, &entry.data).ok()?.effects.pop()? {
-        Effect::Check { part, .. } => Some(part),
-        _ => None,
-    }
-}
 
 pub struct Applier<D: Disk, M: Meta> {
     store: Arc<Store<D, M>>,
@@ -101,12 +90,18 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     /// effects among them. After an error nothing more may be applied: the caller halts with status alive.
     pub fn apply(&mut self, entries: &[Committed]) -> Result<Vec<Part>, StoreError> {
         let mut parts = Vec::new();
+        self.apply_answering(entries, |part| parts.push(part))?;
+        Ok(parts)
+    }
+
+    /// As `apply`, but each answer is given as soon as it is known.
+    pub fn apply_answering(&mut self, entries: &[Committed], mut answer: impl FnMut(Part)) -> Result<(), StoreError> {
         let checks = entries.iter().filter(|entry| effects::is_check(&entry.data)).count();
         let mut too_late = checks.saturating_sub(CHECKS_MAX);
         let mut applied = self.store.applied();
-        // Of checks that follow each other, with nothing in between.
-        let mut found = VecDeque::new();
-        for (at, entry) in entries.iter().enumerate() {
+        // Checks that follow each other with nothing in between are answered together.
+        let mut questions = Vec::new();
+        for entry in entries {
             if entry.index != applied.next() {
                 return Err(StoreError::Gap {
                     index: entry.index,
@@ -124,34 +119,37 @@ impl<D: Disk, M: Meta> Applier<D, M> {
                 continue;
             }
             for effect in self.decode(entry)? {
-                self.settled.count(entry.index, &effect);
-                if let Effect::Check { id, part } = effect {
-                    self.commit(entry.index)?;
-                    let found = if entry.index <= self.redo.until {
-                        Err(REDOING.into())
-                    } else if too_late > 0 || !self.answers {
-                        Err(BEHIND.into())
-                    } else {
-                        if found.is_empty() {
-                            let later = entries[at + 1..].iter().map_while(sole_check);
-                            let parts: Vec<_> = std::iter::once(part).chain(later).collect();
-                            found = self.checks.found(&self.store, &parts);
-                        }
-                        found.pop_front().expect("an answer for each part")
-                    };
-                    too_late = too_late.saturating_sub(1);
-                    parts.push(Part {
-                        id,
-                        index: entry.index,
-                        found,
-                    });
-                } else {
-                    self.effect(entry.index, effect)?;
+                let index = entry.index;
+                if !matches!(effect, Effect::Check { .. }) {
+                    self.answer(&mut questions, &mut answer)?;
                 }
+                self.settled.count(index, &effect);
+                let Effect::Check { id, part } = effect else {
+                    self.effect(index, effect)?;
+                    continue;
+                };
+                if index <= self.redo.until || too_late > 0 || !self.answers {
+                    let why = if index <= self.redo.until { REDOING } else { BEHIND };
+                    let found = Err(why.into());
+                    answer(Part { id, index, found });
+                } else {
+                    questions.push(Question { id, index, part });
+                }
+                too_late = too_late.saturating_sub(1);
             }
         }
-        self.commit(applied)?;
-        Ok(parts)
+        self.answer(&mut questions, &mut answer)?;
+        self.commit(applied)
+    }
+
+    /// All that came before them is stored first; nothing that came after them has been looked at.
+    fn answer(&mut self, questions: &mut Vec<Question>, answer: &mut impl FnMut(Part)) -> Result<(), StoreError> {
+        if let Some(last) = questions.last() {
+            self.commit(last.index)?;
+            self.checks.answer(&self.store, questions, answer);
+            questions.clear();
+        }
+        Ok(())
     }
 
     fn decode(&self, entry: &Committed) -> Result<Vec<Effect>, StoreError> {
@@ -244,20 +242,17 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     }
 
     fn write(&mut self, index: LogIndex, ino: Ino, offset: u64, data: &[u8]) -> Result<(), StoreError> {
-        let mut at = 0;
-        while at < data.len() {
-            let position = offset + at as u64;
-            let block = position / BLOCK;
-            let inside = (position % BLOCK) as usize;
-            let len = (BLOCK as usize - inside).min(data.len() - at);
-            let part = &data[at..at + len];
-            let sum = if len == BLOCK as usize {
-                sums::of(part)
-            } else {
-                self.sum_with(index, ino, block, inside, part)?
-            };
+        let first_whole = offset.div_ceil(BLOCK);
+        let (head, rest) = data.split_at(data.len().min((first_whole * BLOCK - offset) as usize));
+        let (whole, tail) = rest.split_at(rest.len() - rest.len() % BLOCK as usize);
+        for (block, sum) in (first_whole..).zip(sums::of_each(whole)) {
             self.sums.set(&self.store.meta, ino, block, sum)?;
-            at += len;
+        }
+        for (part, at) in [(head, offset), (tail, offset + (head.len() + whole.len()) as u64)] {
+            if !part.is_empty() {
+                let sum = self.sum_with(index, ino, at / BLOCK, (at % BLOCK) as usize, part)?;
+                self.sums.set(&self.store.meta, ino, at / BLOCK, sum)?;
+            }
         }
         // After the checks of the old blocks, which read what stands there now.
         self.store.data.write(ino, data, offset, &mut self.large)

@@ -6,19 +6,17 @@ use crate::copy::hash_pair;
 use crate::data::blocks;
 use crate::data::sums::{self, Sum};
 use crate::digest;
-use crate::disk::{Disk, huge::HugePage};
+use crate::disk::{Disk, huge};
 use crate::effects::CheckPart;
 use crate::error::StoreError;
 use crate::key;
 use crate::mend;
 use crate::meta::Meta;
 use crate::record::Inode;
-use crate::scrub;
 use crate::store::Store;
+use crate::stretch::{Buffers, Stretch, read_ahead};
 use crate::types::{BLOCK, Ino, LogIndex, MAX_OFFSET};
 use bytes::Bytes;
-use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 
 /// What this replica found.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,56 +57,65 @@ pub const NO_MORE: u64 = u64::MAX;
 /// Whatever is asked for, no more than this is read for one part.
 const DATA_MAX: u64 = 16 << 20;
 
-/// Parts of data that are read and hashed at the same time. One disk is kept busy by few; the rest is for their hashes.
-const AT_ONCE: usize = 4;
-
 /// Answers questions that follow each other in the log with nothing in between.
 #[derive(Default)]
 pub(crate) struct Parts {
-    /// One for each part that is in work. A question of the digest, which comes every few seconds, leaves one.
-    buffers: Vec<HugePage>,
+    buffers: Option<Buffers>,
+}
+
+/// A question that a replica has come to.
+pub(crate) struct Question {
+    pub(crate) id: u64,
+    pub(crate) index: LogIndex,
+    pub(crate) part: CheckPart,
 }
 
 impl Parts {
-    /// In their order.
-    pub(crate) fn found<D: Disk, M: Meta>(
+    /// In their order, each as soon as it is known: who asks can ask for more while the disk reads the rest.
+    pub(crate) fn answer<D: Disk, M: Meta>(
         &mut self,
         store: &Store<D, M>,
-        parts: &[CheckPart],
-    ) -> VecDeque<Result<Found, String>> {
-        let at_once = if D::MANY_AT_ONCE { AT_ONCE.min(parts.len()) } else { 1 };
-        if self.buffers.len() < at_once || matches!(parts, [CheckPart::Meta { .. }]) {
-            self.buffers.resize_with(at_once, HugePage::default);
-        }
-        let todo = Mutex::new(parts.iter().enumerate());
-        let work = |buffer: &mut HugePage| {
-            let next = || todo.lock().unwrap_or_else(PoisonError::into_inner).next();
-            let found = std::iter::from_fn(next).map(|(at, part)| (at, one(store, part, buffer)));
-            found.collect::<Vec<_>>()
+        questions: &[Question],
+        answer: &mut impl FnMut(Part),
+    ) {
+        let mut stretches = Vec::new();
+        let as_stored = |question: &Question| {
+            let before = stretches.len();
+            let found = match question.part {
+                CheckPart::Meta { ref from, limit } => metadata(store, from, limit),
+                CheckPart::Data { ino, offset, len } => data(store, ino, offset, len).inspect(|found| {
+                    stretches.extend(Stretch::all(ino, offset / BLOCK, &found.sums, huge::BYTES));
+                }),
+            };
+            (found, stretches.len() - before)
         };
-        let (own, others) = self.buffers[..at_once].split_first_mut().expect("at least one");
-        let mut found = std::thread::scope(|scope| {
-            let helper = || std::thread::Builder::new().name("hf-check".into());
-            // Where there is no thread to be had, the others do its part.
-            let helpers = others
-                .iter_mut()
-                .map(|buffer| helper().spawn_scoped(scope, || work(buffer)));
-            let helpers: Vec<_> = helpers.filter_map(Result::ok).collect();
-            let mut found = work(own);
-            for helper in helpers {
-                found.extend(helper.join().expect("a comparison doesn't panic"));
+        let as_stored: Vec<_> = questions.iter().map(as_stored).collect();
+        // A question of the digest comes every few seconds, and so the memory goes back soon after a check.
+        if let [
+            Question {
+                part: CheckPart::Meta { .. },
+                ..
+            },
+        ] = questions
+        {
+            self.buffers = None;
+        }
+        let buffers = (!stretches.is_empty()).then(|| self.buffers.get_or_insert_default());
+        std::thread::scope(|scope| {
+            let wrong = buffers.map(|buffers| read_ahead(scope, store, &stretches, buffers));
+            let mut wrong = wrong.into_iter().flatten();
+            for (&Question { id, index, ref part }, (mut found, count)) in questions.iter().zip(as_stored) {
+                if let (&CheckPart::Data { ino, offset, .. }, Ok(found)) = (part, &mut found) {
+                    for block in wrong.by_ref().take(count).flatten() {
+                        found.sums[(block - offset / BLOCK) as usize] = sums::DAMAGED;
+                        // Mended also if this check is to mend nothing.
+                        store.met_rotten(ino, block);
+                    }
+                    found.hash = blake3::hash(found.sums.as_flattened()).as_bytes().to_vec();
+                }
+                answer(Part { id, index, found });
             }
-            found
         });
-        found.sort_unstable_by_key(|(at, _)| *at);
-        found.into_iter().map(|(_, found)| found).collect()
-    }
-}
-
-fn one<D: Disk, M: Meta>(store: &Store<D, M>, part: &CheckPart, buffer: &mut HugePage) -> Result<Found, String> {
-    match part {
-        CheckPart::Meta { from, limit } => metadata(store, from, *limit),
-        CheckPart::Data { ino, offset, len } => data(store, *ino, *offset, *len, buffer),
     }
 }
 
@@ -175,14 +182,8 @@ pub fn files<D: Disk, M: Meta>(store: &Store<D, M>, from: &[u8], most: usize) ->
     Ok(Listed { files, next })
 }
 
-/// What a reader would see, read from the disk itself. Each block must also fit the checksum that is stored for it.
-fn data<D: Disk, M: Meta>(
-    store: &Store<D, M>,
-    ino: Ino,
-    offset: u64,
-    len: u64,
-    buffer: &mut HugePage,
-) -> Result<Found, String> {
+/// What a reader would see if each block fits the checksum that is stored for it; still without its hash.
+fn data<D: Disk, M: Meta>(store: &Store<D, M>, ino: Ino, offset: u64, len: u64) -> Result<Found, String> {
     let failed = |error: StoreError| crate::error::chain(&error);
     let size = match store.meta.get(&key::inode(ino)).map_err(failed)? {
         Some(value) => Inode::decode(&value).map_err(|error| error.to_string())?.size,
@@ -190,15 +191,9 @@ fn data<D: Disk, M: Meta>(
     };
     let end = offset.saturating_add(len.min(DATA_MAX)).min(size).min(MAX_OFFSET);
     let range = blocks(offset, end.saturating_sub(offset));
-    let mut sums = sums::read(&store.meta, ino, range.clone()).map_err(failed)?;
+    let sums = sums::read(&store.meta, ino, range).map_err(failed)?;
     let next = sums::next(&store.meta, ino, offset.saturating_add(len).div_ceil(BLOCK)).map_err(failed)?;
-    for block in scrub::wrong(store, ino, range.start, &sums, buffer.bytes()) {
-        sums[(block - range.start) as usize] = sums::DAMAGED;
-        // Mended also if this check is to mend nothing.
-        store.met_rotten(ino, block);
-    }
     Ok(Found {
-        hash: blake3::hash(sums.as_flattened()).as_bytes().to_vec(),
         count: end.saturating_sub(offset),
         sums,
         next_data: next.map_or(NO_MORE, |block| block * BLOCK),

@@ -29,6 +29,7 @@ pub mod record;
 pub mod recover;
 pub mod scrub;
 pub mod store;
+mod stretch;
 pub mod types;
 pub mod verify;
 pub mod view;

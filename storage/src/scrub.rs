@@ -9,6 +9,7 @@ use crate::key;
 use crate::meta::Meta;
 use crate::record::Inode;
 use crate::store::Store;
+use crate::stretch::Stretch;
 use crate::types::{BLOCK, Ino};
 use bytes::Bytes;
 
@@ -58,7 +59,8 @@ pub fn step<D: Disk, M: Meta>(store: &Store<D, M>, from: &[u8], buffer: &mut Ali
         let first = group * GROUP;
         let has_bytes = |sum: &&Sum| **sum != sums::HOLE && **sum != sums::DAMAGED;
         step.bytes += stored.iter().filter(has_bytes).count() as u64 * BLOCK;
-        for number in wrong(store, ino, first, &stored[..], buffer) {
+        let stretches = Stretch::all(ino, first, &stored[..], buffer.len());
+        for number in stretches.flat_map(|stretch| stretch.wrong(store, buffer)) {
             let sum = stored[(number - first) as usize];
             let found = if sum == sums::DAMAGED {
                 &mut step.damaged
@@ -69,56 +71,4 @@ pub fn step<D: Disk, M: Meta>(store: &Store<D, M>, from: &[u8], buffer: &mut Ali
         }
     }
     Ok(step)
-}
-
-/// Of consecutive blocks with these checksums, those whose bytes on the disk don't fit. What can't be read doesn't either.
-/// They are read into `buffer`, whole blocks that are aligned for that, as often as it takes.
-pub(crate) fn wrong<D: Disk, M: Meta>(
-    store: &Store<D, M>,
-    ino: Ino,
-    first: u64,
-    sums: &[Sum],
-    buffer: &mut [u8],
-) -> Vec<u64> {
-    let at_once = buffer.len() / BLOCK as usize;
-    let pieces = sums.chunks(at_once).zip((first..).step_by(at_once));
-    let wrong = pieces.flat_map(|(sums, first)| wrong_in_piece(store, ino, first, sums, buffer));
-    wrong.collect()
-}
-
-fn wrong_in_piece<D: Disk, M: Meta>(
-    store: &Store<D, M>,
-    ino: Ino,
-    first: u64,
-    sums: &[Sum],
-    buffer: &mut [u8],
-) -> Vec<u64> {
-    let is_block = |sum: &Sum| *sum != sums::HOLE;
-    let (Some(begin), Some(last)) = (sums.iter().position(is_block), sums.iter().rposition(is_block)) else {
-        return Vec::new();
-    };
-    let (sums, first) = (&sums[begin..=last], first + begin as u64);
-    let len = sums.len() * BLOCK as usize;
-    let read = store.data.read_from_disk(ino, &mut buffer[..len], first * BLOCK);
-    if read.is_err() {
-        return one_by_one(store, ino, first, sums);
-    }
-    let blocks = buffer[..len].chunks_exact(BLOCK as usize);
-    sums.iter()
-        .zip(blocks)
-        .zip(first..)
-        .filter(|((sum, block), _)| **sum != sums::HOLE && sums::of(block) != **sum)
-        .map(|(_, number)| number)
-        .collect()
-}
-
-/// A sector that can't be read must not hide its neighbours.
-fn one_by_one<D: Disk, M: Meta>(store: &Store<D, M>, ino: Ino, first: u64, sums: &[Sum]) -> Vec<u64> {
-    let mut block = AlignedBuf::zeroed(BLOCK as usize);
-    let mut fits = |(sum, number): &(&Sum, u64)| {
-        let read = store.data.read_from_disk(ino, &mut block, number * BLOCK);
-        read.is_ok() && sums::of(&block) == **sum
-    };
-    let blocks = sums.iter().zip(first..).filter(|(sum, _)| **sum != sums::HOLE);
-    blocks.filter(|block| !fits(block)).map(|(_, number)| number).collect()
 }

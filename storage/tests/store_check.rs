@@ -3,7 +3,8 @@
 use crate::model::at;
 use crate::node::Node;
 use bytes::Bytes;
-use holdfast_storage::check::Found;
+use holdfast_storage::check::{Found, Part};
+use holdfast_storage::data::sums::DAMAGED;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::disk::sim::SimDisk;
@@ -11,6 +12,7 @@ use holdfast_storage::effects::{CheckPart, Effect};
 use holdfast_storage::key;
 use holdfast_storage::op::Op;
 use holdfast_storage::types::{BLOCK, Ino};
+use std::os::unix::fs::FileExt as _;
 
 const FILE: Ino = Ino(2);
 
@@ -59,6 +61,45 @@ fn answers<D: Disk>(mut node: Node<D>) -> Vec<Found> {
         .into_iter()
         .map(|part| part.found);
     found.collect::<Result<_, _>>().expect("all are found")
+}
+
+/// More reads than there are buffers, with holes between and a part that has none.
+#[test]
+fn damage_shows_in_its_own_part_and_block() {
+    const PART: u64 = 4 << 20;
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut node = Node::format(RealDisk::open(folder.path()).expect("opens"), at(0));
+    node.make_file(at(1), BLOCK);
+    let written = (0..40).filter(|mib| !(8..14).contains(mib));
+    for offset in written.map(|mib| (mib << 20) + BLOCK) {
+        let write = Op::Write {
+            ino: FILE,
+            offset,
+            data: vec![8; 20 * BLOCK as usize].into(),
+            clear_setid: false,
+        };
+        node.propose(at(2), &write).expect("writes");
+    }
+    node.append().expect("appends");
+    node.apply(usize::MAX).expect("applies");
+    let rotten = [1, 7 * 256 + 20, 14 * 256 + 16, 14 * 256 + 17, 39 * 256 + 5];
+    let path = folder.path().join(holdfast_storage::data::path(FILE));
+    let file = std::fs::File::options().write(true).open(path).expect("opens");
+    for block in rotten {
+        file.write_all_at(b"x", block * BLOCK + 9).expect("writes");
+    }
+    for offset in (0..10).map(|part| part * PART) {
+        let (ino, len) = (FILE, PART);
+        let part = CheckPart::Data { ino, offset, len };
+        node.sequence(vec![Effect::Check { id: offset, part }]);
+    }
+    node.append().expect("appends");
+    let damaged = |part: Part| {
+        let blocks = (part.id / BLOCK..).zip(part.found.expect("found").sums);
+        blocks.filter(|(_, sum)| *sum == DAMAGED).map(|(block, _)| block)
+    };
+    let parts = node.apply(usize::MAX).expect("applies");
+    assert_eq!(parts.into_iter().flat_map(damaged).collect::<Vec<_>>(), rotten);
 }
 
 #[test]

@@ -27,12 +27,8 @@ impl Task {
                 let free = self.core.persisted(number);
                 self.send_all(free);
             }
-            ThreadEvent::Applied(_) if self.state.out => {}
-            ThreadEvent::Applied(parts) => {
-                for part in parts {
-                    self.found(part);
-                }
-            }
+            ThreadEvent::Found(part) if !self.state.out => self.found(part),
+            ThreadEvent::Found(_) | ThreadEvent::Applied => {}
             ThreadEvent::Halted(why) => {
                 tracing::error!(why, "this node can't serve; it still keeps the log");
                 self.state.halted.get_or_insert(why);

@@ -213,11 +213,16 @@ impl ApplyThread {
     }
 
     fn apply(&mut self, entries: &[Committed]) -> Result<(), StoreError> {
-        let parts = self.health.watch(Work::Apply, || self.applier.apply(entries))?;
+        let answer = |part| {
+            self.health.begin(Work::Apply);
+            let _ = self.to_loop.send(ThreadEvent::Found(part));
+        };
+        let apply = || self.applier.apply_answering(entries, answer);
+        self.health.watch(Work::Apply, apply)?;
         // Either this sees that the loop waits, or the loop, which looks after it has said so, sees what is applied.
         fence(Ordering::SeqCst);
-        if !parts.is_empty() || self.awaited.load(Ordering::Relaxed) {
-            let _ = self.to_loop.send(ThreadEvent::Applied(parts));
+        if self.awaited.load(Ordering::Relaxed) {
+            let _ = self.to_loop.send(ThreadEvent::Applied);
         }
         Ok(())
     }

@@ -89,7 +89,7 @@ impl LogThread {
 
     fn write(&mut self, batch: &Batch, waiting: &mut VecDeque<Persist>) -> Result<(), LogError> {
         if let Some(first) = batch.entries.first() {
-            self.before_crash.keep_from(first.index, &self.health);
+            self.before_crash.keep_from(first.index, &self.log, &self.health);
             let note = || self.drops.note(&self.log.reader(), first.index, false);
             self.health.watch(Work::Log, note);
         }

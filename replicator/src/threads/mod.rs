@@ -1,10 +1,11 @@
-//! The plain threads beside the loop: one writes and syncs the log, one applies, one checkpoints, a few fetch; one reads the older part of the log after a start.
+//! The plain threads beside the loop: one writes and syncs the log, one applies, one checkpoints, a few fetch; one reads the older part of the log after a start, one watches the loop.
 
 pub(crate) mod apply;
 pub(crate) mod checkpoint;
 pub(crate) mod fetch;
 pub(crate) mod log;
 pub(crate) mod older;
+pub(crate) mod watchdog;
 
 use crate::error::ReplicaError;
 use crate::memory_log::{Unread, Wanted};
@@ -15,8 +16,10 @@ use raft::eraftpb::Entry;
 pub(crate) enum ThreadEvent {
     /// Everything up to the `Persist` of this number is on stable storage.
     Persisted(u64),
-    /// Something was applied; with what checks among it have found.
-    Applied(Vec<Part>),
+    /// Something was applied.
+    Applied,
+    /// The answer to a check.
+    Found(Part),
     /// An entry couldn't be applied: this node goes on as a voter that keeps the log.
     Halted(String),
     /// The disk refused what it mustn't: nothing that this node says about its disk is true any more.

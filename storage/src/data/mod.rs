@@ -4,6 +4,7 @@
 //! Nothing here is synced until a checkpoint asks for it; redo from the log mends what a crash tore.
 
 pub mod sums;
+mod wide;
 
 use crate::disk::aligned::AlignedBuf;
 use crate::disk::{Disk, DiskFile, OpenHow};

@@ -1,5 +1,6 @@
 //! Checksums of 4 KiB blocks: the first 16 bytes of each block's blake3, 128 of them to a key.
 
+use super::wide;
 use crate::digest::Digest;
 use crate::error::StoreError;
 use crate::key;
@@ -31,16 +32,27 @@ pub const DAMAGED: Sum = [0xff; LEN];
 pub fn of(block: &[u8]) -> Sum {
     static BLANK: OnceLock<Sum> = OnceLock::new();
     debug_assert_eq!(block.len() as u64, BLOCK);
+    let hash = || shortened(*blake3::hash(block).as_bytes());
     if zeros::are_all(block) {
-        return *BLANK.get_or_init(|| hash(block));
+        return *BLANK.get_or_init(hash);
     }
-    hash(block)
+    hash()
 }
 
-fn hash(block: &[u8]) -> Sum {
-    blake3::hash(block).as_bytes()[..LEN]
-        .try_into()
-        .expect("a hash is longer")
+/// Of each of the whole blocks that these bytes begin with. From 64 KiB on it takes half the time of `of`.
+pub fn of_each(bytes: &[u8]) -> impl Iterator<Item = Sum> {
+    let (together, rest) = bytes.as_chunks().0.as_chunks();
+    let together = together.iter().flat_map(|blocks: &wide::Blocks| {
+        if zeros::are_all(blocks.as_flattened()) {
+            return [of(&blocks[0]); wide::BLOCKS];
+        }
+        wide::hash(blocks).map(shortened)
+    });
+    together.chain(rest.iter().map(|block| of(block)))
+}
+
+fn shortened(hash: [u8; blake3::OUT_LEN]) -> Sum {
+    *hash.first_chunk().expect("a hash is longer")
 }
 
 /// The checksums of one group.
@@ -269,6 +281,30 @@ impl Working {
         self.deleted.clear();
         if self.groups.len() > KEPT {
             self.groups.clear();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        /// `wide` rests on a part of `blake3` that may change with any release, and checksums are on disks.
+        #[test]
+        fn blocks_that_are_hashed_together_have_the_blake3_of_each(
+            seed: u64,
+            len in 0..=50 * BLOCK as usize,
+            begin in 0..64_usize,
+            blank in (0..50 * BLOCK as usize, 0..40 * BLOCK as usize),
+        ) {
+            let mut bytes = vec![0; begin + len];
+            blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
+            let bytes = &mut bytes[begin..];
+            bytes[blank.0.min(len)..(blank.0 + blank.1).min(len)].fill(0);
+            let each = bytes.chunks_exact(BLOCK as usize).map(|block| blake3::hash(block).as_bytes()[..LEN].to_vec());
+            prop_assert_eq!(of_each(bytes).map(Vec::from).collect::<Vec<_>>(), each.collect::<Vec<_>>());
         }
     }
 }

@@ -5,7 +5,7 @@ use memmap2::{Advice, MmapMut};
 use std::alloc::{Layout, handle_alloc_error};
 
 /// Of a huge page where ordinary ones have 4 KiB.
-const BYTES: usize = 2 << 20;
+pub(crate) const BYTES: usize = 2 << 20;
 
 /// 2 MiB: one huge page if the kernel gives one, else ordinary ones.
 pub struct HugePage {

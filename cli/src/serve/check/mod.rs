@@ -8,6 +8,7 @@ pub(super) mod fuzzing;
 mod mend;
 mod walk;
 mod watch;
+mod window;
 mod words;
 
 use ask::Asked;
@@ -24,6 +25,7 @@ use holdfast_proto::control::{
     CheckDifference, CheckEvent, CheckProgress, CheckRequest, CheckVerdict, check_event::Event,
 };
 use holdfast_proto::repair::MendRequest;
+use holdfast_replicator::clock::boottime_ms;
 use holdfast_storage::check::{self, Found, LISTED};
 use holdfast_storage::effects::CheckPart;
 use holdfast_storage::error::chain;
@@ -35,15 +37,13 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tonic::Status;
 use walk::{Place, Walk};
+use window::Window;
 use words::Names;
 
 /// Keys of metadata in one part.
 const KEYS: u32 = 4096;
 /// Files listed at once.
 const FILES: usize = 4096;
-/// Parts that are on their way together, and their bytes.
-const PARTS: usize = 32;
-const BYTES_ON_THEIR_WAY: u64 = 16 * walk::BYTES;
 
 /// Whoever asked hears something at least so often.
 const TELL_EVERY: Duration = Duration::from_secs(5);
@@ -135,36 +135,6 @@ pub(super) async fn examine(healer: &Healer, blocks: &[(Ino, u64)], differing: b
     Ok(())
 }
 
-/// Parts that are on their way, or about to be, and their bytes.
-#[derive(Default)]
-struct Load {
-    parts: usize,
-    bytes: u64,
-}
-
-impl Load {
-    fn of(on_their_way: &VecDeque<(Place, Asked)>) -> Self {
-        Self {
-            parts: on_their_way.len(),
-            bytes: on_their_way.iter().map(|(place, _)| place.len).sum(),
-        }
-    }
-
-    fn add(&mut self, place: &Place) {
-        self.parts += 1;
-        self.bytes += place.len;
-    }
-
-    /// Those that are asked for together share a sync of the logs.
-    fn is_low(&self) -> bool {
-        self.parts <= PARTS / 2 && self.bytes <= BYTES_ON_THEIR_WAY / 2
-    }
-
-    fn has_room(&self, at_once: usize) -> bool {
-        self.parts < at_once && self.bytes < BYTES_ON_THEIR_WAY
-    }
-}
-
 fn of_file(ino: Ino, first: u64, differences: Vec<Difference<u64>>) -> Vec<Difference<(Ino, u64)>> {
     let place = |difference: Difference<u64>| Difference {
         place: (ino, first + difference.place),
@@ -250,37 +220,33 @@ impl Check {
         self.all_data(max_ranges).await
     }
 
-    /// Several parts are on their way, so that no disk waits for an answer; beside other writes only one, so that those find
-    /// the apply threads free.
+    /// Several parts are on their way, so that no disk waits for an answer.
     async fn all_data(&mut self, max_ranges: u64) -> Result<(), String> {
         let (mut walk, mut unlisted) = (Walk::default(), Some(Bytes::new()));
-        let mut on_their_way: VecDeque<(Place, Asked)> = VecDeque::new();
-        let (mut ranges, mut last_index, mut at_once) = (0, 0, 1);
+        let mut on_their_way: VecDeque<(Place, Asked, u64)> = VecDeque::new();
+        let (mut ranges, mut window) = (0, Window::default());
         loop {
-            let (mut load, mut places) = (Load::of(&on_their_way), Vec::new());
-            let refill = load.is_low();
-            while refill
-                && load.has_room(at_once)
+            let mut places = Vec::new();
+            while places.len() < window.room(on_their_way.len())
                 && (max_ranges == 0 || ranges < max_ranges)
                 && let Some(place) = self.next_place(&mut walk, &mut unlisted).await?
             {
-                load.add(&place);
                 ranges += 1;
                 places.push(place);
             }
             let asked = join_all(places.iter().map(|place| self.ask(place.part()))).await;
             for (place, asked) in places.into_iter().zip(asked) {
                 let asked = asked?;
-                at_once = if asked.index() == last_index + 1 { PARTS } else { 1 };
-                last_index = asked.index();
-                on_their_way.push_back((place, asked));
+                window.asked(asked.index());
+                on_their_way.push_back((place, asked, boottime_ms()));
             }
-            let Some((place, asked)) = on_their_way.pop_front() else {
+            let Some((place, asked, asked_ms)) = on_their_way.pop_front() else {
                 // That of the last range of all isn't known to be that.
                 self.stopped_after = (max_ranges > 0 && ranges >= max_ranges).then_some(ranges);
                 return Ok(());
             };
             let answers = self.answers(asked).await?;
+            window.answered(boottime_ms() - asked_ms);
             let next_data = self.data(&place, &answers).await?;
             walk.skip(place.ino, next_data);
             self.passed = self.passed.max(place.before.saturating_add(place.len));

@@ -1,0 +1,89 @@
+//! How many parts of a comparison are on their way together. Pure.
+
+/// Half of them keep the fastest disk busy while the next ones go through the logs.
+const MOST: usize = 32;
+const LEAST: usize = 2;
+/// All that was asked for is read before anything later is applied: a new active node would wait for that.
+const LATE_MS: u64 = 250;
+
+pub(super) struct Window {
+    /// As many as the slowest disk answers in time.
+    parts: usize,
+    /// Of the part that was asked for last.
+    index: u64,
+    /// Nothing came into the log between the last two. Other writes are to find the apply threads free.
+    is_alone: bool,
+}
+
+impl Default for Window {
+    fn default() -> Self {
+        Self {
+            parts: LEAST,
+            index: 0,
+            is_alone: false,
+        }
+    }
+}
+
+impl Window {
+    /// How many to ask for now. Not one for each answer: those that are asked for together share a sync of the logs.
+    pub(super) fn room(&self, on_their_way: usize) -> usize {
+        let parts = if self.is_alone { self.parts } else { 1 };
+        if on_their_way > parts / 2 {
+            0
+        } else {
+            parts - on_their_way
+        }
+    }
+
+    /// At this index of the log.
+    pub(super) fn asked(&mut self, index: u64) {
+        self.is_alone = index == self.index + 1;
+        self.index = index;
+    }
+
+    /// So long after it was asked for.
+    pub(super) fn answered(&mut self, took_ms: u64) {
+        let parts = if took_ms > LATE_MS {
+            self.parts - 1
+        } else {
+            self.parts + 1
+        };
+        self.parts = parts.clamp(LEAST, MOST);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::VecDeque;
+
+    /// The most that were on their way, with a disk that takes so long for a part, and so many other entries before each.
+    fn most(part_ms: u64, between: u64) -> usize {
+        let (mut window, mut asked_ms, mut most) = (Window::default(), VecDeque::new(), 0);
+        for now_ms in (0..1000).map(|part| part * part_ms) {
+            for _ in 0..window.room(asked_ms.len()) {
+                window.asked(window.index + between + 1);
+                asked_ms.push_back(now_ms);
+            }
+            most = most.max(asked_ms.len());
+            window.answered(now_ms + part_ms - asked_ms.pop_front().expect("the disk has something to do"));
+        }
+        most
+    }
+
+    #[test]
+    fn a_slow_disk_has_little_before_it() {
+        assert_eq!(most(1, 0), MOST);
+        // It grows until the first answer is late, to about twice of what is in time.
+        for part_ms in [10, 20, 40, 80, 160, 250] {
+            let most = most(part_ms, 0);
+            assert!(most >= LEAST && most as u64 * part_ms <= 600, "{most} of {part_ms} ms");
+        }
+    }
+
+    #[test]
+    fn beside_other_writes_it_is_one_at_a_time() {
+        assert_eq!(most(1, 1), 1);
+    }
+}
