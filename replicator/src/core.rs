@@ -325,6 +325,7 @@ impl<O: OldEntries> Core<O> {
                     if again {
                         peer.received.1 = peer.received.1.min(state.last_index);
                         self.go_on_from(from, state.last_index);
+                        self.came_back();
                     }
                     self.go_on_within_log(from, state.last_index);
                 }

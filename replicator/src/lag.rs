@@ -2,6 +2,8 @@
 
 /// Nothing has come for so long: that is worth a word.
 const STILL_MS: u64 = 5_000;
+/// Bytes that a busy moment may leave a node behind by.
+const NEAR: u64 = 4 << 20;
 
 /// For people; all in bytes of the log and ms of CLOCK_BOOTTIME.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,6 +42,11 @@ impl Lag {
             // Much has been written meanwhile: it begins anew from there.
             (self.most, self.least.0) = ((bytes, now_ms), bytes);
         }
+    }
+
+    /// The node is catching up.
+    pub fn is_far(&self) -> bool {
+        self.bytes > NEAR
     }
 
     /// About how long until it is nothing; 0: nobody knows yet.

@@ -3,6 +3,7 @@
 
 use holdfast_storage::apply::Committed;
 use holdfast_storage::effects;
+use holdfast_storage::types::LogIndex;
 
 /// Nothing is held back longer. A recording gets a write five times a second, and only what is here together is joined.
 const LONGEST_MS: u64 = 1000;
@@ -22,6 +23,8 @@ pub struct Unapplied {
     since_ms: u64,
     newest_ms: u64,
     urgent: bool,
+    /// The last entry that this node has missed, until that is here.
+    missed: Option<LogIndex>,
 }
 
 impl Unapplied {
@@ -34,7 +37,13 @@ impl Unapplied {
             since_ms: 0,
             newest_ms: 0,
             urgent: false,
+            missed: None,
         }
+    }
+
+    /// This node is catching up. What it has missed has waited long enough: when the last of it has come, it is applied.
+    pub fn missed_up_to(&mut self, index: LogIndex) {
+        self.missed = Some(index);
     }
 
     pub fn push(&mut self, committed: Vec<Committed>, now_ms: u64) {
@@ -47,6 +56,7 @@ impl Unapplied {
         for entry in &committed {
             self.bytes += entry.data.len();
             self.urgent |= entry.data.len() >= LARGE || effects::is_check(&entry.data);
+            self.urgent |= self.missed.take_if(|missed| *missed <= entry.index).is_some();
         }
         if self.entries.is_empty() {
             self.entries = committed;
@@ -80,7 +90,7 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use holdfast_storage::effects::{CheckPart, Effect, Entry};
-    use holdfast_storage::types::{Ino, LogIndex, Term};
+    use holdfast_storage::types::{Ino, Term};
 
     fn entry(index: u64, effect: Effect) -> Committed {
         let entry = Entry {
@@ -129,6 +139,19 @@ mod tests {
         unapplied.push(vec![write(5, 10)], 5000);
         assert_eq!(indexes(unapplied.due(5000, true)), [5]);
         assert!(unapplied.due(9999, true).is_none());
+    }
+
+    #[test]
+    fn what_a_node_has_missed_is_applied_when_all_of_it_has_come() {
+        let mut unapplied = Unapplied::new(u64::MAX);
+        unapplied.missed_up_to(LogIndex(1));
+        unapplied.missed_up_to(LogIndex(3));
+        unapplied.push(vec![write(1, 10), write(2, 10)], 100);
+        assert!(unapplied.due(100, false).is_none());
+        unapplied.push(vec![write(3, 10), write(4, 10)], 100);
+        assert_eq!(indexes(unapplied.due(100, false)), [1, 2, 3, 4]);
+        unapplied.push(vec![write(5, 10)], 100);
+        assert!(unapplied.due(100, false).is_none(), "it has caught up");
     }
 
     #[test]

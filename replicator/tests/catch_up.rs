@@ -185,9 +185,45 @@ fn beside_recordings_old_entries_go_little_by_little_and_in_time() {
     for entry in [4 * KIB, 128 * KIB, MIB] {
         let mut three = busy(64 * MIB, entry, 1, 3200);
         let took_ms = three.catch_up(1, 3200);
-        assert!(took_ms <= 1500, "entries of {entry}: {took_ms} ms");
+        assert!(took_ms <= 800, "entries of {entry}: {took_ms} ms");
         let most = three.most_came(10);
         assert!(most <= 3 * MIB, "entries of {entry}: {most} bytes within 10 ms");
+    }
+}
+
+#[test]
+fn each_return_begins_fast() {
+    let mut three = busy(64 * MIB, 128 * KIB, 1, 3200);
+    three.catch_up(1, 3200);
+    three.nodes[2].is_up = false;
+    three.nodes[0].core.lost(3);
+    (0..512).for_each(|_| three.step(1, 128 * KIB));
+    three.nodes[2].is_up = true;
+    let took_ms = three.catch_up(1, 3200);
+    assert!(took_ms <= 750, "{took_ms} ms");
+}
+
+#[test]
+fn a_long_way_takes_half_of_a_gigabit_link() {
+    let mut three = busy(256 * MIB, 128 * KIB, 1, 100);
+    (0..1000).for_each(|_| three.step(1, 100));
+    three.came.clear();
+    three.catch_up(1, 100);
+    let most = three.most_came(1000);
+    assert!((50 * MIB..62 * MIB).contains(&most), "{most} bytes within a second");
+}
+
+/// It called itself a standby until the leader's next regular word.
+#[test]
+fn it_hears_at_once_how_far_behind_it_is() {
+    for later_ms in [0, 130, 260] {
+        let mut three = busy(64 * MIB, 128 * KIB, 1, 3200);
+        three.nodes[2].is_up = false;
+        (0..later_ms).for_each(|_| three.step(1, 3200));
+        three.nodes[2].is_up = true;
+        (0..5).for_each(|_| three.step(1, 3200));
+        let said = three.nodes[2].core.peer(1).and_then(|leader| leader.state);
+        assert!(said.is_some_and(|said| said.lag_bytes >= 64 << 20), "{said:?}");
     }
 }
 

@@ -4,7 +4,6 @@ use super::alike;
 use super::clocks;
 use super::repair::Damage;
 use super::shared::Shared;
-use super::status::CATCHING_UP;
 use crate::words;
 use holdfast_config::tls_files::End;
 use holdfast_proto::control::{AgentReport, Members, Notice};
@@ -435,7 +434,7 @@ pub(super) fn cannot_take_over(
     if view.forgetful {
         because.push("it is catching up after a stop without a clean end".into());
     }
-    if view.lag.bytes > CATCHING_UP {
+    if view.lag.is_far() {
         because.push(format!(
             "it is catching up: {} of the log are missing",
             words::bytes(view.lag.bytes)

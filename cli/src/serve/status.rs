@@ -92,13 +92,10 @@ pub(super) fn role(view: &View) -> Role {
         roles::Role::None if view.halted.is_some() => Role::Halted,
         roles::Role::None if view.at_ms == 0 => Role::Starting,
         roles::Role::None if view.candidate => Role::Candidate,
-        roles::Role::None if view.forgetful || view.lag.bytes > CATCHING_UP => Role::CatchingUp,
+        roles::Role::None if view.forgetful || view.lag.is_far() => Role::CatchingUp,
         roles::Role::None => Role::Standby,
     }
 }
-
-/// Behind by more than a busy moment.
-pub(super) const CATCHING_UP: u64 = 4 << 20;
 
 fn failover_of(shared: &Shared, moments: &view::Failover, now: u64) -> Failover {
     let began = if moments.began_ms == 0 || moments.began_ms > moments.lease_ms {

@@ -9,8 +9,11 @@ use raft::eraftpb::Entry;
 const BUSY_FOR_MS: u64 = 250;
 /// Bytes that are read at once beside changes: each of those may wait until the loop has encrypted and sent them.
 const PIECE: u64 = 128 << 10;
-/// By so much the peer may come nearer: 64 MiB in 1.2 s.
+/// By so much the peer may come nearer: half of a gigabit link.
 const BYTES_PER_MS: u64 = 56 << 10;
+/// So much goes at nearly all of such a link: after a short absence it is over in 0.7 s.
+const BURST: u64 = 64 << 20;
+const BURST_BYTES_PER_MS: u64 = 96 << 10;
 /// What a slow disk has let it miss of that is made up for, up to so many bytes.
 const SAVED_MAX: u64 = 512 << 10;
 /// What is written meanwhile is granted on top, so many times: however fast that is, the peer gains on it.
@@ -38,13 +41,18 @@ impl Throttle {
             };
         }
         let (then_ms, appended_then) = std::mem::replace(&mut self.filled, (now_ms, appended));
-        let by_time = now_ms.saturating_sub(then_ms).saturating_mul(BYTES_PER_MS);
+        let rate = if self.read < BURST {
+            BURST_BYTES_PER_MS
+        } else {
+            BYTES_PER_MS
+        };
+        let by_time = now_ms.saturating_sub(then_ms).saturating_mul(rate);
         let saved = self.granted.saturating_add(by_time).min(self.read + SAVED_MAX);
         let by_changes = GAIN * appended.saturating_sub(appended_then);
         self.granted = (saved + by_changes).min(self.read + Portion::FULL.bytes as u64);
         Portion {
             bytes: self.granted.saturating_sub(self.read).max(PIECE) as usize,
-            rest_ms: self.read.saturating_sub(self.granted) / BYTES_PER_MS,
+            rest_ms: self.read.saturating_sub(self.granted) / rate,
         }
     }
 }
@@ -65,6 +73,15 @@ impl<O: OldEntries> Core<O> {
             .map(|progress| progress.matched)
             .min()
             .unwrap_or(u64::MAX)
+    }
+
+    /// A peer has said where its log ends, for the first time since its start or on this connection.
+    pub(super) fn came_back(&mut self) {
+        if self.is_leader() {
+            self.throttle = Throttle::default();
+            // Until it hears how far behind it is, it calls itself a standby.
+            self.state_sent.1 = 0;
+        }
     }
 
     pub(super) fn take_wanted(&mut self) -> Vec<Wanted> {

@@ -2,6 +2,7 @@
 
 use super::Task;
 use crate::view::View;
+use holdfast_storage::types::LogIndex;
 use std::sync::Arc;
 
 impl Task {
@@ -36,6 +37,9 @@ impl Task {
             .filter(|leader| leader.last_index > self.core.last())
             .map_or(0, |leader| leader.lag_bytes.max(1));
         self.state.lag.look(now, behind, self.core.last());
+        if let Some(leader) = leader.filter(|_| self.state.lag.is_far()) {
+            self.unapplied.missed_up_to(LogIndex(leader.last_index));
+        }
         self.state.backlog.look(now, self.core.unapplied(), self.core.applied);
         for (id, view) in &mut self.state.peers {
             if let Some(peer) = self.core.peer(*id) {
