@@ -75,10 +75,13 @@ mod tests {
     #[test]
     fn a_slow_disk_has_little_before_it() {
         assert_eq!(most(1, 0), MOST);
-        // It grows until the first answer is late, to about twice of what is in time.
+        // It grows until the first answer is late, to twice what that took.
         for part_ms in [10, 20, 40, 80, 160, 250] {
             let most = most(part_ms, 0);
-            assert!(most >= LEAST && most as u64 * part_ms <= 600, "{most} of {part_ms} ms");
+            assert!(
+                most >= LEAST && most as u64 * part_ms <= 2 * (LATE_MS + part_ms),
+                "{most} of {part_ms} ms"
+            );
         }
     }
 
