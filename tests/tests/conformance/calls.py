@@ -768,7 +768,8 @@ def space_taken():
     with open("f", "r+b") as file:
         file.seek(40 << 20)
         file.write(b"y" * (2 << 20))
-    say("what was written into it", lambda: 2 << 20 < takes() < 4 << 20)
+    # What is just being applied counts twice.
+    say("what was written into it", lambda: 2 << 20 < takes() < 5 << 20)
     make("one", b"z")
     say("a block for a byte", lambda: os.stat("one").st_blocks)
     os.truncate("one", 0)
