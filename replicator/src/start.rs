@@ -276,6 +276,7 @@ impl Replica {
             log_used: log_used.clone(),
             log_written,
             log_total,
+            redo_until: redo.until,
         };
         let keys_thread = || KeysThread {
             store: store.clone(),

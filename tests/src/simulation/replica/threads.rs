@@ -44,8 +44,12 @@ impl Threads {
     pub fn new(log: Log<FaultyDisk>, store: Arc<Store>, redo: Redo) -> Result<Self, StoreError> {
         Ok(Self {
             applier: Some(Applier::new(store.clone(), redo)?),
+            pace: Pace::new(
+                log.geometry().total_bytes(),
+                QUIET_LOOKS,
+                store.checkpointed()..redo.until,
+            ),
             store,
-            pace: Pace::new(log.geometry().total_bytes(), QUIET_LOOKS),
             log,
             waiting: VecDeque::new(),
             batch: None,
@@ -256,6 +260,7 @@ impl Replica {
             used: threads.log.used(),
             written: threads.log.written(),
             dirty_files: threads.store.data.dirty_files(),
+            applied: threads.store.applied(),
         });
         if threads.checkpointing.is_none() {
             return;
