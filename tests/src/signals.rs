@@ -42,11 +42,19 @@ impl Interrupt {
     }
 }
 
-static CAUGHT: AtomicBool = AtomicBool::new(false);
+static CAUGHT: Interrupt = Interrupt::new();
 
 /// A signal has come, and `clean_up` takes everything down: nobody else is to do so beside it.
 pub fn are_cleaning_up() -> bool {
-    CAUGHT.load(Ordering::SeqCst)
+    CAUGHT.is_set()
+}
+
+/// As long as the guard lives `clean_up` doesn't begin, for it would miss what is made meanwhile.
+///
+/// # Errors
+/// If there has been a signal.
+pub fn before_cleaning_up() -> Result<MutexGuard<'static, ()>> {
+    CAUGHT.step()
 }
 
 /// Ctrl-C and the like run `clean_up` and end the process. To be called before any other thread is started.
@@ -67,7 +75,7 @@ pub fn clean_up_at_signals(clean_up: impl FnOnce() + Send + 'static) -> Result<(
         let mut signal = 0;
         // SAFETY: both point to values of this frame.
         unsafe { libc::sigwait(&raw const signals, &raw mut signal) };
-        CAUGHT.store(true, Ordering::SeqCst);
+        CAUGHT.set();
         clean_up();
         std::process::exit(128 + signal);
     };

@@ -2,12 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
-use std::process::Command;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use holdfast_tests::clock::Deadline;
+use holdfast_tests::lab::names::LabId;
+use holdfast_tests::lab::netns::Netns;
+use holdfast_tests::lab::state::State;
 use holdfast_tests::lab::{CheckVerdict, Lab, LabOptions, cluster_status, mounts, take_down::take_down};
-use holdfast_tests::process::run;
+use holdfast_tests::process::{ProcessId, run, wait_child};
+use rustix::process::Signal;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -73,6 +78,41 @@ fn down_finds_a_lab_whose_notes_are_gone() {
     // Without the notes nothing says that the folder was the lab's own.
     fs::remove_dir(&dir).expect("nothing is left in the folder");
     assert_eq!(traces(&dir, &id), Vec::<String>::new());
+}
+
+#[test]
+fn a_signal_while_the_network_is_made_leaves_none_of_it() {
+    for _ in 0..10 {
+        let mut bench = Command::new(env!("CARGO_BIN_EXE_holdfast-bench"));
+        bench.args(["many", "--files", "1"]).stdout(Stdio::null());
+        let mut bench = bench.stderr(Stdio::null()).spawn().unwrap();
+        let pid = i32::try_from(bench.id()).unwrap();
+        let deadline = Deadline::after(PATIENCE);
+        let id = loop {
+            assert!(!deadline.passed(), "it makes no lab");
+            if let Some(dir) = lab_of(pid) {
+                break LabId::of(&dir);
+            }
+        };
+        while !Netns::named(id.namespace("n1")).exists() && !deadline.passed() {}
+        ProcessId::of(pid).unwrap().signal(Signal::TERM).unwrap();
+        assert!(wait_child(&mut bench, PATIENCE).unwrap());
+        bench.wait().unwrap();
+        let mut left = id.namespaces();
+        left.retain(|name| Netns::named(name).exists());
+        assert_eq!(left, Vec::<String>::new());
+    }
+}
+
+/// The lab in a temporary folder that this process has made.
+fn lab_of(pid: i32) -> Option<PathBuf> {
+    let folders = fs::read_dir("/var/tmp").ok()?.flatten();
+    folders.map(|folder| folder.path().join("lab")).find(|dir| {
+        let state = State::load(dir).ok().flatten();
+        state
+            .and_then(|state| state.owner)
+            .is_some_and(|owner| owner.pid == pid)
+    })
 }
 
 #[test]
