@@ -215,7 +215,6 @@ impl Replica {
         let apply_queued = Arc::new(AtomicU64::new(0));
         let apply_awaited = Arc::new(AtomicBool::new(false));
         let log_used = Arc::new(AtomicU64::new(log.used()));
-        let log_written = Arc::new(AtomicU64::new(log.written()));
         let health = Arc::new(DiskHealth::default());
         let kept = Arc::new(Kept::default());
         let drops = Arc::new(Drops::default());
@@ -249,7 +248,6 @@ impl Replica {
             to_loop: to_loop.clone(),
             need_checkpoint: ask_checkpoint.clone(),
             used: log_used.clone(),
-            written: log_written.clone(),
             health: health.clone(),
             drops: drops.clone(),
             before_crash: before_crash.clone(),
@@ -274,9 +272,8 @@ impl Replica {
             health: health.clone(),
             kept: kept.clone(),
             log_used: log_used.clone(),
-            log_written,
+            reader: reader.clone(),
             log_total,
-            redo_until: redo.until,
         };
         let keys_thread = || KeysThread {
             store: store.clone(),

@@ -86,3 +86,22 @@ fn readers_on_other_threads_see_right_entries_or_trimmed() {
         done.store(true, std::sync::atomic::Ordering::Relaxed);
     });
 }
+
+#[test]
+fn bytes_between_two_entries_are_known_also_after_a_start() {
+    let folder = tempfile::tempdir_in("/var/tmp").expect("a folder");
+    let disk = RealDisk::open(folder.path()).expect("opens");
+    Log::format(disk.clone(), 16 << 20, ID).expect("formats");
+    let (mut log, _) = Log::open(disk.clone(), ID, LogIndex::ZERO).expect("opens");
+    // Batches of three blocks.
+    for first in [1, 3, 5] {
+        let _stable = log
+            .append(None, &[entry(first, 5000), entry(first + 1, 5000)])
+            .expect("appends");
+    }
+    drop(log);
+    let (log, _) = Log::open(disk, ID, LogIndex::ZERO).expect("opens");
+    let blocks = |(after, up_to)| log.reader().bytes_between(LogIndex(after), LogIndex(up_to)) / 4096;
+    let asked = [(0, 6), (2, 6), (3, 6), (2, 5), (0, 1), (6, 6), (6, 2), (0, 99)];
+    assert_eq!(asked.map(blocks), [9, 6, 6, 3, 0, 0, 0, 9]);
+}

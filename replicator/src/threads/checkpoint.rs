@@ -6,8 +6,9 @@ use crate::clock::boottime_ms;
 use crate::copy::Kept;
 use crate::disk_health::DiskHealth;
 use crate::pace::{Look, Pace};
+use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::chain;
-use holdfast_storage::types::LogIndex;
+use holdfast_storage::log::LogReader;
 use holdfast_storage::{RealStore, checkpoint};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,16 +30,15 @@ pub(crate) struct CheckpointThread {
     /// Receivers of copies will need entries that this node doesn't.
     pub(crate) kept: Arc<Kept>,
     pub(crate) log_used: Arc<AtomicU64>,
-    pub(crate) log_written: Arc<AtomicU64>,
+    pub(crate) reader: LogReader<RealDisk>,
     pub(crate) log_total: u64,
-    pub(crate) redo_until: LogIndex,
 }
 
 impl CheckpointThread {
     /// Until the asking side hangs up, or a checkpoint fails.
     pub(crate) fn run(self) {
+        let mut pace = Pace::new(self.log_total, QUIET_LOOKS);
         let mut before = self.store.checkpointed();
-        let mut pace = Pace::new(self.log_total, QUIET_LOOKS, before..self.redo_until);
         loop {
             match self.asked.recv_timeout(LOOK_EVERY) {
                 Ok(()) => pace.starve(),
@@ -51,9 +51,10 @@ impl CheckpointThread {
             }
             let look = Look {
                 used: self.log_used.load(Ordering::Relaxed),
-                written: self.log_written.load(Ordering::Relaxed),
+                to_redo: self
+                    .reader
+                    .bytes_between(self.store.checkpointed(), self.store.applied()),
                 dirty_files: self.store.data.dirty_files(),
-                applied: self.store.applied(),
             };
             let Some(due) = pace.look(look) else { continue };
             match checkpoint::run(&self.store) {

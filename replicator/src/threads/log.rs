@@ -33,9 +33,8 @@ pub(crate) struct LogThread {
     pub(crate) to_loop: ToLoop,
     /// Asks for a checkpoint, since the log has no room left.
     pub(crate) need_checkpoint: SyncSender<()>,
-    /// `Log::used` and `Log::written`, for whoever paces checkpoints.
+    /// `Log::used`, for whoever paces checkpoints.
     pub(crate) used: Arc<AtomicU64>,
-    pub(crate) written: Arc<AtomicU64>,
     pub(crate) health: Arc<DiskHealth>,
     pub(crate) drops: Arc<Drops>,
     pub(crate) before_crash: Arc<BeforeCrash<RealDisk>>,
@@ -75,7 +74,6 @@ impl LogThread {
                 let _ = self.to_loop.send(ThreadEvent::Persisted(batch.number));
             }
             self.used.store(self.log.used(), Ordering::Relaxed);
-            self.written.store(self.log.written(), Ordering::Relaxed);
         }
     }
 

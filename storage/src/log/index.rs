@@ -130,6 +130,13 @@ impl Index {
         *self = older;
     }
 
+    /// Of the batches that end behind `after`, and at `up_to` at the latest.
+    pub(super) fn bytes_between(&self, after: LogIndex, up_to: LogIndex) -> u64 {
+        let behind = |index| self.batches.partition_point(|batch| batch.last <= index);
+        let batches = self.batches.range(behind(after)..behind(up_to.max(after)));
+        batches.map(|batch| u64::from(batch.len)).sum()
+    }
+
     /// The batch that holds an entry.
     pub(super) fn find(&self, index: LogIndex) -> Option<BatchRef> {
         let after = self.batches.partition_point(|batch| batch.first <= index);

@@ -61,6 +61,11 @@ impl<D: Disk> LogReader<D> {
         self.shared.read().index.last()
     }
 
+    /// From memory: what the entries behind `after`, up to `up_to`, take on the disk. A batch counts with its last entry.
+    pub fn bytes_between(&self, after: LogIndex, up_to: LogIndex) -> u64 {
+        self.shared.read().index.bytes_between(after, up_to)
+    }
+
     /// From memory. Known for all entries held and, unless nothing was ever said of it, the one before the oldest.
     pub fn term(&self, index: LogIndex) -> Option<Term> {
         self.shared.read().index.term(index)

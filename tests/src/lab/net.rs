@@ -22,7 +22,6 @@ fn ip(words: &str) -> Result<()> {
 /// Makes all namespaces, the bridge and the cables. Names follow from the id, so that a crash halfway leaves nothing
 /// that `remove` wouldn't find.
 pub fn make(id: &LabId) -> Result<()> {
-    let _whole = crate::signals::before_cleaning_up()?;
     let switch = id.namespace("switch");
     ip(&format!("netns add {switch}"))?;
     ip(&format!("-n {switch} link add {BRIDGE} type bridge forward_delay 0"))?;

@@ -44,12 +44,8 @@ impl Threads {
     pub fn new(log: Log<FaultyDisk>, store: Arc<Store>, redo: Redo) -> Result<Self, StoreError> {
         Ok(Self {
             applier: Some(Applier::new(store.clone(), redo)?),
-            pace: Pace::new(
-                log.geometry().total_bytes(),
-                QUIET_LOOKS,
-                store.checkpointed()..redo.until,
-            ),
             store,
+            pace: Pace::new(log.geometry().total_bytes(), QUIET_LOOKS),
             log,
             waiting: VecDeque::new(),
             batch: None,
@@ -256,11 +252,11 @@ impl Replica {
         if self.out || threads.checkpointing.is_some() {
             return;
         }
+        let (checkpointed, applied) = (threads.store.checkpointed(), threads.store.applied());
         threads.checkpointing = threads.pace.look(Look {
             used: threads.log.used(),
-            written: threads.log.written(),
+            to_redo: threads.log.reader().bytes_between(checkpointed, applied),
             dirty_files: threads.store.data.dirty_files(),
-            applied: threads.store.applied(),
         });
         if threads.checkpointing.is_none() {
             return;
