@@ -1,7 +1,7 @@
 //! Programs that leave nothing behind, also when they are interrupted.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
 use anyhow::{Context, Result, ensure};
 
@@ -42,19 +42,23 @@ impl Interrupt {
     }
 }
 
-static CAUGHT: Interrupt = Interrupt::new();
+static CAUGHT: AtomicBool = AtomicBool::new(false);
+/// Read by all that make something; tests make their labs side by side.
+static MAKING: RwLock<()> = RwLock::new(());
 
 /// A signal has come, and `clean_up` takes everything down: nobody else is to do so beside it.
 pub fn are_cleaning_up() -> bool {
-    CAUGHT.is_set()
+    CAUGHT.load(Ordering::SeqCst)
 }
 
 /// As long as the guard lives `clean_up` doesn't begin, for it would miss what is made meanwhile.
 ///
 /// # Errors
 /// If there has been a signal.
-pub fn before_cleaning_up() -> Result<MutexGuard<'static, ()>> {
-    CAUGHT.step()
+pub fn before_cleaning_up() -> Result<RwLockReadGuard<'static, ()>> {
+    let making = MAKING.read().unwrap_or_else(PoisonError::into_inner);
+    ensure!(!are_cleaning_up(), "interrupted");
+    Ok(making)
 }
 
 /// Ctrl-C and the like run `clean_up` and end the process. To be called before any other thread is started.
@@ -75,7 +79,8 @@ pub fn clean_up_at_signals(clean_up: impl FnOnce() + Send + 'static) -> Result<(
         let mut signal = 0;
         // SAFETY: both point to values of this frame.
         unsafe { libc::sigwait(&raw const signals, &raw mut signal) };
-        CAUGHT.set();
+        CAUGHT.store(true, Ordering::SeqCst);
+        drop(MAKING.write().unwrap_or_else(PoisonError::into_inner));
         clean_up();
         std::process::exit(128 + signal);
     };

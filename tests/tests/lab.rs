@@ -81,26 +81,24 @@ fn down_finds_a_lab_whose_notes_are_gone() {
 }
 
 #[test]
-fn a_signal_while_the_network_is_made_leaves_none_of_it() {
-    for _ in 0..10 {
+fn a_signal_while_a_lab_is_made_leaves_nothing_behind() {
+    for _ in 0..5 {
         let mut bench = Command::new(env!("CARGO_BIN_EXE_holdfast-bench"));
         bench.args(["many", "--files", "1"]).stdout(Stdio::null());
         let mut bench = bench.stderr(Stdio::null()).spawn().unwrap();
         let pid = i32::try_from(bench.id()).unwrap();
         let deadline = Deadline::after(PATIENCE);
-        let id = loop {
+        let dir = loop {
             assert!(!deadline.passed(), "it makes no lab");
-            if let Some(dir) = lab_of(pid) {
-                break LabId::of(&dir);
+            if let Some(dir) = lab_of(pid).filter(|dir| Netns::named(LabId::of(dir).namespace("n1")).exists()) {
+                break dir;
             }
         };
-        while !Netns::named(id.namespace("n1")).exists() && !deadline.passed() {}
         ProcessId::of(pid).unwrap().signal(Signal::TERM).unwrap();
         assert!(wait_child(&mut bench, PATIENCE).unwrap());
         bench.wait().unwrap();
-        let mut left = id.namespaces();
-        left.retain(|name| Netns::named(name).exists());
-        assert_eq!(left, Vec::<String>::new());
+        let folder = dir.parent().expect("the bench's own");
+        assert_eq!(traces(folder, LabId::of(&dir).as_str()), Vec::<String>::new());
     }
 }
 

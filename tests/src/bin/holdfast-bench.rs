@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -15,7 +14,7 @@ use holdfast_tests::bench::report::Report;
 use holdfast_tests::bench::run::{Load, Settings, run};
 use holdfast_tests::clock::pause;
 use holdfast_tests::lab::{mounts, take_down::take_down, temporary_folder};
-use holdfast_tests::signals::clean_up_at_signals;
+use holdfast_tests::signals::{self, clean_up_at_signals};
 
 /// The same loads on the local disk, on GlusterFS (if it is installed) and on Holdfast, by turns on this machine. Ratios of one
 /// run mean something; numbers of different runs don't. Needs root, PostgreSQL and room for three logs of 1 GiB, and more, in /var/tmp.
@@ -55,9 +54,6 @@ enum Part {
     Floor(floor::Part),
 }
 
-/// Set when a signal has ended the run: errors that follow from it aren't worth printing.
-static INTERRUPTED: AtomicBool = AtomicBool::new(false);
-
 fn main() -> ExitCode {
     let cli = Cli::parse();
     let outcome = match &cli.part {
@@ -71,7 +67,7 @@ fn main() -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            if INTERRUPTED.load(Ordering::Relaxed) {
+            if signals::are_cleaning_up() {
                 // The thread that heard the signal is cleaning up and will end this process.
                 pause(Duration::from_secs(60));
             }
@@ -112,12 +108,11 @@ fn in_own_folder(run: impl FnOnce(&Path) -> Result<String>) -> Result<()> {
     let dir = temporary_folder()?;
     let made = dir.clone();
     clean_up_at_signals(move || {
-        INTERRUPTED.store(true, Ordering::Relaxed);
         eprintln!("interrupted; taking all down");
         clean_up(&made);
     })?;
     let table = run(&dir);
-    if INTERRUPTED.load(Ordering::Relaxed) {
+    if signals::are_cleaning_up() {
         return table.map(drop);
     }
     clean_up(&dir);

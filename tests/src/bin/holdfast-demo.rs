@@ -69,7 +69,7 @@ fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            if INTERRUPTED.load(Ordering::Relaxed) {
+            if signals::are_cleaning_up() {
                 // The thread that heard the signal is cleaning up and will end this process.
                 pause(Duration::from_secs(60));
             }
@@ -94,7 +94,7 @@ fn within_a_lab(course: impl FnOnce(&Path) -> Result<bool>) -> Result<bool> {
         remove_folder(&lab);
     })?;
     let outcome = course(&dir);
-    if !INTERRUPTED.load(Ordering::Relaxed) {
+    if !signals::are_cleaning_up() {
         remove_folder(&dir);
     }
     outcome

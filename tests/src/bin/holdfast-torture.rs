@@ -3,7 +3,6 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -54,7 +53,6 @@ enum Part {
 }
 
 /// Set when a signal has ended it: errors that follow from it aren't worth printing.
-static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
@@ -65,7 +63,7 @@ fn main() -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            if INTERRUPTED.load(Ordering::Relaxed) {
+            if signals::are_cleaning_up() {
                 // The thread that heard the signal is cleaning up and will end this process.
                 pause(Duration::from_secs(60));
             }
@@ -109,7 +107,6 @@ fn in_a_lab(course: &Course) -> Result<Figures> {
     let dir = temporary_folder()?;
     let lab_dir = dir.clone();
     signals::clean_up_at_signals(move || {
-        INTERRUPTED.store(true, Ordering::Relaxed);
         eprintln!("interrupted; taking the lab down");
         if lab_dir.join("lab.json").exists()
             && let Err(error) = take_down(&lab_dir, false)
@@ -125,7 +122,7 @@ fn in_a_lab(course: &Course) -> Result<Figures> {
         ..LabOptions::default()
     })?;
     let outcome = course.on_lab(&lab, |what| println!("  {what}"));
-    if INTERRUPTED.load(Ordering::Relaxed) {
+    if signals::are_cleaning_up() {
         std::mem::forget(lab);
         return outcome;
     }

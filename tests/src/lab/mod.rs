@@ -106,6 +106,7 @@ impl Lab {
     }
 
     fn make(options: &LabOptions, owner: Option<ProcessId>) -> Result<Self> {
+        let _whole = signals::before_cleaning_up()?;
         preflight()?;
         let binaries = options::find_binaries(options.binaries.as_deref())?;
         let (dir, made_dir) = match &options.dir {
