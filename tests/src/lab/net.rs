@@ -90,15 +90,19 @@ pub fn slow_down(id: &LabId, machine: &str, mbit: u32) -> Result<()> {
 
 /// Takes several machines' cables out in one step.
 pub fn cut_together(id: &LabId, machines: &[String]) -> Result<()> {
+    let machines = machines.iter().map(String::as_str);
+    set_ports(id, machines, "down").context("taking cables out")
+}
+
+fn set_ports<'a>(id: &LabId, machines: impl Iterator<Item = &'a str>, state: &str) -> Result<()> {
     let lines: String = machines
-        .iter()
-        .map(|machine| format!("link set {} down\n", port(machine)))
+        .map(|machine| format!("link set {} {state}\n", port(machine)))
         .collect();
     let mut batch = Command::new("ip");
     batch.args(["-n", &id.namespace("switch"), "-batch", "-"]);
     let output = run_with_input(&mut batch, lines.as_bytes(), COMMAND_LIMIT)?;
     let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "cutting {machines:?} off: {}", said.trim());
+    ensure!(output.status.success(), "{lines}{}", said.trim());
     Ok(())
 }
 
@@ -154,7 +158,7 @@ pub fn heal(id: &LabId) -> Result<()> {
             switch.enter(&mut unhook)?;
             run_ok(&mut unhook, COMMAND_LIMIT)?;
         }
-        ip(&format!("-n {} link set {port} up", switch.name()))?;
     }
-    Ok(())
+    // In one step: on a busy machine the first two would else have elected one of them before the third is back.
+    set_ports(id, machines(), "up").context("putting the cables back")
 }
