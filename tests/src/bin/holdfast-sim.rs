@@ -7,6 +7,10 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Seeds: some twenty seconds on two cores.
+const PROGRESS_EVERY: u64 = 200;
 
 /// Runs seeds until one breaks a promise, or all are done; the last line says what they came to.
 #[derive(Parser)]
@@ -81,6 +85,13 @@ fn tell(outcome: &Outcome, skip: &BTreeSet<u32>) {
     println!("repeat it with: holdfast-sim --seed {}{skip}", outcome.seed);
 }
 
+fn show_progress(done: u64, all: u64, took: Duration) {
+    if done.is_multiple_of(PROGRESS_EVERY) && done < all {
+        let left = took.as_secs_f64() / done as f64 * (all - done) as f64;
+        eprintln!("{done} of {all} seeds, about {left:.0} s left");
+    }
+}
+
 fn many(cli: &Cli) -> ExitCode {
     let watch = now();
     let jobs = cli
@@ -100,7 +111,12 @@ fn many(cli: &Cli) -> ExitCode {
                         seed,
                         ..Options::default()
                     });
-                    figures.lock().expect("no panic under the lock").add(&outcome.figures);
+                    let mut figures = figures.lock().expect("no panic under the lock");
+                    figures.add(&outcome.figures);
+                    if !cli.mutant_friendly {
+                        show_progress(figures.runs, cli.seeds, watch.elapsed());
+                    }
+                    drop(figures);
                     if outcome.broken.is_some() {
                         stop.store(true, Ordering::Relaxed);
                         let mut failed = failed.lock().expect("no panic under the lock");
