@@ -52,8 +52,6 @@ enum Part {
     },
 }
 
-/// Set when a signal has ended it: errors that follow from it aren't worth printing.
-
 fn main() -> ExitCode {
     let cli = Cli::parse();
     let outcome = match &cli.part {
