@@ -2,7 +2,7 @@
 
 /// More aren't left for one checkpoint to sync.
 const DIRTY_FILES: usize = 4096;
-/// However long the log is, no more is left for a start after a crash to do again: 400 MiB take it a second.
+/// A checkpoint is due at so many, however long the log is: a start after a crash redoes some 300 MiB in a second.
 const REDO_BYTES: u64 = 128 << 20;
 
 /// What is seen at one look, in bytes of the log unless it says otherwise.
