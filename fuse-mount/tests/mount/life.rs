@@ -58,6 +58,9 @@ fn a_disk_that_answers_no_reader_holds_up_neither_them_for_ever_nor_who_writes()
     let start = now_ms();
     let read = |(at, file): (u64, File)| thread::spawn(move || errno(file.read_exact_at(&mut [0; 100], at * 40_960)));
     let readers: Vec<_> = (0..).zip(files).map(read).collect();
+    eventually("all threads that may read hang", || {
+        fs.backend.reads_begun() >= Options::default().readers
+    });
     open.write_all(b"x").and_then(|()| open.sync_all()).unwrap();
     assert!(now_ms() - start < 1000, "it waited for a reader");
     for reader in readers {

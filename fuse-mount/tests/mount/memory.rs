@@ -77,6 +77,7 @@ struct State {
     fail_syncs: Option<Failure>,
     removal: Option<Wait>,
     mute: bool,
+    reads_begun: usize,
     rotten: bool,
     mending: Vec<Box<dyn FnOnce() + Send>>,
     reaps: Vec<Ino>,
@@ -132,6 +133,11 @@ impl Memory {
     pub(crate) fn set_mute(&self, mute: bool) {
         self.state().mute = mute;
         self.speaks.notify_all();
+    }
+
+    /// Of bytes, answered or not.
+    pub(crate) fn reads_begun(&self) -> usize {
+        self.state().reads_begun
     }
 
     /// All that is stored, and no peer answers who wants it mended.
@@ -245,8 +251,8 @@ impl State {
         match plan(&self.meta, time, op) {
             Planned::Do { effects, reply, class } => {
                 let wait = class.map_or(asked, |class| asked.max(class.profile().write));
-                // Reaping comes when the kernel lets go, between whatever else.
-                if !matches!(op, Op::Reap { .. }) {
+                // Reaping comes when the kernel lets go, and a seal some time after a close: between whatever else.
+                if !matches!(op, Op::Reap { .. } | Op::Seal { .. }) {
                     self.waits.push(wait);
                 }
                 if let Op::Unlink { .. } = op {
@@ -343,7 +349,9 @@ impl Backend for Memory {
     }
 
     fn read(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes, Failure> {
-        let state = self.speaks.wait_while(self.state(), |state| state.mute).unwrap();
+        let mut state = self.state();
+        state.reads_begun += 1;
+        let state = self.speaks.wait_while(state, |state| state.mute).unwrap();
         if state.rotten {
             return Err(Failure::Rotten);
         }
