@@ -67,7 +67,8 @@ mount -t tmpfs run /run; mkdir -p /run/netns /run/lock; mount -t tmpfs tmp /tmp
 mount -t ext4 /dev/ubda /var/tmp && chmod 1777 /var/tmp
 ip link set lo up
 echo "kernel: Linux \$(uname -r)"
-"$mount" && "$clusters" conformance:: && "$CARGO_TARGET_DIR/release/holdfast-torture" --minutes 4 && echo "kernel: all passed"
+# From a process's second mount on glibc would zero fuser's buffers, 160 MiB: that takes seconds here. The daemon has jemalloc.
+MALLOC_MMAP_THRESHOLD_=4194304 "$mount" && "$clusters" conformance:: && "$CARGO_TARGET_DIR/release/holdfast-torture" --minutes 4 && echo "kernel: all passed"
 echo o >/proc/sysrq-trigger; sleep 10
 END
 chmod +x "$work/init"
