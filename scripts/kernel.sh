@@ -75,7 +75,9 @@ chmod +x "$work/init"
 cp "$work/init" "$CARGO_TARGET_DIR/kernel/init"
 # Each page of the guest is a mapping of its own.
 ((maps >= 4000000)) || sysctl --quiet --write vm.max_map_count=4000000
-echo "kernel: the tests of the mount, system calls line by line beside ext4, and random operations through faults; a quarter of an hour"
-"$kernel" mem=4G ubd0="$work/disk" root=/dev/root rootfstype=hostfs rootflags=/ ro quiet \
+echo "kernel: the tests of the mount, system calls line by line beside ext4, and random operations through faults; ten minutes, if nothing else keeps the machine busy"
+# The guest has one processor, and each of its system calls is a switch between two processes here: on one core that is cheaper.
+core=$(taskset --cpu-list --pid $$ | grep --only-matching '[0-9]*$')
+taskset --cpu-list "$core" "$kernel" mem=4G ubd0="$work/disk" root=/dev/root rootfstype=hostfs rootflags=/ ro quiet \
     init="$CARGO_TARGET_DIR/kernel/init" con=null con0=fd:0,fd:1 </dev/null 2>&1 | tee "$work/said" || true
 grep --quiet "kernel: all passed" "$work/said" || { echo "kernel: failed" >&2; exit 1; }
