@@ -1,5 +1,5 @@
 # Sourced by the Makefile's commands and by the scripts: one target folder and one compiler cache for all of them.
-# RocksDB takes a quarter of an hour to compile on two cores, so what was built must outlive a checkout.
+# RocksDB takes minutes to compile, so what was built must outlive a checkout.
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 shared=/var/cache/holdfast
@@ -11,11 +11,14 @@ if [[ -z ${CARGO_TARGET_DIR:-} ]]; then
     [[ -w $shared/target ]] && CARGO_TARGET_DIR=$shared/target
 fi
 if command -v ccache >/dev/null; then
-    : "${CC:=ccache gcc}" "${CXX:=ccache g++}"
+    : "${CC:=ccache gcc}"
     [[ -w $shared/ccache ]] && : "${CCACHE_DIR:=$shared/ccache}"
-    export CC CXX ${CCACHE_DIR:+CCACHE_DIR}
+    export CC ${CCACHE_DIR:+CCACHE_DIR}
 fi
-export PATH CARGO_TARGET_DIR
+# CXX is a bare name, because cargo compiles RocksDB again when its value changes, as a path would with the checkout.
+PATH=$root/scripts/bin:$PATH
+: "${CXX:=holdfast-cxx}"
+export PATH CXX CARGO_TARGET_DIR
 
 needs_root_and_fuse() {
     ((EUID == 0)) || { echo "$1: it makes network namespaces and mounts, which takes root" >&2; exit 1; }
