@@ -16,4 +16,4 @@ git -C "$copy/tree" apply "$PWD/tests/builds/without_digest.patch"
 echo "digest: building the daemons without it"
 (cd "$copy/tree" && CARGO_TARGET_DIR=$CARGO_TARGET_DIR-mutants cargo build --release --locked --workspace --bins)
 echo
-"$CARGO_TARGET_DIR/release/holdfast-bench" builds --other "$CARGO_TARGET_DIR-mutants/release" "$@"
+"$CARGO_TARGET_DIR/release/holdfast-bench" builds --other "$CARGO_TARGET_DIR-mutants/release" --target 0.97 "$@"

@@ -35,7 +35,11 @@ for name in "${wanted[@]}"; do
     began=$SECONDS
     echo
     echo "== $name (${#rows[@]} of ${#wanted[@]} done)"
-    outcome=passed
+    case $name in
+    digest) outcome="measured: its figures and targets are above" ;;
+    evening | catch-up) outcome="data verified; its times and their targets are above" ;;
+    *) outcome=passed ;;
+    esac
     # Words, each without a space.
     # shellcheck disable=SC2086
     ${steps[$name]} || { outcome="FAILED, exit code $?"; failed=1; }

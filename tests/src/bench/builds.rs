@@ -29,6 +29,9 @@ pub struct Builds {
     /// How long each load goes on.
     #[arg(long, default_value_t = 6)]
     seconds: u64,
+    /// The throughput ratio to print as the target. Missing it fails nothing.
+    #[arg(long, value_name = "RATIO")]
+    target: Option<f64>,
 }
 
 struct Measured {
@@ -54,7 +57,7 @@ impl Builds {
         let one = up(own, None)?;
         let two = up(other, Some(self.other.clone()))?;
         let mut table =
-            "| work | throughput of this build, the other's being 1 | processor time for the same |\n|---|---|---|\n"
+            "| work | throughput of this build, the other's being 1 | processor time for the same | target |\n|---|---|---|---|\n"
                 .to_owned();
         let loads = if self.only.is_empty() { &LOADS[..] } else { &self.only };
         for load in loads.iter().copied() {
@@ -80,7 +83,11 @@ impl Builds {
                 work.push(ratios.1);
                 row = this.figure.row;
             }
-            table += &format!("| {row} | {} | {} |\n", spread(&mut throughput), spread(&mut work));
+            let (throughput, work) = (spread(&mut throughput), spread(&mut work));
+            let target = self
+                .target
+                .map_or_else(|| "–".to_owned(), |ratio| format!("throughput at least {ratio}"));
+            table += &format!("| {row} | {throughput} | {work} | {target} |\n");
         }
         one.down(false)?;
         two.down(false)?;

@@ -12,3 +12,4 @@ pub mod gluster;
 pub mod many;
 pub mod report;
 pub mod run;
+mod targets;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use super::figures::{Better, Figure};
+use super::targets::{self, Target};
 
 /// What was measured, by row and place, in the order in which the rows came first.
 #[derive(Default)]
@@ -43,17 +44,31 @@ impl Report {
         })
     }
 
+    /// The row's target. A relative target is followed by the measured ratio, if the other place was measured.
+    fn target(&self, figure: &Figure) -> String {
+        match targets::of(figure.row) {
+            None => "–".to_owned(),
+            Some(Target::AtMost(limit)) => format!("at most {limit}"),
+            Some(Target::AtLeast(limit)) => format!("at least {limit}"),
+            Some(Target::Speedup(wanted, place)) => match self.times_better(figure, place) {
+                Some(measured) => format!("{wanted} × {place} (measured {measured:.2} ×)"),
+                None => format!("{wanted} × {place}"),
+            },
+        }
+    }
+
     pub fn table(&self) -> String {
         let mut out = String::new();
         let places = [LOCAL, GLUSTER, FLOOR, FUSE, HOLDFAST];
-        let _ = writeln!(out, "| work | {} | against GlusterFS |", places.join(" | "));
-        let _ = writeln!(out, "|---|---|---|---|---|---|---|");
+        let _ = writeln!(out, "| work | {} | against GlusterFS | target |", places.join(" | "));
+        let _ = writeln!(out, "|---|---|---|---|---|---|---|---|");
         for figure in &self.rows {
             let cell = |place| self.median(figure.row, place).map_or_else(|| "–".to_owned(), number);
             let times = self.times_better(figure, GLUSTER);
             let times = times.map_or_else(|| "–".to_owned(), |times| format!("{times:.1} ×"));
             let cells = places.map(cell).join(" | ");
-            let _ = writeln!(out, "| {}, {} | {cells} | {times} |", figure.row, figure.unit);
+            let (row, unit, target) = (figure.row, figure.unit, self.target(figure));
+            let _ = writeln!(out, "| {row}, {unit} | {cells} | {times} | {target} |");
         }
         out
     }
@@ -84,6 +99,17 @@ fn number(value: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_result_is_printed_beside_its_target() {
+        let mut report = Report::default();
+        report.add(HOLDFAST, Figure::less("pgbench -i -s 10", "s", 8.0));
+        report.add(LOCAL, Figure::less("pgbench -i -s 10", "s", 2.0));
+        report.add(HOLDFAST, Figure::less("p99 beside a check to p99 without", "×", 2.5));
+        let table = report.table();
+        assert!(table.contains("| 0.4 × local disk (measured 0.25 ×) |"), "{table}");
+        assert!(table.contains("| 2.50 | – | at most 2 |"), "{table}");
+    }
 
     #[test]
     fn the_table_has_medians_and_says_how_many_times_better() {

@@ -24,6 +24,7 @@ const CLIENTS: u64 = 4;
 /// None of them commits so often.
 const NUMBERS_EACH: u64 = 1 << 40;
 const MESSAGE_EVERY: Duration = Duration::from_millis(10);
+const P99_TARGET_MS: u32 = 10;
 const SAY_EVERY: Duration = Duration::from_secs(30);
 
 /// Runs it in `dir`; true if nothing that was acknowledged is missing. Once `interrupted` is set, someone else takes the
@@ -76,7 +77,7 @@ pub fn run(dir: &Path, length: Duration, calls: u32, interrupted: &AtomicBool) -
         findings.push(Finding::of("messages", messages::verify(&demo.place, published)));
         let (sentences, good) = verdict(&findings, "a crash of the active node");
         println!(
-            "\n{}\nBefore the crash, {undisturbed}.\nIn all, {all}.\n\n{sentences}",
+            "\n{}\nBefore the crash, {undisturbed}.\nThe target is {P99_TARGET_MS} ms for 99 of 100 writes before the crash.\nIn all, {all}.\n\n{sentences}",
             table(&[fault], &each[0])
         );
         Ok(good)

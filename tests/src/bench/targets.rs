@@ -1,0 +1,37 @@
+//! The target of each measured row. A report prints it beside the result; missing a target fails nothing.
+
+use super::files::{APPEND_ROW, OVERWRITE_ROW};
+use super::report::{GLUSTER, LOCAL};
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Target {
+    /// Holdfast's speed is at least this multiple of another place's speed in the same run.
+    Speedup(f64, &'static str),
+    /// The row's own value is at most this.
+    AtMost(f64),
+    /// The row's own value is at least this.
+    AtLeast(f64),
+}
+
+pub(super) fn of(row: &str) -> Option<Target> {
+    use Target::{AtLeast, AtMost, Speedup};
+    Some(match row {
+        APPEND_ROW => Speedup(2.7, GLUSTER),
+        OVERWRITE_ROW => Speedup(2.5, GLUSTER),
+        "stream: write + fsync" => Speedup(1.3, GLUSTER),
+        "stream: read, cold" => Speedup(1.5, GLUSTER),
+        "stream: read, warm" => Speedup(1.0, GLUSTER),
+        "4 KiB files: create + fsync" => Speedup(8.0, GLUSTER),
+        "4 KiB files: unlink" => Speedup(15.0, GLUSTER),
+        "200 recordings, 3200-byte writes" => Speedup(7.0, GLUSTER),
+        "pgbench -i -s 10" => Speedup(0.4, LOCAL),
+        "pgbench, 1 client" | "pgbench, 8 clients" => Speedup(0.65, LOCAL),
+        "64 MiB changed while a standby was away: back after"
+        | "the same, by the crashed active node"
+        | "64 MiB missed after a stop, under recordings: back after" => AtMost(1.5),
+        "1 % of the store changed beyond the log: crossed the network" => AtMost(5.0),
+        "the check to that" => AtLeast(0.8),
+        _ if row.starts_with("p99 beside ") => AtMost(2.0),
+        _ => return None,
+    })
+}
