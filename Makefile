@@ -1,28 +1,35 @@
-.PHONY: help setup build demo evening soak pjdfstest kernel crash power torture many bench test check checks sim mutations fuzz properties catch-up digest package
+.PHONY: help setup build demo evening soak pjdfstest kernel crash power torture many bench test test-all check checks sim mutations fuzz properties catch-up digest package
 
 help:
-	@echo "make demo    three nodes on this machine, a crash, a cut and a switch under load, then the reckoning (root)"
-	@echo "make evening  a carrier's evening: 1,000 calls recorded at once, PostgreSQL, NATS and a log on one mount, a crash in the middle; how long the calls' writes took, then the reckoning (CALLS=n, MINUTES=n; root)"
-	@echo "make soak    the demo's load under random faults for an hour (MINUTES=n, SEED=n), the reckoning, then make evening, make pjdfstest, make kernel, make torture, make crash, make power with 300 cuts, make checks, make catch-up with 10 GiB, make digest, make many, make sim with 10,000 seeds, make mutations, make fuzz and make properties, whatever those before have found (STEPS=\"faults sim\" for some; root)"
-	@echo "make sim     the whole product simulated in one thread under a virtual clock: a thousand seeds full of faults, others each time (SEEDS=n, FROM=n; SEED=n for one)"
-	@echo "make mutations  deliberate bugs, one after the other: does make sim find each (SEEDS=n)"
-	@echo "make pjdfstest  the 8,827 POSIX checks of pjdfstest on a mount with three live nodes (SUITE=folder of a checkout; else it is cloned; root)"
-	@echo "make kernel  the tests of the mount under the distribution's own kernel source, Linux 6.8 or 6.12, built to run as a process (SOURCE=folder of another one; root)"
-	@echo "make fuzz    every decoder of bytes from a disk or a peer against anything, a minute each (SECONDS_EACH=n; TARGET=name for one)"
-	@echo "make properties  the random properties with 5,000 cases each, from a seed that is drawn (CASES=n, SEED=n)"
-	@echo "make crash   PostgreSQL killed 200 times, alone and with its node (CYCLES=n, SEED=n; root)"
-	@echo "make power   nodes lose power under load, one, two or all three at once, 100 times: is all there that was acknowledged (CUTS=n, SEED=n; MUTATION=name of a deliberate bug; root)"
-	@echo "make checks  the replicas compared again and again under the heaviest load for an hour: no false alarm (MINUTES=n; root)"
-	@echo "make torture  random operations on bytes and names against a model, under the same faults (MINUTES=n, SEED=n; root)"
-	@echo "make many    ten million files: memory, a failover, a check; OPEN=n opens so many at once, WALK=1 compares du and ls -lR with the local disk (FILES=n; root)"
-	@echo "make catch-up  how fast a node comes back, how much crosses the network for it, and what recordings notice beside a copy (MIB=n, ROUNDS=n; root)"
-	@echo "make digest  what the digest that is compared all the time costs: this build beside one without it, by turns (ROUNDS=n; root)"
-	@echo "make bench   the speed of Holdfast, GlusterFS and the local disk under the same loads, by turns (ONLY=load,load; ROUNDS=n; root)"
-	@echo "make test    everything that must hold before a commit: build, lints, all tests (root)"
-	@echo "make build   the release binaries alone"
-	@echo "make package  the same as a Debian package, to be installed on each node"
-	@echo "make check   format, lints, licences"
-	@echo "make setup   the packages that all this needs, on Debian 12 or Ubuntu 24.04; the others do it by themselves"
+	@echo "make demo        Show failovers on three nodes on this machine (root)"
+	@echo "make test        Run the checks to pass before a commit, about ten minutes (root)"
+	@echo "make build       Build the release binaries"
+	@echo "make package     Build the Debian package"
+	@echo "make check       Run the formatters and linters"
+	@echo
+	@echo "Longer tests (docs/testing.md has their options):"
+	@echo "make test-all    Run every test (root)"
+	@echo "make soak        Run random faults for an hour, then all tests below (root)"
+	@echo "make evening     Crash a node under 1,000 recorded calls (root)"
+	@echo "make sim         Simulate 1,000 clusters with faults"
+	@echo "make mutations   Check that the simulation finds each injected bug"
+	@echo "make fuzz        Fuzz every decoder for a minute"
+	@echo "make properties  Run the property tests with 5,000 cases each"
+	@echo "make pjdfstest   Run the POSIX test suite on the mount (root)"
+	@echo "make kernel      Test the mount on the distribution's kernel (root)"
+	@echo "make crash       Kill PostgreSQL 200 times (root)"
+	@echo "make power       Cut the power of nodes 100 times (root)"
+	@echo "make checks      Compare the replicas under load for an hour (root)"
+	@echo "make torture     Compare random file operations with a model (root)"
+	@echo
+	@echo "Measurements:"
+	@echo "make bench       Compare speed with GlusterFS and the local disk (root)"
+	@echo "make catch-up    Measure catch-up and resync (root)"
+	@echo "make digest      Measure the cost of the replica digest (root)"
+	@echo "make many        Measure memory and failover with ten million files (root)"
+	@echo
+	@echo "The other targets run this one when needed:"
+	@echo "make setup       Install the required Debian or Ubuntu packages"
 
 setup:
 	@scripts/setup.sh
@@ -83,6 +90,9 @@ bench: setup
 
 test: setup
 	@scripts/test.sh
+
+test-all: setup
+	@scripts/test.sh all
 
 package: setup
 	@scripts/package.sh

@@ -1,24 +1,54 @@
 #!/usr/bin/env bash
-# Formatting, lints and, where cargo-deny is installed, licences and advisories.
+# Formatting, lints and type checks, and the dependency rules of deny.toml.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+# shellcheck source=/dev/null
 . scripts/env.sh
 
-echo "check: format"
+# Prints the scripts whose first line or file name matches, except those that scripts/lint-exempt.txt lists.
+scripts_of() {
+    local interpreter=$1 suffix=$2 file
+    while IFS= read -r file; do
+        if [[ $file == *."$suffix" ]] || head --lines=1 "$file" | grep --quiet --text --extended-regexp "^#!.*[/ ]($interpreter)\$"; then
+            echo "$file"
+        fi
+    done < <(find . \( -name .git -o -name target -o -path ./fuzz/corpus -o -path ./lab \) -prune \
+        -o -type f ! -name '*.rs' -printf '%P\n' | grep --invert-match --line-regexp --fixed-strings --file scripts/lint-exempt.txt)
+}
+
+# Runs a program that Debian does not package, or reports that it is absent.
+if_installed() {
+    if command -v "$1" >/dev/null; then
+        "$@"
+    else
+        echo "skipped: $1 is not installed (conda-forge has it)"
+    fi
+}
+
+echo "check: rustfmt"
 cargo fmt --check
 cargo fmt --check --manifest-path fuzz/Cargo.toml
-echo "check: lints"
+echo "check: clippy"
 cargo clippy --release --locked --workspace --all-targets -- -D warnings
-echo "check: what the fuzzers are built from, without RocksDB"
-CARGO_TARGET_DIR=$CARGO_TARGET_DIR-fuzz RUSTFLAGS="--cfg fuzzing" cargo check --manifest-path fuzz/Cargo.toml --release --locked
-echo "check: deliberate bugs, and builds to compare with"
-for patch in tests/mutations.patch tests/builds/*.patch; do
-    git apply --check "$patch" || { echo "check: $patch no longer fits what it changes: make it anew"; exit 1; }
-done
-if command -v cargo-deny >/dev/null; then
-    echo "check: licences, advisories, bans"
-    cargo deny --locked check
-else
-    echo "check: cargo-deny isn't installed, so deny.toml isn't checked (\`cargo install --locked cargo-deny\`)"
+echo "check: the lock file of the fuzz targets"
+cargo metadata --locked --format-version 1 --manifest-path fuzz/Cargo.toml >/dev/null
+
+echo "check: shellcheck"
+mapfile -t shell < <(scripts_of 'sh|bash' sh)
+shellcheck "${shell[@]}"
+
+mapfile -t python < <(scripts_of 'python3?' py)
+if ((${#python[@]} > 0)); then
+    echo "check: ruff"
+    if_installed ruff check --no-cache "${python[@]}"
+    mapfile -t typed < <(printf '%s\n' "${python[@]}" | grep --invert-match --extended-regexp '(^|/)tests/')
+    if ((${#typed[@]} > 0)); then
+        echo "check: mypy"
+        mypy --strict --cache-dir=/dev/null "${typed[@]}"
+    fi
 fi
+
+# Advisories are left out, because they need the internet.
+echo "check: licences, bans and sources"
+if_installed cargo-deny --locked check licenses bans sources
 echo "check: good"

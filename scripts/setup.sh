@@ -9,6 +9,8 @@ fail() { echo "setup: $*" >&2; exit 1; }
 packages=(
     # to build
     g++ libclang-dev clang make ccache git
+    # to run the tests and the lints
+    jq shellcheck mypy
     # to run three nodes on one machine, and the demo's PBX stand-in
     iproute2 iputils-ping fuse3 procps util-linux postgresql
     # what the tests put on the mount and under the store

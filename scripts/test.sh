@@ -1,16 +1,28 @@
 #!/usr/bin/env bash
-# What must hold before a commit. The last line is `N passed, N failed`; the exit code says the same.
+# Usage: test.sh        the gate: lints, unit and property tests, and the cluster tests that tests/gate.txt lists
+#        test.sh all    the same with every cluster test, and a minute of fuzzing for each decoder
+# The last line is `N passed, N failed`; the exit code says the same.
 # A step that fails without naming a failed test (formatting, a lint, a test program that crashed) counts as one.
 set -uo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/.." || exit
+# shellcheck source=/dev/null
 . scripts/env.sh
+# shellcheck source=/dev/null
 . scripts/sum.sh
+
+scope=${1:-gate}
+case $scope in
+gate) steps=6 ;;
+all) steps=8 ;;
+*) echo "usage: test.sh [all]" >&2; exit 2 ;;
+esac
+# Cluster tests mostly wait, so more of them run at once than there are cores.
+cluster_jobs=${JOBS:-3}
 
 # The properties begin from one seed, so that a run can be repeated; `make properties` takes others, and far more cases.
 export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
 # A mount that hangs must not hang the run. A slow machine may take twice as long as usual.
 step_limit=80m
-steps=6
 number=0
 # Steps that failed, for the summary.
 failed=()
@@ -23,6 +35,7 @@ trap interrupted INT TERM HUP
 # Steps run as jobs: an interrupt comes here first, and ends the step with all that it has started.
 set -m
 
+# shellcheck disable=SC2317 # The trap calls it.
 interrupted() {
     trap '' INT TERM HUP
     echo "test: interrupted" >&2
@@ -41,7 +54,7 @@ step() {
     # Not a pipeline: that would end with whoever holds its end last, and what hangs may hold it for ever.
     tee -a "$log" <"$work/said" &
     shown=$!
-    bash -c 'echo $$ >"$0"; exec timeout "$@"' "$work/pid" --kill-after=60 "$step_limit" "$@" >"$work/said" 2>&1 &
+    (echo "$BASHPID" >"$work/pid" && exec timeout --kill-after=60 "$step_limit" "$@") >"$work/said" 2>&1 &
     running=$!
     wait "$running"
     status=$?
@@ -78,19 +91,51 @@ need() {
 
 ((EUID == 0)) || need "not root: the tests make mounts and network namespaces"
 [[ -e /dev/fuse ]] || need "/dev/fuse isn't there: load the kernel's fuse module"
-for program in cargo ip tc ping setpriv unshare mkfs.ext4 mkfs.xfs setfacl logrotate nats-server python3; do
+for program in cargo jq ip tc ping setpriv unshare mkfs.ext4 mkfs.xfs setfacl logrotate nats-server python3; do
     command -v "$program" >/dev/null || need "there is no $program: run scripts/setup.sh"
 done
 compgen -G "/usr/lib/postgresql/*/bin/postgres" >/dev/null || need "there is no PostgreSQL: run scripts/setup.sh"
 ((${#failed[@]} == 0)) || finish
 
-# The cluster tests start the binaries that lie beside them.
-step "build" scripts/build.sh || finish
+# Prints the names in a list of tests, without its comments.
+names_in() { sed 's/ *#.*//; /^$/d' "$1"; }
+
+# Turns the names of cluster tests into jobs for run-tests.sh.
+cluster_jobs_for() {
+    local name
+    while read -r name; do
+        printf '%s\t%s\t%s\t%s\n' "$name" tests "$clusters" "$name"
+    done
+}
+
+# One build with one set of features serves every step. It includes the programs that the cluster tests start.
+scripts/source-times.sh restore
+build=(cargo test --release --locked --workspace --no-run)
+step "build" "${build[@]}" || finish
+"${build[@]}" --message-format=json 2>/dev/null | jq --raw-output '
+    select(.profile.test and .executable) | (.manifest_path | rtrimstr("/Cargo.toml")) as $directory
+    | ["\($directory | split("/") | last): \(.target.kind[0]) \(.target.name)", $directory, .executable] | @tsv' |
+    sort >"$work/programs"
+clusters=$(awk -F '\t' '$1 == "tests: test clusters" { print $3 }' "$work/programs")
+grep --invert-match '^tests: test clusters' "$work/programs" >"$work/unit"
+
 step "format and lints" scripts/check.sh
-step "units, properties and simulations; vip-agent in network namespaces" \
-    cargo test --release --locked --no-fail-fast --workspace --exclude holdfast-tests
-if step "fuzz targets: build" env BUILD=1 scripts/fuzz.sh; then
-    echo "test: they run beside the clusters, which wait more than they reckon; what they say comes after"
+scripts/source-times.sh save
+
+if [[ $scope == all ]]; then
+    "$clusters" --list | sed --quiet 's/: test$//p'
+else
+    names_in tests/gate.txt
+fi >"$work/selected"
+names_in tests/exclusive.txt >"$work/exclusive"
+grep --line-regexp --fixed-strings --invert-match --file "$work/exclusive" "$work/selected" | cluster_jobs_for >"$work/shared"
+grep --line-regexp --fixed-strings --file "$work/exclusive" "$work/selected" | cluster_jobs_for >"$work/alone"
+
+step "unit and property tests, simulations, the fuzz corpus" scripts/run-tests.sh 1 "$work/unit"
+step "examples in the API documentation" cargo test --release --locked --workspace --doc --quiet
+step "cluster tests, $cluster_jobs at a time" scripts/run-tests.sh "$cluster_jobs" "$work/shared"
+if [[ $scope == all ]] && step "fuzz targets: build" env BUILD=1 scripts/fuzz.sh; then
+    echo "test: the fuzzers run at low priority during the next step; their results follow it"
     (
         status=0
         SECONDS_EACH=60 SEED=1 TIMEOUT=60 nice -n 10 scripts/fuzz.sh >"$work/fuzz" 2>&1 || status=$?
@@ -98,7 +143,8 @@ if step "fuzz targets: build" env BUILD=1 scripts/fuzz.sh; then
     ) &
     beside=$!
 fi
-step "clusters of three nodes" cargo test --release --locked --no-fail-fast -p holdfast-tests -- --test-threads=1
-[[ -z ${beside:-} ]] || step "every decoder against anything" \
+step "cluster tests that run alone" scripts/run-tests.sh 1 "$work/alone"
+# shellcheck disable=SC2016 # The inner shell expands its arguments.
+[[ -z ${beside:-} ]] || step "fuzzing" \
     bash -c 'tail --pid="$1" -f /dev/null; cat "$2"; exit "$(<"$2.status")"' - "$beside" "$work/fuzz"
 finish

@@ -2,6 +2,10 @@
 
 use std::path::Path;
 
+/// Relative to the package's directory, in which tests run. A path fixed at compile time would name the wrong checkout
+/// when several share a target directory.
+const CORPUS: &str = "../fuzz/corpus";
+
 /// Name and what an input is given to.
 type Named<'a> = (&'a str, fn(&[u8]));
 
@@ -16,9 +20,7 @@ pub(crate) fn run(targets: &[Named<'_>], seeds: &[(&str, Vec<u8>)]) {
     }
     for (target, take) in targets {
         take(&[]);
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("../fuzz/corpus")
-            .join(target);
+        let folder = Path::new(CORPUS).join(target);
         let files = std::fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
         let mut tried = 0;
         for file in files {
@@ -36,9 +38,7 @@ pub(crate) fn run(targets: &[Named<'_>], seeds: &[(&str, Vec<u8>)]) {
 /// Puts the real encodings into the corpus, after a format has changed.
 pub(crate) fn write(seeds: &[(&str, Vec<u8>)]) {
     for (number, (target, bytes)) in seeds.iter().enumerate() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("../fuzz/corpus")
-            .join(target);
+        let folder = Path::new(CORPUS).join(target);
         std::fs::create_dir_all(&folder).expect("the corpus can be written");
         std::fs::write(folder.join(format!("real-{number:02}")), bytes).expect("the corpus can be written");
     }

@@ -143,7 +143,8 @@ impl Machines {
     /// What operators install.
     fn make_package(&self) -> Result<PathBuf> {
         let package = self.dir.join("holdfast.deb");
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/package.sh");
+        // Tests run in their package's directory.
+        let script = "../scripts/package.sh";
         run_ok(Command::new(script).arg(find_binaries(None)?).arg(&package), LIMIT)?;
         Ok(package)
     }
