@@ -5,7 +5,8 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-use crate::{check, classes, export, import, init, node, recover, scrub, serve, status, switchover, validate};
+use crate::local::Target;
+use crate::{check, classes, export, import, init, node, operate, recover, scrub, serve, status, switchover, validate};
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -33,7 +34,20 @@ pub enum Command {
     Classes(classes::Classes),
     /// Move the active role to another node, in order
     Switchover(switchover::Switchover),
-    /// Replace a dead node, move one to another address, take one out, renew a certificate
+    /// Stop, start or restart the PBX, from any node
+    #[command(subcommand)]
+    Pbx(operate::Pbx),
+    /// Suspend restarts and failovers of the PBX, for example during its upgrade
+    #[command(subcommand)]
+    Maintenance(operate::Maintenance),
+    /// Forget the PBX's failures and acknowledge past events, on all nodes
+    ///
+    /// Each unit gets its full restart budget, a failed unit is retried at once, and nodes on which the PBX failed may
+    /// become active again.
+    ///
+    /// Example: holdfast clear
+    Clear(Target),
+    /// Drain a node, replace a dead one, move one to another address, take one out, renew a certificate
     #[command(subcommand)]
     Node(node::Node),
     /// Make this machine the node that a token from `holdfast node replace` is for, and start it
@@ -78,6 +92,9 @@ impl Command {
             Self::Node(node) => node.run()?,
             Self::Join(join) => join.run()?,
             Self::Switchover(switchover) => switchover.run()?,
+            Self::Pbx(pbx) => pbx.run()?,
+            Self::Maintenance(maintenance) => maintenance.run()?,
+            Self::Clear(target) => operate::clear(&target)?,
             Self::Config(Config::Validate { file }) => validate::run(&file)?,
             // Rescuing data must not depend on a certificate that is still in force.
             Self::Export { config, out } => export::run(&holdfast_config::load_without_keys(&config)?, &out)?,

@@ -27,6 +27,8 @@ pub enum Error {
     Refused { socket: PathBuf, why: String },
     #[error("the daemon at {} ended its answer too early; see `journalctl -u holdfast`, then try again", socket.display())]
     CutShort { socket: PathBuf },
+    #[error("the order is recorded and stays in force, but it was not carried out: {why}; see `holdfast status`")]
+    NotCarriedOut { why: String },
     #[error("starting the runtime")]
     Runtime(#[source] io::Error),
     #[error("writing the output")]

@@ -19,6 +19,8 @@ pub mod init;
 mod last_heard;
 pub mod local;
 pub mod node;
+pub mod operate;
+mod orders;
 pub mod output;
 mod paths;
 pub mod recover;

@@ -17,10 +17,12 @@ mod live;
 mod mounts;
 mod notices;
 mod notify;
+mod orders;
 mod peers;
 mod places;
 mod repair;
 mod shared;
+mod software;
 mod status;
 mod stop;
 
@@ -31,6 +33,7 @@ use copy::{CopyService, Outcome};
 use holdfast_config::Config;
 use holdfast_proto::control::agent_server::AgentServer;
 use holdfast_proto::control::control_server::ControlServer;
+use holdfast_proto::control::operator_server::OperatorServer;
 use holdfast_proto::control::places_server::PlacesServer;
 use holdfast_proto::copy::copy_server::CopyServer;
 use holdfast_proto::repair::repair_server::RepairServer;
@@ -191,13 +194,19 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
         peers: peers.clone(),
         healer: healer.clone(),
     });
+    let operator = OperatorServer::new(orders::OperatorService {
+        shared: shared.clone(),
+        peers: peers.clone(),
+    });
     let local = Routes::new(control.clone())
+        .add_service(operator.clone())
         .add_service(AgentServer::new(AgentService(shared.clone())))
         .add_service(PlacesServer::new(PlacesService {
             shared: shared.clone(),
             peers: peers.clone(),
         }));
     let remote = Routes::new(control)
+        .add_service(operator)
         .add_service(CopyServer::new(CopyService::new(shared.clone(), healer.clone())))
         .add_service(RepairServer::new(RepairService(healer.clone())));
     let servers = listen::start(shared.live.clone(), local, remote).await?;
@@ -209,6 +218,8 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
         tokio::spawn(events::follow(shared.clone())),
         tokio::spawn(last_heard::follow(shared.clone())),
         tokio::spawn(shared.live.clone().follow()),
+        tokio::spawn(orders::obey(shared.clone())),
+        tokio::spawn(orders::persist(shared.clone())),
         tokio::spawn(peers.follow()),
         tokio::spawn(move_peers(shared.live.clone(), replica.reach.clone())),
     ];

@@ -117,11 +117,20 @@ impl Unit {
             name: name.to_owned(),
             control,
             health: None,
+            more_health: Vec::new(),
             health_every: Duration::from_secs(1),
+            health_timeout: Duration::from_secs(5),
+            health_grace: Duration::from_secs(10),
             health_failures: 3,
             start_timeout: Duration::from_secs(60),
             stop_timeout: Duration::from_secs(30),
             internal: false,
+            critical: true,
+            restarts: 1,
+            restart_window: Duration::from_secs(600),
+            after: None,
+            needs_vip: true,
+            compare: Vec::new(),
         }
     }
 }

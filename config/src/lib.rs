@@ -23,6 +23,7 @@ mod units;
 mod vip;
 mod watchdog;
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -209,31 +210,80 @@ pub struct Watchdog {
 pub struct Unit {
     pub name: String,
     pub control: UnitControl,
+    /// The first probe. `probes` returns all of them.
     pub health: Option<Health>,
+    /// The probes after the first.
+    pub more_health: Vec<Health>,
     pub health_every: Duration,
+    /// A probe that has not answered within this time has failed.
+    pub health_timeout: Duration,
+    /// Failed probes do not count for this long after the unit became healthy.
+    pub health_grace: Duration,
     /// Consecutive failures before the unit counts as unhealthy.
     pub health_failures: u32,
     pub start_timeout: Duration,
     pub stop_timeout: Duration,
-    /// Only other units use it: nobody is served by it alone.
+    /// Has no effect: every critical unit can cause a failover, whether or not callers use it directly.
     pub internal: bool,
+    /// Whether the role moves to another node when restarts do not help.
+    pub critical: bool,
+    /// How often the unit is restarted at once within `restart_window`.
+    pub restarts: u32,
+    pub restart_window: Duration,
+    /// The earlier units that must be healthy before this one starts. `None` means every earlier critical unit.
+    pub after: Option<Vec<String>>,
+    /// Whether the unit waits for the VIP before it starts.
+    pub needs_vip: bool,
+    /// Files and directories whose contents must be equal on all nodes.
+    pub compare: Vec<PathBuf>,
+}
+
+impl Unit {
+    /// Every probe of the unit. The unit is healthy only while all of them pass.
+    pub fn probes(&self) -> impl Iterator<Item = &Health> {
+        self.health.iter().chain(&self.more_health)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UnitControl {
     /// A systemd unit, by D-Bus.
     Systemd { unit: String },
-    /// Commands; each a program and its arguments, no shell. `status` exits 0 while running. `revive` (if given) starts what of it has ended,
-    /// and leaves the rest alone.
-    /// Started processes that stay are in a process group of their own, killed at a loss together with all
-    /// that `kill` (if given) names.
+    /// Commands, each a program and its arguments, run without a shell. Every command but `start` may be empty.
     Command {
         start: Vec<String>,
         stop: Vec<String>,
+        /// Exits with 0 while the unit runs.
         status: Vec<String>,
+        /// Kills what the unit started outside its cgroup.
         kill: Vec<String>,
+        /// Starts the parts of the unit that have ended and leaves the others alone.
         revive: Vec<String>,
     },
+    /// The containers of a Docker Compose project.
+    Compose(Compose),
+    /// An OCF resource agent, as Pacemaker runs them.
+    Ocf(Ocf),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Compose {
+    pub file: PathBuf,
+    /// `None` means the name that Compose itself gives the project.
+    pub project: Option<String>,
+    /// Services whose failure never causes a failover.
+    pub non_critical: Vec<String>,
+    /// The Unix socket of the Docker engine. `None` means `DOCKER_HOST`, or else Docker's default.
+    pub docker_socket: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Ocf {
+    pub provider: String,
+    /// The agent's type, which is its file name in the provider's directory.
+    pub agent: String,
+    /// The agent receives each of these as `OCF_RESKEY_name`.
+    pub parameters: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -244,4 +294,21 @@ pub enum Health {
     Tcp(SocketAddr),
     /// `http://host:port/path`: status 200 to 299 is healthy.
     Http(String),
+    /// An answer to a SIP OPTIONS request is healthy.
+    Sip(SipTarget),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SipTarget {
+    pub transport: SipTransport,
+    /// A host name or an IP address, without brackets.
+    pub host: String,
+    pub port: u16,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SipTransport {
+    Udp,
+    Tcp,
+    Tls,
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use crate::check::to_ms;
 use crate::defaults::MIB;
-use crate::{ClassRule, Cluster, Config, Health, Scrub, Timers, Tls, Unit, UnitControl, Vip, Watchdog};
+use crate::{ClassRule, Cluster, Config, Scrub, Timers, Tls, Vip, Watchdog};
 
 /// The text of `config.file`. The TLS files are named relative to its folder where they lie in it.
 /// Durations are written in whole milliseconds, `vip.valid` in whole seconds, the log in whole MiB.
@@ -23,7 +23,7 @@ pub fn render(config: &Config) -> String {
     timers(&mut out, &config.timers);
     vip(&mut out, config.vip.as_ref());
     watchdog(&mut out, config.watchdog.as_ref());
-    units(&mut out, &config.units);
+    units::render(&mut out, &config.units);
     out
 }
 
@@ -32,6 +32,8 @@ macro_rules! line {
         writeln!($out, $($text)*).expect("writing to a String can't fail")
     };
 }
+
+mod units;
 
 fn head(out: &mut String, config: &Config) {
     let node = &config.cluster.nodes[config.this].name;
@@ -243,68 +245,6 @@ fn watchdog(out: &mut String, watchdog: Option<&Watchdog>) {
     line!(out, "[watchdog]");
     line!(out, "device = {}", path(&watchdog.device));
     line!(out, "timeout_s = {}", watchdog.timeout.as_secs());
-}
-
-fn units(out: &mut String, units: &[Unit]) {
-    line!(out, "");
-    line!(
-        out,
-        "# The PBX: started in this order on the active node, stopped in the reverse order."
-    );
-    if units.is_empty() {
-        line!(out, "# [[unit]]");
-        line!(out, "# name = \"pbx\"");
-        line!(
-            out,
-            "# systemd = \"portsip.service\"    or start, stop, status (and kill) = [\"/path/program\", \"argument\"]"
-        );
-        line!(
-            out,
-            "# health_tcp = \"127.0.0.1:5060\"   or health_http = \"http://127.0.0.1:8222/\", or health_command"
-        );
-    }
-    for unit in units {
-        line!(out, "[[unit]]");
-        line!(out, "name = {}", quoted(&unit.name));
-        control(out, &unit.control);
-        match &unit.health {
-            Some(Health::Command(command)) => line!(out, "health_command = {}", list(command)),
-            Some(Health::Tcp(address)) => line!(out, "health_tcp = {}", quoted(&address.to_string())),
-            Some(Health::Http(url)) => line!(out, "health_http = {}", quoted(url)),
-            None => line!(out, "# no health check: it counts as healthy while it runs"),
-        }
-        line!(out, "health_every_ms = {}", to_ms(unit.health_every));
-        line!(out, "health_failures = {}", unit.health_failures);
-        line!(out, "start_timeout_ms = {}", to_ms(unit.start_timeout));
-        line!(out, "stop_timeout_ms = {}", to_ms(unit.stop_timeout));
-        if unit.internal {
-            line!(out, "internal = true");
-        }
-        line!(out, "");
-    }
-}
-
-fn control(out: &mut String, control: &UnitControl) {
-    match control {
-        UnitControl::Systemd { unit } => line!(out, "systemd = {}", quoted(unit)),
-        UnitControl::Command {
-            start,
-            stop,
-            status,
-            kill,
-            revive,
-        } => {
-            line!(out, "start = {}", list(start));
-            line!(out, "stop = {}", list(stop));
-            line!(out, "status = {}", list(status));
-            if !kill.is_empty() {
-                line!(out, "kill = {}", list(kill));
-            }
-            if !revive.is_empty() {
-                line!(out, "revive = {}", list(revive));
-            }
-        }
-    }
 }
 
 fn quoted(text: &str) -> String {

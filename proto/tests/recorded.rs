@@ -26,6 +26,7 @@ fn report() -> control::AgentReport {
             state: "healthy".into(),
             detail: "detail".into(),
             since_unix_ms: 5,
+            non_critical: false,
         }],
         eligible: true,
         not_eligible_because: vec!["because".into()],
@@ -38,6 +39,7 @@ fn report() -> control::AgentReport {
         interface: "eth0".into(),
         pid: 8,
         notices: vec![notice()],
+        ..control::AgentReport::default()
     }
 }
 
@@ -95,6 +97,8 @@ fn status() -> control::NodeStatus {
         }),
         notices: vec![notice()],
         could_take_over: true,
+        orders: None,
+        software_differences: Vec::new(),
         cannot_because: vec!["because".into()],
         uptime_ms: 13,
         version: "0.1.0".into(),
@@ -322,6 +326,7 @@ fn kinds() -> Vec<Kind> {
                 active: "n1".into(),
                 grace_until_ms: 6,
                 mount_path: "/var/lib/pbx".into(),
+                ..control::LeaseFacts::default()
             },
         ),
         kind(

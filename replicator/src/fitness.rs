@@ -19,6 +19,8 @@ const LATE: &str = "its lease, or the virtual address, doesn't hold here: the ot
 const AGENT_OBJECTS: &str = "its PBX or its address doesn't come up";
 /// The role had come for that reason.
 const AGENT_OBJECTS_TOO: &str = "its PBX or its address doesn't come up either";
+const PBX_FAILED: &str = "the PBX failed there, and restarts did not help";
+const DRAINED: &str = "it is drained";
 /// Twice what an active node lets gather. A slower disk may leave as much as the log holds, and all of it would have to be applied
 /// before anything is served.
 pub const UNAPPLIED_MAX: u64 = 128 << 20;
@@ -39,6 +41,8 @@ pub struct Sight<'a> {
     /// None: this node has no vip-agent and waits for none.
     pub agent: Option<&'a AgentFacts>,
     pub can_mount: bool,
+    /// An operator has drained this node.
+    pub drained: bool,
     pub halted: Option<&'a str>,
     pub disk: Option<&'a Fault>,
     /// As far as this is known.
@@ -81,11 +85,11 @@ impl Sight<'_> {
     /// Nothing but its disk, in trouble or full, or what is on it, or a PBX that failed here before, may stand against it.
     fn could_serve(&self) -> bool {
         let agrees = |agent: &AgentFacts| agent.connected && (agent.eligible || agent.last_resort);
-        self.halted.is_none() && self.can_mount && self.agent.is_none_or(agrees)
+        self.halted.is_none() && self.can_mount && !self.drained && self.agent.is_none_or(agrees)
     }
 
     fn is_at_its_best(&self) -> bool {
-        let pbx_is_well = self.agent.is_none_or(|agent| agent.eligible);
+        let pbx_is_well = self.agent.is_none_or(|agent| agent.eligible && !agent.software_differs);
         self.disk.is_none() && self.has_room && !self.differs && self.unapplied <= UNAPPLIED_MAX && pbx_is_well
     }
 
@@ -113,6 +117,11 @@ impl Sight<'_> {
     /// Only that its PBX failed here before stands against this node's agent.
     fn is_last_resort(&self) -> bool {
         self.agent.is_some_and(|agent| !agent.eligible && agent.last_resort)
+    }
+
+    /// The agents keep such a PBX from going round: each node on which it has failed stays ineligible.
+    fn has_pbx_failed(&self) -> bool {
+        self.agent.is_some_and(|agent| agent.pbx_failed)
     }
 
     /// The PBX didn't come up there, for this reason the role came here, and it hasn't come up here either.
@@ -276,21 +285,23 @@ impl Fitness {
             .or(mount)
             .or(disk.map(ToString::to_string))
             .or(agent)
+            .or_else(|| sight.has_pbx_failed().then(|| PBX_FAILED.into()))
             .or(objects)
+            .or_else(|| sight.drained.then(|| DRAINED.into()))
             .or_else(|| self.late_for_long(sight).map(|_| LATE.into()))
             .or_else(mending)
     }
 
     /// A disk in trouble would soon hold up every request; without an agent nothing is served, for there is no address; and a
-    /// PBX that doesn't run here, also after a restart, may run elsewhere. What serves in part stays: an operator decides.
+    /// PBX that doesn't run here, also after a restart, may run elsewhere.
     fn leaves_unwell(&mut self, sight: &Sight<'_>, others: &Others, is_leaving: bool) -> Option<String> {
         let now = sight.now_ms;
         // Wrong on all three: and each change stops whatever runs.
         let objects = self.agent_objects(now) && !sight.came_for(AGENT_OBJECTS_TOO);
-        let agent_is_well = !self.agent_is_away(now) && !objects;
+        let agent_is_well = !self.agent_is_away(now) && !objects && !sight.has_pbx_failed();
         let disk_is_well = matches!(sight.disk, None | Some(Fault::Mending));
         let is_late = self.late_for_long(sight).is_some();
-        let is_well = sight.halted.is_none() && agent_is_well && disk_is_well && !is_late;
+        let is_well = sight.halted.is_none() && agent_is_well && disk_is_well && !is_late && !sight.drained;
         let Some(why) = self.unwell(sight).filter(|_| !is_well) else {
             self.unwell_since_ms = None;
             return None;
@@ -331,6 +342,7 @@ mod tests {
             role: Role::Active { term: 3 },
             agent: Some(agent),
             can_mount: true,
+            drained: false,
             halted: None,
             disk: None,
             has_room: true,
@@ -487,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pbx_that_starts_nowhere_is_tried_once_on_each_node() {
+    fn an_address_that_comes_up_nowhere_is_tried_once_on_each_node() {
         let objects = AgentFacts {
             gives_up: true,
             units_healthy: false,
@@ -511,6 +523,52 @@ mod tests {
         let left = (0..100).find_map(|tick| leaves(tick * 100));
         let why = AGENT_OBJECTS_TOO.into();
         assert_eq!(left, Some(Leave::HandOver { why }));
+    }
+
+    #[test]
+    fn a_failed_pbx_or_a_drain_moves_the_role_after_a_second_however_it_came_here() {
+        let (well, failed) = (
+            agent(),
+            AgentFacts {
+                gives_up: true,
+                pbx_failed: true,
+                units_healthy: false,
+                ..agent()
+            },
+        );
+        let failed = Sight {
+            came: Some((AGENT_OBJECTS_TOO, 0)),
+            ..sight(&failed, 0)
+        };
+        let drained = Sight {
+            drained: true,
+            ..sight(&well, 0)
+        };
+        let nobody = Others {
+            best_standby: None,
+            second_best: None,
+            ..OTHERS
+        };
+        for seen in [failed, drained] {
+            assert_eq!(leaves_at(seen, OTHERS), Some(1_000));
+            assert_eq!(leaves_at(seen, nobody), None);
+        }
+        assert!(!Fitness::default().may_serve(&drained, || false));
+    }
+
+    #[test]
+    fn a_node_with_other_software_serves_only_if_no_other_can() {
+        let differs = AgentFacts {
+            software_differs: true,
+            ..agent()
+        };
+        let seen = Sight {
+            role: Role::None,
+            ..sight(&differs, 0)
+        };
+        assert!(!seen.is_eligible() && seen.is_second_best());
+        assert!(Fitness::default().may_serve(&seen, || false));
+        assert!(!Fitness::default().may_serve(&seen, || true));
     }
 
     #[test]

@@ -41,6 +41,12 @@ pub struct AgentFacts {
     pub last_resort: bool,
     /// The mount has failed on this machine, whatever an agent says.
     pub cannot_mount: bool,
+    /// With `gives_up`: a critical unit has used up its restarts, so there is nothing more to wait for.
+    pub pbx_failed: bool,
+    /// This standby would start other images or files than the active node. It serves only if no other node can.
+    pub software_differs: bool,
+    /// An operator has drained this node. It gives the role away and does not take it.
+    pub drained: bool,
 }
 
 pub(crate) enum Command {

@@ -27,6 +27,7 @@ mod power;
 mod programs;
 mod recover;
 mod semantics;
+mod supervision;
 mod systemd;
 mod torture;
 mod versions;

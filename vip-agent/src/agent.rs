@@ -22,7 +22,7 @@ use crate::notify::Notify;
 use crate::question::Question;
 use crate::realtime;
 use crate::report::Reporter;
-use crate::units::{Places, Units};
+use crate::units::Units;
 use crate::watchdog::Watchdog;
 
 /// Duties that depend on time alone are at most so late: a small part of the slack in the VIP arithmetic.
@@ -99,12 +99,7 @@ impl Agent {
             core,
             netlink,
             question: None,
-            units: Units::new(
-                &config.units,
-                &Places::beside(&config.socket),
-                units_runtime,
-                event_sender,
-            ),
+            units: Units::new(config, units_runtime, event_sender),
             reporter,
             reports,
             events,

@@ -39,6 +39,16 @@ impl From<WireRole> for Role {
     }
 }
 
+/// The operator's standing orders, as far as they concern the PBX. A revision rises each time its command is given.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Orders {
+    pub stopped: bool,
+    pub maintenance: bool,
+    pub stop_revision: u64,
+    pub restart_revision: u64,
+    pub clear_revision: u64,
+}
+
 /// What the daemon said, and when it was heard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Facts {
@@ -51,6 +61,9 @@ pub struct Facts {
     pub active: String,
     pub grace_until: Option<BootMs>,
     pub heard: BootMs,
+    pub orders: Orders,
+    /// Another node is active, and its PBX has been healthy for a whole restart window.
+    pub stable_elsewhere: bool,
 }
 
 impl Facts {
@@ -65,6 +78,14 @@ impl Facts {
             active: wire.active.clone(),
             grace_until: instant(wire.grace_until_ms),
             heard,
+            orders: Orders {
+                stopped: wire.pbx_stopped,
+                maintenance: wire.maintenance,
+                stop_revision: wire.stop_revision,
+                restart_revision: wire.restart_revision,
+                clear_revision: wire.clear_revision,
+            },
+            stable_elsewhere: wire.pbx_stable_elsewhere,
         }
     }
 
@@ -127,6 +148,8 @@ mod tests {
             active: String::new(),
             grace_until: None,
             heard: BootMs(1000),
+            orders: Orders::default(),
+            stable_elsewhere: false,
         }
     }
 

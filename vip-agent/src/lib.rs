@@ -34,6 +34,6 @@ mod watchdog;
 pub use agent::{Shutdown, run};
 pub use clock::{BootMs, Now, UnixMs};
 pub use error::{Error, Result};
-pub use lease::{Facts, Role, Standing};
+pub use lease::{Facts, Orders, Role, Standing};
 pub use realtime::lock_memory;
 pub use units::units_cgroup;

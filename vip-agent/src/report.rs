@@ -38,6 +38,10 @@ impl Reporter {
             interface: core.interface().unwrap_or_default().to_owned(),
             pid: self.pid,
             notices: notices(core),
+            pbx_failed: core.pbx_failed(now),
+            pbx_stable: core.pbx_stable(now.boot),
+            restart_revision: core.restart_revision(),
+            software: Vec::new(),
         }
     }
 }
@@ -48,6 +52,7 @@ fn units(core: &Core, now: BootMs) -> Vec<UnitStatus> {
         state: unit.state.to_owned(),
         detail: unit.detail,
         since_unix_ms: unit.since.0,
+        non_critical: !unit.critical,
     };
     core.units(now).into_iter().map(status).collect()
 }

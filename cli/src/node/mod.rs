@@ -10,6 +10,8 @@ pub(crate) mod token;
 use clap::Subcommand;
 pub use join::Join;
 
+use crate::operate::Drain;
+
 #[derive(Subcommand)]
 pub enum Node {
     /// Another machine takes the place of a node that is gone: prints the token for `holdfast join` there
@@ -20,6 +22,14 @@ pub enum Node {
     Remove(change::Remove),
     /// Make a node a new certificate, which a running daemon uses without a restart
     Certify(certify::Certify),
+    /// Keep a node from being active. If it is active, this causes a switchover, which interrupts calls briefly
+    ///
+    /// Example: holdfast node drain n2
+    Drain(Drain),
+    /// Let a drained node become active again
+    ///
+    /// Example: holdfast node undrain n2
+    Undrain(Drain),
 }
 
 impl Node {
@@ -29,6 +39,8 @@ impl Node {
             Self::Move(command) => command.run(),
             Self::Remove(command) => command.run(),
             Self::Certify(certify) => certify.run(),
+            Self::Drain(command) => Ok(command.drain()?),
+            Self::Undrain(command) => Ok(command.undrain()?),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! vip-agent follows the lease here, and its reports come in.
 
 use super::shared::Shared;
+use crate::orders;
 use holdfast_proto::control::agent_server::Agent;
 use holdfast_proto::control::{self, AgentReport, LeaseFacts};
 use holdfast_replicator::clock::unix_ms;
@@ -31,6 +32,9 @@ impl Agent for AgentService {
 /// It reports twice a second.
 const REPORTS_WITHIN: Duration = Duration::from_secs(5);
 
+/// A standby's facts include news of the active node's PBX, which does not show in the view.
+const STANDBY_FACTS_EVERY: Duration = Duration::from_secs(1);
+
 async fn receive(shared: Arc<Shared>, mut reports: Streaming<AgentReport>, _here: oneshot::Sender<()>) {
     // One that stands still is as good as gone. If it goes on, it finds the connection cut and makes another one.
     while let Ok(Ok(Some(report))) = tokio::time::timeout(REPORTS_WITHIN, reports.message()).await {
@@ -53,6 +57,7 @@ async fn receive(shared: Arc<Shared>, mut reports: Streaming<AgentReport>, _here
 /// Ends when its reports aren't taken any more, so that it connects anew.
 async fn send(shared: Arc<Shared>, facts: mpsc::Sender<Result<LeaseFacts, Status>>, mut gone: oneshot::Receiver<()>) {
     let mut view = shared.handle.view();
+    let mut orders = shared.orders.changes();
     loop {
         let latest = view.take();
         let now = lease_facts(&shared, &latest);
@@ -62,6 +67,8 @@ async fn send(shared: Arc<Shared>, facts: mpsc::Sender<Result<LeaseFacts, Status
         }
         tokio::select! {
             changed = view.changed() => if !changed { return },
+            Ok(()) = orders.changed() => {}
+            () = tokio::time::sleep(STANDBY_FACTS_EVERY), if latest.role == Role::None => {}
             _ = &mut gone => return,
         }
     }
@@ -76,6 +83,7 @@ fn lease_facts(shared: &Shared, view: &View) -> LeaseFacts {
         Role::Lost { .. } => (control::Role::Lost, 0),
         Role::HandOver { .. } => (control::Role::Handover, 0),
     };
+    let given = shared.orders.current();
     LeaseFacts {
         node: shared.node().name.clone(),
         role: role.into(),
@@ -90,5 +98,11 @@ fn lease_facts(shared: &Shared, view: &View) -> LeaseFacts {
         active: shared.active().unwrap_or_default(),
         grace_until_ms,
         mount_path: shared.config.mount.path.display().to_string(),
+        pbx_stopped: orders::in_force(&given, orders::STOP).is_some(),
+        maintenance: orders::in_force(&given, orders::MAINTENANCE).is_some(),
+        stop_revision: orders::revision(&given, orders::STOP),
+        restart_revision: orders::revision(&given, orders::RESTART),
+        clear_revision: orders::revision(&given, orders::CLEAR),
+        pbx_stable_elsewhere: shared.is_pbx_stable_elsewhere(),
     }
 }

@@ -41,6 +41,8 @@ fn unit(unit: &Unit) -> String {
         UnitControl::Systemd { unit: file } if *file == unit.name => unit.name.clone(),
         UnitControl::Systemd { unit: file } => format!("{} ({file})", unit.name),
         UnitControl::Command { .. } => format!("{} (commands)", unit.name),
+        UnitControl::Compose(_) => format!("{} (compose)", unit.name),
+        UnitControl::Ocf(ocf) => format!("{} (ocf:{}:{})", unit.name, ocf.provider, ocf.agent),
     }
 }
 

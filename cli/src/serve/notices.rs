@@ -2,6 +2,7 @@
 
 use super::alike;
 use super::clocks;
+use super::orders::OrderBook;
 use super::repair::Damage;
 use super::shared::Shared;
 use crate::words;
@@ -41,6 +42,8 @@ pub(super) fn of(
     now: u64,
 ) -> Vec<Notice> {
     let mut found = Vec::new();
+    // A past event is reported for a day, or until `holdfast clear`.
+    let is_news = |at_ms: u64| now < at_ms + KEPT_MS && !shared.orders.is_cleared(wall(at_ms, now));
     if let Some(peer) = shared.handle.lineage().outlived() {
         found.push(notice(
             format!("what this node has is from before `holdfast recover`: {peer} and another node have gone on from there without it"),
@@ -137,7 +140,11 @@ pub(super) fn of(
             false,
         ));
     }
-    if let Some(dropped) = shared.handle.dropped() {
+    if let Some(dropped) = shared
+        .handle
+        .dropped()
+        .filter(|dropped| !shared.orders.is_cleared(dropped.at_unix_ms))
+    {
         let count = words::count(dropped.changed.entries, "change");
         let what = if dropped.for_a_copy {
             format!(
@@ -168,18 +175,27 @@ pub(super) fn of(
         let how = "the longest of the three logs decided";
         (since, how, "If the active node was one of them, what was written")
     });
-    if let Some((since, how, what)) = alone.or(together).filter(|(since, ..)| now < since + KEPT_MS) {
+    if let Some((since, how, what)) = alone.or(together).filter(|(since, ..)| is_news(*since)) {
         found.push(notice(
             format!("after a crash of several nodes {how}"),
             &format!(
-                "{what} in the last moment before the crash and never synced may be missing, new files with it. Files being written then: {}. This is said for a day, or until the daemon is started anew; the log output keeps it.",
+                "{what} in the last moment before the crash and never synced may be missing, new files with it. Files being written then: {}. This is reported for a day, or until `holdfast clear`; the log keeps it.",
                 shared.last_changed_files()
             ),
             wall(since, now),
             true,
         ));
     }
-    found.extend(of_damage(&shared.damage()));
+    found.extend(of_damage(&shared.damage(), &shared.orders));
+    let differences = shared.software_differences();
+    if !differences.is_empty() {
+        found.push(notice(
+            format!("this node would not start the same software as the active node: {}", differences.join("; ")),
+            "Make it equal to the active node: pull or load the same images, and copy the files. Until then this node takes over only if no matching node can.",
+            0,
+            true,
+        ));
+    }
     if let Some(found_apart) = shared.divergence() {
         let what = match &found_apart.odd_one_out {
             Some(odd) => format!("{odd} doesn't hold the same as the two others"),
@@ -247,7 +263,7 @@ pub(super) fn of(
         if shared.live.now().is_removed(&shared.name_of(*id)) {
             continue;
         }
-        if let Some((entries, at_ms)) = peer.forgot.filter(|(_, at_ms)| now.saturating_sub(*at_ms) < KEPT_MS) {
+        if let Some((entries, at_ms)) = peer.forgot.filter(|(_, at_ms)| is_news(*at_ms)) {
             found.push(notice(
                 format!(
                     "{} was started without {} that it had confirmed to be on its disk",
@@ -373,7 +389,7 @@ fn of_log(has: u64, configured: u64) -> Option<Notice> {
     Some(notice(what, advice, 0, false))
 }
 
-fn of_damage(damage: &Damage) -> Vec<Notice> {
+fn of_damage(damage: &Damage, orders: &OrderBook) -> Vec<Notice> {
     let mut found = Vec::new();
     if let Some((_, why)) = damage.left.first_key_value() {
         found.push(notice(
@@ -387,7 +403,7 @@ fn of_damage(damage: &Damage) -> Vec<Notice> {
             true,
         ));
     }
-    if damage.mended > 0 {
+    if damage.mended > 0 && !orders.is_cleared(damage.mended_unix_ms) {
         found.push(notice(
             format!(
                 "{} on this node's disk had rotted, and a peer has given the right bytes back",
@@ -427,6 +443,12 @@ pub(super) fn cannot_take_over(
         None if shared.needs_agent() => because.push("vip-agent isn't connected".into()),
         Some(report) if !report.eligible => because.extend(report.not_eligible_because.clone()),
         _ => {}
+    }
+    if shared.is_drained() {
+        because.push("it is drained".into());
+    }
+    if !shared.software_differences().is_empty() {
+        because.push("its software differs from the active node's".into());
     }
     because.extend(mount_fault.map(|(why, _)| format!("the mount failed: {why}")));
     because.extend(view.halted.as_ref().map(|_| "it stopped by itself".into()));

@@ -7,6 +7,7 @@ use crate::words;
 use holdfast_config::Node;
 use holdfast_proto::control::NodeStatusRequest;
 use holdfast_proto::control::control_client::ControlClient;
+use holdfast_proto::control::operator_client::OperatorClient;
 use holdfast_proto::repair::repair_client::RepairClient;
 use holdfast_replicator::clock::{boottime_ms, unix_ms};
 use holdfast_replicator::net::tls::node_name;
@@ -100,6 +101,7 @@ pub(super) struct Peers {
 struct Peer {
     name: String,
     control: ControlClient<Channel>,
+    operator: OperatorClient<Channel>,
     repair: RepairClient<Channel>,
 }
 
@@ -113,6 +115,7 @@ fn clients(current: &Current) -> anyhow::Result<Vec<Peer>> {
         Ok(Peer {
             name: peer.name.clone(),
             control: ControlClient::new(channel.clone()),
+            operator: OperatorClient::new(channel.clone()),
             repair: RepairClient::new(channel),
         })
     };
@@ -151,6 +154,11 @@ impl Peers {
     pub(super) fn controls(&self) -> Vec<(String, Control)> {
         let each = self.all().into_iter();
         each.map(|peer| (peer.name, peer.control)).collect()
+    }
+
+    pub(super) fn operators(&self) -> Vec<(String, OperatorClient<Channel>)> {
+        let each = self.all().into_iter();
+        each.map(|peer| (peer.name, peer.operator)).collect()
     }
 
     pub(super) fn clients(&self) -> Vec<ControlClient<Channel>> {
@@ -222,7 +230,10 @@ async fn ask(shared: &Arc<Shared>, peer: &str, mut client: ControlClient<Channel
     if let Ok(Ok(status)) = &mut answer {
         if shared.is_of_another_history(status.get_ref()) {
             status.get_mut().members = None;
+        } else if let Some(orders) = &status.get_ref().orders {
+            shared.orders.merge(orders);
         }
+        shared.hear_software(status.get_ref());
         shared.hear_members(peer, status.get_ref());
         shared.hear_odd_one_out(peer, status.get_ref());
     }

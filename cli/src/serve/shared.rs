@@ -15,7 +15,10 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use super::check::{Divergence, Doubted};
 use super::live::{Live, REVISION_MAX};
+use super::orders::OrderBook;
 use super::repair::{Damage, Healed, Scrubber};
+use super::software;
+use crate::orders;
 
 pub(super) struct Shared {
     /// As it was at the start; see `live` for what changes.
@@ -25,6 +28,7 @@ pub(super) struct Shared {
     /// The version of the stream that this daemon speaks.
     pub(super) protocol: u32,
     pub(super) started_ms: u64,
+    pub(super) orders: OrderBook,
     inner: Mutex<Inner>,
     last_changed: OnceLock<String>,
     /// Looked for once for each time that something was dropped.
@@ -61,6 +65,8 @@ pub(super) struct Inner {
     /// The connected agent's last report; none while it isn't connected.
     pub(super) agent: Option<AgentReport>,
     pub(super) agent_gone_since: Option<u64>,
+    /// What the node that was active last would start.
+    active_software: Vec<proto::Software>,
     /// Per peer's name: its last answer.
     pub(super) peers: BTreeMap<String, Heard>,
     /// Per peer's name: why it doesn't answer.
@@ -91,6 +97,7 @@ impl Shared {
             ..Inner::default()
         };
         Self {
+            orders: OrderBook::open(config.store.path.clone()),
             config,
             live,
             handle,
@@ -465,8 +472,44 @@ impl Shared {
         self.config.vip.is_some() || !self.config.units.is_empty()
     }
 
-    /// Tells the loop what the agent says and whether this machine can mount.
+    pub(super) fn is_drained(&self) -> bool {
+        self.orders.is_on(&orders::drain(&self.node().name))
+    }
+
+    /// Remembers what a peer would start, if it is the active node.
+    pub(super) fn hear_software(&self, status: &NodeStatus) {
+        let is_followed = self.active().is_some_and(|active| active == status.name);
+        if let Some(agent) = status
+            .agent
+            .as_ref()
+            .filter(|_| is_followed && status.role() == proto::Role::Active)
+        {
+            self.inner().active_software.clone_from(&agent.software);
+        }
+    }
+
+    /// What this node would start differently from the node that was active last.
+    pub(super) fn software_differences(&self) -> Vec<String> {
+        let has_role = self.view().role != Role::None;
+        let inner = &mut *self.inner();
+        let own = inner.agent.as_ref().map_or(&[][..], |agent| &agent.software);
+        if has_role {
+            own.clone_into(&mut inner.active_software);
+        }
+        software::differences(own, &inner.active_software)
+    }
+
+    /// The active node is a peer, and its PBX has been healthy for a whole restart window.
+    pub(super) fn is_pbx_stable_elsewhere(&self) -> bool {
+        let active = self.active().and_then(|name| self.heard(&name));
+        active
+            .and_then(|status| status.agent)
+            .is_some_and(|agent| agent.pbx_stable)
+    }
+
+    /// Tells the loop what the agent says, whether this machine can mount, and whether it is drained.
     pub(super) fn tell_agent_facts(&self) {
+        let (drained, software_differs) = (self.is_drained(), !self.software_differences().is_empty());
         let inner = self.inner();
         let mountable = inner.mount_fault.is_none();
         let facts = match &inner.agent {
@@ -474,6 +517,7 @@ impl Shared {
                 connected: false,
                 eligible: mountable,
                 cannot_mount: !mountable,
+                drained,
                 ..AgentFacts::default()
             },
             Some(report) => AgentFacts {
@@ -485,6 +529,9 @@ impl Shared {
                 gives_up: report.gives_up,
                 last_resort: report.last_resort && mountable,
                 cannot_mount: !mountable,
+                pbx_failed: report.pbx_failed,
+                software_differs,
+                drained,
             },
         };
         drop(inner);

@@ -71,6 +71,8 @@ pub(super) fn node(shared: &Shared) -> NodeStatus {
             .filter(|id| *id != shared.config.this as u64 + 1 && shared.handle.needs_copy(&view, *id))
             .collect(),
         copy: None,
+        orders: Some(shared.orders.current()),
+        software_differences: shared.software_differences(),
         members: Some(shared.live.now().members()),
         settings: alike::settings(&shared.config),
         odd_one_out: shared.odd_one_out().unwrap_or_default(),

@@ -1,10 +1,10 @@
 //! Every abnormal state in a sentence, and what to do about it in another.
 
-use holdfast_proto::control::{NodeStatus, Notice, Role};
+use holdfast_proto::control::{NodeStatus, Notice, Role, UnitStatus};
 
 use super::view::{Cluster, Node};
 use crate::clock::Clock;
-use crate::words;
+use crate::{orders, words};
 
 pub(super) struct Finding {
     pub(super) what: String,
@@ -21,7 +21,7 @@ pub(super) fn findings(cluster: &Cluster<'_>, clock: &Clock) -> Vec<Finding> {
         if node.reachable {
             of_role(node, &mut findings);
             of_duties(cluster, node, &mut findings);
-            of_units(node, &mut findings);
+            of_units(cluster, node, &mut findings);
             of_notices(node, clock, &mut findings);
         } else if node.removed {
             findings.push(taken_out(node));
@@ -230,7 +230,7 @@ fn of_role(node: &Node<'_>, findings: &mut Vec<Finding>) {
             format!("It becomes a standby by itself within seconds. If it doesn't, reboot {name}."),
         )),
         Role::Handover => Some(passing(
-            format!("{name} is giving the active role away, as was asked"),
+            format!("{name} is giving the active role away"),
             "Wait for it: the PBX is stopped in order first.",
         )),
         Role::Candidate => Some(serious(
@@ -338,11 +338,23 @@ fn of_duties(cluster: &Cluster<'_>, node: &Node<'_>, findings: &mut Vec<Finding>
     }
 }
 
-fn of_units(node: &Node<'_>, findings: &mut Vec<Finding>) {
+fn of_units(cluster: &Cluster<'_>, node: &Node<'_>, findings: &mut Vec<Finding>) {
     let (name, Some(agent)) = (node.name, node.agent()) else {
         return;
     };
+    let is_active = node.role == Role::Active;
+    let in_maintenance = is_active && cluster.order(orders::MAINTENANCE).is_some();
+    let is_kept_stopped = is_active && cluster.order(orders::STOP).is_some();
+    let is_in_transition = |unit: &UnitStatus| matches!(unit.state.as_str(), "starting" | "stopping");
+    // A unit that is stopped meanwhile waits for its turn.
+    let is_busy = agent
+        .units
+        .iter()
+        .any(|unit| is_in_transition(unit) && !unit.non_critical);
     for unit in &agent.units {
+        if unit.state == "stopped" && (is_kept_stopped || is_busy) {
+            continue;
+        }
         let detail = if unit.detail.is_empty() {
             String::new()
         } else {
@@ -350,14 +362,16 @@ fn of_units(node: &Node<'_>, findings: &mut Vec<Finding>) {
         };
         let says = format!("{} on {name} is {}{detail}", unit.name, unit.state);
         let running = matches!(unit.state.as_str(), "healthy" | "unhealthy" | "starting");
-        if matches!(unit.state.as_str(), "unhealthy" | "failed") {
+        if in_maintenance && unit.state != "healthy" {
+            findings.push(passing(says, "Maintenance is on, so nothing is done about it."));
+        } else if matches!(unit.state.as_str(), "unhealthy" | "failed") {
             findings.push(serious(
                 says,
                 format!("See the unit's own log and `journalctl -u vip-agent` on {name}."),
             ));
-        } else if matches!(unit.state.as_str(), "starting" | "stopping") {
+        } else if is_in_transition(unit) {
             findings.push(passing(says, "Wait for it; its timeout is in the configuration."));
-        } else if node.role == Role::Active && unit.state == "stopped" {
+        } else if is_active && unit.state == "stopped" {
             findings.push(serious(
                 says,
                 format!("It should run here. See `journalctl -u vip-agent` on {name}."),

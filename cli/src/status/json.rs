@@ -17,6 +17,7 @@ pub fn json(status: &ClusterStatus) -> Value {
         "why": status.why,
         "vip": (!status.vip.is_empty()).then_some(&status.vip),
         "vip_holders": cluster.vip_holders(),
+        "intended": super::intended::json(&cluster),
         "nodes": cluster.nodes.iter().map(node).collect::<Vec<_>>(),
         "last_failover": cluster.last_failover().map(|(to, seen)| failover(to.name, seen)),
     })
@@ -94,6 +95,7 @@ fn node(node: &Node<'_>) -> Value {
         "units": agent.map_or_else(Vec::new, |agent| agent.units.iter().map(unit).collect()),
         "could_take_over": node.could_take_over(),
         "cannot_because": cannot_because(node),
+        "software_differences": status.software_differences,
         "notices": notices(node),
         "last_failover": node.failover().map(|seen| failover(node.name, seen)),
         "uptime_ms": status.uptime_ms,
@@ -118,7 +120,7 @@ fn cannot_because(node: &Node<'_>) -> Vec<String> {
 }
 
 fn unit(unit: &UnitStatus) -> Value {
-    json!({ "name": unit.name, "state": unit.state, "detail": unit.detail, "since_unix_ms": unit.since_unix_ms })
+    json!({ "name": unit.name, "state": unit.state, "detail": unit.detail, "since_unix_ms": unit.since_unix_ms, "critical": !unit.non_critical })
 }
 
 fn notices(node: &Node<'_>) -> Vec<Value> {

@@ -1,6 +1,7 @@
 //! `holdfast status`: the cluster as this machine's daemon knows it.
 
 mod explain;
+mod intended;
 mod json;
 mod table;
 #[cfg(test)]

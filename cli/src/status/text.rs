@@ -16,6 +16,7 @@ pub fn text(status: &ClusterStatus, clock: &Clock) -> String {
     [
         head(&cluster),
         nodes(&cluster),
+        super::intended::text(&cluster, clock),
         readiness(&cluster, clock),
         last_failover(&cluster, clock),
         scrubs(&cluster, clock),

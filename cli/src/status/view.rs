@@ -1,11 +1,13 @@
 //! The daemon's answer, with what is only last known kept apart from what is so.
 
-use crate::words;
-use holdfast_proto::control::{AgentReport, ClusterStatus, Failover, NodeStatus, PeerView, Role};
+use crate::{orders, words};
+use holdfast_proto::control::{AgentReport, ClusterStatus, Failover, NodeStatus, Orders, PeerView, Role};
 
 pub(super) struct Cluster<'a> {
     pub(super) status: &'a ClusterStatus,
     pub(super) nodes: Vec<Node<'a>>,
+    /// The newest orders that any node has reported.
+    pub(super) orders: Orders,
 }
 
 pub(super) struct Node<'a> {
@@ -23,8 +25,17 @@ pub(super) struct Node<'a> {
 
 impl<'a> Cluster<'a> {
     pub(super) fn of(status: &'a ClusterStatus) -> Self {
+        let mut orders = Orders::default();
+        for theirs in status
+            .nodes
+            .iter()
+            .filter_map(|peer| peer.status.as_ref()?.orders.as_ref())
+        {
+            orders::merge(&mut orders, theirs);
+        }
         Self {
             status,
+            orders,
             nodes: status.nodes.iter().map(Node::of).collect(),
         }
     }

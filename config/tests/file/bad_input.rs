@@ -426,11 +426,11 @@ fn units_that_cannot_be() {
         &["\"pgrep\"", "absolute path"],
     );
     refuses(
-        "stop = [\"/usr/bin/docker\", \"stop\", \"db\"]\n",
+        "start = [\"/usr/bin/docker\", \"start\", \"db\"]\n",
         "",
         31,
-        "unit[0].stop",
-        &["is missing", "start, stop"],
+        "unit[0].start",
+        &["is missing", "one of systemd, compose, ocf and start"],
     );
     let both = "systemd = \"portsip.service\"\nkill = [\"/bin/kill\"]";
     refuses(
@@ -438,7 +438,7 @@ fn units_that_cannot_be() {
         both,
         41,
         "unit[1].kill",
-        &["beside systemd", "either"],
+        &["beside systemd", "only in a unit that has start"],
     );
     refuses(
         "portsip.service",
@@ -479,8 +479,49 @@ fn units_that_cannot_be() {
             &[&url, "http://HOST:PORT"],
         );
     }
-    let two = format!("{tcp}\nhealth_http = \"http://a/\"");
-    refuses(tcp, &two, 37, "unit[0].health_http", &["second health check", "one of"]);
+    for (line, key, words) in [
+        (
+            "health_sip = \"127.0.0.1:5060\"",
+            "health_sip",
+            ["not a SIP address", "udp:"],
+        ),
+        (
+            "health_sip = [\"udp:pbx:5060\", \"sctp:pbx:5060\"]",
+            "health_sip",
+            ["sctp", "tls"],
+        ),
+        ("health_http = 80", "health_http", ["80", "list of strings"]),
+        (
+            "health_command = \"/bin/true\"",
+            "health_command",
+            ["not a command", "pg_isready"],
+        ),
+        ("after = [\"later\"]", "after", ["later", "earlier in this file"]),
+        ("compare = [\"etc/pbx\"]", "compare", ["etc/pbx", "absolute"]),
+        ("restarts = 101", "restarts", ["101", "0 to 100"]),
+        (
+            "non_critical = [\"board\"]",
+            "non_critical",
+            ["beside start", "has compose"],
+        ),
+    ] {
+        refuses(tcp, &format!("{tcp}\n{line}"), 37, &format!("unit[0].{key}"), &words);
+    }
+    let systemd = "systemd = \"portsip.service\"";
+    refuses(
+        systemd,
+        "ocf = \"../x:pgsql\"",
+        40,
+        "unit[1].ocf",
+        &["../x", "PROVIDER:TYPE"],
+    );
+    refuses(
+        systemd,
+        "compose = \"pbx.yml\"",
+        40,
+        "unit[1].compose",
+        &["pbx.yml", "absolute"],
+    );
     let never = format!("{tcp}\nhealth_every_ms = 0");
     refuses(
         tcp,

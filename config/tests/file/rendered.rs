@@ -45,6 +45,53 @@ fn without_vip_and_units() {
     assert_eq!(load(&folder.config()).unwrap(), config);
 }
 
+#[test]
+fn every_kind_of_unit_and_probe_is_read_and_written_back() {
+    let folder = Folder::good();
+    let units = r#"
+[[unit]]
+name = "board"
+start = ["/usr/bin/board"]
+critical = false
+after = []
+needs_vip = false
+restarts = 0
+health_grace_ms = 0
+health_command = [["/bin/true"], ["/bin/test", "a"]]
+health_sip = ["udp:pbx.example:5060", "TLS:[fd00::1]:5061"]
+[[unit]]
+name = "pgsql"
+ocf = "ocf:heartbeat:pgsql"
+parameters = { pgdata = "/var/lib/portsip/postgresql", pgport = 5433 }
+[[unit]]
+name = "containers"
+compose = "/opt/pbx/compose.yml"
+compose_project = "pbx"
+docker_socket = "/run/docker.sock"
+non_critical = ["databoard"]
+after = ["pgsql"]
+compare = ["/opt/pbx", "/etc/firewalld"]
+"#;
+    let text = std::fs::read_to_string(folder.config()).unwrap() + units;
+    std::fs::write(folder.config(), &text).unwrap();
+    let config = load(&folder.config()).unwrap();
+    let [.., board, pgsql, containers] = config.units.as_slice() else {
+        panic!("three units were added");
+    };
+    assert_eq!((board.probes().count(), board.critical, board.restarts), (4, false, 0));
+    assert!(matches!(&pgsql.control, UnitControl::Ocf(ocf) if ocf.parameters["pgport"] == "5433"));
+    assert_eq!(containers.compare.len(), 2);
+    assert_eq!(again(&config), config);
+
+    std::fs::write(
+        folder.config(),
+        text.replace("after = [\"pgsql\"]", "after = [\"board\"]"),
+    )
+    .unwrap();
+    let refused = load(&folder.config()).unwrap_err().to_string();
+    assert!(refused.contains("cannot wait for the non-critical unit"), "{refused}");
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
     #[test]

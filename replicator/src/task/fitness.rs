@@ -23,6 +23,7 @@ impl Task {
             role: self.role(),
             agent: self.settings.needs_agent.then_some(&state.agent),
             can_mount: !state.agent.cannot_mount,
+            drained: state.agent.drained,
             halted: state.halted.as_deref(),
             disk: state.disk.as_ref().map(|trouble| &trouble.fault),
             has_room: self.has_room(),

@@ -71,13 +71,11 @@ fn policy() -> Policy {
             renew_min_lease: Duration::from_millis(timers::RENEW_MIN_LEASE_MS),
         }),
         units: vec![UnitPolicy {
-            name: "pbx".to_owned(),
             health_every: Duration::from_secs(2),
             health_failures: 2,
             start_timeout: Duration::from_secs(5),
             stop_timeout: Duration::from_millis(timers::UNITS_STOP_MS),
-            internal: false,
-            can_revive: false,
+            ..UnitPolicy::named("pbx")
         }],
         grace: Duration::from_millis(timers::GRACE_MS),
     }
@@ -135,8 +133,8 @@ impl Agent {
             Duty::ClearSource => vec![AddressEvent::SourceCleared],
             Duty::Unit { unit, job, verb } => {
                 let most = match verb {
-                    Verb::Start | Verb::Revive | Verb::Stop => 400_000,
-                    Verb::Kill => 100_000,
+                    Verb::Start | Verb::Revive | Verb::RestartBroken | Verb::RestartService(_) | Verb::Stop => 400_000,
+                    Verb::Kill | Verb::Abort => 100_000,
                     Verb::Look | Verb::Check => 10_000,
                 };
                 around.later.push((around.random.between(1000, most), unit, job, verb));
@@ -148,11 +146,11 @@ impl Agent {
     pub fn unit_done(&mut self, unit: usize, job: u64, verb: Verb, around: &mut Around<'_>) {
         let outcome = match verb {
             Verb::Start if around.pbx_is_broken => Outcome::StartFailed("it is broken".to_owned()),
-            Verb::Start | Verb::Revive => {
+            Verb::Start | Verb::Revive | Verb::RestartBroken | Verb::RestartService(_) => {
                 self.running = true;
                 Outcome::Started
             }
-            Verb::Stop => {
+            Verb::Stop | Verb::Abort => {
                 self.running = false;
                 Outcome::Stopped(Ok(()))
             }
@@ -177,7 +175,8 @@ impl Agent {
             units_healthy: self.core.units_healthy_since().is_some(),
             gives_up: self.core.gives_up(at(now_ms)),
             last_resort: self.core.is_last_resort(at(now_ms)),
-            cannot_mount: false,
+            pbx_failed: self.core.pbx_failed(at(now_ms)),
+            ..AgentFacts::default()
         };
         if self.report.as_ref() == Some(&report) {
             return None;

@@ -120,6 +120,8 @@ impl World {
             active: String::new(),
             grace_until: instant(grace_until),
             heard: vip_agent::BootMs(0),
+            orders: vip_agent::Orders::default(),
+            stable_elsewhere: false,
         };
         let start = machine.agent_start;
         let arrives_us = self.now_us + self.random.between(50, 2000);

@@ -5,14 +5,24 @@
 //! a duty and never turns it around. The order of the rules:
 //!
 //! * the address follows the lease alone (`address`);
-//! * the PBX follows the role (`pbx`): started in order on an active node whose address is in place, left
-//!   alone while suspended, stopped in reverse order in a hand-over, killed when there is no file system.
+//! * the PBX follows the role and the operator's orders (`pbx`, `orders`): it runs on an active node, is left alone while
+//!   the node is suspended, is stopped gracefully in a switchover, and is killed when there is no file system.
 
 mod address;
 mod notices;
+mod orders;
 mod pbx;
+mod restarts;
+mod services;
+mod track;
 mod unit;
 
+#[cfg(test)]
+mod order_tests;
+#[cfg(test)]
+mod policy_properties;
+#[cfg(test)]
+mod policy_tests;
 #[cfg(test)]
 mod properties;
 #[cfg(test)]
@@ -27,11 +37,13 @@ use holdfast_config::Config;
 pub use address::{Address, AddressEvent, Want};
 pub use notices::Notice;
 pub use pbx::{Goal, Pbx};
-pub use unit::{Outcome, Seen, State, UnitPolicy, UnitReport, Verb};
+pub use unit::{Outcome, Seen, ServiceSeen, State, UnitPolicy, UnitReport, Verb};
 
 use crate::clock::{BootMs, Now, UnixMs};
 use crate::lease::{Facts, Role, Standing};
 use notices::Notices;
+use orders::OrderTracker;
+use pbx::Limits;
 
 /// What is to be done now, by verbs that decide nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -124,6 +136,7 @@ pub struct Core {
     continuous: bool,
     address: Option<Address>,
     pbx: Pbx,
+    orders: OrderTracker,
     /// Term of the file-system session that running units belong to.
     session: Option<u64>,
     /// Units that still run belong to an earlier session: their files are dead.
@@ -151,6 +164,7 @@ impl Core {
             continuous: true,
             address: policy.vip.map(Address::new),
             pbx: Pbx::new(policy.units, now),
+            orders: OrderTracker::default(),
             session: None,
             stale: false,
             role_term: 0,
@@ -180,6 +194,12 @@ impl Core {
             address.duties(now, want, &mut duties);
         }
         let goal = self.goal(now.boot, standing);
+        let orders = self.orders.current();
+        self.pbx.set_limits(Limits {
+            vip_missing: !self.address_ready(),
+            maintenance: orders.maintenance,
+            stopped: orders.stopped,
+        });
         self.pbx.duties(now, goal, &mut self.notices, &mut duties);
         if goal == Goal::Run {
             self.ran_term = self.role_term;
@@ -297,6 +317,21 @@ impl Core {
             && (self.pbx.has_given_up(now.boot) || self.address.as_ref().is_some_and(in_trouble))
     }
 
+    /// A critical unit has failed on this active node.
+    pub fn pbx_failed(&self, now: Now) -> bool {
+        self.gives_up(now) && self.pbx.has_given_up(now.boot)
+    }
+
+    /// Every critical unit has been healthy here for its whole restart window.
+    pub fn pbx_stable(&self, now: BootMs) -> bool {
+        self.pbx.is_stable(now)
+    }
+
+    /// The revision of the last `holdfast pbx restart` for which all units have been stopped.
+    pub fn restart_revision(&self) -> u64 {
+        self.orders.restarted()
+    }
+
     pub fn notices(&self) -> Vec<Notice> {
         self.notices.all()
     }
@@ -365,6 +400,13 @@ impl Core {
         if matches!(facts.role, Role::Lost | Role::Suspended) {
             self.pbx.excuse(now.boot);
         }
+        if facts.role == Role::Handover {
+            self.pbx.confirm_failure();
+        }
+        if facts.role == Role::Standby && facts.stable_elsewhere {
+            self.pbx.hear_stable_elsewhere();
+        }
+        self.orders.hear(facts.orders, now, &mut self.pbx, &mut self.notices);
         match facts.role {
             Role::Promoting | Role::Active | Role::Suspended | Role::Handover => {
                 if !self.same_session(&facts) {
@@ -410,6 +452,7 @@ impl Core {
         if self.stale && self.pbx.all_stopped() {
             self.stale = false;
         }
+        self.orders.settle(&self.pbx);
     }
 
     fn want_address(&self, now: BootMs, standing: Standing) -> Want {
@@ -450,7 +493,8 @@ impl Core {
             Standing::Handover => Goal::Stop,
             Standing::Holding if self.shutdown && writable => Goal::Stop,
             Standing::Holding if self.shutdown => Goal::Kill,
-            Standing::Holding if writable && self.address_ready() => Goal::Run,
+            Standing::Holding if writable && self.orders.wants_stop() => Goal::Stop,
+            Standing::Holding if writable => Goal::Run,
             Standing::Holding => Goal::Leave,
         }
     }

@@ -37,6 +37,11 @@ impl Notices {
         self.0.remove(key);
     }
 
+    /// A notice whose cause lasts is raised again at the next step.
+    pub fn clear_all(&mut self) {
+        self.0.clear();
+    }
+
     pub fn forget_old(&mut self, now: UnixMs) {
         self.0.retain(|_, (_, raised)| now.0.saturating_sub(raised.0) < KEPT_MS);
     }

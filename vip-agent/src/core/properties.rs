@@ -29,6 +29,11 @@ enum Happening {
     Vanishes,
     /// Another machine has the address for so long.
     OtherHas(u64),
+    Breaks(usize),
+    Maintenance(bool),
+    Stop(bool),
+    Restart,
+    Clear,
     Shutdown,
 }
 
@@ -80,6 +85,10 @@ fn happening() -> impl Strategy<Value = Happening> {
         1 => prop_oneof![1..100u64, 1..5000u64].prop_map(Happening::UnitsTake),
         1 => Just(Happening::Vanishes),
         1 => (1..5000u64).prop_map(Happening::OtherHas),
+        1 => (0..3usize).prop_map(Happening::Breaks),
+        1 => any::<bool>().prop_map(Happening::Maintenance),
+        1 => any::<bool>().prop_map(Happening::Stop),
+        1 => prop_oneof![Just(Happening::Restart), Just(Happening::Clear)],
         1 => Just(Happening::Shutdown),
     ]
 }
@@ -118,6 +127,14 @@ fn happens(world: &mut World, term: &mut u64, happening: &Happening) {
             let since = if goes_on { world.other.0 } else { world.now };
             world.other = (since, world.now + millis);
         }
+        Happening::Breaks(unit) => world.broken[unit] = true,
+        Happening::Maintenance(on) => world.orders.maintenance = on,
+        Happening::Stop(on) => {
+            world.orders.stopped = on;
+            world.orders.stop_revision += 1;
+        }
+        Happening::Restart => world.orders.restart_revision += 1,
+        Happening::Clear => world.orders.clear_revision += 1,
         Happening::Shutdown => world.step(Event::Shutdown),
     }
 }
@@ -157,6 +174,7 @@ proptest! {
         }
         (world.unit_takes, world.stall, world.sick) = (30, 0, vec![false; 3]);
         world.other = (0, 0);
+        (world.broken, world.orders.stopped) = (vec![false; 3], false);
         world.hear(Role::Standby, term, 0);
         world.pass(20_000);
         world.pass_leased(Role::Promoting, term + 1, 3000);

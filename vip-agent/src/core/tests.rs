@@ -78,7 +78,7 @@ fn a_stop_that_failed_is_called_again() {
     world.pass_leased(Role::Active, 7, 2500);
     world.sick[0] = false;
     world.pass_leased(Role::Active, 7, 1000);
-    assert_eq!(world.verbs(), [(0, Verb::Stop), (0, Verb::Stop), (0, Verb::Start)]);
+    assert_eq!(world.verbs(), [(0, Verb::Abort), (0, Verb::Stop), (0, Verb::Start)]);
     assert_eq!(world.state(0), "healthy");
 }
 
@@ -327,24 +327,6 @@ fn a_unit_started_by_somebody_on_a_standby_is_killed_and_reported() {
     assert_eq!(world.core.notices().iter().filter(|notice| notice.serious).count(), 2);
 }
 
-#[test]
-fn an_unwell_unit_is_restarted_once_and_then_makes_the_node_ineligible() {
-    let mut world = active(1);
-    world.take();
-    world.sick[0] = true;
-    world.pass_leased(Role::Active, 7, 1400);
-    assert_eq!(world.verbs(), [(0, Verb::Stop), (0, Verb::Start)]);
-    world.pass_leased(Role::Active, 7, 30_000);
-    assert_eq!(world.verbs(), []);
-    assert_eq!(world.state(0), "failed");
-    let reasons = world.core.not_eligible_because(at(world.now));
-    assert!(reasons[0].contains("u0 has failed"), "{reasons:?}");
-    world.sick[0] = false;
-    world.pass_leased(Role::Active, 7, 1000);
-    assert_eq!(world.state(0), "healthy");
-    assert!(world.core.not_eligible_because(at(world.now)).is_empty());
-}
-
 /// The cable of the network that the PBX serves, where the nodes speak to each other over another one.
 #[test]
 fn an_interface_without_link_is_said_and_ends_no_role() {
@@ -366,67 +348,6 @@ fn an_interface_without_link_is_said_and_ends_no_role() {
     assert!(!said(&world));
 }
 
-/// Nobody could take the role, and what was in the way is gone.
-#[test]
-fn a_unit_that_failed_and_does_not_run_is_given_up_and_tried_again() {
-    let mut world = active(1);
-    world.sick[0] = true;
-    world.pass_leased(Role::Active, 7, 10_000);
-    assert_eq!(world.state(0), "failed");
-    assert!(
-        !world.core.gives_up(at(world.now)),
-        "it runs, and calls may go through it"
-    );
-    world.running[0] = false;
-    world.pass_leased(Role::Active, 7, 1000);
-    assert!(world.core.gives_up(at(world.now)));
-    world.take();
-    // Whoever could take the role has it within six seconds.
-    world.pass_leased(Role::Active, 7, 6000);
-    assert_eq!(world.verbs(), []);
-    world.pass_leased(Role::Active, 7, 20_000);
-    assert_eq!(world.verbs(), [(0, Verb::Stop), (0, Verb::Start)]);
-    assert_eq!(world.state(0), "failed");
-    world.take();
-    world.pass_leased(Role::Active, 7, 620_000);
-    assert_eq!(world.verbs(), [], "what runs is left alone");
-    world.running[0] = false;
-    world.sick[0] = false;
-    world.pass_leased(Role::Active, 7, 3000);
-    assert_eq!(world.state(0), "healthy");
-    assert!(!world.core.gives_up(at(world.now)));
-}
-
-#[test]
-fn a_unit_that_never_starts_is_tried_less_and_less() {
-    tried_less_and_less(active(1));
-    let unit = UnitPolicy {
-        can_revive: true,
-        ..world::unit("pbx")
-    };
-    tried_less_and_less(activated(World::of(vec![unit])));
-}
-
-fn tried_less_and_less(mut world: World) {
-    (world.running[0], world.refuses[0]) = (false, true);
-    world.pass_leased(Role::Active, 7, 6000);
-    assert_eq!(world.state(0), "failed");
-    world.take();
-    let mut tries = [600_000, 600_000, 6_000_000].map(|ms| {
-        world.pass_leased(Role::Active, 7, ms);
-        let tries = world
-            .verbs()
-            .into_iter()
-            .filter(|(_, verb)| *verb == Verb::Start)
-            .count();
-        world.take();
-        tries
-    });
-    assert_eq!(tries[0], 5, "after 15, 30, 60, 120 and 240 s");
-    tries[2] /= 10;
-    assert_eq!(tries[1..], [1, 1], "every ten minutes");
-}
-
 /// Its processes wait in the kernel, or its `kill` doesn't reach them.
 #[test]
 fn a_unit_that_outlives_its_kill_is_given_up() {
@@ -441,36 +362,6 @@ fn a_unit_that_outlives_its_kill_is_given_up() {
     assert!(reasons[0].contains("although it was killed"), "{reasons:?}");
 }
 
-/// Calls go through what is well: an operator decides.
-#[test]
-fn a_unit_that_dies_beside_others_that_serve_is_no_reason_to_give_the_role_away() {
-    let mut world = active(2);
-    let kill = |world: &mut World, unit: usize| {
-        world.refuses[unit] = true;
-        world.running[unit] = false;
-        world.pass_leased(Role::Active, 7, 10_000);
-        assert_eq!(world.state(unit), "failed");
-    };
-    kill(&mut world, 1);
-    assert!(!world.core.gives_up(at(world.now)));
-    kill(&mut world, 0);
-    assert!(world.core.gives_up(at(world.now)));
-}
-
-/// A database without a PBX serves nobody.
-#[test]
-fn what_only_other_units_use_doesnt_keep_the_role() {
-    let database = UnitPolicy {
-        internal: true,
-        ..world::unit("database")
-    };
-    let mut world = activated(World::of(vec![database, world::unit("pbx")]));
-    (world.refuses[1], world.running[1]) = (true, false);
-    world.pass_leased(Role::Active, 7, 10_000);
-    assert_eq!((world.state(0), world.state(1)), ("healthy", "failed"));
-    assert!(world.core.gives_up(at(world.now)));
-}
-
 /// Docker is started anew, or is gone for good.
 #[test]
 fn a_unit_of_which_nobody_can_say_how_it_is_is_left_alone_for_a_minute() {
@@ -480,7 +371,7 @@ fn a_unit_of_which_nobody_can_say_how_it_is_is_left_alone_for_a_minute() {
         let notices = world.core.notices();
         notices
             .iter()
-            .any(|notice| notice.serious && notice.what.contains("is well"))
+            .any(|notice| notice.serious && notice.what.contains("cannot be determined"))
     };
     world.unclear[0] = true;
     world.pass_leased(Role::Active, 7, 10_000);
@@ -506,7 +397,7 @@ fn a_standby_that_can_not_ask_its_units_serves_only_where_nobody_else_can() {
     assert_eq!(world.core.not_eligible_because(at(world.now)), [""; 0]);
     world.pass(15_000);
     let reasons = world.core.not_eligible_because(at(world.now));
-    assert!(reasons[0].contains("can't be told"), "{reasons:?}");
+    assert!(reasons[0].contains("cannot be determined"), "{reasons:?}");
     assert!(world.core.is_last_resort(at(world.now)));
     (world.unclear[0], world.has_link) = (false, false);
     world.pass(6000);
@@ -535,12 +426,9 @@ fn what_of_a_unit_has_ended_is_started_again_without_the_rest() {
         assert_eq!((world.verbs(), world.state(0)), (vec![(0, Verb::Revive)], "healthy"));
     }
     (world.sick[0], world.revives[0]) = (true, false);
-    world.pass_leased(Role::Active, 7, 10_000);
-    assert_eq!(world.verbs(), [(0, Verb::Stop), (0, Verb::Start)]);
+    world.pass_leased(Role::Active, 7, 5000);
+    assert_eq!(world.verbs(), [(0, Verb::Abort), (0, Verb::Start)]);
     assert_eq!(world.state(0), "failed");
-    world.revives[0] = true;
-    world.pass_leased(Role::Active, 7, 20_000);
-    assert_eq!((world.verbs(), world.state(0)), (vec![(0, Verb::Revive)], "healthy"));
     // If nothing of it runs, there is nothing to be spared.
     let mut world = activated(World::of(vec![UnitPolicy {
         can_revive: true,
@@ -549,7 +437,7 @@ fn what_of_a_unit_has_ended_is_started_again_without_the_rest() {
     world.take();
     world.running[0] = false;
     world.pass_leased(Role::Active, 7, 2000);
-    assert_eq!(world.verbs(), [(0, Verb::Stop), (0, Verb::Start)]);
+    assert_eq!(world.verbs(), [(0, Verb::Abort), (0, Verb::Start)]);
 }
 
 /// A container waits for a database that recovers, and gives up before it has.
@@ -571,22 +459,6 @@ fn a_start_that_fails_in_part_kills_nothing_of_the_rest() {
     assert_eq!(world.state(0), "healthy");
 }
 
-/// What checks the database isn't installed here.
-#[test]
-fn a_unit_that_stays_unwell_gives_way_to_a_node_where_the_pbx_may_start() {
-    let database = UnitPolicy {
-        internal: true,
-        ..world::unit("database")
-    };
-    let mut world = World::of(vec![database, world::unit("pbx")]);
-    world.sick[0] = true;
-    world.pass_leased(Role::Active, 7, 20_000);
-    assert_eq!((world.state(0), world.state(1)), ("failed", "stopped"));
-    assert!(!world.core.gives_up(at(world.now)), "it may be recovering");
-    world.pass_leased(Role::Active, 7, 60_000);
-    assert!(world.core.gives_up(at(world.now)));
-}
-
 #[test]
 fn a_unit_of_which_nothing_is_known_yet_is_started_when_it_is() {
     let mut world = World::new(1);
@@ -605,12 +477,13 @@ fn a_unit_of_which_nothing_is_known_yet_is_started_when_it_is() {
 }
 
 #[test]
-fn a_node_whose_unit_failed_stays_ineligible_for_a_while_as_a_standby() {
+fn a_node_whose_unit_failed_stays_ineligible_as_a_standby() {
     let mut world = active(1);
     world.sick[0] = true;
-    world.pass_leased(Role::Active, 7, 10_000);
+    world.pass_leased(Role::Active, 7, 4000);
     world.hear(Role::Handover, 7, 10_000);
-    world.pass(3000);
+    world.pass(300);
+    world.hear(Role::Lost, 7, 0);
     world.hear(Role::Standby, 8, 0);
     world.pass(1000);
     let reasons = world.core.not_eligible_because(at(world.now));
@@ -649,7 +522,7 @@ fn a_unit_that_ends_by_itself_is_started_again() {
     world.take();
     world.running[0] = false;
     world.pass_leased(Role::Active, 7, 2000);
-    assert_eq!(world.verbs(), [(0, Verb::Stop), (0, Verb::Start)]);
+    assert_eq!(world.verbs(), [(0, Verb::Abort), (0, Verb::Start)]);
     assert_eq!(world.state(0), "healthy");
 }
 

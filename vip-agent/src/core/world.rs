@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::*;
+use crate::lease::Orders;
 
 pub(super) const LEASE_MIN: Duration = Duration::from_millis(400);
 pub(super) const GRACE: Duration = Duration::from_secs(3);
@@ -28,6 +29,13 @@ pub(super) struct World {
     pub(super) revives: Vec<bool>,
     /// It ends as soon as it is started.
     pub(super) refuses: Vec<bool>,
+    /// One of its critical services is dead. `RestartBroken` repairs that.
+    pub(super) broken: Vec<bool>,
+    /// Whether the non-critical service of unit 0 is down, if it has one, and whether it crashes again at once.
+    pub(super) service_down: Option<bool>,
+    pub(super) service_crashes: bool,
+    pub(super) orders: Orders,
+    pub(super) stable_elsewhere: bool,
     /// Milliseconds that the thread stands still between a decision on the address and the kernel.
     pub(super) stall: u64,
     pub(super) unit_takes: u64,
@@ -38,18 +46,18 @@ pub(super) struct World {
     pub(super) has_link: bool,
     /// Everything done since last taken, in order.
     pub(super) done: Vec<Duty>,
+    needs_vip: Vec<bool>,
     pending: BTreeMap<(u64, usize, u64), Verb>,
 }
 
 pub(super) fn unit(name: &str) -> UnitPolicy {
     UnitPolicy {
-        name: name.to_owned(),
+        health_grace: Duration::ZERO,
         health_every: Duration::from_millis(500),
         health_failures: 2,
         start_timeout: Duration::from_secs(2),
         stop_timeout: Duration::from_secs(2),
-        internal: false,
-        can_revive: false,
+        ..UnitPolicy::named(name)
     }
 }
 
@@ -60,6 +68,7 @@ impl World {
 
     pub(super) fn of(policies: Vec<UnitPolicy>) -> Self {
         let units = policies.len();
+        let needs_vip = policies.iter().map(|policy| policy.needs_vip).collect();
         let policy = Policy {
             vip: Some(VipPolicy {
                 valid: Duration::from_millis(VALID_MS),
@@ -82,12 +91,18 @@ impl World {
             unclear: vec![false; units],
             revives: vec![false; units],
             refuses: vec![false; units],
+            broken: vec![false; units],
+            service_down: None,
+            service_crashes: false,
+            orders: Orders::default(),
+            stable_elsewhere: false,
             stall: 0,
             unit_takes: 30,
             other: (0, 0),
             asking_since: None,
             has_link: true,
             done: Vec::new(),
+            needs_vip,
             pending: BTreeMap::new(),
         }
     }
@@ -102,6 +117,8 @@ impl World {
             active: String::new(),
             grace_until: None,
             heard: BootMs(self.now),
+            orders: self.orders,
+            stable_elsewhere: self.stable_elsewhere,
         }
     }
 
@@ -127,6 +144,34 @@ impl World {
             self.hear(role, term, 1500);
             self.pass(100);
         }
+    }
+
+    /// Lets a long time pass in few steps, as an active node or as a standby.
+    pub(super) fn pass_long(&mut self, role: Role, term: u64, millis: u64) {
+        for _ in 0..millis / 200 {
+            self.now += 200;
+            self.kernel_clock();
+            self.hear(role, term, if role == Role::Standby { 0 } else { 1500 });
+            self.finish_jobs();
+        }
+    }
+
+    /// Takes a world that has heard nothing yet through a promotion in term 7, and forgets the duties on the way.
+    pub(super) fn activated(mut self) -> Self {
+        self.pass(100);
+        self.hear(Role::Standby, 6, 0);
+        self.pass(100);
+        self.pass_leased(Role::Promoting, 7, 1000);
+        self.pass_leased(Role::Active, 7, 2000);
+        self.take();
+        self
+    }
+
+    pub(super) fn has_alarm(&self, words: &str) -> bool {
+        let notices = self.core.notices();
+        notices
+            .iter()
+            .any(|notice| notice.serious && notice.what.contains(words))
     }
 
     pub(super) fn take(&mut self) -> Vec<Duty> {
@@ -200,7 +245,7 @@ impl World {
             Duty::ClearSource => AddressEvent::SourceCleared,
             Duty::Announce => return Vec::new(),
             Duty::Unit { unit, job, verb } => {
-                if matches!(verb, Verb::Start | Verb::Stop | Verb::Kill) {
+                if matches!(verb, Verb::Start | Verb::Stop | Verb::Kill | Verb::Abort) {
                     // A job that is under way is abandoned for the new one.
                     self.pending
                         .retain(|(_, of, _), verb| *of != unit || matches!(verb, Verb::Look | Verb::Check));
@@ -250,11 +295,19 @@ impl World {
                     self.sick[unit] &= !self.revives[unit];
                     Outcome::Started
                 }
-                Verb::Stop if self.stop_fails[unit] > 0 => {
+                Verb::RestartBroken => {
+                    self.broken[unit] = false;
+                    Outcome::Started
+                }
+                Verb::RestartService(_) => {
+                    self.service_down = Some(self.service_crashes);
+                    Outcome::Started
+                }
+                Verb::Stop | Verb::Abort if self.stop_fails[unit] > 0 => {
                     self.stop_fails[unit] -= 1;
                     Outcome::Stopped(Err("nobody answers".to_owned()))
                 }
-                Verb::Stop => {
+                Verb::Stop | Verb::Abort => {
                     self.running[unit] &= self.immortal[unit];
                     Outcome::Stopped(Ok(()))
                 }
@@ -266,11 +319,26 @@ impl World {
                     Outcome::Seen(Seen::Unclear("nobody answers".to_owned()))
                 }
                 Verb::Look if self.running[unit] => Outcome::Seen(Seen::Running),
+                Verb::Check if self.running[unit] && self.broken[unit] => {
+                    Outcome::Seen(Seen::Broken("service db has exited".to_owned()))
+                }
                 Verb::Check if self.running[unit] && self.sick[unit] => {
                     Outcome::Seen(Seen::Unhealthy("sick".to_owned()))
                 }
                 Verb::Check if self.running[unit] => Outcome::Seen(Seen::Healthy),
                 Verb::Look | Verb::Check => Outcome::Seen(Seen::NotRunning),
+            };
+            let outcome = match (outcome, self.service_down) {
+                (Outcome::Seen(seen @ Seen::Healthy), Some(is_down)) if unit == 0 => {
+                    let service = ServiceSeen {
+                        id: 7,
+                        name: "board".to_owned(),
+                        fault: is_down.then(|| "it has exited".to_owned()),
+                    };
+                    let services = vec![service];
+                    Outcome::Services { seen, services }
+                }
+                (outcome, _) => outcome,
             };
             self.step(Event::Unit { unit, job, outcome });
         }
@@ -305,16 +373,27 @@ impl World {
                     "added while another machine has it"
                 );
             }
-            Duty::Unit { verb: Verb::Start, .. } => {
+            Duty::Unit {
+                unit,
+                verb: Verb::Start | Verb::Revive | Verb::RestartBroken | Verb::RestartService(_),
+                ..
+            } => {
                 assert_eq!(standing, Standing::Holding, "started without the role");
                 assert!(
                     facts.is_some_and(|facts| facts.writable),
                     "started without a file system"
                 );
-                assert!(self.core.vip_held(), "started before the address was here");
+                assert!(
+                    self.core.vip_held() || !self.needs_vip[unit],
+                    "started before the address was here"
+                );
+                assert!(!self.core.orders.current().stopped, "started after `pbx stop`");
                 assert!(!self.core.stale, "started beside units of an earlier role");
             }
-            Duty::Unit { verb: Verb::Stop, .. } => {
+            Duty::Unit {
+                verb: Verb::Stop | Verb::Abort,
+                ..
+            } => {
                 let leased = facts.is_some_and(|facts| facts.lease_left(now) > Duration::ZERO);
                 assert!(leased, "stopped politely without a file system");
             }

@@ -1,65 +1,94 @@
 //! A command that answers by its exit code.
 
-use std::process::Stdio;
+use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::process::Command;
+use tokio::io::AsyncReadExt;
+use tokio::net::unix::pipe;
 
 use crate::error::{Error, Result};
+use crate::units::Environment;
 
-/// How much of its last words is repeated.
-const SAID_MAX: usize = 200;
+/// How much of the end of the output is kept, and how much of its last line is reported.
+const KEPT_BYTES: usize = 4096;
+const REPORTED_CHARS: usize = 200;
+/// What a pipe can hold.
+const PIPE_BYTES: usize = 65_536;
 
-/// Runs to the end, or kills it with all its children when the time is over.
-pub(crate) async fn run(words: &[String], within: Duration) -> Result<()> {
-    let (program, arguments) = words.split_first().ok_or(Error::EmptyCommand)?;
-    let mut command = Command::new(program);
-    command
-        .args(arguments)
-        .current_dir("/")
-        .process_group(0)
-        .kill_on_drop(true);
-    command
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
-    let child = command.spawn().map_err(|source| Error::Spawn {
-        command: words.join(" "),
+/// Runs the command until it exits, or kills it with all its children when the time is over. A child that outlives the
+/// command is not waited for, even if it holds the command's output open.
+pub(crate) async fn run(words: &[String], environment: &Environment, within: Duration) -> Result<()> {
+    let text = words.join(" ");
+    let spawn_failed = |source| Error::Spawn {
+        command: text.clone(),
+        source,
+    };
+    let (reader, writer) = std::io::pipe().map_err(spawn_failed)?;
+    let mut reader = pipe::Receiver::from_owned_fd(OwnedFd::from(reader)).map_err(spawn_failed)?;
+    let mut command = environment.command(words)?;
+    command.stdout(writer.try_clone().map_err(spawn_failed)?).stderr(writer);
+    let mut child = command.spawn().map_err(spawn_failed)?;
+    drop(command);
+    let mut group = KillOnDrop(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
+
+    let mut output = Vec::new();
+    let exited = async {
+        tokio::select! {
+            status = child.wait() => return status,
+            () = keep_tail(&mut reader, &mut output) => {}
+        }
+        child.wait().await
+    };
+    let Ok(status) = tokio::time::timeout(within, exited).await else {
+        return Err(Error::CommandSlow {
+            command: text,
+            after: within,
+        });
+    };
+    group.0 = None;
+    let status = status.map_err(|source| Error::Io {
+        doing: format!("waiting for `{text}`"),
         source,
     })?;
-    let group = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
-    let output = match tokio::time::timeout(within, child.wait_with_output()).await {
-        Ok(output) => output.map_err(|source| Error::Io {
-            doing: format!("waiting for `{}`", words.join(" ")),
-            source,
-        })?,
-        Err(_) => {
-            if let Some(group) = group {
-                // It may have ended just now.
-                let _ = kill_process_group(group, Signal::KILL);
-            }
-            return Err(Error::CommandSlow {
-                command: words.join(" "),
-                after: within,
-            });
-        }
-    };
-    if output.status.success() {
+    if status.success() {
         return Ok(());
     }
-    let said = last_words(&output.stderr).or_else(|| last_words(&output.stdout));
-    let said = said.map(|line| format!("; it said: {line}")).unwrap_or_default();
+    let mut rest = vec![0; PIPE_BYTES];
+    if let Ok(length) = rustix::io::read(&reader, &mut rest[..]) {
+        output.extend(&rest[..length]);
+    }
     Err(Error::CommandFailed {
-        command: words.join(" "),
-        code: output.status.code(),
-        status: output.status.to_string(),
-        said,
+        command: text,
+        code: status.code(),
+        status: status.to_string(),
+        said: last_line(&output).map_or_else(String::new, |line| format!("; it said: {line}")),
     })
 }
 
-fn last_words(output: &[u8]) -> Option<String> {
+/// Kills the process group of a command that has timed out or was abandoned.
+struct KillOnDrop(Option<Pid>);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        if let Some(group) = self.0 {
+            // The group may have ended just now.
+            let _ = kill_process_group(group, Signal::KILL);
+        }
+    }
+}
+
+/// Reads until the pipe is closed, and keeps the end of what was read.
+async fn keep_tail(reader: &mut pipe::Receiver, tail: &mut Vec<u8>) {
+    let mut buffer = [0; 1024];
+    while let Ok(length @ 1..) = reader.read(&mut buffer).await {
+        tail.extend(&buffer[..length]);
+        tail.drain(..tail.len().saturating_sub(KEPT_BYTES));
+    }
+}
+
+fn last_line(output: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(output);
     let line = text.lines().rev().find(|line| !line.trim().is_empty())?;
-    Some(line.chars().take(SAID_MAX).collect())
+    Some(line.chars().take(REPORTED_CHARS).collect())
 }

@@ -1,4 +1,4 @@
-//! Is it well? By command, by TCP connection, or by HTTP; each ends by its limit.
+//! The health probes of units. Each one ends within its timeout.
 
 mod command;
 mod http;
@@ -11,10 +11,25 @@ use holdfast_config::Health;
 pub(crate) use command::run;
 
 use crate::error::{Error, Result};
+use crate::units::Environment;
 
-pub(crate) async fn probe(health: &Health, within: Duration) -> Result<()> {
+/// Runs all probes at once, and returns the first failure.
+pub(crate) async fn probe_all(probes: &[Health], environment: &Environment, within: Duration) -> Result<()> {
+    let all = probes.iter().map(|health| probe(health, environment, within));
+    let mut failures: Vec<Error> = futures::future::join_all(all)
+        .await
+        .into_iter()
+        .filter_map(Result::err)
+        .collect();
+    // A probe that cannot tell must not hide one that has failed.
+    failures.sort_by_key(Error::says_nothing);
+    failures.into_iter().next().map_or(Ok(()), Err)
+}
+
+async fn probe(health: &Health, environment: &Environment, within: Duration) -> Result<()> {
     match health {
-        Health::Command(words) => run(words, within).await,
+        Health::Command(words) => run(words, environment, within).await,
+        Health::Sip(_) => unreachable!(),
         Health::Tcp(address) => limited(within, &format!("connecting to {address}"), tcp::connect(*address)).await,
         Health::Http(url) => limited(within, &format!("GET {url}"), http::get(url)).await,
     }
@@ -40,6 +55,46 @@ mod tests {
 
     fn words(text: &str) -> Vec<String> {
         text.split(' ').map(str::to_owned).collect()
+    }
+
+    async fn run(words: &[String], within: Duration) -> Result<()> {
+        super::run(words, &Environment::default(), within).await
+    }
+
+    async fn probe(health: &Health, within: Duration) -> Result<()> {
+        super::probe(health, &Environment::default(), within).await
+    }
+
+    fn shell(line: &str) -> Vec<String> {
+        vec!["/bin/sh".to_owned(), "-c".to_owned(), line.to_owned()]
+    }
+
+    #[tokio::test]
+    async fn a_child_that_keeps_the_output_open_does_not_delay_the_answer() {
+        let within = Duration::from_secs(3);
+        run(&shell("sleep 5 & exit 0"), within).await.unwrap();
+        let failed = run(&shell("sleep 5 & echo broken; exit 1"), within).await;
+        let failed = failed.unwrap_err().sentence();
+        assert!(failed.contains("it said: broken"), "{failed}");
+    }
+
+    #[tokio::test]
+    async fn much_output_does_not_block_a_command() {
+        let failed = run(&shell("seq 200000; exit 1"), Duration::from_secs(20)).await;
+        let failed = failed.unwrap_err().sentence();
+        assert!(failed.ends_with("it said: 200000"), "{failed}");
+    }
+
+    #[tokio::test]
+    async fn every_probe_of_a_unit_must_pass() {
+        let environment = Environment::default().with("HOLDFAST_NODE", "n2");
+        let check = async |lines: [&str; 2]| {
+            let probes = lines.map(|line| Health::Command(shell(line)));
+            probe_all(&probes, &environment, Duration::from_secs(5)).await
+        };
+        check(["true", "test $HOLDFAST_NODE = n2"]).await.unwrap();
+        assert!(check(["true", "false"]).await.is_err());
+        assert!(!check(["exit 4", "false"]).await.unwrap_err().says_nothing());
     }
 
     async fn answering(answer: &'static str) -> std::net::SocketAddr {

@@ -1,22 +1,17 @@
-//! A unit that is a set of commands: start, stop, status and kill, each a program with its arguments.
+//! A unit that is a set of commands, each a program with its arguments. Only `start` is required.
 //!
-//! * `start`: exit code 0 has started it; one that stays in the foreground has started it as soon as it is healthy. It runs in
-//!   a session of its own and in a cgroup of its own (`cgroup`), and outlives this agent.
-//! * `stop`: exit code 0 means that it was asked; whether it has stopped is read from `status` and the cgroup.
-//! * `status`: exit code 0 while it runs, 4 if that can't be told now, another if it doesn't. Without one the cgroup alone tells.
-//! * `kill`: for what isn't in the cgroup, such as containers; run beside the SIGKILL of the cgroup.
-//! * `revive`: as `start`, while some of it runs.
-//!
-//! All run in `/` with nothing to read, and hold nothing open on the mount.
+//! * `start` either exits with 0 or stays in the foreground. It runs in a cgroup of its own (`cgroup`) and outlives this agent.
+//! * `stop` asks the unit to stop. Without it, every process in the cgroup gets SIGTERM.
+//! * `status` exits with 0 while the unit runs, with 4 if it cannot tell, and with any other code if the unit does not
+//!   run. Without it, the unit runs while its cgroup has a process.
+//! * `kill` reaches what is not in the cgroup, such as containers. It runs after the cgroup has been killed.
+//! * `revive` is run like `start`, while a part of the unit still runs.
 
-use std::process::Stdio;
 use std::time::Duration;
 
-use tokio::process;
-
-use super::Places;
 use super::cgroup::Cgroup;
 use super::output::Output;
+use super::{Environment, Places};
 use crate::error::{Error, Result};
 use crate::probes::run;
 
@@ -30,18 +25,25 @@ pub(crate) struct Command {
     status: Vec<String>,
     kill: Vec<String>,
     revive: Vec<String>,
+    environment: Environment,
     cgroup: Cgroup,
     output: Output,
 }
 
 impl Command {
-    pub(crate) fn new(name: &str, [start, stop, status, kill, revive]: [&Vec<String>; 5], places: &Places) -> Self {
+    pub(crate) fn new(
+        name: &str,
+        [start, stop, status, kill, revive]: [&Vec<String>; 5],
+        environment: Environment,
+        places: &Places,
+    ) -> Self {
         Self {
             start: start.clone(),
             stop: stop.clone(),
             status: status.clone(),
             kill: kill.clone(),
             revive: revive.clone(),
+            environment,
             cgroup: Cgroup::of_unit(&places.cgroup, name),
             output: Output::of_unit(&places.run, name),
         }
@@ -49,7 +51,19 @@ impl Command {
 
     /// Returns when the command has ended, which may be never.
     pub(crate) async fn start(&self) -> Result<()> {
-        self.begin(&self.start).await
+        let ended = self.begin(&self.start).await;
+        if !self.status.is_empty() {
+            return ended;
+        }
+        // The processes in the cgroup are all that shows whether the unit runs, so the workers of a server that has
+        // crashed must not stay.
+        match ended {
+            Ok(()) if self.cgroup.populated() => Ok(()),
+            Ok(()) => Err(Error::Unhealthy {
+                what: format!("`{}` exited and left no process running", self.start.join(" ")),
+            }),
+            Err(error) => self.cgroup.kill().and(Err(error)),
+        }
     }
 
     /// As `start`.
@@ -58,7 +72,7 @@ impl Command {
     }
 
     async fn begin(&self, words: &[String]) -> Result<()> {
-        let mut command = prepare(words)?;
+        let mut command = self.environment.command(words)?;
         self.output.attach(&mut command)?;
         self.cgroup.attach(&mut command)?;
         let spawned = command.spawn();
@@ -83,7 +97,7 @@ impl Command {
         if self.stop.is_empty() {
             return self.cgroup.terminate();
         }
-        let mut command = prepare(&self.stop)?;
+        let mut command = self.environment.command(&self.stop)?;
         command.kill_on_drop(true);
         self.output.attach(&mut command)?;
         let spawned = command.spawn();
@@ -109,19 +123,22 @@ impl Command {
     pub(crate) async fn kill(&self) -> Result<()> {
         let killed = self.cgroup.kill();
         if !self.kill.is_empty() {
-            run(&self.kill, KILL_WITHIN).await?;
+            run(&self.kill, &self.environment, KILL_WITHIN).await?;
         }
         killed
     }
 
     /// Whether anything of it is still there.
     pub(crate) async fn runs(&self, within: Duration) -> Result<bool> {
-        Ok(self.cgroup.populated() || (!self.status.is_empty() && self.says_up(within).await?))
-    }
-
-    /// Whether it can say that it is up although nothing of it is in the cgroup.
-    pub(crate) fn has_status(&self) -> bool {
-        !self.status.is_empty()
+        if self.cgroup.populated() || self.status.is_empty() {
+            return Ok(self.cgroup.populated());
+        }
+        match self.says_up(within).await {
+            // `pg_ctl status` and its like cannot tell on a standby, where the mount shows no files. The empty cgroup then
+            // decides, unless a `kill` command shows that the unit runs elsewhere and `status` does not need the mount.
+            Err(_) if self.kill.is_empty() || self.environment.mount_is_named_in(&self.status) => Ok(false),
+            answer => answer,
+        }
     }
 
     /// Whether it says that it is up.
@@ -141,7 +158,7 @@ impl Command {
     }
 
     async fn says_up(&self, within: Duration) -> Result<bool> {
-        match run(&self.status, within).await {
+        match run(&self.status, &self.environment, within).await {
             Ok(()) => Ok(true),
             Err(Error::CommandFailed { code: Some(code), .. }) if !SAYS_NOTHING.contains(&code) => Ok(false),
             Err(error) => Err(error),
@@ -161,24 +178,4 @@ impl Command {
             said,
         }
     }
-}
-
-/// In `/`, with nothing to read, and in a session of its own: no terminal, and no signal meant for this agent.
-fn prepare(words: &[String]) -> Result<process::Command> {
-    let (program, arguments) = words.split_first().ok_or(Error::EmptyCommand)?;
-    let mut command = process::Command::new(program);
-    command.args(arguments).current_dir("/").stdin(Stdio::null());
-    // These are for this agent, not for what it starts.
-    command
-        .env_remove("NOTIFY_SOCKET")
-        .env_remove("WATCHDOG_USEC")
-        .env_remove("WATCHDOG_PID");
-    // SAFETY: setsid is async-signal-safe and touches no memory; it can't fail in a child that was just forked.
-    unsafe {
-        command.pre_exec(|| {
-            libc::setsid();
-            Ok(())
-        });
-    }
-    Ok(command)
 }

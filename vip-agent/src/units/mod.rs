@@ -4,6 +4,7 @@
 
 mod cgroup;
 mod command;
+mod environment;
 mod output;
 mod reaper;
 mod systemd;
@@ -12,13 +13,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_config::{Health, Unit, UnitControl};
+use holdfast_config::{Config, Health, Unit, UnitControl};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
 
 pub(crate) use command::Command;
+pub(crate) use environment::Environment;
 pub(crate) use systemd::Systemd;
 
 use crate::core::{Event, Outcome, Seen, Verb};
@@ -51,8 +53,8 @@ pub fn units_cgroup(socket: &Path) -> Option<PathBuf> {
     Some(cgroup::own_cgroup()?.join(Places::beside(socket).cgroup))
 }
 
-/// Every health probe ends by then, however long its interval.
-const PROBE_LIMIT: Duration = Duration::from_secs(5);
+/// The time that a `status` command gets.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 enum Control {
     Command(Command),
@@ -69,8 +71,9 @@ impl Control {
 struct Part {
     name: String,
     control: Control,
-    health: Option<Health>,
-    probe_within: Duration,
+    environment: Environment,
+    probes: Vec<Health>,
+    health_timeout: Duration,
     stop_timeout: Duration,
 }
 
@@ -79,19 +82,27 @@ pub(crate) struct Units {
     parts: Vec<Arc<Part>>,
     /// The start, stop or kill under way for each unit.
     jobs: Vec<Option<JoinHandle<()>>>,
+    /// The restarts of non-critical services under way for each unit.
+    service_jobs: Vec<Vec<JoinHandle<()>>>,
     runtime: Handle,
     events: mpsc::UnboundedSender<Event>,
 }
 
 impl Units {
-    pub(crate) fn new(units: &[Unit], places: &Places, runtime: &Handle, events: mpsc::UnboundedSender<Event>) -> Self {
+    pub(crate) fn new(config: &Config, runtime: &Handle, events: mpsc::UnboundedSender<Event>) -> Self {
         let _entered = runtime.enter();
         reaper::reap_orphans();
-        let parts: Vec<_> = units.iter().map(|unit| Arc::new(Part::new(unit, places))).collect();
-        let jobs = parts.iter().map(|_| None).collect();
+        let (places, environment) = (Places::beside(&config.socket), Environment::of_node(config));
+        let file = places.run.join("environment");
+        if let Err(error) = environment.write_file(&file) {
+            warn!(%error, "cannot write the units' environment to {}", file.display());
+        }
+        let part = |unit| Arc::new(Part::new(unit, &environment, &places));
+        let parts: Vec<_> = config.units.iter().map(part).collect();
         Self {
+            jobs: parts.iter().map(|_| None).collect(),
+            service_jobs: parts.iter().map(|_| Vec::new()).collect(),
             parts,
-            jobs,
             runtime: runtime.clone(),
             events,
         }
@@ -105,16 +116,24 @@ impl Units {
             // Nobody listens any more only when the agent ends.
             let _ = events.send(Event::Unit { unit, job, outcome });
         });
-        // Questions go on beside a job; a new job takes the place of the one before.
-        let job = (!matches!(verb, Verb::Look | Verb::Check)).then_some(task);
-        if let Some(former) = job.and_then(|task| self.jobs[unit].replace(task)) {
-            former.abort();
+        match verb {
+            Verb::Look | Verb::Check => {}
+            Verb::RestartService(_) => {
+                self.service_jobs[unit].retain(|job| !job.is_finished());
+                self.service_jobs[unit].push(task);
+            }
+            // A new job takes the place of the one before it.
+            _ => self.jobs[unit].replace(task).iter().for_each(JoinHandle::abort),
+        }
+        if matches!(verb, Verb::Stop | Verb::Kill | Verb::Abort) {
+            self.service_jobs[unit].drain(..).for_each(|job| job.abort());
         }
     }
 }
 
 impl Part {
-    fn new(unit: &Unit, places: &Places) -> Self {
+    fn new(unit: &Unit, environment: &Environment, places: &Places) -> Self {
+        let environment = environment.clone().with("HOLDFAST_UNIT", &unit.name);
         let control = match &unit.control {
             UnitControl::Systemd { unit } => Control::Systemd(Systemd::new(unit)),
             UnitControl::Command {
@@ -123,13 +142,20 @@ impl Part {
                 status,
                 kill,
                 revive,
-            } => Control::Command(Command::new(&unit.name, [start, stop, status, kill, revive], places)),
+            } => Control::Command(Command::new(
+                &unit.name,
+                [start, stop, status, kill, revive],
+                environment.clone(),
+                places,
+            )),
+            UnitControl::Compose(_) | UnitControl::Ocf(_) => unreachable!(),
         };
         Self {
             name: unit.name.clone(),
             control,
-            health: unit.health.clone(),
-            probe_within: unit.health_every.clamp(Duration::from_secs(1), PROBE_LIMIT),
+            environment,
+            probes: unit.probes().cloned().collect(),
+            health_timeout: unit.health_timeout,
             stop_timeout: unit.stop_timeout,
         }
     }
@@ -140,6 +166,8 @@ impl Part {
             Verb::Revive => self.revive().await,
             Verb::Stop => Outcome::Stopped(self.told("stopping", self.stop().await)),
             Verb::Kill => Outcome::Killed(self.told("killing", self.kill().await)),
+            Verb::Abort => Outcome::Stopped(self.told("killing", self.abort().await)),
+            Verb::RestartBroken | Verb::RestartService(_) => unreachable!(),
             Verb::Look => Outcome::Seen(self.look().await),
             Verb::Check => Outcome::Seen(self.check().await),
         }
@@ -186,9 +214,19 @@ impl Part {
         }
     }
 
+    /// The stop action removes what a dead unit leaves behind, and ends what the kill could not reach.
+    async fn abort(&self) -> Result<()> {
+        let killed = self.kill().await;
+        let stopped = self.stop().await;
+        match self.runs().await {
+            Ok(false) => Ok(()),
+            _ => killed.and(stopped),
+        }
+    }
+
     async fn runs(&self) -> Result<bool> {
         match &self.control {
-            Control::Command(command) => command.runs(PROBE_LIMIT).await,
+            Control::Command(command) => command.runs(STATUS_TIMEOUT).await,
             Control::Systemd(systemd) => systemd.runs().await,
         }
     }
@@ -204,15 +242,14 @@ impl Part {
     /// A unit is well when it runs, as far as its control can tell, and its probe passes. The probe alone isn't enough:
     /// somebody else may be answering it.
     async fn check(&self) -> Seen {
-        let probed = match &self.health {
-            Some(health) => Some(probes::probe(health, self.probe_within).await),
-            None => None,
+        let up = match &self.control {
+            Control::Command(command) => command.up(STATUS_TIMEOUT).await,
+            Control::Systemd(systemd) => systemd.up().await,
         };
-        let up = match (&self.control, &probed) {
-            // What it has started may have left the cgroup, into a container for example: only the probe knows.
-            (Control::Command(command), Some(_)) if !command.has_status() => Ok(()),
-            (Control::Command(command), _) => command.up(PROBE_LIMIT).await,
-            (Control::Systemd(systemd), _) => systemd.up().await,
+        let is_down = matches!(up, Err(Error::Unhealthy { .. }));
+        let probed = match self.probes.as_slice() {
+            [] => None,
+            all => Some(probes::probe_all(all, &self.environment, self.health_timeout).await),
         };
         let unwell = match (up, probed) {
             // Both ask Docker, perhaps, and that may be away for a minute while its containers run.
@@ -229,6 +266,10 @@ impl Part {
             // A control that doesn't answer says nothing about the unit.
             (Err(_), Some(Ok(()))) => return Seen::Healthy,
         };
+        // A control that cannot tell does not make the unit dead.
+        if !is_down {
+            return Seen::Unhealthy(unwell.sentence());
+        }
         match self.look().await {
             Seen::NotRunning => Seen::NotRunning,
             _ => Seen::Unhealthy(unwell.sentence()),
@@ -252,25 +293,47 @@ mod tests {
     const NO: &str = "/bin/false";
 
     fn part(status: &[&str], health: Option<&str>) -> Part {
+        part_with(status, &[YES], health)
+    }
+
+    fn part_with(status: &[&str], kill: &[&str], health: Option<&str>) -> Part {
         let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
+        let control = UnitControl::Command {
+            start: words(&[YES]),
+            stop: Vec::new(),
+            status: words(status),
+            kill: words(kill),
+            revive: Vec::new(),
+        };
         let unit = Unit {
-            name: "pbx".to_owned(),
-            control: UnitControl::Command {
-                start: words(&[YES]),
-                stop: Vec::new(),
-                status: words(status),
-                kill: Vec::new(),
-                revive: Vec::new(),
-            },
             health: health.map(|program| Health::Command(words(&[program]))),
-            health_every: Duration::from_secs(1),
-            health_failures: 1,
-            start_timeout: Duration::from_secs(1),
-            stop_timeout: Duration::from_secs(1),
-            internal: false,
+            ..Unit::new("pbx", control)
         };
         let folder = tempfile::tempdir().unwrap();
-        Part::new(&unit, &Places::beside(&folder.path().join("holdfast.sock")))
+        let environment = Environment::default().with("HOLDFAST_MOUNT", "/srv/pbx");
+        Part::new(
+            &unit,
+            &environment,
+            &Places::beside(&folder.path().join("holdfast.sock")),
+        )
+    }
+
+    #[tokio::test]
+    async fn a_status_that_needs_the_mount_leaves_the_answer_to_the_cgroup() {
+        let unsure = ["/bin/sh", "-c", "exit 4"];
+        assert_eq!(part_with(&unsure, &[], None).look().await, Seen::NotRunning);
+        let on_mount = ["/bin/sh", "-c", "exit 4", "-D", "/srv/pbx/postgresql"];
+        assert_eq!(part_with(&on_mount, &[YES], None).look().await, Seen::NotRunning);
+        assert!(matches!(
+            part_with(&unsure, &[YES], None).look().await,
+            Seen::Unclear(_)
+        ));
+    }
+
+    #[tokio::test]
+    async fn a_start_that_leaves_no_process_has_failed_if_there_is_no_status() {
+        assert!(matches!(part(&[], None).start().await, Outcome::StartFailed(_)));
+        assert_eq!(part(&[YES], None).start().await, Outcome::Started);
     }
 
     #[tokio::test]
@@ -315,7 +378,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_probe_knows_where_the_control_can_not_tell() {
-        assert_eq!(part(&[], Some(YES)).check().await, Seen::Healthy);
+        assert!(matches!(part(&[], Some(YES)).check().await, Seen::Unhealthy(_)));
         assert_eq!(part(&["/no/such/program"], Some(YES)).check().await, Seen::Healthy);
     }
 }

@@ -13,6 +13,7 @@ impl Replica {
             role: self.role,
             agent: Some(&self.agent),
             can_mount: !self.agent.cannot_mount,
+            drained: self.agent.drained,
             halted: self.halted.as_deref(),
             disk: self.disk.as_ref().map(|trouble| &trouble.fault),
             has_room: self.has_room,

@@ -1,0 +1,227 @@
+//! The commands that give standing orders: `pbx`, `maintenance`, `node drain`, `node undrain` and `clear`.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use holdfast_proto::control::operator_client::OperatorClient;
+use holdfast_proto::control::{
+    AgentReport, ClusterStatus, ClusterStatusRequest, NodeStatus, OrderRequest, Orders, Role,
+};
+
+use crate::error::{Error, Result};
+use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
+use crate::{orders, output};
+
+const ORDER_WITHIN: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(200);
+/// A command gives up waiting when nothing has been under way for this many polls in a row.
+const IDLE_POLLS_MAX: u32 = 50;
+/// A node waits up to 30 s between two attempts to give the role away.
+const DRAIN_IDLE_POLLS_MAX: u32 = 200;
+
+#[derive(Subcommand)]
+pub enum Pbx {
+    /// Stop the PBX and keep it stopped; the mount and the VIP stay. This ends all calls
+    ///
+    /// Example: holdfast pbx stop
+    Stop(Target),
+    /// Start the PBX after `holdfast pbx stop`, and wait until it is healthy
+    ///
+    /// Example: holdfast pbx start
+    Start(Target),
+    /// Stop and start the PBX on the active node. This interrupts all calls
+    ///
+    /// Example: holdfast pbx restart
+    Restart(Target),
+}
+
+#[derive(Subcommand)]
+pub enum Maintenance {
+    /// Watch and report the PBX, but neither restart nor move it. Losing the active node still causes a failover
+    ///
+    /// Example: holdfast maintenance on
+    On(Target),
+    /// Supervise the PBX again, and start what is not running
+    ///
+    /// Example: holdfast maintenance off
+    Off(Target),
+}
+
+#[derive(Args)]
+pub struct Drain {
+    /// The name of the node
+    node: String,
+    #[command(flatten)]
+    target: Target,
+}
+
+impl Pbx {
+    pub fn run(self) -> Result<()> {
+        block_on(async {
+            match self {
+                Self::Stop(target) => {
+                    let (daemon, _) = give(&target, &[(orders::STOP, true)]).await?;
+                    let done = "The PBX is stopped. It stays stopped until `holdfast pbx start`.";
+                    wait_for_pbx(&daemon, done, |agent| {
+                        agent.units.iter().all(|unit| unit.state == "stopped")
+                    })
+                    .await
+                }
+                Self::Start(target) => {
+                    let (daemon, _) = give(&target, &[(orders::STOP, false)]).await?;
+                    wait_for_pbx(&daemon, "The PBX is running.", is_healthy).await
+                }
+                Self::Restart(target) => {
+                    let (daemon, given) = give(&target, &[(orders::STOP, false), (orders::RESTART, true)]).await?;
+                    let revision = orders::revision(&given, orders::RESTART);
+                    let is_done = |agent: &AgentReport| agent.restart_revision >= revision && is_healthy(agent);
+                    wait_for_pbx(&daemon, "The PBX was restarted and is running.", is_done).await
+                }
+            }
+        })
+    }
+}
+
+impl Maintenance {
+    pub fn run(self) -> Result<()> {
+        let (target, on, done) = match self {
+            Self::On(target) => (
+                target,
+                true,
+                "Maintenance is on: the PBX is neither restarted nor moved. End it with `holdfast maintenance off`.",
+            ),
+            Self::Off(target) => (target, false, "Maintenance is off: the PBX is supervised again."),
+        };
+        block_on(give(&target, &[(orders::MAINTENANCE, on)]))?;
+        say(done)
+    }
+}
+
+impl Drain {
+    pub fn drain(self) -> Result<()> {
+        let node = &self.node;
+        block_on(async {
+            let (daemon, _) = give(&self.target, &[(&orders::drain(node), true)]).await?;
+            wait_for_switchover(&daemon, node).await
+        })?;
+        say(&format!(
+            "{node} is drained. It keeps replicating, but does not become active until `holdfast node undrain {node}`."
+        ))
+    }
+
+    pub fn undrain(self) -> Result<()> {
+        block_on(give(&self.target, &[(&orders::drain(&self.node), false)]))?;
+        say(&format!("{} is not drained and may become active.", self.node))
+    }
+}
+
+pub fn clear(target: &Target) -> Result<()> {
+    block_on(give(target, &[(orders::CLEAR, true)]))?;
+    say("Past failures and events are cleared. A problem that still exists is reported again.")
+}
+
+fn say(line: &str) -> Result<()> {
+    output::print(&format!("{line}\n")).map(drop)
+}
+
+async fn give(target: &Target, set: &[(&str, bool)]) -> Result<(Daemon, Orders)> {
+    let daemon = Daemon::connect(target.resolve()?).await?;
+    let request = OrderRequest {
+        set: set.iter().map(|(key, on)| ((*key).to_owned(), *on)).collect(),
+    };
+    let mut client = OperatorClient::new(daemon.channel());
+    let answer = daemon.answer(ORDER_WITHIN, client.give(request)).await?;
+    for node in &answer.not_stored {
+        say(&format!("One node will learn of this when it is back ({node})."))?;
+    }
+    Ok((daemon, answer.orders.unwrap_or_default()))
+}
+
+async fn cluster(daemon: &Daemon) -> Result<ClusterStatus> {
+    daemon
+        .answer(
+            ANSWER_WITHIN,
+            daemon.client().get_cluster_status(ClusterStatusRequest {}),
+        )
+        .await
+}
+
+fn reachable(cluster: &ClusterStatus) -> impl Iterator<Item = &NodeStatus> {
+    let views = cluster.nodes.iter().filter(|view| view.reachable);
+    views.filter_map(|view| view.status.as_ref())
+}
+
+fn is_healthy(agent: &AgentReport) -> bool {
+    agent
+        .units
+        .iter()
+        .all(|unit| unit.non_critical || unit.state == "healthy")
+}
+
+/// Prints what the active node's agent does until `is_done`. The agent's own timeouts bound the wait.
+async fn wait_for_pbx(daemon: &Daemon, done: &str, is_done: impl Fn(&AgentReport) -> bool) -> Result<()> {
+    let (mut idle_polls, mut shown) = (0, String::new());
+    loop {
+        // The agent needs a moment to hear of the order.
+        tokio::time::sleep(POLL).await;
+        let cluster = cluster(daemon).await?;
+        let active = reachable(&cluster).find(|node| node.name == cluster.active);
+        let agent = active.and_then(|node| node.agent.as_ref());
+        let units = agent.map_or(&[][..], |agent| &agent.units);
+        if !cluster.needs_agent || agent.is_some_and(|agent| agent.units.is_empty()) {
+            return say("The order is recorded, but the configuration has no [[unit]].");
+        }
+        if agent.is_some_and(&is_done) {
+            return say(done);
+        }
+        let is_busy = units
+            .iter()
+            .any(|unit| matches!(unit.state.as_str(), "starting" | "stopping"));
+        idle_polls = if is_busy { 0 } else { idle_polls + 1 };
+        let phase = match agent {
+            Some(agent) => format!("{}: {}", cluster.active, agent.phase),
+            None if active.is_some() => format!("vip-agent is not running on {}", cluster.active),
+            None => "no node is active".to_owned(),
+        };
+        if idle_polls > IDLE_POLLS_MAX || agent.is_some_and(|agent| agent.pbx_failed || is_stuck(agent)) {
+            return Err(Error::NotCarriedOut { why: phase });
+        }
+        if is_busy && phase != shown {
+            say(&phase)?;
+            shown = phase;
+        }
+    }
+}
+
+/// A unit that cannot be killed, or that starts during maintenance, has no timeout in the agent.
+fn is_stuck(agent: &AgentReport) -> bool {
+    const LONGEST_MS: u64 = 20 * 60 * 1000;
+    let now_ms = holdfast_replicator::clock::unix_ms();
+    let mut busy = agent
+        .units
+        .iter()
+        .filter(|unit| matches!(unit.state.as_str(), "starting" | "stopping"));
+    busy.any(|unit| now_ms.saturating_sub(unit.since_unix_ms) > LONGEST_MS)
+}
+
+/// Returns at once if the node is not active.
+async fn wait_for_switchover(daemon: &Daemon, node: &str) -> Result<()> {
+    let mut status = cluster(daemon).await?;
+    if status.active != node {
+        return Ok(());
+    }
+    say(&format!("{node} is active, so the PBX moves to a standby."))?;
+    let mut idle_polls = 0;
+    while status.active == node || status.active.is_empty() {
+        let is_moving = reachable(&status).any(|node| node.role() == Role::Handover);
+        let has_successor = status.active.is_empty() || reachable(&status).any(|node| node.could_take_over);
+        idle_polls += u32::from(!is_moving);
+        if idle_polls > DRAIN_IDLE_POLLS_MAX || !(is_moving || has_successor) {
+            let why = format!("no standby has taken over, and {node} stays active until one can");
+            return Err(Error::NotCarriedOut { why });
+        }
+        tokio::time::sleep(POLL).await;
+        status = cluster(daemon).await?;
+    }
+    say(&format!("{} is active.", status.active))
+}

@@ -1,0 +1,203 @@
+//! The restart policy and the operator's commands, with real daemons and agents.
+
+use std::fs;
+
+use holdfast_tests::clock::{pause, wait_for};
+use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status};
+use holdfast_tests::process::ProcessId;
+use rustix::process::Signal;
+
+use crate::common::{PATIENCE, holds_vip, lab, ready, seconds, status, wait_other, wait_status};
+
+/// A foreground process that notes each start with its environment. It fails its probe where the file `hung` exists.
+const PBX: &str = r#"
+[[unit]]
+name = "pbx"
+start = ["/bin/sh", "-c", "echo $$ >{dir}/pid; echo $HOLDFAST_NODE $HOLDFAST_VIP $HOLDFAST_MOUNT >>{dir}/starts; exec sleep 100000"]
+health_command = ["/bin/test", "!", "-e", "{dir}/hung"]
+health_every_ms = 200
+health_grace_ms = 0
+start_timeout_ms = 3000
+"#;
+
+fn lab_with(units: &str) -> (Lab, Node) {
+    let lab = lab(LabOptions {
+        units: units.to_owned(),
+        ..LabOptions::default()
+    });
+    let active = ready(&lab);
+    wait_unit(&lab, &active, "healthy");
+    (lab, active)
+}
+
+fn wait_unit(lab: &Lab, node: &Node, state: &str) {
+    let reached = wait_for("the unit's state", PATIENCE, || {
+        let view = lab.status()?;
+        Ok((cluster_status::entry(&view, node.name())["units"][0]["state"] == state).then_some(()))
+    });
+    reached.unwrap_or_else(|error| panic!("{error:#}: {state}\n{}", lab.log_tails(30)));
+}
+
+fn starts(node: &Node) -> Vec<String> {
+    let text = fs::read_to_string(node.dir().join("starts")).unwrap_or_default();
+    text.lines().map(str::to_owned).collect()
+}
+
+fn kill_pbx(node: &Node) {
+    let pid = fs::read_to_string(node.dir().join("pid")).unwrap();
+    let process = ProcessId::of(pid.trim().parse().unwrap()).unwrap();
+    process.signal(Signal::KILL).unwrap();
+}
+
+/// Runs `holdfast` on the node, and returns its output or, if it fails, its error message.
+fn holdfast(node: &Node, arguments: &str) -> Result<String, String> {
+    let words: Vec<&str> = ["holdfast"].into_iter().chain(arguments.split(' ')).collect();
+    let output = node.exec_within(&words, seconds(90)).unwrap();
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    } else {
+        Err(String::from_utf8_lossy(&output.stderr).into_owned())
+    }
+}
+
+fn wait_no_alarm(node: &Node) {
+    let quiet = wait_for("a status without alarms", PATIENCE, || {
+        Ok((!status(node).contains("\n  ! ")).then_some(()))
+    });
+    quiet.unwrap_or_else(|error| panic!("{error:#}\n{}", status(node)));
+}
+
+#[test]
+fn an_unhealthy_pbx_visits_each_node_once_and_moves_again_after_clear() {
+    let (lab, first) = lab_with(PBX);
+    let environment = format!("{} {} {}", first.name(), lab.vip(), first.mnt().display());
+    assert_eq!(starts(&first), [environment]);
+    for node in lab.nodes() {
+        fs::write(node.dir().join("hung"), "").unwrap();
+    }
+    let second = wait_other(&lab, &first);
+    assert_eq!(starts(&first).len(), 2, "it was restarted in place first");
+    let third = wait_other(&lab, &second);
+    assert_ne!(third.name(), first.name());
+    wait_status(&first, &["!", third.name(), "restarts did not help"]);
+    fs::remove_file(first.dir().join("hung")).unwrap();
+    pause(seconds(4));
+    assert_eq!(lab.wait_active(PATIENCE).unwrap(), third.name());
+
+    second.kill().unwrap();
+    holdfast(&first, "clear").unwrap();
+    wait_unit(&lab, &first, "healthy");
+}
+
+#[test]
+fn stop_start_and_restart_work_from_any_node_and_outlast_a_failover_and_a_restart_of_all() {
+    let (lab, first) = lab_with(PBX);
+    let standby = lab.others(first.name())[0];
+    holdfast(standby, "pbx restart").unwrap();
+    assert_eq!(starts(&first).len(), 2);
+    holdfast(standby, "pbx stop").unwrap();
+    assert!(holds_vip(&lab, first.name()));
+    wait_status(&first, &["holdfast pbx start"]);
+    wait_no_alarm(&first);
+
+    for node in lab.nodes() {
+        node.kill().unwrap();
+    }
+    for node in lab.nodes() {
+        node.start().unwrap();
+    }
+    let crashed = ready(&lab).clone();
+    crashed.kill().unwrap();
+    let active = wait_other(&lab, &crashed);
+    pause(seconds(2));
+    assert_eq!(lab.nodes().iter().map(|node| starts(node).len()).sum::<usize>(), 2);
+    assert_eq!(lab.status().unwrap()["intended"]["pbx_stopped"], true);
+
+    let said = holdfast(&active, "pbx start").unwrap();
+    assert!(said.contains(crashed.name()) && said.contains("is running"), "{said}");
+    // The node that missed the order learns it from its peers.
+    crashed.start().unwrap();
+    ready(&lab);
+    holdfast(&active, "clear").unwrap();
+    holdfast(&active, &format!("switchover --to {}", crashed.name())).unwrap();
+    wait_unit(&lab, &crashed, "healthy");
+    // The crash of all three nodes was an alarm until `clear`.
+    wait_no_alarm(&crashed);
+}
+
+#[test]
+fn maintenance_leaves_a_dead_pbx_alone_but_a_dead_node_still_fails_over() {
+    let (lab, first) = lab_with(PBX);
+    holdfast(lab.others(first.name())[0], "maintenance on").unwrap();
+    kill_pbx(&first);
+    wait_unit(&lab, &first, "stopped");
+    pause(seconds(3));
+    assert_eq!(starts(&first).len(), 1);
+    wait_status(&first, &["holdfast maintenance off"]);
+    wait_no_alarm(&first);
+
+    first.kill().unwrap();
+    let second = wait_other(&lab, &first);
+    wait_unit(&lab, &second, "healthy");
+    kill_pbx(&second);
+    wait_unit(&lab, &second, "stopped");
+    holdfast(&second, "maintenance off").unwrap();
+    wait_unit(&lab, &second, "healthy");
+}
+
+#[test]
+fn a_drained_node_gives_the_role_away_and_does_not_take_it() {
+    let (lab, first) = lab_with(PBX);
+    let unknown = holdfast(&first, "node drain n4").unwrap_err();
+    assert!(unknown.contains("n1, n2, n3"), "{unknown}");
+    holdfast(&first, &format!("node drain {}", first.name())).unwrap();
+    let second = wait_other(&lab, &first);
+    let third = lab
+        .others(first.name())
+        .into_iter()
+        .find(|node| node.name() != second.name())
+        .unwrap();
+    wait_status(third, &[&format!("holdfast node undrain {}", first.name())]);
+    wait_no_alarm(third);
+    holdfast(&first, &format!("node drain {}", third.name())).unwrap();
+    let last = holdfast(&first, &format!("node drain {}", second.name())).unwrap_err();
+    assert!(last.contains("Undrain one first"), "{last}");
+
+    second.kill().unwrap();
+    pause(seconds(5));
+    assert!(!holds_vip(&lab, first.name()) && !holds_vip(&lab, third.name()));
+    // An order needs a quorum, but no active node.
+    holdfast(third, &format!("node undrain {}", first.name())).unwrap();
+    assert_eq!(wait_other(&lab, &second).name(), first.name());
+    third.kill().unwrap();
+    let alone = holdfast(&first, "maintenance on").unwrap_err();
+    assert!(
+        alone.contains("no quorum") && alone.contains("Nothing was changed"),
+        "{alone}"
+    );
+}
+
+#[test]
+fn a_standby_with_other_files_is_named_and_takes_over_only_if_no_other_can() {
+    let (lab, first) = lab_with(&format!("{PBX}compare = [\"{{dir}}/firewall\"]\n"));
+    let [differing, matching] = lab.others(first.name())[..] else {
+        panic!("three nodes");
+    };
+    for (node, rules) in [(&first, "new"), (matching, "new"), (differing, "old")] {
+        fs::write(node.dir().join("firewall"), rules).unwrap();
+    }
+    wait_status(&first, &["!", differing.name(), "firewall differs"]);
+    wait_status(&first, &[&format!("{}: yes", matching.name())]);
+    first.kill().unwrap();
+    assert_eq!(wait_other(&lab, &first).name(), matching.name());
+
+    first.start().unwrap();
+    fs::write(first.dir().join("firewall"), "old").unwrap();
+    wait_status(
+        matching,
+        &["!", &format!("{}: this node", first.name()), "firewall differs"],
+    );
+    matching.kill().unwrap();
+    let last = wait_other(&lab, matching);
+    wait_unit(&lab, &last, "healthy");
+}

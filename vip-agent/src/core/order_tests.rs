@@ -1,0 +1,133 @@
+//! The operator's orders: stop, start, restart, maintenance and clear.
+
+use super::world::{World, at};
+use super::*;
+
+fn run(world: &mut World, millis: u64) {
+    world.pass_leased(Role::Active, 7, millis);
+}
+
+fn order_stop(world: &mut World, stopped: bool) {
+    world.orders.stopped = stopped;
+    world.orders.stop_revision += 1;
+}
+
+fn fail_over_to_here(world: &mut World, term: u64) {
+    world.hear(Role::Standby, term - 1, 0);
+    world.pass(1000);
+    world.take();
+    world.pass_leased(Role::Promoting, term, 500);
+    world.pass_leased(Role::Active, term, 2000);
+}
+
+#[test]
+fn a_stopped_pbx_keeps_the_vip_and_stays_stopped_through_a_failover() {
+    let mut world = World::new(2).activated();
+    order_stop(&mut world, true);
+    run(&mut world, 2000);
+    assert_eq!(world.verbs(), [(1, Verb::Stop), (0, Verb::Stop)]);
+    assert!(world.core.vip_held() && world.core.released_term() < 7);
+    fail_over_to_here(&mut world, 9);
+    assert_eq!((world.verbs(), world.core.vip_held()), (vec![], true));
+    order_stop(&mut world, false);
+    world.pass_leased(Role::Active, 9, 1000);
+    assert_eq!(world.verbs(), [(0, Verb::Start), (1, Verb::Start)]);
+}
+
+#[test]
+fn a_restart_is_carried_out_once_and_not_by_an_agent_that_starts_later() {
+    let mut world = World::new(1).activated();
+    world.orders.restart_revision = 4;
+    run(&mut world, 5000);
+    assert_eq!(world.verbs(), [(0, Verb::Stop), (0, Verb::Start)]);
+    assert_eq!(world.core.restart_revision(), 4);
+
+    let mut later = World::new(1);
+    (later.orders, later.running) = (world.orders, vec![true]);
+    run(&mut later, 2000);
+    assert_eq!((later.verbs(), later.state(0)), (vec![], "healthy"));
+}
+
+#[test]
+fn maintenance_reports_but_neither_restarts_nor_moves() {
+    let mut world = World::new(2).activated();
+    world.orders.maintenance = true;
+    (world.sick[0], world.running[1]) = (true, false);
+    run(&mut world, 120_000);
+    assert_eq!((world.state(0), world.state(1)), ("unhealthy", "stopped"));
+    assert!(world.verbs().is_empty() && !world.core.gives_up(at(world.now)));
+    (world.sick[0], world.orders.maintenance) = (false, false);
+    run(&mut world, 2000);
+    assert_eq!(world.verbs(), [(1, Verb::Start)]);
+}
+
+#[test]
+fn maintenance_keeps_fencing_and_a_new_active_node_starts_the_pbx() {
+    let mut world = World::new(1).activated();
+    world.orders.maintenance = true;
+    // The vendor's script stops the PBX and starts it again.
+    world.running[0] = false;
+    run(&mut world, 2000);
+    world.running[0] = true;
+    run(&mut world, 2000);
+    assert_eq!((world.verbs(), world.state(0)), (vec![], "healthy"));
+    world.hear(Role::Lost, 7, 0);
+    assert_eq!(world.verbs(), [(0, Verb::Kill)]);
+    fail_over_to_here(&mut world, 9);
+    assert_eq!(world.verbs(), [(0, Verb::Start)]);
+}
+
+#[test]
+fn an_agent_that_starts_during_maintenance_starts_nothing_until_it_is_told_to() {
+    let mut world = World::new(1);
+    world.orders.maintenance = true;
+    run(&mut world, 3000);
+    assert_eq!(world.verbs(), []);
+    order_stop(&mut world, false);
+    run(&mut world, 1000);
+    assert_eq!(world.verbs(), [(0, Verb::Start)]);
+}
+
+#[test]
+fn a_stopped_pbx_that_is_started_by_hand_is_stopped_again_except_during_maintenance() {
+    for (maintenance, expected) in [(false, vec![(0, Verb::Stop)]), (true, vec![])] {
+        let mut world = World::new(1).activated();
+        world.orders.maintenance = maintenance;
+        order_stop(&mut world, true);
+        run(&mut world, 1000);
+        assert_eq!(world.verbs(), [(0, Verb::Stop)]);
+        world.running[0] = true;
+        run(&mut world, 3000);
+        assert_eq!(world.verbs(), expected);
+    }
+}
+
+#[test]
+fn clear_retries_a_failed_unit_at_once_and_removes_its_notices() {
+    let mut world = World::new(1).activated();
+    (world.running[0], world.refuses[0]) = (false, true);
+    run(&mut world, 100_000);
+    world.refuses[0] = false;
+    world.orders.clear_revision += 1;
+    run(&mut world, 1000);
+    assert_eq!((world.state(0), world.core.notices()), ("healthy", vec![]));
+}
+
+#[test]
+fn a_node_where_the_pbx_failed_is_eligible_after_clear_or_once_the_pbx_is_stable_elsewhere() {
+    let endings: [fn(&mut World); 2] = [
+        |world| world.orders.clear_revision += 1,
+        |world| world.stable_elsewhere = true,
+    ];
+    for ending in endings {
+        let mut world = World::new(1).activated();
+        world.sick[0] = true;
+        run(&mut world, 4000);
+        world.pass_leased(Role::Handover, 7, 500);
+        world.pass_long(Role::Standby, 8, 3_600_000);
+        assert!(world.core.is_last_resort(at(world.now)));
+        ending(&mut world);
+        world.hear(Role::Standby, 8, 0);
+        assert_eq!(world.core.not_eligible_because(at(world.now)), [""; 0]);
+    }
+}

@@ -1,0 +1,393 @@
+//! The life cycle of one unit: its state, the job and the probe under way, and how it is stopped and killed.
+//! What happens when it fails is decided in `recovery`.
+
+mod recovery;
+
+use std::time::Duration;
+
+use super::notices::{Notice, Notices};
+use super::restarts::Restarts;
+use super::services::Services;
+use super::unit::{Outcome, Seen, State, UnitPolicy, UnitReport, Verb};
+use super::{Duty, Goal};
+use crate::clock::{BootMs, Now};
+
+pub(super) use recovery::Context;
+
+/// How often a unit is asked while somebody waits for it to start or stop.
+const POLL: Duration = Duration::from_millis(100);
+/// How often a stopped unit is looked at, in case something else has started it.
+const PATROL_STANDBY: Duration = Duration::from_secs(5);
+const PATROL_ACTIVE: Duration = Duration::from_secs(1);
+/// Longer than a `kill` command may take, which would otherwise never reach its end.
+const KILL_AGAIN: Duration = Duration::from_secs(6);
+/// A unit that still runs this long after the first kill cannot be killed.
+const UNKILLABLE_AFTER: Duration = Duration::from_secs(15);
+/// A stop that failed is repeated after this time, until the stop timeout.
+const STOP_AGAIN: Duration = Duration::from_secs(1);
+/// A stop that interrupted a start is repeated after this time, because the start may have gone on.
+const STOP_AGAIN_AFTER_START: Duration = Duration::from_secs(5);
+/// A question that is unanswered this long after the probe's own timeout is asked again.
+const ANSWER_LOST: Duration = Duration::from_secs(30);
+/// Docker and systemd give no answers while they restart, so a shorter silence is not reported.
+const UNCLEAR_REPORTED_AFTER: Duration = Duration::from_secs(15);
+
+/// The time of one step of the core, and where its results go.
+pub(super) struct Step<'a> {
+    pub(super) now: Now,
+    pub(super) notices: &'a mut Notices,
+    pub(super) duties: &'a mut Vec<Duty>,
+}
+
+impl Step<'_> {
+    /// Reports an event that needs no action.
+    pub(super) fn inform(&mut self, key: String, what: String, advice: &str) {
+        self.notices.raise(key, notice(self.now, what, advice, false));
+    }
+
+    /// Reports a state that needs an operator.
+    pub(super) fn alarm(&mut self, key: &str, what: String, advice: &str) {
+        self.notices
+            .go_on(key, notice(self.now, what, advice, true), self.now.unix);
+    }
+}
+
+fn notice(now: Now, what: String, advice: &str, serious: bool) -> Notice {
+    Notice {
+        what,
+        advice: advice.to_owned(),
+        since: now.unix,
+        serious,
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Job {
+    id: u64,
+    verb: Verb,
+    began: BootMs,
+}
+
+/// What holds only for the current state. Entering another state resets all of it.
+#[derive(Default)]
+struct Episode {
+    probe: Option<Job>,
+    probed: Option<BootMs>,
+    /// The latest answer that said something about the unit.
+    seen: Option<Seen>,
+    /// Consecutive failed checks.
+    failures: u32,
+    /// When and why the start failed.
+    start_error: Option<(BootMs, String)>,
+    /// When a failed unit is retried, or a stop or kill repeated.
+    again_at: Option<BootMs>,
+    /// The stop interrupted a start.
+    start_interrupted: bool,
+}
+
+pub(super) struct Track {
+    index: usize,
+    pub(super) policy: UnitPolicy,
+    pub(super) state: State,
+    since: Now,
+    pub(super) detail: String,
+    goal: Goal,
+    episode: Episode,
+    /// The start, stop or kill under way. A start command in the foreground stays here while it runs.
+    job: Option<Job>,
+    next_job: u64,
+    /// Since when and why the unit's state cannot be determined.
+    unclear: Option<(BootMs, String)>,
+    /// The start timeout and the grace period count from here.
+    judged_from: BootMs,
+    restarts: Restarts,
+    revivals: Restarts,
+    /// Why the unit used up its restarts. It stays set through the retries, until the unit is healthy.
+    exhausted: Option<String>,
+    /// The agent stopped the unit, or an operator asked for a start, so it starts even during maintenance.
+    start_due: bool,
+    services: Services,
+}
+
+impl Track {
+    pub(super) fn new(index: usize, policy: UnitPolicy, now: Now) -> Self {
+        Self {
+            index,
+            state: State::Unknown,
+            since: now,
+            detail: String::new(),
+            goal: Goal::Leave,
+            episode: Episode::default(),
+            job: None,
+            next_job: 1,
+            unclear: None,
+            judged_from: now.boot,
+            restarts: Restarts::new(policy.restarts, policy.restart_window),
+            revivals: Restarts::new(recovery::REVIVALS, policy.restart_window),
+            exhausted: None,
+            start_due: false,
+            services: Services::default(),
+            policy,
+        }
+    }
+
+    pub(super) fn set_goal(&mut self, goal: Goal, now: Now) {
+        if std::mem::replace(&mut self.goal, goal) == goal {
+            return;
+        }
+        // An earlier probe may have failed for a reason that is gone, such as a suspended file system.
+        let episode = &mut self.episode;
+        (episode.probe, episode.probed) = (None, None);
+        match goal {
+            Goal::Run | Goal::Leave => (episode.seen, episode.failures) = (None, 0),
+            Goal::Stop | Goal::Kill => {
+                self.exhausted = None;
+                self.start_due = true;
+            }
+        }
+        if self.state == State::Starting {
+            self.judged_from = now.boot;
+        }
+    }
+
+    pub(super) fn allow_start(&mut self) {
+        self.start_due = true;
+    }
+
+    /// Stops the unit gracefully once `is_its_turn`. A unit that has failed is not waited for.
+    pub(super) fn stop(&mut self, is_its_turn: bool, step: &mut Step<'_>) {
+        match self.state {
+            State::Stopped => self.ask(Verb::Look, PATROL_ACTIVE, step),
+            State::Unknown => self.ask(Verb::Look, POLL, step),
+            State::Starting | State::Healthy | State::Failed if is_its_turn => {
+                let is_hung = self.state == State::Failed || self.episode.failures >= self.policy.health_failures;
+                self.begin_stop(if is_hung { Verb::Abort } else { Verb::Stop }, "", step);
+            }
+            State::Starting | State::Healthy | State::Failed => {}
+            State::Stopping | State::Killing => self.finish(step),
+        }
+    }
+
+    pub(super) fn kill(&mut self, step: &mut Step<'_>) {
+        match self.state {
+            State::Stopped => self.ask(Verb::Look, PATROL_STANDBY, step),
+            State::Unknown => self.ask(Verb::Look, POLL, step),
+            State::Starting | State::Healthy | State::Failed | State::Stopping => self.begin_kill(step),
+            State::Killing => self.finish(step),
+        }
+    }
+
+    /// Continues a stop or a kill that has begun, whatever the goal is now.
+    pub(super) fn finish(&mut self, step: &mut Step<'_>) {
+        let now = step.now.boot;
+        let is_due = self.episode.again_at.is_some_and(|at| now >= at);
+        let (name, timeout) = (&self.policy.name, self.policy.stop_timeout);
+        match self.state {
+            State::Stopping if now.since(self.since.boot) >= timeout => {
+                let what = format!("unit {name} did not stop within {timeout:?} and was killed");
+                step.inform(
+                    format!("stop-{name}"),
+                    what,
+                    "Raise its stop_timeout_ms if it needs longer.",
+                );
+                self.begin_kill(step);
+            }
+            State::Stopping if is_due => {
+                self.episode.again_at = None;
+                self.begin(Verb::Stop, step);
+            }
+            State::Stopping if self.job.is_none() => self.ask(Verb::Look, POLL, step),
+            State::Killing if is_due => {
+                let (what, advice) = match &self.unclear {
+                    Some((_, why)) => (
+                        format!("unit {name} was killed, but its state cannot be determined: {why}"),
+                        "It is killed again. Repair what reports its state, such as Docker.",
+                    ),
+                    None => (
+                        format!("unit {name} still runs {KILL_AGAIN:?} after it was killed"),
+                        "It is killed again. If it stays, it needs a `kill` command that reaches it.",
+                    ),
+                };
+                step.alarm(&format!("kill-{name}"), what, advice);
+                self.begin_kill(step);
+            }
+            // A `kill` command may go on after everything is dead, so its end is not awaited.
+            State::Killing => self.ask(Verb::Look, POLL, step),
+            _ => {}
+        }
+    }
+
+    pub(super) fn hear(&mut self, now: Now, job: u64, outcome: Outcome, notices: &mut Notices) {
+        if self.job.take_if(|running| running.id == job).is_some() {
+            self.hear_job(now, outcome);
+        } else if self.episode.probe.take_if(|running| running.id == job).is_some() {
+            match outcome {
+                Outcome::Seen(seen) => self.hear_seen(now, seen, notices),
+                Outcome::Services { seen, services } => {
+                    // While a job starts containers, those that it has not reached yet look dead.
+                    if self.job.is_none() {
+                        self.services.observe(&self.policy, job, services, now.boot);
+                    }
+                    self.hear_seen(now, seen, notices);
+                }
+                _ => {}
+            }
+        } else {
+            self.services.restarted(job, self.next_job);
+        }
+    }
+
+    fn hear_job(&mut self, now: Now, outcome: Outcome) {
+        if self.state == State::Stopping {
+            let again = match outcome {
+                Outcome::Stopped(Err(_)) => Some(STOP_AGAIN),
+                _ => self.episode.start_interrupted.then_some(STOP_AGAIN_AFTER_START),
+            };
+            self.episode.again_at = again.map(|after| now.boot.plus(after));
+        }
+        match outcome {
+            Outcome::StartFailed(why) if self.state == State::Starting => {
+                self.episode.start_error = Some((now.boot, why));
+            }
+            Outcome::Stopped(Err(why)) | Outcome::Killed(Err(why)) => self.detail = why,
+            _ => {}
+        }
+        // What was asked while the job ran is out of date.
+        (self.episode.probe, self.episode.probed, self.episode.seen) = (None, None, None);
+    }
+
+    fn hear_seen(&mut self, now: Now, seen: Seen, notices: &mut Notices) {
+        let since = self.unclear.take().map_or(now.boot, |(since, _)| since);
+        if let Seen::Unclear(why) = seen {
+            // A node without a role has started nothing. The patrol kills the unit if it turns out to run.
+            if self.state == State::Unknown && self.goal == Goal::Kill {
+                self.enter(now, State::Stopped, "");
+            }
+            if !matches!(self.state, State::Stopping | State::Killing) {
+                self.detail.clone_from(&why);
+            }
+            self.unclear = Some((since, why));
+            return;
+        }
+        match self.state {
+            State::Unknown | State::Stopped | State::Stopping | State::Killing if seen == Seen::NotRunning => {
+                notices.clear(&format!("kill-{}", self.policy.name));
+                self.enter(now, State::Stopped, "");
+            }
+            State::Stopping | State::Killing => {}
+            State::Unknown | State::Stopped if self.goal == Goal::Kill => self.found_stray(now, notices),
+            // The unit is adopted. It may still be coming up, so it gets the time of a start.
+            State::Unknown | State::Stopped => self.enter(now, State::Starting, ""),
+            State::Starting | State::Healthy | State::Failed => self.hear_check(now, seen),
+        }
+    }
+
+    /// The next step kills the unit, because there is no file system to stop it on.
+    fn found_stray(&mut self, now: Now, notices: &mut Notices) {
+        let name = &self.policy.name;
+        let what = format!("unit {name} was found running although this node is not active");
+        let advice =
+            "It was killed. If it comes back, disable what starts it: a systemd unit or a container's restart policy.";
+        notices.raise(format!("stray-{name}"), notice(now, what, advice, true));
+        self.enter(now, State::Failed, "found running although this node is not active");
+    }
+
+    fn enter(&mut self, now: Now, state: State, detail: impl Into<String>) {
+        if self.state != state {
+            self.since = now;
+            self.judged_from = now.boot;
+            self.episode = Episode::default();
+        }
+        self.state = state;
+        self.detail = detail.into();
+    }
+
+    fn begin_stop(&mut self, verb: Verb, detail: &str, step: &mut Step<'_>) {
+        let interrupts = |job: Job| self.state == State::Starting || job.verb == Verb::Revive;
+        let start_interrupted = self.job.is_some_and(interrupts);
+        self.enter(step.now, State::Stopping, detail);
+        self.episode.start_interrupted = start_interrupted;
+        self.services.forget();
+        self.begin(verb, step);
+    }
+
+    fn begin_kill(&mut self, step: &mut Step<'_>) {
+        self.enter(step.now, State::Killing, "");
+        self.episode.again_at = Some(step.now.boot.plus(KILL_AGAIN));
+        self.services.forget();
+        self.begin(Verb::Kill, step);
+    }
+
+    /// Begins a job. The one before it, if any, is abandoned.
+    fn begin(&mut self, verb: Verb, step: &mut Step<'_>) {
+        self.job = Some(issue(self.index, &mut self.next_job, verb, step));
+    }
+
+    /// Asks a question if the last one is answered and was asked at least `every` ago.
+    fn ask(&mut self, verb: Verb, every: Duration, step: &mut Step<'_>) {
+        let now = step.now.boot;
+        let lost_after = self.policy.health_timeout + ANSWER_LOST;
+        let is_waiting = self
+            .episode
+            .probe
+            .is_some_and(|probe| now.since(probe.began) < lost_after);
+        let is_early = self.episode.probed.is_some_and(|at| now.since(at) < every);
+        if !is_waiting && !is_early {
+            self.episode.probe = Some(issue(self.index, &mut self.next_job, verb, step));
+            self.episode.probed = Some(now);
+        }
+    }
+
+    /// Why the unit's state has been unknown for at least this long.
+    fn unclear_for(&self, now: BootMs, at_least: Duration) -> Option<&str> {
+        let (since, why) = self.unclear.as_ref()?;
+        (now.since(*since) >= at_least).then_some(why)
+    }
+
+    /// Why this unit keeps a node without a role from being eligible.
+    pub(super) fn blocks_promotion(&self, now: BootMs) -> Option<String> {
+        let name = &self.policy.name;
+        let unclear = self.unclear_for(now, UNCLEAR_REPORTED_AFTER);
+        match (self.state, unclear.filter(|_| self.policy.critical)) {
+            (_, Some(why)) => Some(format!("the state of unit {name} cannot be determined here: {why}")),
+            (State::Stopped, None) => None,
+            (State::Unknown, None) => Some(format!("unit {name} has not been looked at yet")),
+            (_, None) => Some(format!("unit {name} still runs here from an earlier role")),
+        }
+    }
+
+    pub(super) fn report(&self, now: BootMs) -> UnitReport {
+        let state = match self.state {
+            State::Unknown | State::Stopped => "stopped",
+            State::Starting => "starting",
+            State::Healthy if self.is_suspect() || self.unclear_for(now, UNCLEAR_REPORTED_AFTER).is_some() => {
+                "unhealthy"
+            }
+            State::Healthy => "healthy",
+            State::Stopping | State::Killing => "stopping",
+            State::Failed => "failed",
+        };
+        let detail = if self.state == State::Unknown && self.detail.is_empty() {
+            "not looked at yet"
+        } else {
+            &self.detail
+        };
+        UnitReport {
+            name: self.policy.name.clone(),
+            state,
+            detail: detail.to_owned(),
+            since: self.since.unix,
+            critical: self.policy.critical,
+        }
+    }
+}
+
+fn issue(unit: usize, next_job: &mut u64, verb: Verb, step: &mut Step<'_>) -> Job {
+    let id = std::mem::replace(next_job, *next_job + 1);
+    step.duties.push(Duty::Unit { unit, job: id, verb });
+    Job {
+        id,
+        verb,
+        began: step.now.boot,
+    }
+}

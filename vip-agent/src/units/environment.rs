@@ -1,0 +1,72 @@
+//! The environment in which the commands of a unit run.
+
+use std::io;
+use std::path::Path;
+use std::process::Stdio;
+
+use holdfast_config::Config;
+use tokio::process::Command;
+
+use crate::error::{Error, Result};
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Environment {
+    variables: Vec<(String, String)>,
+}
+
+impl Environment {
+    /// The variables that every unit of this node gets.
+    pub(crate) fn of_node(config: &Config) -> Self {
+        let node = &config.cluster.nodes[config.this];
+        let environment = Self::default()
+            .with("HOLDFAST_NODE", &node.name)
+            .with("HOLDFAST_MOUNT", config.mount.path.display());
+        match &config.vip {
+            Some(vip) => environment
+                .with("HOLDFAST_VIP", vip.address)
+                .with("HOLDFAST_VIP_PREFIX", vip.prefix),
+            None => environment,
+        }
+    }
+
+    pub(crate) fn with(mut self, name: &str, value: impl std::fmt::Display) -> Self {
+        self.variables.push((name.to_owned(), value.to_string()));
+        self
+    }
+
+    /// Whether one of these words contains the mount path.
+    pub(crate) fn mount_is_named_in(&self, words: &[String]) -> bool {
+        let mount = self.variables.iter().find(|(name, _)| name == "HOLDFAST_MOUNT");
+        mount.is_some_and(|(name, path)| words.iter().any(|word| word.contains(path) || word.contains(name)))
+    }
+
+    /// Writes the variables in the syntax of systemd's `EnvironmentFile=`, since a service cannot inherit them.
+    pub(crate) fn write_file(&self, file: &Path) -> io::Result<()> {
+        let line = |(name, value): &(String, String)| {
+            format!("{name}=\"{}\"\n", value.replace('\\', "\\\\").replace('"', "\\\""))
+        };
+        file.parent().map(std::fs::create_dir_all).transpose()?;
+        std::fs::write(file, self.variables.iter().map(line).collect::<String>())
+    }
+
+    /// Prepares a command that runs in `/`, with nothing to read and in a session of its own. It therefore holds nothing
+    /// open on the mount, has no terminal, and receives no signal that is meant for this agent.
+    pub(crate) fn command(&self, words: &[String]) -> Result<Command> {
+        let (program, arguments) = words.split_first().ok_or(Error::EmptyCommand)?;
+        let mut command = Command::new(program);
+        command.args(arguments).current_dir("/").stdin(Stdio::null());
+        command.envs(self.variables.iter().cloned());
+        // systemd set these for this agent, not for what it starts.
+        for name in ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"] {
+            command.env_remove(name);
+        }
+        // SAFETY: setsid is async-signal-safe and touches no memory; it cannot fail in a child that was just forked.
+        unsafe {
+            command.pre_exec(|| {
+                libc::setsid();
+                Ok(())
+            });
+        }
+        Ok(command)
+    }
+}
