@@ -12,7 +12,7 @@ use crate::common::{
 use crate::copies::outrun_the_log;
 use crate::crashes::{Crash, Server, initialise};
 use crate::disk_faults::{said_of, switch, wait_said};
-use holdfast_tests::clock::{now, wait_for};
+use holdfast_tests::clock::{now, pause, wait_for};
 use holdfast_tests::lab::{Lab, LabOptions, Node};
 
 #[test]
@@ -106,7 +106,11 @@ fn fill_until_refused(lab: &Lab, active: &Node) {
     let refused = (0..150_u8).find_map(|number| {
         let file = active.mnt().join(format!("file-{number}"));
         let outcome = write_synced(file, vec![number; 2_500_000]).within(PATIENCE);
-        outcome.expect("a write ends").err()
+        let refused = outcome.expect("a write ends").err()?;
+        // Bytes that are being applied count twice, so on a busy machine the first refusal can come while there is room.
+        pause(seconds(1));
+        let is_full = said_of(lab, active).unwrap().1.contains("below its reserve");
+        (is_full || refused.raw_os_error() != Some(libc::ENOSPC)).then_some(refused)
     });
     let refused = refused.unwrap_or_else(|| panic!("375 MB were taken\n{}", lab.log_tails(10)));
     assert_eq!(

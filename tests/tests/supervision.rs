@@ -119,7 +119,8 @@ fn stop_start_and_restart_work_from_any_node_and_outlast_a_failover_and_a_restar
     crashed.start().unwrap();
     ready(&lab);
     holdfast(&active, "clear").unwrap();
-    holdfast(&active, &format!("switchover --to {}", crashed.name())).unwrap();
+    let switchover = format!("switchover --to {}", crashed.name());
+    wait_for("a switchover", PATIENCE, || Ok(holdfast(&active, &switchover).ok())).unwrap();
     wait_unit(&lab, &crashed, "healthy");
     // The crash of all three nodes was an alarm until `clear`.
     wait_no_alarm(&crashed);

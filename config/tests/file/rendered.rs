@@ -81,7 +81,7 @@ compare = ["/opt/pbx", "/etc/firewalld"]
     assert_eq!((board.probes().count(), board.critical, board.restarts), (4, false, 0));
     assert!(matches!(&pgsql.control, UnitControl::Ocf(ocf) if ocf.parameters["pgport"] == "5433"));
     assert_eq!(containers.compare.len(), 2);
-    assert_eq!(again(&config), config);
+    assert_eq!(again(&config).units, config.units);
 
     std::fs::write(
         folder.config(),

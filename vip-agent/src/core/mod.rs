@@ -199,6 +199,7 @@ impl Core {
             vip_missing: !self.address_ready(),
             maintenance: orders.maintenance,
             stopped: orders.stopped,
+            daemon_gone: !self.continuous,
         });
         self.pbx.duties(now, goal, &mut self.notices, &mut duties);
         if goal == Goal::Run {

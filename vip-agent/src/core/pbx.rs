@@ -32,6 +32,8 @@ pub(super) struct Limits {
     pub(super) vip_missing: bool,
     pub(super) maintenance: bool,
     pub(super) stopped: bool,
+    /// The connection to the daemon has ended, and probably the file system with it.
+    pub(super) daemon_gone: bool,
 }
 
 /// The file system may have been dead for this long before the agent hears that the role has ended.
@@ -163,7 +165,7 @@ impl Pbx {
     }
 
     fn failed_unit(&self, now: BootMs) -> Option<(&str, String)> {
-        if self.goal != Goal::Run || self.limits.maintenance {
+        if self.goal != Goal::Run || self.limits.maintenance || self.limits.daemon_gone {
             return None;
         }
         self.critical()

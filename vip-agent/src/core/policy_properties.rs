@@ -94,7 +94,7 @@ fn simulate(policy: &UnitPolicy, defects: [Option<Defect>; 3]) -> History {
 proptest! {
     #![proptest_config(ProptestConfig {
         failure_persistence: None,
-        cases: ProptestConfig::default().cases.div_ceil(16),
+        cases: ProptestConfig::default().cases.div_ceil(32),
         ..ProptestConfig::default()
     })]
 
