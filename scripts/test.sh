@@ -132,7 +132,7 @@ grep --line-regexp --fixed-strings --invert-match --file "$work/exclusive" "$wor
 grep --line-regexp --fixed-strings --file "$work/exclusive" "$work/selected" | cluster_jobs_for >"$work/alone"
 
 step "unit and property tests, simulations, the fuzz corpus" scripts/run-tests.sh 1 "$work/unit"
-step "examples in the API documentation" cargo test --release --locked --workspace --doc --quiet
+step "examples in the API documentation" cargo test --release --locked --workspace --doc
 step "cluster tests, $cluster_jobs at a time" scripts/run-tests.sh "$cluster_jobs" "$work/shared"
 if [[ $scope == all ]] && step "fuzz targets: build" env BUILD=1 scripts/fuzz.sh; then
     echo "test: the fuzzers run at low priority during the next step; their results follow it"

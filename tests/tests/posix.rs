@@ -30,6 +30,8 @@ use rustix::mm::{MapFlags, MsyncFlags, ProtFlags, mmap, msync, munmap};
 
 type Case = (&'static str, fn(&Path));
 
+const LARGEST_DIRECTORY: &str = "a hundred thousand names";
+
 /// Each gets a folder of its own.
 const CASES: &[Case] = &[
     ("open flags", open_flags),
@@ -43,7 +45,7 @@ const CASES: &[Case] = &[
     ("links", links),
     ("unlinked but open", unlinked_but_open),
     ("a big directory", big_directory),
-    ("a hundred thousand names", hundred_thousand_names),
+    (LARGEST_DIRECTORY, hundred_thousand_names),
     ("what isn't there", not_there),
     ("copies of sparse files", sparse_copies),
     ("modes and owners", modes_and_owners),
@@ -67,10 +69,21 @@ const CASES: &[Case] = &[
 
 #[test]
 fn what_applications_do_works_and_is_the_same_on_the_next_node() {
+    run_and_fail_over(CASES);
+}
+
+/// Creating and listing the largest directory takes most of the other test's time, so the gate runs this one.
+#[test]
+fn the_same_without_the_largest_directory() {
+    let small = CASES.iter().filter(|(name, _)| *name != LARGEST_DIRECTORY);
+    run_and_fail_over(&small.copied().collect::<Vec<_>>());
+}
+
+fn run_and_fail_over(cases: &[Case]) {
     let lab = lab_for(LabOptions::default(), seconds(1800));
     let active = ready(&lab);
     let mut failed = Vec::new();
-    for (at, (name, case)) in CASES.iter().enumerate() {
+    for (at, (name, case)) in cases.iter().copied().enumerate() {
         let folder = active.mnt().join(format!("case-{at:02}"));
         let outcome = start(move || {
             catch_unwind(AssertUnwindSafe(|| {
@@ -80,7 +93,7 @@ fn what_applications_do_works_and_is_the_same_on_the_next_node() {
         });
         match outcome.within(LONG) {
             Some(Ok(())) => {}
-            Some(Err(_panic)) => failed.push(*name),
+            Some(Err(_panic)) => failed.push(name),
             None => panic!("{name} hangs"),
         }
     }
