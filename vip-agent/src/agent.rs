@@ -22,6 +22,7 @@ use crate::notify::Notify;
 use crate::question::Question;
 use crate::realtime;
 use crate::report::Reporter;
+use crate::software;
 use crate::units::Units;
 use crate::watchdog::Watchdog;
 
@@ -90,16 +91,19 @@ impl Agent {
         let now = clock::now();
         let (event_sender, events) = mpsc::unbounded_channel();
         let core = Core::new(Policy::from(config), now);
-        let reporter = Reporter::new(config);
+        let units = Units::new(config, units_runtime, event_sender.clone());
+        let (survey, inventory) = software::watch(config, units.runners());
+        units_runtime.spawn(survey);
+        let reporter = Reporter::new(config, inventory);
         let (reports, report_receiver) = watch::channel(reporter.report(&core, now));
         let netlink = config.vip.as_ref().map(Netlink::open).transpose()?;
-        tokio::spawn(follow(config.socket.clone(), report_receiver, event_sender.clone()));
+        tokio::spawn(follow(config.socket.clone(), report_receiver, event_sender));
         let stops: Duration = config.units.iter().map(|unit| unit.stop_timeout).sum();
         Ok(Self {
             core,
             netlink,
             question: None,
-            units: Units::new(config, units_runtime, event_sender),
+            units,
             reporter,
             reports,
             events,

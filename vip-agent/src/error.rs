@@ -63,6 +63,16 @@ pub enum Error {
     SystemdSlow { doing: String, after: Duration },
     #[error("systemd unit {unit} went to state {state} instead of active; see `systemctl status {unit}`")]
     SystemdNotActive { unit: String, state: String },
+    #[error("Docker: {doing}")]
+    Docker {
+        doing: &'static str,
+        #[source]
+        source: Box<bollard::errors::Error>,
+    },
+    #[error("Docker: {doing}: no answer within {after:?}")]
+    DockerSlow { doing: &'static str, after: Duration },
+    #[error("DOCKER_HOST is {host:?}, which is not a Unix socket; set the unit's docker_socket")]
+    DockerHost { host: String },
     #[error("{what}")]
     Unhealthy { what: String },
     #[error("{doing}")]

@@ -2,27 +2,32 @@
 
 use holdfast_config::{Config, Vip};
 use holdfast_proto::control::{AgentReport, Notice, UnitStatus};
+use tokio::sync::watch;
 
 use crate::clock::{BootMs, Now, UnixMs};
 use crate::core::Core;
+use crate::software::Inventory;
 
-/// The parts of a report that never change.
+/// The parts of a report that do not come from the core.
 pub(crate) struct Reporter {
     vip: String,
     pid: u64,
+    inventory: watch::Receiver<Inventory>,
 }
 
 impl Reporter {
-    pub(crate) fn new(config: &Config) -> Self {
+    pub(crate) fn new(config: &Config, inventory: watch::Receiver<Inventory>) -> Self {
         let text = |vip: &Vip| format!("{}/{}", vip.address, vip.prefix);
         Self {
             vip: config.vip.as_ref().map(text).unwrap_or_default(),
             pid: u64::from(std::process::id()),
+            inventory,
         }
     }
 
     pub(crate) fn report(&self, core: &Core, now: Now) -> AgentReport {
         let reasons = core.not_eligible_because(now);
+        let inventory = self.inventory.borrow().clone();
         AgentReport {
             vip_held: core.vip_held(),
             released_term: core.released_term(),
@@ -37,11 +42,11 @@ impl Reporter {
             vip: self.vip.clone(),
             interface: core.interface().unwrap_or_default().to_owned(),
             pid: self.pid,
-            notices: notices(core),
+            notices: [notices(core), inventory.notices].concat(),
             pbx_failed: core.pbx_failed(now),
             pbx_stable: core.pbx_stable(now.boot),
             restart_revision: core.restart_revision(),
-            software: Vec::new(),
+            software: inventory.software,
         }
     }
 }

@@ -1,8 +1,11 @@
 //! A command that answers by its exit code.
 
+use std::fs::File;
+use std::io::Seek;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
+use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
@@ -19,6 +22,25 @@ const PIPE_BYTES: usize = 65_536;
 /// Runs the command until it exits, or kills it with all its children when the time is over. A child that outlives the
 /// command is not waited for, even if it holds the command's output open.
 pub(crate) async fn run(words: &[String], environment: &Environment, within: Duration) -> Result<()> {
+    run_with(words, environment, within, None).await
+}
+
+/// Runs a command like `run`, and returns its standard output.
+pub(crate) async fn output_of(words: &[String], environment: &Environment, within: Duration) -> Result<String> {
+    let failed = |source| Error::Io {
+        doing: format!("reading the output of `{}`", words.join(" ")),
+        source,
+    };
+    // A file in memory never blocks the command, as a full pipe would.
+    let memory = memfd_create("output", MemfdFlags::CLOEXEC).map_err(|error| failed(error.into()))?;
+    let mut file = File::from(memory);
+    run_with(words, environment, within, Some(file.try_clone().map_err(failed)?)).await?;
+    file.rewind()
+        .and_then(|()| std::io::read_to_string(file))
+        .map_err(failed)
+}
+
+async fn run_with(words: &[String], environment: &Environment, within: Duration, stdout: Option<File>) -> Result<()> {
     let text = words.join(" ");
     let spawn_failed = |source| Error::Spawn {
         command: text.clone(),
@@ -27,7 +49,11 @@ pub(crate) async fn run(words: &[String], environment: &Environment, within: Dur
     let (reader, writer) = std::io::pipe().map_err(spawn_failed)?;
     let mut reader = pipe::Receiver::from_owned_fd(OwnedFd::from(reader)).map_err(spawn_failed)?;
     let mut command = environment.command(words)?;
-    command.stdout(writer.try_clone().map_err(spawn_failed)?).stderr(writer);
+    match stdout {
+        Some(file) => command.stdout(file),
+        None => command.stdout(writer.try_clone().map_err(spawn_failed)?),
+    };
+    command.stderr(writer);
     let mut child = command.spawn().map_err(spawn_failed)?;
     drop(command);
     let mut group = KillOnDrop(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));

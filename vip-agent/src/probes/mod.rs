@@ -2,13 +2,14 @@
 
 mod command;
 mod http;
+mod sip;
 mod tcp;
 
 use std::time::Duration;
 
 use holdfast_config::Health;
 
-pub(crate) use command::run;
+pub(crate) use command::{output_of, run};
 
 use crate::error::{Error, Result};
 use crate::units::Environment;
@@ -29,7 +30,7 @@ pub(crate) async fn probe_all(probes: &[Health], environment: &Environment, with
 async fn probe(health: &Health, environment: &Environment, within: Duration) -> Result<()> {
     match health {
         Health::Command(words) => run(words, environment, within).await,
-        Health::Sip(_) => unreachable!(),
+        Health::Sip(target) => limited(within, &sip::describe(target), sip::options(target)).await,
         Health::Tcp(address) => limited(within, &format!("connecting to {address}"), tcp::connect(*address)).await,
         Health::Http(url) => limited(within, &format!("GET {url}"), http::get(url)).await,
     }

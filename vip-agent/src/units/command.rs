@@ -51,7 +51,7 @@ impl Command {
 
     /// Returns when the command has ended, which may be never.
     pub(crate) async fn start(&self) -> Result<()> {
-        let ended = self.begin(&self.start).await;
+        let ended = run_in_cgroup(&self.start, &self.environment, &self.cgroup, &self.output).await;
         if !self.status.is_empty() {
             return ended;
         }
@@ -68,29 +68,7 @@ impl Command {
 
     /// As `start`.
     pub(crate) async fn revive(&self) -> Result<()> {
-        self.begin(&self.revive).await
-    }
-
-    async fn begin(&self, words: &[String]) -> Result<()> {
-        let mut command = self.environment.command(words)?;
-        self.output.attach(&mut command)?;
-        self.cgroup.attach(&mut command)?;
-        let spawned = command.spawn();
-        let mut child = spawned.map_err(|source| Error::Spawn {
-            command: words.join(" "),
-            source,
-        })?;
-        self.cgroup.begun(child.id());
-        let ended = child.wait().await;
-        let status = ended.map_err(|source| Error::Io {
-            doing: format!("waiting for `{}`", words.join(" ")),
-            source,
-        })?;
-        if status.success() {
-            Ok(())
-        } else {
-            Err(self.failed(words, status))
-        }
+        run_in_cgroup(&self.revive, &self.environment, &self.cgroup, &self.output).await
     }
 
     pub(crate) async fn stop(&self, within: Duration) -> Result<()> {
@@ -107,7 +85,7 @@ impl Command {
         })?;
         match tokio::time::timeout(within, child.wait()).await {
             Ok(Ok(status)) if status.success() => Ok(()),
-            Ok(Ok(status)) => Err(self.failed(&self.stop, status)),
+            Ok(Ok(status)) => Err(failed(&self.stop, status, &self.output)),
             Ok(Err(source)) => Err(Error::Io {
                 doing: format!("waiting for `{}`", self.stop.join(" ")),
                 source,
@@ -164,18 +142,42 @@ impl Command {
             Err(error) => Err(error),
         }
     }
+}
 
-    fn failed(&self, command: &[String], status: std::process::ExitStatus) -> Error {
-        let said = self
-            .output
-            .last_line()
-            .map(|line| format!("; it said: {line}"))
-            .unwrap_or_default();
-        Error::CommandFailed {
-            command: command.join(" "),
-            code: status.code(),
-            status: status.to_string(),
-            said,
-        }
+/// Runs a command in the unit's cgroup until it exits. The command is not killed if the caller is cancelled.
+pub(super) async fn run_in_cgroup(
+    words: &[String],
+    environment: &Environment,
+    cgroup: &Cgroup,
+    output: &Output,
+) -> Result<()> {
+    let mut command = environment.command(words)?;
+    output.attach(&mut command)?;
+    cgroup.attach(&mut command)?;
+    let spawned = command.spawn();
+    let mut child = spawned.map_err(|source| Error::Spawn {
+        command: words.join(" "),
+        source,
+    })?;
+    cgroup.begun(child.id());
+    let ended = child.wait().await;
+    let status = ended.map_err(|source| Error::Io {
+        doing: format!("waiting for `{}`", words.join(" ")),
+        source,
+    })?;
+    if status.success() {
+        Ok(())
+    } else {
+        Err(failed(words, status, output))
+    }
+}
+
+fn failed(command: &[String], status: std::process::ExitStatus, output: &Output) -> Error {
+    let said = output.last_line().map(|line| format!("; it said: {line}"));
+    Error::CommandFailed {
+        command: command.join(" "),
+        code: status.code(),
+        status: status.to_string(),
+        said: said.unwrap_or_default(),
     }
 }

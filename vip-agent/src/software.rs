@@ -1,0 +1,277 @@
+//! Finds out which software this node would start, so that the daemon can compare it between the nodes.
+//!
+//! The same round keeps each compose unit's view of its file current, and collects the problems that would make a start
+//! fail. It runs on the ordinary runtime and reads nothing from the mount for `compare`.
+
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use blake3::{Hash, Hasher};
+use holdfast_config::{Config, Unit};
+use holdfast_proto::control::{Notice, Software};
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+
+use crate::clock;
+use crate::units::{Compose, Problem, Runner};
+
+const EVERY: Duration = Duration::from_secs(5);
+/// A compose file is resolved at least once in this many rounds, because the files that it includes are not watched.
+const RESOLVE_EVERY_ROUNDS: u32 = 60;
+const MISSING: &str = "missing";
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Inventory {
+    pub software: Vec<Software>,
+    pub notices: Vec<Notice>,
+}
+
+/// Returns a task that takes the inventory every few seconds, and the receiver of its results.
+pub(crate) fn watch(
+    config: &Config,
+    runners: &[Arc<Runner>],
+) -> (impl Future<Output = ()> + use<>, watch::Receiver<Inventory>) {
+    let (sender, receiver) = watch::channel(Inventory::default());
+    let survey = |(unit, runner): (&Unit, &Arc<Runner>)| Survey {
+        unit: unit.name.clone(),
+        runner: runner.clone(),
+        mount: config.mount.path.clone(),
+        paths: unit.compare.iter().map(|path| (path.clone(), None)).collect(),
+        resolved: None,
+    };
+    let mut surveys: Vec<Survey> = config.units.iter().zip(runners).map(survey).collect();
+    let task = async move {
+        while !sender.is_closed() {
+            let rounds = futures::future::join_all(surveys.iter_mut().map(Survey::round)).await;
+            let (software, problems): (Vec<_>, Vec<_>) = rounds.into_iter().unzip();
+            sender.send_modify(|inventory| {
+                let notices = problems.into_iter().flatten().map(|it| notice(it, &inventory.notices));
+                inventory.notices = notices.collect();
+                inventory.software = software.concat();
+            });
+            tokio::time::sleep(EVERY).await;
+        }
+    };
+    (task, receiver)
+}
+
+fn notice(problem: Problem, earlier: &[Notice]) -> Notice {
+    let earlier = earlier.iter().find(|notice| notice.what == problem.what);
+    Notice {
+        since_unix_ms: earlier.map_or_else(|| clock::now().unix.0, |notice| notice.since_unix_ms),
+        what: problem.what,
+        advice: problem.advice,
+        serious: true,
+    }
+}
+
+/// What is remembered about one unit between rounds.
+struct Survey {
+    unit: String,
+    runner: Arc<Runner>,
+    mount: PathBuf,
+    paths: Vec<(PathBuf, Option<Digest>)>,
+    /// The stamps of the compose file and its `.env` when they were last resolved, and the rounds since then.
+    resolved: Option<([Option<Hash>; 2], u32)>,
+}
+
+impl Survey {
+    async fn round(&mut self) -> (Vec<Software>, Vec<Problem>) {
+        let (runner, mut software) = (self.runner.clone(), Vec::new());
+        if let Some(compose) = runner.compose() {
+            self.refresh(compose).await;
+            compose.patrol().await;
+            software.extend(compose.images().await.into_iter().map(|image| {
+                Software {
+                    key: format!("{}/image/{}", self.unit, image.service),
+                    name: format!("the image {} of service {}", image.name, image.service),
+                    digest: image
+                        .id
+                        .map_or_else(String::new, |id| id.unwrap_or_else(|| MISSING.to_owned())),
+                }
+            }));
+        }
+        for (index, (path, known)) in self.paths.iter_mut().enumerate() {
+            let (root, mount, earlier) = (path.clone(), self.mount.clone(), known.take());
+            let found = spawn_blocking(move || Digest::of(&root, &mount, earlier)).await;
+            software.push(Software {
+                key: format!("{}/path/{index}", self.unit),
+                name: path.display().to_string(),
+                digest: match found {
+                    Ok(Ok(Some(digest))) => known.insert(digest).contents.to_string(),
+                    Ok(Ok(None)) => MISSING.to_owned(),
+                    _ => String::new(),
+                },
+            });
+        }
+        (software, runner.problems())
+    }
+
+    /// Resolves the compose file if it may have changed. That runs a program, so it is not done in every round.
+    async fn refresh(&mut self, compose: &Compose) {
+        let file = compose.file().to_owned();
+        // A file on the mount can be read only where the unit runs.
+        if file.starts_with(&self.mount) && !compose.runs().await.unwrap_or(false) {
+            return;
+        }
+        let stamps = spawn_blocking(move || {
+            let stamp = |path: &Path| hash_tree(path, None, hash_metadata).ok();
+            [stamp(&file), stamp(&file.with_file_name(".env"))]
+        });
+        let Ok(stamps) = stamps.await else { return };
+        self.resolved = match self.resolved {
+            Some((known, rounds)) if known == stamps && rounds < RESOLVE_EVERY_ROUNDS => Some((known, rounds + 1)),
+            _ => compose.refresh().await.ok().map(|()| (stamps, 0)),
+        };
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Digest {
+    /// A hash of sizes and times. The contents are read again only when it changes.
+    stamp: Hash,
+    /// A hash of names, contents and link targets. It leaves out the root's own name, owners, modes and times.
+    contents: Hash,
+}
+
+impl Digest {
+    /// Returns `None` if the path does not exist.
+    fn of(root: &Path, mount: &Path, earlier: Option<Self>) -> io::Result<Option<Self>> {
+        if root.starts_with(mount) {
+            return Err(io::Error::other("only the active node can read the mount"));
+        }
+        if !root.try_exists()? {
+            return Ok(None);
+        }
+        let stamp = hash_tree(root, Some(mount), hash_metadata)?;
+        let contents = match earlier {
+            Some(earlier) if earlier.stamp == stamp => earlier.contents,
+            _ => hash_tree(root, Some(mount), hash_contents)?,
+        };
+        Ok(Some(Self { stamp, contents }))
+    }
+}
+
+type HashEntry = fn(&mut Hasher, &Path, &Metadata) -> io::Result<()>;
+
+/// Hashes a file or a directory tree in the order of the names. A symbolic link is followed only if it is the root.
+fn hash_tree(root: &Path, skipped: Option<&Path>, hash_entry: HashEntry) -> io::Result<Hash> {
+    let mut hasher = Hasher::new();
+    let mut pending = vec![root.to_owned()];
+    while let Some(path) = pending.pop() {
+        let metadata = if path == root {
+            path.metadata()
+        } else {
+            path.symlink_metadata()
+        }?;
+        let mut entry = Hasher::new();
+        hash_entry(&mut entry, &path, &metadata)?;
+        let name = path.strip_prefix(root).unwrap_or(&path).as_os_str();
+        hasher
+            .update(name.as_bytes())
+            .update(b"\0")
+            .update(entry.finalize().as_bytes());
+        if metadata.is_dir() {
+            let children = fs::read_dir(&path)?.map(|child| Ok(child?.path()));
+            let mut children = children.collect::<io::Result<Vec<_>>>()?;
+            children.retain(|child| Some(child.as_path()) != skipped);
+            children.sort();
+            pending.extend(children);
+        }
+    }
+    Ok(hasher.finalize())
+}
+
+fn hash_metadata(hasher: &mut Hasher, _: &Path, metadata: &Metadata) -> io::Result<()> {
+    hasher
+        .update(&metadata.ino().to_le_bytes())
+        .update(&metadata.size().to_le_bytes());
+    for time in [
+        metadata.mtime(),
+        metadata.mtime_nsec(),
+        metadata.ctime(),
+        metadata.ctime_nsec(),
+    ] {
+        hasher.update(&time.to_le_bytes());
+    }
+    Ok(())
+}
+
+fn hash_contents(hasher: &mut Hasher, path: &Path, metadata: &Metadata) -> io::Result<()> {
+    hasher.update(&(metadata.mode() & libc::S_IFMT).to_le_bytes());
+    if metadata.is_file() {
+        hasher.update_reader(File::open(path)?)?;
+    } else if metadata.is_symlink() {
+        hasher.update(fs::read_link(path)?.as_os_str().as_bytes());
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use tempfile::TempDir;
+
+    use super::*;
+
+    fn tree(files: &[(&str, &str)]) -> TempDir {
+        let root = tempfile::tempdir().unwrap();
+        for (name, text) in files {
+            let path = root.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        }
+        root
+    }
+
+    fn digest(root: &Path, earlier: Option<Digest>) -> Digest {
+        Digest::of(root, &root.join("mnt"), earlier).unwrap().unwrap()
+    }
+
+    #[test]
+    fn only_names_and_contents_count() {
+        let contents = |files| digest(tree(files).path(), None).contents;
+        let original = contents(&[("a", "1"), ("zones/b", "2")]);
+        assert_eq!(contents(&[("zones/b", "2"), ("a", "1"), ("mnt/c", "3")]), original);
+        assert_ne!(contents(&[("a", "1"), ("zones/b", "3")]), original);
+        assert_ne!(contents(&[("a", "1"), ("zones/c", "2")]), original);
+        assert_ne!(contents(&[("a", "1"), ("zones/b", "2"), ("c", "")]), original);
+    }
+
+    #[test]
+    fn contents_are_read_again_only_after_a_change() {
+        let root = tree(&[("a", "1")]);
+        let marked = Digest {
+            contents: blake3::hash(b"not read again"),
+            ..digest(root.path(), None)
+        };
+        assert_eq!(digest(root.path(), Some(marked)), marked);
+        fs::write(root.path().join("a"), "22").unwrap();
+        assert_eq!(digest(root.path(), Some(marked)), digest(root.path(), None));
+    }
+
+    #[test]
+    fn links_and_pipes_in_a_tree_are_not_opened() {
+        let root = tree(&[]);
+        symlink(".", root.path().join("loop")).unwrap();
+        rustix::fs::mkfifoat(rustix::fs::CWD, root.path().join("pipe"), rustix::fs::Mode::RUSR).unwrap();
+        let before = digest(root.path(), None).contents;
+        fs::remove_file(root.path().join("loop")).unwrap();
+        symlink("nowhere", root.path().join("loop")).unwrap();
+        assert_ne!(digest(root.path(), None).contents, before);
+    }
+
+    #[test]
+    fn an_absent_path_is_missing_and_one_on_the_mount_is_unknown() {
+        let root = tree(&[("mnt/a", "1")]);
+        let mount = root.path().join("mnt");
+        assert_eq!(Digest::of(&root.path().join("absent"), &mount, None).unwrap(), None);
+        assert!(Digest::of(&mount.join("a"), &mount, None).is_err());
+    }
+}

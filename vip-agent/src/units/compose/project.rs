@@ -1,0 +1,209 @@
+//! What the agent needs to know from a compose file, read from the output of `docker compose config`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use yaml_rust2::{Yaml, YamlLoader};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Project {
+    pub name: String,
+    pub services: BTreeMap<String, Service>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Service {
+    pub image: Option<String>,
+    pub critical: bool,
+    /// The service has completed when it exits with 0. Any other service is dead when it exits.
+    pub one_shot: bool,
+    /// The service has hooks, secrets or configs, which Compose applies when it starts a container.
+    pub started_by_compose: bool,
+    /// Every name is a service of the project.
+    pub depends_on: BTreeMap<String, Dependency>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Dependency {
+    pub condition: Condition,
+    /// If false, the dependent service starts even though the condition has failed.
+    pub required: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Condition {
+    Started,
+    Healthy,
+    Completed,
+}
+
+impl Project {
+    /// Compose 1 does not print the project's name, so `default_name` is used for its output.
+    pub(super) fn parse(text: &str, default_name: &str, non_critical: &[String]) -> Result<Self, String> {
+        let documents = YamlLoader::load_from_str(text).map_err(|error| error.to_string())?;
+        let root = documents.first().unwrap_or(&Yaml::Null);
+        let name = root["name"].as_str();
+        let is_enabled = |service: &Yaml| {
+            // Later versions of Compose leave out the services of inactive profiles themselves.
+            let is_inactive = name.is_none() && !service["profiles"].is_badvalue();
+            let replicas = service["scale"].as_i64().or(service["deploy"]["replicas"].as_i64());
+            !is_inactive && replicas != Some(0)
+        };
+        let enabled: BTreeMap<String, &Yaml> = entries(&root["services"])
+            .filter(|(_, yaml)| is_enabled(yaml))
+            .collect();
+        if enabled.is_empty() {
+            return Err("it has no services".to_owned());
+        }
+        let awaited: BTreeSet<String> = enabled
+            .values()
+            .flat_map(|yaml| dependencies(yaml))
+            .filter_map(|(name, dependency)| (dependency.condition == Condition::Completed).then_some(name))
+            .collect();
+        let always_restarts = |yaml: &Yaml| matches!(yaml["restart"].as_str(), Some("always" | "unless-stopped"));
+        let has_policies = enabled.values().any(|yaml| always_restarts(yaml));
+        let service = |(name, yaml): (&String, &&Yaml)| {
+            let on_failure = yaml["restart"].as_str().is_some_and(|it| it.starts_with("on-failure"));
+            let mut depends_on = dependencies(yaml);
+            depends_on.retain(|name, _| enabled.contains_key(name));
+            let service = Service {
+                image: yaml["image"].as_str().map(str::to_owned),
+                critical: !non_critical.contains(name),
+                one_shot: awaited.contains(name) || on_failure || (has_policies && !always_restarts(yaml)),
+                started_by_compose: ["post_start", "secrets", "configs"]
+                    .into_iter()
+                    .any(|key| !yaml[key].is_badvalue()),
+                depends_on,
+            };
+            (name.clone(), service)
+        };
+        Ok(Self {
+            name: name.unwrap_or(default_name).to_owned(),
+            services: enabled.iter().map(service).collect(),
+        })
+    }
+
+    /// Returns these services and all that depend on them, directly or not.
+    pub(super) fn with_dependents(&self, mut names: BTreeSet<String>) -> BTreeSet<String> {
+        while let Some((name, _)) = self.services.iter().find(|(name, service)| {
+            !names.contains(*name) && service.depends_on.keys().any(|other| names.contains(other))
+        }) {
+            names.insert(name.clone());
+        }
+        names
+    }
+
+    /// The dependencies that a service waits for. A critical service never waits for a non-critical one.
+    pub(super) fn awaited_by<'a>(&'a self, name: &str) -> impl Iterator<Item = (&'a String, &'a Dependency)> + use<'a> {
+        let service = &self.services[name];
+        let is_awaited = move |(other, _): &(&String, _)| !service.critical || self.services[*other].critical;
+        service.depends_on.iter().filter(is_awaited)
+    }
+
+    /// The length of the longest chain of dependencies below a service. Compose refuses a file that has a cycle.
+    pub(super) fn level(&self, name: &str) -> usize {
+        let below = self.services[name].depends_on.keys();
+        below.map(|other| self.level(other) + 1).max().unwrap_or(0)
+    }
+}
+
+/// The name that Compose gives a project by default: that of the file's directory, reduced to the allowed characters.
+pub(super) fn directory_name(file: &Path) -> String {
+    let directory = file.parent().and_then(Path::file_name).unwrap_or_default();
+    let mut name = directory.to_string_lossy().to_lowercase();
+    name.retain(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
+    name
+}
+
+fn entries(map: &Yaml) -> impl Iterator<Item = (String, &Yaml)> {
+    let pairs = map.as_hash().into_iter().flatten();
+    pairs.filter_map(|(key, value)| Some((key.as_str()?.to_owned(), value)))
+}
+
+/// Reads both forms of `depends_on`: a list of names, or a map with conditions.
+fn dependencies(service: &Yaml) -> BTreeMap<String, Dependency> {
+    let listed = service["depends_on"].as_vec().into_iter().flatten();
+    let listed = listed.filter_map(|name| Some((name.as_str()?.to_owned(), &Yaml::Null)));
+    let dependency = |yaml: &Yaml| Dependency {
+        condition: match yaml["condition"].as_str() {
+            Some("service_healthy") => Condition::Healthy,
+            Some("service_completed_successfully") => Condition::Completed,
+            _ => Condition::Started,
+        },
+        required: yaml["required"].as_bool().unwrap_or(true),
+    };
+    let all = listed.chain(entries(&service["depends_on"]));
+    all.map(|(name, yaml)| (name, dependency(yaml))).collect()
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// Three levels of services, of which `board` is not critical.
+    pub(in super::super) fn pbx() -> Project {
+        let text = "
+name: pbx
+services:
+  database: {image: db, restart: unless-stopped}
+  schema: {image: pbx, depends_on: {database: {condition: service_healthy}}}
+  calls: {image: pbx, restart: always, depends_on: {database: {condition: service_healthy}}}
+  board: {image: pbx, restart: always, depends_on: [calls]}
+  queue: {image: pbx, restart: always, depends_on: [calls, board]}
+";
+        Project::parse(text, "other", &["board".to_owned()]).unwrap()
+    }
+
+    fn one_shots(text: &str) -> Vec<String> {
+        let services = Project::parse(text, "pbx", &[]).unwrap().services.into_iter();
+        services.filter(|(_, it)| it.one_shot).map(|(name, _)| name).collect()
+    }
+
+    #[test]
+    fn a_missing_restart_policy_marks_a_one_shot_service_only_if_others_have_one() {
+        assert_eq!(one_shots("services: {a: {restart: always}, b: {image: b}}"), ["b"]);
+        assert!(one_shots("services: {a: {restart: 'no'}, b: {image: b}}").is_empty());
+        assert_eq!(
+            one_shots("services: {a: {restart: 'on-failure:3'}, b: {image: b}}"),
+            ["a"]
+        );
+        let awaited = "services: {a: {image: a}, b: {depends_on: {a: {condition: service_completed_successfully}}}}";
+        assert_eq!(one_shots(awaited), ["a"]);
+    }
+
+    #[test]
+    fn dependents_are_found_through_every_level() {
+        let dependents = |name: &str| Vec::from_iter(pbx().with_dependents([name.to_owned()].into()));
+        assert_eq!(
+            dependents("database"),
+            ["board", "calls", "database", "queue", "schema"]
+        );
+        assert_eq!(dependents("calls"), ["board", "calls", "queue"]);
+        assert_eq!(dependents("queue"), ["queue"]);
+        assert_eq!(["database", "calls", "queue"].map(|name| pbx().level(name)), [0, 1, 3]);
+    }
+
+    #[test]
+    fn a_critical_service_does_not_wait_for_a_non_critical_one() {
+        let project = pbx();
+        let awaited = |name| Vec::from_iter(project.awaited_by(name).map(|(other, _)| other.clone()));
+        assert_eq!(awaited("queue"), ["calls"]);
+        assert_eq!(awaited("board"), ["calls"]);
+    }
+
+    #[test]
+    fn services_that_compose_would_not_start_are_left_out() {
+        let text = "services: {a: {depends_on: [b]}, b: {scale: 0}, c: {profiles: [debug]}}";
+        let project = Project::parse(text, &directory_name(Path::new("/opt/My PBX-2/a.yml")), &[]).unwrap();
+        assert_eq!(project.name, "mypbx-2");
+        assert_eq!(Vec::from_iter(project.services.keys()), ["a"]);
+        assert!(project.services["a"].depends_on.is_empty());
+    }
+
+    #[test]
+    fn output_without_services_is_refused() {
+        for text in ["", "services: {}", "services: [", "a line of text"] {
+            assert!(Project::parse(text, "pbx", &[]).is_err(), "{text}");
+        }
+    }
+}

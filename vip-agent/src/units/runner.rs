@@ -1,0 +1,349 @@
+//! Runs one verb on one unit, whatever its kind, and combines the unit's own state with its probes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_config::{Health, Unit, UnitControl};
+use tracing::{info, warn};
+
+use super::command::Command;
+use super::compose::Compose;
+use super::ocf::Ocf;
+use super::systemd::Systemd;
+use super::{Environment, Places, Problem};
+use crate::core::{Outcome, Seen, Verb};
+use crate::error::{Error, Result};
+use crate::probes;
+
+/// The time that a `status` command gets.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+
+enum Control {
+    Command(Command),
+    Systemd(Systemd),
+    Compose(Arc<Compose>),
+    Ocf(Ocf),
+}
+
+pub(crate) struct Runner {
+    name: String,
+    control: Control,
+    environment: Environment,
+    probes: Vec<Health>,
+    health_timeout: Duration,
+    stop_timeout: Duration,
+}
+
+impl Runner {
+    pub(super) fn new(unit: &Unit, environment: &Environment, places: &Places) -> Self {
+        let environment = environment.clone().with("HOLDFAST_UNIT", &unit.name);
+        let control = match &unit.control {
+            UnitControl::Systemd { unit } => Control::Systemd(Systemd::new(unit)),
+            UnitControl::Command {
+                start,
+                stop,
+                status,
+                kill,
+                revive,
+            } => {
+                let commands = [start, stop, status, kill, revive];
+                Control::Command(Command::new(&unit.name, commands, environment.clone(), places))
+            }
+            UnitControl::Compose(compose) => {
+                Control::Compose(Arc::new(Compose::new(unit, compose, environment.clone())))
+            }
+            UnitControl::Ocf(ocf) => Control::Ocf(Ocf::new(unit, ocf, environment.clone(), places)),
+        };
+        Self {
+            name: unit.name.clone(),
+            control,
+            environment,
+            probes: unit.probes().cloned().collect(),
+            health_timeout: unit.health_timeout,
+            stop_timeout: unit.stop_timeout,
+        }
+    }
+
+    pub(crate) fn compose(&self) -> Option<&Arc<Compose>> {
+        match &self.control {
+            Control::Compose(compose) => Some(compose),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        match &self.control {
+            Control::Compose(compose) => compose.problems(),
+            Control::Ocf(ocf) => ocf.problems(),
+            Control::Command(_) | Control::Systemd(_) => Vec::new(),
+        }
+    }
+
+    pub(super) async fn perform(&self, verb: Verb) -> Outcome {
+        match verb {
+            Verb::Start => self.start().await,
+            Verb::Revive | Verb::RestartBroken | Verb::RestartService(_) => self.restart_part(verb).await,
+            Verb::Stop => Outcome::Stopped(self.logged("stopping", self.stop().await)),
+            Verb::Kill => Outcome::Killed(self.logged("killing", self.kill().await)),
+            Verb::Abort => Outcome::Stopped(self.logged("killing", self.abort().await)),
+            Verb::Look => Outcome::Seen(self.look().await),
+            Verb::Check => self.check().await,
+        }
+    }
+
+    async fn start(&self) -> Outcome {
+        info!(unit = self.name, "starting");
+        let done = match &self.control {
+            Control::Command(command) => command.start().await,
+            Control::Systemd(systemd) => systemd.start().await,
+            Control::Compose(compose) => compose.start().await,
+            Control::Ocf(ocf) => ocf.start().await,
+        };
+        self.started("starting", done)
+    }
+
+    async fn restart_part(&self, verb: Verb) -> Outcome {
+        let done = match (&self.control, verb) {
+            (Control::Command(command), Verb::Revive) => {
+                info!(unit = self.name, "running its `revive` command");
+                command.revive().await
+            }
+            (Control::Compose(compose), Verb::RestartBroken) => compose.restart_broken().await,
+            (Control::Compose(compose), Verb::RestartService(id)) => compose.restart_service(id).await,
+            _ => Err(Error::Unhealthy {
+                what: "this kind of unit can only be restarted as a whole".to_owned(),
+            }),
+        };
+        self.started("restarting a part", done)
+    }
+
+    async fn stop(&self) -> Result<()> {
+        info!(unit = self.name, "stopping");
+        match &self.control {
+            Control::Command(command) => command.stop(self.stop_timeout).await,
+            Control::Systemd(systemd) => systemd.stop().await,
+            Control::Compose(compose) => compose.stop(self.stop_timeout).await,
+            Control::Ocf(ocf) => ocf.stop(self.stop_timeout).await,
+        }
+    }
+
+    async fn kill(&self) -> Result<()> {
+        warn!(unit = self.name, "killing");
+        match &self.control {
+            Control::Command(command) => command.kill().await,
+            Control::Systemd(systemd) => systemd.kill().await,
+            Control::Compose(compose) => compose.kill().await,
+            Control::Ocf(ocf) => ocf.kill().await,
+        }
+    }
+
+    /// The stop action removes what a dead unit leaves behind, and ends what the kill could not reach.
+    async fn abort(&self) -> Result<()> {
+        let killed = self.kill().await;
+        let stopped = self.stop().await;
+        match self.runs().await {
+            Ok(false) => Ok(()),
+            _ => killed.and(stopped),
+        }
+    }
+
+    async fn runs(&self) -> Result<bool> {
+        match &self.control {
+            Control::Command(command) => command.runs(STATUS_TIMEOUT).await,
+            Control::Systemd(systemd) => systemd.runs().await,
+            Control::Compose(compose) => compose.runs().await,
+            Control::Ocf(ocf) => ocf.runs().await,
+        }
+    }
+
+    async fn look(&self) -> Seen {
+        match self.runs().await {
+            Ok(true) => Seen::Running,
+            Ok(false) => Seen::NotRunning,
+            Err(error) => Seen::Unclear(error.sentence()),
+        }
+    }
+
+    /// A unit is healthy when it runs and its probes pass. The probes alone are not enough, because another process may
+    /// be answering them.
+    async fn check(&self) -> Outcome {
+        let seen = match &self.control {
+            Control::Command(command) => self.check_process(command.up(STATUS_TIMEOUT).await).await,
+            Control::Systemd(systemd) => self.check_process(systemd.up().await).await,
+            Control::Ocf(ocf) => self.confirm(ocf.check().await).await,
+            Control::Compose(compose) => match compose.check().await {
+                Ok((seen, services)) => {
+                    let seen = self.confirm(seen).await;
+                    return Outcome::Services { seen, services };
+                }
+                // Containers can outlive a restart of Docker. Nothing is said about the services, so that the core keeps
+                // their restart counts.
+                Err(error) => match self.probe().await {
+                    Some(Ok(())) => Seen::Healthy,
+                    _ => Seen::Unclear(error.sentence()),
+                },
+            },
+        };
+        Outcome::Seen(seen)
+    }
+
+    /// Runs the probes of a unit that looks healthy.
+    async fn confirm(&self, seen: Seen) -> Seen {
+        if seen == Seen::Healthy
+            && let Some(Err(error)) = self.probe().await
+        {
+            return Seen::Unhealthy(error.sentence());
+        }
+        seen
+    }
+
+    /// Returns `None` if the unit has no probes.
+    async fn probe(&self) -> Option<Result<()>> {
+        match self.probes.as_slice() {
+            [] => None,
+            all => Some(probes::probe_all(all, &self.environment, self.health_timeout).await),
+        }
+    }
+
+    /// Judges a command or systemd unit. `up` is `Error::Unhealthy` if the unit is down, and any other error if that
+    /// cannot be determined.
+    async fn check_process(&self, up: Result<()>) -> Seen {
+        let is_down = matches!(up, Err(Error::Unhealthy { .. }));
+        let failure = match (up, self.probe().await) {
+            (Ok(()), None | Some(Ok(()))) => return Seen::Healthy,
+            // systemd or Docker may give no answer for a minute while the unit serves.
+            (Err(_), Some(Ok(()))) if !is_down => return Seen::Healthy,
+            (Err(error), None) if !is_down => return Seen::Unclear(error.sentence()),
+            (Err(_), Some(Err(error))) if !is_down && error.says_nothing() => return Seen::Unclear(error.sentence()),
+            // A `status` command may fail for reasons of its own. While the probes pass, it counts as one failed check.
+            (Err(error), Some(Ok(()))) if matches!(self.control, Control::Command(_)) => {
+                return Seen::Unhealthy(error.sentence());
+            }
+            (_, Some(Err(error))) | (Err(error), _) => error,
+        };
+        if is_down && self.look().await == Seen::NotRunning {
+            return Seen::NotRunning;
+        }
+        Seen::Unhealthy(failure.sentence())
+    }
+
+    fn started(&self, doing: &str, done: Result<()>) -> Outcome {
+        self.logged(doing, done)
+            .map_or_else(Outcome::StartFailed, |()| Outcome::Started)
+    }
+
+    fn logged(&self, doing: &str, done: Result<()>) -> std::result::Result<(), String> {
+        done.map_err(|error| {
+            let why = error.sentence();
+            warn!(unit = self.name, "{doing}: {why}");
+            why
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const YES: &str = "/bin/true";
+    const NO: &str = "/bin/false";
+
+    impl Runner {
+        async fn seen(&self) -> Seen {
+            match self.check().await {
+                Outcome::Seen(seen) => seen,
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+
+    fn runner(status: &[&str], health: Option<&str>) -> Runner {
+        runner_with(status, &[YES], health)
+    }
+
+    fn runner_with(status: &[&str], kill: &[&str], health: Option<&str>) -> Runner {
+        let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
+        let control = UnitControl::Command {
+            start: words(&[YES]),
+            stop: Vec::new(),
+            status: words(status),
+            kill: words(kill),
+            revive: Vec::new(),
+        };
+        let unit = Unit {
+            health: health.map(|program| Health::Command(words(&[program]))),
+            ..Unit::new("pbx", control)
+        };
+        let folder = tempfile::tempdir().unwrap();
+        let environment = Environment::default().with("HOLDFAST_MOUNT", "/srv/pbx");
+        Runner::new(
+            &unit,
+            &environment,
+            &Places::beside(&folder.path().join("holdfast.sock")),
+        )
+    }
+
+    #[tokio::test]
+    async fn a_status_that_needs_the_mount_leaves_the_answer_to_the_cgroup() {
+        let unsure = ["/bin/sh", "-c", "exit 4"];
+        assert_eq!(runner_with(&unsure, &[], None).look().await, Seen::NotRunning);
+        let on_mount = ["/bin/sh", "-c", "exit 4", "-D", "/srv/pbx/postgresql"];
+        assert_eq!(runner_with(&on_mount, &[YES], None).look().await, Seen::NotRunning);
+        assert!(matches!(
+            runner_with(&unsure, &[YES], None).look().await,
+            Seen::Unclear(_)
+        ));
+    }
+
+    #[tokio::test]
+    async fn a_start_that_leaves_no_process_has_failed_if_there_is_no_status() {
+        assert!(matches!(runner(&[], None).start().await, Outcome::StartFailed(_)));
+        assert_eq!(runner(&[YES], None).start().await, Outcome::Started);
+    }
+
+    #[tokio::test]
+    async fn a_probe_that_passes_does_not_make_a_stopped_unit_well() {
+        let odd = runner(&[NO], Some(YES));
+        assert!(matches!(odd.seen().await, Seen::Unhealthy(_)));
+        assert_eq!(odd.look().await, Seen::NotRunning);
+        assert_eq!(runner(&[YES], Some(YES)).seen().await, Seen::Healthy);
+        assert_eq!(runner(&[NO], None).seen().await, Seen::NotRunning);
+        assert_eq!(runner(&[NO], Some(NO)).seen().await, Seen::NotRunning);
+    }
+
+    #[tokio::test]
+    async fn a_control_that_can_not_tell_says_nothing_about_the_unit() {
+        let folder = tempfile::tempdir().unwrap();
+        let script = folder.path().join("status");
+        std::fs::write(&script, "#!/bin/sh\nexit 4\n").unwrap();
+        std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+        let status = [script.to_str().unwrap()];
+        assert!(matches!(runner(&status, None).seen().await, Seen::Unclear(_)));
+        assert!(matches!(runner(&status, None).look().await, Seen::Unclear(_)));
+        assert_eq!(runner(&status, Some(YES)).seen().await, Seen::Healthy);
+        assert!(matches!(runner(&status, Some(NO)).seen().await, Seen::Unhealthy(_)));
+    }
+
+    #[tokio::test]
+    async fn a_probe_and_a_control_that_can_not_tell_say_nothing_about_the_unit() {
+        let folder = tempfile::tempdir().unwrap();
+        let script = folder.path().join("unsure");
+        std::fs::write(&script, "#!/bin/sh\nexit 4\n").unwrap();
+        std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+        let unsure = script.to_str().unwrap();
+        assert!(matches!(runner(&[unsure], Some(unsure)).seen().await, Seen::Unclear(_)));
+        assert!(matches!(runner(&[YES], Some(unsure)).seen().await, Seen::Unhealthy(_)));
+        assert_eq!(runner(&[NO], Some(unsure)).seen().await, Seen::NotRunning);
+    }
+
+    #[tokio::test]
+    async fn a_running_unit_whose_probe_fails_is_unwell() {
+        assert!(matches!(runner(&[YES], Some(NO)).seen().await, Seen::Unhealthy(_)));
+    }
+
+    #[tokio::test]
+    async fn only_the_probe_knows_where_the_control_can_not_tell() {
+        assert!(matches!(runner(&[], Some(YES)).seen().await, Seen::Unhealthy(_)));
+        assert_eq!(runner(&["/no/such/program"], Some(YES)).seen().await, Seen::Healthy);
+    }
+}
