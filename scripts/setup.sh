@@ -18,6 +18,8 @@ packages=(
     attr acl e2fsprogs xfsprogs mount rsync fio python3 python3-lmdb logrotate nats-server
     # three booted machines, for the tests of systemd's units
     debootstrap systemd-container
+    # what Docker and the OCF resource agents need; the tests unpack those two without installing them
+    libdevmapper1.02.1 libseccomp2 gawk
 )
 oldest_rust=1.88
 

@@ -1,0 +1,31 @@
+//! Packages of the distribution that are unpacked instead of installed, so that they start no service and replace none.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use holdfast_tests::process::run_ok;
+
+use super::seconds;
+
+const CACHE: &str = "/var/cache/holdfast";
+
+/// Returns a directory that holds the files of these packages. It is kept for later runs.
+pub(crate) fn unpack(packages: &[&str]) -> PathBuf {
+    let root = Path::new(CACHE).join(format!("unpacked-{}", packages.join("+")));
+    if root.exists() {
+        return root;
+    }
+    fs::create_dir_all(CACHE).unwrap();
+    let work = tempfile::tempdir_in(CACHE).unwrap();
+    let script = r#"set -e
+        apt-get download "$@" || { apt-get update && apt-get download "$@"; }
+        for package in *.deb; do dpkg --extract "$package" root; done"#;
+    let mut command = Command::new("sh");
+    command.args(["-c", script, "sh"]).args(packages).current_dir(&work);
+    run_ok(&mut command, seconds(600)).unwrap_or_else(|error| panic!("unpacking {packages:?}: {error:#}"));
+    // Another test may have been faster.
+    let renamed = fs::rename(work.path().join("root"), &root);
+    assert!(root.exists(), "{renamed:?}");
+    root
+}

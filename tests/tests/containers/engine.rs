@@ -1,0 +1,147 @@
+//! A Docker engine of its own for one node of a lab. It shares nothing with an engine that the machine may have.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use holdfast_tests::clock::wait_for;
+use holdfast_tests::lab::Node;
+use holdfast_tests::process::{run_ok, wait_child};
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::common::{PATIENCE, packages, seconds};
+
+/// The directory in which Docker's packages are unpacked.
+fn root() -> PathBuf {
+    packages::unpack(&["docker.io", "containerd", "runc", "busybox-static"])
+}
+
+/// A `PATH` on which Docker's programs come first.
+pub(super) fn path() -> String {
+    let (root, rest) = (root(), std::env::var("PATH").unwrap());
+    format!("{0}/usr/bin:{0}/usr/sbin:{rest}", root.display())
+}
+
+/// Writes the archive of an image that holds BusyBox and the stand-in for a service.
+pub(super) fn write_image(archive: &Path) {
+    let tree = tempfile::tempdir().unwrap();
+    let bin = tree.path().join("bin");
+    fs::create_dir(&bin).unwrap();
+    let mut candidates = ["bin/busybox", "usr/bin/busybox"]
+        .into_iter()
+        .map(|path| root().join(path));
+    fs::copy(candidates.find(|path| path.exists()).unwrap(), bin.join("busybox")).unwrap();
+    for program in ["sh", "cat", "rm", "sleep"] {
+        std::os::unix::fs::symlink("busybox", bin.join(program)).unwrap();
+    }
+    fs::write(tree.path().join("service.sh"), include_str!("service.sh")).unwrap();
+    let mut tar = Command::new("tar");
+    run_ok(
+        tar.arg("-cf").arg(archive).arg("-C").arg(tree.path()).arg("."),
+        PATIENCE,
+    )
+    .unwrap();
+}
+
+pub(super) struct Engine {
+    node: Node,
+    /// Names the cgroups of its containers.
+    cgroup: String,
+    dockerd: Child,
+    containerd: Child,
+}
+
+impl Engine {
+    pub(super) fn start(node: &Node) -> Self {
+        let directory = node.dir().join("docker");
+        fs::create_dir(&directory).unwrap();
+        let (dir, cgroup) = (directory.display(), node.netns().name().to_owned());
+        let spawn = |program: &str, config: &str, arguments: String| {
+            fs::write(directory.join(format!("{program}.conf")), config).unwrap();
+            let log = File::create(node.files().log(program)).unwrap();
+            let mut command = node.command(program).unwrap();
+            command.env("PATH", path()).args(arguments.split_whitespace());
+            command
+                .stdin(Stdio::null())
+                .stderr(log.try_clone().unwrap())
+                .stdout(log);
+            command.spawn().unwrap()
+        };
+        let containerd = spawn(
+            "containerd",
+            "version = 2\ndisabled_plugins = ['io.containerd.grpc.v1.cri', 'io.containerd.internal.v1.opt']",
+            format!("--config {dir}/containerd.conf --root {dir}/root --state {dir}/state --address {dir}/c.sock"),
+        );
+        let dockerd = spawn(
+            "dockerd",
+            "{}",
+            format!(
+                "--config-file {dir}/dockerd.conf --containerd {dir}/c.sock --host unix://{dir}/docker.sock \
+                 --data-root {dir}/data --exec-root {dir}/exec --pidfile {dir}/pid --storage-driver vfs \
+                 --iptables=false --ip-forward=false --ip-masq=false --bridge none \
+                 --exec-opt native.cgroupdriver=cgroupfs --cgroup-parent {cgroup}"
+            ),
+        );
+        Self {
+            node: node.clone(),
+            cgroup,
+            dockerd,
+            containerd,
+        }
+    }
+
+    pub(super) fn wait_ready(&self) {
+        let ready = wait_for("Docker to answer", PATIENCE, || self.try_docker("version").map(Some));
+        ready.unwrap_or_else(|error| panic!("{error:#}\n{}", crate::common::log(&self.node, "dockerd")));
+    }
+
+    /// Runs `docker` with these arguments, and returns its output.
+    pub(super) fn docker(&self, arguments: &str) -> String {
+        self.try_docker(arguments).unwrap_or_else(|error| panic!("{error:#}"))
+    }
+
+    fn try_docker(&self, arguments: &str) -> anyhow::Result<String> {
+        let host = format!("unix://{}/docker/docker.sock", self.node.dir().display());
+        let mut command = self.node.command(root().join("usr/bin/docker"))?;
+        command.args(["--host", &host]).args(arguments.split_whitespace());
+        Ok(run_ok(&mut command, PATIENCE)?.trim().to_owned())
+    }
+
+    /// The names of the running containers, sorted.
+    pub(super) fn running(&self) -> Vec<String> {
+        let mut names = Vec::from_iter(self.docker("ps --format {{.Names}}").lines().map(str::to_owned));
+        names.sort();
+        names
+    }
+
+    pub(super) fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.dockerd), signal).unwrap();
+    }
+}
+
+/// The lab kills whatever survives this, but it would leave the containers' cgroups behind.
+impl Drop for Engine {
+    fn drop(&mut self) {
+        let _ = self.node.kill_daemon("vip-agent");
+        let _ = kill_process(Pid::from_child(&self.dockerd), Signal::CONT);
+        if let Ok(ids) = self.try_docker("ps --all --quiet") {
+            let _ = self.try_docker(&format!("rm --force {ids}"));
+        }
+        for daemon in [&mut self.dockerd, &mut self.containerd] {
+            let _ = kill_process(Pid::from_child(daemon), Signal::TERM);
+            if wait_child(daemon, seconds(20)).unwrap_or(false) {
+                let _ = daemon.wait();
+            }
+        }
+        let mut find = Command::new("find");
+        find.args([
+            "/sys/fs/cgroup",
+            "-type",
+            "d",
+            "-path",
+            &format!("*/{}*", self.cgroup),
+            "-delete",
+        ]);
+        let _ = run_ok(&mut find, PATIENCE);
+    }
+}
