@@ -3,6 +3,7 @@
 mod engine;
 
 use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use holdfast_tests::clock::{now, wait_for};
@@ -152,7 +153,8 @@ fn only_a_critical_container_causes_a_failover() {
     let path = std::env::var_os("PATH").unwrap();
     let mut candidates = std::env::split_paths(&path).map(|directory| directory.join("docker-compose"));
     let Some(compose) = candidates.find(|program| program.is_file()) else {
-        println!("skipped: docker-compose is not installed (conda-forge has it)");
+        // The test harness would hide what `println!` prints.
+        writeln!(std::io::stdout(), "\nskipped: docker-compose is not installed (conda-forge has it)").unwrap();
         return;
     };
     let cluster = Cluster::up(&compose);

@@ -94,7 +94,9 @@ impl Compose {
             let mut containers = self.containers().await?;
             self.examine(&mut containers).await;
             let mut names = project.with_dependents(container::broken(&project, &containers));
-            if container::critical(&project).all(|name| names.contains(name)) {
+            let runs = |name: &String| container::of_service(&containers, name).any(|it| it.state.runs());
+            // If no critical service would keep running, a full start is better, because it also kills orphans.
+            if !container::critical(&project).any(|name| runs(name) && !names.contains(name)) {
                 return self.start_all().await;
             }
             // The services that an earlier launch has yet to start are taken over by this one.
