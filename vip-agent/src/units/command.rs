@@ -119,6 +119,11 @@ impl Command {
         }
     }
 
+    /// Whether the unit has no `status` command and no process left.
+    pub(crate) fn has_exited(&self) -> bool {
+        self.status.is_empty() && !self.cgroup.populated()
+    }
+
     /// Whether it says that it is up.
     pub(crate) async fn up(&self, within: Duration) -> Result<()> {
         let up = if self.status.is_empty() {

@@ -168,6 +168,8 @@ impl Runner {
     /// be answering them.
     async fn check(&self) -> Outcome {
         let seen = match &self.control {
+            // No probe can outweigh an empty cgroup, so none is waited for.
+            Control::Command(command) if command.has_exited() => Seen::NotRunning,
             Control::Command(command) => self.check_process(command.up(STATUS_TIMEOUT).await).await,
             Control::Systemd(systemd) => self.check_process(systemd.up().await).await,
             Control::Ocf(ocf) => self.confirm(ocf.check().await).await,
@@ -342,8 +344,12 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_foreground_process_that_is_gone_is_dead_whatever_its_probe_says() {
+        assert_eq!(runner(&[], Some(YES)).seen().await, Seen::NotRunning);
+    }
+
+    #[tokio::test]
     async fn only_the_probe_knows_where_the_control_can_not_tell() {
-        assert!(matches!(runner(&[], Some(YES)).seen().await, Seen::Unhealthy(_)));
         assert_eq!(runner(&["/no/such/program"], Some(YES)).seen().await, Seen::Healthy);
     }
 }
