@@ -460,7 +460,7 @@ fn the_watchdog_is_fed_until_a_pbx_outlives_its_role_and_can_not_be_killed() {
         sleep(5500).await;
         watchdog.written();
         sleep(2500).await;
-        assert_eq!(watchdog.written(), [], "fed although the PBX of a lost role runs");
+        assert_eq!(watchdog.written(), b"", "fed although the PBX of a lost role runs");
     });
 }
 
