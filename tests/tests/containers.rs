@@ -154,7 +154,11 @@ fn only_a_critical_container_causes_a_failover() {
     let mut candidates = std::env::split_paths(&path).map(|directory| directory.join("docker-compose"));
     let Some(compose) = candidates.find(|program| program.is_file()) else {
         // The test harness would hide what `println!` prints.
-        writeln!(std::io::stdout(), "\nskipped: docker-compose is not installed (conda-forge has it)").unwrap();
+        writeln!(
+            std::io::stdout(),
+            "\nskipped: docker-compose is not installed (conda-forge has it)"
+        )
+        .unwrap();
         return;
     };
     let cluster = Cluster::up(&compose);

@@ -118,7 +118,7 @@ impl Track {
             }
             self.begin(Verb::Revive, step);
         } else if self.exhausted.is_none() && self.restarts.has_budget(now) {
-            let what = format!("unit {name} was restarted: {why}");
+            let what = format!("unit {name} was restarted in place: {why}");
             let advice = if self.policy.critical {
                 "If it keeps failing, the PBX moves to a standby."
             } else {
