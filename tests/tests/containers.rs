@@ -23,7 +23,7 @@ non_critical = ["databoard"]
 compare = ["{dir}/pbx/compose.yml"]
 restarts = 1
 "#;
-const LONG_RUNNING: [&str; 5] = ["callmanager", "databoard", "database", "nats", "voicemail"];
+const LONG_RUNNING: [&str; 5] = ["callmanager", "database", "databoard", "nats", "voicemail"];
 
 struct Cluster {
     /// The engines are declared first, because they must end before the lab does.
