@@ -19,7 +19,7 @@ const UNIT: &str = r#"
 name = "pbx"
 compose = "{dir}/pbx/compose.yml"
 docker_socket = "{dir}/docker/docker.sock"
-non_critical = ["databoard"]
+non_critical = ["databoard", "provision"]
 compare = ["{dir}/pbx/compose.yml"]
 restarts = 1
 "#;
@@ -192,6 +192,7 @@ fn a_crash_looping_non_critical_service_disturbs_nothing(cluster: &Cluster, node
     fs::write(fault(node, "crash-databoard"), "").unwrap();
     cluster.engine(node).docker("kill databoard");
     wait_status(node, &["pbx/databoard", "keeps failing"]);
+    wait_status(node, &["pbx/provision", "keeps failing"]);
     wait(node, "a retry after the back-off", || starts(node, "databoard") >= 3);
     cluster.assert_active(node);
     for service in ["database", "nats", "schema", "callmanager", "voicemail"] {

@@ -65,3 +65,7 @@ services:
     container_name: databoard
     command: ["/bin/sh", "/service.sh", "databoard"]
     depends_on: [callmanager]
+  # No node has this image, and nothing listens at its registry's address.
+  provision:
+    <<: *service
+    image: 127.0.0.1:1/absent

@@ -146,10 +146,10 @@ impl Compose {
             names.retain(|name| of_service(&containers, name).next().is_none());
             options.push("--no-recreate");
         }
-        if names.is_empty() {
-            return Ok(());
+        for group in project.creation_groups(names) {
+            self.cli.up(project, &options, &group, self.start_timeout).await?;
         }
-        self.cli.up(project, &options, &names, self.start_timeout).await
+        Ok(())
     }
 
     pub(super) async fn start_service(&self, project: &Project, name: &str, recreate: Recreate) -> Result<()> {

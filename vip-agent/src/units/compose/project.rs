@@ -100,6 +100,23 @@ impl Project {
         service.depends_on.iter().filter(is_awaited)
     }
 
+    /// Splits services into groups that Compose can create one after the other. Compose 1 waits for a one-shot service to
+    /// complete even when it only creates containers, so the services that wait for one go into a later group.
+    pub(super) fn creation_groups<'a>(&self, mut names: Vec<&'a str>) -> Vec<Vec<&'a str>> {
+        let mut groups = Vec::new();
+        while !names.is_empty() {
+            let is_awaited = |(other, dependency): (&String, &Dependency)| {
+                dependency.condition == Condition::Completed && names.contains(&other.as_str())
+            };
+            let waiting = names
+                .iter()
+                .filter(|name| self.services[**name].depends_on.iter().any(is_awaited));
+            let later = self.with_dependents(waiting.map(|name| (*name).to_owned()).collect());
+            groups.push(names.extract_if(.., |name| !later.contains(*name)).collect());
+        }
+        groups
+    }
+
     /// The length of the longest chain of dependencies below a service. Compose refuses a file that has a cycle.
     pub(super) fn level(&self, name: &str) -> usize {
         let below = self.services[name].depends_on.keys();
@@ -198,6 +215,18 @@ services:
         assert_eq!(project.name, "mypbx-2");
         assert_eq!(Vec::from_iter(project.services.keys()), ["a"]);
         assert!(project.services["a"].depends_on.is_empty());
+    }
+
+    #[test]
+    fn a_one_shot_service_is_created_before_those_that_wait_for_it() {
+        let text = "services: {a: {image: a}, b: {depends_on: {a: {condition: service_completed_successfully}}}, \
+                    c: {depends_on: [b]}, d: {depends_on: [a]}}";
+        let project = Project::parse(text, "pbx", &[]).unwrap();
+        assert_eq!(
+            project.creation_groups(vec!["a", "b", "c", "d"]),
+            [["a", "d"], ["b", "c"]]
+        );
+        assert_eq!(project.creation_groups(vec!["b", "c"]), [["b", "c"]]);
     }
 
     #[test]
