@@ -60,18 +60,18 @@ fn only_restarts_within_the_window_count() {
 }
 
 #[test]
-fn a_switchover_does_not_wait_for_a_failed_unit_to_stop() {
-    let mut world = active(vec![
-        unit("db"),
-        UnitPolicy {
-            restarts: 0,
-            ..unit("pbx")
-        },
-    ]);
+fn a_switchover_kills_a_failed_unit_at_once_and_stops_the_others_gracefully() {
+    let pbx = UnitPolicy {
+        restarts: 0,
+        ..unit("pbx")
+    };
+    let mut world = active(vec![unit("db"), pbx, unit("web")]);
     world.sick[1] = true;
     run(&mut world, 2000);
+    world.hear(Role::Handover, 7, 1500);
+    assert_eq!(world.verbs(), [(2, Verb::Stop), (1, Verb::Abort)]);
     world.pass_leased(Role::Handover, 7, 500);
-    assert_eq!(world.verbs(), [(1, Verb::Abort), (0, Verb::Stop)]);
+    assert_eq!(world.verbs(), [(0, Verb::Stop)]);
 }
 
 #[test]

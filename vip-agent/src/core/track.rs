@@ -154,16 +154,18 @@ impl Track {
         self.start_due = true;
     }
 
-    /// Stops the unit gracefully once `is_its_turn`. A unit that has failed is not waited for.
+    /// Stops the unit gracefully once `is_its_turn`. A faulty unit is killed at once, because the units after it could
+    /// otherwise wait for it while they stop.
     pub(super) fn stop(&mut self, is_its_turn: bool, step: &mut Step<'_>) {
         match self.state {
             State::Stopped => self.ask(Verb::Look, PATROL_ACTIVE, step),
             State::Unknown => self.ask(Verb::Look, POLL, step),
-            State::Starting | State::Healthy | State::Failed if is_its_turn => {
-                let is_hung = self.state == State::Failed || self.episode.failures >= self.policy.health_failures;
-                self.begin_stop(if is_hung { Verb::Abort } else { Verb::Stop }, "", step);
+            State::Failed => self.begin_stop(Verb::Abort, "", step),
+            State::Healthy if self.episode.failures >= self.policy.health_failures => {
+                self.begin_stop(Verb::Abort, "", step);
             }
-            State::Starting | State::Healthy | State::Failed => {}
+            State::Starting | State::Healthy if is_its_turn => self.begin_stop(Verb::Stop, "", step),
+            State::Starting | State::Healthy => {}
             State::Stopping | State::Killing => self.finish(step),
         }
     }
