@@ -13,6 +13,8 @@ packages=(
     jq shellcheck mypy
     # to run three nodes on one machine, and the demo's PBX stand-in
     iproute2 iputils-ping fuse3 procps util-linux postgresql
+    # the demo's calls: the Kamailio profile, and the router in front of it
+    kamailio kamailio-postgres-modules rtpengine-daemon redis-server nftables
     # what the tests put on the mount and under the store
     # (power cuts lay both file systems over each other on loop devices)
     attr acl e2fsprogs xfsprogs mount rsync fio python3 python3-lmdb logrotate nats-server
@@ -45,6 +47,17 @@ without_nats_service() {
     ln --symbolic /dev/null /etc/systemd/system/nats-server.service
 }
 
+# The demo starts these programs itself. Each package has a service of its own name.
+without_call_services() {
+    local package
+    mkdir --parents /etc/systemd/system
+    for package in kamailio rtpengine-daemon redis-server; do
+        [[ " $* " == *" $package "* && ! -e /etc/systemd/system/$package.service ]] || continue
+        say "$package: installed for the demo; its service is masked (\`systemctl unmask $package\` lets it start)"
+        ln --symbolic /dev/null "/etc/systemd/system/$package.service"
+    done
+}
+
 install_packages() {
     local missing
     mapfile -t missing < <(missing_packages)
@@ -59,7 +72,9 @@ install_packages() {
     apt-get update --quiet
     [[ " ${missing[*]} " != *" postgresql "* ]] || without_postgresql_server
     [[ " ${missing[*]} " != *" nats-server "* ]] || without_nats_service
+    without_call_services "${missing[@]}"
     say "apt-get install"
+    # Without recommended packages, rtpengine comes without its kernel module and DKMS.
     apt-get install --quiet --yes --no-install-recommends "${missing[@]}"
     mapfile -t missing < <(missing_packages)
     ((${#missing[@]} == 0)) || fail "still missing after the installation: ${missing[*]}"
