@@ -29,6 +29,7 @@ install -D --mode 644 LICENSE "$root/usr/share/doc/holdfast/copyright"
 install -D --mode 644 --target-directory "$documents/docs" docs/*.md
 install -D --mode 644 --target-directory "$documents/docs/adr" docs/adr/*.md
 install -D --mode 644 --target-directory "$documents/deploy/examples" deploy/examples/holdfast.toml
+cp --recursive deploy/profiles "$documents/deploy"
 install -D --mode 644 --target-directory "$documents/tests/tests" tests/tests/{postgres,crashes}.rs
 install -D --mode 644 deploy/needrestart.conf "$root/etc/needrestart/conf.d/holdfast.conf"
 mkdir --parents "$root/etc/holdfast"

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use holdfast_config::{Config, Node};
 
+use super::profile::{Placeholders, Profile};
 use crate::authority::{Authority, Pair};
 use crate::error::{Error, Result};
 
@@ -99,6 +100,23 @@ impl Drop for Folders {
             let _ = fs::remove_dir_all(&self.beside);
         }
     }
+}
+
+/// Appends the profile's units to a node's configuration file, and writes the profile's files into a subdirectory.
+pub(super) fn write_profile(config: &Config, profile: Profile, placeholders: &Placeholders<'_>) -> Result<()> {
+    let opened = OpenOptions::new().append(true).open(&config.file);
+    let opened = opened.map_err(|source| unwritten(&config.file, source))?;
+    let units = placeholders.fill(profile.units());
+    fill(&opened, &config.file, &format!("\n{units}"))?;
+    if profile.files().is_empty() {
+        return Ok(());
+    }
+    let directory = config.file.with_file_name(profile.name());
+    folder(&directory)?;
+    profile.files().iter().try_for_each(|source| {
+        let text = placeholders.fill(source.template);
+        file(&directory.join(source.name), source.mode, &text)
+    })
 }
 
 fn folder(path: &Path) -> Result<()> {

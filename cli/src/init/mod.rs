@@ -2,6 +2,7 @@
 
 pub mod folders;
 pub mod parse;
+mod profile;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -14,6 +15,8 @@ use crate::authority::Authority;
 use crate::clock::Clock;
 use crate::error::{Error, Result};
 use crate::output;
+use profile::Placeholders;
+pub use profile::Profile;
 
 #[derive(Debug, Args)]
 pub struct Init {
@@ -45,6 +48,12 @@ pub struct Init {
     /// Length of the replicated log in MiB
     #[arg(long, value_name = "N")]
     pub log_mib: Option<u64>,
+    /// Write the units for this PBX, and the files that they need
+    #[arg(long, value_name = "PBX", requires = "vip")]
+    pub profile: Option<Profile>,
+    /// With `--profile kamailio`: the address that phones use, if a router maps it to the VIP
+    #[arg(long, value_name = "ADDR", requires = "profile")]
+    pub public_address: Option<IpAddr>,
 }
 
 impl Init {
@@ -62,6 +71,7 @@ impl Init {
             .map(|text| parse::node(text))
             .collect::<Result<Vec<Node>>>()?;
         let vip = self.vip.as_deref().map(parse::vip).transpose()?;
+        self.check_profile(vip.map(|(address, _)| address))?;
         let folders = folders::Folders::begin(&self.out)?;
         let (authority, cluster_id) = Authority::new(&self.cluster, clock.now_unix_ms)?;
         folders.write_authority(&authority)?;
@@ -70,12 +80,31 @@ impl Init {
             // Its names make folders: checked here, before one of them can climb out of `out`.
             check_names(&config)?;
             folders.write_node(&config, &authority)?;
+            if let Some((profile, (vip, _))) = self.profile.zip(vip) {
+                let placeholders = Placeholders::new(vip, &config.mount.path, self.public_address)?;
+                folders::write_profile(&config, profile, &placeholders)?;
+            }
         }
         for node in &nodes {
             holdfast_config::load(&folders.config_of(node)).map_err(from_the_plan)?;
         }
         folders.finish()?;
         Ok(nodes)
+    }
+
+    fn check_profile(&self, vip: Option<IpAddr>) -> Result<()> {
+        let Some(public) = self.public_address else {
+            return Ok(());
+        };
+        let right = if self.profile != Some(Profile::Kamailio) {
+            "--public-address applies only to --profile kamailio"
+        } else if vip.is_some_and(|vip| vip.is_ipv4() != public.is_ipv4()) {
+            "--public-address and --vip must both be IPv4 or both be IPv6"
+        } else {
+            return Ok(());
+        };
+        let text = public.to_string();
+        Err(Error::Argument { text, right })
     }
 
     fn config(&self, nodes: &[Node], this: usize, vip: Option<(IpAddr, u8)>, id: &str, out: &Path) -> Config {
@@ -101,11 +130,17 @@ impl Init {
                 log_bytes: self.log_mib.map_or(store.log_bytes, |mib| mib.saturating_mul(MIB)),
             },
             mount: Mount {
-                path: self.mount.clone().unwrap_or(mount.path),
+                path: self
+                    .mount
+                    .clone()
+                    .or(self.profile.map(Profile::mount))
+                    .unwrap_or(mount.path),
                 ..mount
             },
             scrub: Scrub::default(),
-            classes: holdfast_config::defaults::classes(),
+            classes: self
+                .profile
+                .map_or_else(holdfast_config::defaults::classes, Profile::classes),
             timers: Timers::default(),
             vip: vip.map(|(address, prefix)| Vip {
                 interface: self.interface.clone(),
@@ -127,19 +162,22 @@ impl Init {
         let services = if self.vip.is_some() {
             text += "Does the PBX run on these machines already? Then first read `Moving in` in the runbook: vip-agent kills what it finds\n";
             text += "running where its node isn't active.\n\n";
-            text += "1. Add the PBX's units to each holdfast.toml (the same on all three), at its end.\n";
+            let add_units = "Add the PBX's units to each holdfast.toml (the same on all three), at its end.";
+            text += &format!("1. {}\n", self.profile.map_or(add_units, Profile::first_step));
             "holdfast vip-agent"
         } else {
             text += "1. Leave the PBX's units out of holdfast.toml, and vip-agent stopped, until `Moving in` in the runbook says otherwise.\n";
             "holdfast"
         };
         text += "2. Copy each folder to its machine (root needs an SSH key for that: Debian's sshd takes no password from root):\n";
+        let has_subdirectory = self.profile.is_some_and(|profile| !profile.files().is_empty());
+        let flags = if has_subdirectory { "-pr" } else { "-p" };
         for node in nodes {
             let host = match node.address {
                 IpAddr::V4(v4) => v4.to_string(),
                 IpAddr::V6(v6) => format!("[{v6}]"),
             };
-            text += &format!("     scp -p {out}/{}/* root@{host}:/etc/holdfast/\n", node.name);
+            text += &format!("     scp {flags} {out}/{}/* root@{host}:/etc/holdfast/\n", node.name);
         }
         if let Some(store) = self.store.as_ref().filter(|store| !store.starts_with(UNITS_STORE)) {
             let store = store.display();

@@ -4,6 +4,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use holdfast_config::{Config, Health, Unit, UnitControl};
+
 use super::{at, holdfast, told};
 
 const NODES: [&str; 6] = [
@@ -177,5 +179,101 @@ fn what_is_refused() {
     refused(
         &[&NODES[..], &["--log-mib", "1"]].concat(),
         &["store.log_mib", "64 to 65536"],
+    );
+}
+
+/// Runs `init` with a profile and returns the configuration of n2 and what was printed.
+fn init_profile(out: &Path, nodes: &[&str], more: &[&str]) -> (Config, String) {
+    let (code, printed, complaint) = init(out, &[nodes, more].concat());
+    assert_eq!((code, complaint.as_str()), (0, ""));
+    (holdfast_config::load(&out.join("n2/holdfast.toml")).unwrap(), printed)
+}
+
+fn sip_probes(config: &Config) -> Vec<String> {
+    let probes = config.units.iter().flat_map(Unit::probes);
+    probes
+        .filter_map(|probe| {
+            if let Health::Sip(target) = probe {
+                Some(target.to_string())
+            } else {
+                None
+            }
+        })
+        .collect()
+}
+
+#[test]
+fn the_kamailio_profile_has_its_units_and_their_files() {
+    let directory = tempfile::tempdir().unwrap();
+    let out = directory.path().join("out");
+    let more = [
+        "--vip",
+        "10.0.0.130/24",
+        "--profile",
+        "kamailio",
+        "--public-address",
+        "203.0.113.7",
+    ];
+    let (config, printed) = init_profile(&out, &NODES, &more);
+    assert!(printed.contains("scp -pr") && printed.contains("password"), "{printed}");
+    assert_eq!(sip_probes(&config), ["udp:10.0.0.130:5060"]);
+    let starts_with_the_mount = |unit: &&Unit| !unit.needs_vip && unit.after == Some(Vec::new());
+    let early: Vec<_> = config
+        .units
+        .iter()
+        .filter(starts_with_the_mount)
+        .map(|unit| &unit.name)
+        .collect();
+    assert_eq!(early, ["redis", "postgresql"]);
+    for unit in &config.units {
+        let UnitControl::Command { start, .. } = &unit.control else {
+            panic!("{unit:?}")
+        };
+        let script = out.join("n2").join(start[0].strip_prefix("/etc/holdfast/").unwrap());
+        assert_eq!(mode(&script) & 0o100, 0o100, "{}", script.display());
+    }
+    let settings = fs::read_to_string(out.join("n2/kamailio/settings.sh")).unwrap();
+    assert!(settings.contains("PUBLIC_ADDRESS=\"203.0.113.7\""), "{settings}");
+}
+
+#[test]
+fn every_profile_is_filled_in_for_ipv4_and_ipv6() {
+    let ipv6 = ["--node", "n1=fd00::1", "--node", "n2=fd00::2", "--node", "n3=fd00::3"];
+    for profile in ["portsip", "kamailio"] {
+        for (nodes, vip, host) in [
+            (NODES, "10.0.0.130/24", ":10.0.0.130:"),
+            (ipv6, "fd00::9/64", ":[fd00::9]:"),
+        ] {
+            let directory = tempfile::tempdir().unwrap();
+            let more = ["--vip", vip, "--mount", "/srv/pbx", "--profile", profile];
+            let (config, _) = init_profile(&directory.path().join("out"), &nodes, &more);
+            assert_eq!(config.mount.path, Path::new("/srv/pbx"));
+            assert!(
+                sip_probes(&config).iter().any(|probe| probe.contains(host)),
+                "{:?}",
+                config.units
+            );
+            let text = fs::read_to_string(&config.file).unwrap();
+            assert!(!text.contains("{vip}") && !text.contains("{mnt}"), "{text}");
+        }
+    }
+}
+
+#[test]
+fn wrong_profile_arguments_are_refused() {
+    let with_vip = |more: &[&'static str]| [&NODES[..], &["--vip", "10.0.0.130/24"], more].concat();
+    refused(&[&NODES[..], &["--profile", "kamailio"]].concat(), &["--vip"]);
+    refused(&with_vip(&["--profile", "asterisk"]), &["portsip", "kamailio"]);
+    refused(
+        &with_vip(&["--profile", "portsip", "--mount", "/srv/a\"b"]),
+        &["quotes"],
+    );
+    refused(
+        &with_vip(&["--profile", "portsip", "--public-address", "203.0.113.7"]),
+        &["only to --profile kamailio"],
+    );
+    refused(
+        &with_vip(&["--profile", "kamailio", "--public-address", "2001:db8::7"]),
+        &["IPv4", "IPv6"],
     );
 }

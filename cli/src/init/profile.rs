@@ -1,0 +1,148 @@
+//! The profiles of `holdfast init`: ready-made units for a PBX, and the files that they need. Their sources are in
+//! deploy/profiles.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use clap::ValueEnum;
+use holdfast_config::{ClassRule, Mount};
+
+use crate::error::{Error, Result};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Profile {
+    /// PortSIP PBX in Docker
+    Portsip,
+    /// Kamailio, rtpengine, Redis and PostgreSQL from the distribution's packages
+    Kamailio,
+}
+
+/// A file in the profile's subdirectory of each node's configuration directory.
+pub(super) struct File {
+    pub(super) name: &'static str,
+    pub(super) mode: u32,
+    pub(super) template: &'static str,
+}
+
+macro_rules! kamailio_file {
+    ($name:literal, $mode:literal) => {
+        File {
+            name: $name,
+            mode: $mode,
+            template: include_str!(concat!("../../../deploy/profiles/kamailio/", $name)),
+        }
+    };
+}
+
+const KAMAILIO_FILES: &[File] = &[
+    kamailio_file!("settings.sh", 0o644),
+    kamailio_file!("kamailio.cfg", 0o644),
+    kamailio_file!("kamailio.sh", 0o755),
+    kamailio_file!("postgresql.sh", 0o755),
+    kamailio_file!("redis.sh", 0o755),
+    kamailio_file!("rtpengine.sh", 0o755),
+    kamailio_file!("add-subscribers.sh", 0o755),
+];
+
+impl Profile {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Portsip => "portsip",
+            Self::Kamailio => "kamailio",
+        }
+    }
+
+    /// The template of the `[[unit]]` tables.
+    pub(super) fn units(self) -> &'static str {
+        match self {
+            Self::Portsip => include_str!("../../../deploy/profiles/portsip/units.toml"),
+            Self::Kamailio => include_str!("../../../deploy/profiles/kamailio/units.toml"),
+        }
+    }
+
+    pub(super) fn files(self) -> &'static [File] {
+        match self {
+            Self::Portsip => &[],
+            Self::Kamailio => KAMAILIO_FILES,
+        }
+    }
+
+    /// The mount path when `--mount` is not given.
+    pub(super) fn mount(self) -> PathBuf {
+        match self {
+            Self::Portsip => Mount::default().path,
+            Self::Kamailio => PathBuf::from("/var/lib/pbx"),
+        }
+    }
+
+    pub(super) fn classes(self) -> Vec<ClassRule> {
+        let rule = |path: &str, class: &str| ClassRule {
+            path: path.into(),
+            class: class.to_owned(),
+        };
+        match self {
+            Self::Portsip => holdfast_config::defaults::classes(),
+            Self::Kamailio => vec![
+                rule("postgresql", "database"),
+                rule("recordings", "recordings"),
+                rule("redis", "database"),
+            ],
+        }
+    }
+
+    /// The first of the steps that `init` prints.
+    pub(super) fn first_step(self) -> &'static str {
+        match self {
+            Self::Portsip => {
+                "Each holdfast.toml ends with the units for PortSIP PBX. Prepare the machines as described in\n   \
+                 /usr/share/holdfast/docs/portsip.md."
+            }
+            Self::Kamailio => {
+                "On each machine, install the PBX with its own services masked:\n     \
+                 systemctl mask kamailio rtpengine-daemon redis-server\n     \
+                 apt-get install --no-install-recommends kamailio kamailio-postgres-modules rtpengine-daemon \
+                 redis-server postgresql\n   \
+                 Registering and calling need a subscriber's password, and calls go only to registered subscribers.\n   \
+                 SIP and audio are not encrypted, and every call is recorded. To add subscribers or change the settings,\n   \
+                 see /usr/share/holdfast/docs/kamailio.md."
+            }
+        }
+    }
+}
+
+/// The values of the placeholders in a profile's templates.
+pub(super) struct Placeholders<'a> {
+    vip: IpAddr,
+    mount: &'a str,
+    public_address: Option<IpAddr>,
+}
+
+impl<'a> Placeholders<'a> {
+    /// Refuses a mount path that would end the TOML string that it is put into.
+    pub(super) fn new(vip: IpAddr, mount: &'a Path, public_address: Option<IpAddr>) -> Result<Self> {
+        let is_plain = |path: &&str| !path.contains(|c: char| c.is_control() || "\"'\\".contains(c));
+        let mount = mount.to_str().filter(is_plain).ok_or_else(|| Error::Argument {
+            text: mount.display().to_string(),
+            right: "with --profile, the mount path must be UTF-8 without quotes, backslashes or control characters",
+        })?;
+        Ok(Self {
+            vip,
+            mount,
+            public_address,
+        })
+    }
+
+    /// Replaces `{vip}`, `{mnt}` and `{public_address}`. An IPv6 VIP gets brackets where a port follows it.
+    pub(super) fn fill(&self, template: &str) -> String {
+        let vip_before_port = match self.vip {
+            IpAddr::V4(vip) => format!("{vip}:"),
+            IpAddr::V6(vip) => format!("[{vip}]:"),
+        };
+        let public_address = self.public_address.map(|address| address.to_string());
+        template
+            .replace("{vip}:", &vip_before_port)
+            .replace("{vip}", &self.vip.to_string())
+            .replace("{public_address}", &public_address.unwrap_or_default())
+            .replace("{mnt}", self.mount)
+    }
+}

@@ -1,0 +1,55 @@
+#!/bin/sh
+# Runs or probes PostgreSQL, in which Kamailio keeps subscribers, registrations and dialogs.
+# Usage: postgresql.sh start|probe
+set -eu
+# shellcheck source=/dev/null
+. "${0%/*}/settings.sh"
+
+data=${STATE_DIR:?}/postgresql/data
+# The wrappers in /usr/bin start Perl, which is too slow for a probe.
+for bin in /usr/lib/postgresql/*/bin; do :; done
+
+as_postgres() {
+    setpriv --reuid=postgres --regid=postgres --clear-groups "$@"
+}
+
+# Runs the SQL on standard input in the database $2 of the stopped cluster $1.
+run_sql() {
+    as_postgres "$bin/postgres" --single -F -j -c exit_on_error=on -D "$1" "$2" >/dev/null
+}
+
+# The cluster gets its final name last, so that a failover during the first start leaves no incomplete one.
+create_cluster() {
+    new=$data.new
+    rm -rf "$new"
+    install -d -o postgres -g postgres -m 700 "${data%/*}" "$new"
+    as_postgres "$bin/initdb" --no-sync --auth-local=peer --auth-host=reject --encoding=UTF8 --locale=C \
+        --pgdata="$new" >/dev/null
+    printf 'CREATE ROLE kamailio LOGIN;\n\nCREATE DATABASE kamailio OWNER kamailio;\n' | run_sql "$new" postgres
+    schema=$(cd /usr/share/kamailio/postgres && cat standard-create.sql auth_db-create.sql usrloc-create.sql dialog-create.sql)
+    printf 'SET ROLE kamailio;\n\n%s\n' "$schema" | run_sql "$new" kamailio
+    as_postgres "$bin/initdb" --sync-only --pgdata="$new" >/dev/null
+    mv "$new" "$data"
+    sync "${data%/*}"
+}
+
+start() {
+    [ -d "$data" ] || create_cluster
+    read -r version <"$data/PG_VERSION"
+    # Holdfast runs this unit on one node at a time, so a lock file can only be stale. The process id in it may belong to
+    # an unrelated process here, and PostgreSQL would then refuse to start.
+    rm -f "$data/postmaster.pid"
+    # With its own IPC namespace, the server leaves no shared memory behind when it is killed.
+    exec unshare --ipc setpriv --reuid=postgres --regid=postgres --clear-groups \
+        "/usr/lib/postgresql/$version/bin/postgres" -D "$data" \
+        -c listen_addresses= -c unix_socket_directories="$PGHOST" -c dynamic_shared_memory_type=sysv
+}
+
+case ${1:-} in
+start) start ;;
+probe) as_postgres "$bin/pg_isready" --timeout=0 --dbname=postgres ;;
+*)
+    echo "usage: $0 start|probe" >&2
+    exit 2
+    ;;
+esac

@@ -1,0 +1,46 @@
+#!/bin/bash
+# Runs or probes rtpengine, which relays and records the audio.
+# Usage: rtpengine.sh start|probe
+set -eu
+# shellcheck source=/dev/null
+. "${0%/*}/settings.sh"
+
+control_port=2223
+
+start() {
+    local recordings=${STATE_DIR:?}/recordings
+    local current=$recordings/current
+    # rtpengine truncates the recording of each call that it restores. Renaming the directory keeps the earlier parts.
+    if compgen -G "$current/pcaps/*" >/dev/null; then
+        mv --no-target-directory "$current" "$recordings/until-$(date --utc +%Y%m%dT%H%M%S.%NZ)"
+    fi
+    install -d -o rtpengine -g rtpengine -m 750 "$recordings" "$current"
+    ulimit -n "$(ulimit -Hn)"
+    # rtpengine can crash on SIGTERM while it records, and a core dump would prolong the silence of a switchover.
+    ulimit -c 0
+    # The kernel module is not used (--table=-1). A thread relays no audio while it waits for a write to a recording, so
+    # there are more threads than cores.
+    exec setpriv --reuid=rtpengine --regid=rtpengine --clear-groups \
+        rtpengine --config-file=none --foreground --log-stderr --log-level=4 \
+        --table=-1 --num-threads=16 --media-num-threads=1 \
+        --interface="${HOLDFAST_VIP:?}${PUBLIC_ADDRESS:+!$PUBLIC_ADDRESS}" \
+        --port-min="$RTP_PORT_MIN" --port-max="$RTP_PORT_MAX" \
+        --listen-ng="127.0.0.1:$control_port" --redis=127.0.0.1:6379/0 --delete-delay=0 \
+        --recording-method=pcap --recording-format=raw --recording-dir="$current"
+}
+
+# rtpengine answers from a cache if it has seen the cookie before, so each ping has a new one.
+probe() {
+    exec 3<>"/dev/udp/127.0.0.1/$control_port"
+    printf '%s d7:command4:pinge' "probe-$$-$EPOCHREALTIME" >&3
+    [[ $(dd bs=512 count=1 status=none <&3) == *4:pong* ]]
+}
+
+case ${1:-} in
+start) start ;;
+probe) probe ;;
+*)
+    echo "usage: $0 start|probe" >&2
+    exit 2
+    ;;
+esac
