@@ -34,10 +34,14 @@ enum Verb {
     Up {
         #[command(flatten)]
         place: Place,
-        /// TOML file with [[unit]] tables for the nodes' PBX; {mnt}, {dir} (DIR/NODE), {node} and {bin} (folder of the
-        /// binaries) are filled in.
+        /// TOML file with [[unit]] tables for the nodes' PBX; {mnt}, {dir} (DIR/NODE), {node}, {vip} and {bin} (directory
+        /// of the binaries) are filled in.
         #[arg(long, value_name = "FILE")]
         unit_file: Option<PathBuf>,
+        /// TOML file that is merged into each node's configuration, with the same placeholders. Tables are merged key by
+        /// key; any other value replaces the lab's.
+        #[arg(long, value_name = "FILE")]
+        settings: Option<PathBuf>,
         /// Length of each node's replicated log.
         #[arg(long, value_name = "MIB", default_value_t = 256)]
         log_mib: u64,
@@ -119,9 +123,16 @@ fn run(verb: Verb) -> Result<ExitCode> {
         Verb::Up {
             place,
             unit_file,
+            settings,
             log_mib,
             no_agent,
-        } => up(&place.dir, unit_file.as_deref(), log_mib, !no_agent)?,
+        } => up(
+            &place.dir,
+            unit_file.as_deref(),
+            settings.as_deref(),
+            log_mib,
+            !no_agent,
+        )?,
         Verb::Exec { place, node, command } => exec(&place.dir, Some(&node), &command)?,
         Verb::Client { place, command } => exec(&place.dir, None, &command)?,
         Verb::Kill(one) => Lab::open(&one.place.dir)?.find(&one.node)?.kill()?,
@@ -136,16 +147,23 @@ fn run(verb: Verb) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn up(dir: &Path, unit_file: Option<&Path>, log_mib: u64, agent: bool) -> Result<()> {
-    let units = match unit_file {
-        Some(file) => fs::read_to_string(file).with_context(|| format!("reading {}", file.display()))?,
-        None => String::new(),
-    };
+fn read(file: &Path) -> Result<String> {
+    fs::read_to_string(file).with_context(|| format!("reading {}", file.display()))
+}
+
+fn read_settings(file: &Path) -> Result<toml::Table> {
+    read(file)?
+        .parse()
+        .with_context(|| format!("parsing {}", file.display()))
+}
+
+fn up(dir: &Path, unit_file: Option<&Path>, settings: Option<&Path>, log_mib: u64, agent: bool) -> Result<()> {
     let options = LabOptions {
         dir: Some(dir.to_owned()),
         log_mib,
         agent,
-        units,
+        units: unit_file.map(read).transpose()?.unwrap_or_default(),
+        settings: settings.map(read_settings).transpose()?.unwrap_or_default(),
         ..LabOptions::default()
     };
     let deadline = Deadline::after(UP_LIMIT);

@@ -1,6 +1,7 @@
 //! The nodes' configuration files: made by `holdfast init` as on a real site, then pointed into the lab's folder.
 
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -11,6 +12,9 @@ use toml::{Table, Value};
 use super::names::{LabId, NODES, PREFIX};
 use super::options::{LabOptions, merge};
 use crate::process::run_ok;
+
+/// Where the units of a profile expect a node's configuration directory.
+const INSTALLED_CONF: &str = "/etc/holdfast/";
 
 /// Where a node's files are.
 #[derive(Debug, Clone)]
@@ -46,6 +50,11 @@ pub fn conf(lab: &Path) -> PathBuf {
 
 /// Makes the cluster's certificates and configuration, unless they were kept from before.
 pub fn init(lab: &Path, id: &LabId, binaries: &Path) -> Result<()> {
+    init_with(lab, id, binaries, &[])
+}
+
+/// Like `init`, with more arguments for `holdfast init`.
+pub fn init_with(lab: &Path, id: &LabId, binaries: &Path, arguments: &[String]) -> Result<()> {
     let out = conf(lab);
     if out.exists() {
         return Ok(());
@@ -59,7 +68,8 @@ pub fn init(lab: &Path, id: &LabId, binaries: &Path) -> Result<()> {
         .arg("--vip")
         .arg(format!("{}/{PREFIX}", id.vip()))
         .arg("--out")
-        .arg(&out);
+        .arg(&out)
+        .args(arguments);
     run_ok(&mut command, Duration::from_secs(20))
         .context("making the lab's configuration")
         .map(drop)
@@ -74,12 +84,14 @@ pub fn write_node(lab: &Path, node: &str, options: &LabOptions, binaries: &Path)
     let folder = conf(lab).join(node);
     let source = folder.join("holdfast.toml");
     let text = fs::read_to_string(&source).with_context(|| format!("reading {}", source.display()))?;
+    let text = text.replace(INSTALLED_CONF, &format!("{}/", folder.display()));
     let mut table: Table = text.parse().with_context(|| format!("parsing {}", source.display()))?;
     point_into(&mut table, &folder, &files, options.log_mib)?;
-    let settings = fill_in(&toml::to_string(&options.settings)?, node, &files, binaries);
+    let vip = LabId::of(lab).vip();
+    let settings = fill_in(&toml::to_string(&options.settings)?, node, &files, vip, binaries);
     let settings: Table = settings.parse().context("the lab's settings are not valid TOML")?;
     merge(&mut table, &settings);
-    append_units(&mut table, &fill_in(&options.units, node, &files, binaries))?;
+    append_units(&mut table, &fill_in(&options.units, node, &files, vip, binaries))?;
     if !options.agent {
         table.remove("vip");
     }
@@ -114,10 +126,11 @@ fn point_into(table: &mut Table, folder: &Path, files: &NodeFiles, log_mib: u64)
     Ok(())
 }
 
-fn fill_in(text: &str, node: &str, files: &NodeFiles, binaries: &Path) -> String {
+fn fill_in(text: &str, node: &str, files: &NodeFiles, vip: Ipv4Addr, binaries: &Path) -> String {
     text.replace("{mnt}", &files.mount().to_string_lossy())
         .replace("{dir}", &files.dir.to_string_lossy())
         .replace("{node}", node)
+        .replace("{vip}", &vip.to_string())
         .replace("{bin}", &binaries.to_string_lossy())
 }
 

@@ -14,6 +14,7 @@ pub mod net;
 pub mod netns;
 pub mod node;
 pub mod options;
+pub mod router;
 pub mod state;
 pub mod take_down;
 
@@ -123,7 +124,7 @@ impl Lab {
         // From here on an error takes down what has been made.
         let mut lab = Self::from_state(state, true)?;
         net::make(&lab.state.id).context("making the lab's network")?;
-        configure::init(&dir, &lab.state.id, &lab.state.binaries)?;
+        configure::init_with(&dir, &lab.state.id, &lab.state.binaries, &options.init_arguments)?;
         for node in &lab.nodes {
             configure::write_node(&dir, node.name(), options, &lab.state.binaries)?;
         }

@@ -34,14 +34,15 @@ impl LabId {
         u8::from_str_radix(self.0.get(..2).unwrap_or("0"), 16).unwrap_or(0)
     }
 
-    /// Namespace of a machine: `n1` to `n3`, `client`, or `switch` for the bridge between them.
+    /// Namespace of a machine: `n1` to `n3`, `client`, or `switch` for the bridge between them. A lab with a router
+    /// also has `router` and `phones`.
     pub fn namespace(&self, machine: &str) -> String {
         format!("hf-{}-{machine}", self.0)
     }
 
     pub fn namespaces(&self) -> Vec<String> {
         machines()
-            .chain(["switch"])
+            .chain(["switch", "router", "phones"])
             .map(|machine| self.namespace(machine))
             .collect()
     }
@@ -50,6 +51,7 @@ impl LabId {
     pub fn address(&self, machine: &str) -> Ipv4Addr {
         self.host(match machine {
             "switch" => 1,
+            "router" => 2,
             "client" => 100,
             node => 11 + number(node),
         })
@@ -70,10 +72,10 @@ impl LabId {
 
     /// Hardware address, split as the filter of `cut` compares it: four bytes, then two.
     pub fn hardware(&self, machine: &str) -> (u32, u16) {
-        let last = if machine == "client" {
-            100
-        } else {
-            u16::from(number(machine)) + 1
+        let last = match machine {
+            "client" => 100,
+            "router" => 101,
+            node => u16::from(number(node)) + 1,
         };
         (u32::from_be_bytes([0x02, 0x48, 0x46, self.byte()]), last)
     }

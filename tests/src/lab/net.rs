@@ -12,10 +12,10 @@ use super::names::{INTERFACE, LabId, PREFIX, machines, port};
 use super::netns::Netns;
 use crate::process::{run_ok, run_with_input};
 
-const COMMAND_LIMIT: Duration = Duration::from_secs(10);
+pub(super) const COMMAND_LIMIT: Duration = Duration::from_secs(10);
 const BRIDGE: &str = "br0";
 
-fn ip(words: &str) -> Result<()> {
+pub(super) fn ip(words: &str) -> Result<()> {
     run_ok(Command::new("ip").args(words.split_whitespace()), COMMAND_LIMIT).map(drop)
 }
 
@@ -36,7 +36,7 @@ pub fn make(id: &LabId) -> Result<()> {
     Ok(())
 }
 
-fn plug_in(id: &LabId, machine: &str) -> Result<()> {
+pub(super) fn plug_in(id: &LabId, machine: &str) -> Result<()> {
     let (switch, namespace, port) = (id.namespace("switch"), id.namespace(machine), port(machine));
     ip(&format!("netns add {namespace}"))?;
     // Both ends are born in their namespaces: the host's own network never sees an interface of a lab.

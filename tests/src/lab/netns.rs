@@ -66,6 +66,14 @@ impl Netns {
             .with_context(|| format!("entering network namespace {}", self.name))
     }
 
+    /// Runs `work` on a new thread in this network namespace. Sockets that it opens stay in the namespace.
+    pub fn run<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+        std::thread::scope(|scope| {
+            let thread = scope.spawn(|| self.enter_thread().and_then(|()| work()));
+            thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    }
+
     /// All living processes whose network this is, by inode: also what a dead parent left behind.
     pub fn processes(&self) -> Vec<ProcessInfo> {
         let Ok(own) = fs::metadata(self.path()) else {

@@ -16,10 +16,12 @@ pub struct LabOptions {
     pub log_mib: u64,
     /// Whether `vip-agent` runs beside each daemon. Without it there is no address and no PBX.
     pub agent: bool,
-    /// `[[unit]]` tables in TOML for every node, with `{mnt}`, `{dir}`, `{node}` and `{bin}` to be filled in.
+    /// `[[unit]]` tables in TOML for every node, with `{mnt}`, `{dir}`, `{node}`, `{vip}` and `{bin}` to be filled in.
     pub units: String,
     /// Further settings for every node's file, merged over what `holdfast init` wrote; filled in likewise.
     pub settings: toml::Table,
+    /// More arguments for `holdfast init`, such as `--profile kamailio`.
+    pub init_arguments: Vec<String>,
     /// For the daemons.
     pub environment: Vec<(String, String)>,
     /// A disk of its own for each node, whose power can be cut, with this file system; see `with_disks`.
@@ -38,6 +40,7 @@ impl Default for LabOptions {
             agent: true,
             units: String::new(),
             settings: toml::Table::new(),
+            init_arguments: Vec::new(),
             environment: Vec::new(),
             disks: None,
             binaries: None,
