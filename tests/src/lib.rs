@@ -1,5 +1,5 @@
 //! What tests, drills and newcomers use: a real three-node cluster on one machine (`lab`), the same on booted machines
-//! (`machines`), the demonstration of its failovers (`demo`), random operations against a model (`torture`),
+//! (`machines`), the demonstration of its failovers (`demo`) with real calls (`phones`), random operations against a model (`torture`),
 //! power cuts (`power`), the comparison of its speed (`bench`), and the whole product simulated in one thread (`simulation`). Nothing that runs on a customer's server belongs here.
 
 #[cfg(feature = "clusters")]
@@ -13,6 +13,8 @@ pub mod faults;
 pub mod lab;
 #[cfg(feature = "clusters")]
 pub mod machines;
+#[cfg(feature = "clusters")]
+pub mod phones;
 #[cfg(feature = "clusters")]
 pub mod power;
 #[cfg(feature = "clusters")]

@@ -1,0 +1,155 @@
+//! A call between two phones: its dialog from INVITE to BYE, and its two audio streams.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+
+use super::audio::Stream;
+use super::message::Message;
+use super::phone::{Phone, RETRANSMIT_EVERY, Recipient, wait_for_datagram};
+use super::{Network, unique};
+use crate::clock::Deadline;
+
+/// The caller's first INVITE is challenged, so the second one begins the dialog.
+const INVITE_SEQUENCE: u32 = 2;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Side {
+    Caller,
+    Callee,
+}
+
+pub struct Call {
+    caller: Leg,
+    callee: Leg,
+}
+
+/// One phone's view of the dialog.
+struct Leg {
+    phone: Arc<Phone>,
+    call_id: String,
+    from: String,
+    to: String,
+    target: String,
+    routes: Vec<String>,
+    stream: Arc<Stream>,
+}
+
+impl Leg {
+    fn request(&self, method: &str, sequence: u32) -> Message {
+        self.phone
+            .request(method, &self.target, sequence)
+            .with_each("Route", self.routes.iter().map(String::as_str))
+            .with("From", &self.from)
+            .with("To", &self.to)
+            .with("Call-ID", &self.call_id)
+    }
+}
+
+impl Call {
+    /// Sets a call up. It returns when the callee has the ACK; both phones then send audio until the call ends.
+    pub fn dial(network: &Network, caller: &Arc<Phone>, callee: &Arc<Phone>, limit: Duration) -> Result<Self> {
+        let deadline = Deadline::after(limit);
+        let (caller_socket, callee_socket) = (network.socket()?, network.socket()?);
+        let (caller_audio, callee_audio) = (caller_socket.local_addr()?, callee_socket.local_addr()?);
+        let (call_id, from, callee_tag) = (unique(), format!("<{}>;tag={}", caller.uri(), unique()), unique());
+        let invite = |sequence| {
+            caller
+                .request("INVITE", &callee.uri(), sequence)
+                .with("From", &from)
+                .with("To", format!("<{}>", callee.uri()))
+                .with("Call-ID", &call_id)
+                .with("Contact", caller.contact())
+                .with_audio(caller_audio)
+        };
+        let mut offer = None;
+        let respond = &mut |invite: &Message| {
+            offer = Some(invite.clone());
+            Ok(invite
+                .ok(&callee_tag)?
+                .with("Contact", callee.contact())
+                .with_audio(callee_audio))
+        };
+        let answer = caller.authenticate(invite, Some(Recipient { phone: callee, respond }), deadline)?;
+        let offer = offer.context("the call was answered, but not by the callee")?;
+        let to = answer.header("To")?.to_owned();
+        let call = Self {
+            caller: Leg {
+                phone: Arc::clone(caller),
+                call_id: call_id.clone(),
+                from: from.clone(),
+                to: to.clone(),
+                target: answer.contact()?.to_owned(),
+                routes: answer.all("Record-Route").rev().map(str::to_owned).collect(),
+                stream: network.audio.add(caller_socket, answer.audio()?),
+            },
+            callee: Leg {
+                phone: Arc::clone(callee),
+                call_id,
+                from: to,
+                to: from,
+                target: offer.contact()?.to_owned(),
+                routes: offer.all("Record-Route").map(str::to_owned).collect(),
+                stream: network.audio.add(callee_socket, offer.audio()?),
+            },
+        };
+        call.acknowledge(deadline)?;
+        Ok(call)
+    }
+
+    fn acknowledge(&self, deadline: Deadline) -> Result<()> {
+        let ack = self.caller.request("ACK", INVITE_SEQUENCE);
+        while self.callee.phone.receive(&ack)?.is_none() {
+            ensure!(!deadline.passed(), "the ACK did not reach the callee");
+            self.caller.phone.send(&ack)?;
+            wait_for_datagram([&*self.callee.phone], Deadline::after(RETRANSMIT_EVERY))?;
+        }
+        Ok(())
+    }
+
+    /// Ends the audio, sends a BYE from one side and returns the status code of its final response.
+    pub fn hang_up(&self, side: Side, limit: Duration) -> Result<u16> {
+        self.streams().into_iter().for_each(Stream::stop);
+        let (near, far) = match side {
+            Side::Caller => (&self.caller, &self.callee),
+            Side::Callee => (&self.callee, &self.caller),
+        };
+        let mut arrived = false;
+        let respond = &mut |bye: &Message| {
+            arrived = true;
+            bye.ok(&unique())
+        };
+        let (bye, recipient) = (
+            near.request("BYE", INVITE_SEQUENCE + 1),
+            Recipient {
+                phone: &far.phone,
+                respond,
+            },
+        );
+        let response = near.phone.transact(&bye, Some(recipient), Deadline::after(limit))?;
+        let status = response.status().context("a response has no status code")?;
+        ensure!(
+            arrived || status >= 300,
+            "the BYE was accepted, but the other phone did not get it"
+        );
+        Ok(status)
+    }
+
+    /// The caller's stream and the callee's.
+    pub fn streams(&self) -> [&Stream; 2] {
+        [&self.caller.stream, &self.callee.stream]
+    }
+
+    /// Whether each phone has heard the other since that moment.
+    pub fn has_audio_since(&self, moment: Instant) -> bool {
+        let [caller, callee] = self.streams();
+        caller.has_heard_since(callee.ssrc(), moment) && callee.has_heard_since(caller.ssrc(), moment)
+    }
+
+    /// The longest time between `from` and `to` in which one of the phones heard nothing.
+    pub fn longest_silence(&self, from: Instant, to: Instant) -> Duration {
+        let [caller, callee] = self.streams();
+        caller.longest_silence(from, to).max(callee.longest_silence(from, to))
+    }
+}
