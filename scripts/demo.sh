@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# A cluster on this machine, three faults under load (with `soak`: as many as one likes), and a reckoning of everything
-# that was acknowledged.
+# Runs real calls through four faults on a cluster on this machine, then verifies the calls and all acknowledged data.
+# The arguments go to holdfast-demo; `--help` lists its other scenarios.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/env.sh

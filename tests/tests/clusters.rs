@@ -4,6 +4,7 @@ mod common;
 
 mod acknowledgement;
 mod bad_input;
+mod calls;
 mod catch_up;
 mod check;
 mod classes;

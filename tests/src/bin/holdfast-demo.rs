@@ -8,22 +8,28 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 use holdfast_tests::clock::pause;
-use holdfast_tests::demo::{evening, run, sampler, service::Service, soak};
+use holdfast_tests::demo::{calls, evening, run, sampler, service::Service, soak};
 use holdfast_tests::lab::{take_down::take_down, temporary_folder};
 use holdfast_tests::signals;
 
-/// A cluster on this machine, a PBX stand-in on it, a crash, a cut and a planned switch; then everything that was
-/// acknowledged is verified. Needs root and PostgreSQL.
+/// Runs Kamailio and rtpengine on a cluster on this machine, and takes recorded calls through a crash, a link cut, a
+/// switchover and a hung media server. Exits with 0 only if every call and all acknowledged data survived, and a control
+/// run without replicated state lost its calls. Needs root and the packages that scripts/setup.sh installs.
 #[derive(Parser)]
-#[command(name = "holdfast-demo", version)]
+#[command(name = "holdfast-demo", version, args_conflicts_with_subcommands = true)]
 struct Cli {
+    /// The number of simultaneous calls.
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=200))]
+    calls: u16,
     #[command(subcommand)]
     part: Option<Part>,
 }
 
 #[derive(Subcommand)]
 enum Part {
-    /// The same load under random crashes, cuts, pauses and switches, as long as you like.
+    /// Takes PostgreSQL, 50 synthetic recordings and a log through a crash, a link cut and a switchover, without calls.
+    Storage,
+    /// The load of `storage` under random crashes, cuts, pauses and switches, as long as you like.
     Soak {
         /// How long faults go on.
         #[arg(long, default_value_t = 60)]
@@ -53,7 +59,8 @@ enum Part {
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
 fn main() -> ExitCode {
-    let outcome = match Cli::parse().part {
+    let cli = Cli::parse();
+    let outcome = match cli.part {
         Some(Part::Unit(service)) => service.run(),
         Some(Part::Watch { dir }) => sampler::watch(&dir).map(|()| true),
         Some(Part::Soak { minutes, seed }) => {
@@ -63,7 +70,8 @@ fn main() -> ExitCode {
         Some(Part::Evening { minutes, calls }) => {
             within_a_lab(|dir| evening::run(dir, Duration::from_secs(minutes * 60), calls, &INTERRUPTED))
         }
-        None => within_a_lab(|dir| run::run(dir, &INTERRUPTED)),
+        Some(Part::Storage) => within_a_lab(|dir| run::run(dir, &INTERRUPTED)),
+        None => within_a_lab(|dir| calls::run(dir, cli.calls.into(), &INTERRUPTED)),
     };
     match outcome {
         Ok(true) => ExitCode::SUCCESS,

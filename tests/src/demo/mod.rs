@@ -1,12 +1,14 @@
-//! The demonstration: a PBX stand-in (PostgreSQL, fifty recordings, a log) on a real cluster, three faults, and a
-//! verification of everything that anyone was told is written.
+//! The demonstrations. Each puts a load on a real cluster, causes faults, and verifies all acknowledged data. `calls` runs
+//! a real PBX; `run`, `soak` and `evening` run a stand-in made of PostgreSQL, synthetic recordings and a log.
 
+pub mod calls;
 pub mod client;
 pub mod evening;
 pub mod messages;
 pub mod nats;
 pub mod pattern;
 pub mod postgresql;
+pub mod relay;
 pub mod report;
 pub mod run;
 pub mod sampler;

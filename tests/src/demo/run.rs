@@ -51,17 +51,29 @@ pub fn in_lab(
     interrupted: &AtomicBool,
     course: impl FnOnce(&Lab, Place) -> Result<bool>,
 ) -> Result<bool> {
-    let lab = Lab::up(LabOptions {
+    let options = LabOptions {
         dir: Some(dir.to_owned()),
         units,
         log_mib,
         ..LabOptions::default()
-    })?;
-    let place = Place {
-        netns: lab.client_netns(),
-        vip: lab.vip(),
     };
-    let outcome = course(&lab, place);
+    with_lab(options, interrupted, |lab| {
+        let place = Place {
+            netns: lab.client_netns(),
+            vip: lab.vip(),
+        };
+        course(lab, place)
+    })
+}
+
+/// Runs `scenario` on a new lab and takes the lab down. Unless it returns true, the ends of the nodes' logs are printed.
+pub(super) fn with_lab(
+    options: LabOptions,
+    interrupted: &AtomicBool,
+    scenario: impl FnOnce(&Lab) -> Result<bool>,
+) -> Result<bool> {
+    let lab = Lab::up(options)?;
+    let outcome = scenario(&lab);
     if interrupted.load(Ordering::Relaxed) {
         std::mem::forget(lab);
         return outcome;

@@ -1,6 +1,7 @@
 //! How the demo's units are told to vip-agent, and the commands that it calls for them.
 
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -30,6 +31,8 @@ pub enum Service {
         acks: PathBuf,
         pid_file: PathBuf,
     },
+    /// Relays TCP connections on ADDRESS to the PostgreSQL of the Kamailio profile.
+    Relay { address: Ipv4Addr },
     /// Asks a unit to stop; PostgreSQL by disconnecting its clients, which SIGTERM would wait for.
     Stop {
         pid_file: PathBuf,
@@ -61,6 +64,7 @@ impl Service {
                 note(&pid_file)?;
                 logger(&folder, &acks)?;
             }
+            Self::Relay { address } => super::relay::serve(address)?,
             Self::Stop { pid_file, fast } => {
                 if let Some(process) = noted(&pid_file)? {
                     process.signal(if fast { Signal::INT } else { Signal::TERM })?;

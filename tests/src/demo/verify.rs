@@ -69,8 +69,14 @@ pub fn files(lab: &Lab, active: &str) -> [Finding; 2] {
             "recordings",
             folder(lab, &mount.join("pbx/recordings"), "recorder", "of recordings"),
         ),
-        Finding::of("log", folder(lab, &mount.join("log"), "logger", "of the log")),
+        log(lab, active),
     ]
+}
+
+/// Checks every acknowledged byte of the log, as read on the active node.
+pub fn log(lab: &Lab, active: &str) -> Finding {
+    let directory = lab.node(active).mnt().join("log");
+    Finding::of("log", folder(lab, &directory, "logger", "of the log"))
 }
 
 /// What this unit has noted, on whichever node it ran.
@@ -92,7 +98,7 @@ fn folder(lab: &Lab, folder: &Path, unit: &str, what: &str) -> Result<String> {
     }
     let bytes: u64 = ends.values().sum();
     Ok(format!(
-        "all {bytes} acknowledged bytes {what} in {} file(s) are there and right",
+        "all {bytes} acknowledged bytes {what} in {} file(s) are there and intact",
         ends.len()
     ))
 }
@@ -102,7 +108,7 @@ pub fn replicas(lab: &Lab) -> Finding {
     let look = || -> Result<String> {
         let outcome = lab.check().context("`holdfast check`")?;
         match outcome.verdict {
-            CheckVerdict::Same => Ok("`holdfast check` finds the three replicas the same".to_owned()),
+            CheckVerdict::Same => Ok("`holdfast check` finds the three replicas equal".to_owned()),
             CheckVerdict::Different => bail!("`holdfast check` found differences:\n{}", outcome.said),
             CheckVerdict::CouldNotCheck => bail!("`holdfast check` could not check:\n{}", outcome.said),
         }
@@ -114,7 +120,7 @@ pub fn replicas(lab: &Lab) -> Finding {
 pub fn one_writer(verdict: &super::sampler::Verdict) -> Vec<Finding> {
     if verdict.violations.is_empty() {
         let sentence = format!(
-            "in {} looks, never two nodes with the VIP, never two that accepted writes, never two that answered",
+            "in {} samples, no two nodes held the VIP, accepted writes or served reads at the same time",
             verdict.looks
         );
         // Who never saw one wouldn't have seen two.

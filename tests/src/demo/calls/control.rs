@@ -1,0 +1,50 @@
+//! The control run: the same PBX and the same failover, but with the state on each node's local disk. It must lose the
+//! calls, which shows that the replicated state is what keeps them, and that the demo's checks can fail.
+
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+
+use super::fault::Fault;
+use super::site::{self, Site, count_audible, hang_up_all};
+use crate::demo::run::FAILOVER_LIMIT;
+use crate::demo::verify::Finding;
+use crate::lab::{Lab, LabOptions};
+
+/// SIP's status code for a request in a dialog that the server does not know.
+const UNKNOWN_CALL: u16 = 481;
+
+/// The options for a lab in `dir` whose PBX does not use the mount.
+pub fn lab_options(dir: &Path) -> LabOptions {
+    site::lab_options().env(
+        "HOLDFAST_KAMAILIO_STATE_DIR",
+        &dir.join("{node}/local").to_string_lossy(),
+    )
+}
+
+/// Crashes the active node during `count` calls. The finding holds if the next node takes new calls but has lost these.
+pub fn run(lab: &Lab, count: usize, progress: &dyn Fn(&str)) -> Result<Finding> {
+    let site = Site::new(lab)?;
+    let calls = site.start_calls(count)?;
+    let active = site.wait_redundant()?;
+    progress(&format!("{count} calls have audio. {}", Fault::Crash.describe(&active)));
+    lab.node(&active).kill()?;
+    let next = lab.wait_active_other_than(&active, FAILOVER_LIMIT)?;
+    site.make_new_call(&site.add_lines("spare", 1)?[0])?;
+    progress(&format!("{next} takes new calls. Listening for the earlier ones."));
+    let audible = count_audible(&calls);
+    let unknown = hang_up_all(&calls)
+        .iter()
+        .filter(|status| matches!(status, Ok(UNKNOWN_CALL)))
+        .count();
+    let verify = || {
+        let result =
+            format!("{audible} of {count} calls recovered and {unknown} BYEs were refused with {UNKNOWN_CALL}");
+        ensure!(
+            audible == 0 && unknown == count,
+            "every call should have been lost, but {result}"
+        );
+        Ok(format!("control run with the state off the mount: {result}"))
+    };
+    Ok(Finding::of("control run", verify()))
+}

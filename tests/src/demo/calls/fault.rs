@@ -1,0 +1,140 @@
+//! The faults that the calls go through, and the measurement of the recovery from each.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use rustix::process::Signal;
+
+use super::site::{Line, Site, count_audible};
+use crate::clock::{now, pause, wait_for};
+use crate::lab::{Lab, Node};
+use crate::phones::Call;
+use crate::process::{ProcessId, run_ok};
+
+const SWITCHOVER_LIMIT: Duration = Duration::from_secs(90);
+/// Audio that has returned must still be there after this time.
+const OBSERVE: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fault {
+    Crash,
+    Cut,
+    Switchover,
+    HungMediaServer,
+}
+
+/// What the phones experienced during one fault.
+#[derive(Debug)]
+pub struct Recovery {
+    pub fault: Fault,
+    /// The active node before and after the fault.
+    pub from: String,
+    pub to: String,
+    pub began: Instant,
+    pub ended: Instant,
+    /// The calls that had audio in both directions again.
+    pub recovered: usize,
+    /// The longest silence in each call, in ascending order.
+    pub silences: Vec<Duration>,
+    /// The time from the fault until a new call was answered.
+    pub first_new_call: Duration,
+}
+
+impl Fault {
+    pub const ALL: [Self; 4] = [Self::Crash, Self::Cut, Self::Switchover, Self::HungMediaServer];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Crash => "crash",
+            Self::Cut => "link cut",
+            Self::Switchover => "switchover",
+            Self::HungMediaServer => "hung media server",
+        }
+    }
+
+    pub(super) fn describe(self, node: &str) -> String {
+        match self {
+            Self::Crash => format!("Crash: killing every process on {node}."),
+            Self::Cut => format!("Link cut: disconnecting {node} from the switch."),
+            Self::Switchover => format!("Switchover: running `holdfast switchover` on {node}."),
+            Self::HungMediaServer => format!("Hung media server: stopping rtpengine on {node} with SIGSTOP."),
+        }
+    }
+
+    /// Applies the fault to the active node `from` and waits for the recovery. `spare` is the line for the new call.
+    pub(super) fn measure(self, site: &Site<'_>, from: &str, calls: &[Call], spare: &Line) -> Result<Recovery> {
+        let node = site.lab.node(from);
+        let (began, answered) = self.inject(site.lab, node, || site.make_new_call(spare))?;
+        count_audible(calls);
+        pause(OBSERVE);
+        let (recovered, ended) = (count_audible(calls), now());
+        let mut silences: Vec<_> = calls.iter().map(|call| call.longest_silence(began, ended)).collect();
+        silences.sort_unstable();
+        let to = site.wait_healthy()?;
+        ensure!(
+            to != from || self == Self::HungMediaServer,
+            "{from} is still the active node"
+        );
+        Ok(Recovery {
+            fault: self,
+            from: from.to_owned(),
+            to,
+            began,
+            ended,
+            recovered,
+            silences,
+            first_new_call: answered - began,
+        })
+    }
+
+    /// Causes the fault and runs `then` as soon as the old PBX can take no more calls. Also returns when the fault began.
+    fn inject<T>(self, lab: &Lab, node: &Node, then: impl FnOnce() -> Result<T>) -> Result<(Instant, T)> {
+        let kamailio = processes_named(node, "kamailio");
+        let rtpengine = *processes_named(node, "rtpengine")
+            .first()
+            .context("rtpengine is not running")?;
+        let began = now();
+        thread::scope(|scope| {
+            let mut command = None;
+            match self {
+                Self::Crash => node.kill()?,
+                Self::Cut => lab.cut(node.name())?,
+                Self::HungMediaServer => ensure!(rtpengine.signal(Signal::STOP)?, "rtpengine has already ended"),
+                Self::Switchover => {
+                    let switchover = || run_ok(node.command("holdfast")?.arg("switchover"), SWITCHOVER_LIMIT);
+                    let running = command.insert(scope.spawn(switchover));
+                    wait_for("Kamailio to stop", SWITCHOVER_LIMIT, || {
+                        let has_stopped = !kamailio.iter().any(|process| process.alive());
+                        Ok((has_stopped || running.is_finished()).then_some(()))
+                    })?;
+                }
+            }
+            let result = then();
+            if let Some(command) = command {
+                command
+                    .join()
+                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+            }
+            Ok((began, result?))
+        })
+    }
+
+    /// Brings the affected node back as a standby.
+    pub(super) fn repair(self, lab: &Lab, node: &str) -> Result<()> {
+        match self {
+            Self::Crash => lab.node(node).start().map(drop),
+            Self::Cut => lab.heal(),
+            Self::Switchover | Self::HungMediaServer => Ok(()),
+        }
+    }
+}
+
+pub(super) fn processes_named(node: &Node, name: &str) -> Vec<ProcessId> {
+    let named = node
+        .netns()
+        .processes()
+        .into_iter()
+        .filter(|process| process.name == name);
+    named.map(|process| process.id).collect()
+}

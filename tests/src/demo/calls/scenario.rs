@@ -1,0 +1,154 @@
+//! Takes one set of calls through a series of faults, then verifies the calls and all acknowledged data.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use toml::{Table, Value};
+
+use super::fault::{Fault, Recovery};
+use super::recordings::Recordings;
+use super::site::{self, Site, count_audible, hang_up_all};
+use super::write_monitor::{WriteMonitor, Writes};
+use crate::clock::{pause, wait_for};
+use crate::demo::client::{Ack, Client, Place};
+use crate::demo::run::{FAILOVER_LIMIT, prepare_database};
+use crate::demo::sampler::Watcher;
+use crate::demo::service;
+use crate::demo::verify::{self, Finding};
+use crate::lab::{Lab, LabOptions};
+use crate::phones::Call;
+
+pub struct Scenario<'a> {
+    pub calls: usize,
+    pub faults: &'a [Fault],
+    /// The undisturbed time before each fault.
+    pub steady: Duration,
+    /// The path of `holdfast-demo`, which provides the sampler and the two extra units.
+    pub program: &'a Path,
+}
+
+pub struct Outcome {
+    pub recoveries: Vec<Recovery>,
+    /// The transactions that PostgreSQL acknowledged to the database client.
+    pub commits: Vec<Ack>,
+    /// How many rtpengine processes carried the calls. Each fault should add exactly one.
+    pub media_servers: usize,
+    pub findings: Vec<Finding>,
+}
+
+impl Scenario<'_> {
+    /// The profile, and two non-critical units for the checks of data: a log writer and the database client's relay.
+    pub fn lab_options(&self) -> Result<LabOptions> {
+        let program = self.program.to_string_lossy();
+        let unit = |name: &str, arguments: &[&str], after: &[&str]| {
+            let start = [&[&*program, "unit", name], arguments].concat();
+            Table::from_iter([
+                ("name".to_owned(), Value::from(name)),
+                ("start".to_owned(), Value::from(start)),
+                ("after".to_owned(), Value::from(after.to_vec())),
+                ("critical".to_owned(), Value::from(false)),
+            ])
+        };
+        let units = service::tables([
+            unit("logger", &["{mnt}/log", "{dir}/logger.acks", "{dir}/logger.pid"], &[]),
+            unit("relay", &["{vip}"], &["postgresql"]),
+        ])?;
+        Ok(LabOptions {
+            units,
+            ..site::lab_options()
+        })
+    }
+
+    /// Runs the scenario on a lab that was made with `lab_options`.
+    pub fn run(&self, lab: &Lab, progress: &dyn Fn(&str)) -> Result<Outcome> {
+        let site = Site::new(lab)?;
+        let place = Place {
+            netns: lab.client_netns(),
+            vip: lab.vip(),
+        };
+        prepare_database(lab, &place)?;
+        progress(&format!(
+            "The PBX is healthy. Registering phones and setting up {} calls.",
+            self.calls
+        ));
+        let spare = site.add_lines("spare", 1)?.remove(0);
+        let monitor = WriteMonitor::start(lab.nodes());
+        let calls = site.start_calls(self.calls)?;
+        let (watcher, client) = (Watcher::start(self.program, lab.dir())?, Client::start(place.clone()));
+        progress("All calls have audio in both directions and are being recorded. A client commits to PostgreSQL.");
+
+        let mut recoveries = Vec::new();
+        for fault in self.faults {
+            pause(self.steady);
+            let active = site.wait_redundant()?;
+            progress(&fault.describe(&active));
+            let recovery = fault.measure(&site, &active, &calls, &spare).context(fault.name())?;
+            progress(&format!(
+                "{} of {} calls have audio again on {}.",
+                recovery.recovered, self.calls, recovery.to
+            ));
+            wait_for("a commit after the fault", FAILOVER_LIMIT, || {
+                Ok(client.last().filter(|commit| commit.at > recovery.ended))
+            })?;
+            fault.repair(lab, &active)?;
+            recoveries.push(recovery);
+        }
+
+        let active = site.wait_redundant()?;
+        progress("Ending the calls and verifying the data.");
+        let mut findings = vec![
+            Finding::of("calls", verify_audio(&calls, &recoveries)),
+            Finding::of("BYEs", verify_byes(&calls)),
+        ];
+        let (commits, samples, writes) = (client.stop(), watcher.finish()?, monitor.finish());
+        findings.extend(self.verify_recordings(&lab.node(&active).mnt(), &calls, &writes));
+        findings.extend([
+            verify::transactions(&place, &commits),
+            verify::log(lab, &active),
+            verify::replicas(lab),
+        ]);
+        findings.extend(verify::one_writer(&samples));
+        Ok(Outcome {
+            recoveries,
+            commits,
+            media_servers: writes.writers.len(),
+            findings,
+        })
+    }
+
+    fn verify_recordings(&self, mount: &Path, calls: &[Call], writes: &Writes) -> Vec<Finding> {
+        match Recordings::read(&mount.join("recordings")) {
+            Ok(recordings) => vec![
+                Finding::of("recordings", recordings.verify_calls(calls, self.faults.len() + 1)),
+                Finding::of("recorded bytes", recordings.verify_acknowledged(&writes.lengths)),
+            ],
+            Err(error) => vec![Finding::of("recordings", Err(error))],
+        }
+    }
+}
+
+fn verify_audio(calls: &[Call], recoveries: &[Recovery]) -> Result<String> {
+    let counts = recoveries.iter().map(|recovery| recovery.recovered);
+    let (fewest, all) = (counts.fold(count_audible(calls), usize::min), calls.len());
+    ensure!(
+        fewest == all,
+        "only {fewest} of {all} calls had audio in both directions after every fault"
+    );
+    Ok(format!(
+        "{fewest} of {all} calls had audio in both directions after every fault"
+    ))
+}
+
+fn verify_byes(calls: &[Call]) -> Result<String> {
+    let mut failed = hang_up_all(calls);
+    failed.retain(|status| !matches!(status, Ok(200)));
+    let (answered, all) = (calls.len() - failed.len(), calls.len());
+    if let Some(first) = failed.first() {
+        let why = first
+            .as_ref()
+            .map_or_else(ToString::to_string, |status| format!("status {status}"));
+        bail!("only {answered} of {all} were answered by the other phone; the first failure: {why}");
+    }
+    Ok(format!("{answered} of {all} BYEs were answered by the other phone"))
+}

@@ -1,0 +1,159 @@
+//! Real calls through the Kamailio profile, and the lab options that a PBX needs.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use holdfast_config::{Health, UnitControl};
+use holdfast_tests::demo::calls::Fault;
+use holdfast_tests::demo::calls::scenario::Scenario;
+use holdfast_tests::demo::calls::site::{self, Site};
+use holdfast_tests::lab::{Lab, take_down::take_down, temporary_folder};
+use holdfast_tests::phones::Account;
+use holdfast_tests::process::{run, run_ok};
+
+use crate::common::{PATIENCE, lab, seconds};
+
+#[test]
+fn recorded_calls_survive_a_cut_of_the_active_node() {
+    let scenario = Scenario {
+        calls: 4,
+        faults: &[Fault::Cut],
+        steady: seconds(2),
+        program: Path::new(env!("CARGO_BIN_EXE_holdfast-demo")),
+    };
+    let lab = lab(scenario.lab_options().unwrap());
+    let outcome = scenario.run(&lab, &|text| println!("{text}")).unwrap();
+    let findings = &outcome.findings;
+    assert!(findings.iter().all(|finding| finding.holds), "{findings:#?}");
+    assert_eq!(outcome.recoveries[0].recovered, 4);
+}
+
+/// Sends one request from the lab's client to its own Kamailio, and returns the first line of the response.
+fn response_to(lab: &Lab, method: &str, to_tag: &str) -> String {
+    let ask = || {
+        let socket = std::net::UdpSocket::bind((lab.id().address("client"), 0))?;
+        let (own, vip) = (socket.local_addr()?, lab.vip());
+        let request = format!(
+            "{method} sip:alice@{own} SIP/2.0\r\nVia: SIP/2.0/UDP {own};branch=z9hG4bK{method}\r\nMax-Forwards: 70\r\n\
+             Route: <sip:{vip};lr>\r\nFrom: <sip:alice@{vip}>;tag=1\r\nTo: <sip:alice@{vip}>{to_tag}\r\n\
+             Call-ID: {method}\r\nCSeq: 1 {method}\r\nContact: <sip:alice@{own}>\r\nContent-Length: 0\r\n\r\n"
+        );
+        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.send_to(request.as_bytes(), (vip, 5060))?;
+        let mut buffer = [0; 2048];
+        let length = socket.recv(&mut buffer)?;
+        Ok(String::from_utf8_lossy(&buffer[..length])
+            .lines()
+            .next()
+            .unwrap_or_default()
+            .to_owned())
+    };
+    lab.client_netns().run(ask).unwrap()
+}
+
+#[test]
+fn the_kamailio_profile_serves_only_subscribers() {
+    let lab = lab(site::lab_options());
+    let site = Site::new(&lab).unwrap();
+    let (former, alice) = (Account::new("alice"), Account::new("alice"));
+    site.add_subscribers(std::slice::from_ref(&former)).unwrap();
+    site.add_subscribers(std::slice::from_ref(&alice)).unwrap();
+    for refused in [former, Account::new("unknown")] {
+        let error = site
+            .phones
+            .register(refused)
+            .err()
+            .expect("the registration is refused");
+        assert!(format!("{error:#}").contains("401"), "{error:#}");
+    }
+    site.phones.register(alice).unwrap();
+    for (method, to_tag, status) in [
+        ("INVITE", "", 407),
+        ("BYE", ";tag=2", 481),
+        ("MESSAGE", "", 405),
+        ("OPTIONS", "", 200),
+    ] {
+        let response = response_to(&lab, method, to_tag);
+        assert!(
+            response.starts_with(&format!("SIP/2.0 {status} ")),
+            "{method}: {response}"
+        );
+    }
+}
+
+/// The directory of a lab that `holdfast-lab up` makes. Dropping it takes the lab down.
+struct LabDirectory(std::path::PathBuf);
+
+impl LabDirectory {
+    /// `holdfast-lab up` with one file of this content for each option.
+    fn up(&self, files: &[(&str, &str)]) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast-lab"));
+        command.args(["up", "--log-mib", "64", "--dir"]).arg(self.0.join("lab"));
+        for (option, content) in files {
+            let file = self.0.join(format!("{option}.toml"));
+            fs::write(&file, content).unwrap();
+            command.arg(format!("--{option}")).arg(file);
+        }
+        command
+    }
+}
+
+impl Drop for LabDirectory {
+    fn drop(&mut self) {
+        let lab = self.0.join("lab");
+        if !lab.exists() || take_down(&lab, false).is_ok() {
+            drop(fs::remove_dir_all(&self.0));
+        }
+    }
+}
+
+#[test]
+fn the_lab_merges_settings_and_fills_in_the_vip() {
+    let directory = LabDirectory(temporary_folder().unwrap());
+    let settings = r#"
+        timers.grace_ms = 4321
+        unit = [{ name = "first", start = ["/bin/sh", "-c", "exec sleep 600", "{vip}"] }]
+    "#;
+    let units = r#"
+        [[unit]]
+        name = "second"
+        start = ["/bin/sleep", "600"]
+        health_command = ["/bin/sh", "-c", "test {vip} = $HOLDFAST_VIP"]
+    "#;
+    run_ok(
+        &mut directory.up(&[("settings", settings), ("unit-file", units)]),
+        PATIENCE,
+    )
+    .unwrap();
+    let lab = Lab::open(&directory.0.join("lab")).unwrap();
+    for node in lab.nodes() {
+        let config = holdfast_config::load(&node.files().config()).unwrap();
+        assert_eq!(config.timers.grace.as_millis(), 4321);
+        assert_eq!(config.mount.path, node.mnt());
+        let vip = config.vip.unwrap().address.to_string();
+        let [first, second] = &config.units[..] else {
+            panic!("{:?}", config.units)
+        };
+        assert!(
+            matches!(&first.control, UnitControl::Command { start, .. } if start[3] == vip),
+            "{first:?}"
+        );
+        assert!(
+            matches!(&second.health, Some(Health::Command(words)) if words[2].contains(&vip)),
+            "{second:?}"
+        );
+    }
+}
+
+#[test]
+fn the_lab_refuses_settings_that_are_not_toml() {
+    let directory = LabDirectory(temporary_folder().unwrap());
+    let output = run(&mut directory.up(&[("settings", "[timers")]), PATIENCE).unwrap();
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        !output.status.success() && message.contains("settings.toml"),
+        "{message}"
+    );
+    assert!(!directory.0.join("lab").exists());
+}
