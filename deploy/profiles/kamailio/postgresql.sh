@@ -39,10 +39,12 @@ start() {
     # Holdfast runs this unit on one node at a time, so a lock file can only be stale. The process id in it may belong to
     # an unrelated process here, and PostgreSQL would then refuse to start.
     rm -f "$data/postmaster.pid"
-    # With its own IPC namespace, the server leaves no shared memory behind when it is killed.
+    # With its own IPC namespace, the server leaves no shared memory behind when it is killed. One syncfs before a recovery
+    # takes the place of a thousand fsync calls, which would delay new calls by seconds.
     exec unshare --ipc setpriv --reuid=postgres --regid=postgres --clear-groups \
         "/usr/lib/postgresql/$version/bin/postgres" -D "$data" \
-        -c listen_addresses= -c unix_socket_directories="$PGHOST" -c dynamic_shared_memory_type=sysv
+        -c listen_addresses= -c unix_socket_directories="$PGHOST" -c dynamic_shared_memory_type=sysv \
+        -c recovery_init_sync_method=syncfs
 }
 
 case ${1:-} in
