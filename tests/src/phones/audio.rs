@@ -31,6 +31,14 @@ impl Stream {
         self.arrivals().iter().map(|(_, packet)| *packet).collect()
     }
 
+    pub(super) fn local(&self) -> std::io::Result<SocketAddr> {
+        self.socket.local_addr()
+    }
+
+    pub(super) fn remote(&self) -> SocketAddr {
+        self.remote
+    }
+
     pub(super) fn stop(&self) {
         self.stopped.store(true, Ordering::Relaxed);
     }

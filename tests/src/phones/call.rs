@@ -1,6 +1,7 @@
 //! A call between two phones: its dialog from INVITE to BYE, and its two audio streams.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -23,6 +24,8 @@ pub enum Side {
 pub struct Call {
     caller: Leg,
     callee: Leg,
+    /// The next CSeq number. Both phones draw from it, since each only needs its own numbers to increase.
+    sequence: AtomicU32,
 }
 
 /// One phone's view of the dialog.
@@ -44,6 +47,24 @@ impl Leg {
             .with("From", &self.from)
             .with("To", &self.to)
             .with("Call-ID", &self.call_id)
+    }
+
+    /// Adds this phone's contact and session description.
+    fn with_session(&self, message: Message) -> Result<Message> {
+        Ok(message
+            .with("Contact", self.phone.contact())
+            .with_audio(self.stream.local()?))
+    }
+
+    /// Sends the ACK of an answered INVITE until the other phone has it.
+    fn acknowledge(&self, other: &Self, sequence: u32, deadline: Deadline) -> Result<()> {
+        let ack = self.request("ACK", sequence);
+        while other.phone.receive(&ack)?.is_none() {
+            ensure!(!deadline.passed(), "the ACK did not reach the other phone");
+            self.phone.send(&ack)?;
+            wait_for_datagram([&*other.phone], Deadline::after(RETRANSMIT_EVERY))?;
+        }
+        Ok(())
     }
 }
 
@@ -93,35 +114,66 @@ impl Call {
                 routes: offer.all("Record-Route").map(str::to_owned).collect(),
                 stream: network.audio.add(callee_socket, offer.audio()?),
             },
+            sequence: AtomicU32::new(INVITE_SEQUENCE + 1),
         };
-        call.acknowledge(deadline)?;
+        call.caller.acknowledge(&call.callee, INVITE_SEQUENCE, deadline)?;
         Ok(call)
     }
 
-    fn acknowledge(&self, deadline: Deadline) -> Result<()> {
-        let ack = self.caller.request("ACK", INVITE_SEQUENCE);
-        while self.callee.phone.receive(&ack)?.is_none() {
-            ensure!(!deadline.passed(), "the ACK did not reach the callee");
-            self.caller.phone.send(&ack)?;
-            wait_for_datagram([&*self.callee.phone], Deadline::after(RETRANSMIT_EVERY))?;
+    /// The leg of that side, and the other one.
+    fn legs(&self, side: Side) -> (&Leg, &Leg) {
+        match side {
+            Side::Caller => (&self.caller, &self.callee),
+            Side::Callee => (&self.callee, &self.caller),
         }
-        Ok(())
+    }
+
+    fn next_sequence(&self) -> u32 {
+        self.sequence.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Sends a re-INVITE from one side, as a session timer does. It fails if either phone is told to move its audio.
+    pub fn refresh(&self, side: Side, limit: Duration) -> Result<()> {
+        let ((near, far), sequence, deadline) = (self.legs(side), self.next_sequence(), Deadline::after(limit));
+        let respond = &mut |offer: &Message| {
+            ensure!(
+                offer.audio()? == far.stream.remote(),
+                "the offer names another audio address"
+            );
+            far.with_session(offer.ok(&unique())?)
+        };
+        let invite = near.with_session(near.request("INVITE", sequence))?;
+        let answer = near.phone.transact(
+            &invite,
+            Some(Recipient {
+                phone: &far.phone,
+                respond,
+            }),
+            deadline,
+        )?;
+        ensure!(
+            answer.status() == Some(200),
+            "the server answered {:?}",
+            answer.start_line()
+        );
+        ensure!(
+            answer.audio()? == near.stream.remote(),
+            "the answer names another audio address"
+        );
+        near.acknowledge(far, sequence, deadline)
     }
 
     /// Ends the audio, sends a BYE from one side and returns the status code of its final response.
     pub fn hang_up(&self, side: Side, limit: Duration) -> Result<u16> {
         self.streams().into_iter().for_each(Stream::stop);
-        let (near, far) = match side {
-            Side::Caller => (&self.caller, &self.callee),
-            Side::Callee => (&self.callee, &self.caller),
-        };
+        let (near, far) = self.legs(side);
         let mut arrived = false;
         let respond = &mut |bye: &Message| {
             arrived = true;
             bye.ok(&unique())
         };
         let (bye, recipient) = (
-            near.request("BYE", INVITE_SEQUENCE + 1),
+            near.request("BYE", self.next_sequence()),
             Recipient {
                 phone: &far.phone,
                 respond,

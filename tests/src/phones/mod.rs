@@ -1,6 +1,6 @@
 //! Phones for the demo and the tests: SIP over UDP with digest authentication, and RTP in both directions.
 //!
-//! They implement what a basic call through one proxy needs. They do nothing to recover a call: after a failover they
+//! They implement what a basic call through one proxy needs. They do nothing to recover a call: unless told to, they
 //! neither register again nor send a re-INVITE. Nothing here knows about nodes or faults.
 
 pub mod audio;

@@ -8,7 +8,7 @@ use toml::{Table, Value};
 
 use super::fault::{Fault, Recovery};
 use super::recordings::Recordings;
-use super::site::{self, Site, count_audible, hang_up_all};
+use super::site::{self, Site, count_audible, hang_up_all, refresh_all};
 use super::write_monitor::{WriteMonitor, Writes};
 use crate::clock::{pause, wait_for};
 use crate::demo::client::{Ack, Client, Place};
@@ -99,6 +99,7 @@ impl Scenario<'_> {
         progress("Ending the calls and verifying the data.");
         let mut findings = vec![
             Finding::of("calls", verify_audio(&calls, &recoveries)),
+            Finding::of("re-INVITEs", verify_reinvites(&calls)),
             Finding::of("BYEs", verify_byes(&calls)),
         ];
         let (commits, samples, writes) = (client.stop(), watcher.finish()?, monitor.finish());
@@ -137,6 +138,15 @@ fn verify_audio(calls: &[Call], recoveries: &[Recovery]) -> Result<String> {
     );
     Ok(format!(
         "{fewest} of {all} calls had audio in both directions after every fault"
+    ))
+}
+
+fn verify_reinvites(calls: &[Call]) -> Result<String> {
+    refresh_all(calls)?;
+    let (audible, all) = (count_audible(calls), calls.len());
+    ensure!(audible == all, "only {audible} of {all} calls had audio afterwards");
+    Ok(format!(
+        "{audible} of {all} calls then accepted a re-INVITE and kept their audio ports"
     ))
 }
 

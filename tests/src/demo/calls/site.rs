@@ -163,6 +163,15 @@ pub fn count_audible(calls: &[Call]) -> usize {
     count()
 }
 
+/// Sends a re-INVITE in each call, alternately from the callee and from the caller.
+pub fn refresh_all(calls: &[Call]) -> Result<()> {
+    let sides = [Side::Callee, Side::Caller].into_iter().cycle();
+    calls
+        .iter()
+        .zip(sides)
+        .try_for_each(|(call, side)| call.refresh(side, SIP_LIMIT))
+}
+
 /// Ends the calls, alternately from the caller and from the callee. Returns the status code of each BYE's response.
 pub fn hang_up_all(calls: &[Call]) -> Vec<Result<u16>> {
     let sides = [Side::Caller, Side::Callee].into_iter().cycle();
