@@ -10,12 +10,13 @@ pub mod site;
 mod write_monitor;
 
 use std::path::Path;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
 use super::run::{own_program, say, with_lab};
+use super::verify::Finding;
 use crate::clock::now;
 use crate::lab::LabOptions;
 pub use fault::{Fault, Recovery};
@@ -56,8 +57,9 @@ pub fn run(dir: &Path, calls: usize, interrupted: &AtomicBool) -> Result<bool> {
         findings.push(finding);
         Ok(holds)
     });
+    ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
     if let Err(error) = control {
-        findings.push(super::verify::Finding::of("control run", Err(error)));
+        findings.push(Finding::of("control run", Err(error)));
     }
 
     println!("\n{recoveries}\n{}", report::verdict(&findings));

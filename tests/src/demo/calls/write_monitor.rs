@@ -21,7 +21,7 @@ const SEARCH_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Writes {
-    /// The acknowledged length of each recording, by inode number, which stays the same when its directory is renamed.
+    /// The acknowledged bytes of each recording, by inode number, which stays the same when its directory is renamed.
     pub(super) lengths: BTreeMap<u64, u64>,
     /// Every rtpengine process that was seen.
     pub(super) writers: Vec<ProcessId>,
@@ -51,6 +51,7 @@ impl WriteMonitor {
 
 fn monitor(nodes: &[Node], stopped: &Receiver<()>) -> Writes {
     let (mut writes, mut search) = (Writes::default(), Deadline::after(Duration::ZERO));
+    let mut positions: BTreeMap<(u64, i32), u64> = BTreeMap::new();
     while stopped.recv_timeout(SAMPLE_EVERY) == Err(RecvTimeoutError::Timeout) {
         if search.passed() {
             for process in nodes.iter().flat_map(|node| processes_named(node, "rtpengine")) {
@@ -66,10 +67,14 @@ fn monitor(nodes: &[Node], stopped: &Receiver<()>) -> Writes {
                 .flatten()
                 .flatten();
             for (inode, position) in descriptors.filter_map(|link| recording_position(writer.pid, &link.path())) {
-                let length = writes.lengths.entry(inode).or_default();
-                *length = position.max(*length);
+                let furthest = positions.entry((inode, writer.pid)).or_default();
+                *furthest = position.max(*furthest);
             }
         }
+    }
+    // Each process writes from the start of a file. Adding them up exposes a file that was truncated and has grown again.
+    for ((inode, _), position) in positions {
+        *writes.lengths.entry(inode).or_default() += position;
     }
     writes
 }
