@@ -55,7 +55,7 @@ fn with_an_interface_for_the_address(lab: &Lab) {
 
 /// The nodes still reach each other: only who calls the PBX doesn't.
 #[test]
-fn status_says_that_the_interface_for_the_address_has_lost_its_link() {
+fn a_lost_link_is_reported_and_moves_the_role_to_a_standby_that_has_one() {
     let lab = lab(LabOptions::default());
     ready(&lab);
     with_an_interface_for_the_address(&lab);
@@ -70,13 +70,25 @@ fn status_says_that_the_interface_for_the_address_has_lost_its_link() {
         })
         .unwrap();
     };
-    for (state, said) in [("down", true), ("up", false)] {
-        let done = lab.exec(active.name(), &["ip", "link", "set", "far0", state]).unwrap();
+    let set_link = |node: &str, state: &str| {
+        let done = lab.exec(node, &["ip", "link", "set", "far0", state]).unwrap();
         assert!(done.status.success(), "{done:?}");
-        says(said);
-    }
+    };
+    // A failed switch takes the link from all nodes, and moving the role would not help.
+    lab.nodes().iter().for_each(|node| set_link(node.name(), "down"));
+    says(true);
+    holdfast_tests::clock::pause(seconds(8));
     assert_eq!(lab.wait_active(PATIENCE).unwrap(), active.name());
     assert!(holds_vip(&lab, active.name()));
+
+    let linked = lab.others(active.name())[1];
+    set_link(linked.name(), "up");
+    assert_eq!(
+        lab.wait_active_other_than(active.name(), PATIENCE).unwrap(),
+        linked.name()
+    );
+    lab.nodes().iter().for_each(|node| set_link(node.name(), "up"));
+    says(false);
 }
 
 fn expires_and_leaves_the_routes(signal: Signal) {

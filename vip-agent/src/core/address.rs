@@ -390,7 +390,8 @@ impl Address {
 /// No reason to move: a switch that fails takes the link from all three, and gives it back to one after the other.
 fn no_link(now: Now, interface: &str) -> Notice {
     let what = format!("interface {interface}, on which the virtual address belongs, has no link");
-    let advice = "look at its cable and its switch port; the role doesn't move for it by itself: `holdfast switchover` if callers don't reach the PBX here";
+    let advice =
+        "Check its cable and its switch port. On the active node, the role moves to a standby that has a link.";
     notice(now, what, advice, true)
 }
 

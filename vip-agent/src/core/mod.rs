@@ -294,8 +294,7 @@ impl Core {
         reasons
     }
 
-    /// Of a node without a role: others are to be preferred. On an active one it is no reason to move, for a switch that fails takes the link from
-    /// all three, and gives it back to one after the other.
+    /// A standby without a link is not eligible, so the role stays where it is when a failed switch takes the link from all nodes.
     fn without_link(&self, standing: Standing) -> Option<String> {
         let interface = self.address.as_ref().and_then(Address::lacks_link)?;
         let idle = matches!(standing, Standing::Idle | Standing::Waiting);
@@ -311,7 +310,8 @@ impl Core {
 
     /// On an active node: nothing that this agent did has brought a unit, or the address, up. Another node may do better.
     pub fn gives_up(&self, now: Now) -> bool {
-        let in_trouble = |address: &Address| address.trouble().is_some() && !address.held();
+        let in_trouble =
+            |address: &Address| (address.trouble().is_some() && !address.held()) || address.lacks_link().is_some();
         let is_active = self.facts.as_ref().is_some_and(|facts| facts.role == Role::Active);
         is_active
             && !self.shutdown

@@ -329,7 +329,7 @@ fn a_unit_started_by_somebody_on_a_standby_is_killed_and_reported() {
 
 /// The cable of the network that the PBX serves, where the nodes speak to each other over another one.
 #[test]
-fn an_interface_without_link_is_said_and_ends_no_role() {
+fn an_interface_without_link_is_reported_and_asks_for_a_switchover() {
     let mut world = active(1);
     let said = |world: &World| {
         let notices = world.core.notices();
@@ -341,11 +341,11 @@ fn an_interface_without_link_is_said_and_ends_no_role() {
     world.has_link = false;
     world.pass_leased(Role::Active, 7, 1000);
     assert!(said(&world));
-    assert!(!world.core.gives_up(at(world.now)) && world.core.vip_held());
+    assert!(world.core.gives_up(at(world.now)) && world.core.vip_held());
     assert_eq!(world.core.not_eligible_because(at(world.now)), [""; 0]);
     world.has_link = true;
     world.pass_leased(Role::Active, 7, 1000);
-    assert!(!said(&world));
+    assert!(!said(&world) && !world.core.gives_up(at(world.now)));
 }
 
 /// Its processes wait in the kernel, or its `kill` doesn't reach them.
