@@ -48,7 +48,6 @@ use live::Live;
 use places::PlacesService;
 use repair::{Healer, RepairService};
 use shared::Shared;
-use std::io::IsTerminal as _;
 use std::path::Path;
 use std::sync::Arc;
 use stop::Stop;
@@ -72,15 +71,7 @@ pub fn run(config: Config) -> anyhow::Result<()> {
 
 /// As a node whose software is of another release: for tests, with the version of the stream that it says to speak.
 pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
-    let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| LOG.into());
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .with_target(false)
-        .with_ansi(std::io::stderr().is_terminal())
-        // It would say on standard error that standard error takes nothing, and panic: journald may have been stopped.
-        .log_internal_errors(false)
-        .init();
+    let _log = holdfast_logging::init(LOG).context("starting the log")?;
     tracing::info!(
         cluster = config.cluster.name,
         node = config.cluster.nodes[config.this].name,
@@ -91,6 +82,7 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         report(panic);
+        holdfast_logging::flush();
         std::process::abort();
     }));
     mounts::check_path(&config.mount.path)?;

@@ -50,6 +50,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<()> {
     ended.await.unwrap_or_else(|_| {
         // The address runs out by itself; what this process knew about the units is lost.
         error!("the thread that renews the address has panicked");
+        holdfast_logging::flush();
         std::process::abort()
     })
 }

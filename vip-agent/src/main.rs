@@ -8,7 +8,6 @@ use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tracing::info;
-use tracing_subscriber::EnvFilter;
 
 /// Holds Holdfast's virtual address and runs the PBX where, and only while, the lease says so.
 #[derive(Parser)]
@@ -21,14 +20,7 @@ struct Arguments {
 
 fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .with_ansi(false)
-        // It would say on standard error that standard error takes nothing, and panic: journald may have been stopped.
-        .log_internal_errors(false)
-        .init();
+    let _log = holdfast_logging::init("info").context("starting the log")?;
     // This agent only talks to its own machine: a certificate that has expired must not take the address down.
     let config = holdfast_config::load_without_keys(&arguments.config).inspect_err(|_| wait_for_a_mended_file())?;
     // A supervisor must hold nothing open on the mount, its working directory included.

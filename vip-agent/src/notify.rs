@@ -20,7 +20,13 @@ impl Notify {
                 Some(abstract_name) => SocketAddr::from_abstract_name(abstract_name).ok(),
                 None => SocketAddr::from_pathname(&name).ok(),
             });
-        let socket = address.and_then(|address| Some((UnixDatagram::unbound().ok()?, address)));
+        // The thread that renews the VIP sends on it, and must not wait for a systemd that has stopped reading.
+        let unbound = || {
+            UnixDatagram::unbound()
+                .ok()
+                .filter(|socket| socket.set_nonblocking(true).is_ok())
+        };
+        let socket = address.and_then(|address| Some((unbound()?, address)));
         let micros = env::var("WATCHDOG_USEC")
             .ok()
             .and_then(|value| value.parse::<u64>().ok());

@@ -13,7 +13,12 @@ pub(super) fn send(message: &str) {
         Some(name) => SocketAddr::from_abstract_name(name),
         None => SocketAddr::from_pathname(&path),
     };
-    let sent = address.and_then(|address| UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address));
+    let sent = address.and_then(|address| {
+        let socket = UnixDatagram::unbound()?;
+        // The caller's threads also end a lost role, so they must not wait for a systemd that has stopped reading.
+        socket.set_nonblocking(true)?;
+        socket.send_to_addr(message.as_bytes(), &address)
+    });
     if let Err(error) = sent {
         tracing::debug!(%error, "systemd couldn't be told");
     }

@@ -20,6 +20,7 @@ pub(crate) fn run(alive: &AtomicU64, stopped: &Receiver<()>) {
             tracing::error!(
                 "the replicator's loop hasn't turned for {WATCH_EVERY:?} twice; ending the process, the other nodes go on"
             );
+            holdfast_logging::flush();
             std::process::abort();
         }
     }
