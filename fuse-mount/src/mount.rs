@@ -14,6 +14,7 @@ use crate::listings::Listings;
 use crate::opens::Opens;
 use crate::orphans;
 use crate::point;
+use crate::reach::{self, Reach};
 use crate::reads::{self, Reads};
 use crate::request::Desk;
 use crate::seal::Seals;
@@ -153,6 +154,16 @@ impl Mounted {
     /// False once the mount was unmounted or aborted by whomever, even if a thread of it is still busy.
     pub fn is_alive(&self) -> bool {
         !self.ended.get() && connection::is_up(&self.device)
+    }
+
+    /// Whether the path still leads here. A mount that was detached or covered stays alive while a file in it is open.
+    pub fn reach(&self) -> Result<Reach, MountError> {
+        let look = || Ok(reach::of(&table::read()?, self.connection, &self.path));
+        match look()? {
+            // The table is not read atomically, and a wrong verdict would end the role.
+            Reach::Lost => look(),
+            reached @ Reach::Reached { .. } => Ok(reached),
+        }
     }
 
     /// The connection first: clients in an uninterruptible wait are free at once, which detaching doesn't do.

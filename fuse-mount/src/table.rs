@@ -8,6 +8,11 @@ use std::path::{Path, PathBuf};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
+    /// The mount's id, and that of the mount on which it lies.
+    pub(crate) id: u64,
+    pub(crate) parent: u64,
+    /// False for a bind mount of a subdirectory.
+    pub(crate) is_whole: bool,
     /// Of the device.
     pub(crate) major: u32,
     pub(crate) minor: u32,
@@ -25,18 +30,28 @@ impl Entry {
 
 /// The mount that a path leads to if it is a mount point: of several on top of each other the uppermost.
 pub(crate) fn on(path: &Path) -> Result<Option<Entry>, MountError> {
-    let table = fs::read_to_string("/proc/self/mountinfo").map_err(|source| MountError::Table { source })?;
-    Ok(table.lines().filter_map(parse).rfind(|entry| entry.point == path))
+    Ok(read()?.into_iter().rfind(|entry| entry.point == path))
+}
+
+pub(crate) fn read() -> Result<Vec<Entry>, MountError> {
+    let table = fs::read("/proc/self/mountinfo").map_err(|source| MountError::Table { source })?;
+    // Any user's mount may have a name that is not UTF-8.
+    Ok(String::from_utf8_lossy(&table).lines().filter_map(parse).collect())
 }
 
 /// `36 35 98:0 /root /point options [tags...] - type source options`
 pub(crate) fn parse(line: &str) -> Option<Entry> {
     let (place, what) = line.split_once(" - ")?;
     let mut place = place.split(' ');
-    let (major, minor) = place.nth(2)?.split_once(':')?;
-    let point = unescape(place.nth(1)?);
+    let (id, parent) = (place.next()?.parse().ok()?, place.next()?.parse().ok()?);
+    let (major, minor) = place.next()?.split_once(':')?;
+    let is_whole = place.next()? == "/";
+    let point = unescape(place.next()?);
     let mut what = what.split(' ');
     Some(Entry {
+        id,
+        parent,
+        is_whole,
         major: major.parse().ok()?,
         minor: minor.parse().ok()?,
         point,

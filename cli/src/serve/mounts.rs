@@ -3,7 +3,7 @@
 
 use super::shared::{MountKind, Shared, end};
 use anyhow::bail;
-use holdfast_fuse_mount::{MountError, Mounted, Options};
+use holdfast_fuse_mount::{MountError, Mounted, Options, Reach};
 use holdfast_replicator::clock::{boottime_ms, unix_ms};
 use holdfast_replicator::roles::Role;
 use std::path::Path;
@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// How long a lost role waits for the agent to say that the PBX is dead.
 const FENCE_MS: u64 = 5_000;
+/// How often the mount path is checked. The loop turns at least every `RETRY`, so a loss is noticed within a second.
+const REACH_EVERY_MS: u64 = 400;
 const RETRY: Duration = Duration::from_millis(500);
 
 /// Before anything is started: the path must be absolute, and the device there.
@@ -28,7 +30,12 @@ pub(super) fn check_path(path: &Path) -> anyhow::Result<()> {
 pub(super) async fn follow(shared: Arc<Shared>) {
     let mut view = shared.handle.view();
     let mut lost_since = None;
+    let mut checked_ms = 0;
     loop {
+        if boottime_ms() >= checked_ms + REACH_EVERY_MS {
+            checked_ms = boottime_ms();
+            check_reach(&shared).await;
+        }
         let now = view.take();
         // Each role has a mount of its own, also where two follow each other in one term.
         let (role, active) = (now.role, MountKind::Active(now.reign));
@@ -61,6 +68,31 @@ pub(super) async fn follow(shared: Arc<Shared>) {
         if let Ok(false) = tokio::time::timeout(RETRY, view.changed()).await {
             return;
         }
+    }
+}
+
+/// Ends a mount to which the path no longer leads. On the active node that ends the role, because the PBX would otherwise
+/// fail to open files, or write to a file system that is not replicated.
+async fn check_reach(shared: &Shared) {
+    let Some((kind, mount)) = shared.inner().mount.clone() else {
+        return;
+    };
+    let reach = if mount.is_alive() {
+        mount.reach()
+    } else {
+        Ok(Reach::Lost)
+    };
+    drop(mount);
+    match reach {
+        Ok(Reach::Reached { foreign }) => shared.inner().foreign_mounts = foreign,
+        Ok(Reach::Lost) => {
+            shared.inner().foreign_mounts.clear();
+            if matches!(kind, MountKind::Active(_)) {
+                shared.inner().mount_lost_ms = Some(boottime_ms());
+            }
+            shared.end_mount().await;
+        }
+        Err(error) => tracing::warn!(%error, "cannot check the mount path"),
     }
 }
 

@@ -98,6 +98,23 @@ pub(super) fn of(
             true,
         ));
     }
+    let mount_lost_ms = shared.inner().mount_lost_ms;
+    if let Some(at_ms) = mount_lost_ms.filter(|at_ms| is_news(*at_ms)) {
+        found.push(notice(
+            format!("{} was unmounted or covered by something else while this node was active", shared.config.mount.path.display()),
+            "The PBX was restarted on a new mount, here or on a standby. Find out what did it, then run `holdfast clear`.",
+            wall(at_ms, now),
+            true,
+        ));
+    }
+    for directory in &shared.inner().foreign_mounts {
+        found.push(notice(
+            format!("another file system is mounted on {directory:?}, so what is written there is not replicated"),
+            "Stop the PBX, save those files, unmount it and copy the files into the directory.",
+            0,
+            true,
+        ));
+    }
     if agent.is_none() && shared.needs_agent() {
         found.push(notice(
             "vip-agent isn't connected".into(),

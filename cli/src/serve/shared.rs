@@ -62,6 +62,10 @@ const IN_THE_LOG: &str = " (`journalctl -u holdfast` names each)";
 pub(super) struct Inner {
     pub(super) mount: Option<(MountKind, Arc<Mounted>)>,
     pub(super) mount_fault: Option<(String, u64)>,
+    /// When something else last took the active mount away (CLOCK_BOOTTIME).
+    pub(super) mount_lost_ms: Option<u64>,
+    /// The directories below the mount on which another file system is mounted.
+    pub(super) foreign_mounts: Vec<std::path::PathBuf>,
     /// The connected agent's last report; none while it isn't connected.
     pub(super) agent: Option<AgentReport>,
     pub(super) agent_gone_since: Option<u64>,
