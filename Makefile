@@ -1,7 +1,7 @@
 .PHONY: help setup build demo evening soak pjdfstest kernel crash power torture many bench test test-all check checks sim mutations fuzz properties catch-up digest package
 
 help:
-	@echo "make demo        Show failovers on three nodes on this machine (root)"
+	@echo "make demo        Carry 50 calls through failovers on this machine (root)"
 	@echo "make test        Run the checks to pass before a commit, about ten minutes (root)"
 	@echo "make build       Build the release binaries"
 	@echo "make package     Build the Debian package"

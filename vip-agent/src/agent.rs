@@ -209,7 +209,7 @@ impl Agent {
         let notices: BTreeSet<String> = report
             .notices
             .iter()
-            .map(|notice| format!("{}; {}", notice.what, notice.advice))
+            .map(|notice| format!("{} (advice: {})", notice.what, notice.advice))
             .collect();
         for notice in notices.difference(&self.notices) {
             warn!("{notice}");
