@@ -50,5 +50,5 @@ fi
 
 # Advisories are left out, because they need the internet.
 echo "check: licences, bans and sources"
-if_installed cargo-deny --locked check licenses bans sources
+if_installed cargo-deny --locked check --hide-inclusion-graph licenses bans sources
 echo "check: good"

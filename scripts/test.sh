@@ -13,7 +13,7 @@ cd "$(dirname "$0")/.." || exit
 scope=${1:-gate}
 case $scope in
 gate) steps=6 ;;
-all) steps=8 ;;
+all) steps=7 ;;
 *) echo "usage: test.sh [all]" >&2; exit 2 ;;
 esac
 # Cluster tests mostly wait, so more of them run at once than there are cores.
@@ -133,16 +133,16 @@ grep --line-regexp --fixed-strings --file "$work/exclusive" "$work/selected" | c
 
 step "unit and property tests, simulations, the fuzz corpus" scripts/run-tests.sh 1 "$work/unit"
 step "examples in the API documentation" cargo test --release --locked --workspace --doc
-step "cluster tests, $cluster_jobs at a time" scripts/run-tests.sh "$cluster_jobs" "$work/shared"
-if [[ $scope == all ]] && step "fuzz targets: build" env BUILD=1 scripts/fuzz.sh; then
-    echo "test: the fuzzers run at low priority during the next step; their results follow it"
+if [[ $scope == all ]]; then
+    echo "test: the fuzzers are built and run at low priority during the cluster tests; their results follow those"
     (
         status=0
-        SECONDS_EACH=60 SEED=1 TIMEOUT=60 nice -n 10 scripts/fuzz.sh >"$work/fuzz" 2>&1 || status=$?
+        SECONDS_EACH=60 SEED=1 TIMEOUT=60 nice -n 19 scripts/fuzz.sh >"$work/fuzz" 2>&1 || status=$?
         echo "$status" >"$work/fuzz.status"
     ) &
     beside=$!
 fi
+step "cluster tests, $cluster_jobs at a time" scripts/run-tests.sh "$cluster_jobs" "$work/shared"
 step "cluster tests that run alone" scripts/run-tests.sh 1 "$work/alone"
 # shellcheck disable=SC2016 # The inner shell expands its arguments.
 [[ -z ${beside:-} ]] || step "fuzzing" \
