@@ -13,6 +13,9 @@ use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
 use crate::{orders, output};
 
 const ORDER_WITHIN: Duration = Duration::from_secs(10);
+/// The agents hear of a stored order at once, but a change of eligibility reaches the active node only with the next tick.
+/// A command waits this long, so that a `switchover` right after `clear` or `undrain` is not refused.
+const TAKES_EFFECT_WITHIN: Duration = Duration::from_millis(300);
 const POLL: Duration = Duration::from_millis(200);
 /// A command gives up waiting when nothing has been under way for this many polls in a row.
 const IDLE_POLLS_MAX: u32 = 50;
@@ -134,6 +137,7 @@ async fn give(target: &Target, set: &[(&str, bool)]) -> Result<(Daemon, Orders)>
     for node in &answer.not_stored {
         say(&format!("One node will learn of this when it is back ({node})."))?;
     }
+    tokio::time::sleep(TAKES_EFFECT_WITHIN).await;
     Ok((daemon, answer.orders.unwrap_or_default()))
 }
 
@@ -162,8 +166,6 @@ fn is_healthy(agent: &AgentReport) -> bool {
 async fn wait_for_pbx(daemon: &Daemon, done: &str, is_done: impl Fn(&AgentReport) -> bool) -> Result<()> {
     let (mut idle_polls, mut shown) = (0, String::new());
     loop {
-        // The agent needs a moment to hear of the order.
-        tokio::time::sleep(POLL).await;
         let cluster = cluster(daemon).await?;
         let active = reachable(&cluster).find(|node| node.name == cluster.active);
         let agent = active.and_then(|node| node.agent.as_ref());
@@ -190,6 +192,7 @@ async fn wait_for_pbx(daemon: &Daemon, done: &str, is_done: impl Fn(&AgentReport
             say(&phase)?;
             shown = phase;
         }
+        tokio::time::sleep(POLL).await;
     }
 }
 
