@@ -3,9 +3,9 @@
 use crate::clock::Clock;
 use crate::node::token;
 use crate::recover;
-use crate::serve::fuzzing as daemon;
-pub use crate::serve::fuzzing::answers;
 use crate::status;
+#[cfg(fuzzing)]
+pub use holdfast_daemon::fuzzing::answers;
 use holdfast_proto::control::{ClusterStatus, JoinToken, NodeStatus, PeerView, Role};
 use prost::Message as _;
 
@@ -13,12 +13,7 @@ use prost::Message as _;
 pub type Target = fn(&[u8]);
 
 /// With the names that they have in `fuzz/`.
-pub const TARGETS: [(&str, Target); 4] = [
-    ("answers", answers),
-    ("notes", notes),
-    ("status", status),
-    ("token", token),
-];
+pub const TARGETS: [(&str, Target); 3] = [("notes", notes), ("status", status), ("token", token)];
 
 /// A peer's status reaches whoever asks for the cluster's.
 pub fn status(data: &[u8]) {
@@ -38,7 +33,8 @@ pub fn status(data: &[u8]) {
 
 /// Files of the store's folder that say where the scrub is and who led last.
 pub fn notes(data: &[u8]) {
-    daemon::scrub_record(data);
+    #[cfg(fuzzing)]
+    holdfast_daemon::fuzzing::scrub_record(data);
     if let Ok(heard) = serde_json::from_slice(data) {
         assert!(!recover::last_heard("n1", Some(heard)).is_empty());
     }
@@ -96,10 +92,7 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
         key: vec![7; 40],
         ..JoinToken::default()
     });
-    let mut all = vec![("status", cluster.encode_to_vec())];
-    all.extend(daemon::seeds());
-    all.push(("token", pasted.into_bytes()));
-    all
+    vec![("status", cluster.encode_to_vec()), ("token", pasted.into_bytes())]
 }
 
 #[cfg(test)]

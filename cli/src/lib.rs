@@ -1,13 +1,11 @@
-//! The operator's command and the daemon's composition root; `main.rs` only starts it.
+//! The `holdfast` command: one module per subcommand, which parses its arguments and prints its result.
 //!
-//! One module a subcommand. What a subcommand prints for people is decided here and nowhere else; what is
-//! true about the cluster is the daemon's to say.
+//! The state of the cluster comes from the daemon, which is the crate `holdfast-daemon`.
 
 pub mod authority;
 pub mod bar;
 pub mod check;
 pub mod classes;
-pub mod clock;
 pub mod command;
 pub mod error;
 pub mod export;
@@ -16,17 +14,16 @@ pub mod export;
 pub mod fuzzing;
 pub mod import;
 pub mod init;
-mod last_heard;
 pub mod local;
 pub mod node;
 pub mod operate;
-mod orders;
 pub mod output;
-mod paths;
 pub mod recover;
 pub mod scrub;
 pub mod serve;
 pub mod status;
 pub mod switchover;
 pub mod validate;
-pub mod words;
+
+pub use holdfast_daemon::{clock, words};
+use holdfast_daemon::{last_heard, orders, paths};

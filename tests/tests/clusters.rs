@@ -30,6 +30,7 @@ mod postgres;
 mod power;
 mod programs;
 mod recover;
+mod released_paths;
 mod semantics;
 mod supervision;
 mod systemd;

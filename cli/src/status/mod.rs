@@ -1,13 +1,9 @@
 //! `holdfast status`: the cluster as this machine's daemon knows it.
 
-mod explain;
-mod intended;
-mod json;
 mod table;
 #[cfg(test)]
 mod tests;
 mod text;
-mod view;
 mod watch;
 
 use std::path::PathBuf;
@@ -20,8 +16,8 @@ use crate::clock::Clock;
 use crate::error::Result;
 use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
 use crate::output;
-pub(crate) use explain::{Stall, stall};
-pub use json::json;
+pub use holdfast_daemon::report::json;
+use holdfast_daemon::report::{explain, intended, view};
 pub use text::text;
 use view::Cluster;
 

@@ -1,0 +1,21 @@
+//! Work that reads much and hurries nobody: on threads of its own, which may block and come after all others of the daemon.
+
+use std::io;
+use tokio::sync::oneshot;
+
+const NICE: i32 = 10;
+
+pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    let work = move || {
+        let _ = rustix::process::nice(NICE);
+        work();
+    };
+    std::thread::Builder::new().name(name.into()).spawn(work).map(drop)
+}
+
+/// None: there was no thread for it.
+pub(crate) async fn run<T: Send + 'static>(name: &str, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    let (done, result) = oneshot::channel();
+    spawn(name, move || drop(done.send(work()))).ok()?;
+    result.await.ok()
+}

@@ -1,0 +1,48 @@
+//! Notes who led, as soon as nobody does.
+
+mod file;
+
+use super::shared::Shared;
+pub use file::LastHeard;
+use holdfast_replicator::clock::unix_ms;
+use std::sync::Arc;
+use std::time::Duration;
+
+const EVERY: Duration = Duration::from_secs(1);
+
+pub(crate) async fn follow(shared: Arc<Shared>) {
+    let mut heard = None;
+    // From an earlier life, perhaps.
+    let mut is_noted = true;
+    loop {
+        tokio::time::sleep(EVERY).await;
+        let view = shared.view();
+        let note = match view.leader {
+            Some(leader) => {
+                heard = Some(LastHeard {
+                    leader: shared.name_of(leader),
+                    unix_ms: unix_ms(),
+                    lacked: view.lag.bytes,
+                });
+                if !std::mem::take(&mut is_noted) {
+                    continue;
+                }
+                None
+            }
+            None => match heard.take() {
+                None => continue,
+                note => note,
+            },
+        };
+        is_noted = note.is_some();
+        let store = shared.config.store.path.clone();
+        // The disk may be what fails.
+        let written = tokio::task::spawn_blocking(move || match note {
+            Some(note) => note.write(&store),
+            None => LastHeard::forget(&store),
+        });
+        if let Ok(Err(error)) = written.await {
+            tracing::warn!(%error, "who led last can't be noted in the store's folder");
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! The operator's standing orders: their keys, and how two nodes' copies are merged.
+
+use holdfast_proto::control::{Order, Orders};
+
+pub const STOP: &str = "stop";
+pub const MAINTENANCE: &str = "maintenance";
+pub const RESTART: &str = "restart";
+pub const CLEAR: &str = "clear";
+pub const DRAIN_PREFIX: &str = "drain/";
+
+pub fn drain(node: &str) -> String {
+    format!("{DRAIN_PREFIX}{node}")
+}
+
+/// The order with this key, if it is switched on.
+pub fn in_force<'a>(orders: &'a Orders, key: &str) -> Option<&'a Order> {
+    orders.by_key.get(key).filter(|order| order.on)
+}
+
+/// Returns 0 if the order was never given.
+pub fn revision(orders: &Orders, key: &str) -> u64 {
+    orders.by_key.get(key).map_or(0, |order| order.revision)
+}
+
+/// Takes over each of their orders that is newer, and returns whether there was one.
+pub fn merge(own: &mut Orders, theirs: &Orders) -> bool {
+    let rank = |order: &Order| (order.revision, order.node.clone(), order.unix_ms, order.on);
+    let mut is_changed = false;
+    for (key, order) in &theirs.by_key {
+        if own.by_key.get(key).is_none_or(|known| rank(known) < rank(order)) {
+            own.by_key.insert(key.clone(), order.clone());
+            is_changed = true;
+        }
+    }
+    is_changed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn orders(rows: &[(&str, u64, &str, bool)]) -> Orders {
+        let row = |&(key, revision, node, on): &(&str, u64, &str, bool)| {
+            let order = Order {
+                revision,
+                node: node.to_owned(),
+                on,
+                unix_ms: 0,
+            };
+            (key.to_owned(), order)
+        };
+        Orders {
+            by_key: rows.iter().map(row).collect(),
+        }
+    }
+
+    #[test]
+    fn two_nodes_agree_after_merging_in_either_direction() {
+        let one = orders(&[(STOP, 2, "n1", false), (MAINTENANCE, 1, "n1", false)]);
+        let two = orders(&[
+            (STOP, 1, "n3", true),
+            (MAINTENANCE, 1, "n2", true),
+            (CLEAR, 4, "n2", true),
+        ]);
+        let (mut first, mut second) = (one.clone(), two.clone());
+        assert!(merge(&mut first, &two) && merge(&mut second, &one));
+        assert_eq!(first, second);
+        assert!(in_force(&first, STOP).is_none() && in_force(&first, MAINTENANCE).is_some());
+        assert_eq!(revision(&first, CLEAR), 4);
+        assert!(!merge(&mut first, &one));
+    }
+}

@@ -1,0 +1,77 @@
+//! From an inode back to a name that leads to it, for people.
+
+use bytes::Bytes;
+use holdfast_storage::RealStore;
+use holdfast_storage::op::Refusal;
+use holdfast_storage::store::ReadError;
+use holdfast_storage::types::Ino;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Entries of a directory that are looked through at once for a name.
+const PAGE: usize = 1024;
+/// Directories in each other; more are a circle, in a damaged store.
+const DEEPEST: usize = 100_000;
+
+/// From the root to a directory, or to a file in the directory of its first name.
+pub fn path(store: &RealStore, mut ino: Ino) -> Result<String, ReadError> {
+    let mut names = Vec::new();
+    while ino != Ino::ROOT {
+        if names.len() == DEEPEST {
+            return Err(Refusal::NotFound.into());
+        }
+        let parent = store.inode(ino)?.parent;
+        names.push(String::from_utf8_lossy(&name(store, parent, ino)?).into_owned());
+        ino = parent;
+    }
+    names.reverse();
+    Ok(names.join("/"))
+}
+
+/// Of those among these that are files and have a name, and how many of them weren't found. Each directory is read once; after `most` entries
+/// it is enough.
+pub fn of_files(store: &RealStore, files: &[Ino], most: usize) -> (Vec<String>, usize) {
+    let mut directories: BTreeMap<Ino, BTreeSet<Ino>> = BTreeMap::new();
+    for ino in files {
+        if let Ok(inode) = store.inode(*ino)
+            && inode.is_file()
+            && inode.nlink > 0
+        {
+            directories.entry(inode.parent).or_default().insert(*ino);
+        }
+    }
+    let (mut found, mut unfound, mut read) = (Vec::new(), 0, 0);
+    for (directory, mut wanted) in directories {
+        let Ok(above) = path(store, directory) else {
+            unfound += wanted.len();
+            continue;
+        };
+        let above = if above.is_empty() { above } else { format!("/{above}") };
+        let mut after = 0;
+        while !wanted.is_empty() && read < most {
+            let Ok(page) = store.readdir(directory, after, PAGE) else {
+                break;
+            };
+            let Some((last, _)) = page.last() else { break };
+            after = *last;
+            read += page.len();
+            let here = page.iter().filter(|(_, child)| wanted.remove(&child.ino));
+            found.extend(here.map(|(_, child)| format!("{above}/{}", String::from_utf8_lossy(&child.name))));
+        }
+        unfound += wanted.len();
+    }
+    (found, unfound)
+}
+
+fn name(store: &RealStore, directory: Ino, of: Ino) -> Result<Bytes, ReadError> {
+    let mut after = 0;
+    loop {
+        let page = store.readdir(directory, after, PAGE)?;
+        if let Some((_, child)) = page.iter().find(|(_, child)| child.ino == of) {
+            return Ok(child.name.clone());
+        }
+        match page.last() {
+            Some((last, _)) => after = *last,
+            None => return Err(Refusal::NotFound.into()),
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! The daemon's answer, with what is only last known kept apart from what is so.
+
+use crate::{orders, words};
+use holdfast_proto::control::{AgentReport, ClusterStatus, Failover, NodeStatus, Orders, PeerView, Role};
+
+pub struct Cluster<'a> {
+    pub status: &'a ClusterStatus,
+    pub nodes: Vec<Node<'a>>,
+    /// The newest orders that any node has reported.
+    pub orders: Orders,
+}
+
+pub struct Node<'a> {
+    pub name: &'a str,
+    pub address: &'a str,
+    pub reachable: bool,
+    pub removed: bool,
+    /// 0: never.
+    pub last_heard_unix_ms: u64,
+    /// `Role::Down` if it can't be reached.
+    pub role: Role,
+    /// As last known, if it can't be reached.
+    pub status: NodeStatus,
+}
+
+impl<'a> Cluster<'a> {
+    pub fn of(status: &'a ClusterStatus) -> Self {
+        let mut orders = Orders::default();
+        for theirs in status
+            .nodes
+            .iter()
+            .filter_map(|peer| peer.status.as_ref()?.orders.as_ref())
+        {
+            orders::merge(&mut orders, theirs);
+        }
+        Self {
+            status,
+            orders,
+            nodes: status.nodes.iter().map(Node::of).collect(),
+        }
+    }
+
+    /// The active node, if there is one that can be reached.
+    pub fn active(&self) -> Option<&Node<'a>> {
+        let named = self.nodes.iter().find(|node| node.name == self.status.active)?;
+        (named.reachable && matches!(named.role, Role::Active | Role::Handover)).then_some(named)
+    }
+
+    pub fn reachable(&self) -> usize {
+        self.nodes.iter().filter(|node| node.reachable).count()
+    }
+
+    /// Nobody is active, and of all three, which answer, one has the file system; and who hasn't.
+    pub fn last_with_data(&self) -> Option<(&str, String)> {
+        let has_data = |node: &&Node<'a>| node.status.applied > 0 && node.status.copy.is_none();
+        let (with, without): (Vec<&Node<'a>>, Vec<_>) = self.nodes.iter().partition(has_data);
+        let all_answer = self.nodes.iter().all(|node| node.reachable);
+        match (with.as_slice(), without.as_slice()) {
+            ([last], [one, other]) if all_answer && self.active().is_none() && !last.status.recovering => {
+                Some((last.name, format!("{} and {}", one.name, other.name)))
+            }
+            _ => None,
+        }
+    }
+
+    /// Nobody is active, for of all that answer one has the file system, and another one is getting it from there.
+    pub fn being_copied(&self) -> Option<(&str, &str)> {
+        let here = || self.nodes.iter().filter(|node| node.reachable);
+        let mut with_data = here().filter(|node| node.status.applied > 0 && node.status.copy.is_none());
+        let (last, None) = (with_data.next()?, with_data.next()) else {
+            return None;
+        };
+        let gets_it = |node: &&Node<'a>| node.status.copy.as_ref().is_some_and(|copy| copy.source == last.name);
+        let copied = here().find(gets_it).filter(|_| self.active().is_none())?;
+        Some((last.name, copied.name))
+    }
+
+    pub fn vip_holders(&self) -> Vec<&str> {
+        self.nodes
+            .iter()
+            .filter(|node| node.holds_vip())
+            .map(|node| node.name)
+            .collect()
+    }
+
+    /// The latest change of the active node that anybody remembers, and who took over.
+    pub fn last_failover(&self) -> Option<(&Node<'a>, &Failover)> {
+        let known = self
+            .nodes
+            .iter()
+            .filter_map(|node| node.failover().map(|failover| (node, failover)));
+        known.max_by_key(|(_, failover)| failover.began_unix_ms)
+    }
+}
+
+impl<'a> Node<'a> {
+    fn of(peer: &'a PeerView) -> Self {
+        let empty = || (NodeStatus::default(), "?");
+        let (status, name) = peer
+            .status
+            .as_ref()
+            .map_or_else(empty, |status| (status.clone(), status.name.as_str()));
+        let role = if peer.reachable { status.role() } else { Role::Down };
+        let (address, last_heard_unix_ms) = (peer.address.as_str(), peer.last_heard_unix_ms);
+        Self {
+            name,
+            address,
+            reachable: peer.reachable,
+            removed: peer.removed,
+            last_heard_unix_ms,
+            role,
+            status,
+        }
+    }
+
+    /// As one word.
+    pub fn role_word(&self) -> &'static str {
+        if self.removed {
+            "removed"
+        } else {
+            words::role(self.role)
+        }
+    }
+
+    /// What it was doing when last heard: what it did then tells it, where its role is given as down.
+    pub fn last_role(&self) -> Role {
+        match self.status.role() {
+            Role::Down | Role::Unspecified if self.last_heard_unix_ms == 0 => Role::Down,
+            Role::Down | Role::Unspecified if self.status.writable => Role::Active,
+            Role::Down | Role::Unspecified if self.status.lag_bytes > 0 => Role::CatchingUp,
+            Role::Down | Role::Unspecified => Role::Standby,
+            role => role,
+        }
+    }
+
+    pub fn agent(&self) -> Option<&AgentReport> {
+        self.status.agent.as_ref()
+    }
+
+    /// Only ever said of a node that can be asked: who can't be asked isn't a second holder.
+    pub fn holds_vip(&self) -> bool {
+        self.reachable && self.agent().is_some_and(|agent| agent.vip_held)
+    }
+
+    pub fn could_take_over(&self) -> bool {
+        self.reachable && self.status.could_take_over
+    }
+
+    pub fn failover(&self) -> Option<&Failover> {
+        self.status
+            .last_failover
+            .as_ref()
+            .filter(|failover| failover.began_unix_ms > 0)
+    }
+}
+
+/// The phases of a failover in their order, each with its end in milliseconds after the beginning, if it came.
+pub fn phases(failover: &Failover) -> [(&'static str, Option<u64>); 6] {
+    let came = |ms: u64| (ms > 0).then_some(ms);
+    [
+        ("detected", came(failover.detected_ms)),
+        ("lease", came(failover.lease_ms)),
+        ("mounted", came(failover.mounted_ms)),
+        ("vip", came(failover.vip_ms)),
+        ("units", came(failover.units_ms)),
+        ("first_write", came(failover.first_write_ms)),
+    ]
+}

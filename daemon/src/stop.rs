@@ -1,0 +1,42 @@
+//! The operator's word to stop, heard by one thread for as long as the process lives: what comes between two lives of the daemon counts, too.
+
+use anyhow::Context as _;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{oneshot, watch};
+
+/// True from the first SIGTERM or SIGINT on.
+#[derive(Clone)]
+pub(crate) struct Stop(watch::Receiver<bool>);
+
+impl Stop {
+    pub(crate) fn listen() -> anyhow::Result<Self> {
+        let (say, heard) = watch::channel(false);
+        let (ready, listens) = oneshot::channel();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+        let listen = async move {
+            let signals = [SignalKind::terminate(), SignalKind::interrupt()].map(signal);
+            let [Ok(mut terminate), Ok(mut interrupt)] = signals else {
+                return;
+            };
+            let _ = ready.send(());
+            tokio::select! {
+                _ = terminate.recv() => {}
+                _ = interrupt.recv() => {}
+            }
+            say.send_replace(true);
+        };
+        let thread = std::thread::Builder::new().name("hf-signals".into());
+        thread.spawn(move || runtime.block_on(listen))?;
+        listens.blocking_recv().context("listening for SIGTERM and SIGINT")?;
+        Ok(Self(heard))
+    }
+
+    pub(crate) fn is_said(&self) -> bool {
+        *self.0.borrow()
+    }
+
+    pub(crate) async fn said(&self) {
+        // The other end goes when it has been said.
+        let _ = self.0.clone().wait_for(|said| *said).await;
+    }
+}
