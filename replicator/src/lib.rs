@@ -21,6 +21,7 @@ mod gate;
 pub mod gather;
 mod handle;
 pub mod handover;
+mod id;
 pub mod lag;
 mod last_changed;
 pub mod lease;
@@ -48,5 +49,6 @@ pub mod wire;
 
 pub use gate::Gate;
 pub use handle::{AgentFacts, Handle, Rotten};
+pub use id::NodeId;
 pub use last_changed::last_changed;
 pub use start::{Options, Replica};
