@@ -31,6 +31,8 @@ mod status;
 mod stop;
 pub mod words;
 
+pub use holdfast_logging::escape;
+
 use agent::AgentService;
 use anyhow::Context as _;
 use control::ControlService;

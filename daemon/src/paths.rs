@@ -1,5 +1,6 @@
-//! From an inode back to a name that leads to it, for people.
+//! Finds a path that leads to an inode. Every path is returned [escaped](crate::escape), ready to be shown.
 
+use crate::escape::escape;
 use bytes::Bytes;
 use holdfast_storage::RealStore;
 use holdfast_storage::op::Refusal;
@@ -20,7 +21,7 @@ pub fn path(store: &RealStore, mut ino: Ino) -> Result<String, ReadError> {
             return Err(Refusal::NotFound.into());
         }
         let parent = store.inode(ino)?.parent;
-        names.push(String::from_utf8_lossy(&name(store, parent, ino)?).into_owned());
+        names.push(escape(name(store, parent, ino)?));
         ino = parent;
     }
     names.reverse();
@@ -55,7 +56,7 @@ pub fn of_files(store: &RealStore, files: &[Ino], most: usize) -> (Vec<String>, 
             after = *last;
             read += page.len();
             let here = page.iter().filter(|(_, child)| wanted.remove(&child.ino));
-            found.extend(here.map(|(_, child)| format!("{above}/{}", String::from_utf8_lossy(&child.name))));
+            found.extend(here.map(|(_, child)| format!("{above}/{}", escape(&child.name))));
         }
         unfound += wanted.len();
     }

@@ -4,6 +4,7 @@
 //! on regardless, so lines pass through a bounded queue to one writer thread, and are dropped and counted when it is full.
 //! `tracing-appender` does much the same, but its flush prints to standard output when it times out, which blocks too.
 
+pub mod escape;
 mod queue;
 
 use std::backtrace::Backtrace;
