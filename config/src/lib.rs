@@ -31,6 +31,7 @@ use std::time::{Duration, SystemTime};
 use document::Document;
 pub use error::ConfigError;
 pub use render::render;
+pub use units::{units_fingerprint, units_summary};
 pub use vip::renew_min_lease_limit;
 
 /// Reads and checks a node's configuration, with the certificate and the key that it names.

@@ -38,6 +38,7 @@ const STANDBY_FACTS_EVERY: Duration = Duration::from_secs(1);
 async fn receive(shared: Arc<Shared>, mut reports: Streaming<AgentReport>, _here: oneshot::Sender<()>) {
     // One that stands still is as good as gone. If it goes on, it finds the connection cut and makes another one.
     while let Ok(Ok(Some(report))) = tokio::time::timeout(REPORTS_WITHIN, reports.message()).await {
+        shared.reload.hear(&report);
         {
             let mut inner = shared.inner();
             inner.agent = Some(report);
@@ -58,6 +59,7 @@ async fn receive(shared: Arc<Shared>, mut reports: Streaming<AgentReport>, _here
 async fn send(shared: Arc<Shared>, facts: mpsc::Sender<Result<LeaseFacts, Status>>, mut gone: oneshot::Receiver<()>) {
     let mut view = shared.handle.view();
     let mut orders = shared.orders.changes();
+    let mut reloads = shared.reload.requests();
     loop {
         let latest = view.take();
         let now = lease_facts(&shared, &latest);
@@ -68,6 +70,7 @@ async fn send(shared: Arc<Shared>, facts: mpsc::Sender<Result<LeaseFacts, Status
         tokio::select! {
             changed = view.changed() => if !changed { return },
             Ok(()) = orders.changed() => {}
+            Ok(()) = reloads.changed() => {}
             () = tokio::time::sleep(STANDBY_FACTS_EVERY), if latest.role == Role::None => {}
             _ = &mut gone => return,
         }
@@ -104,5 +107,6 @@ fn lease_facts(shared: &Shared, view: &View) -> LeaseFacts {
         restart_revision: orders::revision(&given, orders::RESTART),
         clear_revision: orders::revision(&given, orders::CLEAR),
         pbx_stable_elsewhere: shared.is_pbx_stable_elsewhere(),
+        config_revision: shared.reload.revision(),
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use holdfast_config::{Config, Timers, Unit, UnitControl};
+use holdfast_config::{Config, Timers, units_summary};
 
 const NONE: &str = "none";
 
@@ -13,7 +13,7 @@ pub(crate) fn settings(config: &Config) -> HashMap<String, String> {
     let vip = config.vip.as_ref();
     let all = [
         ("vip", vip.map(|vip| format!("{}/{}", vip.address, vip.prefix))),
-        ("unit", list(config.units.iter().map(unit))),
+        ("unit", Some(units_summary(&config.units))),
         (
             "classes",
             list(
@@ -33,17 +33,6 @@ pub(crate) fn settings(config: &Config) -> HashMap<String, String> {
 fn list(words: impl Iterator<Item = String>) -> Option<String> {
     let words: Vec<String> = words.collect();
     (!words.is_empty()).then(|| words.join(", "))
-}
-
-/// Commands may lie elsewhere on each machine.
-fn unit(unit: &Unit) -> String {
-    match &unit.control {
-        UnitControl::Systemd { unit: file } if *file == unit.name => unit.name.clone(),
-        UnitControl::Systemd { unit: file } => format!("{} ({file})", unit.name),
-        UnitControl::Command { .. } => format!("{} (commands)", unit.name),
-        UnitControl::Compose(_) => format!("{} (compose)", unit.name),
-        UnitControl::Ocf(ocf) => format!("{} (ocf:{}:{})", unit.name, ocf.provider, ocf.agent),
-    }
 }
 
 fn timers(timers: &Timers) -> String {

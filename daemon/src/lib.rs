@@ -23,6 +23,7 @@ pub mod orders;
 pub mod paths;
 mod peers;
 mod places;
+mod reload;
 mod repair;
 pub mod report;
 mod shared;
@@ -292,7 +293,7 @@ async fn give_away(shared: &Shared) {
     if !shared.is_active() && !is_leaving() {
         return;
     }
-    let within = units_stop(&shared.config) + HAND_OVER_WITHIN;
+    let within = shared.units_stop_timeout() + HAND_OVER_WITHIN;
     notify::send(&format!("EXTEND_TIMEOUT_USEC={}", (within + STOP_WITHIN).as_micros()));
     let given = async {
         while is_leaving() {

@@ -355,7 +355,7 @@ fn of_files(shared: &Shared) -> Vec<Notice> {
         ));
     }
     found.extend(of_log(shared.handle.log_bytes(), shared.config.store.log_bytes));
-    let (own, settings) = (current.members(), alike::settings(&shared.config));
+    let (own, settings) = (current.members(), shared.settings());
     let inner = shared.inner();
     let here = |(peer, _): &(&String, _)| !current.is_removed(peer) && !inner.silent.contains_key(*peer);
     if let Some(what) = clocks::apart(inner.peers.iter().filter(here)) {

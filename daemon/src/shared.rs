@@ -29,6 +29,7 @@ pub(crate) struct Shared {
     pub(crate) protocol: u32,
     pub(crate) started_ms: u64,
     pub(crate) orders: OrderBook,
+    pub(crate) reload: crate::reload::Reload,
     inner: Mutex<Inner>,
     last_changed: OnceLock<String>,
     /// Looked for once for each time that something was dropped.
@@ -102,6 +103,7 @@ impl Shared {
         };
         Self {
             orders: OrderBook::open(config.store.path.clone()),
+            reload: crate::reload::Reload::default(),
             config,
             live,
             handle,
@@ -535,6 +537,7 @@ impl Shared {
                 cannot_mount: !mountable,
                 pbx_failed: report.pbx_failed,
                 software_differs,
+                units_stop_ms: report.units_config.as_ref().map_or(0, |units| units.stop_timeout_ms),
                 drained,
             },
         };

@@ -1,7 +1,7 @@
 //! This node's state in the words of the control protocol.
 
+use super::notices;
 use super::shared::{MountKind, Shared};
-use super::{alike, notices};
 use holdfast_proto::control::{ClusterStatus, Failover, NodeStatus, PeerView, Role};
 use holdfast_replicator::clock::{boottime_ms, unix_ms};
 use holdfast_replicator::fitness::PLANNED;
@@ -74,7 +74,7 @@ pub(crate) fn node(shared: &Shared) -> NodeStatus {
         orders: Some(shared.orders.current()),
         software_differences: shared.software_differences(),
         members: Some(shared.live.now().members()),
-        settings: alike::settings(&shared.config),
+        settings: shared.settings(),
         odd_one_out: shared.odd_one_out().unwrap_or_default(),
         unheard: shared.unheard().unwrap_or_default(),
         recovering: shared.handle.is_recovering(),

@@ -47,6 +47,8 @@ pub struct AgentFacts {
     pub software_differs: bool,
     /// An operator has drained this node. It gives the role away and does not take it.
     pub drained: bool,
+    /// The sum of the units' stop timeouts, which a reload may have raised since the daemon started. 0: not reported.
+    pub units_stop_ms: u64,
 }
 
 pub(crate) enum Command {

@@ -130,7 +130,7 @@ impl HandOver {
         let agent = facts.agent;
         let released = agent.connected && agent.released_term >= self.term;
         // By then each unit was killed, too, and what is left can't be: staying would leave nobody served.
-        let all_patience = facts.units_stop_ms + RELEASE_SLACK_MS;
+        let all_patience = facts.units_stop_ms.max(agent.units_stop_ms) + RELEASE_SLACK_MS;
         let patience = if facts.is_mute { MUTE_MAX_MS } else { all_patience };
         let is_stuck = facts.now_ms >= self.since_ms + patience;
         if agent.connected {

@@ -47,6 +47,7 @@ impl Reporter {
             pbx_stable: core.pbx_stable(now.boot),
             restart_revision: core.restart_revision(),
             software: inventory.software,
+            units_config: None,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Checks the `[[unit]]` tables: the parts of the PBX, their order and their restart policy.
 
 mod control;
+mod digest;
 mod probes;
 
 use std::path::PathBuf;
@@ -9,6 +10,8 @@ use crate::check::{Number, is_word, millis, need};
 use crate::document::Document;
 use crate::error::ConfigError;
 use crate::{Unit, raw};
+
+pub use digest::{units_fingerprint, units_summary};
 
 const HOUR_MS: u64 = 3_600_000;
 

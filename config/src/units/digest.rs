@@ -1,0 +1,28 @@
+//! Short forms of the `[[unit]]` sections, for comparing them between processes and between nodes.
+
+use crate::{Unit, UnitControl};
+
+/// A hash of every setting of every unit. Comments and layout do not count.
+///
+/// It shows whether `vip-agent` uses the units of the file on the same node. It is not comparable between releases.
+pub fn units_fingerprint(units: &[Unit]) -> String {
+    blake3::hash(format!("{units:?}").as_bytes()).to_hex()[..16].to_owned()
+}
+
+/// The names and kinds of the units, which must be equal on all nodes. Commands and paths may differ and are left out.
+pub fn units_summary(units: &[Unit]) -> String {
+    if units.is_empty() {
+        return "none".to_owned();
+    }
+    units.iter().map(describe).collect::<Vec<_>>().join(", ")
+}
+
+fn describe(unit: &Unit) -> String {
+    match &unit.control {
+        UnitControl::Systemd { unit: file } if *file == unit.name => unit.name.clone(),
+        UnitControl::Systemd { unit: file } => format!("{} ({file})", unit.name),
+        UnitControl::Command { .. } => format!("{} (commands)", unit.name),
+        UnitControl::Compose(_) => format!("{} (compose)", unit.name),
+        UnitControl::Ocf(ocf) => format!("{} (ocf:{}:{})", unit.name, ocf.provider, ocf.agent),
+    }
+}
