@@ -67,7 +67,10 @@ impl Control for ControlService {
 
     async fn get_cluster_status(&self, _: Request<ClusterStatusRequest>) -> Result<Response<ClusterStatus>, Status> {
         self.peers.refresh(&self.shared).await;
-        self.look(status::cluster).await
+        let status = status::current(&self.shared).await;
+        status
+            .map(Response::new)
+            .map_err(|panic| Status::internal(panic.to_string()))
     }
 
     async fn check(&self, request: Request<CheckRequest>) -> Result<Response<Self::CheckStream>, Status> {

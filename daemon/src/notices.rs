@@ -5,6 +5,7 @@ use super::clocks;
 use super::orders::OrderBook;
 use super::repair::Damage;
 use super::shared::Shared;
+use crate::report::catalog;
 use crate::words;
 use holdfast_config::tls_files::End;
 use holdfast_proto::control::{AgentReport, Members, Notice};
@@ -19,12 +20,14 @@ const WARN_DAYS: i64 = 30;
 const DAY_S: i64 = 24 * 60 * 60;
 const KEPT_MS: u64 = 24 * 60 * 60 * 1000;
 
-fn notice(what: String, advice: &str, since_unix_ms: u64, serious: bool) -> Notice {
+fn notice(id: &str, what: String, advice: &str, since_unix_ms: u64, serious: bool) -> Notice {
     Notice {
         what,
         advice: advice.into(),
         since_unix_ms,
         serious,
+        id: id.into(),
+        subject: String::new(),
     }
 }
 
@@ -45,17 +48,17 @@ pub(crate) fn of(
     // A past event is reported for a day, or until `holdfast clear`.
     let is_news = |at_ms: u64| now < at_ms + KEPT_MS && !shared.orders.is_cleared(wall(at_ms, now));
     if let Some(peer) = shared.handle.lineage().outlived() {
-        found.push(notice(
+        found.push(notice(catalog::STORE_OBSOLETE,
             format!("what this node has is from before `holdfast recover`: {peer} and another node have gone on from there without it"),
             "It serves nothing any more, and never will with this store. Save what only it has, if anything (stop it, then `holdfast export`); start it with an empty store, and it gets a copy by itself: see `A new replica` in the runbook.",
             0,
             true,
         ));
     } else if let Some(why) = &view.halted {
-        found.push(notice(format!("stopped by itself: {why}"), "This node serves nothing until it is repaired: save its log output, mend its disk, restart the daemon; if that doesn't help, see `A new replica` in the runbook. The two others go on.", 0, true));
+        found.push(notice(catalog::NODE_HALTED, format!("stopped by itself: {why}"), "This node serves nothing until it is repaired: save its log output, mend its disk, restart the daemon; if that doesn't help, see `A new replica` in the runbook. The two others go on.", 0, true));
     }
     if let Some(at) = shared.handle.lineage().elsewhere().filter(|_| view.leader.is_none()) {
-        found.push(notice(
+        found.push(notice(catalog::STORE_EMPTY,
             format!("this node's store is empty, and {at} had the data: without it no empty file system is begun"),
             "Start that node; this one gets a copy by itself. If its data is lost, too, and you mean to begin with nothing: stop the daemon on each node with an empty store, remove the folder `store.path` there, and start them.",
             0,
@@ -63,7 +66,7 @@ pub(crate) fn of(
         ));
     }
     if shared.handle.is_recovering() {
-        found.push(notice(
+        found.push(notice(catalog::RECOVERY_WAITING,
             "this replica was made the only one by `holdfast recover`, and waits for the first of its new peers".into(),
             "Nothing is served before one has a whole copy. `holdfast node replace NAME --ca DIR` here lets a new machine in; a lost node that still has its configuration is started with an empty store. It gets its copy by itself.",
             0,
@@ -84,6 +87,7 @@ pub(crate) fn of(
             }
         };
         found.push(notice(
+            catalog::DISK_ERROR,
             trouble.fault.to_string(),
             advice,
             unix_ms().saturating_sub(trouble.for_ms),
@@ -92,6 +96,7 @@ pub(crate) fn of(
     }
     if let Some((why, since)) = mount_fault {
         found.push(notice(
+            catalog::MOUNT_FAILED,
             format!("the mount failed: {why}"),
             "It is tried again twice a second; until it works this node can't take over.",
             since,
@@ -100,7 +105,7 @@ pub(crate) fn of(
     }
     let mount_lost_ms = shared.inner().mount_lost_ms;
     if let Some(at_ms) = mount_lost_ms.filter(|at_ms| is_news(*at_ms)) {
-        found.push(notice(
+        found.push(notice(catalog::MOUNT_LOST,
             format!("{} was unmounted or covered by something else while this node was active", shared.config.mount.path.display()),
             "The PBX was restarted on a new mount, here or on a standby. Find out what did it, then run `holdfast clear`.",
             wall(at_ms, now),
@@ -109,6 +114,7 @@ pub(crate) fn of(
     }
     for directory in &shared.inner().foreign_mounts {
         found.push(notice(
+            catalog::FOREIGN_MOUNT,
             format!("another file system is mounted on {directory:?}, so what is written there is not replicated"),
             "Stop the PBX, save those files, unmount it and copy the files into the directory.",
             0,
@@ -117,6 +123,7 @@ pub(crate) fn of(
     }
     if agent.is_none() && shared.needs_agent() {
         found.push(notice(
+            catalog::AGENT_DISCONNECTED,
             "vip-agent isn't connected".into(),
             "Start it (`systemctl start vip-agent`): without it this node can't take over.",
             agent_gone.unwrap_or(0),
@@ -125,7 +132,7 @@ pub(crate) fn of(
     }
     if let Role::Suspended { grace_until_ms, .. } = view.role {
         let left = grace_until_ms.saturating_sub(now);
-        found.push(notice(
+        found.push(notice(catalog::LEASE_EXPIRED,
             format!("no majority answers: requests wait, the address is released, the PBX is left running for {:.1} s more", left as f64 / 1000.0),
             "If a majority is back by then everything goes on here; else this node stops the PBX, and the other side elects a new active node.",
             0,
@@ -133,7 +140,7 @@ pub(crate) fn of(
         ));
     }
     if view.full && matches!(view.role, Role::Active { .. } | Role::Suspended { .. }) {
-        found.push(notice(
+        found.push(notice(catalog::DISK_FULL,
             "the disk of this node or of the better standby is below its reserve, of bytes or of inodes: writes that add something answer \"no space left\""
                 .into(),
             "Remove files, or enlarge the volume that holds the store (`df` and `df -i` on each node say which); deleting still works, and so does, with a log of 512 MiB or more, writing over what is there, for a while.",
@@ -142,7 +149,7 @@ pub(crate) fn of(
         ));
     }
     if !view.has_room && !matches!(view.role, Role::Active { .. } | Role::Suspended { .. }) {
-        found.push(notice(
+        found.push(notice(catalog::DISK_FULL,
             "this node's disk is below the reserve, of bytes or of inodes".into(),
             "Writes go on while the other standby has room; without that one they would answer \"no space left\". Enlarge the volume that holds the store (`df` and `df -i`), or remove files.",
             0,
@@ -150,7 +157,7 @@ pub(crate) fn of(
         ));
     }
     if view.forgetful {
-        found.push(notice(
+        found.push(notice(catalog::UNCLEAN_SHUTDOWN,
             "this node stopped without a clean end and isn't yet sure to hold all that it had received".into(),
             "It takes no part in elections until it has caught up with an active node, all three nodes are here, or ten seconds have passed with one other (half a minute, if the third is heard and not elected): then the durable logs decide.",
             0,
@@ -172,7 +179,7 @@ pub(crate) fn of(
                 "{count} or more at the end of this node's log, which no majority had, were dropped when it followed the active node"
             )
         };
-        found.push(notice(
+        found.push(notice(catalog::UNCOMMITTED_WRITES_DROPPED,
             what,
             &format!(
                 "That happens to an active node that is cut off. All nodes hold the same, and nothing that was fsynced is missing; a write that waits for less (see `holdfast classes`) may have been answered all the same. They belonged to: {}.",
@@ -193,7 +200,7 @@ pub(crate) fn of(
         (since, how, "If the active node was one of them, what was written")
     });
     if let Some((since, how, what)) = alone.or(together).filter(|(since, ..)| is_news(*since)) {
-        found.push(notice(
+        found.push(notice(catalog::UNSYNCED_WRITES_LOST,
             format!("after a crash of several nodes {how}"),
             &format!(
                 "{what} in the last moment before the crash and never synced may be missing, new files with it. Files being written then: {}. This is reported for a day, or until `holdfast clear`; the log keeps it.",
@@ -206,7 +213,7 @@ pub(crate) fn of(
     found.extend(of_damage(&shared.damage(), &shared.orders));
     let differences = shared.software_differences();
     if !differences.is_empty() {
-        found.push(notice(
+        found.push(notice(catalog::SOFTWARE_DIFFERS,
             format!("this node would not start the same software as the active node: {}", differences.join("; ")),
             "Make it equal to the active node: pull or load the same images, and copy the files. Until then this node takes over only if no matching node can.",
             0,
@@ -218,7 +225,7 @@ pub(crate) fn of(
             Some(odd) => format!("{odd} doesn't hold the same as the two others"),
             None => "the replicas don't hold the same".into(),
         };
-        found.push(notice(
+        found.push(notice(catalog::REPLICAS_DIFFER,
             what,
             "`holdfast check` says where, `holdfast check --repair` mends it; if that says that all is the same, `holdfast scrub` on each node verifies what the comparison goes by. Until then the odd one out becomes active only if no other can. See `A difference` in the runbook.",
             found_apart.since_unix_ms,
@@ -228,6 +235,7 @@ pub(crate) fn of(
     let scrub = shared.scrubber.message();
     if !scrub.trouble.is_empty() {
         found.push(notice(
+            catalog::SCRUB_FAILED,
             scrub.trouble,
             "The scrub is tried again once a minute. Look at the disk (kernel log, `smartctl`).",
             0,
@@ -235,7 +243,7 @@ pub(crate) fn of(
         ));
     }
     for id in &view.left_behind {
-        found.push(notice(
+        found.push(notice(catalog::RESYNC_NEEDED,
             format!("{} fell behind what the log still holds", shared.name_of(*id)),
             "Its daemon has what differs copied from this node by itself, and catches up then; its own status says how far that is.",
             0,
@@ -245,7 +253,7 @@ pub(crate) fn of(
     for id in shared.offers_of_copies() {
         if view.peers.get(&id).is_some_and(|peer| peer.strange) {
             let name = shared.name_of(id);
-            found.push(notice(
+            found.push(notice(catalog::RESYNC_BLOCKED,
                 format!("{name} says that this node needs a copy of its store, and has itself another store than this node knows"),
                 "Nothing is copied over this node's store. Find out which of the two has the right data: see `A new replica` in the runbook.",
                 0,
@@ -255,6 +263,7 @@ pub(crate) fn of(
     }
     if let Some(why) = shared.no_copy() {
         found.push(notice(
+            catalog::RESYNC_BLOCKED,
             format!("this node needs a copy of the active node's store, and that isn't begun: {why}"),
             "Mend what is said; it is tried again every second.",
             0,
@@ -263,7 +272,7 @@ pub(crate) fn of(
     }
     for (id, peer) in &view.peers {
         if peer.strange {
-            found.push(notice(
+            found.push(notice(catalog::STORE_CHANGED,
                 format!(
                     "{} came back with another store than before; what it says is ignored",
                     shared.name_of(*id)
@@ -281,7 +290,7 @@ pub(crate) fn of(
             continue;
         }
         if let Some((entries, at_ms)) = peer.forgot.filter(|(_, at_ms)| is_news(*at_ms)) {
-            found.push(notice(
+            found.push(notice(catalog::DISK_LOST_WRITES,
                 format!(
                     "{} was started without {} that it had confirmed to be on its disk",
                     shared.name_of(*id),
@@ -294,6 +303,7 @@ pub(crate) fn of(
         }
         if let Some((why, since)) = &peer.down {
             found.push(notice(
+                catalog::REPLICATION_LINK_DOWN,
                 format!("no replication to {}: {why}", shared.name_of(*id)),
                 "It is tried again twice a second.",
                 wall(*since, now),
@@ -311,6 +321,7 @@ pub(crate) fn of(
     found.extend(of_files(shared));
     if let Some(step) = &view.handover {
         found.push(notice(
+            catalog::SWITCHOVER_IN_PROGRESS,
             format!("the role is being handed over: {step}"),
             "It ends by itself.",
             0,
@@ -324,7 +335,7 @@ pub(crate) fn of(
 fn of_files(shared: &Shared) -> Vec<Notice> {
     let mut found = Vec::new();
     if let Some((why, since)) = shared.live.fault() {
-        found.push(notice(
+        found.push(notice(catalog::CONFIG_INVALID,
             format!("what the configuration's files say isn't in use: {why}"),
             "This daemon goes on with what it had before, and wouldn't start again. Don't restart it before they are mended (`holdfast config validate FILE`): they are looked at every second.",
             since,
@@ -332,7 +343,7 @@ fn of_files(shared: &Shared) -> Vec<Notice> {
         ));
     }
     if let Some((why, since)) = shared.live.deaf() {
-        found.push(notice(
+        found.push(notice(catalog::MEMBERSHIP_DIFFERS,
             format!("the other nodes have newer addresses of the nodes, and they aren't taken over here: {why}"),
             "This node goes on with those that it has. If it was taken out of the cluster or replaced: stop it. Else mend what is said (its configuration file must be writable): it is tried again every ten seconds.",
             since,
@@ -341,7 +352,7 @@ fn of_files(shared: &Shared) -> Vec<Notice> {
     }
     let current = shared.live.now();
     if let Some(wanted) = current.to_move_to() {
-        found.push(notice(
+        found.push(notice(catalog::ADDRESS_CHANGE_PENDING,
             format!(
                 "this node is to be at {}, ports {} and {}, and is still at {}",
                 wanted.address,
@@ -360,7 +371,7 @@ fn of_files(shared: &Shared) -> Vec<Notice> {
     let here = |(peer, _): &(&String, _)| !current.is_removed(peer) && !inner.silent.contains_key(*peer);
     if let Some(what) = clocks::apart(inner.peers.iter().filter(here)) {
         let advice = "Files get the active node's time: with this node they would jump, call records, too. Nothing else depends on it. Put the clock right (`timedatectl`, `chronyc tracking`).";
-        found.push(notice(what, advice, 0, true));
+        found.push(notice(catalog::CLOCK_SKEW, what, advice, 0, true));
     }
     for (peer, heard) in &inner.peers {
         if current.is_removed(peer) {
@@ -368,7 +379,7 @@ fn of_files(shared: &Shared) -> Vec<Notice> {
         }
         let differences = alike::differences(&settings, &heard.status.settings);
         if !differences.is_empty() {
-            found.push(notice(
+            found.push(notice(catalog::CONFIG_DIFFERS,
                 format!("{peer} has other settings than this node: {}", differences.join("; ")),
                 "They must be the same on all three, or the PBX or its address may be missing after a change of the active node. Mend the file that is wrong and restart its daemon and vip-agent (`systemctl restart holdfast vip-agent`), a standby's first; on the active node that ends all calls, so call `holdfast switchover` before, at night.",
                 0,
@@ -377,7 +388,7 @@ fn of_files(shared: &Shared) -> Vec<Notice> {
         }
         let differs = |theirs: &&Members| theirs.revision == own.revision && theirs.nodes != own.nodes;
         if heard.status.members.as_ref().filter(differs).is_some() {
-            found.push(notice(
+            found.push(notice(catalog::MEMBERSHIP_DIFFERS,
                 format!("{peer} has other addresses of the nodes in its configuration than this node"),
                 "`[[cluster.nodes]]` must be the same on all three. Put them right by hand, or call `holdfast node move` for the node that moved.",
                 0,
@@ -403,13 +414,13 @@ fn of_log(has: u64, configured: u64) -> Option<Notice> {
         has >> 20,
         configured >> 20
     );
-    Some(notice(what, advice, 0, false))
+    Some(notice(catalog::LOG_SIZE_DIFFERS, what, advice, 0, false))
 }
 
 fn of_damage(damage: &Damage, orders: &OrderBook) -> Vec<Notice> {
     let mut found = Vec::new();
     if let Some((_, why)) = damage.left.first_key_value() {
-        found.push(notice(
+        found.push(notice(catalog::CORRUPT_BLOCKS,
             format!(
                 "{} on this node's disk {} damaged and not mended yet: {why}",
                 words::count(damage.left.len() as u64, "block"),
@@ -422,6 +433,7 @@ fn of_damage(damage: &Damage, orders: &OrderBook) -> Vec<Notice> {
     }
     if damage.mended > 0 && !orders.is_cleared(damage.mended_unix_ms) {
         found.push(notice(
+            catalog::CORRUPTION_REPAIRED,
             format!(
                 "{} on this node's disk had rotted, and a peer has given the right bytes back",
                 words::count(damage.mended, "block")
@@ -445,7 +457,7 @@ fn of_certificate(end: &End, now_unix_ms: u64) -> Option<Notice> {
         _ => return None,
     };
     let advice = "From then on this node connects to nobody anew and its daemon doesn't start; connections that stand go on. Renew it in time: see `Certificates` in the runbook.";
-    Some(notice(what, advice, 0, true))
+    Some(notice(catalog::CERTIFICATE_EXPIRING, what, advice, 0, true))
 }
 
 pub(crate) fn cannot_take_over(

@@ -7,6 +7,8 @@ use holdfast_replicator::clock::{boottime_ms, unix_ms};
 use holdfast_replicator::fitness::PLANNED;
 use holdfast_replicator::roles;
 use holdfast_replicator::view::{self, View};
+use std::sync::Arc;
+use tokio::task::JoinError;
 
 /// A peer's answer older than this doesn't count as reachable.
 const FRESH_MS: u64 = 3_500;
@@ -144,7 +146,16 @@ pub(crate) fn resident_bytes() -> u64 {
         .map_or(0, |pages| pages * rustix::param::page_size() as u64)
 }
 
-/// All three nodes as this one knows them.
+/// Returns the status of the cluster as `holdfast status` gets it, from peers' answers that are up to a second old.
+///
+/// Call `Peers::refresh` first for newer answers. The work runs on a blocking thread because it asks the disk, which may
+/// hang.
+pub(crate) async fn current(shared: &Arc<Shared>) -> Result<ClusterStatus, JoinError> {
+    let shared = shared.clone();
+    tokio::task::spawn_blocking(move || cluster(&shared)).await
+}
+
+/// All three nodes as this one knows them. This may block on the disk.
 pub(crate) fn cluster(shared: &Shared) -> ClusterStatus {
     let own = node(shared);
     let now = unix_ms();

@@ -14,6 +14,7 @@ fn notice() -> control::Notice {
         advice: "advice".into(),
         since_unix_ms: 1_700_000_000_000,
         serious: true,
+        ..control::Notice::default()
     }
 }
 

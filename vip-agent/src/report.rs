@@ -64,13 +64,15 @@ fn units(core: &Core, now: BootMs) -> Vec<UnitStatus> {
 }
 
 fn notices(core: &Core) -> Vec<Notice> {
-    let notice = |notice: crate::core::Notice| Notice {
-        what: notice.what,
-        advice: notice.advice,
+    let notice = |((id, subject), notice): ((&str, &str), &crate::core::Notice)| Notice {
+        id: id.to_owned(),
+        subject: subject.to_owned(),
+        what: notice.what.clone(),
+        advice: notice.advice.clone(),
         since_unix_ms: notice.since.0,
         serious: notice.serious,
     };
-    core.notices().into_iter().map(notice).collect()
+    core.identified_notices().map(notice).collect()
 }
 
 fn millis(time: Option<UnixMs>) -> u64 {

@@ -67,6 +67,8 @@ fn notice(problem: Problem, earlier: &[Notice]) -> Notice {
         what: problem.what,
         advice: problem.advice,
         serious: true,
+        id: "unit-misconfigured".to_owned(),
+        subject: String::new(),
     }
 }
 

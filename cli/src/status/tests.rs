@@ -395,6 +395,7 @@ fn notices_and_reasons() {
             advice,
             since_unix_ms: CLOCK.now_unix_ms - 90_000_000,
             serious: true,
+            ..Notice::default()
         }];
     });
     shows(

@@ -4,6 +4,7 @@ use holdfast_proto::control::{CopyProgress, Notice};
 use holdfast_replicator::clock::{boottime_ms, unix_ms};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use crate::report::catalog;
 use crate::words;
 use holdfast_storage::key;
 
@@ -246,6 +247,13 @@ impl Progress {
             advice,
             since_unix_ms: self.began_unix_ms,
             serious,
+            id: if serious {
+                catalog::RESYNC_BLOCKED
+            } else {
+                catalog::RESYNC_RUNNING
+            }
+            .into(),
+            subject: String::new(),
         }
     }
 }

@@ -3,12 +3,16 @@
 use holdfast_proto::control::{ClusterStatus, Failover, Notice, UnitStatus};
 use serde_json::{Value, json};
 
+use super::Problem;
 use super::view::{Cluster, Node, phases};
 use crate::words;
 
 pub fn json(status: &ClusterStatus) -> Value {
     let cluster = Cluster::of(status);
+    let assessment = super::assess(status);
     json!({
+        "health": assessment.health,
+        "problems": assessment.problems.iter().map(problem).collect::<Vec<_>>(),
         "cluster": status.cluster,
         "cluster_id": status.cluster_id,
         "asked": status.asked,
@@ -20,6 +24,19 @@ pub fn json(status: &ClusterStatus) -> Value {
         "intended": super::intended::json(&cluster),
         "nodes": cluster.nodes.iter().map(node).collect::<Vec<_>>(),
         "last_failover": cluster.last_failover().map(|(to, seen)| failover(to.name, seen)),
+    })
+}
+
+/// Returns one element of `problems`.
+pub fn problem(problem: &Problem) -> Value {
+    json!({
+        "id": problem.id,
+        "severity": problem.severity,
+        "node": problem.node,
+        "subject": (!problem.subject.is_empty()).then_some(&problem.subject),
+        "since_unix_ms": (problem.since > 0).then_some(problem.since),
+        "summary": problem.summary,
+        "advice": problem.advice,
     })
 }
 
@@ -130,9 +147,11 @@ fn notices(node: &Node<'_>) -> Vec<Value> {
                       advice,
                       since_unix_ms,
                       serious,
+                      id,
+                      ..
                   }: &Notice| {
         let since = (*since_unix_ms > 0).then_some(since_unix_ms);
-        json!({ "what": what, "advice": advice, "since_unix_ms": since, "serious": serious })
+        json!({ "id": (!id.is_empty()).then_some(id), "what": what, "advice": advice, "since_unix_ms": since, "serious": serious })
     };
     node.status.notices.iter().chain(agents).map(notice).collect()
 }

@@ -1,8 +1,14 @@
-//! Interprets the cluster's status: what is wrong, what is intended, and the JSON form of both.
+//! Interprets the cluster's status: the verdict, the problems, what an operator has set, and their JSON form.
+//!
+//! Everything here is a pure function of a `ClusterStatus`, so all views of the cluster agree.
 
+pub mod catalog;
 pub mod explain;
 pub mod intended;
 mod json;
+mod problem;
 pub mod view;
 
-pub use json::json;
+pub use explain::assess;
+pub use json::{json, problem as problem_json};
+pub use problem::{Assessment, Health, Problem, Severity};

@@ -337,6 +337,11 @@ impl Core {
         self.notices.all()
     }
 
+    /// Returns each notice with its problem id and subject.
+    pub fn identified_notices(&self) -> impl Iterator<Item = ((&str, &str), &Notice)> {
+        self.notices.identified()
+    }
+
     /// One sentence for status: what the agent is doing.
     pub fn phase(&self, now: BootMs) -> String {
         let standing = self.standing(now);

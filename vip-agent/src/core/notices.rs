@@ -49,4 +49,27 @@ impl Notices {
     pub fn all(&self) -> Vec<Notice> {
         self.0.values().map(|(notice, _)| notice.clone()).collect()
     }
+
+    /// Returns each notice with its problem id and subject.
+    pub fn identified(&self) -> impl Iterator<Item = ((&str, &str), &Notice)> {
+        self.0.iter().map(|(key, (notice, _))| (identify(key), notice))
+    }
+}
+
+/// Maps a key to a problem id from the daemon's catalogue and to the unit that it names. Any other key is its own id.
+fn identify(key: &str) -> (&str, &str) {
+    match key.split_once('-').unwrap_or((key, "")) {
+        ("failed", unit) => ("unit-failed", unit),
+        ("restart", unit) => ("unit-restarted", unit),
+        ("unclear", unit) => ("unit-state-unknown", unit),
+        ("stop", unit) => ("unit-stop-timeout", unit),
+        ("kill", unit) => ("unit-kill-failed", unit),
+        ("stray", unit) => ("unit-stray", unit),
+        ("vip", "") => ("vip-error", ""),
+        ("vip", "link") => ("vip-link-down", ""),
+        ("vip", "contested") => ("vip-conflict", ""),
+        ("source", "") => ("vip-source-error", ""),
+        ("watchdog", "") => ("watchdog-unavailable", ""),
+        _ => (key, ""),
+    }
 }

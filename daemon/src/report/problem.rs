@@ -1,0 +1,101 @@
+//! The model that `status`, `health`, events, metrics and the web page share: one verdict and a list of problems.
+
+use serde::{Deserialize, Serialize};
+
+/// The verdict on the whole cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Health {
+    /// The PBX is served, and both standbys could take over.
+    Ok,
+    /// The PBX is served, but redundancy is reduced or an operator should act.
+    Degraded,
+    /// There is no service.
+    Critical,
+}
+
+impl Health {
+    /// Returns the value of `health` in JSON.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Degraded => "degraded",
+            Self::Critical => "critical",
+        }
+    }
+}
+
+/// How much one problem affects the service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// The problem is worth knowing and leaves the cluster healthy.
+    Info,
+    /// The problem makes the cluster degraded.
+    Warning,
+    /// The problem interrupts the service.
+    Critical,
+}
+
+impl Severity {
+    /// Returns the value of `severity` in JSON.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Info => "info",
+            Self::Warning => "warning",
+            Self::Critical => "critical",
+        }
+    }
+
+    fn health(self) -> Health {
+        match self {
+            Self::Info => Health::Ok,
+            Self::Warning => Health::Degraded,
+            Self::Critical => Health::Critical,
+        }
+    }
+}
+
+/// One cause of trouble. Its texts are not escaped: they may hold file names and the output of units.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Problem {
+    /// One of [`super::catalog::ALL`], or an id from a peer that runs a newer release.
+    pub id: String,
+    pub severity: Severity,
+    /// The node that has the problem; `None` if it concerns the whole cluster.
+    pub node: Option<String>,
+    /// The unit, peer or path that tells this problem from another with the same id and node. It is often empty.
+    pub subject: String,
+    /// When the problem began, in milliseconds since the Unix epoch; 0 if that is not known.
+    pub since: u64,
+    /// What is wrong, in one sentence that names the node. Figures in it may change from call to call.
+    pub summary: String,
+    /// What happens automatically, or what to do.
+    pub advice: String,
+    /// False if the problem ends automatically or an operator asked for it. `status` marks the others with `!`.
+    pub needs_action: bool,
+}
+
+impl Problem {
+    /// Returns a key that is unique within an assessment and stays the same for as long as the problem lasts.
+    pub fn key(&self) -> String {
+        format!("{}/{}/{}", self.id, self.node.as_deref().unwrap_or(""), self.subject)
+    }
+}
+
+/// The verdict and the problems that lead to it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Assessment {
+    pub health: Health,
+    /// The most severe problem comes first.
+    pub problems: Vec<Problem>,
+}
+
+impl Assessment {
+    /// Sorts the problems and derives the verdict from the worst one.
+    pub fn of(mut problems: Vec<Problem>) -> Self {
+        problems.sort_by_key(|problem| std::cmp::Reverse((problem.severity, problem.needs_action)));
+        let health = problems.first().map_or(Health::Ok, |worst| worst.severity.health());
+        Self { health, problems }
+    }
+}
