@@ -38,6 +38,7 @@ pub(crate) fn config(document: &Document) -> Result<Config, ConfigError> {
         .transpose()?;
     let watchdog = raw.watchdog.map(|raw| watchdog::check(document, raw)).transpose()?;
     let units = units::check(document, raw.unit)?;
+    crate::monitoring::check(document, raw.web, raw.alerts, &cluster.nodes[this])?;
     let file = document.file.clone();
     let config = Config {
         file,

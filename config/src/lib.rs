@@ -13,6 +13,7 @@ mod error;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
+pub mod monitoring;
 mod network;
 mod paths;
 mod raw;

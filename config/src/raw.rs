@@ -27,6 +27,10 @@ pub(crate) struct Config {
     pub(crate) watchdog: Option<Watchdog>,
     #[serde(default)]
     pub(crate) unit: Vec<Unit>,
+    #[serde(default)]
+    pub(crate) web: crate::monitoring::RawWeb,
+    #[serde(default)]
+    pub(crate) alerts: crate::monitoring::RawAlerts,
 }
 
 #[derive(Deserialize)]

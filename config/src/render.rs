@@ -13,6 +13,11 @@ use crate::{ClassRule, Cluster, Config, Scrub, Timers, Tls, Vip, Watchdog};
 /// The text of `config.file`. The TLS files are named relative to its folder where they lie in it.
 /// Durations are written in whole milliseconds, `vip.valid` in whole seconds, the log in whole MiB.
 pub fn render(config: &Config) -> String {
+    render_with(config, "")
+}
+
+/// Like `render`, with the text of further sections in front of the units.
+pub(crate) fn render_with(config: &Config, sections: &str) -> String {
     let mut out = String::new();
     head(&mut out, config);
     cluster(&mut out, &config.cluster);
@@ -23,6 +28,7 @@ pub fn render(config: &Config) -> String {
     timers(&mut out, &config.timers);
     vip(&mut out, config.vip.as_ref());
     watchdog(&mut out, config.watchdog.as_ref());
+    out.push_str(sections);
     units::render(&mut out, &config.units);
     out
 }

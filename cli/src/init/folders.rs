@@ -74,7 +74,11 @@ impl Folders {
         let name = &config.cluster.nodes[config.this].name;
         folder(&self.beside.join(name))?;
         let Pair { certificate, key } = authority.certify(name)?;
-        file(&config.file, 0o644, &holdfast_config::render(config))?;
+        file(
+            &config.file,
+            0o644,
+            &holdfast_config::monitoring::render_initial(config),
+        )?;
         file(&config.tls.ca, 0o644, &authority.own().certificate)?;
         file(&config.tls.cert, 0o644, &certificate)?;
         file(&config.tls.key, 0o600, &key)

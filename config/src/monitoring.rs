@@ -1,0 +1,85 @@
+//! The sections `[web]` and `[alerts]`. Only the daemon uses them, and it applies a change without a restart.
+//!
+//! Tokens and passwords are kept in files of their own, because the configuration is readable by every user. No
+//! message may quote such a file or the path of a webhook's URL.
+
+mod alerts;
+mod secret;
+mod web;
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use crate::document::Document;
+use crate::error::ConfigError;
+use crate::{Config, Node};
+pub(crate) use alerts::RawAlerts;
+pub use alerts::{Alerts, MinSeverity, Webhook};
+pub use secret::{FileError, Secret};
+pub(crate) use web::RawWeb;
+pub use web::{Credentials, Web, WebTls};
+
+/// The port that `holdfast init` gives the web server.
+pub const WEB_PORT: u16 = 7402;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Monitoring {
+    /// `None` means that nothing listens.
+    pub web: Option<Web>,
+    pub alerts: Alerts,
+}
+
+/// Reads `[web]` and `[alerts]` from the file that `config` came from. The files that they name are not opened.
+pub fn load(config: &Config) -> Result<Monitoring, ConfigError> {
+    let document = Document::read(&config.file)?;
+    let raw = document.parse()?;
+    check(&document, raw.web, raw.alerts, &config.cluster.nodes[config.this])
+}
+
+pub(crate) fn check(
+    document: &Document,
+    web: RawWeb,
+    alerts: RawAlerts,
+    own: &Node,
+) -> Result<Monitoring, ConfigError> {
+    Ok(Monitoring {
+        web: web::check(document, web, own)?,
+        alerts: alerts::check(document, alerts)?,
+    })
+}
+
+/// The text of a new node's configuration, with the web server on a loopback address.
+pub fn render_initial(config: &Config) -> String {
+    crate::render::render_with(config, &initial_sections(&config.cluster.nodes[config.this]))
+}
+
+fn initial_sections(own: &Node) -> String {
+    // Three nodes on one machine differ only in their loopback addresses.
+    let address = Some(own.address).filter(|address| address.is_loopback());
+    let port = (WEB_PORT..).find(|port| ![own.replication_port, own.control_port].contains(port));
+    let listen = SocketAddr::new(address.unwrap_or(Ipv4Addr::LOCALHOST.into()), port.unwrap_or(WEB_PORT));
+    format!(
+        r#"
+# The read-only status page, Prometheus metrics and health checks. Without `listen`, nothing listens.
+# An address other than loopback also needs `cert`, `key`, and `token_file` or `password_file`.
+[web]
+listen = "{listen}"
+
+# Sends each event of at least this severity to a command, a webhook or both. See docs/monitoring.md.
+# [alerts]
+# min_severity = "warning"
+# command = ["/usr/local/bin/holdfast-alert"]
+# webhook = "https://alerts.example.com/holdfast"
+"#
+    )
+}
+
+/// Resolves a path that may be relative to the configuration file.
+fn file(document: &Document, key: &str, path: Option<String>) -> Result<Option<PathBuf>, ConfigError> {
+    match path {
+        Some(path) if path.is_empty() || path.contains('\0') => {
+            Err(document.wrong(key, format!("{path:?} is not a path"), "expected the path of a file"))
+        }
+        path => Ok(path.map(|path| document.folder().join(Path::new(&path)))),
+    }
+}

@@ -1,0 +1,154 @@
+//! The section `[alerts]`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use rustls::pki_types::CertificateDer;
+use serde::Deserialize;
+
+use super::file;
+use super::secret::{FileError, Secret};
+use super::web::certificates;
+use crate::check::{Number, millis};
+use crate::document::Document;
+use crate::error::ConfigError;
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RawAlerts {
+    min_severity: Option<String>,
+    command: Option<Vec<String>>,
+    webhook: Option<String>,
+    webhook_token_file: Option<String>,
+    webhook_ca: Option<String>,
+    timeout_ms: Option<u64>,
+    attempts: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Alerts {
+    pub min_severity: MinSeverity,
+    /// A program and its arguments, run without a shell.
+    pub command: Option<Vec<String>>,
+    pub webhook: Option<Webhook>,
+    /// The limit for one attempt.
+    pub timeout: Duration,
+    /// How often a node tries to deliver one event.
+    pub attempts: u64,
+}
+
+impl Default for Alerts {
+    fn default() -> Self {
+        Self {
+            min_severity: MinSeverity::Warning,
+            command: None,
+            webhook: None,
+            timeout: Duration::from_secs(10),
+            attempts: 10,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MinSeverity {
+    Info,
+    Warning,
+    Critical,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Webhook {
+    /// Chat services put their access token into the URL's path.
+    pub url: Secret,
+    pub token_file: Option<PathBuf>,
+    /// `None` means the system's CA certificates.
+    pub ca: Option<PathBuf>,
+}
+
+impl Webhook {
+    pub fn token(&self) -> Result<Option<Secret>, FileError> {
+        let read = |path: &PathBuf| Secret::read("alerts.webhook_token_file", path);
+        self.token_file.as_ref().map(read).transpose()
+    }
+
+    pub fn authorities(&self) -> Result<Option<Vec<CertificateDer<'static>>>, FileError> {
+        let read = |path: &PathBuf| certificates("alerts.webhook_ca", path);
+        self.ca.as_ref().map(read).transpose()
+    }
+}
+
+pub(super) fn check(document: &Document, raw: RawAlerts) -> Result<Alerts, ConfigError> {
+    let default = Alerts::default();
+    let min_severity = match raw.min_severity.as_deref() {
+        None => default.min_severity,
+        Some("info") => MinSeverity::Info,
+        Some("warning") => MinSeverity::Warning,
+        Some("critical") => MinSeverity::Critical,
+        Some(other) => {
+            let right = "expected \"info\", \"warning\" or \"critical\"";
+            return Err(document.wrong("alerts.min_severity", format!("got {other:?}"), right));
+        }
+    };
+    if let Some(command) = &raw.command {
+        let is_absolute = command.first().is_some_and(|program| program.starts_with('/'));
+        if !is_absolute || command.iter().any(|word| word.contains('\0')) {
+            let right =
+                "expected a program's absolute path and its arguments, such as [\"/usr/bin/logger\", \"-t\", \"pbx\"]";
+            return Err(document.wrong("alerts.command", "is not a command", right));
+        }
+    }
+    let token_file = file(document, "alerts.webhook_token_file", raw.webhook_token_file)?;
+    let ca = file(document, "alerts.webhook_ca", raw.webhook_ca)?;
+    let webhook = match raw.webhook {
+        None => None,
+        Some(url) => {
+            let right = "expected a URL such as \"https://alerts.example.com/holdfast\"";
+            check_url(&url).map_err(|problem| document.wrong("alerts.webhook", problem, right))?;
+            let url = Secret(url);
+            Some(Webhook { url, token_file, ca })
+        }
+    };
+    let attempts = Number {
+        document,
+        key: "alerts.attempts",
+        unit: "",
+    };
+    Ok(Alerts {
+        min_severity,
+        command: raw.command,
+        webhook,
+        timeout: millis(
+            document,
+            "alerts.timeout_ms",
+            raw.timeout_ms,
+            default.timeout,
+            100..=300_000,
+        )?,
+        attempts: attempts.within(raw.attempts, default.attempts, 1..=100)?,
+    })
+}
+
+/// The error does not quote the URL.
+fn check_url(url: &str) -> Result<(), &'static str> {
+    let rest = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
+    let rest = rest.ok_or("the URL does not begin with http:// or https://")?;
+    if !rest.chars().all(|c| c.is_ascii_graphic() && !"<>`".contains(c)) {
+        return Err("the URL contains a space or another character that must be percent-encoded");
+    }
+    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
+    if authority.contains('@') {
+        return Err("the URL contains a user name, which is not supported (use `webhook_token_file`)");
+    }
+    let (host, port) = match authority.rsplit_once(':') {
+        Some((host, port)) if !authority.ends_with(']') => (host, Some(port)),
+        _ => (authority, None),
+    };
+    let is_host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+        Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
+        None => !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c)),
+    };
+    if !is_host || port.is_some_and(|port| !matches!(port.parse::<u16>(), Ok(1..))) {
+        return Err("the URL has no valid host and port");
+    }
+    Ok(())
+}

@@ -1,0 +1,135 @@
+//! The section `[web]`.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls::ServerConfig;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use serde::Deserialize;
+
+use super::file;
+use super::secret::{FileError, Secret, read, read_private};
+use crate::Node;
+use crate::document::Document;
+use crate::error::ConfigError;
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RawWeb {
+    listen: Option<String>,
+    cert: Option<String>,
+    key: Option<String>,
+    token_file: Option<String>,
+    password_file: Option<String>,
+}
+
+/// Unless `listen` is a loopback address, `tls` and at least one of the two secrets are present.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Web {
+    pub listen: SocketAddr,
+    pub tls: Option<WebTls>,
+    pub token_file: Option<PathBuf>,
+    pub password_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WebTls {
+    pub cert: PathBuf,
+    pub key: PathBuf,
+}
+
+/// The contents of the files that `[web]` names.
+#[derive(Debug, Clone)]
+pub struct Credentials {
+    pub tls: Option<Arc<ServerConfig>>,
+    /// The server's own certificate, in DER.
+    pub certificate: Option<Vec<u8>>,
+    /// A client must present one of these. If there are none, every client is admitted.
+    pub secrets: Vec<Secret>,
+}
+
+impl Web {
+    /// Reads and checks the certificate, the key and the secrets.
+    pub fn credentials(&self) -> Result<Credentials, FileError> {
+        let files = [
+            ("web.token_file", &self.token_file),
+            ("web.password_file", &self.password_file),
+        ];
+        let secrets = files
+            .into_iter()
+            .filter_map(|(key, path)| Some(Secret::read(key, path.as_ref()?)))
+            .collect::<Result<_, _>>()?;
+        let (tls, certificate) = self.tls.as_ref().map(WebTls::open).transpose()?.unzip();
+        Ok(Credentials {
+            tls,
+            certificate,
+            secrets,
+        })
+    }
+}
+
+impl WebTls {
+    fn open(&self) -> Result<(Arc<ServerConfig>, Vec<u8>), FileError> {
+        let chain = certificates("web.cert", &self.cert)?;
+        let own = chain[0].to_vec();
+        let key = PrivateKeyDer::from_pem_slice(&read_private("web.key", &self.key)?)
+            .map_err(|_| FileError::new("web.key", &self.key, "expected a private key in PEM format"))?;
+        let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
+            .map_err(|error| {
+                let problem = format!("the key cannot be used with web.cert: {error}");
+                FileError::new("web.key", &self.key, problem)
+            })?;
+        Ok((Arc::new(config), own))
+    }
+}
+
+/// Reads a PEM file with at least one certificate.
+pub(super) fn certificates(key: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(key, path)?).collect();
+    let found = found.ok().filter(|found| !found.is_empty());
+    found.ok_or_else(|| FileError::new(key, path, "expected a certificate in PEM format"))
+}
+
+pub(super) fn check(document: &Document, raw: RawWeb, own: &Node) -> Result<Option<Web>, ConfigError> {
+    let Some(text) = raw.listen else { return Ok(None) };
+    let wrong = |problem: String, right: &str| document.wrong("web.listen", problem, right);
+    let listen = text.parse::<SocketAddr>().ok().filter(|listen| listen.port() != 0);
+    let listen = listen.ok_or_else(|| {
+        let right = "expected an IP address and a port, such as \"127.0.0.1:7402\"";
+        wrong(format!("got {text:?}"), right)
+    })?;
+    let is_own_address = listen.ip().is_unspecified() || listen.ip().to_canonical() == own.address;
+    if is_own_address && [own.replication_port, own.control_port].contains(&listen.port()) {
+        let problem = format!("port {} is this node's replication or control port", listen.port());
+        return Err(wrong(problem, "use another port, such as 7402"));
+    }
+    let tls = match (
+        file(document, "web.cert", raw.cert)?,
+        file(document, "web.key", raw.key)?,
+    ) {
+        (Some(cert), Some(key)) => Some(WebTls { cert, key }),
+        (None, None) => None,
+        (cert, _) => {
+            let key = if cert.is_none() { "web.cert" } else { "web.key" };
+            return Err(document.wrong(key, "is missing", "TLS needs both `cert` and `key`"));
+        }
+    };
+    let web = Web {
+        listen,
+        tls,
+        token_file: file(document, "web.token_file", raw.token_file)?,
+        password_file: file(document, "web.password_file", raw.password_file)?,
+    };
+    let has_secret = web.token_file.is_some() || web.password_file.is_some();
+    if listen.ip().to_canonical().is_loopback() || (web.tls.is_some() && has_secret) {
+        return Ok(Some(web));
+    }
+    Err(wrong(
+        format!("{listen} is not a loopback address, so it requires TLS and a token or password"),
+        "set `cert`, `key`, and `token_file` or `password_file` in [web], or listen on \"127.0.0.1:7402\"",
+    ))
+}
