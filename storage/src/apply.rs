@@ -167,6 +167,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     /// Writes what has gathered in one batch, then lets readers see it there.
     fn commit(&mut self, index: LogIndex) -> Result<(), StoreError> {
         self.write_runs()?;
+        // Once the new checksums are stored, a second redo no longer sees that these blocks did not match.
+        self.store.unverified.save(self.store.data.disk())?;
         let mut changes = std::mem::take(&mut self.ranges);
         self.sums.flush(&mut changes, &mut self.digest);
         for (key, value) in &self.settled.keys {
@@ -291,7 +293,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             return Ok(true);
         }
         if index <= self.redo.until {
-            self.store.doubt(ino, block);
+            self.store.unverified.insert(ino, block);
             return Ok(true);
         }
         self.store.met_rotten(ino, block);

@@ -165,7 +165,7 @@ fn open_to<D: Disk, M: Meta>(disk: D, meta: M, identity: Identity, extent: Exten
         last_term: recovered.last_term,
         joined: identity.joined,
     };
-    Ok(Opened {
+    let opened = Opened {
         store,
         log,
         recovered,
@@ -173,7 +173,9 @@ fn open_to<D: Disk, M: Meta>(disk: D, meta: M, identity: Identity, extent: Exten
         checkpoint,
         clean,
         redo,
-    })
+    };
+    opened.store.unverified.load(opened.store.data.disk())?;
+    Ok(opened)
 }
 
 /// What was applied, and up to which entry, for a caller that gets files out of a store that can't be opened. Nothing says that

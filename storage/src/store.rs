@@ -11,6 +11,7 @@ use crate::op::Refusal;
 use crate::overlay::{Known, Overlay, Piece};
 use crate::record::{Child, ClassRoot, Dirent, Inode, Xattrs};
 use crate::types::{BLOCK, Ino, LogIndex};
+use crate::unverified::Unverified;
 use crate::view::{Seen, View};
 use bytes::{Bytes, BytesMut};
 use std::collections::BTreeSet;
@@ -41,8 +42,7 @@ pub struct Store<D: Disk, M: Meta> {
     checkpointed: AtomicU64,
     /// Blocks that somebody met as rotten and nobody has taken up yet.
     rotten: Mutex<BTreeSet<(Ino, u64)>>,
-    /// Blocks that redo changed in part although they didn't fit their checksum.
-    doubted: Mutex<BTreeSet<(Ino, u64)>>,
+    pub unverified: Unverified,
     /// Wakes readers that met a block which was just being applied.
     turn: Mutex<()>,
     batch_written: Condvar,
@@ -53,11 +53,12 @@ pub struct Store<D: Disk, M: Meta> {
 /// Looks at a block that doesn't fit its checksum before it counts as rotten; waits for a batch between them
 /// add up to eight seconds at most, less than a request's deadline: a slow disk makes batches slow.
 const LOOKS: u32 = 80;
+/// A block that no write is changing counts as corrupt after this many looks, half of them past the page cache.
+const QUIET_LOOKS: u32 = 4;
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Of which it is remembered that somebody met them.
 const ROTTEN_MAX: usize = 4096;
-const DOUBTED_MAX: usize = 16_384;
 
 /// So often a read begins anew because a file was cut meanwhile; then what was read counts.
 const READS_BESIDE_CUTS: u32 = 16;
@@ -86,7 +87,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
             applied: AtomicU64::new(checkpointed.0),
             checkpointed: AtomicU64::new(checkpointed.0),
             rotten: Mutex::default(),
-            doubted: Mutex::default(),
+            unverified: Unverified::default(),
             turn: Mutex::new(()),
             batch_written: Condvar::new(),
             look_every: LOOK_EVERY,
@@ -120,17 +121,10 @@ impl<D: Disk, M: Meta> Store<D, M> {
         }
     }
 
-    /// Blocks that had been torn by a crash when redo met them, or had rotted: nothing here can tell. They have a checksum that fits now, so if
-    /// this replica alone differs from the others, it is in these.
+    /// The released name of `Unverified::blocks`.
+    #[doc(hidden)]
     pub fn doubted(&self) -> Vec<(Ino, u64)> {
-        let doubted = self.doubted.lock().unwrap_or_else(PoisonError::into_inner);
-        doubted.iter().copied().collect()
-    }
-    pub(crate) fn doubt(&self, ino: Ino, block: u64) {
-        let mut doubted = self.doubted.lock().unwrap_or_else(PoisonError::into_inner);
-        if doubted.len() < DOUBTED_MAX {
-            doubted.insert((ino, block));
-        }
+        self.unverified.blocks()
     }
 
     /// The value of a key after all that is sequenced; fetched from the store, and remembered, if need be.
@@ -303,9 +297,10 @@ impl<D: Disk, M: Meta> Store<D, M> {
         Ok(buffer.freeze().slice((offset - start) as usize..(end - start) as usize))
     }
 
-    /// Fills the buffer with whole blocks from the disk, each with the checksum that is stored for it, and
-    /// returns what is pending over them. A block that is just being applied may differ from its checksum for
-    /// a moment: it is looked at again, after the batch that is under way if something is pending over it.
+    /// Fills the buffer with whole blocks that match their stored checksums, and returns what is pending over them.
+    ///
+    /// A block that is being applied may fail its checksum for a moment. Only that block is then read again until it
+    /// matches. After that the range is read once more, so that all of it belongs to one moment.
     fn read_verified(
         &self,
         ino: Ino,
@@ -313,54 +308,84 @@ impl<D: Disk, M: Meta> Store<D, M> {
         buffer: &mut [u8],
         mut pieces: Vec<Piece>,
     ) -> Result<Vec<Piece>, ReadError> {
-        let (from, to) = (range.start * BLOCK, range.end * BLOCK);
-        let mut wrong = None;
         let first_applied = self.applied();
-        for look in 0..LOOKS {
-            let applied = self.applied();
-            let sums = sums::read(&self.meta, ino, range.clone())?;
-            if sums.iter().all(|sum| *sum == sums::HOLE) && pieces.is_empty() {
-                buffer.fill(0);
+        let mut looks = 0;
+        loop {
+            let Some(mismatch) = self.first_mismatch(ino, range.clone(), buffer, &pieces, looks % 2 == 1)? else {
                 return Ok(pieces);
+            };
+            self.wait_until_intact(ino, mismatch, &mut looks, first_applied)?;
+            pieces = self.overlay.pieces(ino, range.start * BLOCK, range.end * BLOCK);
+        }
+    }
+
+    /// Reads the blocks, and returns the number and the stored checksum of the first that cannot be served.
+    fn first_mismatch(
+        &self,
+        ino: Ino,
+        range: std::ops::Range<u64>,
+        buffer: &mut [u8],
+        pieces: &[Piece],
+        from_disk: bool,
+    ) -> Result<Option<(u64, sums::Sum)>, ReadError> {
+        let sums = sums::read(&self.meta, ino, range.clone())?;
+        if sums.iter().all(|sum| *sum == sums::HOLE) && pieces.is_empty() {
+            buffer.fill(0);
+            return Ok(None);
+        }
+        if let Some(number) = self.read_blocks(ino, buffer, range.start * BLOCK, from_disk)? {
+            return Ok(Some((number, sums::DAMAGED)));
+        }
+        let mut blocks = sums.iter().zip(buffer.chunks_exact_mut(BLOCK as usize)).zip(range);
+        Ok(blocks.find_map(|((sum, block), number)| {
+            if *sum == sums::HOLE {
+                // Only what is pending may stand here.
+                block.fill(0);
+                return None;
             }
-            if let Some(number) = self.read_blocks(ino, buffer, from, look % 2 == 1)? {
-                wrong = Some((number, sums::DAMAGED));
-                break;
-            }
-            wrong = sums
-                .iter()
-                .zip(buffer.chunks_exact_mut(BLOCK as usize))
-                .zip(range.clone())
-                .find_map(|((sum, block), number)| {
-                    if *sum == sums::HOLE {
-                        // Only what is pending may stand here.
-                        block.fill(0);
-                        return None;
-                    }
-                    let sound =
-                        *sum == sums::of(block) || (*sum != sums::DAMAGED && pending_in(&pieces, number) == BLOCK);
-                    (!sound).then_some((number, *sum))
-                });
-            let Some((number, sum)) = wrong else { return Ok(pieces) };
-            if sum == sums::DAMAGED {
-                break;
-            }
-            if pending_in(&pieces, number) > 0 {
+            let is_intact = *sum == sums::of(block) || (*sum != sums::DAMAGED && pending_in(pieces, number) == BLOCK);
+            (!is_intact).then_some((number, *sum))
+        }))
+    }
+
+    /// Reads one block until it can be served, or fails with the reason why it cannot. `looks` counts the attempts of
+    /// the whole request.
+    fn wait_until_intact(
+        &self,
+        ino: Ino,
+        (number, mut sum): (u64, sums::Sum),
+        looks: &mut u32,
+        first_applied: LogIndex,
+    ) -> Result<(), ReadError> {
+        let offset = number * BLOCK;
+        let pending = || self.overlay.pieces(ino, offset, offset + BLOCK);
+        let mut block = [0; BLOCK as usize];
+        let mut quiet_looks = 0;
+        while sum != sums::DAMAGED && *looks < LOOKS && quiet_looks < QUIET_LOOKS {
+            *looks += 1;
+            let (applied, pieces) = (self.applied(), pending());
+            let mismatch = self.first_mismatch(ino, number..number + 1, &mut block, &pieces, *looks % 2 == 1)?;
+            let Some((_, stored)) = mismatch else { return Ok(()) };
+            let is_changing = !pieces.is_empty() || !pending().is_empty();
+            quiet_looks = if is_changing || stored != sum {
+                0
+            } else {
+                quiet_looks + 1
+            };
+            sum = stored;
+            if is_changing && sum != sums::DAMAGED {
                 self.wait_for_batch_after(applied);
             }
-            pieces = self.overlay.pieces(ino, from, to);
         }
-        let (number, sum) = wrong.unwrap_or((range.start, sums::DAMAGED));
-        let offset = number * BLOCK;
-        // Half of a batch has stood there all the time, perhaps: that isn't rot, and whoever would mend it waits for the same disk.
-        if sum != sums::DAMAGED && pending_in(&pieces, number) > 0 && self.applied() == first_applied {
+        // A slow disk may have held half of a batch there all the time. That is not corruption.
+        if sum != sums::DAMAGED && !pending().is_empty() && self.applied() == first_applied {
             return Err(StoreError::InFlux { ino, offset }.into());
         }
         self.met_rotten(ino, number);
         Err(StoreError::Rot { ino, offset }.into())
     }
 
-    /// Every second look is at the disk itself: only the kernel's copy may be wrong. Gives the first block that can't be read.
+    /// Returns the first block that cannot be read. `from_disk` bypasses the page cache, whose copy may be the wrong one.
     fn read_blocks(&self, ino: Ino, buffer: &mut [u8], from: u64, from_disk: bool) -> Result<Option<u64>, ReadError> {
         let read = if from_disk {
             let mut aligned = AlignedBuf::zeroed(buffer.len());

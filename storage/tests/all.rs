@@ -26,4 +26,5 @@ mod store_digest;
 mod store_mend;
 mod store_readers;
 mod store_recover;
+mod store_unverified;
 mod store_verify;

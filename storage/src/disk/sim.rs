@@ -84,6 +84,11 @@ impl SimDisk {
         self.lock().calls
     }
 
+    /// Bytes that reads have asked for so far.
+    pub fn bytes_read(&self) -> u64 {
+        self.lock().bytes_read
+    }
+
     /// Whether a file holds nothing but zeros. One can be far too long to be read for that.
     pub fn is_blank(&self, path: &str) -> io::Result<bool> {
         self.lock().is_blank(path)
@@ -257,7 +262,8 @@ impl SimFile {
 impl DiskFile for SimFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         self.check_aligned(buffer, offset)?;
-        let state = self.disk.alive(Some(self.boot))?;
+        let mut state = self.disk.alive(Some(self.boot))?;
+        state.bytes_read += buffer.len() as u64;
         let end = offset + buffer.len() as u64;
         let asked = (self.ino, offset / BLOCK)..(self.ino, end.div_ceil(BLOCK));
         if !buffer.is_empty() && state.unreadable.range(asked).next().is_some() {

@@ -37,6 +37,7 @@ pub(super) struct State {
     pub(super) boot: u64,
     /// Calls so far that change or sync something.
     pub(super) calls: u64,
+    pub(super) bytes_read: u64,
     pub(super) fail_at: Option<u64>,
     pub(super) dead: bool,
     pub(super) hold: bool,
@@ -104,6 +105,7 @@ impl State {
             limit: 1 << 40,
             boot: 0,
             calls: 0,
+            bytes_read: 0,
             fail_at: None,
             dead: false,
             hold: false,

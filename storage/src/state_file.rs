@@ -1,0 +1,59 @@
+//! Small text files in the store directory that are replaced atomically and end with a checksum.
+
+use crate::disk::{Disk, DiskFile, OpenHow};
+use crate::error::StoreError;
+use std::io::ErrorKind;
+
+/// No state file is longer than this.
+const BYTES_MAX: u64 = 1 << 20;
+const CHECKSUM: &str = "blake3 ";
+
+/// What reading a state file found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Contents {
+    Absent,
+    /// The file exists, but the disk cannot read it or it fails its checksum.
+    Corrupt,
+    /// The text that was written, without the checksum line.
+    Text(String),
+}
+
+pub fn read<D: Disk>(disk: &D, path: &str) -> Result<Contents, StoreError> {
+    let file = match disk.open(path, OpenHow::default()) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Contents::Absent),
+        file => file.map_err(StoreError::disk("opening", path))?,
+    };
+    let len = file.len().map_err(StoreError::disk("reading", path))?;
+    let mut bytes = vec![0; len.min(BYTES_MAX) as usize];
+    match file.read_at(&mut bytes, 0).map_err(StoreError::disk("reading", path)) {
+        Ok(len) => bytes.truncate(len),
+        Err(error) if error.is_unreadable() => return Ok(Contents::Corrupt),
+        Err(error) => return Err(error),
+    }
+    let parts = str::from_utf8(&bytes).ok().and_then(|text| text.rsplit_once(CHECKSUM));
+    Ok(match parts {
+        Some((text, sum)) if blake3::hash(text.as_bytes()).to_hex().as_str() == sum.trim_end() => {
+            Contents::Text(text.to_owned())
+        }
+        _ => Contents::Corrupt,
+    })
+}
+
+/// Replaces the file with `text`, which consists of whole lines. The change is durable on return, and a crash leaves
+/// either the old or the new file.
+pub fn write<D: Disk>(disk: &D, path: &str, text: &str) -> Result<(), StoreError> {
+    let new = &format!("{path}.new");
+    let how = OpenHow {
+        create: true,
+        direct: false,
+    };
+    let file = disk.open(new, how).map_err(StoreError::disk("creating", new))?;
+    file.set_len(0).map_err(StoreError::disk("truncating", new))?;
+    let sealed = format!("{text}{CHECKSUM}{}\n", blake3::hash(text.as_bytes()).to_hex());
+    file.write_at(sealed.as_bytes(), 0)
+        .map_err(StoreError::disk("writing", new))?;
+    file.sync_data().map_err(StoreError::disk("syncing", new))?;
+    disk.rename(new, path).map_err(StoreError::disk("renaming", new))?;
+    disk.sync_dir("")
+        .map_err(StoreError::disk("syncing", "the store directory"))
+}

@@ -1,0 +1,85 @@
+//! The blocks that redo could not verify.
+//!
+//! Redo cannot tell a block that a crash tore from one that was corrupt, and gives both a matching checksum. From then
+//! on this list is the only trace of the mismatch, so it is on disk before the new checksums are.
+
+use crate::disk::Disk;
+use crate::error::StoreError;
+use crate::state_file::{self, Contents};
+use crate::types::Ino;
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+const FILE: &str = "unverified";
+/// Further blocks are not listed. `holdfast check --repair` still finds them.
+const BLOCKS_MAX: usize = 16_384;
+
+#[derive(Default)]
+pub struct Unverified(Mutex<List>);
+
+#[derive(Default)]
+struct List {
+    blocks: BTreeSet<(Ino, u64)>,
+    is_unsaved: bool,
+}
+
+impl Unverified {
+    fn list(&self) -> MutexGuard<'_, List> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn load<D: Disk>(&self, disk: &D) -> Result<(), StoreError> {
+        let block = |line: &str| {
+            let (ino, number) = line.split_once(' ')?;
+            Some((Ino(ino.parse().ok()?), number.parse().ok()?))
+        };
+        let blocks = match state_file::read(disk, FILE)? {
+            Contents::Absent => return Ok(()),
+            Contents::Corrupt => None,
+            Contents::Text(text) => text.lines().map(block).collect(),
+        };
+        match blocks {
+            Some(blocks) => self.list().blocks = blocks,
+            None => tracing::warn!(
+                file = FILE,
+                "the list of unverified blocks is corrupt; if this replica is reported as divergent, run `holdfast check --repair`"
+            ),
+        }
+        Ok(())
+    }
+
+    /// Each block as its inode and its number.
+    pub fn blocks(&self) -> Vec<(Ino, u64)> {
+        self.list().blocks.iter().copied().collect()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.list().blocks.is_empty()
+    }
+
+    pub(crate) fn insert(&self, ino: Ino, number: u64) {
+        let mut list = self.list();
+        if list.blocks.len() < BLOCKS_MAX && list.blocks.insert((ino, number)) {
+            list.is_unsaved = true;
+        }
+    }
+
+    /// Makes the list durable if it has grown. Only the apply thread calls this and `insert`.
+    pub(crate) fn save<D: Disk>(&self, disk: &D) -> Result<(), StoreError> {
+        if !self.list().is_unsaved {
+            return Ok(());
+        }
+        let lines = self.blocks().into_iter();
+        let text: String = lines.map(|(ino, number)| format!("{} {number}\n", ino.0)).collect();
+        state_file::write(disk, FILE, &text)?;
+        self.list().is_unsaved = false;
+        Ok(())
+    }
+
+    /// Empties the list. Call it when redo is over and this replica has been found equal to the others.
+    pub fn clear<D: Disk>(&self, disk: &D) -> Result<(), StoreError> {
+        crate::open::remove(disk, FILE)?;
+        *self.list() = List::default();
+        Ok(())
+    }
+}
