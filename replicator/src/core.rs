@@ -4,6 +4,7 @@
 //! "persist, then send" is kept here: what must follow a sync is held until `persisted` says that it is done.
 
 mod catch_up;
+mod delivery;
 mod election;
 mod facts;
 mod join;
@@ -14,6 +15,7 @@ mod sound;
 mod standby;
 mod step;
 
+pub use delivery::Stall;
 pub use room::Sizes;
 pub use standby::Unfit;
 
@@ -105,6 +107,7 @@ pub struct Peer {
     heartbeat: (u64, u64),
     /// Term and index up to which it holds our entries in its log.
     received: (u64, u64),
+    delivery: delivery::Delivery,
     /// As it said last.
     timing: Timing,
     joined: u64,
@@ -281,6 +284,7 @@ impl<O: OldEntries> Core<O> {
         if self.is_leader() {
             self.leader_heard_ms = now_ms;
             self.node.tick();
+            self.observe_delivery();
             self.give_up_failed_transfer();
         } else if self.may_campaign() {
             let before = self.role();
@@ -324,6 +328,7 @@ impl<O: OldEntries> Core<O> {
                     peer.heard_ms = now_ms;
                     if again {
                         peer.received.1 = peer.received.1.min(state.last_index);
+                        peer.delivery.confirmed = peer.delivery.confirmed.min(state.last_index);
                         self.go_on_from(from, state.last_index);
                         self.came_back();
                     }

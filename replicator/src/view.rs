@@ -58,6 +58,8 @@ pub struct PeerView {
     /// Why there is no connection, and since when (CLOCK_BOOTTIME).
     pub down: Option<(String, u64)>,
     pub heard_ms: u64,
+    /// This node leads, and its entries do not arrive at the peer.
+    pub stall: Option<crate::core::Stall>,
     pub last_index: u64,
     pub eligible: bool,
     pub forgetful: bool,

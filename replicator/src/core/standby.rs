@@ -8,6 +8,7 @@ use holdfast_storage::types::LogIndex;
 /// Why a node can't take the role over now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unfit {
+    /// It is not heard, or this leader's entries do not arrive there.
     NotReached,
     /// Its replica is known not to hold what the two others hold.
     Differs,
@@ -41,6 +42,8 @@ impl<O: OldEntries> Core<O> {
             Err(Unfit::LeftBehind)
         } else if !self.is_up_to_date(id) {
             Err(Unfit::Behind(self.behind(id)))
+        } else if !self.delivers_to(id) {
+            Err(Unfit::NotReached)
         } else {
             Ok(())
         }

@@ -44,6 +44,7 @@ impl Task {
         for (id, view) in &mut self.state.peers {
             if let Some(peer) = self.core.peer(*id) {
                 view.heard_ms = peer.heard_ms;
+                view.stall = self.core.stall(*id);
                 view.forgot = peer.forgot;
                 if let Some(state) = peer.state {
                     (view.last_index, view.eligible, view.forgetful) =
