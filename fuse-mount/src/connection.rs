@@ -18,7 +18,7 @@ pub(crate) fn ensure_control(number: u32) {
         return;
     }
     if let Err(error) = mount("fusectl", CONTROL, "fusectl", MountFlags::empty(), None) {
-        warn!(%error, "mounting {CONTROL}: hanging clients can only be freed by unmounting by force");
+        warn!(%error, "cannot mount {CONTROL}; programs that hang on the mount can only be released with `umount -f`");
     }
 }
 
@@ -30,7 +30,7 @@ pub(crate) fn read_ahead(Entry { major, minor, .. }: &Entry) {
     let suffix = if *major == 0 { "" } else { "-fuseblk" };
     let path = format!("/sys/class/bdi/{major}:{minor}{suffix}/read_ahead_kb");
     if let Err(error) = fs::write(&path, READ_AHEAD_KIB.to_string()) {
-        debug!(path, %error, "reading ahead stays as short as the kernel has it");
+        debug!(path, %error, "cannot raise the read-ahead size; the kernel's default stays in effect");
     }
 }
 

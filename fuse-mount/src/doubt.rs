@@ -161,6 +161,6 @@ impl Doubted {
 fn tell(result: io::Result<()>) {
     if let Err(error) = result {
         // Most likely the mount is ending: nothing is remembered any longer.
-        debug!(%error, "the kernel was not told what to forget");
+        debug!(%error, "cannot invalidate the kernel's cache");
     }
 }

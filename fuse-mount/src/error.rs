@@ -13,19 +13,20 @@ pub enum MountError {
         source: io::Error,
     },
 
-    #[error("the mount point {} is not a directory: name another one, or move it away", path.display())]
+    #[error("the mount point {} is not a directory; move it away or change `mount.path`", path.display())]
     NotDirectory { path: PathBuf },
 
     #[error(
-        "the mount point {} is not empty (it holds {entry:?}): what lies in it would be hidden by the mount; move it away",
+        "the mount point {} is not empty (it contains {entry}), and the mount would hide its contents; move them \
+         away or change `mount.path`",
         path.display()
     )]
     NotEmpty { path: PathBuf, entry: String },
 
-    #[error("{} is in use: {by}; unmount it, or name another mount point", path.display())]
+    #[error("{} is in use: {by}; unmount it or change `mount.path`", path.display())]
     InUse { path: PathBuf, by: String },
 
-    #[error("removing a dead mount from {}: try `umount -l {}`", path.display(), path.display())]
+    #[error("cannot remove the stale mount at {}; try `umount -l {}`", path.display(), path.display())]
     Dead {
         path: PathBuf,
         #[source]
@@ -38,23 +39,23 @@ pub enum MountError {
         source: io::Error,
     },
 
-    #[error("opening /dev/fuse: load the kernel module (`modprobe fuse`), and run as root")]
+    #[error("cannot open /dev/fuse; load the kernel module with `modprobe fuse` and run as root")]
     Device {
         #[source]
         source: io::Error,
     },
 
-    #[error("mounting {}: see the kernel's log (`dmesg`); in a container this needs CAP_SYS_ADMIN", path.display())]
+    #[error("cannot mount {}; see `dmesg` (in a container, mounting requires CAP_SYS_ADMIN)", path.display())]
     Mount {
         path: PathBuf,
         #[source]
         source: io::Error,
     },
 
-    #[error("{} was mounted, but is not in /proc/self/mountinfo: was it unmounted at once by another program?", path.display())]
+    #[error("{} was mounted but is not in /proc/self/mountinfo; check whether another program unmounts it", path.display())]
     Vanished { path: PathBuf },
 
-    #[error("beginning to serve {}", path.display())]
+    #[error("starting the FUSE session for {}", path.display())]
     Session {
         path: PathBuf,
         #[source]

@@ -29,7 +29,8 @@ impl Guard {
         let (lives, ended) = channel();
         thread::Builder::new().name("fuse-guard".into()).spawn(move || {
             if let Err(error) = keep(connection, &ended) {
-                warn!(%error, "the mount has no guard: if this daemon is killed and doesn't end, `umount -f` the mount");
+                warn!(%error, "cannot start holdfast-guard; if this daemon is killed and does not exit, run `umount -f` on the \
+                     mount point");
             }
         })?;
         Ok(Self { _lives: lives })

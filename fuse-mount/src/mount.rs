@@ -142,7 +142,7 @@ impl Mounted {
     pub fn end(mut self) {
         self.stop();
         if !self.ended.wait(LEAVE) {
-            warn!(path = %self.path.display(), "a thread of the mount is still busy {LEAVE:?} after its end");
+            warn!(path = %self.path.display(), "a FUSE thread is still busy {LEAVE:?} after the mount ended");
         }
     }
 
@@ -175,7 +175,7 @@ impl Mounted {
         if self.is_alive()
             && let Err(error) = connection::abort(self.connection)
         {
-            warn!(connection = self.connection, %error, "aborting by force instead");
+            warn!(connection = self.connection, %error, "cannot abort the FUSE connection; forcing an unmount instead");
         }
         if let Some(reads) = &self.reads {
             reads.end();
@@ -184,11 +184,13 @@ impl Mounted {
         match table::on(&self.path) {
             Ok(Some(entry)) if entry.connection() == self.connection => {
                 if let Err(error) = connection::detach(&self.path) {
-                    warn!(path = %self.path.display(), %error, "detaching the mount");
+                    warn!(path = %self.path.display(), %error, "cannot detach the mount");
                 }
             }
             Ok(_) => {}
-            Err(error) => warn!(path = %self.path.display(), %error, "the mount may stay behind, aborted"),
+            Err(error) => {
+                warn!(path = %self.path.display(), %error, "the aborted mount may remain; remove it with `umount -l`")
+            }
         }
     }
 }
@@ -263,8 +265,8 @@ fn mount_device(device: &OwnedFd, path: &Path, flags: MountFlags) -> Result<(), 
             // No reason to leave the PBX without its files.
             Err(error) => warn!(
                 %error,
-                "mounting without a loop device: `sync` and `syncfs` won't wait for the disks, `fsync` does; \
-                 `modprobe loop`, or give this container loop devices"
+                "mounting without a loop device, so `sync` and `syncfs` do not wait for the disks (`fsync` does); \
+                 run `modprobe loop`, or give this container loop devices"
             ),
         }
     }

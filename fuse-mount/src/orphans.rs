@@ -120,7 +120,7 @@ pub(crate) fn serve<B: Backend>(
             done = done.and(look(kernel, &desk));
         }
         if let Err(error) = done {
-            debug!(%error, "the kernel wasn't asked what it holds");
+            debug!(%error, "cannot ask the kernel which deleted files are still open");
             desk.orphans.doubt();
         }
     }
@@ -171,7 +171,7 @@ fn look<B: Backend>(kernel: &Kernel, desk: &Desk<B>) -> io::Result<()> {
             })
         }
         Err(failure) => {
-            warn!(%failure, "inodes without names can't be listed; they stay until the next mount");
+            warn!(%failure, "cannot list deleted files; their space is freed at the next mount");
             Ok(())
         }
     }

@@ -52,8 +52,8 @@ fn resolve(path: &Path) -> Result<PathBuf, MountError> {
     let Some((parent, name)) = path.parent().zip(path.file_name()) else {
         return Err(MountError::NotDirectory { path });
     };
-    fs::create_dir_all(parent).map_err(failed("creating the folder of"))?;
-    let parent = fs::canonicalize(parent).map_err(failed("finding the folder of"))?;
+    fs::create_dir_all(parent).map_err(failed("creating the parent directory of"))?;
+    let parent = fs::canonicalize(parent).map_err(failed("resolving the parent directory of"))?;
     Ok(parent.join(name))
 }
 
@@ -72,11 +72,11 @@ fn remove_dead(path: &Path) -> Result<(), MountError> {
             Some(_) => return Err(used("another Holdfast daemon serves a mount there".into())),
             None => {
                 let text =
-                    format!("a Holdfast mount is there that has not answered for {PROBE:?} (is its daemon stopped?)");
+                    format!("the Holdfast mount there has not answered for {PROBE:?} (its daemon may be suspended)");
                 return Err(used(text));
             }
         }
-        info!(path = %path.display(), "removing the mount that a dead daemon left behind");
+        info!(path = %path.display(), "removing the stale mount of an earlier daemon");
         // Best effort: it may be aborted already, and detaching is what counts.
         let _ = connection::abort(entry.connection());
         connection::detach(path).map_err(|source| MountError::Dead {
@@ -113,7 +113,7 @@ fn refuse_full(path: &Path) -> Result<(), MountError> {
         None => Ok(()),
         Some(Ok(entry)) => Err(MountError::NotEmpty {
             path: path.to_owned(),
-            entry: entry.file_name().to_string_lossy().into_owned(),
+            entry: holdfast_logging::escape::path(entry.file_name()),
         }),
         Some(Err(error)) => Err(failed("reading")(error)),
     }
@@ -149,8 +149,8 @@ fn seal(path: &Path) -> Result<(), MountError> {
     if let Err(error) = flags.and_then(|flags| ioctl_setflags(&dir, flags | IFlags::IMMUTABLE)) {
         warn!(
             path = %path.display(), %error,
-            "the directory under the mount can't be made immutable on this file system: \
-             root could write into it while nothing is mounted"
+            "this file system cannot make the mount point immutable, so root can write into it while nothing is \
+             mounted"
         );
     }
     Ok(())

@@ -444,7 +444,7 @@ impl<B: Backend> Desk<B> {
             // Refused: it is gone already.
             Ok(_) | Err(Failure::Refused(_)) => {}
             Err(failure) => {
-                debug!(%ino, %failure, "an inode without names is still there");
+                debug!(%ino, %failure, "cannot free a deleted file");
                 orphans.doubt();
             }
         };
@@ -462,7 +462,7 @@ impl<B: Backend> Desk<B> {
 pub(crate) fn inode(outcome: Reply) -> (Ino, Inode) {
     match outcome {
         Reply::Inode(ino, inode) => (ino, inode),
-        other => unreachable!("an inode was to be answered, not {other:?}"),
+        other => unreachable!("internal error: expected an inode as the result, got {other:?}"),
     }
 }
 
@@ -470,6 +470,6 @@ pub(crate) fn inode(outcome: Reply) -> (Ino, Inode) {
 pub(crate) fn written(outcome: &Reply) -> u32 {
     match outcome {
         Reply::Written(len) => *len,
-        other => unreachable!("the length of a write was to be answered, not {other:?}"),
+        other => unreachable!("internal error: expected the length of a write as the result, got {other:?}"),
     }
 }

@@ -89,7 +89,7 @@ impl Queue {
             return;
         }
         if state.jobs.len() >= JOBS_MAX {
-            warn!(ino = %job.ino, "too many files are being closed: this one stays without a seal");
+            warn!(ino = %job.ino, "too many recordings are being closed at once; this one is not sealed");
             return;
         }
         state.inodes.insert(job.ino);
@@ -166,7 +166,7 @@ impl<B: Backend> Sealer<B> {
         while let Some(job) = self.queue.pop() {
             let ino = job.ino;
             if let Err(failure) = self.step(job) {
-                debug!(%ino, %failure, "not sealed");
+                debug!(%ino, %failure, "cannot seal a recording");
             }
         }
     }
@@ -213,7 +213,7 @@ impl<B: Backend> Sealer<B> {
             // A chmod or a rename came between.
             Ok(Reply::Sealed(false)) => queue.push(job),
             Ok(_) => {}
-            Err(failure) => debug!(ino = %job.ino, %failure, "not sealed"),
+            Err(failure) => debug!(ino = %job.ino, %failure, "cannot seal a recording"),
         };
         self.backend.submit(Request {
             op,

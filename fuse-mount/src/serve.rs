@@ -103,7 +103,10 @@ impl<B: Backend> Filesystem for Active<B> {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
         for flag in WANTED {
             if config.add_capabilities(*flag).is_err() {
-                warn!(?flag, "this kernel lacks a FUSE feature: Linux 6.8 or newer is wanted");
+                warn!(
+                    ?flag,
+                    "this kernel lacks a FUSE feature; Holdfast requires Linux 6.8 or newer"
+                );
             }
         }
         // Both are in the range that fuser takes.

@@ -58,7 +58,7 @@ pub(crate) fn serve(files: impl Filesystem, device: OwnedFd, threads: usize) -> 
     thread::Builder::new().name("fuse-session".into()).spawn(move || {
         let _at_end = at_end;
         if let Err(error) = session.run() {
-            error!(%error, "the FUSE session has failed");
+            error!(%error, "the FUSE session failed");
         }
     })?;
     Ok((ended, notifier))

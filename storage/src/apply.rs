@@ -297,7 +297,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             return Ok(true);
         }
         self.store.met_rotten(ino, block);
-        tracing::error!(%ino, offset = block * BLOCK, %index, "a block that is overwritten in part doesn't fit its checksum");
+        tracing::error!(%ino, offset = block * BLOCK, %index, "checksum mismatch in a block that is being partly overwritten");
         Ok(false)
     }
 

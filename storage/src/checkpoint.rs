@@ -77,7 +77,7 @@ fn newest<D: Disk>(disk: &D) -> Result<Option<(usize, Slot)>, StoreError> {
         (found, Some(error)) => {
             tracing::warn!(
                 why = crate::error::chain(&error),
-                "one of the two checkpoint files can't be read: the other one counts"
+                "one of the two checkpoint files is unreadable; using the other"
             );
             Ok(found)
         }
@@ -91,7 +91,9 @@ pub(crate) fn published<D: Disk>(disk: &D) -> Result<LogIndex, StoreError> {
         Some((_, slot)) => Ok(slot.index),
         None => Err(StoreError::Identity {
             path: "checkpoint.a, checkpoint.b".into(),
-            why: "neither can be read, so it isn't known where redo begins: leave this node off, keep its store, and see `A new replica` in the runbook".into(),
+            why: "both are unreadable, so the log cannot be replayed; keep this store and see \"Resync a node\" in \
+                 docs/operations.md"
+                .into(),
         }),
     }
 }
@@ -111,7 +113,7 @@ pub(crate) fn publish<D: Disk>(disk: &D, index: LogIndex) -> Result<(), StoreErr
     file.write_at(&block, 0).map_err(StoreError::disk("writing", path))?;
     file.sync_data().map_err(StoreError::disk("syncing", path))?;
     disk.sync_dir("")
-        .map_err(StoreError::disk("syncing", "the store's folder"))
+        .map_err(StoreError::disk("syncing", "the store directory"))
 }
 
 /// A slot's bytes with a checksum that holds, for fuzzing.

@@ -120,13 +120,13 @@ impl Entry {
         };
         let mut from = data.clone();
         if from.len() < HEAD {
-            return Err(bad("shorter than its head"));
+            return Err(bad("is shorter than its header"));
         }
         let version = from.get_u8();
         if version != VERSION {
             return Err(BadEntry {
                 index,
-                what: format!("has version {version}, this software reads {VERSION}"),
+                what: format!("has version {version}, but this release reads version {VERSION}"),
             });
         }
         let term = Term(from.get_u64_le());
@@ -264,7 +264,7 @@ impl Effect {
             }
             other => {
                 return Err(format!(
-                    "effect of unknown kind {other}: is this node's software older than its peers'?"
+                    "effect of unknown kind {other}; check whether this node runs an older release than its peers"
                 ));
             }
         })
@@ -275,7 +275,7 @@ impl Effect {
 fn within_a_file(offset: u64, len: u64) -> Result<(), String> {
     match offset.checked_add(len) {
         Some(end) if end <= MAX_OFFSET => Ok(()),
-        _ => Err(format!("{len} bytes at {offset}, where no file reaches")),
+        _ => Err(format!("{len} bytes at offset {offset} exceed the maximum file size")),
     }
 }
 

@@ -7,14 +7,14 @@ use std::io;
 
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    #[error("{what} the metadata store")]
+    #[error("{what} the metadata database")]
     Meta {
         what: &'static str,
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     #[error(
-        "the metadata store in {path} can't be opened: leave this node off, keep its store, and see `A new replica` in the runbook"
+        "cannot open the metadata database in {path}; keep this store and see \"Resync a node\" in docs/operations.md"
     )]
     Unopened {
         path: String,
@@ -28,11 +28,11 @@ pub enum StoreError {
         #[source]
         source: io::Error,
     },
-    #[error("inode {ino}, block at {offset}: the bytes on disk don't have the checksum that was stored with them")]
+    #[error("inode {ino}, block at {offset}: checksum mismatch on disk")]
     Rot { ino: Ino, offset: u64 },
-    #[error("inode {ino}, block at {offset}: what a peer sent doesn't have the checksum that it sent with it")]
+    #[error("inode {ino}, block at {offset}: checksum mismatch in the data received from a peer")]
     Garbled { ino: Ino, offset: u64 },
-    #[error("inode {ino}, block at {offset}: it is being written for so long that it can't be read in one piece")]
+    #[error("inode {ino}, block at {offset}: the block changes too often to be read consistently")]
     InFlux { ino: Ino, offset: u64 },
     #[error("the disk is full")]
     NoRoom,
@@ -40,9 +40,9 @@ pub enum StoreError {
     Record(#[from] BadRecord),
     #[error(transparent)]
     Entry(#[from] BadEntry),
-    #[error("log entry {index} was planned in term {planned} but stands in term {stands}: it is not applied")]
+    #[error("log entry {index} was planned in term {planned} but logged in term {stands}, so it is not applied")]
     WrongTerm { index: LogIndex, planned: u64, stands: u64 },
-    #[error("log entry {index} follows entry {applied}: entries are missing between")]
+    #[error("log entry {index} follows entry {applied}; the entries between them are missing")]
     Gap { index: LogIndex, applied: LogIndex },
     #[error("{path}: {why}")]
     Identity { path: String, why: String },

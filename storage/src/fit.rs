@@ -10,7 +10,7 @@ use std::path::Path;
 /// A name that an interrupted formatting may leave.
 const PROBE: &str = "identity.new";
 const ADVICE: &str =
-    "a store takes a local file system such as XFS, or ext4 with blocks of 4 KiB (`mkfs.ext4 -b 4096`)";
+    "the store requires a local file system such as XFS, or ext4 with 4 KiB blocks (`mkfs.ext4 -b 4096`)";
 
 /// What keeps files in memory, or on another machine's word.
 const FOREIGN: [(i64, &str); 6] = [
@@ -28,9 +28,7 @@ pub fn refuse_unfit<D: Disk>(disk: &D, folder: &Path) -> Result<(), StoreError> 
     if let Some((_, name)) = FOREIGN.iter().find(|(number, _)| *number == kind) {
         return Err(StoreError::Identity {
             path: folder.display().to_string(),
-            why: format!(
-                "it is on {name}, which can't promise that what was synced is on a disk of this machine: {ADVICE}"
-            ),
+            why: format!("it is on {name}, which does not guarantee that synced data is on a local disk; {ADVICE}"),
         });
     }
     probe(disk, folder)?;
@@ -44,7 +42,7 @@ fn probe<D: Disk>(disk: &D, folder: &Path) -> Result<(), StoreError> {
     };
     let file = disk.open(PROBE, how).map_err(StoreError::disk("making", PROBE))?;
     let unfit = |what: &str| {
-        let why = format!("the file system under it can't {what}: {ADVICE}");
+        let why = format!("its file system cannot {what}; {ADVICE}");
         move |source: io::Error| StoreError::Identity {
             path: folder.display().to_string(),
             why: format!("{why} ({source})"),
@@ -52,14 +50,13 @@ fn probe<D: Disk>(disk: &D, folder: &Path) -> Result<(), StoreError> {
     };
     // Every replica must be able to hold what one of them takes.
     file.set_len(MAX_FILE).map_err(unfit("hold files of 16 TiB"))?;
-    file.punch(0, BLOCK)
-        .map_err(unfit("give back a part of a file (punch holes)"))?;
+    file.punch(0, BLOCK).map_err(unfit("punch holes in files"))?;
     let direct = OpenHow {
         create: false,
         direct: true,
     };
     let around = disk.open(PROBE, direct).map(drop);
-    around.map_err(unfit("write around the page cache (O_DIRECT)"))
+    around.map_err(unfit("bypass the page cache (O_DIRECT)"))
 }
 
 #[cfg(test)]

@@ -10,8 +10,8 @@ const FILE: &str = "identity";
 const NEW: &str = "identity.new";
 /// Version of everything in the store's folder.
 pub const FORMAT: u32 = 2;
-/// The oldest one that can be opened, and becomes the above with it: that of the release before (docs/adr/0016-versions.md).
-const OLDEST: u32 = FORMAT - 1;
+/// The oldest format that can be opened. It must never exceed 2, the first released one (docs/adr/0016-versions.md).
+const OLDEST: u32 = 1;
 const HEAD: &str = "holdfast store, format ";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,11 +46,11 @@ fn format_of(text: &str) -> Option<u32> {
 
 fn refusal(format: u32) -> String {
     let then = if format > FORMAT {
-        "start the version of holdfast that wrote it, or a later one"
+        "install the release of Holdfast that wrote it, or a later one"
     } else {
-        "upgrade one release at a time: start the version of holdfast that wrote it, or the one after that"
+        "no release supports that format; see \"Resync a node\" in docs/operations.md"
     };
-    format!("the store has format {format}, this software reads formats {OLDEST} and {FORMAT}: {then}")
+    format!("the store has format {format}, but this release reads formats {OLDEST} and {FORMAT}; {then}")
 }
 
 impl Identity {
@@ -70,15 +70,16 @@ impl Identity {
     }
 
     pub(crate) fn decode(text: &str) -> Result<Self, String> {
-        let (body, sum) = text.rsplit_once("blake3 ").ok_or("it isn't complete")?;
+        let (body, sum) = text.rsplit_once("blake3 ").ok_or("the file is incomplete")?;
         match format_of(body) {
-            None => return Err("it isn't the identity of a Holdfast store".into()),
+            None => return Err("the file is not the identity of a Holdfast store".into()),
             Some(OLDEST..=FORMAT) => {}
             Some(other) => return Err(refusal(other)),
         }
         if blake3::hash(body.as_bytes()).to_hex().as_str() != sum.trim_end() {
             return Err(
-                "its checksum is wrong: the file is damaged; leave this node off, keep its store, and see `A new replica` in the runbook"
+                "the file is corrupt (checksum mismatch); keep this store and see \"Resync a node\" in \
+                 docs/operations.md"
                     .into(),
             );
         }
@@ -90,14 +91,14 @@ impl Identity {
         let field = |name: &str| {
             line(name)
                 .map(str::to_owned)
-                .ok_or_else(|| format!("it lacks the line `{name}`"))
+                .ok_or_else(|| format!("the line `{name}` is missing"))
         };
         let joined = match line("joined").map(str::parse) {
             None => LogIndex::ZERO,
             Some(Ok(index)) => LogIndex(index),
-            Some(Err(_)) => return Err("its line `joined` isn't a number".into()),
+            Some(Err(_)) => return Err("the line `joined` is not a number".into()),
         };
-        let store = unhex(&field("store")?).ok_or("its line `store` isn't 32 hexadecimal digits")?;
+        let store = unhex(&field("store")?).ok_or("the line `store` is not 32 hexadecimal digits")?;
         Ok(Self {
             cluster: field("cluster")?,
             node: field("node")?,
@@ -118,7 +119,7 @@ impl Identity {
         let found = Self::text(disk)?.and_then(|text| format_of(&text));
         match found {
             Some(older) if older < FORMAT => {
-                tracing::info!(from = older, to = FORMAT, "the store's format is raised");
+                tracing::info!(from = older, to = FORMAT, "upgraded the store's format");
                 self.write(disk)
             }
             _ => Ok(()),
@@ -134,7 +135,7 @@ impl Identity {
         let len = file.read_at(&mut text, 0).map_err(StoreError::disk("reading", FILE))?;
         let refused = |why| StoreError::Identity { path: FILE.into(), why };
         text.truncate(len);
-        let text = String::from_utf8(text).map_err(|_| refused("it isn't text: the file is damaged".into()))?;
+        let text = String::from_utf8(text).map_err(|_| refused("the file is corrupt (it is not text)".into()))?;
         Ok(Some(text))
     }
 
@@ -155,7 +156,7 @@ impl Identity {
         file.sync_data().map_err(StoreError::disk("syncing", NEW))?;
         disk.rename(NEW, FILE).map_err(StoreError::disk("renaming", NEW))?;
         disk.sync_dir("")
-            .map_err(StoreError::disk("syncing", "the store's folder"))
+            .map_err(StoreError::disk("syncing", "the store directory"))
     }
 
     /// Refuses a store that belongs elsewhere.
@@ -163,15 +164,16 @@ impl Identity {
         let refused = |why| Err(StoreError::Identity { path: FILE.into(), why });
         if self.cluster != cluster {
             return refused(format!(
-                "the store belongs to cluster {0}, the configuration to {cluster}. If the configuration was made anew: put `id = \"{0}\"` back under `[cluster]`. \
-                 If it is another cluster's store: name this node's own folder in `store.path`. Never move the stores of all three away: they are the data",
+                "the store belongs to cluster {0}, but the configuration to {cluster}. If the configuration was \
+                 generated again, restore `id = \"{0}\"` under `[cluster]`. If this is another cluster's store, \
+                 correct `store.path`. Never discard the stores of all three nodes: they hold the data",
                 self.cluster
             ));
         }
         if self.node != node {
             return refused(format!(
-                "the store belongs to node {}, the configuration is node {node}'s: bring the configuration back that belongs to this machine. A replica can't be \
-                 copied from node to node",
+                "the store belongs to node {}, but the configuration to node {node}. Restore this machine's own \
+                 configuration. A store cannot be moved from one node to another",
                 self.node
             ));
         }

@@ -172,7 +172,7 @@ pub enum Reply {
 pub enum Refusal {
     #[error("no such file or directory")]
     NotFound,
-    #[error("exists already")]
+    #[error("already exists")]
     Exists,
     #[error("not a directory")]
     NotDirectory,
@@ -199,6 +199,6 @@ pub enum Refusal {
     #[error("not supported")]
     NotSupported,
     /// A stored record can't be read: nothing is changed.
-    #[error("damaged metadata")]
+    #[error("corrupt metadata")]
     Damaged,
 }

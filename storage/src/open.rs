@@ -70,8 +70,9 @@ pub fn open_with_log<D: Disk, M: Meta>(
     if recover::was_begun(&disk)? {
         return Err(StoreError::Identity {
             path: "recovering.begun".into(),
-            why: "a forced recovery was begun and interrupted, so changes that no other node may have are carried out here: \
-                  `holdfast recover --force` brings it to its end. If the other nodes are back instead, remove the store: this node gets a copy"
+            why: "a forced recovery was interrupted, so this store may contain changes that no other node has. Run \
+                 `holdfast recover --force` to finish it. If the other nodes are back, empty the store instead; this \
+                 node is then resynced"
                 .into(),
         });
     }
@@ -101,7 +102,7 @@ fn grow<D: Disk>(log: &mut Log<D>, disk: &D, bytes: u64) {
             wanted_mib = bytes >> 20,
             free_mib = free >> 20,
             needed_mib = needed >> 20,
-            "the log isn't made longer: there is no room for it"
+            "the log was not enlarged: the disk has too little free space"
         );
     } else if let Err(error) = log.grow(bytes) {
         let why = crate::error::chain(&error);
@@ -109,11 +110,11 @@ fn grow<D: Disk>(log: &mut Log<D>, disk: &D, bytes: u64) {
             has_mib = has >> 20,
             wanted_mib = bytes >> 20,
             why,
-            "the log isn't made longer"
+            "the log was not enlarged"
         );
     } else {
         let now = log.geometry().total_bytes();
-        tracing::info!(from_mib = has >> 20, to_mib = now >> 20, "the log's length");
+        tracing::info!(from_mib = has >> 20, to_mib = now >> 20, "the log's size");
     }
 }
 
@@ -131,13 +132,13 @@ fn open_to<D: Disk, M: Meta>(disk: D, meta: M, identity: Identity, extent: Exten
     if copy::is_copying(&disk)? {
         return Err(StoreError::Identity {
             path: "copying".into(),
-            why: "a copy of this store from a peer isn't complete: start `holdfast serve`, it goes on with it".into(),
+            why: "a resync of this store is incomplete; start the daemon to continue it".into(),
         });
     }
     if recover::is_under_way(&disk)? {
         return Err(StoreError::Identity {
             path: "recovering.rest".into(),
-            why: "a forced recovery was interrupted: `holdfast recover --force` brings it to its end".into(),
+            why: "a forced recovery was interrupted; run `holdfast recover --force` to finish it".into(),
         });
     }
     let checkpoint = checkpoint::published(&disk)?;
@@ -152,8 +153,9 @@ fn open_to<D: Disk, M: Meta>(disk: D, meta: M, identity: Identity, extent: Exten
         return Err(StoreError::Identity {
             path: "meta".into(),
             why: format!(
-                "the metadata store is at log entry {stored}, the checkpoint at {checkpoint}, the log ends at {}: parts of different \
-                 stores were mixed, or the disk lost what it had confirmed; leave this node off, keep its store, and see `A new replica` in the runbook",
+                "the metadata database is at log entry {stored}, the checkpoint at {checkpoint} and the end of the \
+                 log at {}. Either files of different stores were mixed, or the disk lost confirmed writes. Keep \
+                 this store and see \"Resync a node\" in docs/operations.md",
                 recovered.last
             ),
         });
@@ -201,7 +203,7 @@ pub fn mark_clean<D: Disk>(disk: &D, last: LogIndex) -> Result<(), StoreError> {
         .map_err(StoreError::disk("writing", CLEAN))?;
     file.sync_data().map_err(StoreError::disk("syncing", CLEAN))?;
     disk.sync_dir("")
-        .map_err(StoreError::disk("syncing", "the store's folder"))
+        .map_err(StoreError::disk("syncing", "the store directory"))
 }
 
 /// The end of the log at the clean stop, if there was one.
@@ -231,7 +233,7 @@ pub(crate) fn remove<D: Disk>(disk: &D, path: &str) -> Result<(), StoreError> {
     }
     let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
     disk.sync_dir(folder)
-        .map_err(StoreError::disk("syncing the folder of", path))
+        .map_err(StoreError::disk("syncing the directory of", path))
 }
 
 /// The index that the metadata store has come to; everything up to it is surely committed.

@@ -6,7 +6,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// A value that doesn't have the layout that its key promises.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("a {what} record of {len} bytes can't be read")]
+#[error("cannot decode a {what} record of {len} bytes")]
 pub struct BadRecord {
     pub what: &'static str,
     pub len: usize,

@@ -86,7 +86,8 @@ pub fn check<D: Disk, M: Meta>(opened: &Opened<D, M>) -> Result<(), StoreError> 
     Err(StoreError::Identity {
         path: "identity".into(),
         why: format!(
-            "this store is a copy that is whole only with log entry {}, and its log ends at {}: files and names in it are of different moments. Another node's store, or a backup, is needed; `holdfast export` gets out of it what there is",
+            "this store was resynced and is consistent only from log entry {}, but its log ends at {}. Recover from \
+             another node's store or from a backup. `holdfast export` extracts the files that this store has",
             opened.identity.joined, opened.recovered.last
         ),
     })
@@ -172,7 +173,7 @@ fn read_rest<D: Disk>(disk: &D) -> Result<Option<Rest>, StoreError> {
     };
     Rest::decode(&text).map(Some).ok_or_else(|| StoreError::Identity {
         path: REST.into(),
-        why: "it doesn't say what is left to do of an interrupted recovery: the file is damaged. `holdfast export` gets the files out".into(),
+        why: "the record of an interrupted recovery is corrupt. Use `holdfast export` to extract the files".into(),
     })
 }
 
@@ -199,7 +200,7 @@ fn write<D: Disk>(disk: &D, path: &str, text: &str) -> Result<(), StoreError> {
     file.sync_data().map_err(StoreError::disk("syncing", NEW))?;
     disk.rename(NEW, path).map_err(StoreError::disk("renaming", NEW))?;
     disk.sync_dir("")
-        .map_err(StoreError::disk("syncing", "the store's folder"))
+        .map_err(StoreError::disk("syncing", "the store directory"))
 }
 
 /// Carries out all that the log holds and begins the history of this number, which nobody else may have: draw it, and the

@@ -249,7 +249,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
         let pending = self.overlay.pending_len(ino);
         let path = data::path(ino);
         let on_disk = self.data.disk().allocated(&path);
-        let on_disk = on_disk.map_err(StoreError::disk("looking at", &path))?;
+        let on_disk = on_disk.map_err(StoreError::disk("reading the attributes of", &path))?;
         let taken = (on_disk + pending).next_multiple_of(BLOCK);
         Ok(taken.clamp(BLOCK, size.next_multiple_of(BLOCK).max(BLOCK)))
     }
@@ -462,7 +462,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
         self.data
             .disk()
             .space()
-            .map_err(StoreError::disk("asking for the space of", "the store's file system"))
+            .map_err(StoreError::disk("reading the free space of", "the store's file system"))
     }
 }
 

@@ -63,7 +63,7 @@ pub fn metadata(meta: &impl Meta, report: &mut impl Report) -> Result<(), StoreE
     }
     if names.links != names.found {
         let Names { links, found, .. } = names;
-        report.wrong(format!("all files have {links} links and {found} names"));
+        report.wrong(format!("all files together have {links} links and {found} names"));
     }
     each(meta, b"", &mut |key, value| belongs(meta, key, value, report))
 }
@@ -85,17 +85,17 @@ fn inode(
     report: &mut impl Report,
 ) -> Result<(), StoreError> {
     let Some(ino) = key::owner(key).filter(|_| key.len() == 9) else {
-        report.wrong(format!("{key:?} is no key of an inode"));
+        report.wrong(format!("{key:?} is not a valid inode key"));
         return Ok(());
     };
     let Ok(inode) = Inode::decode(value) else {
-        report.wrong(format!("the attributes of inode {ino} can't be read"));
+        report.wrong(format!("the attributes of inode {ino} are unreadable"));
         return Ok(());
     };
     let is_orphan = meta.get(&key::orphan(ino))?.is_some();
     if is_orphan != (inode.nlink == 0) {
         report.wrong(format!(
-            "inode {ino} has {} links and is {}kept as one without a name",
+            "inode {ino} has {} links and is {}listed as an orphan",
             inode.nlink,
             if is_orphan { "" } else { "not " }
         ));
@@ -122,7 +122,7 @@ fn directory(
         entries += 1;
         let name = key.slice(9..);
         let Ok(entry) = Dirent::decode(value) else {
-            report.wrong(format!("the name {name:?} in directory {ino} can't be read"));
+            report.wrong(format!("the name {name:?} in directory {ino} is unreadable"));
             return Ok(());
         };
         directories += u32::from(entry.kind == TYPE_DIR);
@@ -133,12 +133,12 @@ fn directory(
         };
         if meta.get(&key::child(ino, entry.cookie))? != Some(child.encode()) {
             report.wrong(format!(
-                "the name {name:?} in directory {ino} isn't what it is in the order of listing"
+                "the name {name:?} in directory {ino} does not match its entry in the readdir index"
             ));
         }
         if entry.cookie >= inode.next_cookie {
             report.wrong(format!(
-                "the next name in directory {ino} would get the place of {name:?} in the order of listing"
+                "the next name in directory {ino} would reuse the readdir position of {name:?}"
             ));
         }
         leads_somewhere(meta, ino, &name, &entry, names, report)
@@ -149,13 +149,13 @@ fn directory(
     })?;
     if entries != inode.entries || in_order != entries {
         report.wrong(format!(
-            "directory {ino} has {entries} names, {in_order} in the order of listing, and counts {}",
+            "directory {ino} has {entries} names, {in_order} entries in the readdir index and a count of {}",
             inode.entries
         ));
     }
     if inode.nlink != 0 && inode.nlink != 2 + directories {
         report.wrong(format!(
-            "directory {ino} has {} links and {directories} directories in it",
+            "directory {ino} has {} links and {directories} subdirectories",
             inode.nlink
         ));
     }
@@ -175,21 +175,21 @@ fn leads_somewhere(
     let value = meta.get(&key::inode(entry.ino))?;
     let Some(Ok(inode)) = value.as_ref().map(Inode::decode) else {
         report.wrong(format!(
-            "the name {name:?} in directory {parent} leads to inode {}, which isn't there",
+            "the name {name:?} in directory {parent} refers to inode {}, which does not exist",
             entry.ino
         ));
         return Ok(());
     };
     if inode.mode & TYPE != entry.kind {
         report.wrong(format!(
-            "the name {name:?} in directory {parent} is of another type than inode {}",
+            "the name {name:?} in directory {parent} has a different type than inode {}",
             entry.ino
         ));
     }
     if inode.is_dir() {
         if inode.parent != parent {
             report.wrong(format!(
-                "directory {} is in {parent} and says that it is in {}",
+                "directory {} is in {parent}, but its recorded parent is {}",
                 entry.ino, inode.parent
             ));
         }
@@ -220,21 +220,21 @@ fn belongs(meta: &impl Meta, key: &Bytes, value: &Bytes, report: &mut impl Repor
         _ => (None, false),
     };
     let Some(owner) = owner else {
-        report.wrong(format!("{key:?} is no key of this format"));
+        report.wrong(format!("{key:?} is not a valid key in this format"));
         return Ok(());
     };
     if !is_readable {
-        report.wrong(format!("the value of {key:?}, of inode {owner}, can't be read"));
+        report.wrong(format!("the value of {key:?}, of inode {owner}, is unreadable"));
     }
     let inode = meta.get(&key::inode(owner))?;
     let Some(Ok(inode)) = inode.as_ref().map(Inode::decode) else {
-        report.wrong(format!("{key:?} belongs to inode {owner}, which isn't there"));
+        report.wrong(format!("{key:?} belongs to inode {owner}, which does not exist"));
         return Ok(());
     };
     let blocks = inode.size.div_ceil(BLOCK);
     let is_behind = key::tail_number(key).is_some_and(|group| group >= blocks.div_ceil(GROUP));
     if kind == b'b' && (!inode.is_file() || is_behind) {
-        report.wrong(format!("inode {owner} has checksums where it has no bytes"));
+        report.wrong(format!("inode {owner} has checksums for blocks outside its data"));
     }
     Ok(())
 }

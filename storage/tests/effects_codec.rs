@@ -187,6 +187,6 @@ fn what_reaches_beyond_the_largest_file_is_refused() {
             effects: vec![effect],
         };
         let why = Entry::decode(INDEX, &entry.encode()).unwrap_err().to_string();
-        assert!(why.contains("where no file reaches"), "{why}");
+        assert!(why.contains("exceed the maximum file size"), "{why}");
     }
 }

@@ -270,16 +270,16 @@ fn other_formats_are_refused_with_a_way() {
     for (format, way) in [
         (
             FORMAT + 1,
-            "start the version of holdfast that wrote it, or a later one",
+            "install the release of Holdfast that wrote it, or a later one",
         ),
-        (FORMAT - 2, "upgrade one release at a time"),
+        (FORMAT - 2, "no release supports that format"),
     ] {
         let (disk, _) = restored();
         let text = identity_of(format);
         put(&disk, "identity", text.as_bytes(), text.len() as u64);
         let why = Identity::read(&disk).unwrap_err().to_string();
         let formats = format!(
-            "has format {format}, this software reads formats {} and {FORMAT}",
+            "has format {format}, but this release reads formats {} and {FORMAT}",
             FORMAT - 1
         );
         assert!(why.contains(&formats) && why.contains(way), "{why}");

@@ -323,7 +323,7 @@ fn a_store_of_another_cluster_node_or_version_is_refused() {
     };
     let said = change("format 2", "format 9");
     assert!(
-        said.contains("format 9") && said.contains("formats 1 and 2") && said.contains("start the version"),
+        said.contains("format 9") && said.contains("formats 1 and 2") && said.contains("install the release"),
         "{said}"
     );
 }
@@ -346,7 +346,7 @@ fn metadata_of_another_store_is_refused() {
         .expect("an empty metadata store is behind the checkpoint");
     let said = chain(&error);
     assert!(
-        said.contains(&format!("checkpoint at {}", node.logged())) && said.contains("A new replica"),
+        said.contains(&format!("checkpoint at {}", node.logged())) && said.contains("Resync a node"),
         "{said}"
     );
 }

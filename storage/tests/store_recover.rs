@@ -109,5 +109,5 @@ fn a_copy_that_is_not_whole_is_no_beginning() {
     let half = Identity { joined, ..identity() };
     let opened = open::open(disk, life.node.meta.clone(), half).expect("opens");
     let said = chain(&recover::force(opened, EPOCH, STORE).expect_err("refused"));
-    assert!(said.contains("is whole only with log entry"), "{said}");
+    assert!(said.contains("is consistent only from log entry"), "{said}");
 }

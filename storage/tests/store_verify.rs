@@ -117,11 +117,11 @@ fn a_name_of_nothing_is_said_in_words() {
         .expect("writes");
     let found = look(&life.node.meta).wrong.join("\n");
     assert!(
-        found.contains("the name b\"ghost\" in directory 1 leads to inode 99, which isn't there"),
+        found.contains("the name b\"ghost\" in directory 1 refers to inode 99, which does not exist"),
         "{found}"
     );
     assert!(
-        found.contains("directory 1 has 1 names, 0 in the order of listing, and counts 0"),
+        found.contains("directory 1 has 1 names, 0 entries in the readdir index and a count of 0"),
         "{found}"
     );
 }

@@ -112,7 +112,7 @@ fn a_store_of_another_cluster_node_or_version_is_refused() {
             "belongs to node n9",
         ),
         (identity(&own, "format 2", "format 999"), "the store has format 999"),
-        (own.replacen("node", "nodE", 1), "its checksum is wrong"),
+        (own.replacen("node", "nodE", 1), "checksum mismatch"),
     ];
     for (text, said) in foreign {
         fs::write(&file, text).unwrap();

@@ -202,7 +202,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
 /// Whether it was done; if not, why is said.
 fn said(done: &Result<(), StoreError>) -> bool {
     if let Err(error) = done {
-        tracing::error!(error = chain(error), "what is damaged can't be mended on this disk");
+        tracing::error!(error = chain(error), "cannot repair the corrupt data on this disk");
     }
     done.is_ok()
 }

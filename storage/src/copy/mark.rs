@@ -83,7 +83,9 @@ pub(crate) fn read<D: Disk>(disk: &D) -> Result<Voted, StoreError> {
     };
     parse().ok_or_else(|| StoreError::Identity {
         path: FILE.into(),
-        why: "it doesn't hold a term and a vote: the file is damaged; empty the store's folder and start this node anew, it gets a whole copy then".into(),
+        why: "the file is corrupt (it has no term and vote); empty the store directory and restart this node for a \
+             full resync"
+            .into(),
     })
 }
 
@@ -106,7 +108,7 @@ pub(crate) fn write<D: Disk>(disk: &D, voted: &Voted) -> Result<(), StoreError> 
     file.sync_data().map_err(StoreError::disk("syncing", NEW))?;
     disk.rename(NEW, FILE).map_err(StoreError::disk("renaming", NEW))?;
     disk.sync_dir("")
-        .map_err(StoreError::disk("syncing", "the store's folder"))
+        .map_err(StoreError::disk("syncing", "the store directory"))
 }
 
 pub(super) fn remove<D: Disk>(disk: &D) -> Result<(), StoreError> {

@@ -18,7 +18,7 @@ pub(super) fn checksums<D: Disk, M: Meta>(
     meta: &M,
     told: &mut dyn FnMut(u64, u64),
 ) -> Result<(), StoreError> {
-    tracing::info!("the store may have been left in the middle of a change: reading all its files for their checksums");
+    tracing::info!("the store may contain an incomplete change; recomputing the checksums of all its files");
     meta.write(vec![Change::DeleteRange(
         Bytes::from_static(b"b"),
         Bytes::from_static(b"c"),

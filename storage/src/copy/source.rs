@@ -166,7 +166,7 @@ impl<D: Disk, M: Meta> Source<D, M> {
                 return Err(StoreError::InFlux { ino, offset });
             }
             for at in wrong {
-                tracing::error!(%ino, offset = number(at) * BLOCK, "a block can't be read, or doesn't fit its checksum; a copy of this store gets it as damaged");
+                tracing::error!(%ino, offset = number(at) * BLOCK, "a block is unreadable or corrupt; the node that is being resynced receives it marked as damaged");
                 sums[at] = sums::DAMAGED;
             }
             return Ok(pack(ino, range.start, sums, &buffer));

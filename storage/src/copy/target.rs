@@ -125,7 +125,7 @@ impl<D: Disk, M: Meta> Target<D, M> {
     }
 
     pub fn space(&self) -> Result<Space, StoreError> {
-        let failed = StoreError::disk("asking for the space of", "the store's file system");
+        let failed = StoreError::disk("reading the free space of", "the store's file system");
         self.disk.space().map_err(failed)
     }
 

@@ -290,7 +290,7 @@ impl<D: Disk> DataFiles<D> {
     /// cache can't be trusted after a failed sync. From then on it fails always.
     pub fn sync(&self) -> Result<(), StoreError> {
         if self.failed.load(Ordering::Acquire) {
-            let before = std::io::Error::other("a sync failed before, so what was written then may be gone");
+            let before = std::io::Error::other("an earlier sync failed, so data written before it may be lost");
             return Err(StoreError::disk("syncing", "data")(before));
         }
         let synced = self.sync_dirty();

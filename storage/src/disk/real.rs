@@ -95,7 +95,12 @@ impl Disk for RealDisk {
     fn list(&self, path: &str) -> io::Result<Vec<String>> {
         let name = |entry: io::Result<std::fs::DirEntry>| {
             let name = entry?.file_name().into_string();
-            name.map_err(|name| io::Error::new(io::ErrorKind::InvalidData, format!("{name:?} is no name of ours")))
+            name.map_err(|name| {
+                io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    format!("{name:?} is not a valid file name in a store"),
+                )
+            })
         };
         std::fs::read_dir(self.at(path))?.map(name).collect()
     }

@@ -23,10 +23,12 @@ pub(super) fn create<D: Disk>(disk: &D, geometry: Geometry, log_id: Hash) -> Res
         });
     }
     disk.create_dir(FOLDER)
-        .map_err(LogError::io("making the folder", FOLDER))?;
+        .map_err(LogError::io("creating the directory", FOLDER))?;
     disk.sync_dir("")
-        .map_err(LogError::io("syncing the folder above", FOLDER))?;
-    let names = disk.list(FOLDER).map_err(LogError::io("listing the folder", FOLDER))?;
+        .map_err(LogError::io("syncing the parent directory", FOLDER))?;
+    let names = disk
+        .list(FOLDER)
+        .map_err(LogError::io("listing the directory", FOLDER))?;
     if names.iter().any(|name| format!("{FOLDER}/{name}") == DESCRIPTION) {
         return Err(LogError::AlreadyFormatted);
     }
@@ -42,7 +44,7 @@ pub(super) fn create<D: Disk>(disk: &D, geometry: Geometry, log_id: Hash) -> Res
     }
     remove_others(disk, &names, geometry)?;
     disk.sync_dir(FOLDER)
-        .map_err(LogError::io("syncing the folder", FOLDER))?;
+        .map_err(LogError::io("syncing the directory", FOLDER))?;
     describe(disk, geometry, log_id).map_err(LogError::io("writing", DESCRIPTION))
 }
 
@@ -84,7 +86,7 @@ pub fn was_used<D: Disk>(disk: &D) -> Result<bool, LogError> {
     match disk.list(FOLDER) {
         Ok(names) => Ok(names.iter().any(|name| name.ends_with(".seg"))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(LogError::io("listing the folder", FOLDER)(error)),
+        Err(error) => Err(LogError::io("listing the directory", FOLDER)(error)),
     }
 }
 
@@ -94,7 +96,9 @@ pub(super) fn give_up<D: Disk>(disk: &D, new_id: Hash) -> Result<(), LogError> {
     let (_, geometry) = read_description(disk)?;
     // So that each name that is free is free.
     grow::finish(disk, geometry)?;
-    let names = disk.list(FOLDER).map_err(LogError::io("listing the folder", FOLDER))?;
+    let names = disk
+        .list(FOLDER)
+        .map_err(LogError::io("listing the directory", FOLDER))?;
     let mut places = (0..)
         .map(free_path)
         .filter(|path| !names.iter().any(|name| format!("{FOLDER}/{name}") == *path));
@@ -104,7 +108,7 @@ pub(super) fn give_up<D: Disk>(disk: &D, new_id: Hash) -> Result<(), LogError> {
         disk.rename(&path, &place).map_err(LogError::io("renaming", path))?;
     }
     disk.sync_dir(FOLDER)
-        .map_err(LogError::io("syncing the folder", FOLDER))?;
+        .map_err(LogError::io("syncing the directory", FOLDER))?;
     // Crash before: an empty log of the old id, or some segments without the ones before them; it is given up once more.
     describe(disk, geometry, new_id).map_err(LogError::io("writing", DESCRIPTION))
 }

@@ -12,37 +12,40 @@ pub enum LogError {
         #[source]
         source: io::Error,
     },
-    #[error("log: there is none yet, or making it was interrupted: make it anew (nothing was ever stored in it)")]
+    #[error("log: it does not exist, or its creation was interrupted; it never held data and can be created again")]
     NotFormatted,
-    #[error("log: there is one already; it is never overwritten")]
+    #[error("log: it already exists and is never overwritten")]
     AlreadyFormatted,
-    #[error("log: {segment_bytes} bytes a segment, {segments} segments: not a size that a log can have")]
+    #[error("log: invalid size: {segments} segments of {segment_bytes} bytes")]
     BadGeometry { segment_bytes: u64, segments: u32 },
-    #[error("log: log/format can't be read: it is damaged, or a later version wrote it")]
+    #[error("log: cannot read log/format; it is corrupt, or a later release wrote it")]
     BadFormat,
-    #[error("log: it belongs to another store (its id is {found}, this store's {expected}): was a folder copied here?")]
+    #[error(
+        "log: it belongs to another store (expected id {expected}, got {found}); check whether files of two stores \
+         were mixed"
+    )]
     OtherLog { found: String, expected: String },
     #[error(
-        "log: damaged at {path} offset {offset}: {what}. What follows can't be trusted. Its entries are on the other \
-         nodes: leave this node off, keep its store, and see `A new replica` in the runbook"
+        "log: corrupt at {path} offset {offset}: {what}. The later entries are unusable here, but the other nodes \
+         have them. Keep this store and see \"Resync a node\" in docs/operations.md"
     )]
     Damaged { path: String, offset: u64, what: String },
     #[error(
-        "log: it ends at {last}, but this node had stored up to {needed}: the end of the log is lost or damaged. Its \
-         entries are on the other nodes: leave this node off, keep its store, and see `A new replica` in the runbook"
+        "log: it ends at {last}, but this node had stored up to {needed}. The end of the log is lost or corrupt, but \
+         the other nodes have its entries. Keep this store and see \"Resync a node\" in docs/operations.md"
     )]
     Lost { last: LogIndex, needed: LogIndex },
-    #[error("log: full: all its segments hold entries that aren't checkpointed yet")]
+    #[error("log: full; every segment holds entries that are not checkpointed yet")]
     Full,
-    #[error("log: entry {index} takes {bytes} bytes, a batch holds at most {most}")]
+    #[error("log: entry {index} has {bytes} bytes, but a batch holds at most {most}")]
     TooBig { index: LogIndex, bytes: u64, most: u64 },
-    #[error("log: entry {index} can't be appended: {why}")]
+    #[error("log: cannot append entry {index}: {why}")]
     OutOfOrder { index: LogIndex, why: String },
-    #[error("log: an earlier write failed; nothing more is written, for nobody can say what is stable")]
+    #[error("log: an earlier write failed, so the state of the disk is unknown and nothing more is written")]
     Failed,
-    #[error("log: entry {index} is gone, the oldest one held is {first}")]
+    #[error("log: entry {index} is no longer kept; the oldest entry is {first}")]
     Trimmed { index: LogIndex, first: LogIndex },
-    #[error("log: entry {index} isn't there yet, the last one is {last}")]
+    #[error("log: entry {index} does not exist yet; the last entry is {last}")]
     Beyond { index: LogIndex, last: LogIndex },
 }
 

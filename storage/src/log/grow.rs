@@ -44,7 +44,7 @@ fn make<D: Disk>(disk: &D, from: Geometry, to: Geometry) -> Result<Vec<String>, 
         zero_segment(disk, &path, to.segment_bytes, &zeros).map_err(LogError::io("zeroing", path.as_str()))?;
         made.push(path);
     }
-    tracing::info!(segments = to.segments, "making the log longer: new segments zeroed");
+    tracing::info!(segments = to.segments, "enlarging the log: new segments zeroed");
     sync(disk)?;
     Ok(made)
 }
@@ -83,12 +83,14 @@ fn remove_new<D: Disk>(disk: &D) -> Result<(), LogError> {
 }
 
 fn list<D: Disk>(disk: &D) -> Result<Vec<String>, LogError> {
-    let mut names = disk.list(FOLDER).map_err(LogError::io("listing the folder", FOLDER))?;
+    let mut names = disk
+        .list(FOLDER)
+        .map_err(LogError::io("listing the directory", FOLDER))?;
     names.sort();
     Ok(names.into_iter().map(|name| format!("{FOLDER}/{name}")).collect())
 }
 
 fn sync<D: Disk>(disk: &D) -> Result<(), LogError> {
     disk.sync_dir(FOLDER)
-        .map_err(LogError::io("syncing the folder", FOLDER))
+        .map_err(LogError::io("syncing the directory", FOLDER))
 }

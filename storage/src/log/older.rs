@@ -82,7 +82,7 @@ pub(super) fn read<F: DiskFile>(shared: &Shared<F>, mut rest: impl FnMut()) {
     let first = held.index.first();
     drop(held);
     if broken >= kept {
-        let what = format!("damaged at {}", segment_path(broken));
-        tracing::warn!(what, %first, "log: damaged in what is checkpointed; it begins behind that");
+        let what = format!("corrupt at {}", segment_path(broken));
+        tracing::warn!(what, %first, "log: corruption in checkpointed entries; no data is lost, and the log now starts after them");
     }
 }

@@ -153,14 +153,14 @@ impl<D: Disk> LogReader<D> {
     }
 
     fn verified(&self, batch: &BatchRef, raw: &Bytes) -> Result<Bytes, LogError> {
-        let header = Header::decode(raw).map_err(|_| damaged(batch, "the header can't be read".to_owned()))?;
+        let header = Header::decode(raw).map_err(|_| damaged(batch, "the header is unreadable".to_owned()))?;
         let end = HEADER + header.records_len as usize;
         let same = header.log_id == self.shared.log_id
             && header.segment == batch.segment
             && header.first == batch.first
             && end <= raw.len();
         if !same || format::hash(&raw[HEADER..end]) != header.records_hash {
-            return Err(damaged(batch, "the batch isn't what was written there".to_owned()));
+            return Err(damaged(batch, "the batch differs from what was written".to_owned()));
         }
         Ok(raw.slice(HEADER..end))
     }

@@ -67,8 +67,8 @@ pub(super) fn open<D: Disk>(
         // The writer takes the last one first, so the lowest number: the files of a log follow on each other.
         free.extend(used.drain(..segments).rev().map(|segment| segment.given_up(true)));
         let first = index.first();
-        tracing::warn!(what = why, %first, "log: damaged in what is checkpointed; it begins behind that");
-        format!("{why}; all up to there is checkpointed, so the log begins behind it, at entry {first}")
+        tracing::warn!(what = why, %first, "log: corruption in checkpointed entries; no data is lost, and the log now starts after them");
+        format!("{why}; everything up to there is checkpointed, so the log now starts at entry {first}")
     });
     let torn = cut(used.make_contiguous(), &end, index.last())?;
     // A log that never began has no segment in use: the first batch takes one.
@@ -281,12 +281,12 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
             return Ok(At::Nothing);
         }
         // What the power's end leaves of a block that is just being written may be that nobody can read it.
-        let unread = |source: io::Error| Ok(At::Torn(format!("it can't be read: {source}")));
+        let unread = |source: io::Error| Ok(At::Torn(format!("it is unreadable: {source}")));
         let header = match self.bytes(segment, offset, BLOCK).map(Header::decode) {
             Ok(Ok(header)) => header,
             Err(LogError::Io { source, .. }) if is_unreadable(&source) => return unread(source),
             Err(error) => return Err(error),
-            Ok(Err(NoHeader::Broken)) => return Ok(At::Torn("the header's checksum doesn't hold".to_owned())),
+            Ok(Err(NoHeader::Broken)) => return Ok(At::Torn("checksum mismatch in the header".to_owned())),
             Ok(Err(NoHeader::Other)) => return Ok(At::Nothing),
         };
         let number = self.segments[segment].number;
@@ -295,7 +295,7 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
             return Ok(At::Nothing);
         }
         if header.disk_len() > self.geometry.segment_bytes - offset {
-            return Ok(At::Torn("its length reaches beyond the segment".to_owned()));
+            return Ok(At::Torn("its length exceeds the segment".to_owned()));
         }
         let (hash, len) = (header.records_hash, HEADER + header.records_len as usize);
         let found = match self.bytes(segment, offset, header.disk_len()) {
@@ -305,7 +305,7 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
         };
         if found != hash {
             let what = format!(
-                "batch {} of {} bytes with {} entries from {} isn't whole",
+                "batch {} of {} bytes with {} entries from {} is incomplete",
                 header.batch,
                 header.disk_len(),
                 header.entries,
@@ -314,7 +314,7 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
             return Ok(At::Torn(what));
         }
         if expected.is_some() && header.chain != replay.chain {
-            return Err(self.damaged(segment, offset, "the batch doesn't follow the one before it".to_owned()));
+            return Err(self.damaged(segment, offset, "the batch does not follow the previous one".to_owned()));
         }
         Ok(At::Batch(header))
     }
@@ -355,7 +355,7 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
                     if header.log_id == self.log_id && header.segment == number && later {
                         let found = format!("batch {} is in {number:016x}.seg at {offset}", header.batch);
                         let missing = last_batch + 1;
-                        let what = format!("batch {missing} should begin here, but can't be read, and {found}");
+                        let what = format!("batch {missing} should start here but is unreadable, and {found}");
                         self.refused = end.segment;
                         return Err(self.damaged(end.segment, end.offset, what));
                     }
@@ -471,11 +471,11 @@ impl Replay {
         }
         let mut next = header.first;
         for record in format::records(records) {
-            match record.map_err(|BadRecord { at }| format!("the record at byte {at} of the batch can't be read"))? {
+            match record.map_err(|BadRecord { at }| format!("the record at byte {at} of the batch is unreadable"))? {
                 Record::HardState(state) => self.hard_state = state,
                 Record::Entry { index, term, .. } => {
                     if index != next || header.entries == 0 {
-                        return Err(format!("entry {index} stands where {next} should"));
+                        return Err(format!("expected entry {next}, got entry {index}"));
                     }
                     self.index.push_term(index, term);
                     next = index.next();
@@ -483,7 +483,7 @@ impl Replay {
             }
         }
         if next.0 - header.first.0 != u64::from(header.entries) {
-            return Err(format!("the batch doesn't have {} entries", header.entries));
+            return Err(format!("the batch does not have {} entries", header.entries));
         }
         if header.entries > 0 {
             let (first, last, len) = (header.first, LogIndex(next.0 - 1), header.disk_len());
@@ -505,7 +505,7 @@ impl Replay {
         let (before, term) = (header.before.0, known(header.before.1));
         let last = self.index.last();
         if header.first != before.next() {
-            return Err(format!("entries begin at {} after {before}", header.first));
+            return Err(format!("entries start at {} after {before}", header.first));
         }
         if before < last {
             self.index.truncate(header.first, term);
@@ -514,7 +514,7 @@ impl Replay {
             self.index = Index::after(before, term);
         } else if before > last {
             return Err(format!(
-                "entries begin at {}, the ones before end at {last}",
+                "entries start at {}, but the previous ones end at {last}",
                 header.first
             ));
         }
@@ -544,11 +544,11 @@ fn cut<F: DiskFile>(segments: &[Segment<F>], end: &End, last: LogIndex) -> Resul
     for Torn { segment, offset, what } in &end.torn {
         let Segment { number, file } = &segments[*segment];
         let path = segment_path(*number);
-        tracing::warn!(path, offset, %last, what, "log: cut a torn tail, after the last entry that is whole");
-        said.push(format!("{path} offset {offset}: {what}; cut after entry {last}"));
+        tracing::warn!(path, offset, %last, what, "log: truncated a torn write after the last complete entry");
+        said.push(format!("{path} offset {offset}: {what}; truncated after entry {last}"));
         let zeros = AlignedBuf::zeroed(BLOCK as usize);
         file.write_synced(&zeros, *offset)
-            .map_err(LogError::io("cutting the torn tail of", path))?;
+            .map_err(LogError::io("truncating a torn write in", path))?;
     }
     Ok((!said.is_empty()).then(|| said.join("; ")))
 }

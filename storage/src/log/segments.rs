@@ -115,7 +115,9 @@ pub(super) struct Files<F> {
 
 impl<F: DiskFile> Files<F> {
     pub(super) fn open<D: Disk<File = F>>(disk: &D, geometry: Geometry) -> Result<Self, LogError> {
-        let mut names = disk.list(FOLDER).map_err(LogError::io("listing the folder", FOLDER))?;
+        let mut names = disk
+            .list(FOLDER)
+            .map_err(LogError::io("listing the directory", FOLDER))?;
         names.sort();
         let (mut used, mut free) = (VecDeque::new(), Vec::new());
         for name in names {
@@ -148,12 +150,12 @@ impl<F: DiskFile> Files<F> {
         };
         let found = self.used.len() + self.free.len();
         if found != geometry.segments as usize {
-            return damaged(format!("it has {found} segments, not {}", geometry.segments));
+            return damaged(format!("it has {found} segments instead of {}", geometry.segments));
         }
         for (before, after) in self.used.iter().zip(self.used.iter().skip(1)) {
             if before.number + 1 != after.number {
                 return damaged(format!(
-                    "between segments {:x} and {:x} there is none",
+                    "a segment is missing between {:x} and {:x}",
                     before.number, after.number
                 ));
             }
@@ -166,7 +168,7 @@ fn open_segment<D: Disk>(disk: &D, path: &str, geometry: Geometry) -> Result<Arc
     let file = disk.open(path, DIRECT).map_err(LogError::io("opening", path))?;
     let len = file.len().map_err(LogError::io("reading the length of", path))?;
     if len != geometry.segment_bytes {
-        let what = format!("the file has {len} bytes, a segment {}", geometry.segment_bytes);
+        let what = format!("the file has {len} bytes instead of {}", geometry.segment_bytes);
         return Err(LogError::Damaged {
             path: path.to_owned(),
             offset: len,

@@ -181,7 +181,7 @@ impl<D: Disk> Log<D> {
         if commit > new_last {
             return refuse(
                 new_last.next(),
-                format!("it is called committed (up to {commit}), but isn't given"),
+                format!("it is marked as committed (up to {commit}) but was not supplied"),
             );
         }
         let Some(first) = entries.first().map(|entry| entry.index) else {
@@ -190,14 +190,14 @@ impl<D: Disk> Log<D> {
         if first <= self.trimmed {
             return refuse(
                 first,
-                format!("all up to {} are checkpointed and can't be replaced", self.trimmed),
+                format!("entries up to {} are checkpointed and cannot be replaced", self.trimmed),
             );
         }
         if first > last.next() {
-            return refuse(first, format!("the last one here is {last}"));
+            return refuse(first, format!("the last entry is {last}"));
         }
         match entries.windows(2).find(|pair| pair[0].index.next() != pair[1].index) {
-            Some(pair) => refuse(pair[1].index, format!("it comes right after {}", pair[0].index)),
+            Some(pair) => refuse(pair[1].index, format!("it directly follows entry {}", pair[0].index)),
             None => Ok(()),
         }
     }
@@ -330,11 +330,11 @@ impl<D: Disk> Log<D> {
         };
         let number = self.cursor_segment() + 1;
         let new_path = segment_path(number);
-        tracing::debug!(from = path, to = new_path, "log: goes on in another segment");
+        tracing::debug!(from = path, to = new_path, "log: continuing in another segment");
         if damaged && let Err(source) = create::clear(&*file, self.geometry.segment_bytes) {
             self.failed = true;
             return Err(LogError::Io {
-                what: "clearing what is damaged in",
+                what: "clearing corrupt data in",
                 path,
                 source,
             });

@@ -37,7 +37,7 @@ impl Rocks {
     /// Names say as much as contents.
     pub fn close_to_others(folder: &Path) -> Result<(), StoreError> {
         std::fs::set_permissions(folder, Permissions::from_mode(0o700))
-            .map_err(StoreError::disk("closing to others", "meta"))
+            .map_err(StoreError::disk("restricting access to", "meta"))
     }
 
     /// Never makes one: where its files are damaged, an empty one in their place would remove what is left of them.
