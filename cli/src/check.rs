@@ -11,34 +11,45 @@ use holdfast_proto::control::check_event::Event;
 use holdfast_proto::control::{CheckDifference, CheckProgress, CheckRequest, CheckVerdict};
 use serde_json::json;
 
-use crate::bar::Bar;
 use crate::error::Result;
+use crate::escape::printable;
 use crate::local::{Daemon, Target, block_on};
-use crate::output;
 use crate::words::{bytes, count};
+use crate::{output, progress};
 
 /// Between two events lies the reading of a few MiB on each node.
 const EVENT_WITHIN: Duration = Duration::from_secs(60);
 
+const HELP: &str = "\
+Examples:
+  holdfast check
+  holdfast check --repair
+  holdfast check --store /var/lib/holdfast
+
+Exit codes:
+  0  the replicas are identical, or the store is intact
+  1  the replicas differ, or the store has problems
+  2  the check is incomplete or could not run";
+
 #[derive(Args)]
+#[command(after_help = HELP)]
 pub struct Check {
-    /// One JSON document at the end instead of text
+    /// Print one JSON document at the end instead of text
     #[arg(long)]
     json: bool,
-    /// Stop after so many ranges of keys and blocks
+    /// Stop after N ranges of keys and blocks
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     max_ranges: u64,
-    /// Compare one digest of all metadata and checksums: at once, without reading data
+    /// Compare only one digest per replica, without reading data
     #[arg(long, conflicts_with_all = ["repair", "full"])]
     quick: bool,
-    /// Compare all metadata and read all data from the disks; so it is without --quick
+    /// Compare all metadata and read all data from the disks (the default)
     #[arg(long)]
     full: bool,
-    /// Put right what two nodes have alike and the third otherwise, while they are in use
+    /// Repair a divergent replica from the two that agree. With --store, make the repairs that need no peer
     #[arg(long)]
     repair: bool,
-    /// Look at the store of a stopped node instead, with nothing but its disk: do its metadata fit together, does its data
-    /// fit its checksums. With --repair, what can be put right without a peer is
+    /// Verify the metadata and checksums in the store of a stopped node instead. This replays its log
     #[arg(long, value_name = "DIR", conflicts_with_all = ["quick", "full", "max_ranges", "socket", "config"])]
     store: Option<PathBuf>,
     #[command(flatten)]
@@ -102,12 +113,12 @@ impl Check {
                 quick: self.quick,
             };
             let mut events = daemon.answer(EVENT_WITHIN, client.check(request)).await?;
-            let (mut differences, mut bar) = (Vec::new(), Bar::default());
+            let mut differences = Vec::new();
             loop {
                 let event = match daemon.next(EVENT_WITHIN, &mut events).await {
                     Ok(event) => event.event,
                     Err(error) => {
-                        output::progress("");
+                        progress::clear();
                         if self.json {
                             output::print(&format!("{:#}\n", broken_off_json(&error, &differences)))?;
                         }
@@ -115,16 +126,16 @@ impl Check {
                     }
                 };
                 match event {
-                    Some(Event::Progress(progress)) => output::progress(&progress_line(&progress, &mut bar)),
+                    Some(Event::Progress(progress)) => show_progress(&progress),
                     Some(Event::Difference(difference)) => {
-                        output::progress("");
+                        progress::clear();
                         if !self.json {
                             output::print(&difference_lines(&difference))?;
                         }
                         differences.push(difference);
                     }
                     Some(Event::Verdict(verdict)) => {
-                        output::progress("");
+                        progress::clear();
                         let outcome = Outcome::of(&verdict, &differences);
                         let text = if self.json {
                             format!("{:#}\n", verdict_json(outcome, &verdict, &differences))
@@ -142,37 +153,31 @@ impl Check {
     }
 }
 
-/// How much data there is is known when all metadata have been compared, which comes first.
-fn progress_line(progress: &CheckProgress, bar: &mut Bar) -> String {
-    let keys = count(progress.keys, "key");
-    if progress.bytes == 0 {
-        return format!(
-            "compared {keys} of metadata, which name {} of data",
-            bytes(progress.bytes_total)
-        );
+/// The total amount of data is known only after the metadata, which is compared first.
+fn show_progress(done: &CheckProgress) {
+    let (keys, total) = (count(done.keys, "key"), bytes(done.bytes_total));
+    if done.bytes == 0 {
+        progress::show(0, 0, format!("compared {keys} of metadata; {total} of data to compare"));
+    } else {
+        let text = format!("compared {} of {total}, and {keys} of metadata", bytes(done.bytes));
+        progress::show(done.bytes, done.bytes_total, text);
     }
-    format!(
-        "{}  {} of {} compared, and {keys} of metadata",
-        bar.line(progress.bytes, progress.bytes_total),
-        bytes(progress.bytes),
-        bytes(progress.bytes_total)
-    )
 }
 
 fn difference_lines(difference: &CheckDifference) -> String {
     let path = if difference.path.is_empty() {
         String::new()
     } else {
-        format!(" ({})", difference.path)
+        format!(" ({})", printable(&difference.path))
     };
     let odd = match difference.odd_one_out.as_str() {
-        "" if difference.groups.iter().any(|group| group.contains('+')) => "it isn't known which is right".to_owned(),
+        "" if difference.groups.iter().any(|group| group.contains('+')) => "the correct replica is unknown".to_owned(),
         "" => "no two nodes agree".to_owned(),
-        odd => format!("{odd} is the odd one out"),
+        odd => format!("{odd} is the divergent replica"),
     };
     let mut line = format!(
         "differs: {}{path}: {odd} [{}]\n",
-        difference.what,
+        printable(&difference.what),
         difference.groups.join(" | ")
     );
     if !difference.mended.is_empty() {
@@ -192,27 +197,27 @@ fn compared(verdict: &CheckVerdict) -> String {
 
 fn verdict_lines(outcome: Outcome, verdict: &CheckVerdict) -> String {
     let compared = if verdict.keys == 0 && verdict.bytes == 0 {
-        format!("the digests of all that was applied, at log index {}", verdict.at_index)
+        format!("the digests of the replicas, at log index {}", verdict.at_index)
     } else {
         compared(verdict)
     };
     let mut text = match outcome {
         Outcome::Same if verdict.mended > 0 => format!(
-            "same now: {} mended in {compared}\n",
+            "same now: {} repaired in {compared}\n",
             count(verdict.mended, "difference")
         ),
         Outcome::Same => format!("same: {compared}\n"),
         Outcome::Different => format!(
-            "different: {} in {compared}{}\n  Don't switch over to a node that is the odd one out before it is mended: \
-             `holdfast check --repair`, and see `A difference` in the runbook.\n",
+            "different: {} in {compared}{}\n  Do not switch over to a divergent replica. Run `holdfast check \
+             --repair`, and see \"Divergent replica\" in docs/troubleshooting.md.\n",
             count(verdict.differences, "difference"),
             match verdict.mended {
                 0 => String::new(),
-                mended => format!("; {mended} of them mended"),
+                mended => format!("; {mended} of them repaired"),
             }
         ),
         Outcome::Incomplete if verdict.mended > 0 => format!(
-            "incomplete: {} mended in {compared}, no other found\n",
+            "incomplete: {} repaired in {compared}, no other found\n",
             count(verdict.mended, "difference")
         ),
         Outcome::Incomplete => format!("incomplete: no difference found in {compared}\n"),
@@ -223,7 +228,7 @@ fn verdict_lines(outcome: Outcome, verdict: &CheckVerdict) -> String {
     // A node's name comes first; what was to be left out anyway needs nobody.
     let is_of_a_node = |what: &String| !what.starts_with("data behind");
     if outcome == Outcome::Incomplete && verdict.not_checked.iter().any(is_of_a_node) {
-        text += "  Bring these nodes back (`holdfast status` says what they lack), then check again.\n";
+        text += "  Bring these nodes back (see `holdfast status`), then check again.\n";
     }
     text
 }
@@ -298,7 +303,7 @@ mod tests {
             mended: String::new(),
         };
         let line = difference_lines(&difference);
-        for part in ["inode 17", "pbx/a.wav", "n2 is the odd one out", "n1+n3 | n2"] {
+        for part in ["inode 17", "pbx/a.wav", "n2 is the divergent replica", "n1+n3 | n2"] {
             assert!(line.contains(part), "{line}");
         }
         let json = verdict_json(

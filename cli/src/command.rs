@@ -3,16 +3,36 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::Subcommand;
+use clap::{Parser, Subcommand};
 
 use crate::local::Target;
 use crate::{check, classes, export, import, init, node, operate, recover, scrub, serve, status, switchover, validate};
+
+const HELP: &str = "\
+Examples:
+  holdfast status
+  holdfast switchover --help
+
+Messages refer to the manual as docs/PAGE.md. The package installs it in /usr/share/holdfast.";
+
+/// High availability for a PBX: a directory replicated on three servers, and a virtual IP address
+#[derive(Parser)]
+#[command(name = "holdfast", version, after_help = HELP)]
+pub struct Arguments {
+    #[command(subcommand)]
+    pub command: Command,
+}
 
 #[derive(Subcommand)]
 pub enum Command {
     /// Make the configuration folders of a new cluster, with certificates
     Init(init::Init),
-    /// Run the daemon of this node, with the mount
+    /// Run this node's daemon in the foreground; systemd normally does this
+    #[command(after_help = "\
+Stopping the daemon of the active node causes a switchover, which interrupts calls.
+
+Example:
+  holdfast serve --config /etc/holdfast/holdfast.toml")]
     Serve {
         /// This node's configuration
         #[arg(long, value_name = "FILE", default_value = holdfast_config::defaults::CONFIG_FILE)]
@@ -22,51 +42,52 @@ pub enum Command {
     ///
     /// Exit code: 0 a node is active and reachable, 1 none is, 2 no daemon answered.
     Status(status::Status),
-    /// Compare the three replicas, while they are in use; or look at the store of a stopped node
-    ///
-    /// Exit code: 0 all the same (or sound), 1 they differ (or something is wrong), 2 could not check all of them.
+    /// Compare the three replicas while they are in use, or verify the store of a stopped node
     Check(check::Check),
-    /// Read all that this node has stored and mend what has rotted; done by itself once a day, slower
-    ///
-    /// Exit code: 0 all is sound now, 1 something is damaged still or couldn't be judged, 2 it could not be read.
+    /// Verify this node's data and repair corruption from a peer; a slower scrub runs daily
     Scrub(scrub::Scrub),
-    /// Show what changes and closing wait for in which directory, and change it
+    /// Show or change what writes and close wait for in each directory
     Classes(classes::Classes),
     /// Move the active role to another node, in order
     Switchover(switchover::Switchover),
     /// Stop, start or restart the PBX, from any node
-    #[command(subcommand)]
+    #[command(
+        subcommand,
+        after_help = "`stop` and `restart` interrupt all calls.\n\nExample:\n  holdfast pbx restart"
+    )]
     Pbx(operate::Pbx),
     /// Suspend restarts and failovers of the PBX, for example during its upgrade
-    #[command(subcommand)]
+    #[command(subcommand, after_help = "Example:\n  holdfast maintenance on")]
     Maintenance(operate::Maintenance),
     /// Forget the PBX's failures and acknowledge past events, on all nodes
     ///
     /// Each unit gets its full restart budget, a failed unit is retried at once, and nodes on which the PBX failed may
     /// become active again.
-    ///
-    /// Example: holdfast clear
+    #[command(after_help = "Example:\n  holdfast clear")]
     Clear(Target),
     /// Drain a node, replace a dead one, move one to another address, take one out, renew a certificate
     #[command(subcommand)]
     Node(node::Node),
     /// Make this machine the node that a token from `holdfast node replace` is for, and start it
     Join(node::Join),
-    /// Two nodes are gone for good: make this stopped node's replica the beginning of the cluster's new history
+    /// Restart the cluster from this node's replica after both other nodes are permanently lost
     Recover(recover::Recover),
     /// Work on configuration files
     #[command(subcommand)]
     Config(Config),
-    /// Bring an existing directory into the mount: once while it is in use, once more at the end
-    ///
-    /// Exit code: 0 all of it is as in the source, 1 not yet: the output says what to do.
+    /// Import an existing directory: first while the PBX runs, then in a short final pass
     Import(import::Import),
-    /// Copy a stopped node's store to a plain directory tree; needs no cluster
+    /// Extract the files of a stopped node's store into a plain directory, without the cluster
+    #[command(after_help = "\
+Stop this node's daemon first. On the active node, that causes a switchover and interrupts calls.
+
+Example:
+  holdfast export --config /etc/holdfast/holdfast.toml --out /root/pbx-data")]
     Export {
         /// The stopped node's configuration
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
-        /// The directory to make
+        /// The directory to create. If it exists, it must be empty
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
     },

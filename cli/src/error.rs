@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use holdfast_config::ConfigError;
 
+use crate::escape;
+
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
@@ -17,7 +19,7 @@ pub enum Error {
         advice: &'static str,
     },
     #[error(
-        "the daemon at {} didn't answer within {} s; it hangs or is stopped: see `systemctl status holdfast` and \
+        "the daemon at {} did not answer within {} s; it hangs or is suspended. See `systemctl status holdfast` and \
          `journalctl -u holdfast`",
         socket.display(),
         after.as_secs()
@@ -25,9 +27,9 @@ pub enum Error {
     Silent { socket: PathBuf, after: Duration },
     #[error("the daemon at {} refused: {why}", socket.display())]
     Refused { socket: PathBuf, why: String },
-    #[error("the daemon at {} ended its answer too early; see `journalctl -u holdfast`, then try again", socket.display())]
+    #[error("the daemon at {} closed the connection before it had answered; see `journalctl -u holdfast`, then try again", socket.display())]
     CutShort { socket: PathBuf },
-    #[error("the order is recorded and stays in force, but it was not carried out: {why}; see `holdfast status`")]
+    #[error("the command is recorded and stays in effect, but it was not carried out: {why}; see `holdfast status`")]
     NotCarriedOut { why: String },
     #[error("starting the runtime")]
     Runtime(#[source] io::Error),
@@ -35,34 +37,41 @@ pub enum Error {
     Output(#[source] io::Error),
     #[error("{text:?}: {right}")]
     Argument { text: String, right: &'static str },
+    #[error("{}: {problem}", escape::path(path))]
+    Path { path: PathBuf, problem: &'static str },
     #[error("{key}: {problem}; {right}")]
     Plan {
         key: String,
         problem: String,
         right: String,
     },
-    #[error("{} exists and isn't empty; name a new directory with --out, so that no keys are overwritten", dir.display())]
+    #[error(
+        "{} exists and is not empty; name a new directory with --out, so that no keys are overwritten",
+        escape::path(dir)
+    )]
     NotEmpty { dir: PathBuf },
-    #[error("{what} {}", path.display())]
+    #[error("{what} {}", escape::path(path))]
     File {
         what: &'static str,
         path: PathBuf,
         #[source]
         source: io::Error,
     },
-    #[error("{what} takes the active node's file system, and {node} isn't active: {advice}")]
+    #[error("{what} must run on the active node, and {node} is not active; {advice}")]
     NotHere {
         what: &'static str,
         node: String,
         advice: String,
     },
     #[error(
-        "an import from {from} was begun in {} and isn't finished. Finish it with --final, name another directory with \
-         --into, or, if {from} is now the same under another name or on another disk, take the mark away with \
-         `setfattr -x trusted.holdfast.import {}` and empty it", into.display(), into.display()
+        "an import from {from} into {} is unfinished. Finish it with --final, or choose another directory with \
+         --into. If {from} has only moved to another path or disk, run `setfattr -x trusted.holdfast.import {}`, \
+         empty the directory and import again",
+        escape::path(into),
+        escape::path(into)
     )]
     Begun { into: PathBuf, from: String },
-    #[error("making the certificate of {name:?}")]
+    #[error("creating the certificate of {name:?}")]
     Certificate {
         name: String,
         #[source]

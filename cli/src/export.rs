@@ -27,6 +27,7 @@ use holdfast_storage::types::{Ino, LogIndex};
 use rustix::fs::FlockOperation;
 use tree::Tree;
 
+use crate::escape;
 use crate::output::{complain, print};
 
 /// Bytes of the log that are applied at once.
@@ -50,21 +51,22 @@ pub fn run(config: &holdfast_config::Config, out: &Path) -> anyhow::Result<()> {
     };
     complain(&format!(
         "exporting {} as of log entry {at} to {}",
-        store.display(),
-        out.display()
+        escape::path(store),
+        escape::path(out)
     ));
     if at < last && problems == 0 {
         complain(&format!(
-            "log entries {} to {last} are left out: this node didn't get to know that they are committed. They hold the last changes before a \
-             power cut, too: if no other store is left, `holdfast recover --force` on this one keeps them, and then this writes them",
+            "log entries {} to {last} are omitted, because this node does not know that they were committed. They \
+             may hold the last changes before a power failure. If no other store is left, run `holdfast recover \
+             --force` on this one to keep them, then export again",
             at.next()
         ));
     }
     let done = Tree::new(&content, out, unsettled).export()?;
-    rustix::fs::syncfs(&target).with_context(|| format!("making what was written to {} stable", out.display()))?;
+    rustix::fs::syncfs(&target).with_context(|| format!("syncing {}", escape::path(out)))?;
     print(&format!(
         "{} holds {} directories, {} other inodes and {} bytes of data, as of log entry {at}\n",
-        out.display(),
+        escape::path(out),
         done.directories,
         done.others,
         done.bytes
@@ -72,7 +74,7 @@ pub fn run(config: &holdfast_config::Config, out: &Path) -> anyhow::Result<()> {
     problems += done.problems;
     if problems > 0 {
         let problems = crate::words::count(problems, "problem");
-        bail!("the export has {problems}, told above; the other nodes' stores may hold what is damaged here");
+        bail!("the export has {problems}, listed above; another node's store may have the missing data");
     }
     Ok(())
 }
@@ -83,14 +85,14 @@ pub(crate) fn lock(store: &Path) -> anyhow::Result<Option<File>> {
     let file = match OpenOptions::new().write(true).open(&path) {
         // No daemon ever ran on it.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        file => file.with_context(|| format!("opening {}", path.display()))?,
+        file => file.with_context(|| format!("opening {}", escape::path(&path)))?,
     };
     match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(Some(file)),
         Err(_) => bail!(
-            "the store in {} is in use: stop this node's daemon first (`systemctl stop holdfast`), or copy the files \
-             from the mount of the active node",
-            store.display()
+            "the store in {} is in use; stop this node's daemon first (`systemctl stop holdfast`), or use the mount \
+             on the active node",
+            escape::path(store)
         ),
     }
 }
@@ -125,9 +127,12 @@ impl Content {
 
 /// A store that its daemon would refuse may be all that is left, so what is in the way is told, and gone past.
 fn open_store(store: &Path, cluster: &str, node: &str) -> anyhow::Result<Found> {
-    let disk = RealDisk::open(store).with_context(|| format!("opening the store's folder {}", store.display()))?;
+    let disk = RealDisk::open(store).with_context(|| format!("opening the store directory {}", escape::path(store)))?;
     let Some(identity) = Identity::read(&disk)? else {
-        bail!("there is no store in {}: nothing to export", store.display());
+        bail!(
+            "there is no store in {} to export; check `store.path` and that its volume is mounted",
+            escape::path(store)
+        );
     };
     identity.must_be(cluster, node)?;
     let meta = || Rocks::open(&store.join("meta"));
@@ -136,8 +141,8 @@ fn open_store(store: &Path, cluster: &str, node: &str) -> anyhow::Result<Found> 
         Err(why) => why,
     };
     complain(&format!(
-        "this store can't be opened as a whole: {}\nSo it is exported as it lies there: what its log holds and wasn't applied is missing, and files \
-         that were being changed when it stopped may be of different moments; what doesn't fit its checksum is told",
+        "this store cannot be opened normally: {}\nExporting it without replaying the log. Unapplied changes are \
+         missing, and files that were being written may be inconsistent. Checksum mismatches are reported",
         chain(&why)
     ));
     let (content, at) = open::as_it_lies(disk, meta()?)?;
@@ -150,21 +155,23 @@ fn settle(opened: &Opened<RealDisk, Rocks>) -> Content {
         problems += 1;
         let at = opened.store.applied();
         complain(&format!(
-            "what the log has behind entry {at} can't be carried out, so it is left out: {error:#}"
+            "the log after entry {at} cannot be replayed and is omitted: {error:#}"
         ));
         at
     });
     let unsettled = left_out(opened, at).unwrap_or_else(|error| {
         problems += 1;
-        complain(&format!("which files that would change isn't known: {error:#}"));
+        complain(&format!(
+            "cannot determine which files the omitted entries change: {error:#}"
+        ));
         HashSet::new()
     });
     let whole = opened.identity.joined;
     if at < whole {
         problems += 1;
         complain(&format!(
-            "this store is a copy that fits together only with log entry {whole}, and its log is known to be committed up to {at}: files and \
-             names in it are of different moments; another node's store is better"
+            "this store was resynced and is consistent only from log entry {whole}, but its log is committed only up \
+             to {at}. The export may be inconsistent; prefer another node's store"
         ));
     }
     Content {
@@ -233,13 +240,15 @@ fn make_empty(out: &Path) -> anyhow::Result<File> {
         .recursive(true)
         .mode(0o700)
         .create(out)
-        .with_context(|| format!("making {}", out.display()))?;
-    let mut entries = out.read_dir().with_context(|| format!("listing {}", out.display()))?;
+        .with_context(|| format!("creating {}", escape::path(out)))?;
+    let mut entries = out
+        .read_dir()
+        .with_context(|| format!("listing {}", escape::path(out)))?;
     if entries.next().is_some() {
         bail!(
-            "{} isn't empty: name a new directory with --out, so that nothing is overwritten",
-            out.display()
+            "{} is not empty; name a new directory with --out, so that nothing is overwritten",
+            escape::path(out)
         );
     }
-    File::open(out).with_context(|| format!("opening {}", out.display()))
+    File::open(out).with_context(|| format!("opening {}", escape::path(out)))
 }

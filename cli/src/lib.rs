@@ -3,6 +3,7 @@
 //! The state of the cluster comes from the daemon, which is the crate `holdfast-daemon`.
 
 pub mod authority;
+#[doc(hidden)]
 pub mod bar;
 pub mod check;
 pub mod classes;
@@ -18,6 +19,7 @@ pub mod local;
 pub mod node;
 pub mod operate;
 pub mod output;
+mod progress;
 pub mod recover;
 pub mod scrub;
 pub mod serve;
@@ -26,4 +28,4 @@ pub mod switchover;
 pub mod validate;
 
 pub use holdfast_daemon::{clock, words};
-use holdfast_daemon::{last_heard, orders, paths};
+use holdfast_daemon::{escape, last_heard, orders, paths};

@@ -21,10 +21,10 @@ pub const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// Which daemon is meant.
 #[derive(Debug, Clone, Default, Args)]
 pub struct Target {
-    /// The daemon's socket
+    /// Path of the daemon's socket
     #[arg(long, value_name = "PATH", conflicts_with = "config")]
     pub socket: Option<PathBuf>,
-    /// The configuration that names the socket; without either: $HOLDFAST_SOCKET, then the system's
+    /// Take the socket from this configuration [default: $HOLDFAST_SOCKET, then /etc/holdfast/holdfast.toml]
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
 }
@@ -47,7 +47,8 @@ impl Target {
             // One that runs goes on with what it read when the file was whole, and its status is what is needed now.
             Err(broken) => {
                 output::complain(&format!(
-                    "{broken}\nThe daemon is asked at {} all the same. One that runs goes on; it wouldn't start again.",
+                    "{broken}\nTrying the default socket, {}. A running daemon keeps its current configuration, but \
+                     it cannot restart with this file.",
                     defaults::SOCKET
                 ));
                 Ok(defaults::SOCKET.into())
@@ -72,7 +73,7 @@ impl Daemon {
         let path = std::path::absolute(&socket).map_err(|error| refuse(error.to_string()))?;
         let path = path
             .to_str()
-            .ok_or_else(|| refuse("the socket's path isn't UTF-8".to_owned()))?;
+            .ok_or_else(|| refuse("the socket's path is not UTF-8".to_owned()))?;
         let endpoint = Endpoint::from_shared(format!("unix://{path}")).map_err(|error| refuse(error.to_string()))?;
         let channel = match tokio::time::timeout(ANSWER_WITHIN, endpoint.connect()).await {
             Ok(Ok(channel)) => channel,
@@ -154,15 +155,15 @@ fn no_daemon(socket: PathBuf, error: &tonic::transport::Error) -> Error {
     let cause = io_cause(error);
     let (why, advice) = match cause.map(io::Error::kind) {
         Some(ErrorKind::NotFound) => (
-            "the socket doesn't exist".to_owned(),
+            "the socket does not exist".to_owned(),
             "start the daemon with `systemctl start holdfast`, or name its socket with --socket or its configuration \
              with --config",
         ),
         Some(ErrorKind::ConnectionRefused) => (
-            "the socket is left over from a daemon that has ended".to_owned(),
-            "see why with `journalctl -u holdfast`, start it with `systemctl start holdfast`",
+            "the socket is left over from a daemon that has exited".to_owned(),
+            "find the cause with `journalctl -u holdfast`, then run `systemctl start holdfast`",
         ),
-        Some(ErrorKind::PermissionDenied) => ("permission denied".to_owned(), "call it as root"),
+        Some(ErrorKind::PermissionDenied) => ("permission denied".to_owned(), "run this command as root"),
         _ => (
             cause.map_or_else(|| error.to_string(), ToString::to_string),
             "see `systemctl status holdfast`, or name another socket with --socket",

@@ -5,23 +5,20 @@ mod memory;
 use std::process::ExitCode;
 
 use clap::Parser;
-use holdfast::command::Command;
+use holdfast::command::Arguments;
+use holdfast_daemon::escape::printable;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
-/// One directory on three PBX servers, and the address that follows it.
-#[derive(Parser)]
-#[command(name = "holdfast", version)]
-struct Arguments {
-    #[command(subcommand)]
-    command: Command,
-}
 
 fn main() -> ExitCode {
     let Arguments { command } = Arguments::parse();
     allow_open_files();
     let failure = command.failure_code();
     command.run().unwrap_or_else(|error| {
-        holdfast::output::complain(&format!("holdfast: {error:#}"));
+        holdfast::output::progress("");
+        // An error can quote a peer or an argument, and neither may control the terminal.
+        for line in format!("holdfast: {error:#}").lines() {
+            holdfast::output::complain(&printable(line));
+        }
         ExitCode::from(failure)
     })
 }

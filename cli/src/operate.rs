@@ -25,28 +25,23 @@ const DRAIN_IDLE_POLLS_MAX: u32 = 200;
 #[derive(Subcommand)]
 pub enum Pbx {
     /// Stop the PBX and keep it stopped; the mount and the VIP stay. This ends all calls
-    ///
-    /// Example: holdfast pbx stop
+    #[command(after_help = "Example:\n  holdfast pbx stop")]
     Stop(Target),
     /// Start the PBX after `holdfast pbx stop`, and wait until it is healthy
-    ///
-    /// Example: holdfast pbx start
+    #[command(after_help = "Example:\n  holdfast pbx start")]
     Start(Target),
     /// Stop and start the PBX on the active node. This interrupts all calls
-    ///
-    /// Example: holdfast pbx restart
+    #[command(after_help = "Example:\n  holdfast pbx restart")]
     Restart(Target),
 }
 
 #[derive(Subcommand)]
 pub enum Maintenance {
     /// Watch and report the PBX, but neither restart nor move it. Losing the active node still causes a failover
-    ///
-    /// Example: holdfast maintenance on
+    #[command(after_help = "Example:\n  holdfast maintenance on")]
     On(Target),
     /// Supervise the PBX again, and start what is not running
-    ///
-    /// Example: holdfast maintenance off
+    #[command(after_help = "Example:\n  holdfast maintenance off")]
     Off(Target),
 }
 
@@ -135,7 +130,9 @@ async fn give(target: &Target, set: &[(&str, bool)]) -> Result<(Daemon, Orders)>
     let mut client = OperatorClient::new(daemon.channel());
     let answer = daemon.answer(ORDER_WITHIN, client.give(request)).await?;
     for node in &answer.not_stored {
-        say(&format!("One node will learn of this when it is back ({node})."))?;
+        say(&format!(
+            "One node will receive this command when it is reachable again ({node})."
+        ))?;
     }
     tokio::time::sleep(TAKES_EFFECT_WITHIN).await;
     Ok((daemon, answer.orders.unwrap_or_default()))
@@ -171,7 +168,7 @@ async fn wait_for_pbx(daemon: &Daemon, done: &str, is_done: impl Fn(&AgentReport
         let agent = active.and_then(|node| node.agent.as_ref());
         let units = agent.map_or(&[][..], |agent| &agent.units);
         if !cluster.needs_agent || agent.is_some_and(|agent| agent.units.is_empty()) {
-            return say("The order is recorded, but the configuration has no [[unit]].");
+            return say("The command is recorded, but the configuration has no [[unit]].");
         }
         if agent.is_some_and(&is_done) {
             return say(done);

@@ -26,10 +26,11 @@ pub fn complain(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
-/// One line on stderr that the next one replaces; nothing at all where stderr isn't a terminal.
+/// Replaces the progress line on standard error, if that is a terminal. An empty line removes it.
 pub fn progress(line: &str) {
-    if io::stderr().is_terminal() {
-        let _ = write!(io::stderr(), "\r{line}\x1b[K");
+    match line {
+        "" => crate::progress::clear(),
+        line => crate::progress::show(0, 0, line.to_owned()),
     }
 }
 

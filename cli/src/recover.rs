@@ -23,18 +23,27 @@ use crate::export::lock;
 use crate::last_heard::LastHeard;
 use crate::output::{complain, print};
 use crate::paths::path;
-use crate::words;
+use crate::{escape, words};
 
 /// In the store's folder, one line for the beginning of a recovery, and one for its end.
 const RECORD: &str = "recovered.jsonl";
 const FILES_NAMED: usize = 20;
 
+const HELP: &str = "\
+Changes that only the two lost nodes had are lost permanently. Read \"Two nodes are lost\" in
+docs/troubleshooting.md first.
+
+Examples:
+  holdfast recover
+  holdfast recover --force";
+
 #[derive(Args)]
+#[command(after_help = HELP)]
 pub struct Recover {
-    /// The stopped node's configuration
+    /// The configuration of this node, whose daemon must be stopped
     #[arg(long, value_name = "FILE", default_value = holdfast_config::defaults::CONFIG_FILE)]
     config: PathBuf,
-    /// Do it; without, only what would be done and what may be missing is said
+    /// Recover after a confirmation. Without this flag, only show what would be lost
     #[arg(long)]
     force: bool,
 }
@@ -51,7 +60,7 @@ impl Recover {
         recover::check(&opened)?;
         complain(&statement(&config, &opened));
         if !self.force {
-            complain("Nothing was changed. To do it: the same with --force.");
+            complain("Nothing was changed. To recover, repeat the command with --force.");
             return Ok(());
         }
         ask(&config.cluster.name)?;
@@ -69,8 +78,8 @@ impl Recover {
         let last = recover::force(opened, epoch, rand::rng().random())?;
         record(&config, json!({"recovery": "done", "last_index": last.0}))?;
         print(&format!(
-            "done: this replica counts up to log entry {last}; recorded in {}\n{}",
-            store.join(RECORD).display(),
+            "done: the cluster continues from this replica at log entry {last}; recorded in {}\n{}",
+            escape::path(&store.join(RECORD)),
             next_steps(&config)
         ))?;
         Ok(())
@@ -81,7 +90,8 @@ impl Recover {
     /// One that was interrupted when all had been applied and asked.
     fn go_on(&self, config: &Config) -> anyhow::Result<bool> {
         let store = &config.store.path;
-        let disk = RealDisk::open(store).with_context(|| format!("opening the store's folder {}", store.display()))?;
+        let disk =
+            RealDisk::open(store).with_context(|| format!("opening the store directory {}", escape::path(store)))?;
         let Some(identity) = Identity::read(&disk)?.filter(|_| self.force) else {
             return Ok(false);
         };
@@ -96,7 +106,8 @@ impl Recover {
             json!({"recovery": "done, after an interruption", "last_index": last.0}),
         )?;
         print(&format!(
-            "done: the recovery that was interrupted is at its end; this replica counts up to log entry {last}\n{}",
+            "done: the interrupted recovery is finished; the cluster continues from this replica at log entry \
+             {last}\n{}",
             next_steps(config)
         ))?;
         Ok(true)
@@ -105,9 +116,12 @@ impl Recover {
 
 fn open_store(config: &Config) -> anyhow::Result<Opened<RealDisk, Rocks>> {
     let store = &config.store.path;
-    let disk = RealDisk::open(store).with_context(|| format!("opening the store's folder {}", store.display()))?;
+    let disk = RealDisk::open(store).with_context(|| format!("opening the store directory {}", escape::path(store)))?;
     let Some(identity) = Identity::read(&disk)? else {
-        bail!("there is no store in {}: nothing to recover from", store.display());
+        bail!(
+            "there is no store in {} to recover from; check `store.path` and that its volume is mounted",
+            escape::path(store)
+        );
     };
     identity.must_be(&config.cluster.id, &config.cluster.nodes[config.this].name)?;
     let meta = Rocks::open(&store.join("meta"))?;
@@ -120,37 +134,30 @@ fn statement(config: &Config, opened: &Opened<RealDisk, Rocks>) -> String {
     let (one, two) = (others[0], others[1]);
     let last = opened.recovered.last;
     let changed = recover::last_change(&opened.log.reader(), last).map_or_else(
-        || "it doesn't say when that was".to_owned(),
+        || "written at an unknown time".to_owned(),
         |time| {
             let unix_ms = u64::try_from(time.secs).unwrap_or(0) * 1000;
-            format!(
-                "written at {}, by the clock of the node that was active",
-                Clock::read().at(unix_ms)
-            )
+            format!("written at {} by the active node's clock", Clock::read().at(unix_ms))
         },
     );
     let files = match last_files(opened) {
         files if files.is_empty() => String::new(),
-        files => format!(
-            "The files that it has changed last, newest first: {}. ",
-            files.join(", ")
-        ),
+        files => format!("Most recently changed files, newest first: {}.\n", files.join(", ")),
     };
     let end = if opened.clean {
-        "It was stopped in order, so it has all that it had received."
+        "It shut down gracefully, so it has everything that it received."
     } else {
-        "It stopped without a clean end: of what it had received and not synced yet, the last moment may be missing."
+        "It had an unclean shutdown, so changes that it received but had not synced may be missing."
     };
     let heard = last_heard(node, LastHeard::read(&config.store.path));
     format!(
-        "{node}'s replica of cluster {} ends at log entry {last}, {changed}. {end}\n\
-         What {one} and {two} had acknowledged and {node} hadn't got yet is missing for good: the end of files that were being written, \
-         and newer ones. {files}{heard}\n\
-         If the store of {one} or of {two} still exists: don't do this. Bring that node back; two of three go on by themselves, and \
-         nothing is lost.\n\
-         With --force this replica, as it is, becomes the cluster's only truth. The old stores of {one} and {two} are refused from then on. \
-         Wipe both: two old ones that are switched on together and reach no new node can't know of it, and would serve what they have. \
-         Nothing is served until one new node has a whole copy: what is acknowledged is on two disks then as before.",
+        "{node}'s replica of cluster {} ends at log entry {last}, {changed}.\n{end}\n\nChanges that {one} and {two} \
+         acknowledged but {node} did not receive will be lost permanently. This affects new files and the ends of \
+         files that were being written.\n{files}{heard}\n\nIf the store of {one} or of {two} still exists, do not \
+         continue. Bring that node back instead: two nodes form a quorum automatically, and nothing is lost.\n\nWith \
+         --force, the cluster continues from this replica and refuses the old stores of {one} and {two}. Erase both: \
+         if they start together and reach no new node, they serve their outdated data. Service resumes when one new \
+         node has been resynced, so that every commit is on two disks again.",
         config.cluster.name
     )
 }
@@ -163,18 +170,17 @@ pub(crate) fn last_heard(node: &str, heard: Option<LastHeard>) -> String {
         lacked,
     }) = heard
     else {
-        return format!(
-            "If {node} was up to date when they were lost (`holdfast status` said \"0 B\" behind), that is nothing."
-        );
+        return format!("If {node} was up to date when they failed (no lag in `holdfast status`), nothing is lost.");
     };
     let at = Clock::read().at(unix_ms);
     match lacked {
-        _ if leader == node => format!("{node} itself led until {at}: until then it had all."),
-        0 => format!(
-            "{leader} led until {at}, and {node} had all that it had then: missing is what was acknowledged later."
-        ),
+        _ if leader == node => format!("{node} was the leader until {at} and has every change up to then."),
+        0 => {
+            format!("{leader} was the leader until {at}, and {node} was up to date then. Only later changes are lost.")
+        }
         lacked => format!(
-            "{leader} led until {at}, and {node} lacked {} of its log then: that is missing, and what was acknowledged later.",
+            "{leader} was the leader until {at}, and {node} was {} behind then. Those changes and all later ones are \
+             lost.",
             words::bytes(lacked)
         ),
     }
@@ -190,7 +196,7 @@ fn last_files(opened: &Opened<RealDisk, Rocks>) -> Vec<String> {
         Ok(_) => None,
         Err(_) => {
             let name = changed.named.get(ino)?;
-            Some(format!("a new one called {:?}", String::from_utf8_lossy(name)))
+            Some(format!("a new file named {}", escape::quoted(name)))
         }
     };
     let mut files = changed.files.iter();
@@ -208,7 +214,7 @@ fn others(config: &Config) -> impl Iterator<Item = &str> {
 }
 
 fn ask(cluster: &str) -> anyhow::Result<()> {
-    eprint!("Type the name of the cluster to go on: ");
+    eprint!("Type the name of the cluster to continue: ");
     std::io::stderr().flush()?;
     let mut line = String::new();
     std::io::stdin()
@@ -217,7 +223,7 @@ fn ask(cluster: &str) -> anyhow::Result<()> {
         .context("reading the name of the cluster")?;
     if line.trim() != cluster {
         bail!(
-            "{:?} isn't the name of this cluster, which is {cluster:?}: nothing was changed",
+            "expected the cluster name {cluster:?}, got {:?}; nothing was changed",
             line.trim()
         );
     }
@@ -234,20 +240,20 @@ fn record(config: &Config, mut line: Value) -> anyhow::Result<()> {
         .create(true)
         .append(true)
         .open(&path)
-        .with_context(|| format!("opening {}", path.display()))?;
+        .with_context(|| format!("opening {}", escape::path(&path)))?;
     writeln!(file, "{line}")
         .and_then(|()| file.sync_all())
         .and_then(|()| File::open(&config.store.path)?.sync_all())
-        .with_context(|| format!("writing {}", path.display()))
+        .with_context(|| format!("writing {}", escape::path(&path)))
 }
 
 fn next_steps(config: &Config) -> String {
     let others: Vec<&str> = others(config).collect();
     format!(
-        "Next:\n  1. start this node: `systemctl start holdfast vip-agent`\n  \
-         2. `holdfast node replace {} --ca DIR` here (--addr, if the new machine has another address), and on a new machine what it prints: that \
-         one gets its copy by itself, `holdfast status` shows how far it is, and then the two serve\n  \
-         3. the same for {}, when you like\n",
+        "Next steps:\n  1. Start this node: `systemctl start holdfast vip-agent`.\n  2. Run `holdfast node replace \
+         {} --ca DIR` here, with --addr if the new machine has another address.\n     Run the command that it prints \
+         on the new machine. Service resumes when the resync has finished; `holdfast status` shows its progress.\n  \
+         3. Repeat step 2 for {}.\n",
         others[0], others[1]
     )
 }
@@ -266,8 +272,8 @@ mod tests {
             };
             last_heard("n1", Some(heard))
         };
-        assert!(said("n1", 0).starts_with("n1 itself led until"));
-        assert!(said("n2", 0).contains("n1 had all that it had then"));
-        assert!(said("n2", 3 << 20).contains("n1 lacked 3.0 MiB of its log then"));
+        assert!(said("n1", 0).starts_with("n1 was the leader until"));
+        assert!(said("n2", 0).contains("n1 was up to date then"));
+        assert!(said("n2", 3 << 20).contains("n1 was 3.0 MiB behind then"));
     }
 }

@@ -6,15 +6,25 @@ use std::time::Duration;
 use clap::Args;
 use holdfast_proto::control::{Scrub as State, ScrubRequest};
 
-use crate::bar::Bar;
 use crate::error::Result;
+use crate::escape::printable;
 use crate::local::{Daemon, Target, block_on};
-use crate::output;
 use crate::words::{bytes, count};
+use crate::{output, progress};
 
 const EVENT_WITHIN: Duration = Duration::from_secs(60);
 
+const HELP: &str = "\
+Example:
+  holdfast scrub
+
+Exit codes:
+  0  the store is intact, possibly after repairs
+  1  corrupt or unverified data remains
+  2  the scrub could not run";
+
 #[derive(Args)]
+#[command(after_help = HELP)]
 pub struct Scrub {
     #[command(flatten)]
     target: Target,
@@ -25,19 +35,18 @@ impl Scrub {
         block_on(async {
             let daemon = Daemon::connect(self.target.resolve()?).await?;
             let mut client = daemon.client();
-            let mut bar = Bar::default();
             let mut events = daemon.answer(EVENT_WITHIN, client.scrub(ScrubRequest {})).await?;
             loop {
                 let event = daemon
                     .next(EVENT_WITHIN, &mut events)
                     .await
-                    .inspect_err(|_| output::progress(""))?;
+                    .inspect_err(|_| progress::clear())?;
                 let state = event.scrub.unwrap_or_default();
                 if !event.done {
-                    output::progress(&progress(&state, &mut bar));
+                    progress::show(state.keys, state.keys_total, progress_text(&state));
                     continue;
                 }
-                output::progress("");
+                progress::clear();
                 output::print(&outcome(&state, &event.damaged))?;
                 let is_sound = event.damaged.is_empty() && !state.metadata_differ && state.unjudged == 0;
                 return Ok(ExitCode::from(u8::from(!is_sound)));
@@ -46,10 +55,9 @@ impl Scrub {
     }
 }
 
-fn progress(state: &State, bar: &mut Bar) -> String {
+fn progress_text(state: &State) -> String {
     format!(
-        "{}  {} of data and {} of metadata read; {} damaged, {} mended",
-        bar.line(state.keys, state.keys_total),
+        "{} of data and {} of metadata read; {} corrupt, {} repaired",
         bytes(state.bytes),
         count(state.keys, "key"),
         state.found,
@@ -64,34 +72,34 @@ fn outcome(state: &State, damaged: &[String]) -> String {
         count(state.keys, "key")
     );
     if state.found == 0 && damaged.is_empty() && !state.metadata_differ && state.unjudged == 0 {
-        return format!("sound: {read}\n");
+        return format!("intact: {read}\n");
     }
     let verdict = match (damaged, state.metadata_differ) {
-        ([], false) if state.unjudged > 0 => "not known",
-        ([], false) => "mended",
+        ([], false) if state.unjudged > 0 => "unverified",
+        ([], false) => "repaired",
         ([], true) => "different",
-        _ => "damaged",
+        _ => "corrupt",
     };
     let mut text = format!(
-        "{verdict}: {read}; {} damaged, {} mended from a peer\n",
+        "{verdict}: {read}; {} corrupt, {} repaired from a peer\n",
         count(state.found, "block"),
         state.mended
     );
     for block in damaged {
-        text += &format!("  not mended: {block}\n");
+        text += &format!("  not repaired: {}\n", printable(block));
     }
     if state.unjudged > 0 {
         text += &format!(
-            "  {} fitted no checksum while this node was doing again what it had done before it was stopped, or was changing them: \
-             whether they are damaged isn't known. Scrub again when `holdfast status` shows it caught up.\n",
+            "  {} could not be verified, because this node was replaying its log or changing them. Scrub again when \
+             `holdfast status` shows that it has caught up.\n",
             count(state.unjudged, "block")
         );
     }
     if state.metadata_differ {
-        text += "  The metadata (names, attributes, checksums) weren't what this node had applied: something else changed them. \
-                 `holdfast check` says where it differs from the others, `holdfast check --repair` mends that.\n";
+        text += "  The metadata (names, attributes, checksums) does not match its digest: it is corrupt, or another \
+             program changed it. `holdfast check` locates the difference, and `holdfast check --repair` repairs it.\n";
     }
-    text += "  Look at the disk's health (`smartctl`): what rots once rots again.\n";
+    text += "  Check the disk's health with `smartctl`: corruption often recurs.\n";
     text
 }
 
@@ -108,14 +116,14 @@ mod tests {
             mended,
             ..State::default()
         };
-        assert!(outcome(&state(0, 0), &[]).starts_with("sound: "));
+        assert!(outcome(&state(0, 0), &[]).starts_with("intact: "));
         let unsure = State {
             unjudged: 2,
             ..state(0, 0)
         };
         let text = outcome(&unsure, &[]);
         assert!(
-            text.starts_with("not known: ") && text.contains("2 blocks fitted no"),
+            text.starts_with("unverified: ") && text.contains("2 blocks could not be verified"),
             "{text}"
         );
         let tampered = State {
@@ -129,12 +137,12 @@ mod tests {
         );
         let text = outcome(&state(2, 2), &[]);
         assert!(
-            text.starts_with("mended: ") && text.contains("2 blocks damaged, 2 mended"),
+            text.starts_with("repaired: ") && text.contains("2 blocks corrupt, 2 repaired"),
             "{text}"
         );
         let text = outcome(&state(2, 1), &["inode 7 (/a), block at 0: nobody has it".into()]);
         assert!(
-            text.starts_with("damaged: ") && text.contains("not mended: inode 7 (/a)"),
+            text.starts_with("corrupt: ") && text.contains("not repaired: inode 7 (/a)"),
             "{text}"
         );
     }

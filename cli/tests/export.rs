@@ -269,7 +269,7 @@ fn all_that_a_store_holds_comes_out() {
         said.contains(&format!("as of log entry {last}")) && said.contains("2 directories"),
         "{said}"
     );
-    assert!(!complaint.contains("left out"), "{complaint}");
+    assert!(!complaint.contains("omitted"), "{complaint}");
 
     let out = folder.path().join("out");
     let file = out.join("dir/file");
@@ -318,7 +318,7 @@ fn all_that_a_store_holds_comes_out() {
     // A second one finds the first, and the daemon would still find its clean stop.
     let (code, _, complaint) = export(folder.path());
     assert_eq!(code, 1);
-    assert!(complaint.contains("isn't empty"), "{complaint}");
+    assert!(complaint.contains("is not empty"), "{complaint}");
     assert!(folder.path().join("store/clean-stop").exists());
 }
 
@@ -344,13 +344,37 @@ fn after_a_crash_the_committed_entries_are_redone_and_later_ones_left_out() {
     let (folder, (code, said, complaint)) = node.export();
     assert_eq!(code, 0, "{complaint}");
     assert!(said.contains("as of log entry 4"), "{said}");
-    assert!(complaint.contains("log entries 5 to 5 are left out"), "{complaint}");
+    assert!(complaint.contains("log entries 5 to 5 are omitted"), "{complaint}");
     let content = fs::read(folder.path().join("out/file")).unwrap();
     assert_eq!(
         (content.len(), content[99], content[100], content[150]),
         (5000, b'a', b'b', b'a')
     );
     assert!(!folder.path().join("out/unknown").exists());
+}
+
+#[test]
+fn a_name_with_control_characters_is_escaped_in_messages_and_exact_on_disk() {
+    assert_root();
+    let name = "a\nb\u{1b}[31m\\\u{202e}";
+    let mut node = Node::new();
+    let file = node.create(Ino::ROOT, name, libc::S_IFREG | 0o644, 0, "");
+    node.write(file, 0, vec![b'a'; BLOCK as usize]);
+    node.stop();
+    let backing = File::options().write(true).open(node.store.join(data::path(file)));
+    backing.unwrap().write_at(b"X", 5).unwrap();
+    let shown = r"/a\nb\x1b[31m\\\xe2\x80\xae";
+
+    let (folder, (_, _, complaint)) = node.export();
+    assert!(complaint.contains(&format!("{shown}: corrupt")), "{complaint:?}");
+    assert!(folder.path().join("out").join(name).is_file());
+
+    let store = folder.path().join("store");
+    let (_, _, complaint) = holdfast(&["check".as_ref(), "--store".as_ref(), at(&store)]);
+    assert!(
+        complaint.contains(&format!("({shown}): checksum mismatch")),
+        "{complaint:?}"
+    );
 }
 
 #[test]
@@ -370,7 +394,7 @@ fn a_damaged_block_is_told_and_the_rest_comes_out() {
     let (folder, (code, said, complaint)) = node.export();
     assert_eq!(code, 1);
     assert!(
-        complaint.contains("/file: damaged: 1 of its blocks of 4096 bytes, at 4096:"),
+        complaint.contains("/file: corrupt: 1 of its 4096-byte blocks, at 4096:"),
         "{complaint}"
     );
     assert!(said.contains("2 other inodes"), "{said}");
@@ -396,7 +420,7 @@ fn directories_whose_attributes_are_damaged_come_out_with_all_in_them() {
     meta.flush().unwrap();
     let (folder, (code, said, complaint)) = node.export();
     assert_eq!(code, 1, "{said}");
-    assert!(complaint.contains("/dir: inode 2 can't be read"), "{complaint}");
+    assert!(complaint.contains("/dir: cannot read inode 2"), "{complaint}");
     assert!(folder.path().join("out/dir/inside").exists(), "{complaint}");
 }
 
@@ -432,7 +456,7 @@ fn what_can_t_be_opened_comes_out_as_it_lies_there() {
         let (folder, (code, said, complaint)) = node.export();
         assert_eq!(code, 1, "{damage:?}: {said}");
         assert!(
-            complaint.contains("exported as it lies there"),
+            complaint.contains("without replaying the log"),
             "{damage:?}: {complaint}"
         );
         assert!(said.contains(&format!("as of log entry {applied}")), "{said}");

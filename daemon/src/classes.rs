@@ -51,7 +51,7 @@ pub(crate) fn list(shared: &Shared) -> Result<Classes, ReadError> {
             Err(error) => return Err(error),
         };
         configured.push(ConfiguredClass {
-            path: rule.path.display().to_string(),
+            path: crate::escape::path(&rule.path),
             class: rule.class.clone(),
             is,
         });

@@ -386,24 +386,24 @@ fn the_operator_sees_and_changes_classes() {
     assert_eq!(class(&at("archive/own")), "logs", "it has one of its own");
     let all = run(&[]);
     for line in [
-        "/archive: set by hand",
-        "/archive/own: set by hand",
-        "/postgresql: named in [classes]",
+        "/archive: set manually",
+        "/archive/own: set manually",
+        "/postgresql: set from [classes]",
     ] {
         assert!(all.contains(line), "{line:?} isn't in\n{all}");
     }
-    assert!(all.contains("/pbx/prompts: when it is made"), "{all}");
+    assert!(all.contains("/pbx/prompts: listed in [classes]"), "{all}");
     let json: serde_json::Value = serde_json::from_str(&run(&["--json"])).unwrap();
     assert_eq!(json["given"].as_array().unwrap().len(), 5, "{json:#}");
     let shown = run(&["show", &text("archive/old/deep/file")]);
     assert!(
-        shown.contains("class prompts") && shown.contains("of /archive"),
+        shown.contains("class prompts") && shown.contains("inherited from /archive"),
         "{shown}"
     );
     run(&["clear", &text("archive"), "--all"]);
     assert_eq!(class(&at("archive/old/deep/file")), "default");
-    assert!(refused(&["set", "fast", &text("archive")]).contains("one of default"));
-    assert!(refused(&["set", "logs", &text("archive/old/deep/file")]).contains("belong to directories"));
+    assert!(refused(&["set", "fast", &text("archive")]).contains("expected default"));
+    assert!(refused(&["set", "logs", &text("archive/old/deep/file")]).contains("expected a directory"));
     assert!(refused(&["show", "/proc"]).contains("not on a Holdfast file system"));
 
     // From a standby the list can be had, the files can't.
@@ -415,7 +415,7 @@ fn the_operator_sees_and_changes_classes() {
         &standby,
         &["show", standby.mnt().join("archive").to_str().unwrap()],
     );
-    assert!(!good && said.contains("isn't active on this machine"), "{said}");
+    assert!(!good && said.contains("this node is not active"), "{said}");
 
     // As a program that isn't root's: it may look and not touch.
     let as_nobody = |words: &[&str]| {

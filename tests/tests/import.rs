@@ -251,9 +251,9 @@ fn a_tree_comes_in_as_it_is_while_it_is_in_use_and_at_its_end() {
     let report = aside.path().join("report");
     let words = [text(source), "--final", "--thorough", "--report", text(&report)];
     let said = imported(&lab, &active, &words);
-    assert!(said.contains("Everything is as in the source"), "{said}");
+    assert!(said.contains("The import is complete"), "{said}");
     let noticed = fs::read_to_string(&report).unwrap();
-    assert!(noticed.contains("lost+found: left out"), "{noticed}");
+    assert!(noticed.contains("lost+found: skipped"), "{noticed}");
     assert_as_in(source, &mount);
     let copy = File::open(mount.join("sparse")).unwrap();
     assert_eq!(
@@ -268,7 +268,7 @@ fn a_tree_comes_in_as_it_is_while_it_is_in_use_and_at_its_end() {
 
     let (code, said) = import(&lab, &active, &[text(source)]);
     assert!(
-        code == Some(1) && said.contains("isn't empty"),
+        code == Some(1) && said.contains("is not empty"),
         "it is the PBX's now: {said}"
     );
 
@@ -291,8 +291,38 @@ fn a_tree_comes_in_as_it_is_while_it_is_in_use_and_at_its_end() {
 fn imported_or_changing(lab: &Lab, node: &Node, source: &str) -> String {
     let (code, said) = import(lab, node, &[source]);
     assert_eq!(code, Some(1), "{said}");
-    assert!(said.contains("changed while they were copied"), "{said}");
+    assert!(said.contains("changed during the import"), "{said}");
     said
+}
+
+#[test]
+fn awkward_names_are_escaped_reversibly_and_never_split_a_line() {
+    let (source, elsewhere) = (folder(), folder());
+    let name = OsStr::from_bytes(b"a\nproblem\tb\x1b[31m\\n\xe9\xe2\x80\xae");
+    let shown = r"a\nproblem\tb\x1b[31m\\n\xe9\xe2\x80\xae";
+    fs::create_dir(source.path().join(name)).unwrap();
+    // A link that leaves the source gets a note, with both its name and its target.
+    let link = source.path().join(name).join("link");
+    symlink(Path::new("/usr").join(name), &link).unwrap();
+    let report = elsewhere.path().join("report");
+    let lab = lab(LabOptions::default());
+    let active = ready(&lab);
+
+    let output = imported(
+        &lab,
+        &active,
+        &[text(source.path()), "--final", "--report", text(&report)],
+    );
+    let note = format!("{}/{shown}/link: points to /usr/{shown},", text(source.path()));
+    assert!(output.contains(&note), "{output:?}");
+    let report = fs::read_to_string(report).unwrap();
+    assert!(report.starts_with(&format!("note\t{note}")), "{report:?}");
+    assert_eq!(report.lines().count(), 1, "{report:?}");
+
+    lsetxattr(active.mnt().join(name), "holdfast.class", b"logs", XattrFlags::empty()).unwrap();
+    let listed = lab.exec(active.name(), &["holdfast", "classes"]).unwrap();
+    let listed = String::from_utf8(listed.stdout).unwrap();
+    assert!(listed.contains(&format!("/{shown}: set manually")), "{listed:?}");
 }
 
 #[test]
@@ -336,11 +366,11 @@ fn an_import_goes_on_where_it_was_killed_and_on_another_node() {
     let output = ended.wait_with_output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.contains("call this once more"), "{said}");
+    assert!(said.contains("repeat the command"), "{said}");
 
     let next = wait_other(&lab, &active);
     let said = imported(&lab, &next, &[text(source), "--final"]);
-    assert!(said.contains("Everything is as in the source"), "{said}");
+    assert!(said.contains("The import is complete"), "{said}");
     assert!(
         !said.contains(" 0 unchanged"),
         "what was there was copied again: {said}"
@@ -358,7 +388,7 @@ fn what_there_is_no_room_for_is_not_begun() {
     let lab = lab(disks.options());
     let active = ready(&lab);
     let (code, said) = import(&lab, &active, &[text(source.path())]);
-    assert!(code == Some(1) && said.contains("nothing was done"), "{said}");
+    assert!(code == Some(1) && said.contains("nothing was imported"), "{said}");
     assert_eq!(fs::read_dir(active.mnt()).unwrap().count(), 0);
     // Holes need no room.
     command(&["fallocate", "--punch-hole", "-o", "0", "-l", "600M", text(&huge)]);
@@ -379,11 +409,11 @@ fn what_cannot_be_brought_in_can_be_done_without() {
     symlink("../../../etc/passwd", source.path().join("relative")).unwrap();
     let (code, said) = import(&lab, &active, &[text(source.path()), "--final"]);
     assert!(
-        code == Some(1) && said.contains("don't start the PBX"),
+        code == Some(1) && said.contains("Do not start the PBX"),
         "{code:?} {said}"
     );
-    assert!(said.contains("leads to /usr"), "{said}");
-    assert!(said.contains("leads to ../../../etc/passwd"), "{said}");
+    assert!(said.contains("points to /usr"), "{said}");
+    assert!(said.contains("points to ../../../etc/passwd"), "{said}");
     // An earlier pass brought in what can't be read any more.
     fs::write(active.mnt().join("huge"), "earlier").unwrap();
     // Of this one an earlier pass had set aside what there was.
@@ -394,7 +424,7 @@ fn what_cannot_be_brought_in_can_be_done_without() {
     fs::write(active.mnt().join("larger.holdfast-incomplete"), "earlier").unwrap();
     fs::write(active.mnt().join("larger"), "less").unwrap();
     let said = imported(&lab, &active, &[text(source.path()), "--final", "--accept"]);
-    assert!(said.contains("All but what is named above"), "{said}");
+    assert!(said.contains("except for the files listed above"), "{said}");
     let there = |name: &str| active.mnt().join(name).exists();
     assert!(there("good") && !there("huge"), "half a file isn't left under its name");
     assert!(there("huge.holdfast-incomplete"), "and may be all that there is");
@@ -402,7 +432,7 @@ fn what_cannot_be_brought_in_can_be_done_without() {
     assert!(kept == b"earlier" && !there("larger"), "{kept:?}");
     let (code, said) = import(&lab, &active, &[text(source.path()), "--final"]);
     assert!(
-        code == Some(1) && said.contains("no import was begun here"),
+        code == Some(1) && said.contains("no import into it is in progress"),
         "{code:?} {said}"
     );
 }
@@ -428,21 +458,21 @@ fn what_cannot_be_imported_is_said_before_anything_is_done() {
     refused(
         &active,
         &[text(source.path()), "--into", "../elsewhere"],
-        "not a directory below the mount",
+        "expected a directory below the mount",
     );
     fs::write(mount.join("mine"), "mine").unwrap();
-    refused(&active, &[text(source.path())], "isn't empty");
+    refused(&active, &[text(source.path())], "is not empty");
     assert_eq!(fs::read(mount.join("mine")).unwrap(), b"mine");
     let standby = lab.others(active.name())[0].clone();
     refused(
         &standby,
         &[text(source.path())],
-        &format!("call it on {}", active.name()),
+        &format!("run it on {}", active.name()),
     );
 
     let first = imported(&lab, &active, &[text(source.path()), "--into", "part"]);
     assert!(first.contains("1 file verified by hash, 0 unchanged"), "{first}");
-    refused(&active, &[text(other.path()), "--into", "part"], "was begun in");
+    refused(&active, &[text(other.path()), "--into", "part"], "is unfinished");
     let second = imported(&lab, &active, &[text(source.path()), "--into", "part", "--final"]);
     assert!(second.contains("; 0 B written"), "{second}");
     assert_as_in(source.path(), &mount.join("part"));
@@ -458,19 +488,19 @@ fn what_cannot_be_imported_is_said_before_anything_is_done() {
     refused(
         &active,
         &[text(source.path()), "--into", "whole", "--final"],
-        "mount it and call this once more",
+        "Mount it and repeat the command",
     );
     refused(
         &active,
         &[text(other.path()), "--into", "whole/part"],
-        "above it isn't finished",
+        "parent directory is unfinished",
     );
     assert_eq!(fs::read(mount.join("whole/volume/kept")).unwrap(), b"kept");
     fs::remove_dir(&volume).unwrap();
     refused(
         &active,
         &[text(source.path()), "--into", "whole", "--final"],
-        "mount it and call this once more",
+        "Mount it and repeat the command",
     );
     assert_eq!(fs::read(mount.join("whole/volume/kept")).unwrap(), b"kept");
     let moved = source.path().with_extension("moved");
@@ -479,7 +509,7 @@ fn what_cannot_be_imported_is_said_before_anything_is_done() {
     refused(
         &active,
         &[text(source.path()), "--into", "whole", "--final"],
-        "was begun in",
+        "is unfinished",
     );
     fs::remove_dir(source.path()).unwrap();
     fs::rename(&moved, source.path()).unwrap();
@@ -488,14 +518,14 @@ fn what_cannot_be_imported_is_said_before_anything_is_done() {
     refused(
         &active,
         &[text(source.path()), "--into", "whole", "--final"],
-        "is its volume mounted?",
+        "check that its volume is mounted",
     );
     // Nor with what `mkfs` makes; and what is mounted inside the copy isn't the copy's, however deep.
     fs::create_dir(source.path().join("lost+found")).unwrap();
     refused(
         &active,
         &[text(source.path()), "--into", "whole", "--final"],
-        "is its volume mounted?",
+        "check that its volume is mounted",
     );
     fs::write(source.path().join("b"), "b").unwrap();
     let deep = mount.join("whole/gone/deep");
@@ -514,7 +544,10 @@ fn what_cannot_be_imported_is_said_before_anything_is_done() {
     command(&["mount", "--bind", text(&mount), text(&again)]);
     let (code, said) = import(&lab, &active, &[text(other.path()), "--into", "loop"]);
     command(&["umount", text(&again)]);
-    assert!(code == Some(1) && said.contains("the mount itself"), "{said}");
+    assert!(
+        code == Some(1) && said.contains("the Holdfast mount under another name"),
+        "{said}"
+    );
     assert_same(&lab);
 }
 

@@ -186,7 +186,7 @@ fn a_scrub_asked_for_during_the_daily_one_tells_its_own_findings() {
     rot(standby, ino, &[5]);
     let (output, said) = holdfast(standby, &["scrub"]);
     assert!(
-        output.status.success() && said.contains("1 block damaged, 1 mended"),
+        output.status.success() && said.contains("1 block corrupt, 1 repaired"),
         "{said}"
     );
     let status = lab.status().unwrap();
@@ -239,11 +239,11 @@ fn a_scrub_finds_rot_on_a_standby_and_mends_it_under_load() {
     let load = Appender::start(records.clone(), false);
     load.wait_for(50);
     let (output, said) = holdfast(&standby, &["scrub"]);
-    assert!(output.status.success() && said.contains("sound: "), "{said}");
+    assert!(output.status.success() && said.contains("intact: "), "{said}");
     rot(&standby, ino, &[1, 2, 40]);
     let (output, said) = holdfast(&standby, &["scrub"]);
     assert!(
-        output.status.success() && said.contains("3 blocks damaged, 3 mended"),
+        output.status.success() && said.contains("3 blocks corrupt, 3 repaired"),
         "{said}"
     );
     assert!(is_sound(&standby, ino));
@@ -272,7 +272,7 @@ fn overwrite_in_part(active: &Node) -> Vec<u8> {
 /// The sixth block of the file is rotten on this node.
 fn overwritten_in_part_it_is_mended(active: &Node, node: &Node, ino: Ino) {
     let expected = overwrite_in_part(active);
-    wait_logged(node, "holdfast", &["overwritten in part", "fit its checksum"]);
+    wait_logged(node, "holdfast", &["partly overwritten", "checksum mismatch"]);
     let right = wait_for("the mended block", PATIENCE, || {
         Ok((std::fs::read(stored(node, ino)).unwrap() == expected).then_some(()))
     });
@@ -430,7 +430,10 @@ fn differences_put_in_by_hand_are_named_and_mended() {
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     let (output, said) = holdfast(&active, &["check", "--quick"]);
     assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.contains(&format!("{} is the odd one out", odd.name())), "{said}");
+    assert!(
+        said.contains(&format!("{} is the divergent replica", odd.name())),
+        "{said}"
+    );
     wait_notice(&active, &format!("{} doesn't hold the same", odd.name()), true);
 
     let (output, said) = holdfast(&active, &["check", "--full"]);
@@ -444,7 +447,10 @@ fn differences_put_in_by_hand_are_named_and_mended() {
     for difference in &named {
         let line = said.lines().find(|line| line.contains(difference.as_str()));
         let line = line.unwrap_or_else(|| panic!("{difference} isn't named in:\n{said}"));
-        assert!(line.contains(&format!("{} is the odd one out", odd.name())), "{line}");
+        assert!(
+            line.contains(&format!("{} is the divergent replica", odd.name())),
+            "{line}"
+        );
     }
     assert!(said.contains("different: 4 differences"), "{said}");
 
@@ -481,7 +487,7 @@ fn differences_put_in_by_hand_are_named_and_mended() {
     load.wait_for(50);
     let (output, said) = holdfast(&active, &["check", "--repair"]);
     assert!(
-        output.status.success() && said.contains("same now: 4 differences mended"),
+        output.status.success() && said.contains("same now: 4 differences repaired"),
         "{said}"
     );
     load.finish();
@@ -559,7 +565,7 @@ fn a_copy_of_one_of_two_that_differ_outvotes_nobody() {
     let (output, said) = holdfast(&active, &["check", "--repair"]);
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(
-        said.contains("nobody knows what is right") && said.contains("it isn't known which is right"),
+        said.contains("nobody knows what is right") && said.contains("the correct replica is unknown"),
         "{said}"
     );
     // Somebody has decided.
@@ -627,7 +633,7 @@ fn the_store_of_a_stopped_node_is_looked_at() {
     stop_same(&lab, &odd);
     let (code, said) = check(&[]);
     assert!(
-        code == Some(0) && said.contains("stopped in order") && said.contains("sound: "),
+        code == Some(0) && said.contains(", clean shutdown") && said.contains("intact: "),
         "{said}"
     );
 
@@ -641,22 +647,22 @@ fn the_store_of_a_stopped_node_is_looked_at() {
     drop(meta);
     let wrong = [
         format!("inode {ino} "),
-        "the block at 8192 doesn't fit its checksum".to_owned(),
-        "the block at 245760 doesn't fit its checksum".to_owned(),
-        "directory 1 has 0 names, 1 in the order of listing, and counts 1".to_owned(),
+        "checksum mismatch in the block at 8192".to_owned(),
+        "checksum mismatch in the block at 245760".to_owned(),
+        "directory 1 has 0 names, 1 entries in the readdir index and a count of 1".to_owned(),
         "links and 0 names".to_owned(),
-        "aren't those that were applied".to_owned(),
-        format!("belongs to inode {}, which isn't there", ino.0 + 1000),
+        "does not match its digest".to_owned(),
+        format!("belongs to inode {}, which does not exist", ino.0 + 1000),
     ];
     let (code, said) = check(&[]);
-    assert!(code == Some(1) && said.contains("not sound"), "{said}");
+    assert!(code == Some(1) && said.contains("not intact"), "{said}");
     for wrong in &wrong {
         assert!(said.contains(wrong), "{wrong} isn't in: {said}");
     }
     assert!(stray.exists(), "nothing was to be changed");
     // What isn't sound may be what belonged to the stray.
     let (code, said) = check(&["--repair"]);
-    assert!(code == Some(1) && said.contains("left where it is"), "{said}");
+    assert!(code == Some(1) && said.contains("not moved"), "{said}");
     assert!(stray.exists());
     let (code, said) = check(&["--json"]);
     let document: serde_json::Value = serde_json::from_str(document_in(&said)).unwrap();
@@ -666,12 +672,12 @@ fn the_store_of_a_stopped_node_is_looked_at() {
     lab.wait_ready(PATIENCE).unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     let (output, said) = holdfast(&odd, &["scrub"]);
-    assert!(output.status.success() && said.contains("2 mended"), "{said}");
+    assert!(output.status.success() && said.contains("2 repaired"), "{said}");
     let (output, said) = holdfast(&active, &["check", "--repair"]);
     assert!(output.status.success() && said.contains("same now"), "{said}");
     stop_same(&lab, &odd);
     let (code, said) = check(&["--repair"]);
-    assert!(code == Some(0) && said.contains("sound now: 1 mended"), "{said}");
+    assert!(code == Some(0) && said.contains("intact now: 1 repaired"), "{said}");
     assert!(!stray.exists());
     let (code, said) = check(&[]);
     assert_eq!(code, Some(0), "{said}");

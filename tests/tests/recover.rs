@@ -88,9 +88,9 @@ fn goes_on_alone(beyond: bool) {
         "the files changed last: {said}"
     );
     assert!(beyond || said.contains(", and more."), "{said}");
-    let had_all = format!("{} led until", active.name());
+    let had_all = format!("{} was the leader until", active.name());
     assert!(
-        said.contains(&had_all) && said.contains("had all that it had then"),
+        said.contains(&had_all) && said.contains("was up to date then"),
         "{said}"
     );
     let (ok, said) = recover(&last, &["--force"], "another\n");

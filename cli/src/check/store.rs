@@ -23,8 +23,8 @@ use serde_json::json;
 
 use crate::export::{left_out, lock, redo};
 use crate::output::{complain, print, progress};
-use crate::paths;
 use crate::words::{bytes, count};
+use crate::{escape, paths};
 
 /// Where files of bytes go that belong to no inode, in the store's folder.
 const ASIDE: &str = "set-aside";
@@ -58,17 +58,18 @@ pub(super) fn run(folder: &Path, repair: bool, as_json: bool) -> anyhow::Result<
 }
 
 fn opened(folder: &Path) -> anyhow::Result<Store> {
-    let disk = RealDisk::open(folder).with_context(|| format!("opening the store's folder {}", folder.display()))?;
+    let disk =
+        RealDisk::open(folder).with_context(|| format!("opening the store directory {}", escape::path(folder)))?;
     if !folder.join("meta").is_dir() {
         bail!(
-            "{} has no metadata (the folder `meta`): it is no whole store",
-            folder.display()
+            "{} is not a complete store: the directory `meta` is missing",
+            escape::path(folder)
         );
     }
     let Some(identity) = Identity::read(&disk)? else {
         bail!(
-            "there is no store in {}: name the folder that `store.path` names in the configuration",
-            folder.display()
+            "there is no store in {}; pass the directory that `store.path` names in the configuration",
+            escape::path(folder)
         );
     };
     complain(&format!(
@@ -135,19 +136,15 @@ impl Look<'_> {
             "log entries {} to {}, {}{}",
             log.reader().first_index(),
             recovered.last,
-            if *clean {
-                "stopped in order"
-            } else {
-                "not stopped in order"
-            },
+            if *clean { "clean shutdown" } else { "unclean shutdown" },
             recovered
                 .torn
                 .as_ref()
-                .map_or_else(String::new, |torn| format!("; its end was cut off: {torn}"))
+                .map_or_else(String::new, |torn| format!("; a torn write was truncated: {torn}"))
         ));
         if let Some(passed) = &recovered.passed {
             complain(&format!(
-                "the log is damaged: {passed}. Nothing is missing; look at the disk's health (`smartctl`)"
+                "the log is corrupt: {passed}. No data is lost. Check the disk's health with `smartctl`"
             ));
         }
         if self.repair {
@@ -159,14 +156,16 @@ impl Look<'_> {
         let whole = self.opened.identity.joined;
         if self.at < whole {
             bail!(
-                "this store is a copy that fits together only with log entry {whole}, and its log is known to be committed up to {}: it can't be judged before its daemon has caught up",
+                "this store was resynced and is consistent only from log entry {whole}, but its log is committed \
+                 only up to {}; start the daemon and let it catch up first",
                 self.at
             );
         }
         self.unsettled = left_out(self.opened, self.at)?;
         if self.at < recovered.last {
             complain(&format!(
-                "looked at as of log entry {}: it isn't known here whether the later ones are committed, so {} that they change may hold other bytes",
+                "checking as of log entry {}; later entries may be uncommitted, so the data of {} that they change \
+                 is not verified",
                 self.at,
                 count(self.unsettled.len() as u64, "file")
             ));
@@ -188,11 +187,15 @@ impl Look<'_> {
         let Some(mismatch) = digest::verify(&self.opened.store.meta)? else {
             return Ok(());
         };
-        self.wrong("the metadata and checksums aren't those that were applied: something else than the daemon changed the store, or it is damaged. A comparison of the running nodes (`holdfast check`) says where".into());
+        self.wrong(
+            "the metadata does not match its digest: the store is corrupt, or another program changed it. Start the \
+             daemon and run `holdfast check` to locate the difference"
+                .into(),
+        );
         if self.repair {
             let mut applier = Applier::new(self.opened.store.clone(), self.opened.redo)?;
             applier.correct_digest(mismatch)?;
-            self.note("its digest says what the store holds now, so that the other nodes see where it differs");
+            self.note("the digest was recomputed, so that the other nodes detect the difference");
         }
         Ok(())
     }
@@ -218,7 +221,7 @@ impl Look<'_> {
                     let path = paths::path(&self.opened.store, ino)
                         .map_or_else(|_| String::new(), |path| format!(" (/{path})"));
                     self.wrong(format!(
-                        "inode {ino}{path}: the block at {} doesn't fit its checksum",
+                        "inode {ino}{path}: checksum mismatch in the block at {}",
                         number * BLOCK
                     ));
                 }
@@ -235,11 +238,13 @@ impl Look<'_> {
         for folder in folders {
             let folder = folder.context("listing the data files")?.path();
             if !folder.is_dir() {
-                self.wrong(format!("{} is no folder of the store", folder.display()));
+                self.wrong(format!("{} does not belong in the store", escape::path(&folder)));
                 continue;
             }
-            for file in fs::read_dir(&folder).with_context(|| format!("listing {}", folder.display()))? {
-                let file = file.with_context(|| format!("listing {}", folder.display()))?.path();
+            for file in fs::read_dir(&folder).with_context(|| format!("listing {}", escape::path(&folder)))? {
+                let file = file
+                    .with_context(|| format!("listing {}", escape::path(&folder)))?
+                    .path();
                 self.stray(&file, is_sound)?;
             }
         }
@@ -250,24 +255,27 @@ impl Look<'_> {
         let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         let ino = u64::from_str_radix(name, 16).ok().map(Ino).filter(|_| name.len() == 16);
         let Some(ino) = ino else {
-            self.wrong(format!("{} is no file of the store", file.display()));
+            self.wrong(format!("{} does not belong in the store", escape::path(file)));
             return Ok(());
         };
         if self.unsettled.contains(&ino) || self.opened.store.meta.get(&key::inode(ino))?.is_some() {
             return Ok(());
         }
-        self.wrong(format!("{} belongs to inode {ino}, which isn't there", file.display()));
+        self.wrong(format!(
+            "{} belongs to inode {ino}, which does not exist",
+            escape::path(file)
+        ));
         if self.repair && is_sound {
             let aside = self.folder.join(ASIDE);
-            fs::create_dir_all(&aside).with_context(|| format!("making {}", aside.display()))?;
-            fs::rename(file, aside.join(name)).with_context(|| format!("moving {}", file.display()))?;
+            fs::create_dir_all(&aside).with_context(|| format!("creating {}", escape::path(&aside)))?;
+            fs::rename(file, aside.join(name)).with_context(|| format!("moving {}", escape::path(file)))?;
             self.mended += 1;
             self.note(&format!(
-                "mended: it is in {} now; remove it when nobody misses it",
-                aside.display()
+                "repaired: moved to {}; delete it if no data is missing",
+                escape::path(&aside)
             ));
         } else if self.repair {
-            self.note("left where it is: what isn't sound may be what belonged to it");
+            self.note("not moved, because it may belong to the corrupt metadata");
         }
         Ok(())
     }
@@ -297,12 +305,13 @@ impl Look<'_> {
             complain(&format!("and {} more", self.wrong - SHOWN));
         }
         let text = match (left, self.mended) {
-            (0, 0) => format!("sound: {looked}\n"),
-            (0, mended) => format!("sound now: {mended} mended; {looked}\n"),
+            (0, 0) => format!("intact: {looked}\n"),
+            (0, mended) => format!("intact now: {mended} repaired; {looked}\n"),
             (left, mended) => format!(
-                "not sound: {} wrong, {mended} mended; {looked}\n  What is left takes the peers. Start the daemon: blocks get their bytes from them (`holdfast scrub` does it at once), and \
-                 `holdfast check --repair` puts right what two nodes have alike. If it doesn't start: `A new replica` in the runbook.\n",
-                count(left, "thing")
+                "not intact: {} left, {mended} repaired; {looked}\n  The remaining repairs need the peers. Start the \
+                 daemon, then run `holdfast scrub` for corrupt blocks and `holdfast check --repair` for other \
+                 differences.\n  If the daemon does not start, see \"Resync a node\" in docs/operations.md.\n",
+                count(left, "problem")
             ),
         };
         (text, code)

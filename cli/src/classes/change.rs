@@ -11,7 +11,7 @@ use rustix::fs::XattrFlags;
 
 use super::text;
 use crate::error::{Error, Result};
-use crate::output;
+use crate::{escape, output};
 
 const CLASS: &str = "holdfast.class";
 const SEAL: &str = "holdfast.seal";
@@ -30,13 +30,13 @@ fn failed(what: &'static str, path: &Path, source: impl Into<io::Error>) -> Erro
 fn attribute(path: &Path, name: &str) -> rustix::io::Result<String> {
     let mut value = [0; VALUE_MAX];
     let len = rustix::fs::lgetxattr(path, name, &mut value)?;
-    Ok(String::from_utf8_lossy(&value[..len]).into_owned())
+    Ok(escape::escape(&value[..len]))
 }
 
 fn explain(path: &Path, error: rustix::io::Errno) -> Error {
     match error {
         rustix::io::Errno::AGAIN => failed(
-            "the file system isn't active on this machine, see `holdfast status`, and call it there:",
+            "this node is not active; run the command on the active node (see `holdfast status`):",
             path,
             error,
         ),
@@ -44,7 +44,7 @@ fn explain(path: &Path, error: rustix::io::Errno) -> Error {
             failed("not on a Holdfast file system:", path, error)
         }
         rustix::io::Errno::PERM | rustix::io::Errno::ACCESS => failed("only root may change the class of", path, error),
-        _ => failed("asking for or changing the class of", path, error),
+        _ => failed("reading or changing the class of", path, error),
     }
 }
 
@@ -53,12 +53,12 @@ pub(super) fn class(path: &Path) -> Result<String> {
 }
 
 pub(super) fn set(path: &Path, class: Option<&str>) -> Result<()> {
-    let meta = fs::symlink_metadata(path).map_err(|error| failed("looking at", path, error))?;
+    let meta = fs::symlink_metadata(path).map_err(|error| failed("reading the attributes of", path, error))?;
     if !meta.is_dir() {
-        return Err(Error::Argument {
-            text: path.display().to_string(),
-            right: "classes belong to directories; a file has that of its directory (setfattr -n holdfast.class \
-                    changes a single file's)",
+        return Err(Error::Path {
+            path: path.to_owned(),
+            problem: "expected a directory. A file inherits its directory's class; `setfattr -n holdfast.class` changes \
+                 the class of one file",
         });
     }
     match class {
@@ -104,7 +104,7 @@ pub(super) fn below(top: &Path, listed: &Classes) -> Result<u64> {
                 directories.push(path);
             }
             if changed % 1000 == 0 {
-                output::progress(&format!("{changed} done, in {}", directory.display()));
+                output::progress(&format!("{changed} done, in {}", escape::path(&directory)));
             }
         }
     }
@@ -115,10 +115,8 @@ pub(super) fn below(top: &Path, listed: &Classes) -> Result<u64> {
 pub(super) fn show(path: &Path, listed: &Classes) -> Result<String> {
     let class = class(path)?;
     let full = fs::canonicalize(path).map_err(|error| failed("resolving", path, error))?;
-    let inside = full
-        .strip_prefix(&listed.mount_path)
-        .map(|inside| inside.display().to_string());
-    let mut out = format!("{}: class {class}\n", path.display());
+    let inside = full.strip_prefix(&listed.mount_path).map(escape::path);
+    let mut out = format!("{}: class {class}\n", escape::path(path));
     if let Ok(inside) = inside {
         out.push_str(&format!("  {}\n", text::origin(&inside, &class, listed)));
     }
@@ -126,9 +124,12 @@ pub(super) fn show(path: &Path, listed: &Classes) -> Result<String> {
         out.push_str(&match attribute(path, SEAL) {
             Ok(seal) => format!("  sealed: blake3 {seal}\n"),
             Err(rustix::io::Errno::NODATA) if class == "recordings" => {
-                "  not sealed: being written or just closed, or its node ended before it was sealed\n".to_owned()
+                "  not sealed: the file is open or was just closed, or the active node failed before sealing it\n"
+                    .to_owned()
             }
-            Err(rustix::io::Errno::NODATA) => "  not sealed: that is for recordings\n".to_owned(),
+            Err(rustix::io::Errno::NODATA) => {
+                "  not sealed: only files of the class recordings are sealed\n".to_owned()
+            }
             Err(error) => return Err(explain(path, error)),
         });
     }

@@ -10,17 +10,22 @@ use holdfast_proto::control::{Classes as Listed, ListClassesRequest};
 
 use crate::error::{Error, Result};
 use crate::local::{Daemon, Target, block_on};
-use crate::output;
+use crate::{escape, output};
 
 /// Names are looked for in the directories that hold them.
 const ANSWER_WITHIN: std::time::Duration = std::time::Duration::from_secs(30);
 
+const HELP: &str = "\
+Examples:
+  holdfast classes
+  holdfast classes set recordings /srv/holdfast/recordings";
+
 #[derive(Args)]
-#[command(args_conflicts_with_subcommands = true)]
+#[command(args_conflicts_with_subcommands = true, after_help = HELP)]
 pub struct Classes {
     #[command(subcommand)]
     order: Option<Order>,
-    /// One JSON document instead of text
+    /// Print one JSON document instead of text
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -29,27 +34,33 @@ pub struct Classes {
 
 #[derive(Subcommand)]
 enum Order {
-    /// Show a file's or a directory's class and where it has it from, and a recording's seal
+    /// Show the class of a file or directory, where it comes from, and the seal of a recording
+    #[command(after_help = "Example:\n  holdfast classes show /srv/holdfast/recordings/call.wav")]
     Show {
+        /// A file or directory on the mount of the active node
         path: PathBuf,
         #[command(flatten)]
         target: Target,
     },
-    /// Give a directory a class; what is made in it from now on inherits it
+    /// Set the class of a directory; new files and directories in it inherit the class
+    #[command(after_help = "Example:\n  holdfast classes set recordings /srv/holdfast/recordings --all")]
     Set {
         /// One of default, database, recordings, logs, prompts, durable
         class: String,
+        /// A directory on the mount of the active node
         directory: PathBuf,
-        /// Also for all that is in it already, but for directories below it that have a class of their own
+        /// Also change the existing contents, except for subdirectories that have a class of their own
         #[arg(long)]
         all: bool,
         #[command(flatten)]
         target: Target,
     },
-    /// Take a directory's own class away: it has that of the directory around it again
+    /// Remove the class of a directory, so that it inherits the class of its parent again
+    #[command(after_help = "Example:\n  holdfast classes clear /srv/holdfast/recordings --all")]
     Clear {
+        /// A directory on the mount of the active node
         directory: PathBuf,
-        /// Also for all that is in it already, but for directories below it that have a class of their own
+        /// Also change the existing contents, except for subdirectories that have a class of their own
         #[arg(long)]
         all: bool,
         #[command(flatten)]
@@ -81,7 +92,7 @@ impl Classes {
                 if !holdfast_config::CLASSES.contains(&class.as_str()) {
                     return Err(Error::Argument {
                         text: class,
-                        right: "no such class: one of default, database, recordings, logs, prompts, durable",
+                        right: "no such class; expected default, database, recordings, logs, prompts or durable",
                     });
                 }
                 change::set(&directory, Some(&class))?;
@@ -101,14 +112,14 @@ fn finish(directory: &Path, all: bool, target: &Target) -> Result<()> {
     let text = if all {
         let changed = change::below(directory, &list(target)?)?;
         format!(
-            "{}: {class}, and with it {} below it.\n",
-            directory.display(),
+            "{}: class {class}, also applied to {} below it.\n",
+            escape::path(directory),
             crate::words::count(changed, "inode")
         )
     } else {
         format!(
-            "{}: {class}, for what is made in it from now on. What is in it already keeps its class (--all changes it).\n",
-            directory.display()
+            "{}: class {class} for new files. Existing files keep their class; use --all to change them too.\n",
+            escape::path(directory)
         )
     };
     output::print(&text).map(|_| ())

@@ -6,12 +6,13 @@ use serde_json::json;
 use std::fmt::Write;
 
 use crate::clock::Clock;
+use crate::escape::{escape, printable};
 
 fn change_waits(profile: Profile) -> &'static str {
     match profile.write {
-        Wait::Sequenced if profile.behind.is_some() => "it is in order here; the disks 1 MiB or 1 s behind at most",
-        Wait::Sequenced => "it is in order here (sequenced)",
-        Wait::Received => "a second node holds it (received)",
+        Wait::Sequenced if profile.behind.is_some() => "it is sequenced, and the disks lag by at most 1 MiB or 1 s",
+        Wait::Sequenced => "the active node has it (sequenced)",
+        Wait::Received => "a second node has it (received)",
         Wait::Committed => "it is on two disks (committed)",
     }
 }
@@ -26,19 +27,27 @@ fn close_waits(profile: Profile) -> &'static str {
 
 fn where_from(given: &GivenClass) -> String {
     if given.by_hand {
-        format!("set by hand, {}", Clock::read().at(given.since_unix_ms))
+        format!("set manually, {}", Clock::read().at(given.since_unix_ms))
     } else {
         format!(
-            "named in [classes] when it was made, {}",
+            "set from [classes] at creation, {}",
             Clock::read().at(given.since_unix_ms)
         )
     }
 }
 
+/// Quotes an escaped path for Bash, whose `$'…'` has the same escape sequences.
+fn shell_word(escaped: &str) -> String {
+    if escaped.chars().all(|c| c.is_alphanumeric() || "/._-+".contains(c)) {
+        return escaped.to_owned();
+    }
+    format!("$'{}'", escaped.replace('\'', r"\x27"))
+}
+
 pub(super) fn all(listed: &Classes) -> String {
     let mut out = String::new();
     let mut line = |text: String| {
-        let _ = writeln!(out, "{}", text.trim_end());
+        let _ = writeln!(out, "{}", printable(text.trim_end()));
     };
     line(format!(
         "{:<12}{:<59}{}",
@@ -53,19 +62,22 @@ pub(super) fn all(listed: &Classes) -> String {
             close_waits(profile)
         ));
     }
-    line("fsync waits in every class until the file and all names are on two disks.".into());
+    line("In every class, fsync waits until the file and all names are on two disks.".into());
     let last = Class::ALL
         .into_iter()
         .filter(|class| class.profile().last)
         .map(Class::name);
     line(format!(
-        "Where changes have to wait for room, those in {} let the others go first.",
+        "When changes must queue, those in {} have the lowest priority.",
         last.collect::<Vec<_>>().join(" and ")
     ));
     line(String::new());
-    line(format!("{:<12}DIRECTORY BELOW {}", "CLASS", listed.mount_path));
+    line(format!("{:<12}DIRECTORY BELOW {}", "CLASS", escape(&listed.mount_path)));
     if listed.given.iter().all(|given| !given.path.is_empty()) {
-        line(format!("{:<12}/: what has no class of its own", Class::Default.name()));
+        line(format!(
+            "{:<12}/: everything without a class of its own",
+            Class::Default.name()
+        ));
     }
     for given in &listed.given {
         line(format!("{:<12}/{}: {}", given.class, given.path, where_from(given)));
@@ -73,18 +85,26 @@ pub(super) fn all(listed: &Classes) -> String {
     for rule in &listed.configured {
         if rule.is.is_empty() {
             line(format!(
-                "{:<12}/{}: when it is made (named in [classes], not there yet)",
+                "{:<12}/{}: listed in [classes]; the directory does not exist yet",
                 rule.class, rule.path
             ));
         } else if rule.is != rule.class {
             line(format!(
-                "{:<12}/{}: [classes] says {}, which counts for a new directory; for this one: holdfast classes set {} {}/{}",
-                rule.is, rule.path, rule.class, rule.class, listed.mount_path, rule.path
+                "{:<12}/{}: [classes] lists {}, which applies only at creation; to change it, run: holdfast classes \
+                 set {} {}",
+                rule.is,
+                rule.path,
+                rule.class,
+                rule.class,
+                shell_word(&format!("{}/{}", escape(&listed.mount_path), rule.path))
             ));
         }
     }
     if listed.active.is_empty() {
-        line(format!("No node is active: this is what {} has.", listed.asked));
+        line(format!(
+            "No node is active. This list comes from the replica on {}.",
+            listed.asked
+        ));
     }
     out
 }
@@ -135,18 +155,23 @@ pub(super) fn origin(inside: &str, class: &str, listed: &Classes) -> String {
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
     match listed.given.iter().filter(above).max_by_key(|given| given.path.len()) {
-        Some(given) if given.path == inside => format!("its own: {}", where_from(given)),
+        Some(given) if given.path == inside => format!("its own class: {}", where_from(given)),
         Some(given) if given.class != class => format!(
-            "kept from when it was made or moved here: /{} is {} ({})",
+            "kept from its creation or previous location; /{} is {} ({})",
             given.path,
             given.class,
             where_from(given)
         ),
         None if class != Class::Default.name() => {
-            "kept from when it was made or moved here: no directory above it has one of its own".into()
+            "kept from its creation or previous location; no parent directory has a class of its own".into()
         }
-        Some(given) => format!("of /{}, which is {} ({})", given.path, given.class, where_from(given)),
-        None => "no directory above it has one of its own".into(),
+        Some(given) => format!(
+            "inherited from /{}, which is {} ({})",
+            given.path,
+            given.class,
+            where_from(given)
+        ),
+        None => "no parent directory has a class of its own".into(),
     }
 }
 
@@ -169,12 +194,23 @@ mod tests {
     }
 
     #[test]
+    fn a_suggested_command_gets_the_exact_path() {
+        let name = b"/srv/it's $HOME; `id`\n\\ \xe9";
+        let script = format!("printf %s {}", shell_word(&escape(name)));
+        let output = std::process::Command::new("bash")
+            .args(["-c", &script])
+            .output()
+            .unwrap();
+        assert_eq!(output.stdout, name);
+    }
+
+    #[test]
     fn a_path_has_its_class_from_the_nearest_directory() {
         let listed = listed(&["", "pbx", "pbx/log"]);
         assert!(origin("pbx/log", "logs", &listed).starts_with("its own"));
-        assert!(origin("pbx/log/a/b", "logs", &listed).starts_with("of /pbx/log,"));
-        assert!(origin("pbx/logs", "logs", &listed).starts_with("of /pbx,"));
-        assert!(origin("pbx2", "logs", &listed).starts_with("of /,"));
+        assert!(origin("pbx/log/a/b", "logs", &listed).starts_with("inherited from /pbx/log,"));
+        assert!(origin("pbx/logs", "logs", &listed).starts_with("inherited from /pbx,"));
+        assert!(origin("pbx2", "logs", &listed).starts_with("inherited from /,"));
         assert!(origin("pbx/log/a", "durable", &listed).starts_with("kept from"));
     }
 }

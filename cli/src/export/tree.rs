@@ -17,6 +17,7 @@ use holdfast_storage::store::ReadError;
 use holdfast_storage::types::{BLOCK, Ino, Time};
 use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
 
+use crate::escape;
 use crate::output::{complain, progress};
 
 const PIECE: u64 = 1 << 20;
@@ -72,11 +73,11 @@ impl<'a> Tree<'a> {
     fn problem(&mut self, path: &Path, what: &str) {
         self.done.problems += 1;
         let path = path.strip_prefix(self.out).unwrap_or(path);
-        complain(&format!("/{}: {what}", path.display()));
+        complain(&format!("/{}: {what}", escape::path(path)));
     }
 
     fn unreadable(&mut self, path: &Path, ino: Ino, error: &ReadError) {
-        self.problem(path, &format!("inode {ino} can't be read: {}", chain(error)));
+        self.problem(path, &format!("cannot read inode {ino}: {}", chain(error)));
     }
 
     /// What is in a directory that exists, then its own attributes, if they could be read: each new entry would change its times.
@@ -86,7 +87,7 @@ impl<'a> Tree<'a> {
             let page = match self.store.readdir(ino, after, PAGE) {
                 Ok(page) => page,
                 Err(error) => {
-                    self.problem(path, &format!("its entries can't be read: {}", chain(&error)));
+                    self.problem(path, &format!("cannot read its entries: {}", chain(&error)));
                     break;
                 }
             };
@@ -110,7 +111,7 @@ impl<'a> Tree<'a> {
         if inode.as_ref().map_or(child.kind == libc::S_IFDIR, Inode::is_dir) {
             let mut how = fs::DirBuilder::new();
             if let Err(error) = how.mode(0o700).create(path) {
-                return self.refused(path, "the directory can't be made, so all in it is left out", error);
+                return self.refused(path, "cannot create the directory, so its contents are omitted", error);
             }
             return self.directory(child.ino, inode.as_ref(), path);
         }
@@ -119,12 +120,12 @@ impl<'a> Tree<'a> {
             let Err(error) = fs::hard_link(first, path) else {
                 return Ok(());
             };
-            let first = first.strip_prefix(self.out).unwrap_or(first).display();
-            let what = format!("it can't be linked to /{first}, so it is written once more");
+            let first = escape::path(first.strip_prefix(self.out).unwrap_or(first));
+            let what = format!("cannot create a hard link to /{first}, so the file is written again");
             self.refused(path, &what, error)?;
         }
         if let Err(error) = self.make(child.ino, &inode, path)? {
-            return self.refused(path, "it can't be made", error);
+            return self.refused(path, "cannot create it", error);
         }
         if inode.nlink > 1 {
             self.first_names.entry(child.ino).or_insert_with(|| path.to_owned());
@@ -153,7 +154,7 @@ impl<'a> Tree<'a> {
     fn refused(&mut self, path: &Path, what: &str, error: io::Error) -> anyhow::Result<()> {
         const ENDS: [i32; 4] = [libc::ENOSPC, libc::EDQUOT, libc::EROFS, libc::EIO];
         if error.raw_os_error().is_some_and(|number| ENDS.contains(&number)) {
-            return Err(error).with_context(|| format!("writing {}", path.display()));
+            return Err(error).with_context(|| format!("writing {}", escape::path(path)));
         }
         self.problem(path, &format!("{what}: {error}"));
         Ok(())
@@ -161,7 +162,7 @@ impl<'a> Tree<'a> {
 
     /// The bytes, with holes where the store has them.
     fn file(&mut self, ino: Ino, file: &File, path: &Path) -> anyhow::Result<()> {
-        let failed = || format!("writing {}", path.display());
+        let failed = || format!("writing {}", escape::path(path));
         let mut bad = Bad::default();
         let mut at = 0;
         loop {
@@ -171,7 +172,7 @@ impl<'a> Tree<'a> {
                 Err(error) => {
                     self.problem(
                         path,
-                        &format!("the rest from byte {at} on can't be read: {}", chain(&error)),
+                        &format!("cannot read the data from byte {at} on: {}", chain(&error)),
                     );
                     break;
                 }
@@ -183,21 +184,21 @@ impl<'a> Tree<'a> {
                 self.piece(ino, at, end, file, &mut bad).with_context(failed)?;
                 self.done.bytes += end - at;
                 at = end;
-                progress(&format!("{} MiB, {}", self.done.bytes >> 20, path.display()));
+                progress(&format!("{} MiB, {}", self.done.bytes >> 20, escape::path(path)));
             }
         }
         if !bad.damaged.is_empty() {
             let why = if self.unsettled.contains(&ino) {
-                "; they may hold bytes of a log entry that is left out"
+                "; they may contain data of an omitted log entry"
             } else {
                 ""
             };
-            let what = "damaged: ";
-            let is = format!("not what their checksum says; written as they are on the disk{why}");
+            let what = "corrupt: ";
+            let is = format!("checksum mismatch; exported as found on the disk{why}");
             self.tell_bad(path, what, &bad.damaged, &is);
         }
         if !bad.unreadable.is_empty() {
-            let is = "the disk doesn't give them; there are zeros in their place";
+            let is = "the disk returned an error; replaced by zeros";
             self.tell_bad(path, "unreadable: ", &bad.unreadable, is);
         }
         Ok(())
@@ -250,7 +251,7 @@ impl<'a> Tree<'a> {
         let blocks = blocks.len();
         self.problem(
             path,
-            &format!("{what}{blocks} of its blocks of {BLOCK} bytes, at {places}: {is}"),
+            &format!("{what}{blocks} of its {BLOCK}-byte blocks, at {places}: {is}"),
         );
     }
 
@@ -260,35 +261,32 @@ impl<'a> Tree<'a> {
         if let Err(error) = rustix::fs::chownat(CWD, path, owner.0, owner.1, AtFlags::SYMLINK_NOFOLLOW) {
             self.problem(
                 path,
-                &format!("its owner {}:{} can't be set: {error}", inode.uid, inode.gid),
+                &format!("cannot set its owner {}:{}: {error}", inode.uid, inode.gid),
             );
         }
         match self.store.xattrs(ino) {
             Ok(xattrs) => self.xattrs(&xattrs, path),
-            Err(error) => self.problem(
-                path,
-                &format!("its extended attributes can't be read: {}", chain(&error)),
-            ),
+            Err(error) => self.problem(path, &format!("cannot read its extended attributes: {}", chain(&error))),
         }
         if !inode.is_symlink()
             && let Err(error) = fs::set_permissions(path, fs::Permissions::from_mode(inode.mode & 0o7777))
         {
-            self.problem(path, &format!("its mode can't be set: {error}"));
+            self.problem(path, &format!("cannot set its mode: {error}"));
         }
         let times = Timestamps {
             last_access: time(inode.atime),
             last_modification: time(inode.mtime),
         };
         if let Err(error) = rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW) {
-            self.problem(path, &format!("its times can't be set: {error}"));
+            self.problem(path, &format!("cannot set its times: {error}"));
         }
     }
 
     fn xattrs(&mut self, xattrs: &Xattrs, path: &Path) {
         for (name, value) in &xattrs.0 {
             if let Err(error) = rustix::fs::lsetxattr(path, OsStr::from_bytes(name), value, XattrFlags::empty()) {
-                let name = String::from_utf8_lossy(name);
-                self.problem(path, &format!("its extended attribute {name} can't be set: {error}"));
+                let name = escape::escape(name);
+                self.problem(path, &format!("cannot set its extended attribute {name}: {error}"));
             }
         }
     }

@@ -12,6 +12,7 @@ use super::attributes::{self, Attributes, errno, is_kept};
 use super::file::{Copy, Failure, Outcome};
 use super::pass::{Job, Pass, exists, remove, same_kind, wall_ms};
 use super::report::add;
+use crate::escape;
 
 /// A file that was written so lately may be written again without its time showing it: clocks of files tick in
 /// milliseconds or seconds, and what a mapping writes shows half a minute later. It is left to the next pass.
@@ -26,7 +27,7 @@ impl Pass<'_> {
         match error.raw_os_error() {
             Some(libc::EMLINK | libc::ENAMETOOLONG | libc::EFBIG | libc::EPERM | libc::EINVAL | libc::EOPNOTSUPP) => {
                 self.report
-                    .problem(from, &format!("the mount doesn't take it: {error}"));
+                    .problem(from, &format!("cannot write it to the mount: {error}"));
             }
             _ => self.end(to, error),
         }
@@ -63,8 +64,8 @@ impl Pass<'_> {
             .any(|place| leads.starts_with(place));
         if !is_here && !EVERYWHERE.iter().any(|place| leads.starts_with(place)) {
             let what = format!(
-                "leads to {}, which isn't brought in: it has to be on the other nodes, too",
-                target.display()
+                "points to {}, which is outside the import and must exist on the other nodes too",
+                escape::path(&target)
             );
             self.report.note(link, &what);
         }
@@ -103,7 +104,7 @@ impl Pass<'_> {
                 self.report.changing(from);
             }
             Err(Failure::Source(error)) => {
-                self.report.problem(from, &format!("can't be read: {error}"));
+                self.report.problem(from, &format!("cannot be read: {error}"));
                 self.leave_out(to, meta);
             }
             Err(Failure::Mount(error)) => {
@@ -111,7 +112,7 @@ impl Pass<'_> {
                 self.leave_out(to, meta);
             }
             Err(Failure::Differs) => {
-                let what = "what was read back isn't what was written: `holdfast check` says more";
+                let what = "the data read back differs from the data written; run `holdfast check`";
                 self.report.problem(to, what);
                 self.leave_out(to, meta);
             }
@@ -135,11 +136,14 @@ impl Pass<'_> {
         match set_aside {
             Ok(()) => self.report.note(
                 to,
-                &format!("what there is of it, or an earlier copy, is beside it as {INCOMPLETE}"),
+                &format!(
+                    "the readable part, or the file from an earlier pass, is kept in the same directory as \
+                     {INCOMPLETE}"
+                ),
             ),
             Err(error) => self.report.problem(
                 to,
-                &format!("is there in part, and can't be set aside as {INCOMPLETE}: {error}"),
+                &format!("is incomplete and cannot be renamed to {INCOMPLETE}: {error}"),
             ),
         }
     }
@@ -209,10 +213,8 @@ impl Pass<'_> {
         let error = io::Error::from(error);
         match error.raw_os_error() {
             Some(libc::EPERM | libc::EOPNOTSUPP | libc::E2BIG | libc::EINVAL | libc::ENOENT) => {
-                self.report.problem(
-                    to,
-                    &format!("its owner, mode, attributes or times can't be set: {error}"),
-                );
+                self.report
+                    .problem(to, &format!("cannot set its owner, mode, attributes or times: {error}"));
             }
             _ => self.end(to, error),
         }
@@ -227,7 +229,7 @@ impl Pass<'_> {
                     let is_own = own.iter().any(|begin| name.as_encoded_bytes().starts_with(begin));
                     if name != "security.selinux" && !is_own {
                         self.report
-                            .note(from, &format!("its attribute {} isn't brought in", name.display()));
+                            .note(from, &format!("its attribute {} is not imported", escape::path(&name)));
                     }
                 }
                 Some(all)
@@ -238,7 +240,7 @@ impl Pass<'_> {
             }
             Err(error) => {
                 self.report
-                    .problem(from, &format!("its extended attributes can't be read: {error}"));
+                    .problem(from, &format!("cannot read its extended attributes: {error}"));
                 None
             }
         }

@@ -22,8 +22,7 @@ use rustix::fs::{FlockOperation, XattrFlags};
 
 use crate::error::{Error, Result};
 use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
-use crate::output;
-use crate::words::bytes;
+use crate::{escape, output};
 
 /// On the directory that is imported into, with the source's path and the number of its inode, until the final pass has
 /// succeeded: an empty mount point of the same name is another one.
@@ -32,23 +31,36 @@ const MARK: &str = "trusted.holdfast.import";
 /// On a copy of a directory on which another file system was mounted.
 const VOLUME: &str = "trusted.holdfast.import-volume";
 
+const HELP: &str = "\
+Run it on the active node. The final pass requires stopping the PBX, which interrupts calls.
+Each pass deletes files from the target that are not in the source. See docs/migrate.md.
+
+Examples:
+  holdfast import /var/lib/portsip
+  holdfast import /var/lib/portsip --final --report /root/import.txt
+
+Exit codes:
+  0  the target matches the source
+  1  the import is incomplete; the output says what to do";
+
 #[derive(Args)]
+#[command(after_help = HELP)]
 pub struct Import {
-    /// The directory to bring in: a plain one, or a mounted volume
+    /// The directory or mounted volume to import. It is never changed
     source: PathBuf,
-    /// Where to, below the mount; must be empty, or begun by an earlier pass
+    /// The target, relative to the mount. It must be empty before the first pass [default: the mount]
     #[arg(long, value_name = "DIR")]
     into: Option<PathBuf>,
-    /// The last pass, with the PBX stopped: everything must be quiet and come out the same
+    /// Run the final pass. Stop the PBX first: the pass fails if the source changes
     #[arg(long = "final")]
     last: bool,
-    /// With --final: what can't be brought in stays away, and the import is over
+    /// With --final, finish without the files that cannot be imported
     #[arg(long, requires = "last")]
     accept: bool,
-    /// Compare all files by hash, also those whose size and time say that nothing has changed
+    /// Compare every file by hash, even if its size and time are unchanged
     #[arg(long)]
     thorough: bool,
-    /// Where to write what was found, a line each
+    /// Write all problems and notes to this file, one per line
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
     #[command(flatten)]
@@ -85,7 +97,7 @@ impl Import {
         // Durable first: without its mark it can't be continued.
         sync(
             &into,
-            "it is all there, but not known to be on two disks (see `holdfast status`, then call this once more):",
+            "everything was imported but may not be on two disks yet; see `holdfast status`, then repeat the command:",
         )?;
         if self.last && whole {
             finish(&into, &report)?;
@@ -107,14 +119,14 @@ impl Import {
             return Ok(status.mount_path.into());
         }
         let active = match status.leader.as_str() {
-            "" => "no node is active now: `holdfast status` says why".to_owned(),
+            "" => "no node is active, see `holdfast status`".to_owned(),
             leader => format!(
-                "call it on {leader}, or `holdfast switchover --to {}` first",
+                "run it on {leader}, or run `holdfast switchover --to {}` first",
                 status.name
             ),
         };
         Err(Error::NotHere {
-            what: "importing",
+            what: "the import",
             node: status.name,
             advice: active,
         })
@@ -130,7 +142,7 @@ fn failed(what: &'static str, path: &Path, source: impl Into<std::io::Error>) ->
 }
 
 fn create_report(path: &Path) -> Result<File> {
-    File::create(path).map_err(|source| failed("making the report", path, source))
+    File::create(path).map_err(|source| failed("creating the report", path, source))
 }
 
 fn mark(path: &Path) -> Result<Option<Vec<u8>>> {
@@ -141,28 +153,29 @@ fn mark(path: &Path) -> Result<Option<Vec<u8>>> {
             Ok(Some(mark))
         }
         Err(rustix::io::Errno::NODATA) => Ok(None),
-        Err(error) => Err(failed("looking at", path, error)),
+        Err(error) => Err(failed("reading the attributes of", path, error)),
     }
 }
 
 /// Marks the place as this source's; a place that holds anything else is refused.
 fn begin(source: &Path, into: &Path, mount: &Path) -> Result<File> {
-    let refuse = |right| Error::Argument {
-        text: into.display().to_string(),
-        right,
+    let refuse = |problem| Error::Path {
+        path: into.to_owned(),
+        problem,
     };
-    fs::create_dir_all(into).map_err(|error| failed("making", into, error))?;
+    fs::create_dir_all(into).map_err(|error| failed("creating", into, error))?;
     let (real, top) = (fs::canonicalize(into), fs::canonicalize(mount));
     let inside = matches!((&real, &top), (Ok(real), Ok(top)) if real.starts_with(top));
     if !inside || rustix::fs::lgetxattr(into, "holdfast.class", &mut [0; 64][..]).is_err() {
         return Err(refuse(
-            "isn't on the mount that the daemon serves: is it mounted there? (`holdfast status`)",
+            "is not on the Holdfast mount; check the mount with `holdfast status`",
         ));
     }
     for above in into.ancestors().skip(1).take_while(|above| above.starts_with(mount)) {
         if mark(above)?.is_some() {
             return Err(refuse(
-                "an import into a directory above it isn't finished: it would take away again what comes here",
+                "an import into a parent directory is unfinished and would delete these files; finish that import \
+                 first",
             ));
         }
     }
@@ -170,7 +183,9 @@ fn begin(source: &Path, into: &Path, mount: &Path) -> Result<File> {
     match rustix::fs::flock(&held, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => {}
         Err(rustix::io::Errno::WOULDBLOCK) => {
-            return Err(refuse("another import works on this directory: wait for its end"));
+            return Err(refuse(
+                "another import into this directory is running; wait until it ends",
+            ));
         }
         Err(error) => return Err(failed("locking", into, error)),
     }
@@ -187,7 +202,7 @@ fn begin(source: &Path, into: &Path, mount: &Path) -> Result<File> {
         Err(error) => Err(failed("reading", path, error)),
     };
     let inode = fs::metadata(source)
-        .map_err(|error| failed("looking at", source, error))?
+        .map_err(|error| failed("reading the attributes of", source, error))?
         .ino();
     let own = [
         source.as_os_str().as_encoded_bytes(),
@@ -198,10 +213,10 @@ fn begin(source: &Path, into: &Path, mount: &Path) -> Result<File> {
     let (known, empty) = (mark(into)?, is_empty(into)?);
     if known.as_ref() == Some(&own) {
         if !empty && is_empty(source)? {
-            return Err(Error::Argument {
-                text: source.display().to_string(),
-                right: "is empty, and an earlier pass brought something in from it: is its volume mounted? (To have it all \
-                        removed, remove it by hand.)",
+            return Err(Error::Path {
+                path: source.to_owned(),
+                problem: "is empty, but an earlier pass imported files from it; check that its volume is mounted. If the \
+                     imported files should be removed, delete them manually",
             });
         }
         return Ok(held);
@@ -210,11 +225,11 @@ fn begin(source: &Path, into: &Path, mount: &Path) -> Result<File> {
         return Err(match known {
             Some(other) => Error::Begun {
                 into: into.to_owned(),
-                from: String::from_utf8_lossy(other.split(|byte| *byte == 0).next().unwrap_or_default()).into_owned(),
+                from: escape::escape(other.split(|byte| *byte == 0).next().unwrap_or_default()),
             },
             None => refuse(
-                "isn't empty, and no import was begun here: name an empty directory with --into. (After a final pass it \
-                 is yours, and nothing overwrites it.)",
+                "is not empty, and no import into it is in progress; name an empty directory with --into. A finished \
+                 import is never overwritten",
             ),
         });
     }
@@ -225,16 +240,16 @@ fn begin(source: &Path, into: &Path, mount: &Path) -> Result<File> {
 /// The directory's own attributes are the source's from here on.
 fn finish(into: &Path, report: &report::Report) -> Result<()> {
     for volume in report.volumes() {
-        let meta = fs::metadata(&volume).map_err(|error| failed("looking at", &volume, error))?;
+        let meta = fs::metadata(&volume).map_err(|error| failed("reading the attributes of", &volume, error))?;
         let done = rustix::fs::removexattr(&volume, VOLUME).and_then(|()| attributes::times(&volume, &meta));
-        done.map_err(|error| failed("taking the import's mark from", &volume, error))?;
+        done.map_err(|error| failed("removing the import marker from", &volume, error))?;
     }
-    let meta = fs::metadata(into).map_err(|error| failed("looking at", into, error))?;
+    let meta = fs::metadata(into).map_err(|error| failed("reading the attributes of", into, error))?;
     let done = rustix::fs::removexattr(into, MARK).and_then(|()| attributes::times(into, &meta));
-    done.map_err(|error| failed("taking the import's mark from", into, error))?;
+    done.map_err(|error| failed("removing the import marker from", into, error))?;
     sync(
         into,
-        "the import is over and all of it is on two disks, but for the last mark in",
+        "the import is complete and on two disks, but syncing the removal of its marker failed in",
     )
 }
 
@@ -257,9 +272,9 @@ fn place(mount: &Path, into: &Path) -> Result<PathBuf> {
         .components()
         .all(|part| matches!(part, std::path::Component::Normal(_)));
     if inside.is_absolute() || !plain {
-        return Err(Error::Argument {
-            text: into.display().to_string(),
-            right: "not a directory below the mount",
+        return Err(Error::Path {
+            path: into.to_owned(),
+            problem: "expected a directory below the mount, such as `--into pbx`",
         });
     }
     Ok(if inside.as_os_str().is_empty() {
@@ -272,15 +287,10 @@ fn place(mount: &Path, into: &Path) -> Result<PathBuf> {
 fn apart(source: &Path, into: &Path, mount: &Path) -> Result<()> {
     let mount = fs::canonicalize(mount).unwrap_or_else(|_| mount.to_owned());
     if source.starts_with(&mount) || mount.starts_with(source) || into.starts_with(source) {
-        return Err(Error::Argument {
-            text: source.display().to_string(),
-            right: "the source and the mount contain each other: move the old directory aside, or mount the old volume \
-                    elsewhere, and name that",
+        return Err(Error::Path {
+            path: source.to_owned(),
+            problem: "the source and the mount contain each other; move the source, or mount its volume elsewhere",
         });
     }
     Ok(())
-}
-
-fn amount(number: u64) -> String {
-    bytes(number)
 }

@@ -17,12 +17,13 @@ use anyhow::{Context, bail};
 use crossbeam_channel::{Receiver, Sender, after, bounded};
 use rustix::fs::XattrFlags;
 
+use super::VOLUME;
 use super::inode::INCOMPLETE;
 use super::progress::Progress;
 use super::report::{Report, add};
-use super::{VOLUME, amount};
 use crate::clock::Clock;
-use crate::output;
+use crate::words::bytes as amount;
+use crate::{escape, output};
 
 /// Each waits for the network most of the time.
 const WORKERS: usize = 8;
@@ -74,7 +75,7 @@ fn begin() -> i64 {
 pub(super) fn run(plan: &Plan<'_>) -> anyhow::Result<(Report, anyhow::Result<()>)> {
     // Held: it can't be unmounted under this, and if it is taken away all the same that shows.
     let held = fs::File::open(plan.source).and_then(|held| held.metadata().map(|meta| (held, meta)));
-    let (_held, top) = held.with_context(|| format!("opening {}", plan.source.display()))?;
+    let (_held, top) = held.with_context(|| format!("opening {}", escape::path(plan.source)))?;
     let began_ms = begin();
     let (bytes, inodes) = measure(plan.source)?;
     check_room(plan, bytes)?;
@@ -108,7 +109,7 @@ pub(super) fn run(plan: &Plan<'_>) -> anyhow::Result<(Report, anyhow::Result<()>
         None => outcome,
         Some((path, error)) => {
             let advice = advice(&error);
-            Err(anyhow::Error::new(error).context(format!("{}: {advice}", path.display())))
+            Err(anyhow::Error::new(error).context(format!("{}: {advice}", escape::path(&path))))
         }
     };
     Ok((pass.report, outcome))
@@ -117,14 +118,13 @@ pub(super) fn run(plan: &Plan<'_>) -> anyhow::Result<(Report, anyhow::Result<()>
 fn advice(error: &io::Error) -> &'static str {
     match error.raw_os_error() {
         Some(libc::ENOSPC) => {
-            "the store is full; make room (`holdfast status` shows each node's) and call this once more: it goes on where \
-             it stopped"
+            "the store is full. Free some space (`holdfast status` shows each node's) and repeat the command to resume"
         }
         Some(libc::EAGAIN | libc::EIO | libc::ENOTCONN | libc::ECONNABORTED | libc::EROFS) => {
-            "the active role has moved, or was lost for a moment; `holdfast switchover --to` the machine that has the source, and call this once \
-             more there: it goes on where it stopped"
+            "this node stopped being active during the import. Run `holdfast switchover --to` with the node that has \
+             the source, and repeat the command there to resume"
         }
-        _ => "call this once more when it is mended: it goes on where it stopped",
+        _ => "fix the error and repeat the command to resume",
     }
 }
 
@@ -147,7 +147,7 @@ fn measure(source: &Path) -> anyhow::Result<(u64, u64)> {
                 bytes += meta.len().min(meta.blocks() * 512);
             }
             if inodes % 4096 == 0 {
-                output::progress(&format!("looking: {inodes} inodes, {}", amount(bytes)));
+                output::progress(&format!("scanning: {inodes} inodes, {}", amount(bytes)));
             }
         }
     }
@@ -157,19 +157,19 @@ fn measure(source: &Path) -> anyhow::Result<(u64, u64)> {
 /// Only for a first pass: later ones replace what is there.
 fn check_room(plan: &Plan<'_>, bytes: u64) -> anyhow::Result<()> {
     let empty = fs::read_dir(plan.into)
-        .with_context(|| format!("reading {}", plan.into.display()))?
+        .with_context(|| format!("reading {}", escape::path(plan.into)))?
         .next()
         .is_none();
-    let space =
-        rustix::fs::statvfs(plan.into).with_context(|| format!("asking for the space of {}", plan.into.display()))?;
+    let space = rustix::fs::statvfs(plan.into)
+        .with_context(|| format!("reading the free space of {}", escape::path(plan.into)))?;
     let free = space.f_bavail * space.f_frsize;
     if empty && free < bytes {
         bail!(
-            "{} holds {}, and there is room for {} in {}: nothing was done",
-            plan.source.display(),
+            "{} holds {}, but only {} is free in {}; nothing was imported",
+            escape::path(plan.source),
             amount(bytes),
             amount(free),
-            plan.into.display()
+            escape::path(plan.into)
         );
     }
     Ok(())
@@ -211,16 +211,19 @@ fn keep_volume(to: &Path) -> io::Result<()> {
     match rustix::fs::lgetxattr(to, VOLUME, &mut [0; 8][..]) {
         Err(rustix::io::Errno::NODATA) => Ok(()),
         Ok(_) => Err(io::Error::other(format!(
-            "in the source another file system was mounted in an earlier pass on what is {} here, and none is now: mount it and call this once more. \
-             (If it is to be empty, or gone: `setfattr -x {VOLUME} {0}`)",
-            to.display()
+            "the source of {} was a mount point in an earlier pass, but nothing is mounted there now. Mount it and \
+             repeat the command. If it should be empty or removed, run `setfattr -x {VOLUME} {0}`",
+            escape::path(to)
         ))),
         Err(error) => Err(error.into()),
     }
 }
 
 fn mounted(path: &Path) -> io::Error {
-    io::Error::other(format!("something else is mounted on {}: unmount it", path.display()))
+    io::Error::other(format!(
+        "another file system is mounted on {}; unmount it",
+        escape::path(path)
+    ))
 }
 
 impl<'a> Pass<'a> {
@@ -258,12 +261,14 @@ impl Pass<'_> {
     /// All directories, each after the one that it is in.
     fn walk(&self, jobs: &Sender<Job>, top: Metadata) -> anyhow::Result<Vec<(PathBuf, PathBuf)>> {
         let mut directories = Vec::new();
-        let look = |path: &Path| fs::metadata(path).with_context(|| format!("looking at {}", path.display()));
+        let look = |path: &Path| {
+            fs::metadata(path).with_context(|| format!("reading the attributes of {}", escape::path(path)))
+        };
         let now = look(self.plan.source)?;
         if (now.dev(), now.ino()) != (top.dev(), top.ino()) {
             bail!(
-                "{} isn't what it was a moment ago: was it unmounted? Nothing was changed",
-                self.plan.source.display()
+                "{} is no longer the same directory; check whether it was unmounted. Nothing was changed",
+                escape::path(self.plan.source)
             );
         }
         let own_device = look(self.plan.into)?.dev();
@@ -277,8 +282,8 @@ impl Pass<'_> {
             }
             if listed.dev() == own_device {
                 bail!(
-                    "{} is the mount itself, by another name: it can't be a part of the source",
-                    from.display()
+                    "{} is the Holdfast mount under another name and cannot be part of the source",
+                    escape::path(from)
                 );
             }
             let entries = match self.entries(&from, &listed) {
@@ -288,7 +293,7 @@ impl Pass<'_> {
                     continue;
                 }
                 Err(error) => {
-                    self.report.problem(&from, &format!("can't be read: {error}"));
+                    self.report.problem(&from, &format!("cannot be read: {error}"));
                     continue;
                 }
             };
@@ -332,11 +337,11 @@ impl Pass<'_> {
 
     /// A volume that was mounted here in an earlier pass and isn't now would look as if everything in it had gone.
     fn volume(&self, from: &Path, to: &Path, is_mounted: bool) -> anyhow::Result<()> {
-        let context = || format!("marking {}", to.display());
+        let context = || format!("marking {}", escape::path(to));
         if is_mounted {
             self.report.note(
                 from,
-                "another file system is mounted here; what is in it is brought in as well",
+                "another file system is mounted here; its contents are imported too",
             );
             self.report.volume(to);
             return rustix::fs::lsetxattr(to, VOLUME, b"", XattrFlags::empty()).with_context(context);
@@ -360,8 +365,10 @@ impl Pass<'_> {
         for entry in fs::read_dir(&inside)? {
             let name = entry?.file_name();
             if directory == self.plan.source && name == LOST_FOUND {
-                self.report
-                    .note(&directory.join(name), "left out: it is the old file system's own");
+                self.report.note(
+                    &directory.join(name),
+                    "skipped, because it belongs to the old file system",
+                );
                 continue;
             }
             match fs::symlink_metadata(inside.join(&name)) {
@@ -370,7 +377,7 @@ impl Pass<'_> {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) => {
                     self.report
-                        .problem(&directory.join(&name), &format!("can't be looked at: {error}"));
+                        .problem(&directory.join(&name), &format!("cannot read its attributes: {error}"));
                     found.insert(name, None);
                 }
             }
@@ -390,7 +397,7 @@ impl Pass<'_> {
             if changed_ms > wall_ms() + AHEAD_MS {
                 self.report.note(
                     path,
-                    "was changed at a time that has yet to come: was the clock set back? It counts as unchanged",
+                    "its change time is in the future, so it is treated as unchanged; check the clock",
                 );
             } else if changed_ms > began_ms {
                 self.report.changing(path);
@@ -403,7 +410,7 @@ impl Pass<'_> {
                 continue;
             };
             for entry in entries {
-                let entry = entry.with_context(|| format!("reading {}", directory.display()))?;
+                let entry = entry.with_context(|| format!("reading {}", escape::path(&directory)))?;
                 look(&entry.path());
                 if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                     directories.push(entry.path());
@@ -432,8 +439,10 @@ impl Pass<'_> {
             let name = entry.file_name();
             let set_aside = name.as_encoded_bytes().strip_suffix(INCOMPLETE.as_bytes());
             if set_aside.is_some_and(|of| wanted.contains_key(OsStr::from_bytes(of))) {
-                self.report
-                    .note(&path, "stays: it is what an earlier pass could have of that file");
+                self.report.note(
+                    &path,
+                    "kept, because it is what an earlier pass could read of that file",
+                );
                 continue;
             }
             let same = match wanted.get(&name) {
@@ -465,7 +474,9 @@ impl Pass<'_> {
                 self.attributes(from, to, &state, wall_ms());
             }
             Err(error) if error.kind() == ErrorKind::NotFound => self.report.changing(from),
-            Err(error) => self.report.problem(from, &format!("can't be looked at: {error}")),
+            Err(error) => self
+                .report
+                .problem(from, &format!("cannot read its attributes: {error}")),
         }
     }
 }

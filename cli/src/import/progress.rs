@@ -5,10 +5,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::amount;
-use crate::bar;
 use crate::clock::Stopwatch;
-use crate::output;
+use crate::{escape, output, progress, words};
 
 const EVERY: Duration = Duration::from_millis(100);
 /// Into a file or a journal.
@@ -55,44 +53,24 @@ impl Progress {
         }
         *shown = elapsed;
         drop(shown);
-        let line = self.line(elapsed, path);
-        if terminal {
-            output::progress(&line);
-        } else {
-            output::complain(&line);
-        }
-    }
-
-    fn line(&self, elapsed: Duration, path: &Path) -> String {
         let (bytes, inodes) = (self.bytes.load(Ordering::Relaxed), self.inodes.load(Ordering::Relaxed));
-        // Small files cost as much as some KiB each.
-        let weight = |bytes: u64, inodes: u64| bytes as f64 + 16384.0 * inodes as f64;
-        let part = (weight(bytes, inodes) / weight(self.bytes_total, self.inodes_total).max(1.0)).min(1.0);
-        format!(
-            "{}  {} of {}, {inodes} of {} inodes, {}/s{}  {}",
-            bar::bar(part),
-            amount(bytes),
-            amount(self.bytes_total),
+        let text = format!(
+            "{} of {}, {inodes} of {} inodes, {}/s  {}",
+            words::bytes(bytes),
+            words::bytes(self.bytes_total),
             self.inodes_total,
-            amount((bytes as f64 / elapsed.as_secs_f64().max(0.1)) as u64),
-            bar::left(part, elapsed),
-            path.display(),
-        )
+            words::bytes((bytes as f64 / elapsed.as_secs_f64()) as u64),
+            escape::path(path),
+        );
+        if terminal {
+            progress::show(work(bytes, inodes), work(self.bytes_total, self.inodes_total), text);
+        } else {
+            output::complain(&text);
+        }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_line_says_how_far_it_is_how_long_it_takes_and_where() {
-        let (progress, path) = (Progress::new(4_000_000, 4), Path::new("pbx/call.wav"));
-        progress.bytes(1_000_000, path);
-        progress.inode(path);
-        let line = progress.line(Duration::from_secs(10), path);
-        assert!(line.starts_with("[######..................]  25 %"), "{line}");
-        assert!(line.contains("1 of 4 inodes"), "{line}");
-        assert!(line.ends_with("about 30 s left  pbx/call.wav"), "{line}");
-    }
+/// Estimates the work in bytes. Creating an inode takes about as long as writing 16 KiB.
+fn work(bytes: u64, inodes: u64) -> u64 {
+    bytes.saturating_add(inodes.saturating_mul(16 << 10))
 }

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::amount;
-use crate::words::count;
+use crate::escape;
+use crate::words::{bytes, count};
 
 /// Problems that are printed; the report's file has all.
 const SHOWN: usize = 10;
@@ -45,15 +45,15 @@ fn locked(list: &Mutex<Vec<String>>) -> std::sync::MutexGuard<'_, Vec<String>> {
 
 impl Report {
     pub(super) fn problem(&self, path: &Path, what: &str) {
-        locked(&self.problems).push(format!("{}: {what}", path.display()));
+        locked(&self.problems).push(format!("{}: {what}", escape::path(path)));
     }
 
     pub(super) fn note(&self, path: &Path, what: &str) {
-        locked(&self.notes).push(format!("{}: {what}", path.display()));
+        locked(&self.notes).push(format!("{}: {what}", escape::path(path)));
     }
 
     pub(super) fn changing(&self, path: &Path) {
-        locked(&self.changing).push(path.display().to_string());
+        locked(&self.changing).push(escape::path(path));
     }
 
     pub(super) fn volume(&self, copy: &Path) {
@@ -88,12 +88,17 @@ impl Report {
 
     pub(super) fn text(&self, last: bool, accept: bool, source: &Path, file: Option<&Path>) -> String {
         let mut out = format!(
-            "{}, {}, {} and {} are there; {} written, {} verified by hash, {} unchanged since that was done, {} removed\n",
+            "{}, {}, {} and {} imported; {} written, {} verified by hash, {} unchanged since an earlier pass, {} \
+             removed\n",
             count_of(get(&self.directories), "directory", "directories"),
             count(get(&self.files), "file"),
-            count(get(&self.links), "further name"),
-            count(get(&self.others), "link, pipe, socket or device").replace("devices", "device"),
-            amount(get(&self.written)),
+            count(get(&self.links), "hard link"),
+            count_of(
+                get(&self.others),
+                "symbolic link or special file",
+                "symbolic links or special files"
+            ),
+            bytes(get(&self.written)),
             count(get(&self.verified), "file"),
             get(&self.unchanged),
             get(&self.removed),
@@ -102,30 +107,37 @@ impl Report {
         let (problems, changing) = (locked(&self.problems), locked(&self.changing));
         out.push_str(&match (last, problems.is_empty(), changing.is_empty()) {
             (true, true, true) => format!(
-                "Everything is as in the source{}, and on two disks. The source is as it was: keep it until \
-                 you are sure; `holdfast export` is the way back later. Don't start the PBX yet, it would go on with {}: the step after this one in `Moving in` \
-                 in the runbook comes first, and vip-agent starts it. `holdfast check` compares the replicas.\n",
-                if locked(&self.notes).is_empty() { "" } else { " but for what was noticed (see above)" },
-                source.display()
+                "The import is complete{} and on two disks. Keep the source until you no longer need a rollback.\nDo \
+                 not start the PBX yet, because it would still use {}. Continue with step 4 of \"Procedure\" in \
+                 docs/migrate.md; vip-agent then starts the PBX.\n",
+                if locked(&self.notes).is_empty() {
+                    ""
+                } else {
+                    ", except for the notes above,"
+                },
+                escape::path(source)
             ),
             (true, true, false) => format!(
-                "Not final: something still writes to {}. Stop the PBX there, then call this once more.\n",
-                source.display()
+                "Not final: something still writes to {}. Stop the PBX, then repeat the command.\n",
+                escape::path(source)
             ),
             (false, true, _) => format!(
-                "When you are ready: stop the PBX, then the same once more with --final, which copies from {} only what has changed.\n",
-                source.display()
+                "When you are ready, stop the PBX and repeat the command with --final. That pass transfers only the \
+                 changes in {}.\n",
+                escape::path(source)
             ),
             (true, false, true) if accept => format!(
-                "All but what is named above is as in the source, and on two disks. The source is as it was: keep it; what can still be had from it you \
-                 copy by hand. Don't start the PBX yet, it would go on with {}: the step after this one in `Moving in` in the runbook comes first, and \
-                 vip-agent starts it.\n",
-                source.display()
+                "The import is complete and on two disks, except for the files listed above. Keep the source, and \
+                 recover those files manually if you can.\nDo not start the PBX yet, because it would still use {}. \
+                 Continue with step 4 of \"Procedure\" in docs/migrate.md; vip-agent then starts the PBX.\n",
+                escape::path(source)
             ),
-            (_, false, _) => "Not everything could be brought in: see above. Mend it and call this once more; it copies only \
-                 what is missing. Until then don't start the PBX on the mount: the next pass removes what it writes there. To go without what is missing: \
-                 --final --accept.\n"
-                .to_owned(),
+            (_, false, _) => {
+                "Not everything was imported. Fix the problems listed above and repeat the command; it transfers \
+                 only what is missing. To finish without those files, use --final --accept.\nDo not start the PBX on \
+                 the mount until then: the next pass would delete what it writes.\n"
+                    .to_owned()
+            }
         });
         out
     }
@@ -134,7 +146,7 @@ impl Report {
     pub(super) fn found(&self, file: Option<&Path>) -> String {
         let mut out = String::new();
         let (problems, changing, notes) = (locked(&self.problems), locked(&self.changing), locked(&self.notes));
-        for (what, list) in [("not as in the source", &problems), ("noticed", &notes)] {
+        for (what, list) in [("not imported", &problems), ("note", &notes)] {
             for line in list.iter().take(SHOWN) {
                 out.push_str(&format!("{what}: {line}\n"));
             }
@@ -144,13 +156,13 @@ impl Report {
         }
         if !changing.is_empty() {
             out.push_str(&format!(
-                "changed while they were copied: {}, such as {}\n",
+                "changed during the import: {}, such as {}\n",
                 count(changing.len() as u64, "file"),
                 changing[0]
             ));
         }
         if let Some(file) = file {
-            out.push_str(&format!("all of it, a line each: {}\n", file.display()));
+            out.push_str(&format!("full report: {}\n", escape::path(file)));
         }
         out
     }

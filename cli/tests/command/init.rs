@@ -137,7 +137,7 @@ fn an_empty_directory_is_taken_and_a_full_one_is_not() {
     let (code, _, complaint) = init(&out, &NODES);
     assert_eq!(code, 1);
     assert!(
-        complaint.contains("isn't empty") && complaint.contains("--out"),
+        complaint.contains("is not empty") && complaint.contains("--out"),
         "{complaint}"
     );
     assert_eq!(fs::read(out.join("ca/ca.key")).unwrap(), key);

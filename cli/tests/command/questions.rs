@@ -59,7 +59,7 @@ fn no_daemon() {
     let (code, complaint) = complaint_of("status");
     assert_eq!(code, 2);
     assert!(
-        complaint.contains("doesn't exist") && complaint.contains("systemctl start holdfast"),
+        complaint.contains("does not exist") && complaint.contains("systemctl start holdfast"),
         "{complaint}"
     );
     assert_eq!(complaint_of("check").0, 2);
@@ -81,7 +81,7 @@ fn a_daemon_that_hangs() {
     let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
     let (code, _, complaint) = told(&holdfast(&["status", "--socket", at(&socket)]));
     assert_eq!(code, 2);
-    assert!(complaint.contains("didn't answer within 3 s"), "{complaint}");
+    assert!(complaint.contains("did not answer within 3 s"), "{complaint}");
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn a_check_says_same_different_or_incomplete() {
         ..Answers::default()
     });
     assert_eq!(code, 2);
-    assert!(complaint.contains("too early"), "{complaint}");
+    assert!(complaint.contains("before it had answered"), "{complaint}");
     let (code, said, _) = ask(
         &Daemon::with(Answers {
             differences: 2,
