@@ -9,7 +9,7 @@ needs_root_and_fuse bench
 if ! command -v glusterd >/dev/null; then
     echo "bench: installing GlusterFS to compare with"
     DEBIAN_FRONTEND=noninteractive apt-get install --quiet --yes --no-install-recommends glusterfs-server glusterfs-client ||
-        echo "bench: GlusterFS can't be installed; it is left out"
+        echo "bench: GlusterFS cannot be installed and is not measured"
 fi
 scripts/build.sh
 echo

@@ -21,6 +21,6 @@ PATH=$root/scripts/bin:$PATH
 export PATH CXX CARGO_TARGET_DIR
 
 needs_root_and_fuse() {
-    ((EUID == 0)) || { echo "$1: it makes network namespaces and mounts, which takes root" >&2; exit 1; }
-    [[ -e /dev/fuse ]] || { echo "$1: /dev/fuse isn't there: load the kernel's fuse module" >&2; exit 1; }
+    ((EUID == 0)) || { echo "$1: this creates network namespaces and mounts; run it as root" >&2; exit 1; }
+    [[ -e /dev/fuse ]] || { echo "$1: /dev/fuse does not exist; run 'modprobe fuse'" >&2; exit 1; }
 }

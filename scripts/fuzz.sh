@@ -59,7 +59,7 @@ fuzz() {
     echo "$status" >"$logs/$name.status"
 }
 
-echo "fuzz: ${#names[@]} targets, $each s each, $(nproc) side by side"
+echo "fuzz: ${#names[@]} targets, $each s each, $(nproc) in parallel"
 for name in "${names[@]}"; do
     while (($(jobs -rp | wc -l) >= $(nproc))); do
         wait -n || true

@@ -32,13 +32,13 @@ configure() {
 source=${1:-}
 if [[ -z $source ]]; then
     package=$(apt-cache pkgnames linux-source-6 | grep --extended-regexp '^linux-source-6\.(8\.0|12)$' | sort --version-sort | head -n1 || true)
-    [[ -n $package ]] || { echo "kernel: this machine's packages have no source of Linux 6.8 or 6.12: name a folder that has one" >&2; exit 1; }
+    [[ -n $package ]] || { echo "kernel: no package has the source of Linux 6.8 or 6.12; set SOURCE to a directory that has it" >&2; exit 1; }
 else
     package=$(basename "$(realpath "$source")")
 fi
 kernel=$CARGO_TARGET_DIR/kernel/$package
 if [[ ! -x $kernel ]]; then
-    echo "kernel: building $package, a quarter of an hour or so"
+    echo "kernel: building $package; this takes about 15 minutes"
     install bc bison cpio flex xz-utils
     if [[ -z $source ]]; then
         (cd "$work" && apt-get download --quiet "$package" >/dev/null 2>&1 && dpkg --extract "$package"*.deb package)
@@ -46,7 +46,7 @@ if [[ ! -x $kernel ]]; then
         source=$(find "$work" -maxdepth 1 -name 'linux-source-*' -type d)
     fi
     (cd "$source" && configure && make --silent ARCH=um -j"$(nproc)" linux) >"$work/build" 2>&1 ||
-        { tail -n 20 "$work/build" >&2; echo "kernel: it can't be built" >&2; exit 1; }
+        { tail -n 20 "$work/build" >&2; echo "kernel: the build failed" >&2; exit 1; }
     mkdir --parents "$(dirname "$kernel")"
     cp "$source/linux" "$kernel"
 fi
@@ -75,7 +75,7 @@ chmod +x "$work/init"
 cp "$work/init" "$CARGO_TARGET_DIR/kernel/init"
 # Each page of the guest is a mapping of its own.
 ((maps >= 4000000)) || sysctl --quiet --write vm.max_map_count=4000000
-echo "kernel: the tests of the mount, system calls line by line beside ext4, and random operations through faults; ten minutes, if nothing else keeps the machine busy"
+echo "kernel: running the mount tests, the system call comparison with ext4, and random operations with faults; this takes ten minutes on an idle machine"
 # The guest has one processor, and each of its system calls is a switch between two processes here: on one core that is cheaper.
 core=$(taskset --cpu-list --pid $$ | grep --only-matching '[0-9]*$')
 taskset --cpu-list "$core" "$kernel" mem=4G ubd0="$work/disk" root=/dev/root rootfstype=hostfs rootflags=/ ro quiet \

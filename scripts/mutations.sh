@@ -22,7 +22,7 @@ copy=$(mktemp --directory)
 trap 'git worktree remove --force "$copy/tree" 2>/dev/null || true; rm -rf "$copy"' EXIT
 git worktree add --quiet --detach "$copy/tree" HEAD
 git -C "$copy/tree" apply "$patch"
-echo "mutations: building the simulation with all of them"
+echo "mutations: building the simulation with all mutations"
 # The simulation alone: nothing that needs the binaries.
 (cd "$copy/tree" && cargo build --quiet --release --locked --package holdfast-tests --no-default-features --bin holdfast-sim)
 
@@ -43,5 +43,5 @@ for name in "${names[@]}"; do
 done
 echo
 printf '%s\n' "${rows[@]}" | cut -c1-200
-echo "$((${#names[@]} - missed)) of ${#names[@]} deliberate bugs were found, each within $seeds seeds"
+echo "$((${#names[@]} - missed)) of ${#names[@]} mutations were found, each within $seeds seeds"
 ((missed == 0))

@@ -23,10 +23,10 @@ else
     git -C "$work/suite" checkout --quiet "$commit"
 fi
 (cd "$work/suite" && autoreconf --install && ./configure && make pjdfstest) >"$work/build" 2>&1 ||
-    { cat "$work/build" >&2; echo "pjdfstest: it can't be built" >&2; exit 1; }
+    { cat "$work/build" >&2; echo "pjdfstest: the build failed" >&2; exit 1; }
 scripts/build.sh
 echo
-echo "pjdfstest: three live nodes"
+echo "pjdfstest: starting three nodes"
 "$lab" up --dir "$work/lab"
 for node in n1 n2 n3; do
     [[ -e $work/lab/$node/mnt/NOT-ACTIVE-HERE ]] || mnt=$work/lab/$node/mnt

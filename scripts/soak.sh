@@ -25,7 +25,7 @@ declare -A steps=(
 )
 read -ra wanted <<<"${STEPS:-faults evening pjdfstest kernel torture crash power checks catch-up digest many sim mutations fuzz properties}"
 for name in "${wanted[@]}"; do
-    [[ -n ${steps[$name]:-} ]] || { echo "soak: there is no step $name, only: ${!steps[*]}" >&2; exit 2; }
+    [[ -n ${steps[$name]:-} ]] || { echo "soak: there is no step $name; the steps are: ${!steps[*]}" >&2; exit 2; }
 done
 trap 'echo "soak: interrupted" >&2; exit 130' INT TERM HUP
 
@@ -36,7 +36,7 @@ for name in "${wanted[@]}"; do
     echo
     echo "== $name (${#rows[@]} of ${#wanted[@]} done)"
     case $name in
-    digest) outcome="measured: its figures and targets are above" ;;
+    digest) outcome="measured: its results and targets are above" ;;
     evening | catch-up) outcome="data verified; its times and their targets are above" ;;
     *) outcome=passed ;;
     esac

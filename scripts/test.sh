@@ -89,8 +89,8 @@ need() {
     failed+=("what the tests need: $1")
 }
 
-((EUID == 0)) || need "not root: the tests make mounts and network namespaces"
-[[ -e /dev/fuse ]] || need "/dev/fuse isn't there: load the kernel's fuse module"
+((EUID == 0)) || need "the tests create mounts and network namespaces; run them as root"
+[[ -e /dev/fuse ]] || need "/dev/fuse does not exist; run 'modprobe fuse'"
 for program in cargo jq ip tc ping setpriv unshare mkfs.ext4 mkfs.xfs setfacl logrotate nats-server python3; do
     command -v "$program" >/dev/null || need "there is no $program: run scripts/setup.sh"
 done

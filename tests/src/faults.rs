@@ -37,9 +37,9 @@ impl Act {
             Self::PauseDaemon(..) => "daemon paused",
             Self::Pause(_) => "node paused",
             Self::Cut(_) => "node cut off",
-            Self::CutBetween(..) => "link between two cut",
+            Self::CutBetween(..) => "link between two nodes cut",
             Self::CutAll => "all nodes cut off",
-            Self::Switch(_) => "planned switch",
+            Self::Switch(_) => "switchover",
         }
     }
 
@@ -62,7 +62,7 @@ impl Act {
                 format!("link {one}{} to {other}{} cut", role(one), role(other))
             }
             Self::CutAll => "all nodes cut off".into(),
-            Self::Switch(node) => format!("switch away from {node}"),
+            Self::Switch(node) => format!("switchover from {node}"),
         }
     }
 }

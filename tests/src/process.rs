@@ -191,7 +191,7 @@ pub fn run_with_input(command: &mut Command, input: &[u8], limit: Duration) -> R
         if wait_child(&mut child, Duration::from_secs(1))? {
             child.wait()?;
         }
-        bail!("{shown} was not done after {limit:?} and has been killed");
+        bail!("{shown} did not finish within {limit:?} and was killed");
     }
     let status = child.wait()?;
     drop(writer);

@@ -138,7 +138,7 @@ fn a_folder_that_is_not_a_labs_is_refused() {
         ..LabOptions::default()
     };
     let error = Lab::up(options).unwrap_err();
-    assert!(error.to_string().contains("isn't a lab's"), "{error:#}");
+    assert!(error.to_string().contains("does not belong to a lab"), "{error:#}");
     let error = take_down(folder.path(), false).unwrap_err();
     assert!(error.to_string().contains("there is no lab"), "{error:#}");
     assert!(folder.path().join("n1").exists());

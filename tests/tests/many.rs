@@ -10,5 +10,5 @@ fn twenty_thousand_open_files_go_through_a_failover() {
     let mut many = Command::new(env!("CARGO_BIN_EXE_holdfast-bench"));
     many.args(["many", "--files", "20000", "--open", "20000"]);
     let said = run_ok(&mut many, seconds(400)).unwrap();
-    assert!(said.contains("memory with them open, active node"), "{said}");
+    assert!(said.contains("memory with open files, active node"), "{said}");
 }

@@ -57,7 +57,8 @@ impl Builds {
         let one = up(own, None)?;
         let two = up(other, Some(self.other.clone()))?;
         let mut table =
-            "| work | throughput of this build, the other's being 1 | processor time for the same | target |\n|---|---|---|---|\n"
+            "| work | throughput relative to the other build | processor time relative to the other build | target \
+             |\n|---|---|---|---|\n"
                 .to_owned();
         let loads = if self.only.is_empty() { &LOADS[..] } else { &self.only };
         for load in loads.iter().copied() {
@@ -116,7 +117,7 @@ fn measure(lab: &Lab, load: Load, length: Duration) -> Result<Measured> {
     // What was acknowledged is carried out.
     lab.wait_all_up_to_date(Duration::from_secs(60))?;
     let spent = processor_time(lab)? - before;
-    let figure = figures.into_iter().next().context("a load without a figure")?;
+    let figure = figures.into_iter().next().context("a workload returned no result")?;
     let times = match figure.better {
         Better::More => figure.value,
         Better::Less => 1.0 / figure.value,
@@ -131,7 +132,7 @@ fn measure(lab: &Lab, load: Load, length: Duration) -> Result<Measured> {
 fn processor_time(lab: &Lab) -> Result<f64> {
     let mut ticks = 0.0;
     for node in lab.nodes() {
-        let daemon = node.daemon("holdfast").context("a daemon doesn't run")?;
+        let daemon = node.daemon("holdfast").context("a daemon is not running")?;
         let path = format!("/proc/{}/stat", daemon.id.pid);
         let stat = fs::read_to_string(&path).with_context(|| format!("reading {path}"))?;
         // Behind the program's name, which may hold anything: the 14th and 15th word of all are user and system time.

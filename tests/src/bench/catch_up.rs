@@ -78,13 +78,13 @@ impl Measured {
     /// The writes of recordings beside something, and without it.
     fn beside(&mut self, what: &str, with: &Laps, without: &Laps) {
         for (name, part) in [("median", 0.5), ("p99", 0.99)] {
-            for (how, laps) in [("without", without), ("beside", with)] {
-                let row = format!("a recording's write {how} {what}, {name}");
+            for (how, laps) in [("without", without), ("during", with)] {
+                let row = format!("recording write latency {how} {what}, {name}");
                 self.add(Figure::less(row.leak(), "µs", laps.quantile(part)));
             }
         }
         let ratio = with.quantile(0.99) / without.quantile(0.99);
-        let row = format!("p99 beside {what} to p99 without");
+        let row = format!("p99 during {what}, relative to p99 without");
         self.add(Figure::less(row.leak(), "×", ratio));
     }
 }
@@ -100,7 +100,7 @@ fn noise(seed: u64) -> Vec<u8> {
 }
 
 fn write(path: &Path, mib: usize, seed: u64) -> Result<()> {
-    let mut file = File::create(path).with_context(|| format!("making {}", path.display()))?;
+    let mut file = File::create(path).with_context(|| format!("creating {}", path.display()))?;
     for number in 0..mib {
         file.write_all(&noise(seed << 32 | number as u64))?;
     }
@@ -117,11 +117,7 @@ fn received(lab: &Lab, node: &Node) -> Result<u64> {
         .filter(|(name, _)| name.trim() != "lo")
         .filter_map(|(_, counts)| counts.split_whitespace().next()?.parse::<u64>().ok())
         .sum();
-    ensure!(
-        bytes > 0,
-        "{} has no network interface that has heard anything",
-        node.name()
-    );
+    ensure!(bytes > 0, "{} has no network interface that received data", node.name());
     Ok(bytes)
 }
 
@@ -134,7 +130,7 @@ fn lose_store(node: &Node) -> Result<()> {
 /// In order: a node that was killed first does again all since its last checkpoint, however little it has missed.
 fn stop(node: &Node) -> Result<()> {
     node.signal_daemon("holdfast", Signal::TERM)?;
-    wait_for("the end of the daemon", LIMIT, || {
+    wait_for("the daemon to exit", LIMIT, || {
         Ok(node.daemon("holdfast").is_none().then_some(()))
     })
 }
@@ -207,7 +203,7 @@ impl CatchUp {
     /// `holdfast check` beside the rate at which the disk gives the same bytes to three readers at once, just before and just after; and to
     /// three that read into huge pages, as a check does and `dd` doesn't.
     fn compared(&self, lab: &Lab, measured: &mut Measured) -> Result<()> {
-        println!("the replicas are compared, nothing else goes on");
+        println!("comparing the replicas on an idle cluster");
         let stores = lab.nodes().iter().map(|node| files(&node.dir().join("store/data")));
         let stores = stores.collect::<Result<Vec<_>>>()?;
         // Disks that are rented give more for the first seconds after a rest.
@@ -223,12 +219,16 @@ impl CatchUp {
             let (read, checked) = (before.rate.midpoint(after.rate), megabytes(after.bytes, took));
             measured.add(Figure::more("three replicas read, no check", "MB/s", read));
             measured.add(Figure::more("three replicas checked", "MB/s", checked));
-            measured.add(Figure::more("the latter to the former", "×", checked / read));
+            measured.add(Figure::more("check rate relative to plain reads", "×", checked / read));
             measured.add(Figure::more("three replicas read into huge pages", "MB/s", at_best));
-            measured.add(Figure::more("the check to that", "×", checked / at_best));
+            measured.add(Figure::more(
+                "check rate relative to huge-page reads",
+                "×",
+                checked / at_best,
+            ));
             if let (Some(before), Some(after)) = (busy_before, busy_after) {
                 let share = (after - before).as_secs_f64() * 100.0 / took.as_secs_f64();
-                measured.add(Figure::more("the disk was busy meanwhile", "% of the time", share));
+                measured.add(Figure::more("disk utilization", "% of the time", share));
             }
             before = after;
         }
@@ -251,20 +251,17 @@ impl CatchUp {
         let before = received(lab, away)?;
         let took = back(lab, away)?;
         let crossed = received(lab, away)? - before;
-        measured.add(Figure::less(
-            "1 % of the store changed beyond the log: back after",
-            "s",
-            took,
-        ));
+        measured.add(Figure::less("resync after 1 % of the store changed: time", "s", took));
         let share = crossed as f64 * 100.0 / (self.mib * MIB) as f64;
         measured.add(Figure::less(
-            "1 % of the store changed beyond the log: crossed the network",
-            "% of it",
+            "resync after 1 % of the store changed: data sent",
+            "% of the store",
             share,
         ));
         ensure!(
             share <= CROSSES_AT_MOST_PERCENT,
-            "{} came back by {share:.1} % of the store; for 1 % that changed it should be {CROSSES_AT_MOST_PERCENT} % at most",
+            "the resync of {} sent {share:.1} % of the store; after a change of 1 %, the limit is \
+             {CROSSES_AT_MOST_PERCENT} %",
             away.name()
         );
         Ok(())
@@ -283,7 +280,7 @@ impl CatchUp {
 
     /// A standby comes back by the log, while 200 calls are recorded at their own pace.
     fn by_log_under_load(&self, lab: &Lab, measured: &mut Measured) -> Result<()> {
-        println!("200 calls are recorded at their pace: alone, and beside a standby that has missed {MISSED_MIB} MiB");
+        println!("recording 200 calls in real time: undisturbed, then while a standby catches up on {MISSED_MIB} MiB");
         let active = &lab.wait_ready(LIMIT)?;
         let away = lab.others(active)[0];
         let [alone, by_the_log, ..] = recorded(lab, active, |enter| {
@@ -296,7 +293,7 @@ impl CatchUp {
                 enter(Phase::Return);
                 let took = self.back_beside(lab, active, away)?;
                 enter(Phase::Alone);
-                let row = "256 MiB missed, under recordings: back after";
+                let row = "catch-up on 256 MiB during recordings";
                 measured.add(Figure::less(row, "s", took));
             }
             // Too short to tell what the recordings notice.
@@ -305,18 +302,18 @@ impl CatchUp {
                 stop(away)?;
                 write(&lab.node(active).mnt().join("missed"), CHANGED_MIB, round << 8 | 3)?;
                 let took = self.back_beside(lab, active, away)?;
-                let row = "64 MiB missed after a stop, under recordings: back after";
+                let row = "catch-up on 64 MiB after a graceful stop, during recordings";
                 measured.add(Figure::less(row, "s", took));
             }
             Ok(())
         })?;
-        measured.beside("catching up by the log", &by_the_log, &alone);
+        measured.beside("a catch-up", &by_the_log, &alone);
         Ok(())
     }
 
     /// A new disk, then checks, under the same load.
     fn under_load(&self, lab: &Lab, active: &str, measured: &mut Measured) -> Result<()> {
-        println!("200 calls are recorded at their pace: alone, beside a copy, and beside a check");
+        println!("recording 200 calls in real time: undisturbed, during a resync and during a check");
         let lost = lab.others(active)[0];
         let [alone, copied, checked, _] = recorded(lab, active, |enter| {
             for _ in 0..self.rounds {
@@ -327,8 +324,16 @@ impl CatchUp {
                 let took = self.back_beside(lab, active, lost)?;
                 enter(Phase::Alone);
                 let speed = (self.mib * MIB) as f64 / 1e6 / took;
-                measured.add(Figure::less("a new disk under recordings: back after", "s", took));
-                measured.add(Figure::more("a new disk under recordings: copied", "MB/s", speed));
+                measured.add(Figure::less(
+                    "resync to an empty disk during recordings: time",
+                    "s",
+                    took,
+                ));
+                measured.add(Figure::more(
+                    "resync to an empty disk during recordings: rate",
+                    "MB/s",
+                    speed,
+                ));
             }
             pause(QUIET);
             for _ in 0..self.rounds {
@@ -339,7 +344,7 @@ impl CatchUp {
             }
             Ok(())
         })?;
-        measured.beside("a copy", &copied, &alone);
+        measured.beside("a resync", &copied, &alone);
         measured.beside("a check", &checked, &alone);
         Ok(())
     }
@@ -369,7 +374,7 @@ fn by_the_log(lab: &Lab, round: u64, measured: &mut Measured) -> Result<()> {
     away.kill()?;
     write(&lab.node(&active).mnt().join("changed"), CHANGED_MIB, round << 8)?;
     measured.add(Figure::less(
-        "64 MiB changed while a standby was away: back after",
+        "catch-up on 64 MiB by a killed standby",
         "s",
         back(lab, away)?,
     ));
@@ -379,7 +384,7 @@ fn by_the_log(lab: &Lab, round: u64, measured: &mut Measured) -> Result<()> {
     lab.wait_writable(&next, LIMIT)?;
     write(&lab.node(&next).mnt().join("changed"), CHANGED_MIB, round << 8 | 1)?;
     measured.add(Figure::less(
-        "the same, by the crashed active node",
+        "catch-up on 64 MiB by the killed active node",
         "s",
         back(lab, crashed)?,
     ));
@@ -390,7 +395,7 @@ fn same(lab: &Lab) -> Result<()> {
     let checked = lab.check()?;
     ensure!(
         checked.verdict == CheckVerdict::Same,
-        "the replicas aren't the same: {}",
+        "the replicas differ: {}",
         checked.said
     );
     Ok(())

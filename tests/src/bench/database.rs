@@ -69,7 +69,8 @@ pub fn postgresql(dir: &Path, length: Duration) -> Result<Vec<Figure>> {
         .prefix("holdfast-bench-pg-")
         .tempdir_in("/var/tmp")?;
     for folder in [dir, aside.path()] {
-        chown(folder, Some(user), Some(group)).with_context(|| format!("giving {} to postgres", folder.display()))?;
+        chown(folder, Some(user), Some(group))
+            .with_context(|| format!("changing the owner of {} to postgres", folder.display()))?;
     }
     let server = Server {
         bin: programs()?,

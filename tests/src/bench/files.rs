@@ -37,7 +37,7 @@ fn noise(len: usize) -> Vec<u8> {
 }
 
 fn create(path: &Path) -> Result<File> {
-    File::create_new(path).with_context(|| format!("making {}", path.display()))
+    File::create_new(path).with_context(|| format!("creating {}", path.display()))
 }
 
 /// Whatever was read or written comes from the disk the next time.
@@ -173,7 +173,7 @@ pub fn record(dir: &Path, length: Duration) -> Result<Vec<Figure>> {
         };
         let calls: Result<Vec<File>, _> = (number..RECORDINGS).step_by(RECORDERS).map(open).collect();
         start.wait();
-        let (calls, mut laps) = (calls.context("making recordings")?, Laps::default());
+        let (calls, mut laps) = (calls.context("creating recordings")?, Laps::default());
         let deadline = Deadline::after(length);
         laps.begin();
         for mut call in calls.iter().cycle() {

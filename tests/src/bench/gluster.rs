@@ -76,7 +76,7 @@ impl Gluster {
         run_ok(&mut mount, LIMIT)?;
         let probe = gluster.mnt.join("probe");
         wait_for("GlusterFS's mount", LIMIT, || Ok(Some(fs::write(&probe, "here")?)))?;
-        ensure!(mounts::below(dir)?.contains(&gluster.mnt), "GlusterFS isn't mounted");
+        ensure!(mounts::below(dir)?.contains(&gluster.mnt), "GlusterFS is not mounted");
         fs::remove_file(probe)?;
         Ok(gluster)
     }

@@ -69,7 +69,7 @@ impl Tree {
                 fs::create_dir_all(self.folder(first))?;
                 for file in first..self.files.min(first + IN_A_FOLDER) {
                     let path = self.path(file);
-                    File::create_new(&path).with_context(|| format!("making {}", path.display()))?;
+                    File::create_new(&path).with_context(|| format!("creating {}", path.display()))?;
                     made.fetch_add(1, Ordering::Relaxed);
                 }
             }
@@ -101,7 +101,7 @@ impl Tree {
         let mut command = Command::new(words[0]);
         command.args(&words[1..]).arg(&self.root).stdout(Stdio::null());
         let status = command.status().with_context(|| format!("running {}", words[0]))?;
-        ensure!(status.success(), "{} ends with {status}", words.join(" "));
+        ensure!(status.success(), "{} exited with {status}", words.join(" "));
         ensure!(began.elapsed() < WALK_LIMIT, "{} took too long", words.join(" "));
         Ok(began.elapsed().as_secs_f64())
     }
@@ -111,7 +111,7 @@ impl Tree {
         let began = now();
         for _ in 0..LOOKED_AT {
             let path = self.path(rand::rng().random_range(0..self.files));
-            let found = fs::metadata(&path).with_context(|| format!("looking at {}", path.display()))?;
+            let found = fs::metadata(&path).with_context(|| format!("reading the attributes of {}", path.display()))?;
             ensure!(found.len() == 0, "{} has {} bytes", path.display(), found.len());
         }
         Ok(rate(LOOKED_AT as f64, began.elapsed()))
@@ -138,7 +138,7 @@ fn may_open() -> Result<u64> {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(1 << 20);
     limit
         .checked_sub(100)
-        .context("too few files may be open: see `ulimit -n`")
+        .context("the limit on open files is too low; see `ulimit -n`")
 }
 
 /// What a process of its own does: it opens them, says so, and keeps them open until its input ends.
@@ -204,7 +204,7 @@ fn memory(lab: &Lab, active: &str) -> Result<(f64, f64)> {
         let bytes = cluster_status::entry(&view, node)["resident_bytes"].as_u64();
         bytes
             .map(|bytes| bytes as f64 / f64::from(1 << 20))
-            .context("no figure of memory")
+            .context("the process status has no memory size")
     };
     let others = lab.others(active).into_iter().map(|node| of(node.name()));
     let largest = others.collect::<Result<Vec<_>>>()?.into_iter().fold(0.0, f64::max);
@@ -225,7 +225,8 @@ impl Measured {
         let (own, others) = memory(lab, active)?;
         ensure!(
             own <= ACTIVE_MAX && others <= STANDBY_MAX,
-            "the active node may take {ACTIVE_MAX} MiB and takes {own:.0}, a standby {STANDBY_MAX} and {others:.0}"
+            "the active node uses {own:.0} MiB (limit {ACTIVE_MAX}), and a standby {others:.0} MiB (limit \
+             {STANDBY_MAX})"
         );
         self.add(HOLDFAST, Figure::less(rows[0], "MiB", own));
         self.add(HOLDFAST, Figure::less(rows[1], "MiB", others));
@@ -254,7 +255,7 @@ impl Many {
     pub fn run(&self, dir: &Path) -> Result<Report> {
         ensure!(
             self.files > 0 && self.open <= self.files,
-            "no more files can be open than there are"
+            "--open must not exceed --files"
         );
         println!("three nodes in network namespaces of this machine");
         let lab = Lab::up(LabOptions {
@@ -269,7 +270,7 @@ impl Many {
         };
         let shared = tree(lab.node(&active).mnt().join("files"));
         let mut measured = Measured::default();
-        println!("making {} files", self.files);
+        println!("creating {} files", self.files);
         fs::create_dir(&shared.root)?;
         // Programs that sync what must stay, as on the local disk.
         setxattr(&shared.root, "holdfast.class", b"database", XattrFlags::empty())?;
@@ -278,23 +279,23 @@ impl Many {
             &active,
             ["memory before, active node", "memory before, a standby"],
         )?;
-        measured.add(HOLDFAST, Figure::more("made, 4 at once", "/s", shared.make()?));
+        measured.add(HOLDFAST, Figure::more("create, 4 threads", "/s", shared.make()?));
         lab.wait_all_up_to_date(BACK_LIMIT)?;
         measured.memory(
             &lab,
             &active,
-            ["memory when made, active node", "memory when made, a standby"],
+            ["memory after creation, active node", "memory after creation, a standby"],
         )?;
         if self.walk {
-            println!("walking, beside the local disk");
+            println!("walking the tree, compared with the local disk");
             let local = tree(dir.join("local"));
-            measured.add(LOCAL, Figure::more("made, 4 at once", "/s", local.make()?));
+            measured.add(LOCAL, Figure::more("create, 4 threads", "/s", local.make()?));
             measured.walks(LOCAL, &local)?;
             measured.walks(HOLDFAST, &shared)?;
             measured.memory(
                 &lab,
                 &active,
-                ["memory when walked, active node", "memory when walked, a standby"],
+                ["memory after the walk, active node", "memory after the walk, a standby"],
             )?;
         }
         let mut held = None;
@@ -305,7 +306,10 @@ impl Many {
             measured.memory(
                 &lab,
                 &active,
-                ["memory with them open, active node", "memory with them open, a standby"],
+                [
+                    "memory with open files, active node",
+                    "memory with open files, a standby",
+                ],
             )?;
             held = Some(holders);
         }
@@ -323,7 +327,7 @@ impl Many {
         let moved = tree(lab.node(&next).mnt().join("files"));
         measured.add(
             HOLDFAST,
-            Figure::more("stat of 10,000 anywhere, cold", "/s", moved.look()?),
+            Figure::more("stat of 10,000 random files, cold", "/s", moved.look()?),
         );
         println!("comparing the replicas");
         lab.node(&active).start()?;
@@ -347,7 +351,7 @@ impl Many {
         let size: f64 = size.split_whitespace().next().unwrap_or("0").parse()?;
         measured.add(
             HOLDFAST,
-            Figure::less("a store on its disk, its log of 1 GiB with it", "MiB", size),
+            Figure::less("store size on disk, including the 1 GiB log", "MiB", size),
         );
         lab.down(false)?;
         Ok(measured.0)

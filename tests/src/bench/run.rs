@@ -88,11 +88,11 @@ pub fn run(dir: &Path, settings: &Settings) -> Result<Report> {
     let active = lab.wait_active(Duration::from_secs(30))?;
     let gluster = match settings.with_gluster {
         true if gluster::is_installed() => {
-            println!("GlusterFS beside them");
-            Some(Gluster::up(&lab, &dir.join("gluster")).context("making GlusterFS's volume")?)
+            println!("starting GlusterFS for comparison");
+            Some(Gluster::up(&lab, &dir.join("gluster")).context("creating the GlusterFS volume")?)
         }
         true => {
-            println!("no GlusterFS here: install the package `glusterfs-server` to have it measured too");
+            println!("GlusterFS is not installed; install the package `glusterfs-server` to measure it too");
             None
         }
         false => None,
@@ -133,10 +133,10 @@ pub fn run(dir: &Path, settings: &Settings) -> Result<Report> {
 /// A folder for the load in this place, with the class of the PBX's if it is ours.
 pub(super) fn prepared(load: Load, root: &Path, is_ours: bool) -> Result<PathBuf> {
     let dir = root.join(format!("bench-{load:?}").to_lowercase());
-    fs::create_dir(&dir).with_context(|| format!("making {}", dir.display()))?;
+    fs::create_dir(&dir).with_context(|| format!("creating {}", dir.display()))?;
     if let Some(class) = load.class().filter(|_| is_ours) {
         setxattr(&dir, "holdfast.class", class.as_bytes(), XattrFlags::empty())
-            .with_context(|| format!("giving {} the class {class}", dir.display()))?;
+            .with_context(|| format!("setting the class of {} to {class}", dir.display()))?;
     }
     Ok(dir)
 }

@@ -26,12 +26,12 @@ pub(super) fn of(row: &str) -> Option<Target> {
         "200 recordings, 3200-byte writes" => Speedup(7.0, GLUSTER),
         "pgbench -i -s 10" => Speedup(0.4, LOCAL),
         "pgbench, 1 client" | "pgbench, 8 clients" => Speedup(0.65, LOCAL),
-        "64 MiB changed while a standby was away: back after"
-        | "the same, by the crashed active node"
-        | "64 MiB missed after a stop, under recordings: back after" => AtMost(1.5),
-        "1 % of the store changed beyond the log: crossed the network" => AtMost(5.0),
-        "the check to that" => AtLeast(0.8),
-        _ if row.starts_with("p99 beside ") => AtMost(2.0),
+        "catch-up on 64 MiB by a killed standby"
+        | "catch-up on 64 MiB by the killed active node"
+        | "catch-up on 64 MiB after a graceful stop, during recordings" => AtMost(1.5),
+        "resync after 1 % of the store changed: data sent" => AtMost(5.0),
+        "check rate relative to huge-page reads" => AtLeast(0.8),
+        _ if row.starts_with("p99 during ") => AtMost(2.0),
         _ => return None,
     })
 }

@@ -16,37 +16,41 @@ use holdfast_tests::clock::pause;
 use holdfast_tests::lab::{mounts, take_down::take_down, temporary_folder};
 use holdfast_tests::signals::{self, clean_up_at_signals};
 
-/// The same loads on the local disk, on GlusterFS (if it is installed) and on Holdfast, by turns on this machine. Ratios of one
-/// run mean something; numbers of different runs don't. Needs root, PostgreSQL and room for three logs of 1 GiB, and more, in /var/tmp.
+/// Runs the same workloads on the local disk, on GlusterFS (if installed) and on Holdfast. Compare numbers only within one
+/// run. Needs root, PostgreSQL and more than 3 GiB in /var/tmp.
 #[derive(Parser)]
-#[command(name = "holdfast-bench", version)]
+#[command(
+    name = "holdfast-bench",
+    version,
+    after_help = "Example:\n  holdfast-bench --rounds 1"
+)]
 struct Cli {
     #[command(subcommand)]
     part: Option<Part>,
-    /// These loads alone.
+    /// Run only these workloads.
     #[arg(long, value_delimiter = ',')]
     only: Vec<Load>,
-    /// Each load so often; the table has medians.
+    /// The number of runs of each workload. The table shows medians.
     #[arg(long, default_value_t = 1)]
     rounds: u32,
-    /// How long the loads without an end go on.
+    /// The duration of each timed workload.
     #[arg(long, default_value_t = 6)]
     seconds: u64,
-    /// Leave GlusterFS out, even if it is there.
+    /// Skip GlusterFS, even if it is installed.
     #[arg(long)]
     without_gluster: bool,
-    /// Write all figures here, too.
+    /// Also write all results to this file.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }
 
 #[derive(Subcommand)]
 enum Part {
-    /// Very many files: walked through beside the local disk, open at once, through a failover; and what they cost in memory.
+    /// Measures memory, tree walks and a failover with a very large number of files.
     Many(Many),
-    /// How fast a node comes back, how much crosses the network for it, and what recordings notice meanwhile.
+    /// Measures catch-up and resync, their network traffic and their effect on recordings.
     CatchUp(CatchUp),
-    /// This build beside another one, by turns: what something costs.
+    /// Compares this build with another one.
     Builds(Builds),
     #[command(hide = true)]
     HoldOpen(HoldOpen),
@@ -108,7 +112,7 @@ fn in_own_folder(run: impl FnOnce(&Path) -> Result<String>) -> Result<()> {
     let dir = temporary_folder()?;
     let made = dir.clone();
     clean_up_at_signals(move || {
-        eprintln!("interrupted; taking all down");
+        eprintln!("interrupted; removing the lab");
         clean_up(&made);
     })?;
     let table = run(&dir);
@@ -117,10 +121,7 @@ fn in_own_folder(run: impl FnOnce(&Path) -> Result<String>) -> Result<()> {
     }
     clean_up(&dir);
     println!("\n{}", table?);
-    println!(
-        "One run on one machine, where three nodes, their peers and the load share processors and disk: compare within \
-         it, not with others."
-    );
+    println!("Three nodes and the load share this machine's processors and disk. Compare numbers only within one run.");
     Ok(())
 }
 

@@ -16,7 +16,12 @@ use holdfast_tests::signals;
 /// switchover and a hung media server. Exits with 0 only if every call and all acknowledged data survived, and a control
 /// run without replicated state lost its calls. Needs root and the packages that scripts/setup.sh installs.
 #[derive(Parser)]
-#[command(name = "holdfast-demo", version, args_conflicts_with_subcommands = true)]
+#[command(
+    name = "holdfast-demo",
+    version,
+    after_help = "Example:\n  holdfast-demo --calls 20",
+    args_conflicts_with_subcommands = true
+)]
 struct Cli {
     /// The number of simultaneous calls.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=200))]
@@ -28,29 +33,33 @@ struct Cli {
 #[derive(Subcommand)]
 enum Part {
     /// Takes PostgreSQL, 50 synthetic recordings and a log through a crash, a link cut and a switchover, without calls.
+    #[command(after_help = "Example:\n  holdfast-demo storage")]
     Storage,
-    /// The load of `storage` under random crashes, cuts, pauses and switches, as long as you like.
+    /// Runs the load of `storage` under random crashes, link cuts, pauses and switchovers.
+    #[command(after_help = "Example:\n  holdfast-demo soak --minutes 10")]
     Soak {
-        /// How long faults go on.
+        /// The duration of the faults.
         #[arg(long, default_value_t = 60)]
         minutes: u64,
-        /// Draws the same faults again (their effects depend on the machine's pace).
+        /// Repeats the faults of an earlier run. Their effects still depend on timing.
         #[arg(long)]
         seed: Option<u64>,
     },
-    /// A carrier's evening: a thousand recorded calls at once, PostgreSQL with four clients, NATS JetStream and a log, and
-    /// a crash of the active node in the middle. Says how long a recorder's writes took.
+    /// Measures write latency with 1,000 recordings, PostgreSQL, NATS JetStream and a log, and crashes the active node
+    /// halfway through.
+    #[command(after_help = "Example:\n  holdfast-demo evening --calls 200")]
     Evening {
+        /// The duration of the run.
         #[arg(long, default_value_t = 4)]
         minutes: u64,
-        /// Recorded at once.
+        /// The number of simultaneous recordings.
         #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=5000))]
         calls: u32,
     },
-    /// What vip-agent calls for the demo's PBX; not for people.
+    /// Internal. What vip-agent calls for the demo's PBX.
     #[command(subcommand, hide = true)]
     Unit(Service),
-    /// Watches all nodes of a lab until its input ends; not for people.
+    /// Internal. Watches all nodes of a lab until its input ends.
     #[command(hide = true)]
     Watch { dir: PathBuf },
 }

@@ -15,7 +15,11 @@ use serde_json::Value;
 
 /// A three-node Holdfast cluster in network namespaces on this machine. Needs root.
 #[derive(Parser)]
-#[command(name = "holdfast-lab", version)]
+#[command(
+    name = "holdfast-lab",
+    version,
+    after_help = "Example:\n  holdfast-lab up\n  holdfast-lab kill n1\n  holdfast-lab status\n  holdfast-lab down"
+)]
 struct Cli {
     #[command(subcommand)]
     verb: Verb,
@@ -23,14 +27,15 @@ struct Cli {
 
 #[derive(Args)]
 struct Place {
-    /// The lab's folder; several labs can stand side by side in different ones.
+    /// The lab's directory. Labs in different directories can run at the same time.
     #[arg(long, value_name = "DIR", env = "HOLDFAST_LAB_DIR", default_value = "./lab")]
     dir: PathBuf,
 }
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Make a lab and wait for its active node; the mounts are DIR/n1/mnt, DIR/n2/mnt and DIR/n3/mnt.
+    /// Create a lab and wait for its active node. The mounts are DIR/n1/mnt, DIR/n2/mnt and DIR/n3/mnt.
+    #[command(after_help = "Example:\n  holdfast-lab up --dir /var/tmp/lab")]
     Up {
         #[command(flatten)]
         place: Place,
@@ -42,58 +47,69 @@ enum Verb {
         /// key; any other value replaces the lab's.
         #[arg(long, value_name = "FILE")]
         settings: Option<PathBuf>,
-        /// Length of each node's replicated log.
+        /// The size of each node's log.
         #[arg(long, value_name = "MIB", default_value_t = 256)]
         log_mib: u64,
-        /// Run without vip-agent: no address, no PBX.
+        /// Run without vip-agent: the lab has no VIP and no PBX.
         #[arg(long)]
         no_agent: bool,
     },
-    /// Run a command in a node's network; `holdfast` in it reaches that node's daemon.
+    /// Run a command in a node's network, where `holdfast` reaches that node's daemon.
+    #[command(after_help = "Example:\n  holdfast-lab exec n1 -- holdfast switchover")]
     Exec {
         #[command(flatten)]
         place: Place,
+        /// n1, n2 or n3.
         node: String,
         #[arg(last = true, required = true, value_name = "CMD")]
         command: Vec<OsString>,
     },
-    /// Run a command in a network of its own beside the nodes: a phone's view of the address.
+    /// Run a command on a separate host in the nodes' network, as a phone would.
+    #[command(after_help = "Example:\n  holdfast-lab client -- ip neighbour")]
     Client {
         #[command(flatten)]
         place: Place,
         #[arg(last = true, required = true, value_name = "CMD")]
         command: Vec<OsString>,
     },
-    /// SIGKILL all daemons and PBX units of a node.
+    /// Send SIGKILL to a node's daemons and PBX units.
+    #[command(after_help = "Example:\n  holdfast-lab kill n1")]
     Kill(OneNode),
     /// Start a node's daemons.
+    #[command(after_help = "Example:\n  holdfast-lab start n1")]
     Start(OneNode),
-    /// SIGSTOP all daemons and PBX units of a node.
+    /// Send SIGSTOP to a node's daemons and PBX units.
+    #[command(after_help = "Example:\n  holdfast-lab pause n1")]
     Pause(OneNode),
-    /// SIGCONT all daemons and PBX units of a node.
+    /// Send SIGCONT to a node's daemons and PBX units.
+    #[command(after_help = "Example:\n  holdfast-lab resume n1")]
     Resume(OneNode),
-    /// Cut a node's link, or what runs between two nodes; silently, nobody is told.
+    /// Silently drop all traffic of a node, or between two nodes.
+    #[command(after_help = "Example:\n  holdfast-lab cut n1:n2")]
     Cut {
         #[command(flatten)]
         place: Place,
         #[arg(value_name = "NODE|NODE:NODE")]
         what: String,
     },
-    /// Undo all cuts.
+    /// Restore all links.
+    #[command(after_help = "Example:\n  holdfast-lab heal")]
     Heal(Place),
-    /// Show what `holdfast status` shows on a live node.
+    /// Run `holdfast status` on a live node.
+    #[command(after_help = "Example:\n  holdfast-lab status --json")]
     Status {
         #[command(flatten)]
         place: Place,
-        /// As JSON, with each node's processes.
+        /// Print JSON, including each node's processes.
         #[arg(long)]
         json: bool,
     },
-    /// Remove all that the lab made: processes, mounts, namespaces, files.
+    /// Remove the lab's processes, mounts, namespaces and files.
+    #[command(after_help = "Example:\n  holdfast-lab down --keep")]
     Down {
         #[command(flatten)]
         place: Place,
-        /// Leave the nodes' files; the next `up` continues with them.
+        /// Keep the nodes' files; the next `up` continues with them.
         #[arg(long)]
         keep: bool,
     },
@@ -103,6 +119,7 @@ enum Verb {
 struct OneNode {
     #[command(flatten)]
     place: Place,
+    /// n1, n2 or n3.
     node: String,
 }
 
@@ -172,7 +189,7 @@ fn up(dir: &Path, unit_file: Option<&Path>, settings: Option<&Path>, log_mib: u6
         let dir = lab.dir().display();
         eprintln!("{}", lab.log_tails(15));
         bail!(
-            "{error:#}; the lab stands, look at {dir}/n*/*.log, and take it down with `holdfast-lab down --dir {dir}`"
+            "{error:#}; the lab is still up. Read {dir}/n*/*.log, then remove it with `holdfast-lab down --dir {dir}`"
         );
     }
     print_table(&lab, &settled_view(&lab, deadline)?);
@@ -220,7 +237,7 @@ fn start(one: &OneNode) -> Result<()> {
     let lab = Lab::open(&one.place.dir)?;
     let started = lab.find(&one.node)?.start()?;
     if started.is_empty() {
-        println!("{} runs already", one.node);
+        println!("{} is already running", one.node);
     }
     Ok(())
 }
@@ -258,7 +275,10 @@ fn status(lab: &Lab, json: bool) -> Result<ExitCode> {
     eprint!("{}", String::from_utf8_lossy(&output.stderr));
     let cuts = lab.cuts()?;
     if !cuts.is_empty() {
-        println!("cut in this lab: {}; `holdfast-lab heal` undoes it", cuts.join(", "));
+        println!(
+            "links cut in this lab: {}; `holdfast-lab heal` restores them",
+            cuts.join(", ")
+        );
     }
     Ok(if output.status.success() {
         ExitCode::SUCCESS

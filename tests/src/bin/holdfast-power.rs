@@ -12,39 +12,44 @@ use holdfast_tests::lab::{take_down::take_down, temporary_folder};
 use holdfast_tests::power::{course::Course, load::Load, look};
 use holdfast_tests::signals::{Interrupt, clean_up_at_signals};
 
-/// Nodes of a cluster on this machine lose power at random moments under load, one, two or all three at once, with their
-/// page cache and their disks' own caches. What was acknowledged must be there when they are back. Needs root and PostgreSQL.
+/// Cuts the power of one, two or three nodes on this machine at random moments under load, discarding their page cache and
+/// disk cache. Verifies that all acknowledged data survives. Needs root and PostgreSQL.
 #[derive(Parser)]
-#[command(name = "holdfast-power", version, args_conflicts_with_subcommands = true)]
+#[command(
+    name = "holdfast-power",
+    version,
+    after_help = "Example:\n  holdfast-power --cuts 10",
+    args_conflicts_with_subcommands = true
+)]
 struct Cli {
     #[command(subcommand)]
     part: Option<Part>,
-    /// How many.
+    /// The number of power cuts.
     #[arg(long, default_value_t = 50)]
     cuts: u32,
-    /// Draws the same cuts again (their effects depend on the machine's pace).
+    /// Repeats the cuts of an earlier run. Their effects still depend on timing.
     #[arg(long)]
     seed: Option<u64>,
-    /// Folder of other daemons than those that lie beside this program: of ones with a deliberate bug, say.
+    /// A directory with other builds of the daemons, for example with a mutation.
     #[arg(long)]
     binaries: Option<PathBuf>,
 }
 
 #[derive(Subcommand)]
 enum Part {
-    /// What vip-agent calls for PostgreSQL, and to stop a unit; not for people.
+    /// Internal. What vip-agent calls for PostgreSQL, and to stop a unit.
     #[command(subcommand, hide = true)]
     Unit(Service),
-    /// What vip-agent calls for the load; not for people.
+    /// Internal. What vip-agent calls for the load.
     #[command(subcommand, hide = true)]
     Load(Load),
-    /// Watches all nodes of a lab until its input ends; not for people.
+    /// Internal. Watches all nodes of a lab until its input ends.
     #[command(hide = true)]
     Watch { dir: PathBuf },
-    /// Says what is on a mount; not for people.
+    /// Internal. Says what is on a mount.
     #[command(hide = true)]
     Look { root: PathBuf },
-    /// Removes the files that its input names; not for people.
+    /// Internal. Removes the files that its input names.
     #[command(hide = true)]
     Remove { root: PathBuf },
 }

@@ -12,29 +12,29 @@ use std::time::Duration;
 /// Seeds: some twenty seconds on two cores.
 const PROGRESS_EVERY: u64 = 200;
 
-/// Runs seeds until one breaks a promise, or all are done; the last line says what they came to.
+/// Simulates one cluster per seed, until one breaks a promise or all have passed. The last line is a summary.
 #[derive(Parser)]
-#[command(name = "holdfast-sim", version)]
+#[command(name = "holdfast-sim", version, after_help = "Example:\n  holdfast-sim --seeds 100")]
 struct Cli {
-    /// How many seeds.
+    /// The number of seeds.
     #[arg(long, default_value_t = 100)]
     seeds: u64,
-    /// The first of them.
+    /// The first seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// This one alone, with its trace's hash.
+    /// Run only this seed, and print the hash of its trace.
     #[arg(long)]
     seed: Option<u64>,
-    /// Numbers of faults that are left out.
+    /// The numbers of the faults to skip.
     #[arg(long, value_delimiter = ',')]
     skip: Vec<u32>,
-    /// All that happens, as text.
+    /// Print every event.
     #[arg(long)]
     trace: bool,
-    /// Threads; as many as there are cores unless set.
+    /// The number of threads. The default is one per core.
     #[arg(long)]
     jobs: Option<usize>,
-    /// Says which seed failed and of what, without making it smaller; for deliberate bugs.
+    /// Report the failing seed and promise without minimizing the faults. Used for mutations.
     #[arg(long)]
     mutant_friendly: bool,
 }
@@ -148,7 +148,7 @@ fn many(cli: &Cli) -> ExitCode {
             );
             return ExitCode::FAILURE;
         }
-        println!("seed {seed} breaks a promise; looking for the fewest faults that do");
+        println!("seed {seed} breaks a promise; searching for the smallest set of faults that reproduces it");
         let options = Options {
             seed,
             ..Options::default()

@@ -15,33 +15,38 @@ use holdfast_tests::torture::course::{CLASSES, Course, Figures};
 use holdfast_tests::torture::place::Place;
 use holdfast_tests::torture::work::{self, Kind};
 
-/// What fsx and fsstress do, through failovers: bytes by every system call there is, and names in every order, while
-/// nodes and links fail. What was acknowledged must be there. Needs root.
+/// Runs random data and name operations, like fsx and fsstress, while nodes and links fail, and compares the results with a
+/// model. Needs root.
 #[derive(Parser)]
-#[command(name = "holdfast-torture", version, args_conflicts_with_subcommands = true)]
+#[command(
+    name = "holdfast-torture",
+    version,
+    after_help = "Example:\n  holdfast-torture --minutes 5",
+    args_conflicts_with_subcommands = true
+)]
 struct Cli {
     #[command(subcommand)]
     part: Option<Part>,
-    /// How long it goes on.
+    /// The duration of the run.
     #[arg(long, default_value_t = 10)]
     minutes: u64,
-    /// Draws the same operations and faults again (their effects depend on the machine's pace).
+    /// Repeats the operations and faults of an earlier run. Their effects still depend on timing.
     #[arg(long)]
     seed: Option<u64>,
-    /// Processes at once, of six: two work on bytes and one on names of their own, three on what they share.
+    /// The number of workers, up to six: two on private data, one on private names and three on shared files.
     #[arg(long, default_value_t = 6)]
     workers: u64,
-    /// The class of the directory, which says what a write waits for; without, drawn.
+    /// The class of the directory. The default is a random one.
     #[arg(long, value_parser = CLASSES)]
     class: Option<String>,
-    /// In an existing folder of any file system, without a cluster and without faults.
+    /// Run in this existing directory, on any file system, without a cluster or faults.
     #[arg(long)]
     on: Option<PathBuf>,
 }
 
 #[derive(Subcommand)]
 enum Part {
-    /// One worker; not for people.
+    /// Internal. One worker.
     #[command(hide = true)]
     Work {
         kind: Kind,
@@ -75,7 +80,7 @@ fn torture(cli: &Cli) -> Result<()> {
     let seed = cli.seed.unwrap_or_else(|| rand::random_range(0..1_000_000));
     let drawn = CLASSES[(seed % CLASSES.len() as u64) as usize];
     let course = Course {
-        program: std::env::current_exe().context("finding this program's own file")?,
+        program: std::env::current_exe().context("locating this executable")?,
         seed,
         class: CLASSES
             .into_iter()
@@ -85,7 +90,7 @@ fn torture(cli: &Cli) -> Result<()> {
         length: Duration::from_secs(cli.minutes * 60),
     };
     println!(
-        "{} workers for {} min, in class {}, drawn from seed {seed}",
+        "{} workers for {} min, in class {}, with seed {seed}",
         cli.workers, cli.minutes, course.class
     );
     let figures = match &cli.on {
@@ -97,7 +102,10 @@ fn torture(cli: &Cli) -> Result<()> {
         open,
         faults,
     } = figures;
-    println!("{operations} operations, {faults} faults, {open} outcomes left open by them: all as the model says",);
+    println!(
+        "{operations} operations, {faults} faults, {open} operations with an unknown outcome: all results match the \
+         model",
+    );
     Ok(())
 }
 

@@ -70,14 +70,15 @@ pub fn run(dir: &Path, length: Duration, calls: u32, interrupted: &AtomicBool) -
         let each: Vec<Vec<Ack>> = clients.into_iter().map(Client::stop).collect();
         let published = publisher.stop()?;
         let (seen, all) = (watcher.finish()?, waits(lab)?);
-        demo.say("the recorder pauses; the reckoning");
+        demo.say("pausing the recorder and verifying the data");
         let active = lab.wait_active(FAILOVER_LIMIT)?;
         service::hold(&lab.node(&active).dir().join("recorder.pid"))?;
         let mut findings = reckoning(lab, &demo.place, &each.concat(), &seen)?;
         findings.push(Finding::of("messages", messages::verify(&demo.place, published)));
         let (sentences, good) = verdict(&findings, "a crash of the active node");
         println!(
-            "\n{}\nBefore the crash, {undisturbed}.\nThe target is {P99_TARGET_MS} ms for 99 of 100 writes before the crash.\nIn all, {all}.\n\n{sentences}",
+            "\n{}\nBefore the crash, {undisturbed}.\nThe target for p99 before the crash is {P99_TARGET_MS} \
+             ms.\nOver the whole run, {all}.\n\n{sentences}",
             table(&[fault], &each[0])
         );
         Ok(good)
@@ -96,8 +97,7 @@ fn waits(lab: &Lab) -> Result<String> {
     };
     let ms = |micros: u32| f64::from(micros) / 1000.0;
     Ok(format!(
-        "half of the recorder's {} writes took up to {:.1} ms, 99 of 100 up to {:.1}, 999 of 1,000 up to {:.1}, the longest \
-         {:.1}",
+        "the latency of the recorder's {} writes was: median {:.1} ms, p99 {:.1} ms, p99.9 {:.1} ms, maximum {:.1} ms",
         micros.len(),
         ms(longest(2)),
         ms(longest(100)),

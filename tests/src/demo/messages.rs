@@ -95,7 +95,7 @@ fn ask<T: Send>(place: &Place, work: impl FnOnce(&mut Nats) -> Result<T> + Send)
 
 pub fn make_stream(place: &Place) -> Result<()> {
     ask(place, |client| {
-        wait_for("the stream to be made", START_LIMIT, || {
+        wait_for("the stream to be created", START_LIMIT, || {
             let answer = client.request("$JS.API.STREAM.CREATE.numbers", None, STREAM)?;
             Ok((!answer.payload.contains("error") && answer.payload.contains("created")).then_some(()))
         })
@@ -129,12 +129,12 @@ pub fn verify(place: &Place, acknowledged: u64) -> Result<String> {
         let times = numbers.get(&number).copied().unwrap_or(0);
         ensure!(
             times == 1,
-            "message {number} of {acknowledged} acknowledged ones is there {times} times"
+            "message {number} of {acknowledged} acknowledged ones is stored {times} times"
         );
     }
     ensure!(
         numbers.len() as u64 <= acknowledged + 1,
-        "{} messages are there, {acknowledged} were acknowledged",
+        "{} messages are stored, but {acknowledged} were acknowledged",
         numbers.len()
     );
     Ok(format!("all {acknowledged} acknowledged messages are there once"))

@@ -57,7 +57,7 @@ impl Nats {
                 ["PING"] => self.send("PONG\r\n")?,
                 ["MSG", .., length] => return self.message(0, length.parse()?),
                 ["HMSG", .., head, total] => return self.message(head.parse()?, total.parse()?),
-                _ => bail!("the server says {line}"),
+                _ => bail!("the server answered {line}"),
             }
         }
     }
@@ -66,7 +66,7 @@ impl Nats {
         let mut bytes = vec![0; total + 2];
         self.stream.read_exact(&mut bytes)?;
         let text = String::from_utf8(bytes[..total].to_vec())?;
-        let (headers, payload) = text.split_at_checked(head).context("odd length of headers")?;
+        let (headers, payload) = text.split_at_checked(head).context("invalid header length")?;
         Ok(Message {
             headers: headers.to_owned(),
             payload: payload.to_owned(),

@@ -38,7 +38,7 @@ pub fn programs() -> Result<PathBuf> {
 pub fn serve(data: &Path) -> Result<()> {
     let bin = programs()?;
     if !data.exists() {
-        make(&bin, data).context("making the database")?;
+        make(&bin, data).context("creating the database")?;
     }
     // vip-agent starts this unit on one node only, the one that holds the lease: a pid in there is of another node
     // (which in this lab shares the process ids of the machine, as real servers and containers don't).
@@ -76,10 +76,10 @@ pub fn serve(data: &Path) -> Result<()> {
 fn make(bin: &Path, data: &Path) -> Result<()> {
     let fresh = data.with_extension("new");
     if fresh.exists() {
-        fs::remove_dir_all(&fresh).context("removing a half-made database")?;
+        fs::remove_dir_all(&fresh).context("removing an incomplete database")?;
     }
     // The directory above has the class of databases, which what is made in it inherits.
-    fs::create_dir_all(data.parent().context("a folder around the database")?)?;
+    fs::create_dir_all(data.parent().context("the database has no parent directory")?)?;
     fs::create_dir(&fresh)?;
     let (user, group) = postgres_ids()?;
     chown(&fresh, Some(user), Some(group))?;
@@ -97,7 +97,7 @@ fn make(bin: &Path, data: &Path) -> Result<()> {
     writeln!(access, "host all all 10.77.0.0/16 trust")?;
     access.sync_all()?;
     // A name leads to the database only when it is whole.
-    fs::rename(&fresh, data).context("naming the database")
+    fs::rename(&fresh, data).context("renaming the database")
 }
 
 fn as_postgres(program: &Path) -> Command {
@@ -113,7 +113,7 @@ pub fn postgres_ids() -> Result<(u32, u32)> {
     let fields: Vec<&str> = line.context("there is no user postgres")?.split(':').collect();
     ensure!(
         fields.len() > 3,
-        "the entry of user postgres in /etc/passwd is not whole"
+        "the entry of user postgres in /etc/passwd is incomplete"
     );
     Ok((fields[2].parse()?, fields[3].parse()?))
 }

@@ -74,8 +74,8 @@ pub fn table(faults: &[Fault], acks: &[Ack]) -> String {
             None => out += &format!("{:>14}{:>12}\n", "-", "-"),
         }
     }
-    out += "Phases count from the former active node's last sign of life, or from the switch's start; \
-            first commit from the fault, by the client.\n";
+    out += "Phases are measured from the last message of the former active node, or from the start of the switchover. \
+         The client measures the first commit from the fault.\n";
     out
 }
 
@@ -92,10 +92,11 @@ pub fn verdict(findings: &[Finding], faults: &str) -> (String, bool) {
     let good = findings.iter().all(|finding| finding.holds);
     out += &if good {
         format!(
-            "\nVerdict: through {faults} nothing that was acknowledged was lost, and there was one writer and one address at any time.\n"
+            "\nVerdict: nothing that was acknowledged was lost in {faults}. At all times, at most one node accepted \
+             writes and held the VIP.\n"
         )
     } else {
-        "\nVerdict: a promise was broken; see what failed above.\n".to_owned()
+        "\nVerdict: a promise was broken; see the failed checks above.\n".to_owned()
     };
     (out, good)
 }

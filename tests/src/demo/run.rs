@@ -88,7 +88,7 @@ pub(super) fn with_lab(
 }
 
 pub fn own_program() -> Result<PathBuf> {
-    std::env::current_exe().context("finding this program's own file")
+    std::env::current_exe().context("locating this executable")
 }
 
 /// Everything that was acknowledged against everything that is there.
@@ -103,7 +103,7 @@ pub fn reckoning(lab: &Lab, place: &Place, acks: &[Ack], seen: &sampler::Verdict
 
 impl Demo<'_> {
     fn course(&self) -> Result<bool> {
-        self.say("waiting for PostgreSQL to be made on the mount and to answer through the VIP");
+        self.say("waiting for PostgreSQL to initialize on the mount and answer through the VIP");
         prepare_database(self.lab, &self.place)?;
         let watcher = Watcher::start(&own_program()?, self.lab.dir())?;
         let client = Client::start(self.place.clone());
@@ -114,9 +114,9 @@ impl Demo<'_> {
         let faults = [self.crash(&client)?, self.cut(&client)?, self.switch(&client)?];
         let acks = client.stop();
         let seen = watcher.finish()?;
-        self.say("the reckoning");
+        self.say("verifying the data");
         let findings = reckoning(self.lab, &self.place, &acks, &seen)?;
-        let (sentences, good) = verdict(&findings, "a crash, a cut and a planned switch");
+        let (sentences, good) = verdict(&findings, "a crash, a link cut and a switchover");
         println!("\n{}\n{sentences}", table(&faults, &acks));
         Ok(good)
     }
@@ -143,7 +143,7 @@ impl Demo<'_> {
         self.lab.cut(&from)?;
         let fault = self.taken_over("cut of the active node's link", at, from, client)?;
         self.load(client)?;
-        self.say(&format!("the link of {} is back", fault.from));
+        self.say(&format!("the link of {} is restored", fault.from));
         self.lab.heal()?;
         self.all_back(client)?;
         Ok(fault)
@@ -151,11 +151,11 @@ impl Demo<'_> {
 
     fn switch(&self, client: &Client) -> Result<Fault> {
         let from = self.lab.wait_active(FAILOVER_LIMIT)?;
-        self.say(&format!("a planned switch away from {from}"));
+        self.say(&format!("switchover from {from}"));
         let at = now();
         let mut command = self.lab.node(&from).command("holdfast")?;
         run_ok(command.arg("switchover"), FAILOVER_LIMIT)?;
-        let fault = self.taken_over("planned switch", at, from, client)?;
+        let fault = self.taken_over("switchover", at, from, client)?;
         self.load(client)?;
         self.all_back(client)?;
         Ok(fault)
@@ -231,7 +231,7 @@ pub fn preflight() -> Result<()> {
         probe.arg("--version");
         if let Err(error) = run_ok(&mut probe, Duration::from_secs(5)) {
             bail!(
-                "{} doesn't work here; install the package util-linux ({error:#})",
+                "{} does not work here; install the package util-linux ({error:#})",
                 show(&probe)
             );
         }

@@ -214,7 +214,7 @@ impl Watcher {
         });
         let line = line
             .recv_timeout(Duration::from_secs(10))
-            .context("the sampler doesn't answer")?;
+            .context("the sampler does not answer")?;
         serde_json::from_str(&line).context("the sampler ended early")
     }
 }
@@ -308,7 +308,9 @@ fn try_write(path: &PathBuf, count: u64) -> Result<bool> {
         .write(true)
         .open(path)
         .context("opening")?;
-    let kind = rustix::fs::fstatfs(&file).context("asking for the file system")?.f_type;
+    let kind = rustix::fs::fstatfs(&file)
+        .context("reading the file system's type")?
+        .f_type;
     file.write_at(&count.to_le_bytes(), 0).context("writing")?;
     Ok(kind == FUSE_MAGIC)
 }

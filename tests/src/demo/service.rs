@@ -84,7 +84,7 @@ pub fn note(pid_file: &Path) -> Result<()> {
 
 /// The unit does nothing more, and to vip-agent it runs.
 pub fn hold(pid_file: &Path) -> Result<()> {
-    let unit = noted(pid_file)?.with_context(|| format!("no process is noted in {}", pid_file.display()))?;
+    let unit = noted(pid_file)?.with_context(|| format!("{} contains no process id", pid_file.display()))?;
     unit.signal(Signal::STOP).map(drop)
 }
 

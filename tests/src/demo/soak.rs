@@ -41,7 +41,7 @@ pub fn run(dir: &Path, length: Duration, seed: u64, interrupted: &AtomicBool) ->
     let began = now();
     say(
         began,
-        &format!("faults for {} min, drawn from seed {seed}", length.as_secs() / 60),
+        &format!("random faults for {} min, with seed {seed}", length.as_secs() / 60),
     );
     let units = service::units(&own_program()?, CALLS)?;
     in_lab(dir, LOG_MIB, units, interrupted, |lab, place| {
@@ -74,7 +74,7 @@ impl Soak<'_> {
         let seen = watcher.finish()?;
         // The last fault may have been a new disk.
         self.lab.wait_all_up_to_date(UP_TO_DATE_LIMIT)?;
-        say(self.began, "the reckoning");
+        say(self.began, "verifying the data");
         let findings = reckoning(self.lab, place, &acks, &seen)?;
         let (sentences, good) = verdict(&findings, "the faults above");
         println!("\n{}\n{sentences}", self.summary(round));
@@ -146,8 +146,7 @@ impl Soak<'_> {
         let seconds = |outage: Option<&Duration>| outage.map_or(0.0, Duration::as_secs_f64);
         let _ = write!(
             out,
-            "\nlongest time without a commit in a round: half of them up to {:.1} s, nine of ten up to {:.1} s, the \
-             longest {:.1} s",
+            "\nlongest time without a commit per round: median {:.1} s, p90 {:.1} s, maximum {:.1} s",
             seconds(at(50)),
             seconds(at(90)),
             seconds(outages.last())

@@ -71,7 +71,7 @@ pub fn logger(folder: &Path, acks: &Path) -> Result<()> {
 }
 
 fn run_all(folder: &Path, acks: &Path, appenders: Vec<Appender>) -> Result<()> {
-    fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
+    fs::create_dir_all(folder).with_context(|| format!("creating {}", folder.display()))?;
     let notes = OpenOptions::new().create(true).append(true).open(acks);
     let notes = Arc::new(notes.with_context(|| format!("opening {}", acks.display()))?);
     let (ended, wait) = std::sync::mpsc::channel();
@@ -104,7 +104,7 @@ impl Appender {
     fn fill(&self, name: &str, full: u64, notes: &File) -> Result<()> {
         let (path, pattern) = (self.folder.join(name), Pattern::of(name));
         let file = OpenOptions::new().create_new(true).append(true).open(&path);
-        let file = file.with_context(|| format!("making {}", path.display()))?;
+        let file = file.with_context(|| format!("creating {}", path.display()))?;
         let mut end = 0;
         while end < full {
             let next = Deadline::after(self.every);
@@ -119,7 +119,7 @@ impl Appender {
             // One short line in one write: also a thousand threads don't mix their notes.
             (&mut &*notes)
                 .write_all(format!("{name} {end} {took}\n").as_bytes())
-                .context("noting what was acknowledged")?;
+                .context("recording the acknowledged writes")?;
             pause(next.left());
         }
         Ok(())
@@ -144,7 +144,7 @@ impl Noted {
         let text = fs::read_to_string(acks).with_context(|| format!("reading {}", acks.display()))?;
         let whole = text.rfind('\n').map_or("", |last| &text[..last]);
         for line in whole.lines() {
-            let odd = || format!("odd line in {}: {line}", acks.display());
+            let odd = || format!("invalid line in {}: {line}", acks.display());
             let mut words = line.split(' ');
             let (Some(name), Some(end), Some(micros)) = (words.next(), words.next(), words.next()) else {
                 bail!(odd());
@@ -172,7 +172,7 @@ pub fn verify(path: &Path, name: &str, acknowledged: u64) -> Result<u64> {
             break;
         }
         if let Some(wrong) = pattern.first_difference(at, &buffer[..length]) {
-            anyhow::bail!("{name} is wrong at byte {wrong} (acknowledged were {acknowledged})");
+            anyhow::bail!("{name} is wrong at byte {wrong} ({acknowledged} bytes were acknowledged)");
         }
         at += length as u64;
     }

@@ -31,7 +31,7 @@ pub fn of_node(node: &Node) -> Result<Value> {
     let said = String::from_utf8_lossy(&output.stderr);
     serde_json::from_slice(&output.stdout).with_context(|| {
         format!(
-            "{} answered no status ({}): {}",
+            "{} returned no status ({}): {}",
             node.name(),
             output.status,
             said.trim()
@@ -64,7 +64,7 @@ pub fn best<'a>(nodes: &'a [Node]) -> Result<(&'a Node, Value)> {
     match (best, problem) {
         (Some((_, node, view)), _) => Ok((node, view)),
         (None, Some(error)) => Err(error),
-        (None, None) => bail!("no node's daemon runs; see the logs, or start one with `holdfast-lab start NODE`"),
+        (None, None) => bail!("no daemon is running; see the logs, or start one with `holdfast-lab start NODE`"),
     }
 }
 

@@ -71,7 +71,7 @@ pub fn init_with(lab: &Path, id: &LabId, binaries: &Path, arguments: &[String]) 
         .arg(&out)
         .args(arguments);
     run_ok(&mut command, Duration::from_secs(20))
-        .context("making the lab's configuration")
+        .context("creating the lab's configuration")
         .map(drop)
 }
 
@@ -79,7 +79,7 @@ pub fn init_with(lab: &Path, id: &LabId, binaries: &Path, arguments: &[String]) 
 pub fn write_node(lab: &Path, node: &str, options: &LabOptions, binaries: &Path) -> Result<()> {
     let files = NodeFiles::of(lab, node);
     for folder in [files.dir.clone(), files.mount()] {
-        fs::create_dir_all(&folder).with_context(|| format!("making {}", folder.display()))?;
+        fs::create_dir_all(&folder).with_context(|| format!("creating {}", folder.display()))?;
     }
     let folder = conf(lab).join(node);
     let source = folder.join("holdfast.toml");
@@ -138,7 +138,7 @@ fn append_units(table: &mut Table, units: &str) -> Result<()> {
     let given: Table = units.parse().context("the PBX units are not valid TOML")?;
     for (key, value) in given {
         let (Value::Array(more), "unit") = (value, key.as_str()) else {
-            bail!("a unit file holds nothing but [[unit]] tables, and this one has `{key}`");
+            bail!("a unit file may contain only [[unit]] tables; got `{key}`");
         };
         match table.entry("unit").or_insert_with(|| Value::Array(Vec::new())) {
             Value::Array(all) => all.extend(more),

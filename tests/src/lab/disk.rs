@@ -101,7 +101,7 @@ impl Disk {
     /// Makes both file systems, unless they were kept from before, and mounts them.
     pub fn make(&self, kind: FileSystem) -> Result<()> {
         for point in [self.point(), self.ground()] {
-            fs::create_dir_all(&point).with_context(|| format!("making {}", point.display()))?;
+            fs::create_dir_all(&point).with_context(|| format!("creating {}", point.display()))?;
         }
         let fresh = !self.ground_image().exists();
         if fresh {
@@ -127,7 +127,7 @@ impl Disk {
     fn write_back_some(&self, random: &mut StdRng) -> Result<()> {
         let piece: i64 = [16 << 10, 128 << 10, 1 << 20][random.random_range(0..3)];
         let image = File::open(self.image()).with_context(|| format!("opening {}", self.image().display()))?;
-        let length = i64::try_from(image.metadata().context("asking for the image's size")?.len())?;
+        let length = i64::try_from(image.metadata().context("reading the image's size")?.len())?;
         let range = |offset: i64, length: i64, flags| {
             // SAFETY: the descriptor is open for as long as `image`; the call touches no memory of this process.
             let done = unsafe { libc::sync_file_range(image.as_raw_fd(), offset, length, flags) };
@@ -157,7 +157,7 @@ impl Disk {
 fn make_image(image: &Path, mib: u64, kind: FileSystem) -> Result<()> {
     File::create(image)
         .and_then(|file| file.set_len(mib << 20))
-        .with_context(|| format!("making {}", image.display()))?;
+        .with_context(|| format!("creating {}", image.display()))?;
     let [program, options @ ..] = kind.mkfs() else {
         unreachable!("each begins with a program")
     };
@@ -168,12 +168,12 @@ fn make_image(image: &Path, mib: u64, kind: FileSystem) -> Result<()> {
 fn mount(image: &Path, point: &Path) -> Result<()> {
     run_ok(Command::new("mount").args(["-o", "loop"]).arg(image).arg(point), LIMIT)?;
     fs::set_permissions(point, Permissions::from_mode(0o755))
-        .with_context(|| format!("opening the mode of {}", point.display()))
+        .with_context(|| format!("changing the mode of {}", point.display()))
 }
 
 /// Processes that were killed, and the loop device of a layer above, may hold it for a moment longer.
 fn unmount(point: &Path) -> Result<()> {
-    wait_for(&format!("{} to be let go", point.display()), LIMIT, || {
+    wait_for(&format!("{} to be released", point.display()), LIMIT, || {
         // Whatever is mounted below it is mounted on another file system.
         if mounts::below(point)?.iter().any(|below| below == point) {
             run_ok(Command::new("umount").arg(point), LIMIT)?;

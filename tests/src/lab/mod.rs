@@ -92,7 +92,7 @@ impl Lab {
                 dir.display()
             ),
             Phase::Making => bail!(
-                "the lab at {0} is half made; take it down with `holdfast-lab down --dir {0}`",
+                "the lab at {0} is incomplete; remove it with `holdfast-lab down --dir {0}`",
                 dir.display()
             ),
         }
@@ -123,7 +123,7 @@ impl Lab {
         state.save()?;
         // From here on an error takes down what has been made.
         let mut lab = Self::from_state(state, true)?;
-        net::make(&lab.state.id).context("making the lab's network")?;
+        net::make(&lab.state.id).context("creating the lab's network")?;
         configure::init_with(&dir, &lab.state.id, &lab.state.binaries, &options.init_arguments)?;
         for node in &lab.nodes {
             configure::write_node(&dir, node.name(), options, &lab.state.binaries)?;
@@ -131,7 +131,7 @@ impl Lab {
         for (node, kind) in lab.nodes.iter().zip(options.disks.into_iter().flatten()) {
             disk::Disk::of(node.files())
                 .make(kind)
-                .with_context(|| format!("making the disk of {}", node.name()))?;
+                .with_context(|| format!("creating the disk of {}", node.name()))?;
         }
         for node in &lab.nodes {
             node.start()?;
@@ -192,7 +192,7 @@ impl Lab {
 
     /// The network of a node all of whose processes are gone begins anew, with its cable in.
     pub fn reboot_network(&self, node: &str) -> Result<()> {
-        net::reboot(&self.state.id, self.find(node)?.name()).with_context(|| format!("plugging {node} in again"))?;
+        net::reboot(&self.state.id, self.find(node)?.name()).with_context(|| format!("reconnecting {node}"))?;
         State::update(self.dir(), |state| state.cuts.retain(|cut| cut != node)).map(drop)
     }
 
@@ -351,11 +351,11 @@ impl Drop for Lab {
 fn preflight() -> Result<()> {
     ensure!(
         rustix::process::geteuid().is_root(),
-        "the lab makes network namespaces and mounts: run it as root"
+        "the lab creates network namespaces and mounts; run it as root"
     );
     ensure!(
         Path::new("/dev/fuse").exists(),
-        "there is no /dev/fuse here: load the kernel's `fuse` module first"
+        "/dev/fuse does not exist; run `modprobe fuse`"
     );
     for program in ["ip", "tc"] {
         let path = std::env::var_os("PATH").unwrap_or_default();
@@ -371,7 +371,7 @@ fn preflight() -> Result<()> {
 /// The folder, absolute and without links, and whether it had to be made.
 fn own_folder(dir: &Path) -> Result<(PathBuf, bool)> {
     let fresh = !dir.exists();
-    fs::create_dir_all(dir).with_context(|| format!("making {}", dir.display()))?;
+    fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
     let dir = dir
         .canonicalize()
         .with_context(|| format!("resolving {}", dir.display()))?;
@@ -386,7 +386,7 @@ pub fn temporary_folder() -> Result<PathBuf> {
     let dir = tempfile::Builder::new()
         .prefix(TEMPORARY_PREFIX)
         .tempdir_in(TEMPORARY)
-        .with_context(|| format!("making a folder in {TEMPORARY}"))?
+        .with_context(|| format!("creating a directory in {TEMPORARY}"))?
         .keep();
     // PBX units run as other users and must get through.
     fs::set_permissions(&dir, Permissions::from_mode(0o755)).with_context(|| format!("opening {}", dir.display()))?;
@@ -421,13 +421,15 @@ fn refuse_what_stands(state: &State, dir: &Path) -> Result<()> {
         Some(Phase::Up) => {
             bail!("a lab is already up at {shown}; use it, or take it down: `holdfast-lab down --dir {shown}`")
         }
-        Some(Phase::Making) => bail!("a half-made lab is at {shown}; take it down: `holdfast-lab down --dir {shown}`"),
+        Some(Phase::Making) => {
+            bail!("the lab at {shown} is incomplete; remove it with `holdfast-lab down --dir {shown}`")
+        }
         Some(Phase::Kept) => {}
         None => {
             for name in take_down::OWN_FOLDERS {
                 ensure!(
                     !dir.join(name).exists(),
-                    "{shown}/{name} exists and isn't a lab's: choose another --dir"
+                    "{shown}/{name} exists and does not belong to a lab; choose another --dir"
                 );
             }
         }

@@ -88,10 +88,10 @@ pub fn open_mount_point(point: &Path) -> Result<()> {
         && flags.contains(IFlags::IMMUTABLE)
     {
         ioctl_setflags(directory.as_fd(), flags - IFlags::IMMUTABLE)
-            .with_context(|| format!("making {} changeable again", point.display()))?;
+            .with_context(|| format!("clearing the immutable flag of {}", point.display()))?;
     }
     fs::set_permissions(point, Permissions::from_mode(0o755))
-        .with_context(|| format!("opening the mode of {}", point.display()))
+        .with_context(|| format!("changing the mode of {}", point.display()))
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ pub fn make(id: &LabId) -> Result<()> {
     ))?;
     ip(&format!("-n {switch} link set {BRIDGE} up"))?;
     for machine in machines() {
-        plug_in(id, machine).with_context(|| format!("making the network of {machine}"))?;
+        plug_in(id, machine).with_context(|| format!("creating the network of {machine}"))?;
     }
     Ok(())
 }
@@ -84,14 +84,14 @@ pub fn slow_down(id: &LabId, machine: &str, mbit: u32) -> Result<()> {
     shape.args(["qdisc", "replace", "dev", INTERFACE, "root", "tbf", "rate"]);
     shape.args([&format!("{mbit}mbit"), "burst", "128kb", "latency", "200ms"]);
     Netns::named(id.namespace(machine)).enter(&mut shape)?;
-    run_ok(&mut shape, COMMAND_LIMIT).context("this kernel can't shape what is sent (needs CONFIG_NET_SCH_TBF)")?;
+    run_ok(&mut shape, COMMAND_LIMIT).context("this kernel cannot limit bandwidth (it needs CONFIG_NET_SCH_TBF)")?;
     Ok(())
 }
 
 /// Takes several machines' cables out in one step.
 pub fn cut_together(id: &LabId, machines: &[String]) -> Result<()> {
     let machines = machines.iter().map(String::as_str);
-    set_ports(id, machines, "down").context("taking cables out")
+    set_ports(id, machines, "down").context("disconnecting links")
 }
 
 fn set_ports<'a>(id: &LabId, machines: impl Iterator<Item = &'a str>, state: &str) -> Result<()> {
@@ -117,7 +117,7 @@ pub fn reboot(id: &LabId, machine: &str) -> Result<()> {
 
 /// The switch drops all frames between the two, in both directions, broadcasts included; all others pass.
 pub fn cut_between(id: &LabId, one: &str, other: &str) -> Result<()> {
-    ensure!(one != other, "a node can't be cut from itself: {one}:{other}");
+    ensure!(one != other, "a node cannot be cut from itself: {one}:{other}");
     drop_frames(id, one, other)?;
     drop_frames(id, other, one)
 }
@@ -140,7 +140,7 @@ fn drop_frames(id: &LabId, from: &str, to: &str) -> Result<()> {
     ]);
     switch.enter(&mut filter)?;
     run_ok(&mut filter, COMMAND_LIMIT)
-        .context("this kernel can't drop frames between two nodes (needs CONFIG_NET_CLS_BPF)")?;
+        .context("this kernel cannot drop frames between two nodes (it needs CONFIG_NET_CLS_BPF)")?;
     Ok(())
 }
 
@@ -160,5 +160,5 @@ pub fn heal(id: &LabId) -> Result<()> {
         }
     }
     // In one step: on a busy machine the first two would else have elected one of them before the third is back.
-    set_ports(id, machines(), "up").context("putting the cables back")
+    set_ports(id, machines(), "up").context("restoring the links")
 }

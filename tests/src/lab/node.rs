@@ -132,7 +132,7 @@ impl Node {
                 found => return Ok(found.is_some()),
             }
             if deadline.passed() {
-                bail!("the {name} of {} is ending since {DEATH_LIMIT:?}", self.name);
+                bail!("the {name} of {} has not exited after {DEATH_LIMIT:?}", self.name);
             }
             pause(Duration::from_millis(5));
         }
@@ -166,7 +166,7 @@ impl Node {
 
     fn running(&self, name: &str) -> Result<ProcessInfo> {
         self.daemon(name)
-            .with_context(|| format!("no {name} runs on {}", self.name))
+            .with_context(|| format!("{name} is not running on {}", self.name))
     }
 
     /// The daemon `name`, which may be another program than the one of that name.
@@ -194,7 +194,7 @@ impl Node {
             .spawn()
             .with_context(|| format!("starting {name} on {}", self.name))?;
         let pid = i32::try_from(child.id())?;
-        let id = ProcessId::of(pid).with_context(|| format!("{name} on {} ended at once", self.name))?;
+        let id = ProcessId::of(pid).with_context(|| format!("{name} on {} exited immediately", self.name))?;
         let daemon = Daemon {
             node: self.name.clone(),
             name: name.to_owned(),

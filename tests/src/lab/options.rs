@@ -89,8 +89,8 @@ pub fn find_binaries(asked: Option<&Path>) -> Result<PathBuf> {
     let dir = match asked {
         Some(dir) => dir.to_owned(),
         None => {
-            let own = std::env::current_exe().context("finding this program's own file")?;
-            let dir = own.parent().context("this program's file has no folder")?;
+            let own = std::env::current_exe().context("locating this executable")?;
+            let dir = own.parent().context("this executable has no parent directory")?;
             let in_deps = dir.file_name().is_some_and(|name| name == "deps");
             if in_deps {
                 dir.parent().unwrap_or(dir).to_owned()

@@ -81,16 +81,16 @@ impl State {
             Err(error) => return Err(error).with_context(|| format!("reading {}", file.display())),
         };
         let state: Self =
-            serde_json::from_str(&text).with_context(|| format!("{} is not a lab's notes", file.display()))?;
+            serde_json::from_str(&text).with_context(|| format!("{} is not a lab's state file", file.display()))?;
         ensure!(
             state.version == VERSION,
-            "{} is of version {}, not {VERSION}",
+            "{} has version {}; expected {VERSION}",
             file.display(),
             state.version
         );
         ensure!(
             state.dir == dir,
-            "{} belongs to the lab at {}; a lab's folder can't be moved or copied",
+            "{} belongs to the lab at {}; a lab's directory cannot be moved or copied",
             file.display(),
             state.dir.display()
         );
@@ -106,7 +106,7 @@ impl State {
             out.sync_all()?;
             fs::rename(fresh, file)
         };
-        write().with_context(|| format!("writing the lab's notes in {}", self.dir.display()))
+        write().with_context(|| format!("writing the lab's state in {}", self.dir.display()))
     }
 
     /// Changes the notes while nobody else does.
@@ -129,7 +129,7 @@ fn lock(dir: &Path) -> Result<File> {
 
 pub fn no_lab(dir: &Path) -> String {
     format!(
-        "there is no lab at {0}; make one with `holdfast-lab up --dir {0}`",
+        "there is no lab at {0}; create one with `holdfast-lab up --dir {0}`",
         dir.display()
     )
 }

@@ -32,7 +32,7 @@ pub fn take_down(dir: &Path, keep: bool) -> Result<()> {
     let dir = match dir.canonicalize() {
         Ok(dir) => dir,
         // The folder was removed by hand; what the lab made elsewhere may still be there.
-        Err(_) => std::path::absolute(dir).context("resolving the lab's folder")?,
+        Err(_) => std::path::absolute(dir).context("resolving the lab's directory")?,
     };
     let (id, state) = (LabId::of(&dir), State::load(&dir));
     let nothing_noted = state.as_ref().is_ok_and(Option::is_none);

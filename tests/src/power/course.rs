@@ -65,7 +65,7 @@ impl Course {
         say(
             began,
             &format!(
-                "{} power cuts, drawn from seed {}; three nodes in {}, their stores on {}",
+                "{} power cuts with seed {}; three nodes in {}, with their stores on {}",
                 self.cuts,
                 self.seed,
                 dir.display(),
@@ -116,7 +116,7 @@ impl Course {
         };
         say(
             began,
-            "a client commits through the address; calls, synced records and a setting are written",
+            "a client commits through the VIP; recordings, synced records and a setting are written",
         );
         run.all().map_err(|error| error.context(run.told()))?;
         let seen = watcher.finish()?;
@@ -130,7 +130,7 @@ impl Course {
         let transactions = run.client.acks().len();
         let summary = run.figures.summary(self.seed, transactions, run.ledger.totals());
         println!(
-            "\nIn {} looks never two nodes with the address, and never two that accepted writes.\n{summary}",
+            "\nIn {} samples, no two nodes held the VIP or accepted writes at the same time.\n{summary}",
             seen.looks
         );
         Ok(())
@@ -239,7 +239,7 @@ impl Run<'_> {
         let lie = acks.iter().find(|ack| ack.at > gone + ON_ITS_WAY && ack.at < back);
         match lie {
             Some(ack) => bail!(
-                "transaction {} was acknowledged {:.1} s after a majority had lost power",
+                "transaction {} was acknowledged {:.1} s after a quorum had lost power",
                 ack.number,
                 (ack.at - gone).as_secs_f64()
             ),
@@ -279,7 +279,7 @@ impl Run<'_> {
         let acks = self.client.acks();
         let mut look = Command::new(&self.course.program);
         let said = run_ok(look.arg("look").arg(&mount), LOOK_LIMIT)?;
-        let seen: Seen = serde_json::from_str(&said).context("what was looked at")?;
+        let seen: Seen = serde_json::from_str(&said).context("parsing the list of files")?;
         let mut broken = self.ledger.judge(&seen);
         let transactions = verify::transactions(&self.place, &acks);
         if !transactions.holds {
@@ -326,7 +326,7 @@ impl Run<'_> {
     }
 
     fn told(&self) -> String {
-        let mut told = format!("power cuts drawn from seed {}, the last of them:\n", self.course.seed);
+        let mut told = format!("the last power cuts with seed {}:\n", self.course.seed);
         for line in &self.story[self.story.len().saturating_sub(STORY)..] {
             let _ = writeln!(told, "  {line}");
         }

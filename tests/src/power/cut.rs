@@ -130,7 +130,7 @@ fn boot(lab: &Lab, names: &[String], interrupt: &Interrupt) -> Result<()> {
         lab.reboot_network(name)?;
         Disk::of(lab.find(name)?.files())
             .restore()
-            .with_context(|| format!("giving {name} its disk back"))?;
+            .with_context(|| format!("reattaching the disk of {name}"))?;
     }
     names.iter().try_for_each(|name| lab.find(name)?.start().map(drop))
 }

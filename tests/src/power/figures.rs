@@ -52,7 +52,7 @@ impl Figures {
             .map(|(cache, count)| format!("{count} {}", cache.name()))
             .collect();
         out += &format!(
-            "Counted from the cut where a majority goes on, else from the moment when power is back. Disks' caches: {}.\n",
+            "Measured from the cut if a quorum survives, otherwise from the return of power. Disk caches: {}.\n",
             caches.join(", ")
         );
         out += &format!(

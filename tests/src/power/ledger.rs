@@ -82,15 +82,15 @@ impl Ledger {
             return Ok(());
         };
         let from = self.read.entry(notes.to_owned()).or_default();
-        let length = file.metadata().context("asking for the length of notes")?.len();
+        let length = file.metadata().context("reading the length of the ledger")?.len();
         let mut bytes = vec![0; usize::try_from(length - *from)?];
         file.read_exact_at(&mut bytes, *from)
             .with_context(|| format!("reading {}", notes.display()))?;
         let whole = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
         *from += whole as u64;
-        let text = std::str::from_utf8(&bytes[..whole]).context("odd bytes in notes")?;
+        let text = std::str::from_utf8(&bytes[..whole]).context("invalid bytes in the ledger")?;
         for line in text.lines() {
-            let note = Note::parse(line).with_context(|| format!("odd line in {}: {line}", notes.display()))?;
+            let note = Note::parse(line).with_context(|| format!("invalid line in {}: {line}", notes.display()))?;
             self.take(note);
         }
         Ok(())

@@ -96,7 +96,7 @@ impl Load {
 
 fn make(root: &Path, folder: &str) -> Result<PathBuf> {
     let path = root.join(folder);
-    fs::create_dir_all(&path).with_context(|| format!("making {}", path.display()))?;
+    fs::create_dir_all(&path).with_context(|| format!("creating {}", path.display()))?;
     Ok(path)
 }
 
@@ -116,7 +116,7 @@ impl Notes {
     fn add(&self, note: &Note) -> Result<()> {
         (&mut &*self.0)
             .write_all(format!("{}\n", note.line()).as_bytes())
-            .context("noting what was acknowledged")
+            .context("recording the acknowledged writes")
     }
 }
 
@@ -143,7 +143,7 @@ fn record_calls(folder: &Path, notes: &Notes, line: usize) -> Result<()> {
         let name = format!("{began}-{line:02}-{number}.wav");
         let (path, pattern) = (folder.join(&name), Pattern::of(&name));
         let name = format!("{RECORDINGS}/{name}");
-        let mut file = File::create_new(&path).with_context(|| format!("making {}", path.display()))?;
+        let mut file = File::create_new(&path).with_context(|| format!("creating {}", path.display()))?;
         let mut end = 0;
         notes.add(&Note::Received(name.clone(), end))?;
         for _chunk in 0..rand::rng().random_range(CALL_CHUNKS) {
@@ -176,7 +176,7 @@ fn append_records(folder: &Path, notes: &Notes) -> Result<()> {
     for number in 0_u64.. {
         let name = format!("{began}-{number}");
         let (path, pattern) = (folder.join(&name), Pattern::of(&name));
-        let mut file = File::create_new(&path).with_context(|| format!("making {}", path.display()))?;
+        let mut file = File::create_new(&path).with_context(|| format!("creating {}", path.display()))?;
         let mut end = 0;
         while end < RECORDS_BYTES {
             let next = Deadline::after(RECORD_EVERY);

@@ -171,7 +171,7 @@ impl Appended {
     fn own(&mut self, number: u64) -> Result<(), Fault> {
         if number < self.seen.next || number >= self.written {
             wrong!(
-                "own record {number} where {} is the next of {}",
+                "found this worker's record {number}; expected record {} of {}",
                 self.seen.next,
                 self.written
             );
@@ -184,7 +184,7 @@ impl Appended {
     /// Those that were left out may be missing.
     fn all_open(&self, before: u64) -> Result<(), Fault> {
         match (self.seen.next..before).find(|number| !self.open.contains(number)) {
-            Some(number) => wrong!("own record {number} of {} isn't in the log", self.written),
+            Some(number) => wrong!("this worker's record {number} of {} is not in the log", self.written),
             None => Ok(()),
         }
     }

@@ -32,7 +32,7 @@ pub(super) fn same(what: &str, at: usize, expected: &[u8], found: &[u8]) -> Resu
         differ.clone().next_back(),
     );
     wrong!(
-        "{what} at {at}: {} bytes where {} are right; {count} differ, the first at {first:?}, the last at {last:?}",
+        "{what} at {at}: got {} bytes, expected {}; {count} differ, the first at {first:?}, the last at {last:?}",
         found.len(),
         expected.len()
     );

@@ -66,9 +66,9 @@ impl Course {
         let roots: Vec<PathBuf> = lab.nodes().iter().map(|node| node.mnt()).collect();
         let active = lab.wait_ready(BACK_LIMIT)?;
         let folder = lab.node(&active).mnt().join(self.folder());
-        fs::create_dir(&folder).context("making the workers' folder")?;
+        fs::create_dir(&folder).context("creating the workers' directory")?;
         lsetxattr(&folder, "holdfast.class", self.class.as_bytes(), XattrFlags::empty())
-            .context("giving it its class")?;
+            .context("setting its class")?;
         sync_folder(&folder)?;
         let workers = self.start(&roots)?;
         let count = self.strike(lab, &workers, say);
@@ -89,7 +89,7 @@ impl Course {
         // Most operations end as they should; only what a fault met may not.
         ensure!(
             figures.open < figures.operations / 5 && figures.open <= 10 * (count + 1),
-            "too many operations ended without a word what became of them: {figures:?}"
+            "too many operations have an unknown outcome: {figures:?}"
         );
         Ok(figures)
     }
@@ -136,7 +136,7 @@ impl Course {
                 _ => (Kind::Shared, format!("{own}/shared")),
             };
             let folder_there = existing(roots, &own)?.join(&folder);
-            fs::create_dir_all(&folder_there).context("making a worker's folder")?;
+            fs::create_dir_all(&folder_there).context("creating a worker's directory")?;
             sync_folder(&folder_there)?;
             let kind = kind.to_possible_value().expect("no kind is hidden");
             let mut command = Command::new(&self.program);
@@ -160,7 +160,7 @@ impl Course {
 /// A failover mustn't undo what the workers stand on.
 fn sync_folder(folder: &Path) -> Result<()> {
     let synced = fs::File::open(folder).and_then(|folder| folder.sync_all());
-    synced.context("syncing a folder")
+    synced.context("syncing a directory")
 }
 
 /// The root that can be written to: before any fault.
@@ -210,7 +210,7 @@ fn result(mut child: Child) -> Result<(u64, u64)> {
         drop(child.kill());
         bail!("a worker hangs");
     }
-    let output = child.wait_with_output().context("reading what a worker says")?;
+    let output = child.wait_with_output().context("reading a worker's output")?;
     ensure!(
         output.status.success(),
         "{}",
@@ -220,7 +220,7 @@ fn result(mut child: Child) -> Result<(u64, u64)> {
     let mut numbers = said.split_whitespace().map(str::parse::<u64>);
     match (numbers.next(), numbers.next()) {
         (Some(Ok(operations)), Some(Ok(open))) => Ok((operations, open)),
-        _ => bail!("a worker says {said:?}"),
+        _ => bail!("unexpected output from a worker: {said:?}"),
     }
 }
 

@@ -124,7 +124,7 @@ impl Data {
             let opened = open(folder.as_fd(), OFlags::CREATE).and_then(|files| {
                 ftruncate(&files.0, base)
                     .and_then(|()| fsync(&files.0))
-                    .map_err(|errno| fault("making the file", errno))
+                    .map_err(|errno| fault("creating the file", errno))
                     .map(|()| files)
             });
             match opened {
@@ -144,7 +144,7 @@ impl Data {
                     });
                 }
                 Err(Fault::Lost(_)) if place.fails_over() => {}
-                Err(fault) => anyhow::bail!("making the file: {fault:?}"),
+                Err(fault) => anyhow::bail!("creating the file: {fault:?}"),
             }
         }
     }
@@ -331,7 +331,7 @@ impl Data {
             Ok(found) => {
                 let found = usize::try_from(found - self.base).unwrap_or(usize::MAX);
                 if found < at || found >= size || !zeros(at..found) {
-                    wrong!("SEEK_DATA from {at} finds {found} of {size}, over bytes that aren't zero");
+                    wrong!("SEEK_DATA from {at} returns {found} of {size}, skipping bytes that are not zero");
                 }
             }
             Err(Errno::NXIO) if at >= size || zeros(at..size) => {}
@@ -343,7 +343,7 @@ impl Data {
                 let found = usize::try_from(found - self.base).unwrap_or(usize::MAX);
                 let is_hole = found == size || self.model.get(found) == Some(&0);
                 if found < at || !is_hole {
-                    wrong!("SEEK_HOLE from {at} finds {found} of {size}, which isn't one");
+                    wrong!("SEEK_HOLE from {at} returns {found} of {size}, which is not a hole");
                 }
                 Ok(())
             }
@@ -361,14 +361,14 @@ impl Data {
         let moved = mapping.save(from, len, self.ferry.as_fd());
         whole("reading a mapping", moved, len)?;
         let mut found = vec![0; len];
-        pread(&self.ferry, &mut found, 0).map_err(|errno| Fault::Wrong(format!("the ferry: {errno}")))?;
+        pread(&self.ferry, &mut found, 0).map_err(|errno| Fault::Wrong(format!("the staging file: {errno}")))?;
         same("a mapping", at, &self.model[at..at + len], &found)
     }
 
     fn map_write(&mut self, at: usize, content: &[u8]) -> Result<(), Fault> {
         let len = content.len();
         let (mapping, from) = self.map(at, len, ProtFlags::READ | ProtFlags::WRITE)?;
-        pwrite(&self.ferry, content, 0).map_err(|errno| Fault::Wrong(format!("the ferry: {errno}")))?;
+        pwrite(&self.ferry, content, 0).map_err(|errno| Fault::Wrong(format!("the staging file: {errno}")))?;
         whole("writing to a mapping", mapping.load(from, len, self.ferry.as_fd()), len)?;
         // read() must see it before anybody wrote it back.
         let mut found = vec![0; len];
@@ -409,7 +409,7 @@ impl Data {
             let right = if found[..read] == self.model { "right" } else { "wrong" };
             format!("size {size}, {read} bytes, {right}")
         });
-        format!("a moment later: {}; around the cache: {}", looks[0], looks[1])
+        format!("a moment later: {}; bypassing the cache: {}", looks[0], looks[1])
     }
 
     fn verify(&self, expected: &[u8]) -> Result<(), Fault> {
@@ -480,7 +480,7 @@ impl Data {
                 _ => format!("as {what}"),
             };
             return Err(format!(
-                "after {errno} the file is neither as before nor as after:\n    {}\n    {}",
+                "after {errno}, the file matches neither its old nor its new state:\n    {}\n    {}",
                 against("before", before),
                 against("after", after)
             ));
@@ -513,7 +513,7 @@ impl Work for Data {
                 Ok(())
             }
             Err(Fault::Lost(errno)) if self.place.fails_over() => self.settle(&after, grain, errno),
-            Err(Fault::Lost(errno)) => Err(format!("says {errno}")),
+            Err(Fault::Lost(errno)) => Err(format!("returns {errno}")),
             Err(Fault::Wrong(what)) => Err(what),
         }
     }

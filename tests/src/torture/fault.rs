@@ -24,7 +24,7 @@ pub(super) fn fault(call: &str, errno: Errno) -> Fault {
     if LOST.contains(&errno) {
         Fault::Lost(errno)
     } else {
-        Fault::Wrong(format!("{call} says {errno}"))
+        Fault::Wrong(format!("{call} returns {errno}"))
     }
 }
 

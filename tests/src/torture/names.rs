@@ -178,10 +178,10 @@ impl Names {
         let shown = statat(&self.folder, path.join("/"), AtFlags::SYMLINK_NOFOLLOW);
         match (shown, self.tree.find(path)) {
             (Ok(shown), Ok(number)) if kind(shown.st_mode) == Some(self.tree.0[number].kind) => Ok(()),
-            (Ok(shown), expected) => wrong!("stat shows mode {:o}, but {expected:?} is right", shown.st_mode),
+            (Ok(shown), expected) => wrong!("stat shows mode {:o}; expected {expected:?}", shown.st_mode),
             (Err(said), Err(right)) if said == right => Ok(()),
             (Err(said), expected) => match fault("stat", said) {
-                Fault::Wrong(what) => wrong!("{what}, but {expected:?} is right"),
+                Fault::Wrong(what) => wrong!("{what}; expected {expected:?}"),
                 lost @ Fault::Lost(_) => Err(lost),
             },
         }
@@ -225,13 +225,14 @@ impl Names {
             return Ok(());
         }
         match difference(&after.listing(), &found, &mut self.inodes) {
-            None if errno == Errno::AGAIN => Err("EAGAIN was said of what has been done".into()),
+            None if errno == Errno::AGAIN => Err("an operation returned EAGAIN but took effect".into()),
             None => {
                 self.tree = after;
                 Ok(())
             }
             Some(from_after) => Err(format!(
-                "after {errno} the tree is neither as before nor as after:\n    {from_before}\n    {from_after}"
+                "after {errno}, the tree matches neither its old nor its new state:\n    {from_before}\n    \
+                 {from_after}"
             )),
         }
     }
@@ -260,9 +261,9 @@ impl Work for Names {
             (Err(Said::Errno(said)), Err(right)) if said == right => Ok(()),
             (Err(Said::Errno(said)), expected) => match fault("it", said) {
                 Fault::Lost(errno) if self.place.fails_over() => self.settle(after, errno),
-                _ => Err(format!("says {said}, but {expected:?} is right")),
+                _ => Err(format!("returns {said}; expected {expected:?}")),
             },
-            (Ok(()), Err(right)) => Err(format!("succeeds, but {right} is right")),
+            (Ok(()), Err(right)) => Err(format!("succeeds; expected {right}")),
         }
     }
 

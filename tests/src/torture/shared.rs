@@ -135,7 +135,7 @@ impl Shared {
             match Files::open(place, owner)? {
                 Ok(files) => break files,
                 Err(Fault::Lost(_)) if place.fails_over() => {}
-                Err(fault) => anyhow::bail!("opening what is shared: {fault:?}"),
+                Err(fault) => anyhow::bail!("opening the shared files: {fault:?}"),
             }
         };
         Ok(Self {
@@ -210,7 +210,7 @@ impl Shared {
             Op::MapWrite { record } => {
                 let both = ProtFlags::READ | ProtFlags::WRITE;
                 let (mapping, from) = self.map(record, both)?;
-                pwrite(&self.ferry, after, 0).map_err(|errno| Fault::Wrong(format!("the ferry: {errno}")))?;
+                pwrite(&self.ferry, after, 0).map_err(|errno| Fault::Wrong(format!("the staging file: {errno}")))?;
                 let loaded = mapping.load(from, RECORD, self.ferry.as_fd());
                 whole("writing to a mapping", loaded, RECORD)?;
                 mapping.sync().map_err(|errno| fault("msync", errno))
@@ -231,7 +231,8 @@ impl Shared {
                 let saved = mapping.save(from, RECORD, self.ferry.as_fd());
                 whole("reading a mapping", saved, RECORD)?;
                 let mut found = vec![0; RECORD];
-                pread(&self.ferry, &mut found, 0).map_err(|errno| Fault::Wrong(format!("the ferry: {errno}")))?;
+                pread(&self.ferry, &mut found, 0)
+                    .map_err(|errno| Fault::Wrong(format!("the staging file: {errno}")))?;
                 same("a mapping", record, &self.records[record], &found)
             }
             Op::Sync => fsync(&files.table).map_err(|errno| fault("fsync", errno)),
@@ -391,7 +392,7 @@ impl Shared {
             Op::Write { record } | Op::MapWrite { record } | Op::Punch { record } | Op::Copy { record, .. } => {
                 let found = self.content(record)?;
                 if !mixed(&self.records[record], after, &found) {
-                    wrong!("record {record} is neither as before nor as after");
+                    wrong!("record {record} matches neither its old nor its new state");
                 }
                 self.records[record] = found;
             }
@@ -452,7 +453,7 @@ impl Work for Shared {
                 Ok(())
             }
             Err(Fault::Lost(errno)) if self.place.fails_over() => self.settle(op, &after, errno),
-            Err(Fault::Lost(errno)) => Err(format!("says {errno}")),
+            Err(Fault::Lost(errno)) => Err(format!("returns {errno}")),
             Err(Fault::Wrong(what)) => Err(what),
         }
     }

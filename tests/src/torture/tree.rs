@@ -331,11 +331,11 @@ pub(super) fn difference(
         );
         let same = (shown.kind, shown.links) == (right.kind, right.links) && right.given.is(shown.given);
         if !same || known != (shown.node, right.node) {
-            return Some(format!("{path} is {shown:?}, but {right:?} is right"));
+            return Some(format!("{path} is {shown:?}; expected {right:?}"));
         }
     }
     if let Some(path) = found.keys().find(|path| !expected.contains_key(*path)) {
-        return Some(format!("{path} is there, and oughtn't to be"));
+        return Some(format!("{path} exists but should not"));
     }
     // What has no name any more is forgotten.
     inodes.retain(|node, _| expected.values().any(|shown| shown.node == *node));

@@ -70,7 +70,7 @@ struct Running(Child);
 impl Running {
     /// Returns when it is ready.
     fn start(node: &Node, words: &[String]) -> Result<Self> {
-        let program = std::env::current_exe().context("finding this program's own file")?;
+        let program = std::env::current_exe().context("locating this executable")?;
         let mut command = node.command(&program)?;
         let child = command.arg("floor").args(words).stdout(Stdio::piped()).spawn();
         let mut running = Self(child.context("starting a part of the floor")?);
@@ -154,7 +154,7 @@ pub fn measure(lab: &Lab, dir: &Path, size: usize, at_once: usize, length: Durat
     peers.end()?;
     said.trim()
         .parse()
-        .with_context(|| format!("the floor's writer said {said:?}"))
+        .with_context(|| format!("unexpected output from the floor's writer: {said:?}"))
 }
 
 /// Runs `load` on a FUSE file system whose `fsync` is a record of `size` bytes on two of the lab's three hosts.
