@@ -1,10 +1,11 @@
-.PHONY: help setup build demo evening soak pjdfstest kernel crash power torture many bench test test-all check checks sim mutations fuzz properties catch-up digest package
+.PHONY: help setup build demo evening soak pjdfstest kernel crash power torture many bench test test-all check checks sim mutations fuzz properties catch-up digest package docs
 
 help:
 	@echo "make demo        Carry 50 calls through failovers on this machine (root)"
-	@echo "make test        Run the checks to pass before a commit, about ten minutes (root)"
+	@echo "make test        Run the checks to pass before a commit (root)"
 	@echo "make build       Build the release binaries"
 	@echo "make package     Build the Debian package"
+	@echo "make docs        Regenerate the command reference, docs/cli.md"
 	@echo "make check       Run the formatters and linters"
 	@echo
 	@echo "Longer tests (docs/testing.md has their options):"
@@ -12,7 +13,7 @@ help:
 	@echo "make soak        Run random faults for an hour, then all tests below (root)"
 	@echo "make evening     Crash a node under 1,000 recorded calls (root)"
 	@echo "make sim         Simulate 1,000 clusters with faults"
-	@echo "make mutations   Check that the simulation finds each injected bug"
+	@echo "make mutations   Check that the simulation finds each mutation"
 	@echo "make fuzz        Fuzz every decoder for a minute"
 	@echo "make properties  Run the property tests with 5,000 cases each"
 	@echo "make pjdfstest   Run the POSIX test suite on the mount (root)"
@@ -96,6 +97,9 @@ test-all: setup
 
 package: setup
 	@scripts/package.sh
+
+docs: setup
+	@scripts/docs.sh
 
 check: setup
 	@scripts/check.sh

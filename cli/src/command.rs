@@ -91,6 +91,9 @@ Example:
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
     },
+    /// Write the command reference, the man pages or the shell completions
+    #[command(hide = true)]
+    Generate(crate::generate::Generate),
 }
 
 #[derive(Subcommand)]
@@ -117,6 +120,7 @@ impl Command {
             Self::Maintenance(maintenance) => maintenance.run()?,
             Self::Clear(target) => operate::clear(&target)?,
             Self::Config(Config::Validate { file }) => validate::run(&file)?,
+            Self::Generate(generate) => generate.run()?,
             // Rescuing data must not depend on a certificate that is still in force.
             Self::Export { config, out } => export::run(&holdfast_config::load_without_keys(&config)?, &out)?,
         }

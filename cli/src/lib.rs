@@ -13,6 +13,7 @@ pub mod export;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
+pub mod generate;
 pub mod import;
 pub mod init;
 pub mod local;

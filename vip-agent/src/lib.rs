@@ -13,6 +13,7 @@
 
 mod agent;
 mod announce;
+mod arguments;
 mod clock;
 pub mod core;
 mod error;
@@ -33,6 +34,7 @@ mod units;
 mod watchdog;
 
 pub use agent::{Shutdown, run};
+pub use arguments::Arguments;
 pub use clock::{BootMs, Now, UnixMs};
 pub use error::{Error, Result};
 pub use lease::{Facts, Orders, Role, Standing};

@@ -1,6 +1,5 @@
 //! `vip-agent --config FILE`: reads the node's configuration and runs the agent until SIGTERM or SIGINT.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -8,15 +7,7 @@ use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tracing::info;
-
-/// Holds Holdfast's virtual address and runs the PBX where, and only while, the lease says so.
-#[derive(Parser)]
-#[command(name = "vip-agent", version)]
-struct Arguments {
-    /// The node's configuration: the same file that `holdfast serve` reads.
-    #[arg(long, default_value = "/etc/holdfast/holdfast.toml")]
-    config: PathBuf,
-}
+use vip_agent::Arguments;
 
 fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();

@@ -1,0 +1,18 @@
+//! The command line of `vip-agent`. It is in the library so that `holdfast generate` can document it.
+
+use std::path::PathBuf;
+
+const HELP: &str = "\
+Stopping or restarting the agent on the active node stops the PBX, which interrupts calls.
+
+Example:
+  vip-agent --config /etc/holdfast/holdfast.toml";
+
+/// Hold the virtual IP address and run the PBX while this node is active
+#[derive(clap::Parser)]
+#[command(name = "vip-agent", version, after_help = HELP)]
+pub struct Arguments {
+    /// This node's configuration, the same file that `holdfast serve` reads
+    #[arg(long, value_name = "FILE", default_value = holdfast_config::defaults::CONFIG_FILE)]
+    pub config: PathBuf,
+}
