@@ -1,66 +1,46 @@
 #!/usr/bin/env bash
-# Makes the Debian package that is installed on each node: the two programs, their units, an example and the documents. It runs where the
-# C library is as new as here, or newer.
-# Usage: package.sh [BINARIES [PACKAGE]]   BINARIES: a folder with both programs; without it they are built
+# Builds the Debian package with debhelper, from the files in deploy/debian. The package runs on this release of Debian or
+# Ubuntu and on later ones.
+# Usage: package.sh [BINARIES [PACKAGE]]
+# BINARIES is a directory that contains holdfast and vip-agent. Without it, they are built first.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+# shellcheck source=/dev/null
 . scripts/env.sh
 
+command -v dh >/dev/null || { echo "package: debhelper is not installed; run scripts/setup.sh" >&2; exit 1; }
 binaries=${1:-$CARGO_TARGET_DIR/release}
 (($#)) || scripts/build.sh
 umask 022
 version=$(sed --quiet 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)
-# Each commit has its own, or apt takes what was built from it for what is installed already.
+# Each commit gets its own version. Otherwise apt would treat a newer build as already installed.
 version+=$(git show --no-patch --format='+%cd.%h' --date=format:%Y%m%d%H%M 2>/dev/null) || true
-architecture=$(dpkg --print-architecture)
-package=${2:-$CARGO_TARGET_DIR/holdfast_${version}_$architecture.deb}
-root=$(mktemp --directory)
-trap 'rm -rf "$root"' EXIT
-chmod 755 "$root"
+package=${2:-$CARGO_TARGET_DIR/holdfast_${version}_$(dpkg --print-architecture).deb}
+work=$(mktemp --directory)
+trap 'rm -rf "$work"' EXIT
+source=$work/holdfast
 
-install -D --mode 755 --target-directory "$root/usr/bin" "$binaries"/{holdfast,vip-agent}
-strip --strip-debug "$root"/usr/bin/*
-install -D --mode 644 --target-directory "$root/usr/lib/systemd/system" deploy/systemd/*.service
-# Not below /usr/share/doc, which small installations leave out: the runbook has to be there.
-documents=$root/usr/share/holdfast
-# As they lie here, so that their links lead somewhere.
-install -D --mode 644 --target-directory "$documents" README.md LICENSE
-install -D --mode 644 LICENSE "$root/usr/share/doc/holdfast/copyright"
-install -D --mode 644 --target-directory "$documents/docs" docs/*.md
-install -D --mode 644 --target-directory "$documents/docs/adr" docs/adr/*.md
-install -D --mode 644 --target-directory "$documents/deploy/examples" deploy/examples/holdfast.toml
-cp --recursive deploy/profiles "$documents/deploy"
-install -D --mode 644 --target-directory "$documents/tests/tests" tests/tests/{postgres,crashes}.rs
-install -D --mode 644 deploy/needrestart.conf "$root/etc/needrestart/conf.d/holdfast.conf"
-mkdir --parents "$root/etc/holdfast"
-glibc=$(objdump --dynamic-syms "$root"/usr/bin/* | grep --only-matching 'GLIBC_[0-9.]*' | sort --version-sort | tail -n 1)
+install -D --target-directory "$source/bin" "$binaries"/{holdfast,vip-agent}
+install -D --mode 644 deploy/needrestart.conf "$source/needrestart/holdfast.conf"
+cp --recursive deploy/debian "$source"
+cp deploy/systemd/holdfast.service "$source/debian/holdfast.service"
+cp deploy/systemd/vip-agent.service "$source/debian/holdfast.vip-agent.service"
+# The manual keeps the layout of the source tree, so that its links work. It is not in /usr/share/doc, because minimal
+# installations omit that directory, and error messages refer to the manual.
+mkdir "$source/manual"
+cp --recursive --parents README.md docs deploy proto/proto "$source/manual"
+rm --recursive "$source"/manual/deploy/{debian,needrestart.conf}
+cat >"$source/debian/changelog" <<END
+holdfast ($version) unstable; urgency=medium
 
-mkdir "$root/DEBIAN"
-cat >"$root/DEBIAN/control" <<END
-Package: holdfast
-Version: $version
-Architecture: $architecture
-Maintainer: Holdfast
-Depends: libc6 (>= ${glibc#GLIBC_}), libgcc-s1, libstdc++6
-Recommends: attr, chrony | time-daemon, default-dbus-system-bus | dbus-system-bus
-Section: admin
-Priority: optional
-Description: one directory on three PBX servers, and the address that follows it
- A file system that replicates every write to two other servers, and an agent
- that holds the virtual address and runs the PBX where the data is.
+  * Package this revision of the source tree. Its Git history lists the changes.
+
+ -- $(sed --quiet 's/^Maintainer: //p' deploy/debian/control)  $(git show --no-patch --format=%cD 2>/dev/null || date --rfc-email)
 END
-echo /etc/needrestart/conf.d/holdfast.conf >"$root/DEBIAN/conffiles"
-# What runs goes on with what it was started with: an upgrade restarts one node at a time, when the operator says so.
-cat >"$root/DEBIAN/postinst" <<'END'
-#!/bin/sh
-set -e
-[ ! -d /run/systemd/system ] || systemctl daemon-reload
-END
-cat >"$root/DEBIAN/prerm" <<'END'
-#!/bin/sh
-set -e
-[ "$1" != remove ] || [ ! -d /run/systemd/system ] || systemctl disable --now vip-agent holdfast
-END
-chmod 755 "$root"/DEBIAN/{postinst,prerm}
-dpkg-deb --root-owner-group -Zgzip --build "$root" "$package" >/dev/null
+
+if ! (cd "$source" && debian/rules binary) >"$work/log" 2>&1; then
+    cat "$work/log" >&2
+    exit 1
+fi
+mv "$work"/holdfast_*.deb "$package"
 echo "package: $package"

@@ -9,6 +9,8 @@ fail() { echo "setup: $*" >&2; exit 1; }
 packages=(
     # to build
     g++ libclang-dev clang make ccache git
+    # to build the package, and to test it
+    debhelper lintian
     # to run the tests and the lints
     jq shellcheck mypy
     # to run three nodes on one machine, and the demo's PBX stand-in
@@ -62,11 +64,11 @@ install_packages() {
     local missing
     mapfile -t missing < <(missing_packages)
     if ((${#missing[@]} == 0)); then
-        say "all ${#packages[@]} packages are there"
+        say "all ${#packages[@]} packages are installed"
         return
     fi
     say "missing packages: ${missing[*]}"
-    ((EUID == 0)) || fail "not root, so they can't be installed: run this as root, or install them by hand"
+    ((EUID == 0)) || fail "installing them requires root; run this script as root, or install them manually"
     export DEBIAN_FRONTEND=noninteractive
     say "apt-get update"
     apt-get update --quiet
@@ -91,7 +93,7 @@ check_rust() {
         cargo "$part" --version &>/dev/null && continue
         say "adding cargo $part"
         rustup component add "${part/fmt/rustfmt}" ||
-            fail "cargo $part isn't there and rustup can't add it: install it (\`make test\` needs it)"
+            fail "cargo $part is missing and rustup cannot add it; install it for \`make test\`"
     done
     say "Rust $version"
 }
@@ -106,11 +108,11 @@ shared_folders() {
 
 check_fuse() {
     [[ -e /dev/fuse ]] || { ((EUID == 0)) && modprobe fuse 2>/dev/null; } || true
-    [[ -e /dev/fuse ]] || say "warning: /dev/fuse isn't there and the kernel's fuse module can't be loaded; building works, running doesn't"
+    [[ -e /dev/fuse ]] || say "warning: /dev/fuse does not exist and the fuse module cannot be loaded; you can build Holdfast here, but not run it"
 }
 
 command -v apt-get >/dev/null && command -v dpkg-query >/dev/null ||
-    fail "this machine has no apt: on anything but Debian and Ubuntu install by hand: ${packages[*]}"
+    fail "this machine has no apt; install the equivalents of these Debian packages manually: ${packages[*]}"
 install_packages
 check_rust
 shared_folders

@@ -25,6 +25,7 @@ mod many;
 mod mending;
 mod nodes;
 mod ocf;
+mod package;
 mod posix;
 mod postgres;
 mod power;

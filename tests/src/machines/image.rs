@@ -25,14 +25,14 @@ pub(super) fn prepare() -> Result<PathBuf> {
     let fresh = tempfile::Builder::new().prefix("machine-new-").tempdir_in(SHARED)?;
     let root = fresh.path().join("root");
     eprintln!(
-        "making a system to boot (debootstrap {suite}); it is kept in {}",
+        "creating a system image (debootstrap {suite}); it is kept in {}",
         image.display()
     );
     let mut command = Command::new("debootstrap");
     command.args(["--variant=minbase", &format!("--include={PACKAGES}"), &suite]);
     run_ok(command.arg(&root), LIMIT).context("is the package debootstrap installed (`make setup`)?")?;
     match fs::rename(&root, &image) {
-        Err(error) if !image.exists() => Err(error).context("naming the new system"),
+        Err(error) if !image.exists() => Err(error).context("renaming the system image"),
         _ => Ok(image),
     }
 }

@@ -43,6 +43,8 @@ impl Machine {
                 .arg(root),
             LIMIT,
         )?;
+        fs::write(dir.join("root/etc/hostname"), name)?;
+        fs::write(dir.join("root/etc/machine-id"), "")?;
         Ok(Self {
             name: name.to_owned(),
             dir: dir.to_owned(),
@@ -83,8 +85,7 @@ impl Machine {
         for name in UNITS {
             std::os::unix::fs::symlink(Path::new("/usr/lib/systemd/system").join(name), wants.join(name))?;
         }
-        fs::write(root.join("etc/hostname"), &self.name)?;
-        Ok(fs::write(root.join("etc/machine-id"), "")?)
+        Ok(())
     }
 
     pub(super) fn boot(&mut self) -> Result<()> {
@@ -93,7 +94,7 @@ impl Machine {
             .dir
             .parent()
             .and_then(Path::file_name)
-            .context("the folder has a name")?;
+            .context("the directory has no name")?;
         let mut command = Command::new("systemd-nspawn");
         command.arg("--directory").arg(self.dir.join("root"));
         command
@@ -127,8 +128,14 @@ impl Machine {
 
     /// The process id of its process 1, seen from here.
     pub(super) fn init(&self) -> Result<i32> {
-        let [_, init] = processes(&self.dir).with_context(|| format!("{} isn't running", self.name))?;
+        let running = processes(&self.dir).filter(|[_, init]| init.alive());
+        let [_, init] = running.with_context(|| format!("{} is not running", self.name))?;
         Ok(init.pid)
+    }
+
+    /// The path under which this machine's files, including its mounts, are visible from outside.
+    pub fn root(&self) -> Result<String> {
+        Ok(format!("/proc/{}/root", self.init()?))
     }
 
     /// A shell command on it; its output without the last line's end.

@@ -5,6 +5,7 @@ mod image;
 mod machine;
 
 use std::fs;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -23,10 +24,14 @@ const BOOT_LIMIT: Duration = Duration::from_secs(120);
 const FOLDERS: &str = "/var/tmp";
 const PREFIX: &str = "holdfast-machines-";
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
+const ADDRESSES: [&str; 3] = ["10.91.0.1", "10.91.0.2", "10.91.0.3"];
 const VIP: &str = "10.91.0.10";
 
-fn address(number: usize) -> String {
-    format!("10.91.0.{}", number + 1)
+/// Builds the Debian package from the binaries under test.
+pub fn build_package(package: &Path) -> Result<()> {
+    // Tests run in their package's directory.
+    let mut command = Command::new("../scripts/package.sh");
+    run_ok(command.arg(find_binaries(None)?).arg(package), BOOT_LIMIT).map(drop)
 }
 
 /// All of it goes with the value.
@@ -34,6 +39,8 @@ pub struct Machines {
     dir: PathBuf,
     /// Of the network namespace with the switch.
     switch: String,
+    addresses: [&'static str; 3],
+    vip: &'static str,
     machines: Vec<Machine>,
 }
 
@@ -41,39 +48,78 @@ impl Machines {
     /// Boots three machines with a cluster on them. `configuration` is added to each node's file; each unit, a name and its
     /// text, is known to systemd and not started by it.
     pub fn boot(configuration: &str, units: &[(&str, &str)]) -> Result<Self> {
-        ensure!(
-            rustix::process::geteuid().is_root(),
-            "booting containers takes root: run this as root"
-        );
+        let mut machines = Self::prepare(ADDRESSES, VIP)?;
+        let files = machines.make_configuration()?;
+        let package = machines.dir.join("holdfast.deb");
+        build_package(&package)?;
+        for machine in &machines.machines {
+            machine.install(&package, &files.join(machine.name()), configuration, units)?;
+        }
+        machines.power_on(0..NODES.len())?;
+        Ok(machines)
+    }
+
+    /// Boots three machines without Holdfast, on a private /24 network.
+    pub fn boot_empty(addresses: [&'static str; 3], vip: &'static str) -> Result<Self> {
+        let mut machines = Self::prepare(addresses, vip)?;
+        machines.power_on(0..NODES.len())?;
+        Ok(machines)
+    }
+
+    /// Boots a machine that has gone down.
+    pub fn boot_again(&mut self, name: &str) -> Result<()> {
+        let number = NODES.iter().position(|node| *node == name);
+        let number = number.with_context(|| format!("there is no machine {name}"))?;
+        self.machines[number].kill();
+        // The kernel removes the old link eventually, so it may be gone already.
+        let _ = self.switch(&["link", "del", &format!("port{number}")]);
+        self.power_on(number..number + 1)
+    }
+
+    /// Pings the VIP once from the switch, which is a fourth host on the network.
+    pub fn ping_vip(&self) -> Result<()> {
+        ip(&["netns", "exec", &self.switch, "ping", "-c", "1", "-W", "1", self.vip])
+    }
+
+    fn prepare(addresses: [&'static str; 3], vip: &'static str) -> Result<Self> {
+        ensure!(rustix::process::geteuid().is_root(), "booting containers requires root");
         sweep();
         let image = image::prepare()?;
         let dir = tempfile::Builder::new().prefix(PREFIX).tempdir_in(FOLDERS)?.keep();
         process::own(&dir)?;
         let id = dir.file_name().map(|name| name.to_string_lossy().replace(PREFIX, ""));
         let mut machines = Self {
-            switch: format!("hf-m-{}", id.context("the folder has a name")?),
+            switch: format!("hf-m-{}", id.context("the directory has no name")?),
             dir,
+            addresses,
+            vip,
             machines: Vec::new(),
         };
         machines.make_switch()?;
-        let files = machines.make_configuration()?;
-        let package = machines.make_package()?;
-        for (number, name) in NODES.into_iter().enumerate() {
+        for name in NODES {
             let machine = Machine::prepare(&machines.dir.join(name), name, &image)?;
-            machine.install(&package, &files.join(name), configuration, units)?;
             machines.machines.push(machine);
-            machines.machines[number].boot()?;
-            machines.plug(number)?;
         }
-        for machine in &machines.machines {
+        Ok(machines)
+    }
+
+    fn power_on(&mut self, numbers: Range<usize>) -> Result<()> {
+        for number in numbers.clone() {
+            self.machines[number].boot()?;
+            self.plug(number)?;
+        }
+        for machine in &self.machines[numbers] {
             wait_for(&format!("{} to boot", machine.name()), BOOT_LIMIT, || {
                 // A question that comes too early may wait for its answer as long as the boot may take.
                 let state = machine.try_run("timeout 5 systemctl is-system-running || true")?;
-                anyhow::ensure!(matches!(state.as_str(), "running" | "degraded"), "it says {state:?}");
+                anyhow::ensure!(
+                    matches!(state.as_str(), "running" | "degraded"),
+                    "its state is {state:?}"
+                );
                 Ok(Some(()))
             })?;
         }
-        Ok(machines)
+        Ok(())
     }
 
     pub fn all(&self) -> &[Machine] {
@@ -86,7 +132,7 @@ impl Machines {
     }
 
     pub fn vip(&self) -> &'static str {
-        VIP
+        self.vip
     }
 
     /// As a machine that runs sees it.
@@ -120,7 +166,9 @@ impl Machines {
 
     fn make_switch(&self) -> Result<()> {
         ip(&["netns", "add", &self.switch])?;
-        self.switch(&["link", "add", "br0", "type", "bridge"])?;
+        self.switch(&["link", "add", "br0", "address", "02:00:00:00:00:fe", "type", "bridge"])?;
+        let (network, _) = self.vip.rsplit_once('.').context("the VIP is not an IPv4 address")?;
+        self.switch(&["addr", "add", &format!("{network}.254/24"), "dev", "br0"])?;
         self.switch(&["link", "set", "br0", "up"])
     }
 
@@ -132,21 +180,19 @@ impl Machines {
             "link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", &init,
         ])?;
         self.switch(&["link", "set", &port, "master", "br0", "up"])?;
-        machine.try_run_early(&["ip", "addr", "add", &format!("{}/24", address(number)), "dev", "eth0"])?;
+        machine.try_run_early(&[
+            "ip",
+            "addr",
+            "add",
+            &format!("{}/24", self.addresses[number]),
+            "dev",
+            "eth0",
+        ])?;
         machine.try_run_early(&["ip", "link", "set", "eth0", "up"])
     }
 
     fn switch(&self, words: &[&str]) -> Result<()> {
         ip(&[&["-n", &self.switch], words].concat())
-    }
-
-    /// What operators install.
-    fn make_package(&self) -> Result<PathBuf> {
-        let package = self.dir.join("holdfast.deb");
-        // Tests run in their package's directory.
-        let script = "../scripts/package.sh";
-        run_ok(Command::new(script).arg(find_binaries(None)?).arg(&package), LIMIT)?;
-        Ok(package)
     }
 
     fn make_configuration(&self) -> Result<PathBuf> {
@@ -156,7 +202,7 @@ impl Machines {
             .args(["init", "--cluster", "booted", "--vip", &format!("{VIP}/24"), "--out"])
             .arg(&out);
         for (number, name) in NODES.into_iter().enumerate() {
-            command.args(["--node", &format!("{name}={}", address(number))]);
+            command.args(["--node", &format!("{name}={}", self.addresses[number])]);
         }
         run_ok(&mut command, LIMIT)?;
         Ok(out)
