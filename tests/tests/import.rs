@@ -303,7 +303,8 @@ fn awkward_names_are_escaped_reversibly_and_never_split_a_line() {
     fs::create_dir(source.path().join(name)).unwrap();
     // A link that leaves the source gets a note, with both its name and its target.
     let link = source.path().join(name).join("link");
-    symlink(Path::new("/usr").join(name), &link).unwrap();
+    fs::write(elsewhere.path().join(name), "").unwrap();
+    symlink(elsewhere.path().join(name), &link).unwrap();
     let report = elsewhere.path().join("report");
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
@@ -313,7 +314,11 @@ fn awkward_names_are_escaped_reversibly_and_never_split_a_line() {
         &active,
         &[text(source.path()), "--final", "--report", text(&report)],
     );
-    let note = format!("{}/{shown}/link: points to /usr/{shown},", text(source.path()));
+    let note = format!(
+        "{}/{shown}/link: points to {}/{shown},",
+        text(source.path()),
+        text(elsewhere.path())
+    );
     assert!(output.contains(&note), "{output:?}");
     let report = fs::read_to_string(report).unwrap();
     assert!(report.starts_with(&format!("note\t{note}")), "{report:?}");

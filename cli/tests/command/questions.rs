@@ -96,7 +96,7 @@ fn a_check_says_same_different_or_incomplete() {
     });
     assert_eq!(code, 1);
     assert!(
-        said.contains("differs: inode 17 (a.wav): n2 is the odd one out") && said.contains("different: 1"),
+        said.contains("differs: inode 17 (a.wav): n2 is the divergent replica") && said.contains("different: 1"),
         "{said}"
     );
     let (code, said, _) = of(Answers {
