@@ -47,24 +47,26 @@ impl Authority {
         Ok((authority, cluster_id))
     }
 
-    /// From the folder that `holdfast init` made for it: `ca.pem` and `ca.key`.
+    /// Reads `ca.pem` and `ca.key` from the directory that `holdfast init` created.
     pub fn load(folder: &Path, now_unix_ms: u64) -> Result<Self> {
         let read = |name: &str| {
             let path = folder.join(name);
-            let text = std::fs::read_to_string(&path);
+            let text = holdfast_config::text::read_pem(&path);
             text.map_err(|source| Error::File {
-                what: "reading the cluster's CA (name the folder `ca` that `holdfast init` made with --ca):",
+                what: "--ca must name the directory `ca` that `holdfast init` created; cannot read",
                 path,
                 source,
             })
         };
         let (certificate, key) = (read("ca.pem")?, read("ca.key")?);
-        let failed = |source| Error::Certificate {
-            name: folder.display().to_string(),
-            source,
+        let wrong = |name: &str, what: &str, error: rcgen::Error| {
+            let got = format!("other contents in {:?} ({error})", folder.join(name));
+            crate::init::parse::expected("--ca", what, &got)
         };
-        let key = KeyPair::from_pem(&key).map_err(failed)?;
-        let issuer = Issuer::from_ca_cert_pem(&certificate, key).map_err(failed)?;
+        let key = KeyPair::from_pem(&key)
+            .map_err(|error| wrong("ca.key", "an unencrypted private key in PEM form", error))?;
+        let issuer = Issuer::from_ca_cert_pem(&certificate, key);
+        let issuer = issuer.map_err(|error| wrong("ca.pem", "a CA certificate in PEM form", error))?;
         Ok(Self {
             issuer,
             certificate,

@@ -25,7 +25,11 @@ pub struct Arguments {
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Make the configuration folders of a new cluster, with certificates
+    /// Create the configuration and the certificates of a new cluster
+    #[command(after_help = "\
+Example:
+  holdfast init --cluster pbx --node n1=10.0.0.131 --node n2=10.0.0.132 --node n3=10.0.0.133 \\
+      --vip 10.0.0.130/24 --out /root/pbx")]
     Init(init::Init),
     /// Run this node's daemon in the foreground; systemd normally does this
     #[command(after_help = "\
@@ -48,7 +52,8 @@ Example:
     Scrub(scrub::Scrub),
     /// Show or change what writes and close wait for in each directory
     Classes(classes::Classes),
-    /// Move the active role to another node, in order
+    /// Move the active role to another node gracefully. This restarts the PBX and interrupts calls
+    #[command(after_help = "Examples:\n  holdfast switchover\n  holdfast switchover n2")]
     Switchover(switchover::Switchover),
     /// Stop, start or restart the PBX, from any node
     #[command(
@@ -65,15 +70,16 @@ Example:
     /// become active again.
     #[command(after_help = "Example:\n  holdfast clear")]
     Clear(Target),
-    /// Drain a node, replace a dead one, move one to another address, take one out, renew a certificate
-    #[command(subcommand)]
+    /// Drain, replace, move or remove a node, or renew its certificate
+    #[command(subcommand, after_help = "Example:\n  holdfast node drain n2")]
     Node(node::Node),
-    /// Make this machine the node that a token from `holdfast node replace` is for, and start it
+    /// Join this machine to a cluster with a token from `holdfast node replace`, and start it
+    #[command(after_help = "Example:\n  holdfast join --file /root/token")]
     Join(node::Join),
     /// Restart the cluster from this node's replica after both other nodes are permanently lost
     Recover(recover::Recover),
-    /// Work on configuration files
-    #[command(subcommand)]
+    /// Validate the configuration, compare it between the nodes, or apply it to all of them
+    #[command(subcommand, after_help = "Example:\n  holdfast config validate")]
     Config(Config),
     /// Import an existing directory: first while the PBX runs, then in a short final pass
     Import(import::Import),
@@ -98,8 +104,14 @@ Example:
 
 #[derive(Subcommand)]
 pub enum Config {
-    /// Check a configuration, with the certificate and the key that it names
-    Validate { file: PathBuf },
+    /// Check a configuration and its certificates, and report all findings with line numbers
+    ///
+    /// An error means that the daemon refuses the file. A warning means that the file is accepted, but that the daemon
+    /// or a unit would probably not work on this machine.
+    ///
+    /// Exit code: 0 no errors, 1 errors or, with --strict, warnings.
+    #[command(after_help = "Example:\n  holdfast config validate --strict /etc/holdfast/holdfast.toml")]
+    Validate(validate::Validate),
 }
 
 impl Command {
@@ -119,8 +131,8 @@ impl Command {
             Self::Pbx(pbx) => pbx.run()?,
             Self::Maintenance(maintenance) => maintenance.run()?,
             Self::Clear(target) => operate::clear(&target)?,
-            Self::Config(Config::Validate { file }) => validate::run(&file)?,
             Self::Generate(generate) => generate.run()?,
+            Self::Config(Config::Validate(validate)) => return Ok(validate.run()?),
             // Rescuing data must not depend on a certificate that is still in force.
             Self::Export { config, out } => export::run(&holdfast_config::load_without_keys(&config)?, &out)?,
         }

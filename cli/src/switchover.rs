@@ -9,13 +9,15 @@ use crate::error::Result;
 use crate::local::{Daemon, Target, block_on};
 use crate::output;
 
-/// A step may be the orderly stop of a PBX unit, whose own limit is the agent's to keep.
+/// One step may be the graceful stop of the PBX. The agent enforces each unit's own timeout.
 const STEP_WITHIN: Duration = Duration::from_secs(1200);
 
 #[derive(Args)]
 pub struct Switchover {
-    /// The node that shall become active; without it, the standby that is most up to date
-    #[arg(long, value_name = "NODE")]
+    /// The node that becomes active [default: the standby that is most up to date]
+    node: Option<String>,
+    /// The same as NODE
+    #[arg(long, value_name = "NODE", conflicts_with = "node")]
     to: Option<String>,
     #[command(flatten)]
     target: Target,
@@ -27,7 +29,7 @@ impl Switchover {
             let daemon = Daemon::connect(self.target.resolve()?).await?;
             let mut client = daemon.client();
             let request = SwitchoverRequest {
-                to: self.to.unwrap_or_default(),
+                to: self.node.or(self.to).unwrap_or_default(),
             };
             // The first answer may wait for the first step.
             let mut events = daemon.answer(STEP_WITHIN, client.switchover(request)).await?;

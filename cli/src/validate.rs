@@ -1,28 +1,96 @@
-//! `holdfast config validate`: the daemon's own check, without the daemon.
+//! `holdfast config validate`: reports every error in a file, and warns about what cannot work on this machine.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 
+use clap::Args;
 use holdfast_config::tls_files::first_end;
+use holdfast_config::{Config, Review, Severity, defaults};
+use holdfast_daemon::{escape, preflight};
 
 use crate::error::Result;
 use crate::output;
 use crate::words::count;
 
+#[derive(Args)]
+pub struct Validate {
+    /// The file to check [default: /etc/holdfast/holdfast.toml]
+    file: Option<PathBuf>,
+    /// The same as FILE
+    #[arg(long, value_name = "FILE", conflicts_with = "file")]
+    config: Option<PathBuf>,
+    /// Exit with 1 on warnings too
+    #[arg(long)]
+    strict: bool,
+}
+
+impl Validate {
+    pub fn run(self) -> Result<ExitCode> {
+        let file = self
+            .file
+            .or(self.config)
+            .unwrap_or_else(|| defaults::CONFIG_FILE.into());
+        let is_accepted = report(&file, self.strict)?;
+        Ok(if is_accepted {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        })
+    }
+}
+
+/// Validates a file and returns its first error, if it has one.
 pub fn run(file: &Path) -> Result<()> {
-    let config = holdfast_config::load(file)?;
-    let vip = config
-        .vip
-        .as_ref()
-        .map_or("no VIP".to_owned(), |vip| format!("VIP {}/{}", vip.address, vip.prefix));
+    holdfast_config::load(file)?;
+    report(file, false).map(drop)
+}
+
+/// Prints the findings to standard error and the verdict last. Returns whether the file is accepted.
+fn report(file: &Path, is_strict: bool) -> Result<bool> {
+    let mut review = Review::of_file(file)?;
+    preflight::check(&mut review);
+    let name = escape::path(file);
+    for finding in review.findings() {
+        output::complain(&format!("{name}:{finding}"));
+    }
+    if review.is_truncated() {
+        output::complain(&format!("{name}: there may be more findings than these"));
+    }
+    let (errors, warnings) = (review.count(Severity::Error), review.count(Severity::Warning));
+    let counted = count(warnings as u64, "warning");
+    match review.config() {
+        None => {
+            let also = if warnings == 0 {
+                String::new()
+            } else {
+                format!(" and {counted}")
+            };
+            output::complain(&format!("{name}: invalid: {}{also}", count(errors as u64, "error")));
+        }
+        Some(_) if is_strict && warnings > 0 => output::complain(&format!("{name}: refused by --strict: {counted}")),
+        Some(config) => {
+            let verdict = if warnings == 0 {
+                "good".to_owned()
+            } else {
+                format!("valid, with {counted}")
+            };
+            output::print(&format!("{name}: {verdict}: {}\n", summary(config)))?;
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn summary(config: &Config) -> String {
+    let vip = config.vip.as_ref();
+    let vip = vip.map_or("no VIP".to_owned(), |vip| format!("VIP {}/{}", vip.address, vip.prefix));
     let node = &config.cluster.nodes[config.this];
     let until = first_end(&config.tls).map_or(String::new(), |end| format!(", certificates until {}", end.day));
-    output::print(&format!(
-        "{}: good: node {} ({}) of cluster {}, {vip}, {}{until}\n",
-        file.display(),
+    format!(
+        "node {} ({}) of cluster {}, {vip}, {}{until}",
         node.name,
         node.address,
         config.cluster.name,
         count(config.units.len() as u64, "PBX unit"),
-    ))?;
-    Ok(())
+    )
 }

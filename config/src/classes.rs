@@ -1,32 +1,31 @@
-//! Which directories get a class when they are made.
+//! Checks `[classes]`: the directories that get a class when they are created.
 
 use std::collections::BTreeMap;
-use std::path::{Component, Path};
+use std::path::{Component, Path, PathBuf};
 
-use crate::document::Document;
-use crate::error::ConfigError;
-use crate::{CLASSES, ClassRule};
+use crate::document::{Document, shorten};
+use crate::{CLASSES, ClassRule, key};
 
-pub(crate) fn check(document: &Document, raw: BTreeMap<String, String>) -> Result<Vec<ClassRule>, ConfigError> {
-    let mut rules: Vec<ClassRule> = Vec::new();
+pub(crate) fn check(document: &Document, raw: BTreeMap<String, String>) -> Vec<ClassRule> {
+    let mut rules: BTreeMap<PathBuf, String> = BTreeMap::new();
+    let known = format!("one of {}", CLASSES.join(", "));
     for (text, class) in raw {
+        let key = key::join("classes", &text);
         let path = Path::new(&text);
-        let plain = path.components().all(|part| matches!(part, Component::Normal(_)));
-        if text.is_empty() || !plain {
-            let right = "a directory below the mount, such as \"pbx/recordings\": relative, without \"..\"";
-            return Err(document.wrong("classes", format!("{text:?} can't be used"), right));
+        let report = |what: &str| document.report(document.expected(&key, what, format!("{:?}", shorten(&text))));
+        if text.is_empty() || !path.components().all(|part| matches!(part, Component::Normal(_))) {
+            report("a relative directory below the mount point without \"..\", such as \"pbx/recordings\"");
         }
-        if !CLASSES.contains(&class.as_str()) {
-            let right = format!("one of {}", CLASSES.join(", "));
-            return Err(document.wrong("classes", format!("{text:?} = {class:?} is no class"), right));
+        let parse = |class: &str| CLASSES.contains(&class).then(|| class.to_owned());
+        if let Some(class) = document.optional(&key, Some(class), &known, parse)
+            // Repeated slashes are dropped, so that one directory has one path.
+            && rules.insert(path.components().collect(), class).is_some()
+        {
+            report("each directory only once");
         }
-        // Without repeated slashes, so that the same place is the same path.
-        let path = path.components().collect();
-        if rules.iter().any(|rule| rule.path == path) {
-            return Err(document.wrong("classes", format!("{text:?} is given twice"), "each directory once"));
-        }
-        rules.push(ClassRule { path, class });
     }
-    rules.sort_by(|one, other| one.path.cmp(&other.path));
-    Ok(rules)
+    rules
+        .into_iter()
+        .map(|(path, class)| ClassRule { path, class })
+        .collect()
 }

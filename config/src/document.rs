@@ -1,20 +1,43 @@
-//! The text of a configuration file, and the way from a key to its line.
+//! The text of a configuration file, the line of each key, and the errors that have been found in it.
 //!
-//! A key is written as an operator would say it: `cluster.nodes[1].address`.
+//! A check reports its error here and continues with a substitute value, so that one run finds every error.
 
-use std::ops::Range;
+use std::cell::RefCell;
+use std::collections::{HashMap, HashSet};
+use std::fmt::Display;
+use std::io;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::time::Duration;
 
-use toml::Spanned;
-use toml::de::{DeTable, DeValue};
+use holdfast_logging::escape;
 
+use crate::check::to_ms;
 use crate::error::ConfigError;
-use crate::raw;
+use crate::limits::{FILE_BYTES_MAX, FINDINGS_MAX};
+use crate::quantity::Quantity;
+use crate::text::{self, Decoded};
+use crate::{key, raw, syntax, types};
 
 pub(crate) struct Document {
     pub(crate) file: PathBuf,
     pub(crate) text: String,
+    /// `None` if the file's syntax is too broken to check its values.
+    table: Option<toml::Table>,
+    offsets: HashMap<String, usize>,
+    line_starts: Vec<usize>,
+    errors: RefCell<Errors>,
+}
+
+#[derive(Default)]
+struct Errors {
+    list: Vec<ConfigError>,
+    /// Keys whose value could not be read. Later errors about them, or about keys inside them, are mere consequences.
+    ignored: HashSet<String>,
+    /// Keys that have an error, and the tables that contain them.
+    invalid: HashSet<String>,
+    /// The index in `list` of each error about a wrong type.
+    wrong_types: HashMap<String, usize>,
 }
 
 impl Document {
@@ -23,132 +46,243 @@ impl Document {
             file: path.to_path_buf(),
             source,
         };
-        let text = fs::read_to_string(path).map_err(unreadable)?;
-        // Absolute, so that files named relative to it are found after the daemon has changed its directory.
+        let bytes = text::read_bytes(path).map_err(unreadable)?;
+        // The path is made absolute so that relative TLS paths still work after a change of directory.
         let file = std::path::absolute(path).map_err(unreadable)?;
-        Ok(Self { file, text })
+        Ok(Self::new(file, text::decode_noting_guesses(&bytes)))
     }
 
-    /// A text that isn't in that place yet.
+    /// A text that is meant for `file`, but need not be in it.
     pub(crate) fn of(file: &Path, text: &str) -> Self {
-        Self {
-            file: file.to_path_buf(),
-            text: text.to_owned(),
+        let is_too_large = text.len() > FILE_BYTES_MAX;
+        let bytes = if is_too_large { &[] } else { text.as_bytes() };
+        let mut document = Self::new(file.to_path_buf(), text::decode_noting_guesses(bytes));
+        if is_too_large {
+            document.table = None;
+            document.syntax_error(1, "syntax", &text::too_large().to_string());
         }
+        document
     }
 
-    /// The folder that relative paths start at.
-    pub(crate) fn folder(&self) -> &Path {
+    fn new(file: PathBuf, Decoded { text, guessed }: Decoded) -> Self {
+        let parsed = syntax::parse(&text);
+        let document = Self {
+            file,
+            table: parsed.table,
+            offsets: parsed.offsets,
+            line_starts: text.match_indices('\n').map(|(offset, _)| offset + 1).collect(),
+            text,
+            errors: RefCell::default(),
+        };
+        for mistake in parsed.mistakes {
+            document.syntax_error(document.line_at(mistake.offset), &mistake.key, &mistake.message);
+            document.ignore(&mistake.key);
+        }
+        // A guess is harmless in a comment. In a path or a command it would name the wrong file.
+        let has_guess = |extent: &std::ops::Range<usize>| {
+            let next = guessed.get(guessed.partition_point(|offset| *offset < extent.start));
+            next.is_some_and(|offset| extent.contains(offset))
+        };
+        let in_values = parsed.strings.iter().filter(|(_, extent)| has_guess(extent));
+        let in_keys = document.offsets.iter().filter(|(key, offset)| {
+            !key.is_ascii() && has_guess(&(**offset..**offset + key.len() - key.find('"').unwrap_or(0)))
+        });
+        for key in in_values.map(|(key, _)| key).chain(in_keys.map(|(key, _)| key)) {
+            let message = "expected UTF-8 text; got bytes in another encoding, which only comments may have. \
+                           Save the file as UTF-8";
+            document.syntax_error(document.line_of(key), key, message);
+        }
+        document
+    }
+
+    /// The directory at which relative paths start.
+    pub(crate) fn directory(&self) -> &Path {
         self.file.parent().unwrap_or(Path::new("/"))
     }
 
-    pub(crate) fn parse(&self) -> Result<raw::Config, ConfigError> {
-        toml::from_str(&self.text).map_err(|error| self.syntax(&error))
+    /// The keys that are known and have the right type. `None` if the file is not TOML.
+    pub(crate) fn parse(&self) -> Option<raw::Config> {
+        let conforming = types::conform(self, self.table.clone()?);
+        let parsed = conforming.try_into();
+        parsed
+            .inspect_err(|error| self.syntax_error(1, "syntax", error.message()))
+            .ok()
     }
 
-    /// An error about the value of a key; if the key isn't there, the line is that of the table it belongs to.
-    pub(crate) fn wrong(&self, key: &str, problem: impl Into<String>, right: impl Into<String>) -> ConfigError {
-        ConfigError::Value {
-            file: self.file.clone(),
-            line: self.line_of_key(key),
-            key: key.to_owned(),
-            problem: problem.into(),
-            right: right.into(),
-        }
-    }
-
-    fn syntax(&self, error: &toml::de::Error) -> ConfigError {
-        let span = error.span().unwrap_or(0..0);
-        // The file's keys are tables' fields to serde, and keys to everybody else.
-        let mut message = error.message().trim().replace("unknown field", "unknown key");
-        let line = self.line_at(span.start);
-        let mut key = self.key_at(span.start);
-        if DeTable::parse(&self.text).is_err() {
-            message.push_str("; the file is TOML: [table] or key = value, texts in \"double quotes\"");
-            // What the parser made of a broken file can't be trusted to name the key.
-            let text = self.text.lines().nth(line - 1).unwrap_or_default();
-            key = text.split_once('=').map(|(name, _)| name.trim().to_owned());
-        }
-        let key = key.unwrap_or_else(|| "syntax".to_owned());
-        ConfigError::Syntax {
-            file: self.file.clone(),
-            line,
-            key,
-            message,
-        }
+    /// The line of a key. For a key that is not in the file, it is the line of the table that lacks it.
+    pub(crate) fn line_of(&self, key: &str) -> usize {
+        let offset = key::ancestors(key).find_map(|key| self.offsets.get(key));
+        self.line_at(offset.copied().unwrap_or(0))
     }
 
     fn line_at(&self, offset: usize) -> usize {
-        let before = &self.text.as_bytes()[..offset.min(self.text.len())];
-        before.iter().filter(|&&byte| byte == b'\n').count() + 1
+        self.line_starts.partition_point(|start| *start <= offset) + 1
     }
 
-    fn line_of_key(&self, key: &str) -> usize {
-        let Ok(root) = DeTable::parse(&self.text) else { return 1 };
-        let mut table = root.get_ref();
-        let mut offset = 0;
-        for step in key.split('.') {
-            let (name, index) = split_index(step);
-            let Some((found, value)) = table.iter().find(|(have, _)| have.get_ref().as_ref() == name) else {
-                break;
-            };
-            offset = found.span().start;
-            let element = index.and_then(|index| value.get_ref().as_array()?.get(index));
-            if let Some(element) = element {
-                offset = element.span().start;
-            }
-            match element.unwrap_or(value).get_ref().as_table() {
-                Some(inner) => table = inner,
-                None => break,
-            }
+    /// Builds the error `PROBLEM; ADVICE`.
+    pub(crate) fn wrong(&self, key: &str, problem: impl Into<String>, advice: impl Into<String>) -> ConfigError {
+        ConfigError::Value {
+            file: self.file.clone(),
+            line: self.line_of(key),
+            key: shorten(key),
+            problem: escape::printable(&problem.into()),
+            right: escape::printable(&advice.into()),
         }
-        self.line_at(offset)
     }
 
-    /// The key whose name or value stands at this place.
-    fn key_at(&self, offset: usize) -> Option<String> {
-        let (root, _) = DeTable::parse_recoverable(&self.text);
-        let mut best = None;
-        for (name, value) in root.get_ref() {
-            narrowest(name.get_ref(), &name.span(), value, offset, &mut best);
+    /// Builds the error `expected WHAT; got GOT`.
+    pub(crate) fn expected(&self, key: &str, what: impl Display, got: impl Display) -> ConfigError {
+        self.wrong(key, format!("expected {what}"), format!("got {got}"))
+    }
+
+    /// Records an error, unless it follows from an earlier one.
+    pub(crate) fn report(&self, error: ConfigError) {
+        let key = error.key().unwrap_or_default();
+        let mut errors = self.errors.borrow_mut();
+        let is_consequence = key::ancestors(key).any(|key| errors.ignored.contains(key));
+        if !is_consequence && errors.list.len() < FINDINGS_MAX {
+            errors.invalid.extend(key::ancestors(key).map(str::to_owned));
+            errors.list.push(error);
         }
-        best.map(|(_, key)| key)
+    }
+
+    /// Returns the value of a check, or records its error.
+    pub(crate) fn accept<T>(&self, checked: Result<T, ConfigError>) -> Option<T> {
+        checked.map_err(|error| self.report(error)).ok()
+    }
+
+    /// Checks a string that must be present. `parse` returns `None` if the string is not `what`.
+    pub(crate) fn required<T>(
+        &self,
+        key: &str,
+        value: Option<String>,
+        what: &str,
+        parse: impl FnOnce(&str) -> Option<T>,
+    ) -> Option<T> {
+        let text = self.present(key, value, what)?;
+        self.optional(key, Some(text), what, parse)
+    }
+
+    /// Checks a string that may be absent. `parse` returns `None` if the string is not `what`.
+    pub(crate) fn optional<T>(
+        &self,
+        key: &str,
+        value: Option<String>,
+        what: &str,
+        parse: impl FnOnce(&str) -> Option<T>,
+    ) -> Option<T> {
+        self.describe(key, what);
+        let text = value?;
+        self.accept(parse(&text).ok_or_else(|| self.expected(key, what, format!("{:?}", shorten(&text)))))
+    }
+
+    /// Reports a key that has no default and is missing.
+    pub(crate) fn present<T>(&self, key: &str, value: Option<T>, what: &str) -> Option<T> {
+        self.describe(key, what);
+        self.accept(value.ok_or_else(|| self.expected(key, what, "nothing, because the key is missing")))
+    }
+
+    /// Checks a whole number, whose unit is named by the ending of its key.
+    pub(crate) fn number<T>(&self, key: &str, value: Option<u64>, default: T, range: RangeInclusive<T>) -> T
+    where
+        T: Copy + PartialOrd + Display + Into<u64> + TryFrom<u64>,
+    {
+        let quantity = Quantity::of(key);
+        self.describe(key, &quantity.forms(default.into()));
+        let Some(value) = value else { return default };
+        let valid = T::try_from(value).ok().filter(|value| range.contains(value));
+        valid.unwrap_or_else(|| {
+            let (unit, low, high) = (quantity.symbol(), range.start(), range.end());
+            let what = format!("{low} to {high}{unit}, such as the default {default}");
+            self.report(self.expected(key, what, format!("{value}{unit}")));
+            default
+        })
+    }
+
+    /// Checks a key that ends in `_ms`.
+    pub(crate) fn millis(
+        &self,
+        key: &str,
+        value: Option<u64>,
+        default: Duration,
+        range: RangeInclusive<u64>,
+    ) -> Duration {
+        Duration::from_millis(self.number(key, value, to_ms(default), range))
+    }
+
+    /// Says what a key takes. If its value had the wrong type, this replaces the general description in that error.
+    pub(crate) fn describe(&self, key: &str, what: &str) {
+        let errors = &mut *self.errors.borrow_mut();
+        let error = errors
+            .wrong_types
+            .get(key)
+            .and_then(|index| errors.list.get_mut(*index));
+        if let Some(ConfigError::Syntax { message, .. }) = error
+            && let Some((_, got)) = message.split_once("; got ")
+        {
+            *message = format!("expected {what}; got {got}");
+        }
+    }
+
+    pub(crate) fn wrong_type(&self, key: &str, what: &str, got: &str) {
+        let index = self.errors.borrow().list.len();
+        self.syntax_error(self.line_of(key), key, &format!("expected {what}; got {got}"));
+        if self.errors.borrow().list.len() > index {
+            self.errors.borrow_mut().wrong_types.insert(key.to_owned(), index);
+            self.ignore(key);
+        }
+    }
+
+    pub(crate) fn syntax_error(&self, line: usize, key: &str, message: &str) {
+        // The path of a webhook's URL may be an access token.
+        let message = match message.split_once("; got ") {
+            Some((expected, _)) if key == "alerts.webhook" => &format!("{expected}; got another value"),
+            _ => message,
+        };
+        self.report(ConfigError::Syntax {
+            file: self.file.clone(),
+            line,
+            key: shorten(key),
+            message: escape::printable(message),
+        });
+    }
+
+    /// Suppresses further errors about a key for which one has been reported.
+    pub(crate) fn ignore(&self, key: &str) {
+        let mut errors = self.errors.borrow_mut();
+        errors.invalid.extend(key::ancestors(key).map(str::to_owned));
+        errors.ignored.insert(key.to_owned());
+    }
+
+    /// False if the key, or a key inside it, has an error. Its value in the draft is then a substitute.
+    pub(crate) fn is_valid(&self, key: &str) -> bool {
+        let errors = self.errors.borrow();
+        !errors.invalid.contains(key) && !key::ancestors(key).any(|key| errors.ignored.contains(key))
+    }
+
+    /// True when no more errors are recorded.
+    pub(crate) fn is_full(&self) -> bool {
+        self.errors.borrow().list.len() >= FINDINGS_MAX
+    }
+
+    /// Removes and returns the errors, in the order in which they were found.
+    pub(crate) fn take_errors(&self) -> Vec<ConfigError> {
+        let mut errors = self.errors.borrow_mut();
+        errors.wrong_types.clear();
+        std::mem::take(&mut errors.list)
+    }
+
+    /// The first error, if there is one.
+    pub(crate) fn finish(&self) -> Result<(), ConfigError> {
+        self.take_errors().into_iter().next().map_or(Ok(()), Err)
     }
 }
 
-/// `nodes[1]` is `nodes` and 1.
-fn split_index(step: &str) -> (&str, Option<usize>) {
-    match step.strip_suffix(']').and_then(|step| step.split_once('[')) {
-        Some((name, index)) => (name, index.parse().ok()),
-        None => (step, None),
-    }
-}
-
-/// Remembers the key if its name or its value covers `offset` more narrowly than what was found before.
-fn narrowest(
-    key: &str,
-    name: &Range<usize>,
-    value: &Spanned<DeValue<'_>>,
-    offset: usize,
-    best: &mut Option<(usize, String)>,
-) {
-    for span in [name.clone(), value.span()] {
-        let narrower = best.as_ref().is_none_or(|(length, _)| span.len() <= *length);
-        if span.contains(&offset) && narrower {
-            *best = Some((span.len(), key.to_owned()));
-        }
-    }
-    match value.get_ref() {
-        DeValue::Table(table) => {
-            for (name, value) in table {
-                narrowest(&format!("{key}.{}", name.get_ref()), &name.span(), value, offset, best);
-            }
-        }
-        DeValue::Array(array) => {
-            for (index, value) in array.iter().enumerate() {
-                narrowest(&format!("{key}[{index}]"), &value.span(), value, offset, best);
-            }
-        }
-        _ => {}
+/// Cuts the operator's text to a length that a message can quote.
+pub(crate) fn shorten(text: &str) -> String {
+    const CHARACTERS_MAX: usize = 160;
+    match text.char_indices().nth(CHARACTERS_MAX) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
     }
 }

@@ -16,7 +16,7 @@ pub fn with_places(file: &Path, cluster: &Cluster) -> Result<String, ConfigError
     let document = Document::read(file)?;
     let mut text = parse(&document)?;
     for (index, node) in cluster.nodes.iter().enumerate() {
-        let missing = || document.wrong("cluster.nodes", "isn't a list of tables", "three [[cluster.nodes]]");
+        let missing = || document.expected("cluster.nodes", "three [[cluster.nodes]] tables", index);
         let table = node_at(&mut text, index).ok_or_else(missing)?;
         set(table, "address", node.address.to_string().into(), None);
         let port = |port: u16| Value::from(i64::from(port));
@@ -96,10 +96,11 @@ pub fn replace(file: &Path, text: &str) -> io::Result<()> {
 }
 
 fn parse(document: &Document) -> Result<DocumentMut, ConfigError> {
-    // First as everybody reads it, for its better words.
-    document.parse()?;
+    // The usual parser runs first, because its messages are better.
+    document.parse();
+    document.finish()?;
     let parsed = document.text.parse::<DocumentMut>();
-    parsed.map_err(|error| document.wrong("syntax", error.to_string(), "a TOML file"))
+    parsed.map_err(|error| document.expected("syntax", "a TOML file", error.message()))
 }
 
 fn checked(file: &Path, text: &DocumentMut) -> Result<(String, Config), ConfigError> {
@@ -198,7 +199,7 @@ key = "/keys/n1.key"
         let mut cluster = crate::load_without_keys(&file).unwrap().cluster;
         cluster.nodes[1].address = cluster.nodes[0].address;
         let said = with_places(&file, &cluster).unwrap_err().to_string();
-        assert!(said.contains("is the address of both n1 and n2"), "{said}");
+        assert!(said.contains("for both n1 and n2"), "{said}");
     }
 
     #[test]
@@ -214,6 +215,6 @@ key = "/keys/n1.key"
         assert_eq!(config.this, 2);
         assert_eq!(config.tls.key, Path::new("/etc/holdfast/node.key"));
         let said = for_node(TEXT, "n4", file, &paths).unwrap_err().to_string();
-        assert!(said.contains("no node is named \"n4\""), "{said}");
+        assert!(said.contains("one of n1, n2, n3; got \"n4\""), "{said}");
     }
 }

@@ -1,17 +1,17 @@
-//! What can be wrong with a configuration: each error says where it is and what would be right.
+//! What can be wrong with a configuration. Each error names the file, the line and the key, and says what is expected.
 
 use std::io;
 use std::path::PathBuf;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    #[error("{}: the configuration can't be read; name the file with --config; `holdfast init` makes those of a new cluster", file.display())]
+    #[error("cannot read the configuration {}{}", file.display(), advice(source))]
     Read {
         file: PathBuf,
         #[source]
         source: io::Error,
     },
-    /// Not TOML, a key that doesn't exist, or a value of the wrong type.
+    /// Invalid TOML, an unknown key, or a value of the wrong type.
     #[error("{}:{line}: {key}: {message}", file.display())]
     Syntax {
         file: PathBuf,
@@ -19,7 +19,7 @@ pub enum ConfigError {
         key: String,
         message: String,
     },
-    /// A value that is well formed and can't be used.
+    /// A value that has the right type but cannot be used.
     #[error("{}:{line}: {key}: {problem}; {right}", file.display())]
     Value {
         file: PathBuf,
@@ -28,4 +28,22 @@ pub enum ConfigError {
         problem: String,
         right: String,
     },
+}
+
+impl ConfigError {
+    pub(crate) fn key(&self) -> Option<&str> {
+        match self {
+            Self::Read { .. } => None,
+            Self::Syntax { key, .. } | Self::Value { key, .. } => Some(key),
+        }
+    }
+}
+
+fn advice(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::NotFound => " (name another file with --config, or create a cluster with `holdfast init`)",
+        io::ErrorKind::PermissionDenied => " (run the command as root)",
+        io::ErrorKind::IsADirectory => " (name the file holdfast.toml, not its directory)",
+        _ => "",
+    }
 }

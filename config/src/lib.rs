@@ -6,6 +6,7 @@
 
 mod check;
 mod classes;
+mod cluster;
 pub mod defaults;
 mod document;
 pub mod edit;
@@ -13,13 +14,22 @@ mod error;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
+mod key;
+pub mod limits;
+mod lint;
 pub mod monitoring;
 mod network;
 mod paths;
+mod quantity;
 mod raw;
 mod render;
+mod review;
+mod schema;
+mod syntax;
+pub mod text;
 mod timers;
 pub mod tls_files;
+mod types;
 mod units;
 mod vip;
 mod watchdog;
@@ -31,7 +41,10 @@ use std::time::{Duration, SystemTime};
 
 use document::Document;
 pub use error::ConfigError;
+pub use network::same_network;
 pub use render::render;
+pub use review::{Finding, Review, Severity};
+pub use schema::keys;
 pub use units::{units_fingerprint, units_summary};
 pub use vip::renew_min_lease_limit;
 
@@ -43,7 +56,8 @@ pub use vip::renew_min_lease_limit;
 pub fn load(path: &Path) -> Result<Config, ConfigError> {
     let document = Document::read(path)?;
     let config = check::config(&document)?;
-    tls_files::check(&document, &config, SystemTime::now())?;
+    tls_files::check(&document, &config, SystemTime::now());
+    document.finish()?;
     Ok(config)
 }
 
@@ -241,6 +255,35 @@ pub struct Unit {
 }
 
 impl Unit {
+    /// Every command of the unit, including its probes, with the name of its key.
+    pub fn commands(&self) -> Vec<(&'static str, &[String])> {
+        let mut commands: Vec<(_, &[String])> = match &self.control {
+            UnitControl::Command {
+                start,
+                stop,
+                status,
+                kill,
+                revive,
+            } => {
+                vec![
+                    ("start", start),
+                    ("stop", stop),
+                    ("status", status),
+                    ("kill", kill),
+                    ("revive", revive),
+                ]
+            }
+            _ => Vec::new(),
+        };
+        for probe in self.probes() {
+            if let Health::Command(command) = probe {
+                commands.push(("health_command", command));
+            }
+        }
+        commands.retain(|(_, command)| !command.is_empty());
+        commands
+    }
+
     /// Every probe of the unit. The unit is healthy only while all of them pass.
     pub fn probes(&self) -> impl Iterator<Item = &Health> {
         self.health.iter().chain(&self.more_health)

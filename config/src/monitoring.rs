@@ -31,21 +31,14 @@ pub struct Monitoring {
 
 /// Reads `[web]` and `[alerts]` from the file that `config` came from. The files that they name are not opened.
 pub fn load(config: &Config) -> Result<Monitoring, ConfigError> {
-    let document = Document::read(&config.file)?;
-    let raw = document.parse()?;
-    check(&document, raw.web, raw.alerts, &config.cluster.nodes[config.this])
+    crate::check::complete(&Document::read(&config.file)?).map(|(_, monitoring)| monitoring)
 }
 
-pub(crate) fn check(
-    document: &Document,
-    web: RawWeb,
-    alerts: RawAlerts,
-    own: &Node,
-) -> Result<Monitoring, ConfigError> {
-    Ok(Monitoring {
-        web: web::check(document, web, own)?,
-        alerts: alerts::check(document, alerts)?,
-    })
+pub(crate) fn check(document: &Document, web: RawWeb, alerts: RawAlerts, own: &Node) -> Monitoring {
+    Monitoring {
+        web: document.accept(web::check(document, web, own)).flatten(),
+        alerts: alerts::check(document, alerts),
+    }
 }
 
 /// The text of a new node's configuration, with the web server on a loopback address.
@@ -75,11 +68,11 @@ listen = "{listen}"
 }
 
 /// Resolves a path that may be relative to the configuration file.
-fn file(document: &Document, key: &str, path: Option<String>) -> Result<Option<PathBuf>, ConfigError> {
-    match path {
-        Some(path) if path.is_empty() || path.contains('\0') => {
-            Err(document.wrong(key, format!("{path:?} is not a path"), "expected the path of a file"))
-        }
-        path => Ok(path.map(|path| document.folder().join(Path::new(&path)))),
-    }
+fn file(document: &Document, key: &str, path: Option<String>) -> Option<PathBuf> {
+    document.optional(
+        key,
+        path,
+        "the path of a file, such as \"/etc/holdfast/secret\"",
+        |path| (!path.is_empty() && !path.contains('\0')).then(|| document.directory().join(Path::new(path))),
+    )
 }

@@ -8,7 +8,7 @@ pub(crate) fn width(address: IpAddr) -> u8 {
 }
 
 /// Whether both lie in the network of `prefix` bits that the first one names.
-pub(crate) fn same_network(one: IpAddr, prefix: u8, other: IpAddr) -> bool {
+pub fn same_network(one: IpAddr, prefix: u8, other: IpAddr) -> bool {
     one.is_ipv4() == other.is_ipv4() && network_bits(one, prefix) == network_bits(other, prefix)
 }
 

@@ -1,79 +1,56 @@
-//! The store, the mount point and the socket: absolute, and none inside another where it would be hidden.
+//! Checks the paths of the store, the mount point and the socket. They are absolute, and the mount hides none of them.
 
 use std::path::{Component, Path, PathBuf};
 
-use crate::check::{Number, millis};
 use crate::defaults::{MIB, SOCKET};
 use crate::document::Document;
-use crate::error::ConfigError;
 use crate::{Config, Mount, Store, Timers, raw};
 
-/// The kernel's limit for the path of a Unix socket, its closing zero not counted.
+/// The kernel's limit for the path of a Unix socket, without the terminating zero.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 
-pub(crate) fn store(document: &Document, raw: raw::Store) -> Result<Store, ConfigError> {
+pub(crate) fn store(document: &Document, raw: raw::Store) -> Store {
     let default = Store::default();
-    let path = absolute(document, "store.path", raw.path, default.path)?;
-    let number = Number {
-        document,
-        key: "store.log_mib",
-        unit: " MiB",
-    };
-    let log_mib = number.within(raw.log_mib, default.log_bytes / MIB, 64..=64 * 1024)?;
-    Ok(Store {
-        path,
+    let log_mib = document.number("store.log_mib", raw.log_mib, default.log_bytes / MIB, 64..=64 * 1024);
+    Store {
+        path: absolute(document, "store.path", raw.path, default.path),
         log_bytes: log_mib * MIB,
-    })
-}
-
-pub(crate) fn mount(document: &Document, raw: raw::Mount, timers: &Timers) -> Result<Mount, ConfigError> {
-    let default = Mount::default();
-    let path = absolute(document, "mount.path", raw.path, default.path)?;
-    let key = "mount.request_deadline_ms";
-    let request_deadline = millis(
-        document,
-        key,
-        raw.request_deadline_ms,
-        default.request_deadline,
-        1000..=120_000,
-    )?;
-    // Otherwise requests would fail in a suspension that was meant to be survived.
-    if request_deadline <= timers.grace {
-        let problem = format!("{} ms is not longer than timers.grace_ms", request_deadline.as_millis());
-        let right = format!(
-            "more than {}, so that held requests outlive the grace",
-            timers.grace.as_millis()
-        );
-        return Err(document.wrong(key, problem, right));
     }
-    Ok(Mount { path, request_deadline })
 }
 
-pub(crate) fn socket(document: &Document, raw: Option<String>) -> Result<PathBuf, ConfigError> {
-    let path = absolute(document, "socket", raw, PathBuf::from(SOCKET))?;
+pub(crate) fn mount(document: &Document, raw: raw::Mount, timers: &Timers) -> Mount {
+    let default = Mount::default();
+    let path = absolute(document, "mount.path", raw.path, default.path);
+    let key = "mount.request_deadline_ms";
+    let request_deadline = document.millis(key, raw.request_deadline_ms, default.request_deadline, 1000..=120_000);
+    if request_deadline <= timers.grace && document.is_valid(key) && document.is_valid("timers.grace_ms") {
+        let grace_ms = timers.grace.as_millis();
+        let what = format!("more than {grace_ms} ms (timers.grace_ms), so that requests outlast the grace period");
+        document.report(document.expected(key, what, format!("{} ms", request_deadline.as_millis())));
+    }
+    Mount { path, request_deadline }
+}
+
+pub(crate) fn socket(document: &Document, raw: Option<String>) -> PathBuf {
+    let path = absolute(document, "socket", raw, PathBuf::from(SOCKET));
     let length = path.as_os_str().len();
     if length > SOCKET_PATH_BYTES_MAX {
-        let problem = format!("{} has {length} bytes", path.display());
-        let right = format!("at most {SOCKET_PATH_BYTES_MAX} bytes: the kernel's limit for a socket's path");
-        return Err(document.wrong("socket", problem, right));
+        let what = format!("a path of at most {SOCKET_PATH_BYTES_MAX} bytes, the kernel's limit for a socket");
+        document.report(document.expected("socket", what, format!("{length} bytes")));
     }
-    Ok(path)
+    path
 }
 
-/// Nothing that the daemon needs may lie where the mount hides it, and no two places may share a tree.
-pub(crate) fn apart(document: &Document, config: &Config) -> Result<(), ConfigError> {
+/// The mount must not hide anything that the daemon needs.
+pub(crate) fn apart(document: &Document, config: &Config) {
     let (store, mount) = (&config.store.path, &config.mount.path);
-    if store == mount {
-        let problem = format!("{} is store.path too", mount.display());
-        return Err(document.wrong("mount.path", problem, "two different directories"));
+    if !document.is_valid("mount.path") {
+        return;
     }
-    if store.starts_with(mount) || mount.starts_with(store) {
-        let problem = format!(
-            "one of {} and {} (store.path) lies inside the other",
-            mount.display(),
-            store.display()
-        );
-        return Err(document.wrong("mount.path", problem, "two directories that don't contain each other"));
+    if (store.starts_with(mount) || mount.starts_with(store)) && document.is_valid("store.path") {
+        let what = "two different directories for store.path and mount.path, neither inside the other";
+        let got = format!("{} and {}", store.display(), mount.display());
+        document.report(document.expected("mount.path", what, got));
     }
     let tls = &config.tls;
     for (key, path) in [
@@ -83,26 +60,23 @@ pub(crate) fn apart(document: &Document, config: &Config) -> Result<(), ConfigEr
         ("tls.key", &tls.key),
     ] {
         if path.starts_with(mount) {
-            let problem = format!("{} lies inside mount.path, where the mount hides it", path.display());
-            return Err(document.wrong(key, problem, format!("a path outside {}", mount.display())));
+            let what = format!(
+                "a path outside {} (mount.path), because the mount would hide it",
+                mount.display()
+            );
+            document.report(document.expected(key, what, path.display()));
         }
     }
-    Ok(())
 }
 
-pub(crate) fn absolute(
-    document: &Document,
-    key: &str,
-    raw: Option<String>,
-    default: PathBuf,
-) -> Result<PathBuf, ConfigError> {
-    let Some(text) = raw else { return Ok(default) };
-    let path = Path::new(&text);
-    let climbs = path.components().any(|part| matches!(part, Component::ParentDir));
-    if !path.is_absolute() || climbs || path.parent().is_none() {
-        let right = "an absolute path below / and without \"..\"";
-        return Err(document.wrong(key, format!("{text:?} can't be used"), right));
-    }
-    // Without repeated slashes and single dots, so that comparing paths compares places.
-    Ok(path.components().collect())
+/// Checks an absolute path. `default` is also the example in the error message.
+pub(crate) fn absolute(document: &Document, key: &str, raw: Option<String>, default: PathBuf) -> PathBuf {
+    let what = format!("an absolute path below / without \"..\", such as {default:?}");
+    let parse = |text: &str| {
+        let path = Path::new(text);
+        let climbs = path.components().any(|part| matches!(part, Component::ParentDir));
+        // Repeated slashes and single dots are dropped, so that paths can be compared.
+        (path.is_absolute() && !climbs && path.parent().is_some()).then(|| path.components().collect())
+    };
+    document.optional(key, raw, &what, parse).unwrap_or(default)
 }

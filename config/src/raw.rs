@@ -1,5 +1,8 @@
 //! The file as it is written: every key optional, so that a missing one is reported like any other mistake.
 //! Nothing outside this crate sees these types.
+//!
+//! `schema` derives the accepted keys from these structs. A field may be a `bool`, `u64`, `String`, `toml::Value`, `Vec`,
+//! `BTreeMap` or another struct. A `u64` whose name ends in `_ms`, `_s`, `_h` or `_mib` also accepts a string with a unit.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +36,7 @@ pub(crate) struct Config {
     pub(crate) alerts: crate::monitoring::RawAlerts,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Cluster {
     pub(crate) name: Option<String>,
@@ -53,7 +56,7 @@ pub(crate) struct Node {
     pub(crate) removed: Option<bool>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Tls {
     pub(crate) ca: Option<String>,

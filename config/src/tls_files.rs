@@ -18,52 +18,40 @@ use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, X509Certificate};
 
 use crate::document::Document;
 use crate::error::ConfigError;
-use crate::{Config, Tls};
+use crate::{Config, Tls, text};
 
-const AGAIN: &str = "in a cluster that is there, `holdfast node certify` gives this node a certificate and a key that fit together; \
-    for a new one `holdfast init` makes all of them";
+const RENEW: &str = "copy the file that `holdfast init` created for this node, or create a new certificate and key with \
+    `holdfast node certify`";
+const CHECK_CLOCK: &str = "check this machine's clock, or create a new certificate with `holdfast node certify`";
 
-pub(crate) fn check(document: &Document, config: &Config, now: SystemTime) -> Result<(), ConfigError> {
+/// Records the errors of the three files in `document`. Keys that already have an error are skipped.
+pub(crate) fn check(document: &Document, config: &Config, now: SystemTime) {
     let now = now.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let ca = File {
-        document,
-        key: "tls.ca",
-        path: &config.tls.ca,
-    };
-    let authorities = ca.certificates()?;
-    for authority in &authorities {
-        ca.in_force(authority, now)?;
-    }
-    let cert = File {
-        document,
-        key: "tls.cert",
-        path: &config.tls.cert,
-    };
-    let chain = cert.certificates()?;
-    cert.in_force(&chain[0], now)?;
-    cert.named(&chain[0], &config.cluster.nodes[config.this].name)?;
+    let file = |key, path| document.is_valid(key).then_some(File { document, key, path });
+    let (ca, cert) = (file("tls.ca", &config.tls.ca), file("tls.cert", &config.tls.cert));
     let name = &config.cluster.nodes[config.this].name;
-    signed(&chain, authorities, name, now, &provider).map_err(|error| {
-        let problem = format!(
-            "{} isn't accepted with {}: {error}",
-            cert.path.display(),
-            ca.path.display()
-        );
-        cert.wrong(problem, AGAIN)
-    })?;
-    private_key(
-        &File {
-            document,
-            key: "tls.key",
-            path: &config.tls.key,
-        },
-        chain,
-        &provider,
-    )
+    let authorities = ca.and_then(|ca| {
+        let authorities = document.accept(ca.certificates())?;
+        document.accept(authorities.iter().try_for_each(|authority| ca.in_force(authority, now)))?;
+        Some(authorities)
+    });
+    let chain = cert.as_ref().and_then(|cert| document.accept(cert.certificates()));
+    if let Some((cert, chain)) = cert.zip(chain.as_ref())
+        && document.accept(cert.in_force(&chain[0], now)).is_some()
+        && document.is_valid("node")
+        && document.accept(cert.named(&chain[0], name)).is_some()
+        && let Some(Err(error)) = authorities.map(|authorities| signed(chain, authorities, name, now, &provider))
+    {
+        let (own, ca) = (cert.path.display(), config.tls.ca.display());
+        document.report(cert.wrong(format!("{own} is not signed by the CA in {ca} ({error})"), RENEW));
+    }
+    if let Some(key) = file("tls.key", &config.tls.key) {
+        document.accept(private_key(&key, chain, &provider));
+    }
 }
 
-/// When a certificate runs out.
+/// When a certificate expires.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct End {
     pub file: PathBuf,
@@ -72,14 +60,14 @@ pub struct End {
     pub day: String,
 }
 
-/// Of all certificates of CA and node, the one that runs out first; nothing if none can be read.
+/// The certificate of the CA or the node that expires first. `None` if none can be read.
 pub fn first_end(tls: &Tls) -> Option<End> {
     let files = [&tls.ca, &tls.cert].into_iter();
     files.flat_map(|file| ends(file)).min_by_key(|end| end.unix_s)
 }
 
 fn ends(file: &Path) -> Vec<End> {
-    ends_of(file, &fs::read(file).unwrap_or_default())
+    ends_of(file, text::read_pem(file).unwrap_or_default().as_bytes())
 }
 
 pub(crate) fn ends_of(file: &Path, bytes: &[u8]) -> Vec<End> {
@@ -110,26 +98,33 @@ impl File<'_> {
     }
 
     fn read(&self) -> Result<Vec<u8>, ConfigError> {
-        let problem = |error| format!("{} can't be read: {error}", self.path.display());
-        fs::read(self.path).map_err(|error| self.wrong(problem(error), AGAIN))
+        let problem = |error| format!("{} cannot be read: {error}", self.path.display());
+        let read = text::read_pem(self.path).map(String::into_bytes);
+        read.map_err(|error| match error.kind() {
+            std::io::ErrorKind::PermissionDenied => self.wrong(problem(error), "run the command as root"),
+            _ => self.wrong(problem(error), RENEW),
+        })
     }
 
     /// At least one, the node's own first.
     fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
         let bytes = self.read()?;
         let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-        let problem = format!("{} holds no certificate in PEM form", self.path.display());
+        let problem = format!(
+            "expected a certificate in PEM form (-----BEGIN CERTIFICATE-----); got none in {}",
+            self.path.display()
+        );
         found
             .ok()
             .filter(|found| !found.is_empty())
-            .ok_or_else(|| self.wrong(problem, AGAIN))
+            .ok_or_else(|| self.wrong(problem, RENEW))
     }
 
     fn parse<'c>(&self, der: &'c CertificateDer<'_>) -> Result<X509Certificate<'c>, ConfigError> {
-        let problem = |error| format!("{} holds a damaged certificate: {error}", self.path.display());
+        let problem = |error| format!("{} contains a corrupt certificate: {error}", self.path.display());
         X509Certificate::from_der(der)
             .map(|(_, certificate)| certificate)
-            .map_err(|e| self.wrong(problem(e), AGAIN))
+            .map_err(|e| self.wrong(problem(e), RENEW))
     }
 
     fn in_force(&self, der: &CertificateDer<'_>, now: Duration) -> Result<(), ConfigError> {
@@ -139,11 +134,11 @@ impl File<'_> {
         let file = self.path.display();
         if now > validity.not_after.timestamp() {
             let problem = format!("{file} expired on {}", day(validity.not_after));
-            return Err(self.wrong(problem, "a certificate in force, and this machine's clock set right"));
+            return Err(self.wrong(problem, CHECK_CLOCK));
         }
         if now < validity.not_before.timestamp() {
-            let problem = format!("{file} isn't valid before {}", day(validity.not_before));
-            return Err(self.wrong(problem, "a certificate in force, and this machine's clock set right"));
+            let problem = format!("{file} is not valid before {}", day(validity.not_before));
+            return Err(self.wrong(problem, CHECK_CLOCK));
         }
         Ok(())
     }
@@ -166,9 +161,13 @@ impl File<'_> {
         if common_names == 1 && names.len() == 2 && names.iter().all(|name| name == node) {
             return Ok(());
         }
-        let problem = format!("{} is the certificate of {:?}", self.path.display(), names.join(", "));
-        let right = format!("this node's certificate, with {node:?} as its common name and only DNS name");
-        Err(self.wrong(problem, right))
+        let what = format!("this node's certificate, with {node:?} as its common name and only DNS name");
+        let got = format!(
+            "{}, which is the certificate of {:?}",
+            self.path.display(),
+            names.join(", ")
+        );
+        Err(self.document.expected(self.key, what, got))
     }
 }
 
@@ -201,7 +200,7 @@ fn signed(
 /// Why nodes that trust what is in the file `ca` wouldn't take this certificate (PEM) for the node's.
 pub fn refusal(ca: &Path, certificate: &str, node: &str, now_unix_ms: u64) -> Option<String> {
     let accepted = || -> Result<(), Box<dyn std::error::Error>> {
-        let authorities: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&fs::read(ca)?).collect();
+        let authorities: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text::read_pem(ca)?.as_bytes()).collect();
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         signed(
@@ -217,27 +216,33 @@ pub fn refusal(ca: &Path, certificate: &str, node: &str, now_unix_ms: u64) -> Op
 
 fn private_key(
     file: &File<'_>,
-    chain: Vec<CertificateDer<'static>>,
+    chain: Option<Vec<CertificateDer<'static>>>,
     provider: &CryptoProvider,
 ) -> Result<(), ConfigError> {
     let path = file.path.display();
     let bytes = file.read()?;
     let metadata = fs::metadata(file.path);
     let mode = metadata
-        .map_err(|error| file.wrong(format!("{path} can't be read: {error}"), AGAIN))?
+        .map_err(|error| file.wrong(format!("{path} cannot be read: {error}"), RENEW))?
         .permissions();
     if mode.mode() & 0o077 != 0 {
         let problem = format!(
-            "{path} can be used by group or others (mode {:04o})",
+            "{path} is accessible to group or others (mode {:04o})",
             mode.mode() & 0o7777
         );
-        return Err(file.wrong(problem, format!("mode 0600: chmod 600 {path}")));
+        file.document
+            .report(file.wrong(problem, format!("run `chmod 600 {path}`")));
     }
-    let key = PrivateKeyDer::from_pem_slice(&bytes)
-        .map_err(|_| file.wrong(format!("{path} holds no private key in PEM form"), AGAIN))?;
+    let key = PrivateKeyDer::from_pem_slice(&bytes).map_err(|_| {
+        file.wrong(
+            format!("expected an unencrypted private key in PEM form; got none in {path}"),
+            RENEW,
+        )
+    })?;
+    let Some(chain) = chain else { return Ok(()) };
     let fits = CertifiedKey::from_der(chain, key, provider);
     fits.map(drop)
-        .map_err(|error| file.wrong(format!("{path} doesn't fit the certificate: {error}"), AGAIN))
+        .map_err(|error| file.wrong(format!("{path} does not match the certificate ({error})"), RENEW))
 }
 
 fn day(time: ASN1Time) -> String {

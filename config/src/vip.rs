@@ -14,12 +14,11 @@
 //!   address would never be renewed (`renew_min_lease_limit`);
 //! - liveness: at least three renewals in a lifetime, so that one late wake-up doesn't drop the address.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use crate::check::{Number, millis, need, to_ms};
+use crate::check::to_ms;
 use crate::document::Document;
-use crate::error::ConfigError;
 use crate::{KERNEL_SLACK, Node, Timers, Vip, network, raw};
 
 /// How far the kernel overshot a lifetime at most: it rounds the expiry up by less than 250 ms.
@@ -35,126 +34,111 @@ pub fn renew_min_lease_limit(timers: &Timers, renew_every: Duration) -> Duration
     timers.lease().saturating_sub(answered).saturating_sub(renew_every)
 }
 
-/// A broken inequality: the key, what is wrong, what would be right.
+/// A broken inequality: the key, the expected value and the actual value.
 type Broken = (&'static str, String, String);
 
-/// The inequalities of the module's head.
+/// Checks the inequalities that this module's documentation lists.
 pub(crate) fn arithmetic(vip: &Vip, timers: &Timers) -> Result<(), Broken> {
     let (valid, renew_every, least) = (vip.valid, vip.renew_every, vip.renew_min_lease);
+    let ms = |duration| format!("{} ms", to_ms(duration));
     if renew_every * 3 > valid {
-        let problem = format!("{} ms is more than a third of valid_s", to_ms(renew_every));
-        return Err(("vip.renew_every_ms", problem, format!("at most {}", to_ms(valid / 3))));
+        let what = format!("at most {}, which is a third of valid_s", ms(valid / 3));
+        return Err(("vip.renew_every_ms", what, ms(renew_every)));
     }
     let room = KERNEL_SLACK - KERNEL_OVERSHOOT_MAX;
     if valid * timers.drift_permille / 1000 > room {
-        let problem = format!(
-            "two clocks could drift apart by more than {} ms during valid_s",
-            to_ms(room)
+        let what = format!(
+            "at most {}, so that two clocks cannot drift apart by more than {} during vip.valid_s",
+            room.as_millis() * 1000 / valid.as_millis(),
+            ms(room)
         );
-        let permille_max = room.as_millis() * 1000 / valid.as_millis();
-        return Err((
-            "timers.drift_permille",
-            problem,
-            format!("at most {permille_max}, or a shorter vip.valid_s"),
-        ));
+        return Err(("timers.drift_permille", what, timers.drift_permille.to_string()));
     }
     if valid + KERNEL_SLACK <= least {
-        let problem = format!("{} ms is not less than the longest life of the address", to_ms(least));
-        return Err((
-            "vip.renew_min_lease_ms",
-            problem,
-            format!("less than {}", to_ms(valid + KERNEL_SLACK)),
-        ));
+        let what = format!(
+            "less than {}, the longest lifetime of the VIP",
+            ms(valid + KERNEL_SLACK)
+        );
+        return Err(("vip.renew_min_lease_ms", what, ms(least)));
     }
     let limit = renew_min_lease_limit(timers, renew_every);
     if least >= limit {
-        let problem = format!("{} ms of lease would never be left when a renewal is due", to_ms(least));
-        let lease = to_ms(timers.lease());
-        let right = format!(
-            "less than {} (lease {lease} − heartbeat {} − tick {} − renew_every_ms {}), or more timers.election_ticks",
-            to_ms(limit),
+        let what = format!(
+            "less than {} (lease {} − heartbeat {} − tick {} − renew_every_ms {}), or a higher timers.election_ticks",
+            ms(limit),
+            to_ms(timers.lease()),
             to_ms(timers.tick * timers.heartbeat_ticks),
             to_ms(timers.tick),
             to_ms(renew_every),
         );
-        return Err(("vip.renew_min_lease_ms", problem, right));
+        let got = format!("{}, with which the VIP would never be renewed", ms(least));
+        return Err(("vip.renew_min_lease_ms", what, got));
     }
     Ok(())
 }
 
-pub(crate) fn check(document: &Document, raw: raw::Vip, nodes: &[Node], timers: &Timers) -> Result<Vip, ConfigError> {
-    // An interface that is named may have an address in a network that the replicas don't use.
-    let neighbours = nodes.iter().filter(|node| !node.removed && raw.interface.is_none());
-    let (address, prefix) = address(document, raw.address, nodes, neighbours)?;
+pub(crate) fn check(document: &Document, raw: raw::Vip, nodes: &[Node], timers: &Timers) -> Vip {
+    let what = "an IP address with its network's prefix, such as \"10.0.0.130/24\"";
+    let address = document.required("vip.address", raw.address, what, parse);
+    // A named interface may be in a network that the nodes do not use for replication.
+    let needs_nodes_network = raw.interface.is_none() && document.is_valid("vip.interface");
+    if let Some((what, got)) = address.and_then(|address| conflict(address, nodes, needs_nodes_network)) {
+        document.report(document.expected("vip.address", what, got));
+    }
+    let (address, prefix) = address.unwrap_or((Ipv4Addr::UNSPECIFIED.into(), 32));
     let default = Vip::new(address, prefix);
-    if let Some(name) = &raw.interface {
-        let usable = (1..=15).contains(&name.len()) && !name.contains(|c: char| c == '/' || c.is_whitespace());
-        if !usable {
-            let right = "the name of a network interface, such as \"eth0\", or no such key: then it is found";
-            return Err(document.wrong("vip.interface", format!("{name:?} is no interface"), right));
-        }
-    }
-    // Up to 3 s is what the kernel's slack was measured for; the shorter, the sooner a new owner may start.
-    let seconds = Number {
-        document,
-        key: "vip.valid_s",
-        unit: " s",
-    }
-    .within(raw.valid_s, 1, 1..=3)?;
-    let key = "vip.renew_every_ms";
-    let renew_every = millis(document, key, raw.renew_every_ms, default.renew_every, 10..=1000)?;
-    let key = "vip.renew_min_lease_ms";
-    let renew_min_lease = millis(
-        document,
-        key,
-        raw.renew_min_lease_ms,
-        default.renew_min_lease,
-        1..=60_000,
-    )?;
-    let valid = Duration::from_secs(seconds);
+    let what = "the name of a network interface, such as \"eth0\"";
+    let interface = document.optional("vip.interface", raw.interface, what, |name| {
+        let is_name = (1..=15).contains(&name.len()) && !name.contains(|c: char| c == '/' || c.is_whitespace());
+        is_name.then(|| name.to_owned())
+    });
+    let ms = |name: &str, value, default, range| document.millis(&format!("vip.{name}"), value, default, range);
     let vip = Vip {
-        interface: raw.interface,
-        valid,
-        renew_every,
-        renew_min_lease,
+        interface,
+        // The kernel's slack was measured for up to 3 s. A shorter lifetime lets a new owner start sooner.
+        valid: Duration::from_secs(document.number("vip.valid_s", raw.valid_s, 1, 1..=3)),
+        renew_every: ms("renew_every_ms", raw.renew_every_ms, default.renew_every, 10..=1000),
+        renew_min_lease: ms(
+            "renew_min_lease_ms",
+            raw.renew_min_lease_ms,
+            default.renew_min_lease,
+            1..=60_000,
+        ),
         ..default
     };
-    arithmetic(&vip, timers).map_err(|(key, problem, right)| document.wrong(key, problem, right))?;
-    Ok(vip)
+    let inputs = ["timers", "vip.valid_s", "vip.renew_every_ms", "vip.renew_min_lease_ms"];
+    if inputs.iter().all(|key| document.is_valid(key))
+        && let Err((key, what, got)) = arithmetic(&vip, timers)
+    {
+        document.report(document.expected(key, what, got));
+    }
+    vip
 }
 
-fn address<'a>(
-    document: &Document,
-    raw: Option<String>,
+/// Says why an address cannot be the VIP of these nodes, as the expected and the actual value.
+fn conflict(
+    (address, prefix): (IpAddr, u8),
     nodes: &[Node],
-    neighbours: impl Iterator<Item = &'a Node>,
-) -> Result<(IpAddr, u8), ConfigError> {
-    let key = "vip.address";
-    let right = "an address with its network's prefix, such as \"10.0.0.130/24\"";
-    let text = need(document, key, raw, right)?;
-    let (address, prefix) =
-        parse(&text).ok_or_else(|| document.wrong(key, format!("{text:?} is no address with a prefix"), right))?;
-    for node in nodes {
-        if node.address == address {
-            let problem = format!("{address} is the static address of {}", node.name);
-            return Err(document.wrong(key, problem, "an address of its own in the nodes' network"));
-        }
+    needs_nodes_network: bool,
+) -> Option<(&'static str, String)> {
+    const FREE: &str = "a free address in the nodes' network";
+    let mut nodes = nodes.iter().filter(|node| !node.address.is_unspecified());
+    if let Some(node) = nodes.clone().find(|node| node.address == address) {
+        return Some((FREE, format!("{address}, which is the static address of {}", node.name)));
     }
-    for node in neighbours {
-        if !network::same_network(address, prefix, node.address) {
-            let problem = format!("{text} is outside the network of {} ({})", node.name, node.address);
-            return Err(document.wrong(
-                key,
-                problem,
-                "an address and prefix whose network holds all three nodes, or vip.interface beside it",
-            ));
-        }
+    let is_outside = |node: &&Node| !node.removed && !network::same_network(address, prefix, node.address);
+    if let Some(Node {
+        name, address: other, ..
+    }) = nodes.find(is_outside).filter(|_| needs_nodes_network)
+    {
+        let what = "a network that contains all three nodes, unless vip.interface is set";
+        return Some((
+            what,
+            format!("{address}/{prefix}, which is outside the network of {name} ({other})"),
+        ));
     }
-    if network::is_reserved(address, prefix) || !network::can_be_bound(address) {
-        let problem = format!("{address} is no address for a machine in a network of /{prefix}");
-        return Err(document.wrong(key, problem, "a free address in the nodes' network"));
-    }
-    Ok((address, prefix))
+    let is_unusable = network::is_reserved(address, prefix) || !network::can_be_bound(address);
+    is_unusable.then(|| (FREE, format!("{address}/{prefix}, which no machine can have")))
 }
 
 /// `ADDRESS/PREFIX`.

@@ -109,7 +109,9 @@ impl Control for ControlService {
     ) -> Result<Response<Configuration>, Status> {
         asking(&self.shared, &request, None)?;
         let file = self.shared.config.file.clone();
-        let text = tokio::fs::read_to_string(&file).await;
+        let text = tokio::fs::read(&file)
+            .await
+            .map(|bytes| holdfast_config::text::decode(&bytes));
         let text = text.map_err(|error| Status::internal(format!("reading {}: {error}", file.display())))?;
         let revision = self.shared.live.now().cluster.revision;
         Ok(Response::new(Configuration { text, revision }))
@@ -129,6 +131,12 @@ impl Control for ControlService {
         request: Request<SwitchoverRequest>,
     ) -> Result<Response<Self::SwitchoverStream>, Status> {
         admit(&self.shared.live, &request)?;
+        let (to, names) = (&request.get_ref().to, self.shared.members());
+        if !to.is_empty() && !names.contains(to) {
+            let names = names.join(", ");
+            let why = format!("there is no node {to:?} in this cluster; expected one of {names}. Nothing was changed");
+            return Err(Status::failed_precondition(why));
+        }
         let (events, stream) = mpsc::channel(64);
         match self.elsewhere()? {
             None => {
@@ -172,13 +180,27 @@ async fn switchover(
         })
     };
     let from = shared.node().name.clone();
-    let _ = events
-        .send(step(format!(
-            "{from}: stopping the PBX in order and releasing the address"
-        )))
-        .await;
     let to = Some(to).filter(|to| !to.is_empty());
-    let last = match shared.handle.hand_over(to).await {
+    let mut handing_over = std::pin::pin!(shared.handle.hand_over(to));
+    // The first step is announced only when the switchover has begun, because the request may be refused.
+    let has_begun = || shared.view().handover.is_some();
+    let is_anothers = has_begun();
+    let ended = loop {
+        match tokio::time::timeout(LOOK_EVERY, &mut handing_over).await {
+            Ok(outcome) => break Some(outcome),
+            Err(_) if has_begun() && !is_anothers => break None,
+            Err(_) => {}
+        }
+    };
+    if !matches!(ended, Some(Err(_))) {
+        let stopping = format!("{from}: stopping the PBX gracefully and releasing the VIP");
+        let _ = events.send(step(stopping)).await;
+    }
+    let outcome = match ended {
+        Some(outcome) => outcome,
+        None => handing_over.await,
+    };
+    let last = match outcome {
         Ok(active) => {
             let _ = events.send(step(format!("{active} has taken the active role"))).await;
             serving(&shared, &peers, active).await

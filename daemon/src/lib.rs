@@ -23,6 +23,7 @@ pub mod orders;
 pub mod paths;
 mod peers;
 mod places;
+pub mod preflight;
 mod reload;
 mod repair;
 pub mod report;

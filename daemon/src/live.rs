@@ -3,7 +3,7 @@
 
 use anyhow::{Context as _, bail};
 use holdfast_config::tls_files::{End, first_end};
-use holdfast_config::{Cluster, Config, Node, edit};
+use holdfast_config::{Cluster, Config, Node, edit, text};
 use holdfast_proto::control::{Member, Members};
 use holdfast_replicator::clock::unix_ms;
 use holdfast_replicator::net::reach::Reach;
@@ -62,7 +62,11 @@ fn stamp(config: &Config) -> Stamp {
 
 impl Current {
     fn load(config: Config, cluster: Cluster) -> anyhow::Result<Self> {
-        let read = |path: &Path| std::fs::read(path).with_context(|| format!("reading {}", path.display()));
+        let read = |path: &Path| {
+            text::read_pem(path)
+                .map(String::into_bytes)
+                .with_context(|| format!("reading {}", path.display()))
+        };
         let files = &config.tls;
         Ok(Self {
             pem: Pem {
@@ -222,7 +226,7 @@ impl Live {
         let mut cluster = holdfast_config::load_without_keys(&file)?.cluster;
         change(&mut cluster)?;
         let text = edit::with_places(&file, &cluster)?;
-        let had = std::fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
+        let had = text::read(&file).with_context(|| format!("reading {}", file.display()))?;
         if had == text {
             return Ok(());
         }

@@ -42,5 +42,5 @@ pub use backend::Backend;
 pub use class::ClassRule;
 pub use error::MountError;
 pub use mount::{Mounted, Options};
-pub use point::unseal;
+pub use point::{Occupant, occupant, unseal};
 pub use reach::Reach;

@@ -28,6 +28,25 @@ pub(crate) fn prepare(path: &Path) -> Result<PathBuf, MountError> {
     Ok(path)
 }
 
+/// What is mounted on a directory.
+pub enum Occupant {
+    Holdfast,
+    Other { source: String, kind: String },
+}
+
+/// Reads the kernel's mount table, and so works even if the mount hangs. `path` must have no symbolic links.
+pub fn occupant(path: &Path) -> Option<Occupant> {
+    let entry = table::on(path).ok()??;
+    Some(if is_ours(&entry) {
+        Occupant::Holdfast
+    } else {
+        Occupant::Other {
+            source: entry.source,
+            kind: entry.kind,
+        }
+    })
+}
+
 /// Opens a directory that a mount had sealed, so that it can be used or removed. Nothing may be mounted on it.
 pub fn unseal(path: &Path) -> io::Result<()> {
     let dir = open_dir(path)?;

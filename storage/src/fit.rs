@@ -22,10 +22,18 @@ const FOREIGN: [(i64, &str); 6] = [
     (0x6573_5546, "FUSE"),
 ];
 
+/// Names a file system that cannot hold a store, given the `f_type` that `statfs` reports for it.
+pub fn unsuitable_kind(kind: i64) -> Option<&'static str> {
+    FOREIGN
+        .iter()
+        .find(|(number, _)| *number == kind)
+        .map(|(_, name)| *name)
+}
+
 /// Before a store is made in this folder, which the disk is.
 pub fn refuse_unfit<D: Disk>(disk: &D, folder: &Path) -> Result<(), StoreError> {
     let kind = rustix::fs::statfs(folder).map_or(0, |stat| stat.f_type);
-    if let Some((_, name)) = FOREIGN.iter().find(|(number, _)| *number == kind) {
+    if let Some(name) = unsuitable_kind(kind) {
         return Err(StoreError::Identity {
             path: folder.display().to_string(),
             why: format!("it is on {name}, which does not guarantee that synced data is on a local disk; {ADVICE}"),

@@ -181,12 +181,12 @@ fn a_new_machine_takes_the_place_of_a_dead_one() {
     .concat();
     done(called(&active, &init));
     let wrong = ["replace", &name, "--addr", &address, "--ca", &format!("{other_out}/ca")];
-    refused(call(&active, &wrong), "isn't accepted");
+    refused(call(&active, &wrong), "is not trusted by");
     refused(call(&active, &["replace", "n9", "--ca", &ca]), "no node is named");
     let taken = lab.id().address(active.name()).to_string();
     refused(
         call(&active, &["replace", &name, "--addr", &taken, "--ca", &ca]),
-        "is the address of both",
+        "three different addresses",
     );
 
     let old = Old::keep(&dead);
@@ -194,18 +194,18 @@ fn a_new_machine_takes_the_place_of_a_dead_one() {
     let third = lab.others(active.name())[1].clone();
     let said = done(call(&third, &replace));
     assert!(
-        said.contains("It is in use on") && said.contains(active.name()),
+        said.contains("The change is in effect on") && said.contains(active.name()),
         "{said}"
     );
     let token = token_of(&said);
     // It comes back before the new one is there: it is told nothing but that, and gets no copy in the other's place.
     not_heard(&old.run(&dead));
-    refused(join(&dead, &token[..token.len() - 4]), "copy it as a whole");
-    refused(join(&dead, &token), &format!("hasn't the address {address}"));
+    refused(join(&dead, &token[..token.len() - 4]), "Copy the whole token");
+    refused(join(&dead, &token), &format!("does not have the address {address}"));
     give_address(&dead, &address);
     fs::create_dir(dead.dir().join("store")).unwrap();
     fs::write(dead.dir().join("store/file"), "somebody's").unwrap();
-    refused(join(&dead, &token), "isn't empty");
+    refused(join(&dead, &token), "is not empty");
     assert!(
         !dead.files().config().exists(),
         "nothing is written before all is right"
@@ -355,7 +355,7 @@ fn all_nodes_move_to_other_addresses_one_after_the_other() {
     );
     refused(
         call(&first, &["move", first.name(), "--addr", "10.0.0"]),
-        "write --addr ADDRESS",
+        "--addr: expected ADDRESS",
     );
     refused(
         call(&first, &["move", first.name(), "--addr", "fd00::1"]),
@@ -419,7 +419,7 @@ fn all_nodes_move_to_other_addresses_one_after_the_other() {
 fn relocate(lab: &Lab, node: &Node, asked: &Node) {
     let (to, from) = (spare(lab, node), lab.id().address(node.name()).to_string());
     let said = done(call(asked, &["move", node.name(), "--addr", &to]));
-    assert!(said.contains("It is in use on"), "{said}");
+    assert!(said.contains("The change is in effect on"), "{said}");
     // It isn't there yet.
     let third = lab
         .nodes()

@@ -1,4 +1,4 @@
-//! The folders on disk: made beside their place, under another name, and moved there when all is well.
+//! Writes the directories under a temporary name, and renames them when they are complete.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -21,7 +21,7 @@ pub(super) struct Folders {
 impl Folders {
     pub(super) fn begin(out: &Path) -> Result<Self> {
         let failed = |source| Error::File {
-            what: "making",
+            what: "creating",
             path: out.to_path_buf(),
             source,
         };
@@ -35,7 +35,7 @@ impl Folders {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(failed(error)),
         }
-        let right = "name a directory that can be made";
+        let right = "expected the name of a new directory, such as /root/pbx";
         let name = out.file_name().ok_or_else(|| Error::Argument {
             text: out.display().to_string(),
             right,
@@ -88,7 +88,7 @@ impl Folders {
         // Takes the place of an empty directory too, and of nothing else.
         let moved = fs::rename(&self.beside, &self.out);
         moved.map_err(|source| Error::File {
-            what: "making",
+            what: "creating",
             path: self.out.clone(),
             source,
         })?;
@@ -126,7 +126,7 @@ pub(super) fn write_profile(config: &Config, profile: Profile, placeholders: &Pl
 fn folder(path: &Path) -> Result<()> {
     let made = DirBuilder::new().mode(0o700).create(path);
     made.map_err(|source| Error::File {
-        what: "making",
+        what: "creating",
         path: path.to_path_buf(),
         source,
     })

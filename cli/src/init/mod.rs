@@ -1,4 +1,4 @@
-//! `holdfast init`: the configuration folders of a new cluster, complete or not at all.
+//! `holdfast init`: the configuration directories of a new cluster. It creates all of them or none.
 
 pub mod folders;
 pub mod parse;
@@ -23,29 +23,29 @@ pub struct Init {
     /// The cluster's name
     #[arg(long, value_name = "NAME")]
     pub cluster: String,
-    /// A node and its static address; three times, in an order that stays. ADDR:PORT sets the replication port,
-    /// and the next port for control
+    /// A node and its static IP address or host name, which is resolved once. Give this option three times. PORT is
+    /// the replication port [default: 7400], and the next port is the control port
     #[arg(long = "node", value_name = "NAME=ADDR[:PORT]", required = true)]
     pub nodes: Vec<String>,
-    /// The address that follows the data; without it none is managed
+    /// The virtual IP address (VIP) of the active node. Without it, Holdfast manages no address
     #[arg(long, value_name = "ADDR/PREFIX")]
     pub vip: Option<String>,
-    /// The directory to make
+    /// The directory to create. If it exists, it must be empty
     #[arg(long, value_name = "DIR")]
     pub out: PathBuf,
-    /// Where each node keeps its replica
+    /// The directory of each node's replica [default: /var/lib/holdfast]
     #[arg(long, value_name = "PATH")]
     pub store: Option<PathBuf>,
-    /// Where each node mounts the file system
+    /// The mount point on each node [default: /var/lib/portsip]
     #[arg(long, value_name = "PATH")]
     pub mount: Option<PathBuf>,
-    /// The network interface for the VIP; without it, the one with a static address in its network
+    /// The network interface for the VIP [default: the one with a static address in the VIP's network]
     #[arg(long, value_name = "IF", requires = "vip")]
     pub interface: Option<String>,
     /// The daemon's socket on each node
     #[arg(long, value_name = "PATH")]
     pub socket: Option<PathBuf>,
-    /// Length of the replicated log in MiB
+    /// The size of the replicated log in MiB [default: 1024]
     #[arg(long, value_name = "N")]
     pub log_mib: Option<u64>,
     /// Write the units for this PBX, and the files that they need
@@ -63,21 +63,18 @@ impl Init {
         Ok(())
     }
 
-    /// Makes `out` with a folder for each node and one for the CA.
+    /// Makes `out` with a directory for each node and one for the CA.
     pub fn create(&self, clock: Clock) -> Result<Vec<Node>> {
-        let nodes = self
-            .nodes
-            .iter()
-            .map(|text| parse::node(text))
-            .collect::<Result<Vec<Node>>>()?;
-        let vip = self.vip.as_deref().map(parse::vip).transpose()?;
+        let nodes = parse::nodes(&self.nodes)?;
+        let is_ipv6 = nodes.iter().any(|node| node.address.is_ipv6());
+        let vip = self.vip.as_deref().map(|vip| parse::vip(vip, is_ipv6)).transpose()?;
         self.check_profile(vip.map(|(address, _)| address))?;
         let folders = folders::Folders::begin(&self.out)?;
         let (authority, cluster_id) = Authority::new(&self.cluster, clock.now_unix_ms)?;
         folders.write_authority(&authority)?;
         for this in 0..nodes.len() {
             let config = self.config(&nodes, this, vip, &cluster_id, folders.path());
-            // Its names make folders: checked here, before one of them can climb out of `out`.
+            // The names become directories, so they are checked before one of them can lead out of `out`.
             check_names(&config)?;
             folders.write_node(&config, &authority)?;
             if let Some((profile, (vip, _))) = self.profile.zip(vip) {
@@ -153,23 +150,27 @@ impl Init {
     }
 
     fn what_next(&self, nodes: &[Node]) -> String {
-        let out = self.out.display();
+        let out = holdfast_daemon::escape::path(&self.out);
         let mut text = format!(
-            "Cluster {}: a configuration folder for each node is in {out}.\n\nNext:\n",
+            "Created cluster {} in {out}, with a configuration directory for each node:\n",
             self.cluster
         );
-        // Without an address the PBX isn't to run here yet: its data moves in first.
+        for node in nodes {
+            text += &format!("  {}  {}\n", node.name, node.address);
+        }
+        text += "\nNext steps:\n";
+        // Without a VIP, the PBX is not meant to run here yet. Its data is imported first.
         let services = if self.vip.is_some() {
-            text += "Does the PBX run on these machines already? Then first read `Moving in` in the runbook: vip-agent kills what it finds\n";
-            text += "running where its node isn't active.\n\n";
-            let add_units = "Add the PBX's units to each holdfast.toml (the same on all three), at its end.";
+            text += "If the PBX already runs on these machines, read docs/migrate.md first, because vip-agent kills a PBX\n";
+            text += "that runs on a standby.\n\n";
+            let add_units = "Add the same [[unit]] tables for the PBX to each holdfast.toml. See docs/units.md.";
             text += &format!("1. {}\n", self.profile.map_or(add_units, Profile::first_step));
             "holdfast vip-agent"
         } else {
-            text += "1. Leave the PBX's units out of holdfast.toml, and vip-agent stopped, until `Moving in` in the runbook says otherwise.\n";
+            text += "1. Add no units and do not start vip-agent until docs/migrate.md tells you to.\n";
             "holdfast"
         };
-        text += "2. Copy each folder to its machine (root needs an SSH key for that: Debian's sshd takes no password from root):\n";
+        text += "2. Copy each directory to its machine. Debian's sshd accepts root only with an SSH key.\n";
         let has_subdirectory = self.profile.is_some_and(|profile| !profile.files().is_empty());
         let flags = if has_subdirectory { "-pr" } else { "-p" };
         for node in nodes {
@@ -182,16 +183,16 @@ impl Init {
         if let Some(store) = self.store.as_ref().filter(|store| !store.starts_with(UNITS_STORE)) {
             let store = store.display();
             text += &format!(
-                "     The units wait for the volume of {UNITS_STORE}. The store is in {store}: say so on each machine, with\n     \
-                 `systemctl edit holdfast`: [Unit] RequiresMountsFor={store}\n"
+                "   The store is in {store}, but systemd waits only for the volume of {UNITS_STORE}. On each machine,\n   \
+                 run `systemctl edit holdfast` and add RequiresMountsFor={store} under [Unit].\n"
             );
         }
         text += "3. On each machine:\n     holdfast config validate /etc/holdfast/holdfast.toml\n";
         text += &format!("     systemctl enable --now {services}\n");
         text += "4. On any of them: holdfast status\n\n";
         text += &format!(
-            "Keep {out}/ca in a safe place that is none of the three: `holdfast node replace` and `certify` need it, and who has it can join.\n\
-             Then remove {out}: it holds all nodes' keys.\n"
+            "Keep {out}/ca in a safe place outside the cluster. You need it to replace a node or renew a certificate,\n\
+             and anyone who has it can join the cluster. Then delete {out}, because it holds the keys of all nodes.\n"
         );
         text
     }
@@ -209,14 +210,14 @@ fn check_names(config: &Config) -> Result<()> {
         if node.name == "ca" || twice || node.name.is_empty() || !node.name.chars().all(allowed) {
             return Err(Error::Argument {
                 text: node.name.clone(),
-                right: "three different names of lower-case letters, digits or dashes, and none of them \"ca\"",
+                right: "expected three different names of lower-case letters, digits or dashes, such as n1, and not \"ca\"",
             });
         }
     }
     Ok(())
 }
 
-/// The file that a mistake was found in is gone again: say what was wrong with the wish.
+/// Drops the file and the line from an error, because `init` removes the file in which it was found.
 fn from_the_plan(error: ConfigError) -> Error {
     match error {
         ConfigError::Value {

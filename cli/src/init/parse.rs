@@ -1,45 +1,121 @@
-//! What is written on the command line.
+//! Parses the addresses on the command line. A host name is resolved here, once, and only its address is stored.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 
 use holdfast_config::Node;
 
 use crate::error::{Error, Result};
 
-/// `n1=10.0.0.131`, `n1=10.0.0.131:7500`, `n1=fd00::1`, `n1=[fd00::1]:7500`.
+/// `n1=10.0.0.131`, `n1=10.0.0.131:7500`, `n1=fd00::1`, `n1=[fd00::1]:7500`, `n1=pbx1.example.com`.
 pub fn node(text: &str) -> Result<Node> {
-    let right = "write --node NAME=ADDRESS or NAME=ADDRESS:PORT, such as n1=10.0.0.131";
-    let wrong = || Error::Argument {
-        text: text.to_owned(),
-        right,
-    };
-    let (name, place) = text.split_once('=').ok_or_else(wrong)?;
-    if let Ok(address) = place.parse::<IpAddr>() {
-        return Ok(Node::new(name, address));
-    }
-    let place: SocketAddr = place.parse().map_err(|_| wrong())?;
-    let control_port = place.port().checked_add(1).ok_or_else(wrong)?;
-    Ok(Node {
-        name: name.to_owned(),
-        address: place.ip(),
-        replication_port: place.port(),
-        control_port,
-        removed: false,
-    })
+    node_of_family(text, false)
 }
 
-/// `10.0.0.130/24`.
-pub(super) fn vip(text: &str) -> Result<(IpAddr, u8)> {
-    let right = "write --vip ADDRESS/PREFIX, such as 10.0.0.130/24";
-    let wrong = || Error::Argument {
-        text: text.to_owned(),
-        right,
+/// Parses all `--node` arguments. Host names resolve to IPv4, unless another node has an IPv6 address.
+pub(super) fn nodes(texts: &[String]) -> Result<Vec<Node>> {
+    let is_ipv6 = |text: &String| text.matches(':').count() > 1;
+    let prefers_ipv6 = texts.iter().any(is_ipv6);
+    let nodes = texts.iter().map(|text| node_of_family(text, prefers_ipv6));
+    let nodes = nodes.collect::<Result<Vec<Node>>>()?;
+    // Debian maps a machine's own name to 127.0.1.1.
+    if let Some(loopback) = nodes.iter().find(|node| node.address.is_loopback())
+        && nodes.iter().any(|node| !node.address.is_loopback())
+    {
+        let got = format!(
+            "the loopback address {}, which may come from /etc/hosts",
+            loopback.address
+        );
+        return Err(expected(
+            &format!("--node {}", loopback.name),
+            "an address that the other nodes can reach",
+            &got,
+        ));
+    }
+    Ok(nodes)
+}
+
+fn node_of_family(text: &str, prefers_ipv6: bool) -> Result<Node> {
+    let wrong = || {
+        expected(
+            "--node",
+            "NAME=ADDRESS or NAME=ADDRESS:PORT, such as n1=10.0.0.131",
+            &format!("{text:?}"),
+        )
     };
-    let (address, prefix) = text.split_once('/').ok_or_else(wrong)?;
-    Ok((
-        address.parse().map_err(|_| wrong())?,
-        prefix.parse().map_err(|_| wrong())?,
-    ))
+    let (name, place) = text.split_once('=').ok_or_else(wrong)?;
+    let (address, port) = address_and_port("--node", place, prefers_ipv6)?.ok_or_else(wrong)?;
+    let node = Node::new(name.trim(), address);
+    Ok(port.map_or(node.clone(), |port| Node {
+        replication_port: port,
+        control_port: port + 1,
+        ..node
+    }))
+}
+
+/// Parses `HOST` or `HOST:PORT`, where the port after `PORT` exists too. `None` if the text has neither form.
+pub(crate) fn address_and_port(flag: &str, text: &str, prefers_ipv6: bool) -> Result<Option<(IpAddr, Option<u16>)>> {
+    let text = text.trim();
+    let (host, port) = match text.rsplit_once(':') {
+        Some((host, port)) if host.ends_with(']') || !host.contains(':') => match port.parse() {
+            Ok(port) if (1..u16::MAX).contains(&port) => (host, Some(port)),
+            _ => return Ok(None),
+        },
+        _ => (text, None),
+    };
+    Ok(address(flag, host, prefers_ipv6)?.map(|address| (address, port)))
+}
+
+/// `10.0.0.130/24` or `pbx.example.com/24`.
+pub(super) fn vip(text: &str, prefers_ipv6: bool) -> Result<(IpAddr, u8)> {
+    let wrong = || expected("--vip", "ADDRESS/PREFIX, such as 10.0.0.130/24", &format!("{text:?}"));
+    let (host, prefix) = text.trim().split_once('/').ok_or_else(wrong)?;
+    let prefix = prefix.parse().map_err(|_| wrong())?;
+    Ok((address("--vip", host, prefers_ipv6)?.ok_or_else(wrong)?, prefix))
+}
+
+/// `None` if the text is neither an IP address nor a host name.
+fn address(flag: &str, host: &str, prefers_ipv6: bool) -> Result<Option<IpAddr>> {
+    if let Ok(address) = host.trim_start_matches('[').trim_end_matches(']').parse() {
+        return Ok(Some(address));
+    }
+    // The resolver would read a mistyped address such as 10.0.0 as 10.0.0.0.
+    let is_name = host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
+        && host.contains(|c: char| c.is_ascii_alphabetic());
+    if !is_name {
+        return Ok(None);
+    }
+    let wrong = |got: String| {
+        expected(
+            flag,
+            "an IP address such as 10.0.0.131, or a host name with one address",
+            &got,
+        )
+    };
+    let found = (host, 0).to_socket_addrs();
+    let found = found.map_err(|error| wrong(format!("{host:?}, which cannot be resolved ({error})")))?;
+    match choose(found.collect(), prefers_ipv6)[..] {
+        [address] => Ok(Some(address)),
+        ref several => Err(wrong(format!("{host:?}, which has the addresses {several:?}"))),
+    }
+}
+
+/// The distinct addresses of the preferred family, or else those of the other one.
+fn choose(found: Vec<SocketAddr>, prefers_ipv6: bool) -> Vec<IpAddr> {
+    let mut addresses: Vec<IpAddr> = found.into_iter().map(|found| found.ip()).collect();
+    if addresses.iter().any(|address| address.is_ipv6() == prefers_ipv6) {
+        addresses.retain(|address| address.is_ipv6() == prefers_ipv6);
+    }
+    addresses.sort();
+    addresses.dedup();
+    addresses
+}
+
+pub(crate) fn expected(flag: &str, what: &str, got: &str) -> Error {
+    Error::Plan {
+        key: flag.to_owned(),
+        problem: format!("expected {what}"),
+        right: format!("got {got}"),
+    }
 }
 
 #[cfg(test)]
@@ -47,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes() {
+    fn one_node() {
         assert_eq!(
             node("n1=10.0.0.131").unwrap(),
             Node::new("n1", "10.0.0.131".parse().unwrap())
@@ -58,16 +134,46 @@ mod tests {
             ("fd00::1".parse().unwrap(), 7500, 7501)
         );
         assert_eq!(node("n2=fd00::1").unwrap().replication_port, 7400);
-        for bad in ["n1", "n1=", "n1=host", "n1=10.0.0.1:65535", "n1=10.0.0.1:x"] {
+        for bad in [
+            "n1",
+            "n1=",
+            "n1=no host",
+            "n1=10.0.0",
+            "n1=10.0.0.1:65535",
+            "n1=10.0.0.1:x",
+        ] {
             assert!(node(bad).is_err(), "{bad}");
         }
     }
 
     #[test]
+    fn a_host_name_becomes_one_address() {
+        let named = node("n1=localhost:7500").unwrap();
+        assert_eq!(
+            (named.address.to_string().as_str(), named.control_port),
+            ("127.0.0.1", 7501)
+        );
+        let found = || {
+            ["[fd00::1]:0", "10.0.0.1:0", "10.0.0.1:0"]
+                .map(|text| text.parse().unwrap())
+                .to_vec()
+        };
+        assert_eq!(choose(found(), false), [IpAddr::from([10, 0, 0, 1])]);
+        assert_eq!(choose(found(), true), ["fd00::1".parse::<IpAddr>().unwrap()]);
+        let refused = nodes(&["n1=localhost".into(), "n2=10.0.0.2".into()])
+            .unwrap_err()
+            .to_string();
+        assert!(refused.contains("loopback address 127.0.0.1"), "{refused}");
+    }
+
+    #[test]
     fn vips() {
-        assert_eq!(vip("10.0.0.130/24").unwrap(), ("10.0.0.130".parse().unwrap(), 24));
-        for bad in ["10.0.0.130", "10.0.0.130/x", "host/24"] {
-            assert!(vip(bad).is_err(), "{bad}");
+        assert_eq!(
+            vip("10.0.0.130/24", false).unwrap(),
+            ("10.0.0.130".parse().unwrap(), 24)
+        );
+        for bad in ["10.0.0.130", "10.0.0.130/x", "10.0.0/24"] {
+            assert!(vip(bad, false).is_err(), "{bad}");
         }
     }
 }

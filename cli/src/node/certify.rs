@@ -1,4 +1,4 @@
-//! `holdfast node certify`: a new key and certificate, in the place of those that a node has, or in a folder for another node.
+//! `holdfast node certify`: a new key and certificate, which replace those of this node or go into a directory for another node.
 
 use std::path::{Path, PathBuf};
 
@@ -14,13 +14,13 @@ use crate::output::print;
 
 #[derive(Args)]
 pub struct Certify {
-    /// The folder `ca` that `holdfast init` made, with ca.pem and ca.key
+    /// The directory `ca` that `holdfast init` created, with ca.pem and ca.key
     #[arg(long, value_name = "DIR")]
     ca: PathBuf,
-    /// Another node: its files go into --out
+    /// Create the files for this other node, in --out
     #[arg(long, value_name = "NAME", requires = "out")]
     node: Option<String>,
-    /// Write node.pem and node.key into this folder instead of in the place of this node's
+    /// Write node.pem and node.key into this directory instead of replacing this node's files
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     #[command(flatten)]
@@ -34,12 +34,13 @@ impl Certify {
         let own = &config.cluster.nodes[config.this].name;
         let node = self.node.as_ref().unwrap_or(own);
         if !config.cluster.nodes.iter().any(|known| known.name == *node) {
-            bail!("no node is named {node:?} in {}", config.file.display());
+            let names: Vec<&str> = config.cluster.nodes.iter().map(|known| known.name.as_str()).collect();
+            bail!("--node: expected one of {}; got {node:?}", names.join(", "));
         }
         let pair = Authority::load(&self.ca, now)?.certify(node)?;
         if let Some(why) = tls_files::refusal(&config.tls.ca, &pair.certificate, node, now) {
             bail!(
-                "a certificate by the CA in {} isn't accepted with {}: {why}; name this cluster's CA with --ca",
+                "the CA in {} is not trusted by {} ({why}); name this cluster's CA with --ca",
                 self.ca.display(),
                 config.tls.ca.display()
             );
@@ -47,17 +48,17 @@ impl Certify {
         let Some(out) = &self.out else {
             in_place(&config.tls.cert, &config.tls.key, &pair)?;
             print(&format!(
-                "{node} has a new certificate in {}. A running daemon uses it within a second, without a restart; connections that stand go on.\n",
+                "{node} has a new certificate in {}. A running daemon uses it within a second, without a restart or an interruption.\n",
                 config.tls.cert.display()
             ))?;
             return Ok(());
         };
-        std::fs::create_dir_all(out).with_context(|| format!("making {}", out.display()))?;
+        std::fs::create_dir_all(out).with_context(|| format!("creating {}", out.display()))?;
         file(&out.join("node.key"), 0o600, &pair.key)?;
         file(&out.join("node.pem"), 0o644, &pair.certificate)?;
         print(&format!(
-            "The key and the certificate for {node} are in {}. Put them in the place of those that its configuration names, the key first: \
-             its daemon uses them within a second, without a restart.\n",
+            "The key and the certificate for {node} are in {}. Copy them over the files that its [tls] table names, the key first. \
+             Its daemon uses them within a second, without a restart.\n",
             out.display()
         ))?;
         Ok(())
@@ -78,7 +79,7 @@ fn in_place(cert: &Path, key: &Path, pair: &Pair) -> anyhow::Result<()> {
     file(&new_key, 0o600, &pair.key)?;
     file(&new_cert, 0o644, &pair.certificate)?;
     let take = |new: &Path, place: &Path| {
-        std::fs::rename(new, place).with_context(|| format!("putting {} in its place", place.display()))
+        std::fs::rename(new, place).with_context(|| format!("replacing {}", place.display()))
     };
     take(&new_key, key)?;
     take(&new_cert, cert)?;

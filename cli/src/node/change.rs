@@ -22,7 +22,7 @@ const WITHIN: Duration = Duration::from_secs(30);
 pub struct Move {
     /// The node's name
     node: String,
-    /// Its new static address; ADDR:PORT sets the replication port, and the next port for control
+    /// Its new static address. PORT is the replication port, and the next port is the control port
     #[arg(long, value_name = "ADDR[:PORT]")]
     addr: String,
     #[command(flatten)]
@@ -54,19 +54,19 @@ impl Here {
 impl Move {
     pub fn run(self) -> anyhow::Result<()> {
         let config = self.here.config()?;
-        let answer = change(&config, place(&self.node, Some(&self.addr))?, Change::Move)?;
+        let answer = change(&config, place(&config, &self.node, Some(&self.addr))?, Change::Move)?;
         let there = find(&answer, &self.node)?;
         let (node, address) = (&self.node, &there.address);
         let next = if answer.took.contains(node) {
-            "give the machine that address, then `systemctl restart holdfast`"
+            "configure that address, then run `systemctl restart holdfast`"
         } else {
             // It would fail to listen where it was, before it hears of anything.
-            "give the machine that address, write it into /etc/holdfast/holdfast.toml as this node's `address`, then `systemctl restart \
+            "configure that address, set it as that node's `address` in /etc/holdfast/holdfast.toml, then run `systemctl restart \
              holdfast`"
         };
         print(&format!(
-            "{node} is to be at {address}.\n{}\nNext, on {node}: {next}. Until then it is not reached, and the other two go on. \
-             `holdfast status` shows when it is back; only then move the next one.\n",
+            "{node} will be at {address}.\n{}\nNext, on {node}: {next}.\nUntil then it is unreachable, and the other two nodes keep serving. \
+             Wait until `holdfast status` shows that it is back before you move another node.\n",
             who(&answer),
         ))?;
         Ok(())
@@ -76,9 +76,9 @@ impl Move {
 impl Remove {
     pub fn run(self) -> anyhow::Result<()> {
         let config = self.here.config()?;
-        let answer = change(&config, place(&self.node, None)?, Change::Remove)?;
+        let answer = change(&config, place(&config, &self.node, None)?, Change::Remove)?;
         print(&format!(
-            "{} is taken out.\n{}\nTwo nodes are left, and both are needed. `holdfast node replace {} --ca DIR` takes a machine in for it.\n",
+            "{} was removed.\n{}\nBoth remaining nodes are needed for quorum. To add a third node again, run `holdfast node replace {} --ca DIR`.\n",
             self.node,
             who(&answer),
             self.node
@@ -88,24 +88,27 @@ impl Remove {
 }
 
 /// As it is written on the command line; without an address, as it was.
-pub(super) fn place(node: &str, addr: Option<&str>) -> Result<Member, Error> {
+pub(super) fn place(config: &Config, node: &str, addr: Option<&str>) -> Result<Member, Error> {
     let Some(addr) = addr else {
         return Ok(Member {
             name: node.to_owned(),
             ..Member::default()
         });
     };
-    let parsed = parse::node(&format!("{node}={addr}")).map_err(|_| Error::Argument {
-        text: addr.to_owned(),
-        right: "write --addr ADDRESS or ADDRESS:PORT, such as 10.0.0.131",
-    })?;
-    let has_port = addr.parse::<std::net::IpAddr>().is_err();
-    let port = |port: u16| if has_port { port.into() } else { 0 };
+    let wrong = || {
+        parse::expected(
+            "--addr",
+            "ADDRESS or ADDRESS:PORT, such as 10.0.0.131",
+            &format!("{addr:?}"),
+        )
+    };
+    let prefers_ipv6 = config.cluster.nodes[config.this].address.is_ipv6();
+    let (address, port) = parse::address_and_port("--addr", addr, prefers_ipv6)?.ok_or_else(wrong)?;
     Ok(Member {
-        name: parsed.name,
-        address: parsed.address.to_string(),
-        replication_port: port(parsed.replication_port),
-        control_port: port(parsed.control_port),
+        name: node.to_owned(),
+        address: address.to_string(),
+        replication_port: port.map_or(0, u32::from),
+        control_port: port.map_or(0, |port| u32::from(port) + 1),
         removed: false,
     })
 }
@@ -126,17 +129,17 @@ pub(super) fn change(config: &Config, member: Member, change: Change) -> anyhow:
 pub(super) fn find<'a>(answer: &'a ChangeAnswer, node: &str) -> anyhow::Result<&'a Member> {
     let nodes = answer.members.iter().flat_map(|members| &members.nodes);
     let mut nodes = nodes.filter(|member| member.name == node);
-    nodes.next().context("the daemon's answer doesn't name the node")
+    nodes.next().context("the daemon's answer does not name the node")
 }
 
 /// Who goes by it, one line; who doesn't, one line each.
 pub(super) fn who(answer: &ChangeAnswer) -> String {
     let mut text = format!(
-        "{} in use on {}.",
+        "{} in effect on {}.",
         if answer.not_yet.is_empty() {
-            "It is"
+            "The change is"
         } else {
-            "So far it is"
+            "So far, the change is"
         },
         answer.took.join(", ")
     );

@@ -10,6 +10,7 @@ use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use holdfast_config::Config;
 use holdfast_config::edit::{self, Elsewhere};
+use holdfast_config::limits::FILE_BYTES_MAX;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::{ConfigurationRequest, JoinToken, Member};
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
@@ -25,25 +26,25 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Args)]
 pub struct Join {
-    /// What `holdfast node replace` printed on another node
+    /// The token that `holdfast node replace` printed on another node
     #[arg(required_unless_present = "file")]
     token: Option<String>,
-    /// The file that it is in; - is standard input
+    /// Read the token from this file, which may be the saved output of that command; - is standard input
     #[arg(long, value_name = "FILE", conflicts_with = "token")]
     file: Option<PathBuf>,
-    /// Where the configuration and the keys are to be
+    /// The directory for the configuration and the keys
     #[arg(long, value_name = "DIR", default_value = "/etc/holdfast")]
     into: PathBuf,
-    /// Where this node keeps its replica, if elsewhere than the others
+    /// The directory of this node's replica [default: as on the other nodes]
     #[arg(long, value_name = "PATH")]
     store: Option<String>,
-    /// Where it mounts the file system, if elsewhere
+    /// The mount point [default: as on the other nodes]
     #[arg(long, value_name = "PATH")]
     mount: Option<String>,
-    /// The daemon's socket, if elsewhere
+    /// The daemon's socket [default: as on the other nodes]
     #[arg(long, value_name = "PATH")]
     socket: Option<String>,
-    /// Don't start the services
+    /// Do not start the services
     #[arg(long)]
     no_start: bool,
 }
@@ -64,19 +65,22 @@ impl Join {
             let path = into.join(name);
             ensure!(
                 !path.exists(),
-                "{} exists: this machine is a node already, or was one. Move what is in {} away first",
+                "{} exists, so this machine is a node already, or was one. Move the contents of {} away first",
                 path.display(),
                 into.display()
             );
         }
-        let own: IpAddr = token.address.parse().context("the token's address of this machine")?;
+        let own: IpAddr = token
+            .address
+            .parse()
+            .context("the token has no valid address for this machine")?;
         is_here(&token.node, own)?;
         let text = configuration(&token, own)?;
         let (text, config) = edit::for_node(&text, &token.node, &into.join("holdfast.toml"), &self.elsewhere())?;
         let found = config.cluster.nodes[config.this].address;
         ensure!(
             found == own,
-            "{} was moved on to {found} since this token for {own} was made: take the token of the last `holdfast node replace {}`",
+            "{} was moved to {found} after this token for {own} was created. Use the token from the latest `holdfast node replace {}`",
             token.node,
             token.node
         );
@@ -109,14 +113,12 @@ impl Join {
         let Some(file) = &self.file else {
             return Ok(self.token.clone().unwrap_or_default());
         };
-        let mut text = String::new();
         let read = if file == Path::new("-") {
-            pasted(&mut std::io::stdin().lock(), &mut text)
+            pasted(&mut std::io::stdin().lock())
         } else {
-            std::fs::File::open(file).and_then(|mut file| file.read_to_string(&mut text))
+            holdfast_config::text::read(file)
         };
-        read.with_context(|| format!("reading the token from {}", file.display()))?;
-        Ok(text)
+        read.with_context(|| format!("reading the token from {}", file.display()))
     }
 
     fn start(&self, config: &Config) -> anyhow::Result<()> {
@@ -126,13 +128,13 @@ impl Join {
             self.no_start || self.into != Path::new("/etc/holdfast") || !Path::new("/run/systemd/system").exists();
         if by_hand {
             let (words, also) = if self.no_start {
-                let also = " (vip-agent, too, when the others run theirs: it starts the PBX)";
+                let also = " (also enable vip-agent, which starts the PBX, if the other nodes run it)";
                 ("systemctl enable --now holdfast", also)
             } else {
                 (words.as_str(), "")
             };
             print(&format!(
-                "Next: `{words}`{also}, or what starts `holdfast serve --config {}` here. It gets its copy by itself: `holdfast status --watch`.\n",
+                "Next, run `{words}`{also}, or start `holdfast serve --config {}` in another way.\nThe resync begins automatically; follow it with `holdfast status --watch`.\n",
                 config.file.display()
             ))?;
             return Ok(());
@@ -144,9 +146,9 @@ impl Join {
             .context("starting systemctl")?;
         ensure!(
             status.success(),
-            "`{words}` failed ({status}): `journalctl -u holdfast -u vip-agent` says why. The configuration is in place: start them when that is mended"
+            "`{words}` failed ({status}); see `journalctl -u holdfast -u vip-agent`. The configuration is installed, so fix the cause and run that command again"
         );
-        print("Started. It gets its copy by itself: `holdfast status --watch`.\n")?;
+        print("Started. The resync begins automatically; follow it with `holdfast status --watch`.\n")?;
         Ok(())
     }
 }
@@ -161,7 +163,7 @@ fn configuration(token: &JoinToken, own: IpAddr) -> anyhow::Result<String> {
         }
     }
     bail!(
-        "no node of cluster {} gives its configuration:\n  {}",
+        "cannot fetch the configuration from any node of cluster {}:\n  {}",
         token.cluster,
         why.join("\n  ")
     )
@@ -176,8 +178,11 @@ async fn ask(token: &JoinToken, door: &Member, own: IpAddr) -> anyhow::Result<St
             pem::of_key(&token.key),
         ))
         .domain_name(&door.name);
-    let address: IpAddr = door.address.parse().context("the token's address of it")?;
-    let port = u16::try_from(door.control_port).context("the token's port of it")?;
+    let address: IpAddr = door
+        .address
+        .parse()
+        .context("the token has no valid address for this node")?;
+    let port = u16::try_from(door.control_port).context("the token has no valid port for this node")?;
     let endpoint = Endpoint::from_shared(format!("https://{}", SocketAddr::new(address, port)))?
         .tls_config(tls)?
         // Who calls from elsewhere isn't taken for the node.
@@ -190,7 +195,7 @@ async fn ask(token: &JoinToken, door: &Member, own: IpAddr) -> anyhow::Result<St
         let answer = answer.into_inner();
         ensure!(
             answer.revision >= token.revision,
-            "it hasn't taken over yet where the new node is to be; try again in a few seconds"
+            "it does not know the new node's address yet; try again in a few seconds"
         );
         anyhow::Ok(answer.text)
     };
@@ -204,7 +209,7 @@ fn is_here(node: &str, address: IpAddr) -> anyhow::Result<()> {
     match TcpListener::bind((address, 0)) {
         Ok(_) => Ok(()),
         Err(error) if error.kind() == ErrorKind::AddrNotAvailable => bail!(
-            "this machine hasn't the address {address}, where the cluster looks for {node}: give it that address, or name the right one with `holdfast node replace {node} --addr` and take its token"
+            "this machine does not have the address {address}, which the cluster expects for {node}. Configure that address, or create a new token with `holdfast node replace {node} --addr`"
         ),
         Err(error) => Err(error).with_context(|| format!("binding {address}")),
     }
@@ -214,36 +219,52 @@ fn is_here(node: &str, address: IpAddr) -> anyhow::Result<()> {
 fn is_free(store: &Path) -> anyhow::Result<()> {
     let entries = match std::fs::read_dir(store) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        entries => entries.with_context(|| format!("reading the store's folder {}", store.display()))?,
+        entries => entries.with_context(|| format!("reading the store's directory {}", store.display()))?,
     };
     for entry in entries {
         let name = entry.with_context(|| store.display().to_string())?.file_name();
         ensure!(
             name == "lost+found",
-            "the store's folder {} isn't empty ({} is in it): a new node begins with an empty one, move that away first",
+            "the store's directory {} is not empty (it contains {:?}). A new node needs an empty one, so move the contents away first",
             store.display(),
-            name.display()
+            name
         );
     }
     Ok(())
 }
 
-/// Up to where it is a whole token, which lines may be broken in: nobody should have to know how a terminal's input ends.
-/// A line without anything ends what isn't one.
-fn pasted(from: &mut impl BufRead, text: &mut String) -> std::io::Result<usize> {
-    loop {
-        let before = text.len();
-        let is_end = from.read_line(text)? == 0;
-        let is_blank = text[before..].trim().is_empty() && !text.trim().is_empty();
-        if is_end || is_blank || token::decode(text).is_ok() {
-            return Ok(text.len());
+/// Reads until the token is complete, so that the operator does not have to end the input. A blank line ends an
+/// incomplete token, and two blank lines end input that has none.
+fn pasted(from: &mut impl BufRead) -> std::io::Result<String> {
+    let mut from = from.take(FILE_BYTES_MAX as u64);
+    let (mut token, mut blank_lines, mut has_text) = (String::new(), 0, false);
+    while token.lines().count() < token::LINES_MAX && token::decode(&token).is_err() {
+        let mut line = Vec::new();
+        if from.read_until(b'\n', &mut line)? == 0 {
+            break;
+        }
+        // A token is ASCII, so dropping the other bytes reads it from UTF-16 too.
+        let line: String = line
+            .into_iter()
+            .filter(|byte| matches!(byte, 1..128))
+            .map(char::from)
+            .collect();
+        let is_blank = line.trim().is_empty();
+        has_text |= !is_blank;
+        blank_lines = if is_blank && has_text { blank_lines + 1 } else { 0 };
+        if blank_lines > usize::from(token.is_empty()) {
+            break;
+        }
+        if !token.is_empty() || line.contains(token::HEAD) {
+            token += &line;
         }
     }
+    Ok(token)
 }
 
 /// All of them, and checked as the daemon will; or none.
 fn write(into: &Path, files: &Files) -> anyhow::Result<()> {
-    std::fs::create_dir_all(into).with_context(|| format!("making {}", into.display()))?;
+    std::fs::create_dir_all(into).with_context(|| format!("creating {}", into.display()))?;
     let all = [
         ("ca.pem", 0o644, &files.ca),
         ("node.pem", 0o644, &files.certificate),
@@ -286,13 +307,21 @@ mod tests {
             key: vec![7; 200],
             ..JoinToken::default()
         });
-        let broken = format!("\n{}\n{}\nrm -r /\n", &whole[..60], &whole[60..]);
-        let (mut from, mut text) = (broken.as_bytes(), String::new());
-        pasted(&mut from, &mut text).unwrap();
-        assert_eq!(token::decode(&text).unwrap().node, "n2");
-        assert_eq!(from, b"rm -r /\n");
-        let (mut from, mut text) = ("holdfast-join-1.abc\n\nmore\n".as_bytes(), String::new());
-        pasted(&mut from, &mut text).unwrap();
-        assert_eq!(text.trim(), "holdfast-join-1.abc");
+        let saved = format!(
+            "n2 will be new.\n\nPaste this:\n\n{}\n{}\nKeep it secret.\n",
+            &whole[..60],
+            &whole[60..]
+        );
+        let mut from = saved.as_bytes();
+        assert_eq!(token::decode(&pasted(&mut from).unwrap()).unwrap().node, "n2");
+        assert_eq!(from, b"Keep it secret.\n");
+        let utf16: Vec<u8> = format!("\u{feff}{saved}")
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect();
+        assert_eq!(token::decode(&pasted(&mut &utf16[..]).unwrap()).unwrap().node, "n2");
+        let mut from = "holdfast-join-1.abc\n\nmore\n".as_bytes();
+        assert_eq!(pasted(&mut from).unwrap().trim(), "holdfast-join-1.abc");
+        assert_eq!(from, b"more\n");
     }
 }

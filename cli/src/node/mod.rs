@@ -14,21 +14,23 @@ use crate::operate::Drain;
 
 #[derive(Subcommand)]
 pub enum Node {
-    /// Another machine takes the place of a node that is gone: prints the token for `holdfast join` there
+    /// Replace a failed node with another machine, and print the token for `holdfast join`
+    #[command(after_help = "Example:\n  holdfast node replace n2 --addr 10.0.0.142 --ca /media/ca")]
     Replace(replace::Replace),
-    /// Give a node another address: the others look for it there from now on
+    /// Change the address of a standby
+    #[command(after_help = "Example:\n  holdfast node move n2 --addr 10.1.0.132")]
     Move(change::Move),
-    /// Take a node out that is gone and isn't replaced yet: it is neither called nor heard any more
+    /// Remove a failed node until it is replaced. Both remaining nodes are then needed for quorum
+    #[command(after_help = "Example:\n  holdfast node remove n2")]
     Remove(change::Remove),
-    /// Make a node a new certificate, which a running daemon uses without a restart
+    /// Create a new certificate and key for a node. A running daemon uses them without a restart
+    #[command(after_help = "Example:\n  holdfast node certify --ca /media/ca")]
     Certify(certify::Certify),
     /// Keep a node from being active. If it is active, this causes a switchover, which interrupts calls briefly
-    ///
-    /// Example: holdfast node drain n2
+    #[command(after_help = "Example:\n  holdfast node drain n2")]
     Drain(Drain),
     /// Let a drained node become active again
-    ///
-    /// Example: holdfast node undrain n2
+    #[command(after_help = "Example:\n  holdfast node undrain n2")]
     Undrain(Drain),
 }
 

@@ -17,13 +17,13 @@ use crate::output::print;
 
 #[derive(Args)]
 pub struct Replace {
-    /// The name of the node that is gone; the new machine gets it
+    /// The name of the failed node, which the new machine takes over
     node: String,
-    /// The new machine's static address, if it isn't that of the old one; ADDR:PORT sets the replication port, and the
-    /// next port for control
+    /// The new machine's static address, if it differs from the old one. PORT is the replication port, and the next
+    /// port is the control port
     #[arg(long, value_name = "ADDR[:PORT]")]
     addr: Option<String>,
-    /// The folder `ca` that `holdfast init` made, with ca.pem and ca.key
+    /// The directory `ca` that `holdfast init` created, with ca.pem and ca.key
     #[arg(long, value_name = "DIR")]
     ca: PathBuf,
     /// Write the token into this file instead of showing it
@@ -42,13 +42,13 @@ impl Replace {
         // Before anything is changed.
         if let Some(why) = tls_files::refusal(&config.tls.ca, &pair.certificate, &self.node, now) {
             bail!(
-                "a certificate by the CA in {} isn't accepted with {}: {why}; name this cluster's CA with --ca",
+                "the CA in {} is not trusted by {} ({why}); name this cluster's CA with --ca",
                 self.ca.display(),
                 config.tls.ca.display()
             );
         }
         // What the nodes trust, which is more than one authority while they change from one to the next.
-        let trusted = std::fs::read_to_string(&config.tls.ca);
+        let trusted = holdfast_config::text::read_pem(&config.tls.ca);
         let trusted = trusted.with_context(|| format!("reading {}", config.tls.ca.display()))?;
         // What can't be written down would be lost.
         let out = self
@@ -56,7 +56,11 @@ impl Replace {
             .as_deref()
             .map(|path| folders::create(path, 0o600))
             .transpose()?;
-        let answer = change(&config, place(&self.node, self.addr.as_deref())?, Change::Replace);
+        let answer = change(
+            &config,
+            place(&config, &self.node, self.addr.as_deref())?,
+            Change::Replace,
+        );
         if let (Err(_), Some(file)) = (&answer, &self.out) {
             // Empty; the error that led here is the one to report.
             let _ = std::fs::remove_file(file);
@@ -77,7 +81,7 @@ impl Replace {
         });
         let (node, address) = (&self.node, &there.address);
         print(&format!(
-            "{node} is to be a new machine at {address}.\n{}\n\n",
+            "{node} will be a new machine at {address}.\n{}\n\n",
             who(&answer)
         ))?;
         let how = match self.out.as_deref().zip(out) {
@@ -86,11 +90,12 @@ impl Replace {
                 format!("holdfast join --file {}", path.display())
             }
             // As an argument it would be seen by all in the list of processes, and kept in the shell's history and sudo's log.
-            None => format!("holdfast join --file -\n\nand give it this line:\n\n{token}"),
+            None => format!("holdfast join --file -\n\nThen paste this token:\n\n{token}"),
         };
         print(&format!(
-            "On the new machine, as root, with the address {address}, the holdfast package, and the PBX in the same version as on the others, its own units disabled and {} empty:\n\n{how}\n\n\
-             The token is the identity of {node}: whoever has it can be {node}. `holdfast status` shows how far its copy is.\n",
+            "Prepare the new machine: give it the address {address}, install holdfast and the same PBX version as on the\n\
+             other nodes, disable the PBX's services and leave {} empty. Then run as root:\n\n{how}\n\n\
+             Keep the token secret, because it contains the private key of {node}. `holdfast status` shows the resync.\n",
             config.mount.path.display()
         ))?;
         Ok(())

@@ -6,10 +6,12 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use holdfast_proto::control::JoinToken;
 use prost::Message as _;
 
-const HEAD: &str = "holdfast-join-1.";
+pub(super) const HEAD: &str = "holdfast-join-1.";
+/// A token has about 1,500 characters, so it is never broken into more lines than this.
+pub(super) const LINES_MAX: usize = 200;
 /// Bytes of the checksum in front: a token is pasted by hand.
 const SUM: usize = 8;
-const AGAIN: &str = "copy it as a whole, on one line, or make a new one with `holdfast node replace`";
+const AGAIN: &str = "Copy the whole token, or create a new one with `holdfast node replace`";
 
 pub(crate) fn encode(token: &JoinToken) -> String {
     let bytes = token.encode_to_vec();
@@ -18,22 +20,30 @@ pub(crate) fn encode(token: &JoinToken) -> String {
     format!("{HEAD}{}", URL_SAFE_NO_PAD.encode(all))
 }
 
-/// Line breaks that a terminal or a mail put in are left out.
+/// Finds the last token in a text, such as the saved output of `holdfast node replace`. A terminal or a mail program may
+/// have broken it into lines.
 pub(crate) fn decode(text: &str) -> anyhow::Result<JoinToken> {
-    let text: String = text.split_whitespace().collect();
-    let Some(body) = text.strip_prefix(HEAD) else {
-        bail!("this is no join token: one begins with {HEAD}; {AGAIN}");
+    let Some((_, rest)) = text.rsplit_once(HEAD) else {
+        bail!("expected a join token, which begins with {HEAD}; got text without one. {AGAIN}");
     };
-    let bytes = URL_SAFE_NO_PAD
-        .decode(body)
-        .with_context(|| format!("the join token is damaged; {AGAIN}"))?;
-    let Some((sum, bytes)) = bytes.split_at_checked(SUM) else {
-        bail!("the join token is cut short; {AGAIN}");
-    };
-    if blake3::hash(bytes).as_bytes()[..SUM] != *sum {
-        bail!("the join token is incomplete or was changed; {AGAIN}");
+    let is_base64 = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
+    let mut body = String::new();
+    // Only the checksum shows where the token ends and the text after it begins.
+    for part in rest
+        .split(|c| !is_base64(c))
+        .filter(|part| !part.is_empty())
+        .take(LINES_MAX)
+    {
+        body += part;
+        let bytes = URL_SAFE_NO_PAD.decode(&body).unwrap_or_default();
+        if let Some((sum, bytes)) = bytes.split_at_checked(SUM)
+            && blake3::hash(bytes).as_bytes()[..SUM] == *sum
+        {
+            return JoinToken::decode(bytes)
+                .with_context(|| format!("the join token is from another release. {AGAIN}"));
+        }
     }
-    JoinToken::decode(bytes).with_context(|| format!("the join token is of another version; {AGAIN}"))
+    bail!("expected a complete join token; got one that is cut short or was changed. {AGAIN}")
 }
 
 #[cfg(test)]
@@ -47,6 +57,9 @@ mod tests {
             let token = JoinToken { node, key, ..JoinToken::default() };
             let text = encode(&token);
             prop_assert_eq!(&decode(&text).unwrap(), &token);
+            for saved in [format!("\u{feff}{text}"), format!("Paste this:\r\n\r\n\"{text}\"\r\n\r\nKeep it secret.")] {
+                prop_assert_eq!(&decode(&saved).unwrap(), &token);
+            }
             let broken: Vec<&str> = text.as_bytes().chunks(70).map(|line| std::str::from_utf8(line).unwrap()).collect();
             prop_assert_eq!(&decode(&format!(" {}\n", broken.join("\n"))).unwrap(), &token);
         }

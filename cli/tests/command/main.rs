@@ -3,6 +3,7 @@
 mod daemon;
 mod init;
 mod questions;
+mod validate;
 
 use std::path::Path;
 use std::process::{Command, Output};

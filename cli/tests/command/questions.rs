@@ -127,6 +127,7 @@ fn a_switchover_tells_its_steps() {
     let daemon = Daemon::with(Answers::default());
     let (code, said, _) = ask(&daemon, &["switchover", "--to", "n3"]);
     assert_eq!((code, said.as_str()), (0, "stopping the PBX\nn3 is active.\n"));
+    assert!(ask(&daemon, &["switchover", "n2"]).1.ends_with("n2 is active.\n"));
     let (code, _, complaint) = ask(&daemon, &["switchover", "--to", "n9"]);
     assert_eq!(code, 1);
     assert!(complaint.contains("choose one of n1, n2, n3"), "{complaint}");

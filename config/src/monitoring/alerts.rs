@@ -9,9 +9,7 @@ use serde::Deserialize;
 use super::file;
 use super::secret::{FileError, Secret};
 use super::web::certificates;
-use crate::check::{Number, millis};
 use crate::document::Document;
-use crate::error::ConfigError;
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -77,67 +75,53 @@ impl Webhook {
     }
 }
 
-pub(super) fn check(document: &Document, raw: RawAlerts) -> Result<Alerts, ConfigError> {
+pub(super) fn check(document: &Document, raw: RawAlerts) -> Alerts {
     let default = Alerts::default();
-    let min_severity = match raw.min_severity.as_deref() {
-        None => default.min_severity,
-        Some("info") => MinSeverity::Info,
-        Some("warning") => MinSeverity::Warning,
-        Some("critical") => MinSeverity::Critical,
-        Some(other) => {
-            let right = "expected \"info\", \"warning\" or \"critical\"";
-            return Err(document.wrong("alerts.min_severity", format!("got {other:?}"), right));
-        }
-    };
+    let what = "\"info\", \"warning\" or \"critical\"";
+    let min_severity = document.optional("alerts.min_severity", raw.min_severity, what, |text| match text {
+        "info" => Some(MinSeverity::Info),
+        "warning" => Some(MinSeverity::Warning),
+        "critical" => Some(MinSeverity::Critical),
+        _ => None,
+    });
+    let what = "a list of a program's absolute path and its arguments, such as [\"/usr/bin/logger\", \"-t\", \"pbx\"]";
+    document.describe("alerts.command", what);
     if let Some(command) = &raw.command {
-        let is_absolute = command.first().is_some_and(|program| program.starts_with('/'));
-        if !is_absolute || command.iter().any(|word| word.contains('\0')) {
-            let right =
-                "expected a program's absolute path and its arguments, such as [\"/usr/bin/logger\", \"-t\", \"pbx\"]";
-            return Err(document.wrong("alerts.command", "is not a command", right));
+        let program = command.first().map_or("", String::as_str);
+        if !program.starts_with('/') || command.iter().any(|word| word.contains('\0')) {
+            document.report(document.expected("alerts.command", what, format!("the program {program:?}")));
         }
     }
-    let token_file = file(document, "alerts.webhook_token_file", raw.webhook_token_file)?;
-    let ca = file(document, "alerts.webhook_ca", raw.webhook_ca)?;
-    let webhook = match raw.webhook {
-        None => None,
-        Some(url) => {
-            let right = "expected a URL such as \"https://alerts.example.com/holdfast\"";
-            check_url(&url).map_err(|problem| document.wrong("alerts.webhook", problem, right))?;
-            let url = Secret(url);
-            Some(Webhook { url, token_file, ca })
-        }
-    };
-    let attempts = Number {
-        document,
-        key: "alerts.attempts",
-        unit: "",
-    };
-    Ok(Alerts {
-        min_severity,
+    let token_file = file(document, "alerts.webhook_token_file", raw.webhook_token_file);
+    let ca = file(document, "alerts.webhook_ca", raw.webhook_ca);
+    let what = "a URL such as \"https://alerts.example.com/holdfast\"";
+    document.describe("alerts.webhook", what);
+    if let Some(Err(got)) = raw.webhook.as_deref().map(check_url) {
+        document.report(document.expected("alerts.webhook", what, got));
+    }
+    Alerts {
+        min_severity: min_severity.unwrap_or(default.min_severity),
         command: raw.command,
-        webhook,
-        timeout: millis(
-            document,
-            "alerts.timeout_ms",
-            raw.timeout_ms,
-            default.timeout,
-            100..=300_000,
-        )?,
-        attempts: attempts.within(raw.attempts, default.attempts, 1..=100)?,
-    })
+        webhook: raw.webhook.map(|url| Webhook {
+            url: Secret(url),
+            token_file,
+            ca,
+        }),
+        timeout: document.millis("alerts.timeout_ms", raw.timeout_ms, default.timeout, 100..=300_000),
+        attempts: document.number("alerts.attempts", raw.attempts, default.attempts, 1..=100),
+    }
 }
 
 /// The error does not quote the URL.
 fn check_url(url: &str) -> Result<(), &'static str> {
     let rest = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
-    let rest = rest.ok_or("the URL does not begin with http:// or https://")?;
+    let rest = rest.ok_or("one that does not begin with http:// or https://")?;
     if !rest.chars().all(|c| c.is_ascii_graphic() && !"<>`".contains(c)) {
-        return Err("the URL contains a space or another character that must be percent-encoded");
+        return Err("one with a space or another character that must be percent-encoded");
     }
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
     if authority.contains('@') {
-        return Err("the URL contains a user name, which is not supported (use `webhook_token_file`)");
+        return Err("one with a user name, which is not supported (use `webhook_token_file`)");
     }
     let (host, port) = match authority.rsplit_once(':') {
         Some((host, port)) if !authority.ends_with(']') => (host, Some(port)),
@@ -148,7 +132,7 @@ fn check_url(url: &str) -> Result<(), &'static str> {
         None => !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c)),
     };
     if !is_host || port.is_some_and(|port| !matches!(port.parse::<u16>(), Ok(1..))) {
-        return Err("the URL has no valid host and port");
+        return Err("one without a valid host and port");
     }
     Ok(())
 }

@@ -11,9 +11,9 @@ use serde::Deserialize;
 
 use super::file;
 use super::secret::{FileError, Secret, read, read_private};
-use crate::Node;
 use crate::document::Document;
 use crate::error::ConfigError;
+use crate::{Node, text};
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -74,7 +74,7 @@ impl WebTls {
     fn open(&self) -> Result<(Arc<ServerConfig>, Vec<u8>), FileError> {
         let chain = certificates("web.cert", &self.cert)?;
         let own = chain[0].to_vec();
-        let key = PrivateKeyDer::from_pem_slice(&read_private("web.key", &self.key)?)
+        let key = PrivateKeyDer::from_pem_slice(text::decode_pem(&read_private("web.key", &self.key)?).as_bytes())
             .map_err(|_| FileError::new("web.key", &self.key, "expected a private key in PEM format"))?;
         let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()
@@ -89,40 +89,37 @@ impl WebTls {
 
 /// Reads a PEM file with at least one certificate.
 pub(super) fn certificates(key: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(key, path)?).collect();
+    let found: Result<Vec<_>, _> =
+        CertificateDer::pem_slice_iter(&text::decode_pem(&read(key, path)?).into_bytes()).collect();
     let found = found.ok().filter(|found| !found.is_empty());
     found.ok_or_else(|| FileError::new(key, path, "expected a certificate in PEM format"))
 }
 
 pub(super) fn check(document: &Document, raw: RawWeb, own: &Node) -> Result<Option<Web>, ConfigError> {
-    let Some(text) = raw.listen else { return Ok(None) };
+    let what = "an IP address and a port, such as \"127.0.0.1:7402\"";
+    let parse = |text: &str| text.parse::<SocketAddr>().ok().filter(|listen| listen.port() != 0);
+    let Some(listen) = document.optional("web.listen", raw.listen, what, parse) else {
+        return Ok(None);
+    };
     let wrong = |problem: String, right: &str| document.wrong("web.listen", problem, right);
-    let listen = text.parse::<SocketAddr>().ok().filter(|listen| listen.port() != 0);
-    let listen = listen.ok_or_else(|| {
-        let right = "expected an IP address and a port, such as \"127.0.0.1:7402\"";
-        wrong(format!("got {text:?}"), right)
-    })?;
     let is_own_address = listen.ip().is_unspecified() || listen.ip().to_canonical() == own.address;
     if is_own_address && [own.replication_port, own.control_port].contains(&listen.port()) {
         let problem = format!("port {} is this node's replication or control port", listen.port());
         return Err(wrong(problem, "use another port, such as 7402"));
     }
-    let tls = match (
-        file(document, "web.cert", raw.cert)?,
-        file(document, "web.key", raw.key)?,
-    ) {
+    let tls = match (file(document, "web.cert", raw.cert), file(document, "web.key", raw.key)) {
         (Some(cert), Some(key)) => Some(WebTls { cert, key }),
         (None, None) => None,
         (cert, _) => {
             let key = if cert.is_none() { "web.cert" } else { "web.key" };
-            return Err(document.wrong(key, "is missing", "TLS needs both `cert` and `key`"));
+            return Err(document.expected(key, "both `cert` and `key` for TLS", "only one of them"));
         }
     };
     let web = Web {
         listen,
         tls,
-        token_file: file(document, "web.token_file", raw.token_file)?,
-        password_file: file(document, "web.password_file", raw.password_file)?,
+        token_file: file(document, "web.token_file", raw.token_file),
+        password_file: file(document, "web.password_file", raw.password_file),
     };
     let has_secret = web.token_file.is_some() || web.password_file.is_some();
     if listen.ip().to_canonical().is_loopback() || (web.tls.is_some() && has_secret) {

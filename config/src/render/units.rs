@@ -17,11 +17,11 @@ pub(super) fn render(out: &mut String, units: &[Unit]) {
         line!(out, "# name = \"pbx\"");
         line!(
             out,
-            "# systemd = \"pbx.service\"    or compose = \"/path/file.yml\", ocf = \"provider:type\", start = [\"/path/program\"]"
+            "# systemd = \"pbx.service\"    # Or compose = \"/path/file.yml\", ocf = \"provider:type\", start = [\"/path/program\"]"
         );
         line!(
             out,
-            "# health_sip = \"udp:127.0.0.1:5060\"    and any of health_tcp, health_http and health_command"
+            "# health_sip = \"udp:127.0.0.1:5060\"    # Also any of health_tcp, health_http and health_command"
         );
     }
     for unit in units {

@@ -5,38 +5,32 @@ use std::collections::BTreeMap;
 use toml::Value;
 
 use super::{Entry, is_identifier};
-use crate::check::{is_word, need};
-use crate::error::ConfigError;
-use crate::{Compose, Ocf, UnitControl, raw};
+use crate::check::is_word;
+use crate::document::shorten;
+use crate::{Compose, Ocf, UnitControl, key, raw, types};
 
-const KINDS: &str = "a unit has exactly one of systemd, compose, ocf and start";
+const KINDS: [&str; 4] = ["systemd", "compose", "ocf", "start"];
+const ONE_KIND: &str = "exactly one of systemd, compose, ocf and start";
 
 impl Entry<'_> {
-    pub(super) fn control(&self, raw: &mut raw::Unit) -> Result<UnitControl, ConfigError> {
-        self.one_kind(raw)?;
-        if let Some(unit) = raw.systemd.take() {
-            return self.systemd(unit);
-        }
-        if let Some(file) = raw.compose.take() {
-            return self.compose(&file, raw).map(UnitControl::Compose);
-        }
-        if let Some(agent) = raw.ocf.take() {
-            return self.ocf(&agent, raw.parameters.take()).map(UnitControl::Ocf);
-        }
-        let start = need(self.document, &self.key("start"), raw.start.take(), KINDS)?;
-        let optional =
-            |name: &str, value: Option<Vec<String>>| value.map_or(Ok(Vec::new()), |value| self.command(name, value));
-        Ok(UnitControl::Command {
-            start: self.command("start", start)?,
-            stop: optional("stop", raw.stop.take())?,
-            status: optional("status", raw.status.take())?,
-            kill: optional("kill", raw.kill.take())?,
-            revive: optional("revive", raw.revive.take())?,
-        })
+    /// Checks the keys of every kind. After an error, the result may be a command unit without commands.
+    pub(super) fn control(&self, raw: &mut raw::Unit) -> UnitControl {
+        self.one_kind(raw);
+        let systemd = self.systemd(raw.systemd.take());
+        let compose = self.compose(raw).map(UnitControl::Compose);
+        let ocf = self.ocf(raw.ocf.take(), raw.parameters.take()).map(UnitControl::Ocf);
+        let command = UnitControl::Command {
+            start: self.command("start", raw.start.take()),
+            stop: self.command("stop", raw.stop.take()),
+            status: self.command("status", raw.status.take()),
+            kill: self.command("kill", raw.kill.take()),
+            revive: self.command("revive", raw.revive.take()),
+        };
+        systemd.or(compose).or(ocf).unwrap_or(command)
     }
 
-    /// Refuses a key that belongs to another kind of unit.
-    fn one_kind(&self, raw: &raw::Unit) -> Result<(), ConfigError> {
+    /// Refuses a unit without a kind, and a key that belongs to another kind.
+    fn one_kind(&self, raw: &raw::Unit) {
         // Each row has a key, the key that names its kind, and whether the key is present.
         let keys = [
             ("systemd", "systemd", raw.systemd.is_some()),
@@ -53,88 +47,96 @@ impl Entry<'_> {
             ("parameters", "ocf", raw.parameters.is_some()),
         ];
         let mut present = keys.into_iter().filter(|(.., is_present)| *is_present);
-        let Some((first, kind, _)) = present.next() else {
-            return Ok(());
+        let Some((kind, ..)) = present.next().filter(|(key, ..)| KINDS.contains(key)) else {
+            if KINDS.iter().all(|kind| self.document.is_valid(&self.key(kind))) {
+                self.reject("start", ONE_KIND, "none of them, so the key is missing");
+            }
+            return;
         };
-        match present.find(|(_, other, _)| *other != kind) {
-            None => Ok(()),
-            Some((key, other, _)) if key == other => Err(self.wrong(key, format!("stands beside {first}"), KINDS)),
-            Some((key, other, _)) => {
-                let right = format!("{key} only in a unit that has {other}");
-                Err(self.wrong(key, format!("stands beside {first}"), &right))
+        for (key, other, _) in present.filter(|(_, other, _)| *other != kind) {
+            if key == other {
+                self.reject(key, ONE_KIND, format!("both {kind} and {key}"));
+            } else {
+                self.reject(
+                    key,
+                    &format!("{key} only in a unit that has {other}"),
+                    format!("a unit with {kind}"),
+                );
             }
         }
     }
 
-    fn systemd(&self, unit: String) -> Result<UnitControl, ConfigError> {
-        let (stem, kind) = unit.rsplit_once('.').unwrap_or((&unit, ""));
-        if stem.is_empty() || kind != "service" || unit.contains(['/', ' ']) {
-            // What a target has started can be neither waited for nor killed through it.
-            let right = "the name of a service with its ending, such as \"portsip.service\"; instead of a target, each of its services";
-            return Err(self.wrong("systemd", format!("{unit:?} is no service of systemd"), right));
-        }
-        if unit == "postgresql.service" {
+    fn systemd(&self, unit: Option<String>) -> Option<UnitControl> {
+        if unit.as_deref() == Some("postgresql.service") {
             // On Debian and Ubuntu this service has no process, and it ends before the servers that it stands for.
-            let right = "the server itself: \"postgresql@VERSION-CLUSTER.service\", as `pg_lsclusters` names them";
-            let problem = format!("{unit:?} only stands for others, so it can be neither waited for nor killed");
-            return Err(self.wrong("systemd", problem, right));
+            let what = "\"postgresql@VERSION-CLUSTER.service\", as `pg_lsclusters` lists them";
+            self.reject(
+                "systemd",
+                what,
+                "\"postgresql.service\", which has no process to wait for or kill",
+            );
+            return None;
         }
-        Ok(UnitControl::Systemd { unit })
+        // What a target has started can be neither waited for nor killed through it.
+        let what = "the full name of a service, not of a target, such as \"portsip.service\"";
+        self.string("systemd", unit, what, |unit| {
+            let has_stem = unit.strip_suffix(".service").is_some_and(|stem| !stem.is_empty());
+            (has_stem && !unit.contains(['/', ' '])).then(|| UnitControl::Systemd { unit: unit.to_owned() })
+        })
     }
 
-    fn compose(&self, file: &str, raw: &mut raw::Unit) -> Result<Compose, ConfigError> {
-        let project = raw.compose_project.take();
-        let is_project = |name: &str| is_word(name, 255, |c| matches!(c, 'a'..='z' | '0'..='9' | '-' | '_'));
-        if let Some(name) = project.as_deref().filter(|name| !is_project(name)) {
-            let right = "lower-case letters, digits, dashes and underscores";
-            return Err(self.wrong("compose_project", format!("{name:?} is not a project name"), right));
-        }
+    fn compose(&self, raw: &mut raw::Unit) -> Option<Compose> {
+        let what = "lower-case letters, digits, dashes and underscores, such as \"pbx\"";
+        let project = self.string("compose_project", raw.compose_project.take(), what, |name| {
+            is_word(name, 255, |c| matches!(c, 'a'..='z' | '0'..='9' | '-' | '_')).then(|| name.to_owned())
+        });
         let non_critical = raw.non_critical.take().unwrap_or_default();
-        if let Some(name) = non_critical.iter().find(|name| !is_identifier(name)) {
-            let right = "names of services in the compose file, such as [\"databoard\"]";
-            return Err(self.wrong("non_critical", format!("{name:?} is not a service name"), right));
+        for name in non_critical.iter().filter(|name| !is_identifier(name)) {
+            let what = "names of services in the compose file, such as [\"databoard\"]";
+            self.reject("non_critical", what, format!("{:?}", shorten(name)));
         }
-        let socket = raw.docker_socket.take();
-        Ok(Compose {
-            file: self.path("compose", file)?,
+        let docker_socket = self.path("docker_socket", raw.docker_socket.take(), "/run/docker.sock");
+        Some(Compose {
+            file: self.path("compose", raw.compose.take(), "/opt/pbx/compose.yml")?,
             project,
             non_critical,
-            docker_socket: socket.map(|path| self.path("docker_socket", &path)).transpose()?,
+            docker_socket,
         })
     }
 
-    fn ocf(&self, text: &str, parameters: Option<BTreeMap<String, Value>>) -> Result<Ocf, ConfigError> {
+    fn ocf(&self, text: Option<String>, parameters: Option<BTreeMap<String, Value>>) -> Option<Ocf> {
+        let parameters = parameters.into_iter().flatten();
+        let parameters = parameters
+            .filter_map(|(name, value)| self.parameter(name, value))
+            .collect();
         let is_file_name = |name: &str| is_identifier(name) && !name.starts_with('.');
         // Pacemaker writes the class in front: ocf:heartbeat:pgsql.
-        let (provider, agent) = match text.split(':').collect::<Vec<_>>()[..] {
+        let parse = |text: &str| match text.split(':').collect::<Vec<_>>()[..] {
             ["ocf", provider, agent] | [provider, agent] if is_file_name(provider) && is_file_name(agent) => {
-                (provider.to_owned(), agent.to_owned())
+                Some(Ocf {
+                    provider: provider.to_owned(),
+                    agent: agent.to_owned(),
+                    parameters,
+                })
             }
-            _ => {
-                let right = "PROVIDER:TYPE, such as \"heartbeat:pgsql\"";
-                return Err(self.wrong("ocf", format!("{text:?} does not name a resource agent"), right));
-            }
+            _ => None,
         };
-        let parameters = parameters.into_iter().flatten();
-        let parameters = parameters.map(|(name, value)| self.parameter(name, value));
-        Ok(Ocf {
-            provider,
-            agent,
-            parameters: parameters.collect::<Result<_, _>>()?,
-        })
+        self.string("ocf", text, "PROVIDER:TYPE, such as \"heartbeat:pgsql\"", parse)
     }
 
-    fn parameter(&self, name: String, value: Value) -> Result<(String, String), ConfigError> {
+    fn parameter(&self, name: String, value: Value) -> Option<(String, String)> {
+        let key = key::join("parameters", &name);
         if !is_word(&name, 128, |c| c.is_ascii_alphanumeric() || "_-".contains(c)) {
-            let right = "names of letters, digits, dashes and underscores";
-            return Err(self.wrong("parameters", format!("{name:?} is not a parameter name"), right));
+            let what = "a name of letters, digits, dashes and underscores, such as pgdata";
+            self.reject(&key, what, format!("{:?}", shorten(&name)));
+            return None;
         }
         match value {
-            Value::String(text) if !text.contains('\0') => Ok((name, text)),
-            Value::Integer(_) | Value::Boolean(_) => Ok((name, value.to_string())),
+            Value::String(text) if !text.contains('\0') => Some((name, text)),
+            Value::Integer(_) | Value::Boolean(_) => Some((name, value.to_string())),
             other => {
-                let right = "a string, a whole number, true or false for each parameter";
-                Err(self.wrong("parameters", format!("{name} is {other}"), right))
+                self.reject(&key, "a string, a whole number, true or false", types::describe(&other));
+                None
             }
         }
     }

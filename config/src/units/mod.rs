@@ -6,28 +6,40 @@ mod probes;
 
 use std::path::PathBuf;
 
-use crate::check::{Number, is_word, millis, need};
-use crate::document::Document;
-use crate::error::ConfigError;
+use crate::check::is_word;
+use crate::document::{Document, shorten};
+use crate::limits::UNITS_MAX;
 use crate::{Unit, raw};
 
 pub use digest::{units_fingerprint, units_summary};
 
 const HOUR_MS: u64 = 3_600_000;
 
-pub(crate) fn check(document: &Document, raw: Vec<raw::Unit>) -> Result<Vec<Unit>, ConfigError> {
+const COMMAND: &str =
+    "a list of a program's absolute path and its arguments, such as [\"/usr/bin/docker\", \"stop\", \"db\"]";
+
+/// The result has one unit for each table, also after an error, so that a unit's index identifies its keys.
+pub(crate) fn check(document: &Document, raw: Vec<raw::Unit>) -> Vec<Unit> {
+    if raw.len() > UNITS_MAX {
+        let what = format!("at most {UNITS_MAX} units, which is the limit");
+        document.report(document.expected(&format!("unit[{UNITS_MAX}]"), what, raw.len()));
+        return Vec::new();
+    }
     let mut units: Vec<Unit> = Vec::new();
     for (index, raw) in raw.into_iter().enumerate() {
         let entry = Entry { document, index };
-        let unit = entry.unit(raw)?;
-        if units.iter().any(|other| other.name == unit.name) {
-            let problem = format!("{:?} is the name of two units", unit.name);
-            return Err(entry.wrong("name", problem, "a name of its own for each unit"));
+        let unit = entry.unit(raw);
+        if !unit.name.is_empty() && units.iter().any(|other| other.name == unit.name) {
+            entry.reject(
+                "name",
+                "a different name for each unit",
+                format!("{:?} twice", unit.name),
+            );
         }
-        entry.order(&unit, &units)?;
+        entry.order(&unit, &units);
         units.push(unit);
     }
-    Ok(units)
+    units
 }
 
 /// One `[[unit]]` of the file.
@@ -41,31 +53,32 @@ impl Entry<'_> {
         format!("unit[{}].{name}", self.index)
     }
 
-    fn wrong(&self, name: &str, problem: impl Into<String>, right: &str) -> ConfigError {
-        self.document.wrong(&self.key(name), problem, right)
+    /// Reports `expected WHAT; got GOT` for one of this unit's keys.
+    fn reject(&self, name: &str, what: &str, got: impl std::fmt::Display) {
+        self.document.report(self.document.expected(&self.key(name), what, got));
     }
 
-    fn unit(&self, mut raw: raw::Unit) -> Result<Unit, ConfigError> {
-        let right = "1 to 64 letters, digits, dots, dashes or underscores";
-        let name = need(self.document, &self.key("name"), raw.name.take(), right)?;
-        if !is_identifier(&name) {
-            return Err(self.wrong("name", format!("{name:?} is no name of a unit"), right));
-        }
-        let control = self.control(&mut raw)?;
-        let mut probes = self.probes(&mut raw)?.into_iter();
-        let default = Unit::new(&name, control);
-        let ms = |name: &str, value, default, range| millis(self.document, &self.key(name), value, default, range);
-        let count = |name: &str, value, default: u32, range| {
-            let number = Number {
-                document: self.document,
-                key: &self.key(name),
-                unit: "",
-            };
-            let count = number.within(value, default.into(), range)?;
-            Ok::<u32, ConfigError>(u32::try_from(count).expect("every range ends at 100"))
-        };
-        let compare = raw.compare.iter().flatten().map(|path| self.path("compare", path));
-        Ok(Unit {
+    /// Checks a string. `parse` returns `None` if it is not `what`.
+    fn string<T>(
+        &self,
+        name: &str,
+        text: Option<String>,
+        what: &str,
+        parse: impl FnOnce(&str) -> Option<T>,
+    ) -> Option<T> {
+        self.document.optional(&self.key(name), text, what, parse)
+    }
+
+    fn unit(&self, mut raw: raw::Unit) -> Unit {
+        let what = "1 to 64 letters, digits, dots, dashes or underscores, such as \"pbx\"";
+        let parse = |name: &str| is_identifier(name).then(|| name.to_owned());
+        let name = self.document.required(&self.key("name"), raw.name.take(), what, parse);
+        let default = Unit::new(&name.unwrap_or_default(), self.control(&mut raw));
+        let mut probes = self.probes(&mut raw).into_iter();
+        let ms = |name: &str, value, default, range| self.document.millis(&self.key(name), value, default, range);
+        let count = |name: &str, value, default, range| self.document.number(&self.key(name), value, default, range);
+        let compare = raw.compare.into_iter().flatten();
+        Unit {
             health: probes.next(),
             more_health: probes.collect(),
             health_every: ms(
@@ -73,85 +86,81 @@ impl Entry<'_> {
                 raw.health_every_ms,
                 default.health_every,
                 100..=600_000,
-            )?,
+            ),
             health_timeout: ms(
                 "health_timeout_ms",
                 raw.health_timeout_ms,
                 default.health_timeout,
                 100..=600_000,
-            )?,
+            ),
             health_grace: ms(
                 "health_grace_ms",
                 raw.health_grace_ms,
                 default.health_grace,
                 0..=HOUR_MS,
-            )?,
-            health_failures: count("health_failures", raw.health_failures, default.health_failures, 1..=100)?,
+            ),
+            health_failures: count("health_failures", raw.health_failures, default.health_failures, 1..=100),
             start_timeout: ms(
                 "start_timeout_ms",
                 raw.start_timeout_ms,
                 default.start_timeout,
                 100..=HOUR_MS,
-            )?,
+            ),
             stop_timeout: ms(
                 "stop_timeout_ms",
                 raw.stop_timeout_ms,
                 default.stop_timeout,
                 100..=HOUR_MS,
-            )?,
+            ),
             internal: raw.internal.unwrap_or(default.internal),
             critical: raw.critical.unwrap_or(default.critical),
-            restarts: count("restarts", raw.restarts, default.restarts, 0..=100)?,
+            restarts: count("restarts", raw.restarts, default.restarts, 0..=100),
             restart_window: ms(
                 "restart_window_ms",
                 raw.restart_window_ms,
                 default.restart_window,
                 1000..=24 * HOUR_MS,
-            )?,
+            ),
             needs_vip: raw.needs_vip.unwrap_or(default.needs_vip),
-            compare: compare.collect::<Result<_, _>>()?,
+            compare: compare
+                .filter_map(|path| self.path("compare", Some(path), "/etc/pbx"))
+                .collect(),
             after: raw.after,
             ..default
-        })
+        }
     }
 
     /// A unit may name only units above it, so the order can have no cycle.
-    fn order(&self, unit: &Unit, earlier: &[Unit]) -> Result<(), ConfigError> {
+    fn order(&self, unit: &Unit, earlier: &[Unit]) {
         for name in unit.after.iter().flatten() {
-            match earlier.iter().find(|other| other.name == *name) {
-                None => {
-                    let problem = format!("no unit above this one is named {name:?}");
-                    return Err(self.wrong("after", problem, "names of units that come earlier in this file"));
-                }
+            let what = match earlier.iter().find(|other| other.name == *name) {
+                None => "the name of a unit that comes earlier in this file",
                 Some(other) if unit.critical && !other.critical => {
-                    let problem = format!("a critical unit cannot wait for the non-critical unit {name:?}");
-                    let right = "names of critical units; or make both units critical, or neither";
-                    return Err(self.wrong("after", problem, right));
+                    "a critical unit, because a critical unit cannot wait for the non-critical units"
                 }
-                Some(_) => {}
-            }
-        }
-        Ok(())
-    }
-
-    fn command(&self, name: &str, command: Vec<String>) -> Result<Vec<String>, ConfigError> {
-        let right = "a program's absolute path and its arguments, such as [\"/usr/bin/docker\", \"stop\", \"db\"]";
-        match command.first() {
-            None => Err(self.wrong(name, "is empty", right)),
-            Some(program) if program.starts_with('/') && !command.iter().any(|word| word.contains('\0')) => Ok(command),
-            Some(program) => Err(self.wrong(name, format!("{program:?} is no absolute path"), right)),
+                Some(_) => continue,
+            };
+            self.reject("after", what, format!("{:?}", shorten(name)));
         }
     }
 
-    fn path(&self, name: &str, path: &str) -> Result<PathBuf, ConfigError> {
-        if path.starts_with('/') && !path.contains('\0') {
-            return Ok(path.into());
+    /// The result is empty if the key is absent or wrong.
+    fn command(&self, name: &str, command: Option<Vec<String>>) -> Vec<String> {
+        self.document.describe(&self.key(name), COMMAND);
+        let Some(command) = command else { return Vec::new() };
+        let is_absolute = command.first().is_some_and(|program| program.starts_with('/'));
+        if is_absolute && !command.iter().any(|word| word.contains('\0')) {
+            return command;
         }
-        Err(self.wrong(
-            name,
-            format!("{path:?} is not an absolute path"),
-            "a path that begins with /",
-        ))
+        self.reject(name, COMMAND, shorten(&format!("{command:?}")));
+        Vec::new()
+    }
+
+    fn path(&self, name: &str, path: Option<String>, example: &str) -> Option<PathBuf> {
+        let what = format!("an absolute path, such as {example:?}");
+        self.string(name, path, &what, |path| {
+            (path.starts_with('/') && !path.contains('\0')).then(|| path.into())
+        })
     }
 }
 

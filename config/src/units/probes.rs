@@ -3,80 +3,60 @@
 use std::fmt;
 use std::net::{Ipv6Addr, SocketAddr};
 
+use serde::de::DeserializeOwned;
 use toml::Value;
 
-use super::Entry;
+use super::{COMMAND, Entry};
 use crate::check::is_word;
-use crate::error::ConfigError;
-use crate::{Health, SipTarget, SipTransport, raw};
+use crate::{Health, SipTarget, SipTransport, raw, types};
+
+const TCP: &str = "an IP address and a port, such as \"127.0.0.1:5060\"";
+const HTTP: &str = "http://HOST:PORT/PATH without TLS, such as \"http://127.0.0.1:8080/health\"";
+const SIP: &str = "udp, tcp or tls, a host and a port, such as \"udp:192.168.1.130:5060\"";
 
 impl Entry<'_> {
-    pub(super) fn probes(&self, raw: &mut raw::Unit) -> Result<Vec<Health>, ConfigError> {
-        let mut probes = Vec::new();
-        for command in self.commands(raw.health_command.take())? {
-            probes.push(Health::Command(self.command("health_command", command)?));
-        }
-        for address in self.strings("health_tcp", raw.health_tcp.take())? {
-            probes.push(self.tcp(&address)?);
-        }
-        for url in self.strings("health_http", raw.health_http.take())? {
-            probes.push(self.http(url)?);
-        }
-        for target in self.strings("health_sip", raw.health_sip.take())? {
-            probes.push(self.sip(&target)?);
-        }
-        Ok(probes)
+    pub(super) fn probes(&self, raw: &mut raw::Unit) -> Vec<Health> {
+        let commands = self
+            .one_or_more("health_command", raw.health_command.take(), COMMAND)
+            .into_iter();
+        let commands = commands.map(|command| self.command("health_command", Some(command)));
+        let mut probes: Vec<Health> = commands
+            .filter(|command| !command.is_empty())
+            .map(Health::Command)
+            .collect();
+        let mut add = |name, value, what, parse: fn(&str) -> Option<Health>| {
+            let texts = self.one_or_more(name, value, what).into_iter();
+            probes.extend(texts.filter_map(|text| self.string(name, Some(text), what, parse)));
+        };
+        add("health_tcp", raw.health_tcp.take(), TCP, tcp);
+        add("health_http", raw.health_http.take(), HTTP, http);
+        add("health_sip", raw.health_sip.take(), SIP, |text| {
+            sip_target(text).map(Health::Sip)
+        });
+        probes
     }
 
-    fn commands(&self, value: Option<Value>) -> Result<Vec<Vec<String>>, ConfigError> {
-        let Some(value) = value else { return Ok(Vec::new()) };
-        let one = value.clone().try_into().map(|command| vec![command]);
-        one.or_else(|_| value.clone().try_into()).map_err(|_| {
-            let right =
-                "a program and its arguments, such as [\"/usr/bin/pg_isready\", \"-q\"], or a list of such lists";
-            self.wrong("health_command", format!("{value} is not a command"), right)
+    fn one_or_more<T: DeserializeOwned>(&self, name: &str, value: Option<Value>, what: &str) -> Vec<T> {
+        let Some(value) = value else { return Vec::new() };
+        let one = value.clone().try_into().map(|one| vec![one]);
+        one.or_else(|_| value.clone().try_into()).unwrap_or_else(|_| {
+            self.reject(name, &format!("{what}, or a list of these"), types::describe(&value));
+            Vec::new()
         })
     }
+}
 
-    fn strings(&self, name: &str, value: Option<Value>) -> Result<Vec<String>, ConfigError> {
-        match value {
-            None => Ok(Vec::new()),
-            Some(Value::String(one)) => Ok(vec![one]),
-            Some(other) => other.clone().try_into().map_err(|_| {
-                let right = "a string in quotes, or a list of strings";
-                self.wrong(name, format!("{other} is not a string"), right)
-            }),
-        }
-    }
+fn tcp(text: &str) -> Option<Health> {
+    let address = text.parse::<SocketAddr>().ok()?;
+    (address.port() != 0).then_some(Health::Tcp(address))
+}
 
-    fn tcp(&self, text: &str) -> Result<Health, ConfigError> {
-        let address = text.parse::<SocketAddr>().ok().filter(|address| address.port() != 0);
-        let right = "an IP address and a port, such as \"127.0.0.1:5432\"";
-        address
-            .map(Health::Tcp)
-            .ok_or_else(|| self.wrong("health_tcp", format!("{text:?} can't be reached"), right))
-    }
-
-    fn http(&self, url: String) -> Result<Health, ConfigError> {
-        let right = "http://HOST:PORT/PATH; https isn't supported, for the probe stays on this machine";
-        let host = url
-            .strip_prefix("http://")
-            .and_then(|rest| rest.split(['/', '?']).next());
-        // The port follows the closing bracket of an IPv6 address.
-        let port = host.and_then(|host| host.rsplit(']').next()?.split_once(':'));
-        let has_port = port.is_none_or(|(_, port)| port.parse::<u16>().is_ok_and(|port| port > 0));
-        if host.is_none_or(str::is_empty) || !has_port || url.contains(char::is_whitespace) {
-            return Err(self.wrong("health_http", format!("{url:?} can't be asked"), right));
-        }
-        Ok(Health::Http(url))
-    }
-
-    fn sip(&self, text: &str) -> Result<Health, ConfigError> {
-        let right = "udp, tcp or tls, a host and a port, such as \"udp:192.168.1.130:5060\"";
-        sip_target(text)
-            .map(Health::Sip)
-            .ok_or_else(|| self.wrong("health_sip", format!("{text:?} is not a SIP address"), right))
-    }
+fn http(url: &str) -> Option<Health> {
+    let host = url.strip_prefix("http://")?.split(['/', '?']).next()?;
+    // The port follows the closing bracket of an IPv6 address.
+    let port = host.rsplit(']').next()?.split_once(':');
+    let has_valid_port = port.is_none_or(|(_, port)| port.parse::<u16>().is_ok_and(|port| port > 0));
+    (!host.is_empty() && has_valid_port && !url.contains(char::is_whitespace)).then(|| Health::Http(url.to_owned()))
 }
 
 fn sip_target(text: &str) -> Option<SipTarget> {

@@ -55,7 +55,7 @@ fn no_file() {
     fs::remove_file(folder.config()).unwrap();
     has(
         &refusal(&folder),
-        &["holdfast.toml", "can't be read", "holdfast init", "No such file"],
+        &["holdfast.toml", "cannot read", "holdfast init", "No such file"],
     );
 }
 
@@ -66,7 +66,7 @@ fn not_toml() {
         "node = n1",
         2,
         "node",
-        &["invalid", "TOML", "\"double quotes\""],
+        &["got `node = n1`", "TOML", "\"double quotes\""],
     );
     refuses("[timers]", "[timers", 25, "syntax", &["TOML", "[table]"]);
 }
@@ -111,26 +111,20 @@ fn wrong_types() {
         "tick_ms = \"50\"",
         26,
         "timers.tick_ms",
-        &["invalid type", "u64"],
+        &["number of milliseconds, such as 50", "got the string \"50\""],
     );
     refuses(
         "tick_ms = 50",
         "tick_ms = -5",
         26,
         "timers.tick_ms",
-        &["invalid value", "u64"],
+        &["expected a whole number", "got -5"],
     );
 }
 
 #[test]
 fn versions() {
-    refuses(
-        "version = 1",
-        "version = 2",
-        1,
-        "version",
-        &["2 isn't known", "version = 1"],
-    );
+    refuses("version = 1", "version = 2", 1, "version", &["got 2", "version = 1"]);
     refuses("version = 1", "", 1, "version", &["is missing", "version = 1"]);
 }
 
@@ -149,7 +143,7 @@ fn nodes_that_are_not_distinct() {
         "name = \"n1\"",
         13,
         "cluster.nodes[1].name",
-        &["\"n1\" is the name of two", "different"],
+        &["\"n1\" twice", "different"],
     );
     refuses(
         "10.0.0.133",
@@ -181,7 +175,7 @@ fn nodes_that_cannot_be() {
         "pbx2.example",
         14,
         "cluster.nodes[1].address",
-        &["no IP address", "10.0.0.131"],
+        &["got \"pbx2.example\"", "10.0.0.131"],
     );
     refuses(
         "10.0.0.132",
@@ -195,7 +189,7 @@ fn nodes_that_cannot_be() {
         "node = \"n4\"",
         2,
         "node",
-        &["no node is named \"n4\"", "n1, n2, n3"],
+        &["got \"n4\"", "n1, n2, n3"],
     );
     let ports = "10.0.0.132\"\nreplication_port = 7401";
     refuses(
@@ -237,7 +231,7 @@ fn addresses_that_cannot_be_the_vip() {
         "10.0.0.132/24",
         29,
         key,
-        &["static address of n2", "of its own"],
+        &["static address of n2", "free address"],
     );
     refuses("10.0.0.130/24", "10.0.0.130", 29, key, &["prefix", "10.0.0.130/24"]);
     refuses("10.0.0.130/24", "10.0.0.130/33", 29, key, &["prefix", "10.0.0.130/24"]);
@@ -246,7 +240,7 @@ fn addresses_that_cannot_be_the_vip() {
         "10.0.0.255/24",
         29,
         key,
-        &["no address for a machine", "free address"],
+        &["no machine can have", "free address"],
     );
     refuses(
         "10.0.0.130/24\"",
@@ -267,13 +261,7 @@ fn timers_out_of_range() {
         &["5 ms", "10 to 1000 ms"],
     );
     let (key, line) = ("timers.election_ticks", 26);
-    refuses(
-        "tick_ms = 50",
-        "election_ticks = 4",
-        line,
-        key,
-        &["4 can't be used", "5 to 1000"],
-    );
+    refuses("tick_ms = 50", "election_ticks = 4", line, key, &["got 4", "5 to 1000"]);
     refuses(
         "tick_ms = 50",
         "election_ticks = 6",
@@ -286,7 +274,7 @@ fn timers_out_of_range() {
         "heartbeat_ticks = 0",
         line,
         "timers.heartbeat_ticks",
-        &["0 can't", "1 to 100"],
+        &["got 0", "1 to 100"],
     );
     refuses(
         "tick_ms = 50",
@@ -301,7 +289,7 @@ fn timers_out_of_range() {
         deadline,
         29,
         "mount.request_deadline_ms",
-        &["not longer than", "more than 3000"],
+        &["got 2000 ms", "more than 3000"],
     );
 }
 
@@ -325,7 +313,7 @@ fn a_watchdog_that_cannot_be_used() {
 fn timers_that_break_the_vip_inequality() {
     let key = "vip.renew_min_lease_ms";
     let vip = |lines: &str| format!("10.0.0.130/24\"\n{lines}");
-    let never = ["600 ms of lease would never be left", "less than 590", "lease 940"];
+    let never = ["got 600 ms", "less than 590", "lease 940"];
     refuses("10.0.0.130/24\"", &vip("renew_min_lease_ms = 600"), 30, key, &never);
     // The default R with a clock that makes leases too short; the key isn't written, so its table is named.
     refuses(
@@ -333,11 +321,11 @@ fn timers_that_break_the_vip_inequality() {
         "tick_ms = 20",
         28,
         key,
-        &["550 ms of lease would never be left", "election_ticks"],
+        &["got 550 ms", "election_ticks"],
     );
-    let longer = ["1300 ms is not less", "less than 1300"];
+    let longer = ["got 1300 ms", "less than 1300"];
     refuses("10.0.0.130/24\"", &vip("renew_min_lease_ms = 1300"), 30, key, &longer);
-    let third = ["400 ms is more than a third", "at most 333"];
+    let third = ["got 400 ms", "at most 333"];
     refuses(
         "10.0.0.130/24\"",
         &vip("renew_every_ms = 400"),
@@ -372,17 +360,17 @@ fn places_that_cannot_be() {
     refused(
         "[mount]\npath = \"/var/lib/holdfast/\"",
         "mount.path",
-        &["store.path too", "two different"],
+        &["store.path", "two different"],
     );
     refused(
         "[mount]\npath = \"/var/lib/holdfast/mnt\"",
         "mount.path",
-        &["inside the other", "don't contain"],
+        &["inside the other", "two different"],
     );
     refused(
         "[mount]\npath = \"/var/lib\"",
         "mount.path",
-        &["inside the other", "don't contain"],
+        &["inside the other", "two different"],
     );
     refused("[store]\nlog_mib = 63", "store.log_mib", &["63 MiB", "64 to 65536 MiB"]);
     refused(
@@ -398,7 +386,7 @@ fn places_that_cannot_be() {
         hidden,
         3,
         "socket",
-        &["inside mount.path", "outside /var/lib/portsip"],
+        &["would hide it", "outside /var/lib/portsip"],
     );
 }
 
@@ -409,14 +397,14 @@ fn units_that_cannot_be() {
         "name = \"db\"\nsys",
         39,
         "unit[1].name",
-        &["two units", "of its own"],
+        &["twice", "different name"],
     );
     refuses(
         "[\"/usr/bin/docker\", \"start\", \"db\"]",
         "[]",
         33,
         "unit[0].start",
-        &["empty", "absolute path"],
+        &["got []", "absolute path"],
     );
     refuses(
         "/usr/bin/pgrep",
@@ -438,7 +426,7 @@ fn units_that_cannot_be() {
         both,
         41,
         "unit[1].kill",
-        &["beside systemd", "only in a unit that has start"],
+        &["a unit with systemd", "only in a unit that has start"],
     );
     refuses(
         "portsip.service",
@@ -452,14 +440,14 @@ fn units_that_cannot_be() {
         "postgresql.service",
         40,
         "unit[1].systemd",
-        &["stands for others", "postgresql@VERSION-CLUSTER.service"],
+        &["has no process", "postgresql@VERSION-CLUSTER.service"],
     );
     refuses(
         "127.0.0.1:5432",
         "localhost",
         36,
         "unit[0].health_tcp",
-        &["localhost", "127.0.0.1:5432"],
+        &["localhost", "127.0.0.1:5060"],
     );
     let tcp = "health_tcp = \"127.0.0.1:5432\"";
     refuses(
@@ -483,18 +471,18 @@ fn units_that_cannot_be() {
         (
             "health_sip = \"127.0.0.1:5060\"",
             "health_sip",
-            ["not a SIP address", "udp:"],
+            ["got \"127.0.0.1:5060\"", "udp:"],
         ),
         (
             "health_sip = [\"udp:pbx:5060\", \"sctp:pbx:5060\"]",
             "health_sip",
             ["sctp", "tls"],
         ),
-        ("health_http = 80", "health_http", ["80", "list of strings"]),
+        ("health_http = 80", "health_http", ["80", "list of these"]),
         (
             "health_command = \"/bin/true\"",
             "health_command",
-            ["not a command", "pg_isready"],
+            ["got the string", "pg_isready"],
         ),
         ("after = [\"later\"]", "after", ["later", "earlier in this file"]),
         ("compare = [\"etc/pbx\"]", "compare", ["etc/pbx", "absolute"]),
@@ -502,7 +490,7 @@ fn units_that_cannot_be() {
         (
             "non_critical = [\"board\"]",
             "non_critical",
-            ["beside start", "has compose"],
+            ["a unit with start", "has compose"],
         ),
     ] {
         refuses(tcp, &format!("{tcp}\n{line}"), 37, &format!("unit[0].{key}"), &words);
@@ -539,24 +527,29 @@ fn files_that_are_missing_or_no_certificates() {
         remove("ca.pem"),
         21,
         "tls.ca",
-        &["ca.pem can't be read", "holdfast init"],
+        &["ca.pem cannot be read", "holdfast init"],
     );
     tls_refused(
         remove("node.pem"),
         22,
         "tls.cert",
-        &["node.pem can't be read", "holdfast init"],
+        &["node.pem cannot be read", "holdfast init"],
     );
     tls_refused(
         remove("node.key"),
         23,
         "tls.key",
-        &["node.key can't be read", "holdfast init"],
+        &["node.key cannot be read", "holdfast init"],
     );
     let garbage = |name: &'static str| move |folder: &Folder| fs::write(folder.path(name), "garbage").unwrap();
-    tls_refused(garbage("ca.pem"), 21, "tls.ca", &["no certificate in PEM form"]);
-    tls_refused(garbage("node.pem"), 22, "tls.cert", &["no certificate in PEM form"]);
-    tls_refused(garbage("node.key"), 23, "tls.key", &["no private key in PEM form"]);
+    tls_refused(garbage("ca.pem"), 21, "tls.ca", &["expected a certificate in PEM form"]);
+    tls_refused(
+        garbage("node.pem"),
+        22,
+        "tls.cert",
+        &["expected a certificate in PEM form"],
+    );
+    tls_refused(garbage("node.key"), 23, "tls.key", &["private key in PEM form"]);
 }
 
 #[test]
@@ -582,14 +575,14 @@ fn certificates_out_of_their_time() {
         expired,
         22,
         "tls.cert",
-        &["expired on 2", "certificate in force", "clock"],
+        &["expired on 2", "holdfast node certify", "clock"],
     );
     let early = |folder: &Folder| folder.certify(&params("n1", 1, 10));
     tls_refused(
         early,
         22,
         "tls.cert",
-        &["isn't valid before 2", "certificate in force", "clock"],
+        &["is not valid before 2", "holdfast node certify", "clock"],
     );
 }
 
@@ -614,7 +607,7 @@ fn certificates_of_somebody_else() {
         Folder::change_ca,
         22,
         "tls.cert",
-        &["isn't accepted with", "ca.pem", "holdfast init"],
+        &["is not signed by the CA", "ca.pem", "holdfast init"],
     );
 }
 
@@ -635,7 +628,7 @@ fn keys_that_others_can_read_or_that_do_not_fit() {
         foreign,
         23,
         "tls.key",
-        &["doesn't fit the certificate", "holdfast init"],
+        &["does not match the certificate", "holdfast init"],
     );
 }
 
@@ -645,20 +638,20 @@ fn classes_that_cannot_be() {
     refuses(
         "[vip]",
         &with("\"a\" = \"fast\""),
-        28,
-        "classes",
-        &["\"a\" = \"fast\"", "one of default"],
+        29,
+        "classes.a",
+        &["got \"fast\"", "one of default"],
     );
     for path in ["", "/a", "../a", "a/../b", "."] {
         let line = format!("\"{path}\" = \"logs\"");
         refuses(
             "[vip]",
             &with(&line),
-            28,
-            "classes",
-            &["can't be used", "below the mount"],
+            29,
+            &format!("classes.{path:?}"),
+            &["below the mount"],
         );
     }
     let twice = "\"a//b\" = \"logs\"\n\"a/b\" = \"prompts\"";
-    refuses("[vip]", &with(twice), 28, "classes", &["is given twice"]);
+    refuses("[vip]", &with(twice), 30, "classes.\"a/b\"", &["only once"]);
 }

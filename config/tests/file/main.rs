@@ -1,6 +1,8 @@
 //! The configuration file, from the outside: what is accepted, what is refused and how.
 
 mod bad_input;
+mod documented;
+mod findings;
 mod folder;
 mod monitoring;
 mod rendered;

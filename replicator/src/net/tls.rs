@@ -1,6 +1,7 @@
 //! Mutual TLS 1.3 from the cluster's own CA: who isn't one of the three nodes doesn't get as far as a frame.
 
 use crate::error::ReplicaError;
+use holdfast_config::text::read_pem;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -19,18 +20,17 @@ impl Tls {
     pub fn load(ca: &Path, cert: &Path, key: &Path) -> Result<Self, ReplicaError> {
         let failed =
             |what: &Path, error: &dyn std::fmt::Display| ReplicaError::Tls(format!("{}: {error}", what.display()));
+        let read = |path: &Path| read_pem(path).map_err(|error| failed(path, &error));
         let mut roots = RootCertStore::empty();
-        for found in CertificateDer::pem_file_iter(ca).map_err(|error| failed(ca, &error))? {
+        for found in CertificateDer::pem_slice_iter(read(ca)?.as_bytes()) {
             roots
                 .add(found.map_err(|error| failed(ca, &error))?)
                 .map_err(|error| failed(ca, &error))?;
         }
         let roots = Arc::new(roots);
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_file_iter(cert)
-            .map_err(|error| failed(cert, &error))?
-            .collect();
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(read(cert)?.as_bytes()).collect();
         let chain = chain.map_err(|error| failed(cert, &error))?;
-        let private = PrivateKeyDer::from_pem_file(key).map_err(|error| failed(key, &error))?;
+        let private = PrivateKeyDer::from_pem_slice(read(key)?.as_bytes()).map_err(|error| failed(key, &error))?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
             .build()

@@ -1,0 +1,85 @@
+//! Warnings about values that are valid but are almost certainly mistakes. They depend on the file alone.
+
+use std::path::Path;
+use std::time::Duration;
+
+use crate::check::to_ms;
+use crate::document::shorten;
+use crate::{Config, Unit, UnitControl, key};
+
+/// Words that mean something only to a shell.
+const SHELL_OPERATORS: [&str; 7] = ["&&", "||", "|", "&", ">>", "2>&1", ">/dev/null"];
+
+/// The key and the message of each warning.
+pub(crate) fn warnings(config: &Config) -> Vec<(String, String)> {
+    let mut lint = Lint(Vec::new());
+    lint.path("socket", &config.socket);
+    lint.path("store.path", &config.store.path);
+    lint.path("mount.path", &config.mount.path);
+    if let Some(watchdog) = &config.watchdog {
+        lint.path("watchdog.device", &watchdog.device);
+    }
+    for rule in &config.classes {
+        lint.path(&key::join("classes", &rule.path.to_string_lossy()), &rule.path);
+    }
+    lint.seconds("timers.grace_ms", config.timers.grace, 200);
+    for (index, unit) in config.units.iter().enumerate() {
+        lint.unit(&format!("unit[{index}]"), unit);
+    }
+    lint.0
+}
+
+struct Lint(Vec<(String, String)>);
+
+impl Lint {
+    fn unit(&mut self, table: &str, unit: &Unit) {
+        let key = |name: &str| key::join(table, name);
+        self.seconds(&key("health_grace_ms"), unit.health_grace, 100);
+        self.seconds(&key("start_timeout_ms"), unit.start_timeout, 1000);
+        self.seconds(&key("stop_timeout_ms"), unit.stop_timeout, 500);
+        for path in &unit.compare {
+            self.path(&key("compare"), path);
+        }
+        if let UnitControl::Compose(compose) = &unit.control {
+            self.path(&key("compose"), &compose.file);
+            if let Some(socket) = &compose.docker_socket {
+                self.path(&key("docker_socket"), socket);
+            }
+        }
+        for (name, command) in unit.commands() {
+            self.path(&key(name), Path::new(&command[0]));
+            if let Some(operator) = command.iter().find(|word| SHELL_OPERATORS.contains(&word.as_str())) {
+                let message = format!(
+                    "commands run without a shell, so {operator:?} is passed to the program as an argument; \
+                     write [\"/bin/sh\", \"-c\", \"…\"] to use a shell"
+                );
+                self.0.push((key(name), message));
+            }
+        }
+    }
+
+    /// Warns about a duration below `plausible_ms`, which was probably meant as seconds. Zero is always deliberate.
+    fn seconds(&mut self, key: &str, value: Duration, plausible_ms: u64) {
+        let ms = to_ms(value);
+        if (1..plausible_ms).contains(&ms) {
+            let message = format!(
+                "expected at least {plausible_ms} milliseconds; got {ms}, which is too short to work. \
+                 For {ms} seconds, write \"{ms}s\" or {ms}000"
+            );
+            self.0.push((key.to_owned(), message));
+        }
+    }
+
+    fn path(&mut self, key: &str, path: &Path) {
+        let text = path.to_string_lossy();
+        let fault = if text.contains(char::is_control) {
+            "control characters"
+        } else if text.split('/').any(|name| name != name.trim()) {
+            "a leading or trailing space in a name"
+        } else {
+            return;
+        };
+        let message = format!("expected a path without {fault}; got {:?}", shorten(&text));
+        self.0.push((key.to_owned(), message));
+    }
+}

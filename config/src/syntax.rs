@@ -1,0 +1,147 @@
+//! Parses TOML, and continues after a wrong `key = value` line so that one run finds every mistake.
+
+use std::collections::HashMap;
+use std::ops::Range;
+
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+
+use crate::key;
+use crate::limits::NESTING_MAX;
+
+/// A file with more wrong lines than this is probably not a configuration.
+const WRONG_LINES_MAX: usize = 10;
+
+pub(crate) struct Parsed {
+    /// `None` if parsing could not continue after a mistake.
+    pub(crate) table: Option<toml::Table>,
+    /// The offset of each key and list element.
+    pub(crate) offsets: HashMap<String, usize>,
+    /// The key and the extent of each string.
+    pub(crate) strings: Vec<(String, Range<usize>)>,
+    pub(crate) mistakes: Vec<Mistake>,
+}
+
+pub(crate) struct Mistake {
+    pub(crate) offset: usize,
+    pub(crate) key: String,
+    pub(crate) message: String,
+}
+
+pub(crate) fn parse(text: &str) -> Parsed {
+    let mut text = text.to_owned();
+    let mut mistakes = Vec::new();
+    let table = loop {
+        let error = match text.parse::<toml::Table>() {
+            Ok(table) => break Some(table),
+            Err(error) => error,
+        };
+        let offset = error.span().map_or(0, |span| span.start).min(text.len());
+        let extent = line_around(&text, offset);
+        let line = text[extent.clone()].trim_matches([' ', '\t', '\r']);
+        let key = assigned_key(&text[..extent.start], line);
+        let can_skip = key.is_some() && is_complete(line) && mistakes.len() < WRONG_LINES_MAX;
+        mistakes.push(Mistake {
+            offset,
+            message: explain(error.message(), line, key.is_some()),
+            key: key.unwrap_or_else(|| "syntax".to_owned()),
+        });
+        if !can_skip {
+            break None;
+        }
+        text.replace_range(extent.clone(), &" ".repeat(extent.len()));
+    };
+    Parsed {
+        mistakes,
+        table,
+        ..locate(&text)
+    }
+}
+
+fn line_around(text: &str, offset: usize) -> Range<usize> {
+    let (before, after) = text.as_bytes().split_at(offset);
+    let start = before.iter().rposition(|&byte| byte == b'\n').map_or(0, |at| at + 1);
+    start..offset + after.iter().position(|&byte| byte == b'\n').unwrap_or(after.len())
+}
+
+/// The full key that `line` assigns, if the text before it is valid and the line has the form `name = …`.
+fn assigned_key(before: &str, line: &str) -> Option<String> {
+    const MARKER: &str = "-marker-";
+    let name = line.split_once('=')?.0.trim();
+    let marked = format!("{before}{MARKER} = 0");
+    let mut keys = locate(&marked).offsets.into_keys();
+    let parent = keys.find_map(|key| key.strip_suffix(MARKER).map(str::to_owned))?;
+    key::is_bare(name).then(|| format!("{parent}{name}"))
+}
+
+/// False if the value may continue on the next line.
+fn is_complete(line: &str) -> bool {
+    let count = |marks: [char; 2]| line.matches(marks).count();
+    count(['[', '{']) == count([']', '}']) && !line.contains("\"\"\"") && !line.contains("'''")
+}
+
+fn explain(parser_message: &str, line: &str, is_assignment: bool) -> String {
+    let got = crate::document::shorten(line);
+    let expected = if parser_message.contains("recurs") {
+        format!("at most {NESTING_MAX} levels of nesting, which is the limit")
+    } else if parser_message.contains("duplicate") {
+        "each key and each [table] only once; this one is a duplicate".to_owned()
+    } else if line.contains(['“', '”', '„', '‘', '’']) {
+        "straight quotes, as in name = \"pbx\", and no typographic ones".to_owned()
+    } else if let Some(odd) = line.chars().find(|c| is_invisible(*c)) {
+        format!(
+            "only spaces and tabs, not the invisible character U+{:04X}",
+            u32::from(odd)
+        )
+    } else if parser_message.contains("escape") {
+        "a backslash to be doubled inside \"double quotes\", as in \"a\\\\b\"".to_owned()
+    } else if is_assignment {
+        "one TOML value after `=`, such as 3000, true, \"3s\" or [\"a\", \"b\"], with text in \"double quotes\""
+            .to_owned()
+    } else if line.starts_with('[') {
+        "a TOML [table] header, such as [timers] or [[unit]]".to_owned()
+    } else {
+        format!("valid TOML, which has [table] headers, key = value lines and # comments ({parser_message})")
+    };
+    format!("expected {expected}; got `{got}`")
+}
+
+fn is_invisible(c: char) -> bool {
+    !matches!(c, ' ' | '\t') && (c.is_whitespace() || c.is_control() || matches!(c, '\u{200b}' | '\u{feff}'))
+}
+
+fn locate(text: &str) -> Parsed {
+    let mut parsed = Parsed {
+        table: None,
+        offsets: HashMap::new(),
+        strings: Vec::new(),
+        mistakes: Vec::new(),
+    };
+    if let Ok(root) = DeTable::parse(text) {
+        locate_entries("", root.get_ref(), &mut parsed);
+    }
+    parsed
+}
+
+fn locate_entries(parent: &str, table: &DeTable<'_>, parsed: &mut Parsed) {
+    for (name, value) in table {
+        locate_value(key::join(parent, name.get_ref()), name.span().start, value, parsed);
+    }
+}
+
+fn locate_value(key: String, offset: usize, value: &Spanned<DeValue<'_>>, parsed: &mut Parsed) {
+    // Each key repeats its parent. No accepted table has so long a name, and copying it could use gigabytes.
+    const PARENT_BYTES_MAX: usize = 100;
+    match value.get_ref() {
+        DeValue::String(_) => parsed.strings.push((key.clone(), value.span())),
+        _ if key.len() > PARENT_BYTES_MAX => {}
+        DeValue::Table(table) => locate_entries(&key, table, parsed),
+        DeValue::Array(array) => {
+            for (index, value) in array.iter().enumerate() {
+                locate_value(format!("{key}[{index}]"), value.span().start, value, parsed);
+            }
+        }
+        _ => {}
+    }
+    parsed.offsets.insert(key, offset);
+}

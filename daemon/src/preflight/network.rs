@@ -1,0 +1,167 @@
+//! Checks this node's address, its ports and the interface of the VIP.
+
+use std::ffi::CStr;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use holdfast_config::{Vip, same_network};
+use rustix::io::Errno;
+use rustix::net::{AddressFamily, SocketType, sockopt};
+
+use super::{Daemon, Machine};
+
+#[derive(Debug, Clone)]
+pub struct Interface {
+    pub name: String,
+    pub addresses: Vec<IpAddr>,
+    /// It is up and has a carrier.
+    pub has_link: bool,
+}
+
+impl Machine<'_> {
+    pub(super) fn network(&mut self) {
+        if self.daemon == Daemon::InOtherNamespace {
+            return;
+        }
+        let config = self.config;
+        let own = &config.cluster.nodes[config.this];
+        let key = |name: &str| format!("cluster.nodes[{}].{name}", config.this);
+        let mut ports = Vec::new();
+        if self.review.is_valid("node") && !own.address.is_unspecified() {
+            if !is_local(own.address) {
+                let message = format!(
+                    "expected an address of this machine; got {}, which no interface has. Configure the address, or \
+                     check that this is node {}",
+                    own.address, own.name
+                );
+                self.report(&key("address"), Err(message));
+            }
+            ports.extend([
+                (key("replication_port"), own.replication()),
+                (key("control_port"), own.control()),
+            ]);
+        }
+        if let Some(listen) = self.review.monitoring().web.as_ref().map(|web| web.listen) {
+            let is_vip = config.vip.as_ref().is_some_and(|vip| vip.address == listen.ip());
+            if !is_vip && !is_local(listen.ip()) {
+                let message = format!(
+                    "expected an address of this machine; got {}, which no interface has",
+                    listen.ip()
+                );
+                self.report("web.listen", Err(message));
+            }
+            ports.push(("web.listen".to_owned(), listen));
+        }
+        for (key, address) in ports {
+            if self.daemon == Daemon::Stopped && try_bind(address) == Err(Errno::ADDRINUSE) {
+                let message =
+                    format!("expected a free port; got {address}, which is in use. `ss -ltnp` names the process");
+                self.report(&key, Err(message));
+            }
+        }
+        if let Some((vip, interfaces)) = config.vip.as_ref().zip(interfaces().ok()) {
+            let key = if vip.interface.is_some() {
+                "vip.interface"
+            } else {
+                "vip.address"
+            };
+            if vip.interface.is_some() || self.review.is_valid("vip.interface") {
+                self.report(key, vip_interface(vip, &interfaces).map(drop));
+            }
+        }
+    }
+}
+
+/// True if a socket of this machine can be bound to the address.
+pub fn is_local(address: IpAddr) -> bool {
+    !matches!(
+        try_bind(SocketAddr::new(address, 0)),
+        Err(Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT)
+    )
+}
+
+/// The socket does not listen, so it cannot keep a daemon that starts at the same moment from binding the port.
+fn try_bind(address: SocketAddr) -> Result<(), Errno> {
+    let family = if address.is_ipv4() {
+        AddressFamily::INET
+    } else {
+        AddressFamily::INET6
+    };
+    let socket = rustix::net::socket(family, SocketType::STREAM, None)?;
+    sockopt::set_socket_reuseaddr(&socket, true)?;
+    rustix::net::bind(&socket, &address)
+}
+
+/// The interface on which vip-agent would add the VIP.
+pub fn vip_interface<'a>(vip: &Vip, interfaces: &'a [Interface]) -> Result<&'a Interface, String> {
+    if let Some(name) = &vip.interface {
+        return interfaces.iter().find(|found| found.name == *name).ok_or_else(|| {
+            let names: Vec<&str> = interfaces.iter().map(|found| found.name.as_str()).collect();
+            format!(
+                "expected an interface of this machine ({}); got {name:?}",
+                names.join(", ")
+            )
+        });
+    }
+    let is_neighbor = |address: &IpAddr| *address != vip.address && same_network(vip.address, vip.prefix, *address);
+    let found = interfaces.iter().find(|found| found.addresses.iter().any(is_neighbor));
+    found.ok_or_else(|| {
+        format!(
+            "expected an interface with a static address in the network of {}/{}; got none. Configure one, or set \
+             vip.interface",
+            vip.address, vip.prefix
+        )
+    })
+}
+
+/// The network interfaces of this machine.
+pub fn interfaces() -> io::Result<Vec<Interface>> {
+    let mut first = std::ptr::null_mut();
+    // SAFETY: the pointer is valid for the call, which stores the head of a new list in it.
+    if unsafe { libc::getifaddrs(&raw mut first) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    let mut interfaces: Vec<Interface> = Vec::new();
+    let mut next = first;
+    // SAFETY: each link of the list is null or valid until `freeifaddrs`.
+    while let Some(entry) = unsafe { next.as_ref() } {
+        next = entry.ifa_next;
+        // SAFETY: `ifa_name` is a terminated string in the list.
+        let label = unsafe { CStr::from_ptr(entry.ifa_name) }.to_string_lossy();
+        // An address may have a label such as `eth0:1`.
+        let name = label.split(':').next().unwrap_or_default();
+        // SAFETY: `ifa_addr` is null or points to an address in the list.
+        let address = unsafe { ip_address(entry.ifa_addr) };
+        let up = (libc::IFF_UP | libc::IFF_LOWER_UP).cast_unsigned();
+        match interfaces.iter_mut().find(|known| known.name == name) {
+            Some(known) => known.addresses.extend(address),
+            None => interfaces.push(Interface {
+                name: name.to_owned(),
+                addresses: address.into_iter().collect(),
+                has_link: entry.ifa_flags & up == up,
+            }),
+        }
+    }
+    // SAFETY: the list came from `getifaddrs`, and nothing refers to it any more.
+    unsafe { libc::freeifaddrs(first) };
+    Ok(interfaces)
+}
+
+/// # Safety
+/// `address` must be null or point to a socket address of the size that its family implies.
+unsafe fn ip_address(address: *const libc::sockaddr) -> Option<IpAddr> {
+    // SAFETY: the caller guarantees the pointer, and each read uses the type of the address's family.
+    unsafe {
+        match i32::from(address.as_ref()?.sa_family) {
+            libc::AF_INET => {
+                let bits = address.cast::<libc::sockaddr_in>().read_unaligned().sin_addr.s_addr;
+                Some(Ipv4Addr::from(bits.to_ne_bytes()).into())
+            }
+            libc::AF_INET6 => {
+                let bytes = address.cast::<libc::sockaddr_in6>().read_unaligned().sin6_addr.s6_addr;
+                Some(Ipv6Addr::from(bytes).into())
+            }
+            _ => None,
+        }
+    }
+}
