@@ -6,7 +6,9 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 use crate::local::Target;
-use crate::{check, classes, export, import, init, node, operate, recover, scrub, serve, status, switchover, validate};
+use crate::{
+    check, classes, export, health, import, init, node, operate, recover, scrub, serve, status, switchover, validate,
+};
 
 const HELP: &str = "\
 Examples:
@@ -42,10 +44,10 @@ Example:
         #[arg(long, value_name = "FILE", default_value = holdfast_config::defaults::CONFIG_FILE)]
         config: PathBuf,
     },
-    /// Show who is active, how each node does and what needs attention
-    ///
-    /// Exit code: 0 a node is active and reachable, 1 none is, 2 no daemon answered.
+    /// Show the cluster's health, its problems and the state of each node
     Status(status::Status),
+    /// Print the cluster's health in one line, with Nagios exit codes
+    Health(health::Health),
     /// Compare the three replicas while they are in use, or verify the store of a stopped node
     Check(check::Check),
     /// Verify this node's data and repair corruption from a peer; a slower scrub runs daily
@@ -120,6 +122,7 @@ impl Command {
             Self::Init(init) => init.run()?,
             Self::Serve { config } => serve::run(holdfast_config::load(&config)?)?,
             Self::Status(status) => return Ok(status.run()?),
+            Self::Health(health) => return Ok(health.run()?),
             Self::Check(check) => return check.run(),
             Self::Recover(recover) => recover.run()?,
             Self::Scrub(scrub) => return Ok(scrub.run()?),
@@ -143,6 +146,7 @@ impl Command {
     pub fn failure_code(&self) -> u8 {
         match self {
             Self::Status(_) | Self::Check(_) | Self::Scrub(_) => 2,
+            Self::Health(_) => health::UNKNOWN,
             _ => 1,
         }
     }

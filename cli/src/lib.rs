@@ -14,6 +14,7 @@ pub mod export;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod generate;
+pub mod health;
 pub mod import;
 pub mod init;
 pub mod local;

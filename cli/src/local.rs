@@ -163,7 +163,10 @@ fn no_daemon(socket: PathBuf, error: &tonic::transport::Error) -> Error {
             "the socket is left over from a daemon that has exited".to_owned(),
             "find the cause with `journalctl -u holdfast`, then run `systemctl start holdfast`",
         ),
-        Some(ErrorKind::PermissionDenied) => ("permission denied".to_owned(), "run this command as root"),
+        Some(ErrorKind::PermissionDenied) => (
+            "permission denied".to_owned(),
+            "run this command as root; members of the group holdfast may read the status",
+        ),
         _ => (
             cause.map_or_else(|| error.to_string(), ToString::to_string),
             "see `systemctl status holdfast`, or name another socket with --socket",

@@ -10,7 +10,14 @@ use holdfast_daemon::escape::printable;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 fn main() -> ExitCode {
-    let Arguments { command } = Arguments::parse();
+    let Arguments { command } = Arguments::try_parse().unwrap_or_else(|error| {
+        // A monitor would take clap's exit code for a usage error, 2, for an outage.
+        if error.use_stderr() && std::env::args_os().nth(1).is_some_and(|command| command == "health") {
+            let _ = error.print();
+            std::process::exit(holdfast::health::UNKNOWN.into());
+        }
+        error.exit()
+    });
     allow_open_files();
     let failure = command.failure_code();
     command.run().unwrap_or_else(|error| {

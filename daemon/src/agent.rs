@@ -51,7 +51,7 @@ async fn receive(shared: Arc<Shared>, mut reports: Streaming<AgentReport>, _here
         inner.agent = None;
         inner.agent_gone_since = Some(unix_ms());
     }
-    tracing::warn!("vip-agent is gone");
+    tracing::warn!("vip-agent has disconnected");
     shared.tell_agent_facts();
 }
 

@@ -26,7 +26,7 @@ impl Clock {
         }
     }
 
-    /// `12:03:07`, with the date in front unless it is today's.
+    /// `12:03:07 UTC+01:00`, with the date in front unless it is today's.
     pub fn at(&self, unix_ms: u64) -> String {
         let (Some(then), Some(now)) = (self.local(unix_ms), self.local(self.now_unix_ms)) else {
             return format!("{unix_ms} ms after 1970");
@@ -36,7 +36,19 @@ impl Clock {
         } else {
             format_description!("[year]-[month]-[day] [hour]:[minute]:[second]")
         };
-        then.format(description).unwrap_or_else(|_| then.to_string())
+        let time = then.format(description).unwrap_or_else(|_| then.to_string());
+        format!("{time} {}", self.zone())
+    }
+
+    fn zone(&self) -> String {
+        let (sign, minutes) = (
+            if self.offset_s < 0 { '-' } else { '+' },
+            self.offset_s.unsigned_abs() / 60,
+        );
+        match minutes {
+            0 => "UTC".to_owned(),
+            _ => format!("UTC{sign}{:02}:{:02}", minutes / 60, minutes % 60),
+        }
     }
 
     fn local(&self, unix_ms: u64) -> Option<OffsetDateTime> {
@@ -88,8 +100,16 @@ mod tests {
             now_unix_ms: noon,
             offset_s: 3600,
         };
-        assert_eq!(clock.at(noon - 1000), "23:13:19");
-        assert_eq!(clock.at(noon - 86_400_000), "2023-11-13 23:13:20");
+        assert_eq!(clock.at(noon - 1000), "23:13:19 UTC+01:00");
+        assert_eq!(
+            Clock {
+                offset_s: -12_600,
+                ..clock
+            }
+            .at(noon),
+            "18:43:20 UTC-03:30"
+        );
+        assert_eq!(clock.at(noon - 86_400_000), "2023-11-13 23:13:20 UTC+01:00");
         assert!(clock.at(u64::MAX).contains("1970"));
     }
 }

@@ -6,7 +6,7 @@ use crate::words;
 /// The answer that carries a peer's time may have taken half of it. Clocks that are kept right are milliseconds apart.
 const APART_MS: u64 = 3_000;
 
-/// What is wrong, if this node's clock is apart from all others'. If it is one of theirs, that node says so.
+/// What is wrong, if its clock is apart from all others'. If it is one of theirs, that node says so.
 pub(crate) fn apart<'a>(peers: impl Iterator<Item = (&'a String, &'a Heard)>) -> Option<String> {
     let by = |heard: &Heard| heard.unix_ms.abs_diff(heard.status.unix_ms);
     let (peer, heard) = peers.min_by_key(|(_, heard)| by(heard))?;
@@ -15,12 +15,7 @@ pub(crate) fn apart<'a>(peers: impl Iterator<Item = (&'a String, &'a Heard)>) ->
     } else {
         "ahead of"
     };
-    (by(heard) >= APART_MS).then(|| {
-        format!(
-            "this node's clock is {} {side} {peer}'s",
-            words::duration(by(heard) / 1000)
-        )
-    })
+    (by(heard) >= APART_MS).then(|| format!("its clock is {} {side} {peer}'s", words::duration(by(heard) / 1000)))
 }
 
 #[cfg(test)]
@@ -48,8 +43,8 @@ mod tests {
         assert_eq!(said(now, [now - 1_400, now]), None);
         assert_eq!(said(now, [now + HOUR, now]), None);
         let behind = said(now, [now + 2 * HOUR, now + HOUR]);
-        assert_eq!(behind.as_deref(), Some("this node's clock is 1 h 0 min behind n3's"));
+        assert_eq!(behind.as_deref(), Some("its clock is 1 h 0 min behind n3's"));
         let ahead = said(now, [now - 5_000, now - HOUR]);
-        assert_eq!(ahead.as_deref(), Some("this node's clock is 5 s ahead of n2's"));
+        assert_eq!(ahead.as_deref(), Some("its clock is 5 s ahead of n2's"));
     }
 }

@@ -36,12 +36,12 @@ impl ControlService {
         let active = self
             .shared
             .active()
-            .ok_or_else(|| Status::unavailable("no node is active: `holdfast status` says why"))?;
+            .ok_or_else(|| Status::unavailable("no node is active; `holdfast status` shows why"))?;
         if active == self.shared.node().name {
             return Ok(None);
         }
         let client = self.peers.client(&active);
-        let client = client.ok_or_else(|| Status::internal("the active node isn't in this node's configuration"))?;
+        let client = client.ok_or_else(|| Status::internal("the active node is not in this node's configuration"))?;
         Ok(Some(client))
     }
 
@@ -233,7 +233,7 @@ async fn serving(shared: &Shared, peers: &Peers, active: String) -> Result<Switc
         tokio::time::sleep(LOOK_EVERY).await;
     }
     Err(Status::deadline_exceeded(format!(
-        "{active} has the active role, but after {} s it doesn't serve the files, or hasn't the address: `holdfast status` says why",
+        "{active} has the active role, but after {} s it does not serve the files or hold the VIP; `holdfast status` shows why",
         SERVING_MS_MAX / 1000
     )))
 }

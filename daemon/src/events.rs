@@ -2,8 +2,7 @@
 
 use super::shared::Shared;
 use super::status;
-use crate::report::explain::{Stall, stall};
-use holdfast_proto::control::{NodeStatus, Notice, Role};
+use holdfast_proto::control::Notice;
 use holdfast_replicator::clock::boottime_ms;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -82,18 +81,6 @@ impl Told {
     }
 }
 
-/// Status has it from the figures, with the figures.
-fn stalled(status: &NodeStatus) -> Option<Notice> {
-    let Stall { why, advice } = stall(status).filter(|_| status.role() == Role::CatchingUp)?;
-    Some(Notice {
-        // Without the reason: when that changes it isn't over.
-        what: "this node is catching up and doesn't come nearer".into(),
-        advice: format!("The reason: {why}. {advice}"),
-        serious: true,
-        ..Notice::default()
-    })
-}
-
 pub(crate) async fn follow(shared: Arc<Shared>) {
     let mut told = Told::default();
     loop {
@@ -108,8 +95,7 @@ pub(crate) async fn follow(shared: Arc<Shared>) {
         let Ok(status) = tokio::task::spawn_blocking(look).await else {
             return;
         };
-        let stalled = stalled(&status);
-        for line in told.look(boottime_ms(), status.notices.into_iter().chain(stalled).collect()) {
+        for line in told.look(boottime_ms(), status.notices) {
             match line {
                 Line::Begins {
                     what,

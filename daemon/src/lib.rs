@@ -1,5 +1,6 @@
 //! The daemon: composes store, replicator, mount, control and the agent's view. Decides nothing itself.
 
+mod access;
 mod agent;
 mod alike;
 mod behind;
@@ -14,11 +15,13 @@ mod events;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod last_heard;
+mod links;
 mod listen;
 mod live;
 mod mounts;
 mod notices;
 mod notify;
+mod onsets;
 pub mod orders;
 pub mod paths;
 mod peers;
@@ -120,7 +123,7 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
             runtime.shutdown_timeout(LEAVE);
             if matches!(outcome?, Outcome::Stopped) {
                 notify::send("STOPPING=1");
-                tracing::info!("stopped; the next start goes on with the copy");
+                tracing::info!("stopped; the resync continues at the next start");
                 return Ok(());
             }
             between.get_or_insert_with(notify::Alive::tell);
@@ -158,7 +161,7 @@ fn let_go(store: &std::sync::Weak<RealStore>) -> anyhow::Result<()> {
     while store.strong_count() > 0 {
         anyhow::ensure!(
             boottime_ms() < until,
-            "something still has the store open; this node asks for a copy again at its next start"
+            "the store is still in use, so the resync cannot begin; restart holdfast"
         );
         std::thread::park_timeout(std::time::Duration::from_millis(10));
     }
@@ -176,7 +179,7 @@ enum Ended {
 fn is_noted(written: &Result<(), StoreError>, what: &str) -> bool {
     if let Err(error) = written {
         let error = holdfast_storage::error::chain(error);
-        tracing::error!(error, "it can't be noted in the store that {what}: tried again");
+        tracing::error!(error, "cannot record in the store that {what}; retrying");
     }
     written.is_ok()
 }
@@ -218,6 +221,7 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
         tokio::spawn(repair::follow_scrub(healer)),
         tokio::spawn(check::follow_digests(shared.clone())),
         tokio::spawn(events::follow(shared.clone())),
+        tokio::spawn(status::track(shared.clone())),
         tokio::spawn(last_heard::follow(shared.clone())),
         tokio::spawn(shared.live.clone().follow()),
         tokio::spawn(orders::obey(shared.clone())),
@@ -235,15 +239,15 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
         tokio::select! {
             () = stop.said() => break Ended::Stopped,
             _ = watchdog.tick() => {
-                anyhow::ensure!(replica.is_running(), "the replicator's loop has ended; see the log above");
+                anyhow::ensure!(replica.is_running(), "the replication thread has ended; the log above gives the reason");
                 notify::send("WATCHDOG=1");
                 if shared.handle.is_recovering() && shared.has_recovered() {
                     shared.handle.end_recovery()?;
-                    tracing::info!("the recovery is over: two nodes hold everything again");
+                    tracing::info!("the forced recovery is complete: two nodes have all the data again");
                 }
                 let lineage = shared.handle.lineage();
                 if let Some(by) = lineage.outlived().filter(|_| !is_outlived_noted) {
-                    is_outlived_noted = is_noted(&shared.handle.note_outlived(by), "others have gone on from it");
+                    is_outlived_noted = is_noted(&shared.handle.note_outlived(by), "its data predates a forced recovery");
                 }
                 if let Some(at) = lineage.elsewhere().filter(|_| !is_elsewhere_noted) {
                     is_elsewhere_noted = is_noted(&shared.handle.note_elsewhere(at), "another node has the data");
@@ -265,12 +269,12 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
     match ended {
         Ended::Stopped => tracing::info!("stopping"),
         Ended::NeedsCopy => {
-            tracing::info!("this node can't come back by the log: stopping to have its store copied");
+            tracing::info!("this node cannot catch up from the log; closing the store for a resync");
             if let Some(dropped) = shared.handle.give_up_tail() {
                 tracing::warn!(
                     changes = dropped.changed.entries,
                     files = shared.dropped_files(&dropped),
-                    "the end of this node's log, of which it doesn't know whether the others have it, is given up with the copy"
+                    "the resync discards the end of this node's log, which the other nodes may never have had"
                 );
                 shared.log_files();
             }
@@ -309,8 +313,8 @@ async fn give_away(shared: &Shared) {
     };
     match tokio::time::timeout(within, given).await {
         Ok(Ok(to)) => tracing::info!(to, "handed the active role over"),
-        Ok(Err(why)) => tracing::warn!(why, "stopping without a hand-over"),
-        Err(_) => tracing::warn!("the hand-over didn't end in time; stopping without it"),
+        Ok(Err(why)) => tracing::warn!(why, "stopping without a switchover"),
+        Err(_) => tracing::warn!("the switchover did not finish in time; stopping without it"),
     }
 }
 
@@ -333,7 +337,7 @@ fn end(replica: Replica) -> anyhow::Result<()> {
     let outcome = stopped
         .recv_timeout(STOP_WITHIN)
         .context("syncing the store took too long; the next start will catch up from the peers")?;
-    outcome.context("syncing the store at the end")
+    outcome.context("syncing the store before the exit")
 }
 
 /// One after the other.

@@ -1,7 +1,9 @@
 //! Opens the two doors of control: the Unix socket for this machine, the control port for the peers.
 
+use super::access;
 use super::live::Live;
 use anyhow::Context as _;
+use holdfast_config::{Config, defaults};
 use std::io;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::Path;
@@ -44,19 +46,22 @@ pub(crate) async fn start(live: Arc<Live>, local_doors: Routes, remote_doors: Ro
     let now = live.now();
     let socket = now.config.socket.clone();
     let local = unix(&socket).with_context(|| format!("opening the control socket {}", socket.display()))?;
+    if let Err(error) = link_default_socket(&now.config) {
+        tracing::warn!(%error, "cannot link {}; users without root must pass --socket", defaults::SOCKET);
+    }
     let address = now.own().control();
     let remote = TcpListener::bind(address).await.map_err(|error| {
         let taken = error.kind() == io::ErrorKind::AddrInUse;
         anyhow::Error::new(error).context(match taken {
             true => format!(
-                "listening for control on {address}: another process has that port, and `ss -ltnp` names it; end \
-                     it, or change this node's `control_port` in every node's configuration"
+                "cannot listen on the control port {address}: another process uses it. Find it with `ss -ltnp` and stop \
+                 it, or change this node's `control_port` in the configuration of every node"
             ),
-            false => format!("listening for control on {address}"),
+            false => format!("cannot listen on the control port {address}"),
         })
     })?;
     let local = Server::builder()
-        .add_routes(local_doors)
+        .add_routes(access::guard(local_doors))
         .serve_with_incoming(UnixListenerStream::new(local));
     let (accepted, connections) = mpsc::channel(GREETING_MAX);
     let remote_server = Server::builder()
@@ -66,11 +71,12 @@ pub(crate) async fn start(live: Arc<Live>, local_doors: Routes, remote_doors: Ro
         .serve_with_incoming(ReceiverStream::new(connections));
     let run = |what: &'static str, ended: Result<(), tonic::transport::Error>| {
         if let Err(error) = ended {
-            tracing::error!(%error, what, "a control server ended");
+            tracing::error!(%error, what, "a control server has stopped");
         }
     };
     let tasks = vec![
         tokio::spawn(async move { run("Unix socket", local.await) }),
+        tokio::spawn(access::admit_group(socket.clone())),
         tokio::spawn(accept(remote, live, accepted)),
         tokio::spawn(async move { run("control port", remote_server.await) }),
     ];
@@ -86,7 +92,7 @@ async fn accept(listener: TcpListener, live: Arc<Live>, accepted: mpsc::Sender<i
             Ok(accepted) => accepted,
             Err(error) => {
                 // Out of descriptors, most likely; trying again at once would only burn the processor.
-                tracing::warn!(%error, "accepting a connection for control failed");
+                tracing::warn!(%error, "cannot accept a connection on the control port");
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             }
@@ -118,13 +124,34 @@ fn acceptor(live: &Live) -> TlsAcceptor {
 
 /// Replaces a socket that a dead daemon left; the store's lock has made sure that none is alive.
 fn unix(path: &Path) -> io::Result<UnixListener> {
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder)?;
-    }
-    if std::fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket()) {
-        std::fs::remove_file(path)?;
-    }
+    prepare(path)?;
     let listener = UnixListener::bind(path)?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
     Ok(listener)
+}
+
+/// Only root can read the system's configuration. Everybody else tries the default socket, which must then lead here.
+fn link_default_socket(config: &Config) -> io::Result<()> {
+    let default = Path::new(defaults::SOCKET);
+    let is_same = |one: &Path, other: &Path| {
+        one.canonicalize()
+            .is_ok_and(|one| other.canonicalize().ok() == Some(one))
+    };
+    if !is_same(&config.file, Path::new(defaults::CONFIG_FILE)) || is_same(&config.socket, default) {
+        return Ok(());
+    }
+    prepare(default)?;
+    std::os::unix::fs::symlink(&config.socket, default)
+}
+
+/// Creates the directory so that everybody can enter it, whatever the umask, and removes an old socket or a link to one.
+fn prepare(socket: &Path) -> io::Result<()> {
+    if let Some(directory) = socket.parent().filter(|directory| !directory.exists()) {
+        std::fs::create_dir_all(directory)?;
+        std::fs::set_permissions(directory, std::fs::Permissions::from_mode(0o755))?;
+    }
+    if std::fs::symlink_metadata(socket).is_ok_and(|found| found.file_type().is_socket() || found.is_symlink()) {
+        std::fs::remove_file(socket)?;
+    }
+    Ok(())
 }

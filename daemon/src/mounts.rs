@@ -19,10 +19,10 @@ const RETRY: Duration = Duration::from_millis(500);
 /// Before anything is started: the path must be absolute, and the device there.
 pub(crate) fn check_path(path: &Path) -> anyhow::Result<()> {
     if !Path::new("/dev/fuse").exists() {
-        bail!("/dev/fuse isn't there: load the kernel's fuse module, or give this container the device");
+        bail!("/dev/fuse does not exist; run `modprobe fuse`, or give this container the device");
     }
     if !rustix::process::geteuid().is_root() {
-        bail!("mounting {} takes root: start the daemon as root", path.display());
+        bail!("mounting {} needs root; start the daemon as root", path.display());
     }
     Ok(())
 }
@@ -150,7 +150,10 @@ async fn ensure(shared: &Arc<Shared>, kind: MountKind) -> bool {
         Err(error) => {
             let error = holdfast_storage::error::chain(&error);
             if inner.mount_fault.as_ref().is_none_or(|(known, _)| *known != error) {
-                tracing::error!(error, "mounting failed; this node isn't eligible until it works");
+                tracing::error!(
+                    error,
+                    "mounting failed; this node cannot become active until it succeeds"
+                );
             }
             let since = inner.mount_fault.as_ref().map_or_else(unix_ms, |(_, since)| *since);
             Some((error, since))

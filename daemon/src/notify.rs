@@ -20,7 +20,7 @@ pub(crate) fn send(message: &str) {
         socket.send_to_addr(message.as_bytes(), &address)
     });
     if let Err(error) = sent {
-        tracing::debug!(%error, "systemd couldn't be told");
+        tracing::debug!(%error, "cannot notify systemd");
     }
 }
 

@@ -1,13 +1,15 @@
 //! This node's state in the words of the control protocol.
 
-use super::notices;
 use super::shared::{MountKind, Shared};
+use super::{links, notices, report};
 use holdfast_proto::control::{ClusterStatus, Failover, NodeStatus, PeerView, Role};
 use holdfast_replicator::clock::{boottime_ms, unix_ms};
 use holdfast_replicator::fitness::PLANNED;
 use holdfast_replicator::roles;
 use holdfast_replicator::view::{self, View};
+use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::task::JoinError;
 
 /// A peer's answer older than this doesn't count as reachable.
@@ -82,6 +84,9 @@ pub(crate) fn node(shared: &Shared) -> NodeStatus {
         recovering: shared.handle.is_recovering(),
         history: shared.handle.lineage().history(),
         scrub: Some(shared.scrubber.message()),
+        links: links::of(shared, &view, now),
+        problem_since: HashMap::new(),
+        log_lines_dropped: notices::log_lines_dropped(agent.as_ref()),
         agent,
     }
 }
@@ -129,9 +134,9 @@ fn failover_of(shared: &Shared, moments: &view::Failover, now: u64) -> Failover 
         first_write_ms: since(moments.first_write_ms),
         reason: match moments.given_away.as_deref() {
             Some(PLANNED) => format!("planned, from {from}"),
-            Some(why) => format!("{from} gave the role away: {why}"),
-            None if moments.term == 1 => "none was active before".into(),
-            None => "the former active node was not heard".into(),
+            Some(why) => format!("{from} handed over: {why}"),
+            None if moments.term == 1 => "first election".into(),
+            None => "the former active node stopped answering".into(),
         },
         from,
     }
@@ -155,8 +160,31 @@ pub(crate) async fn current(shared: &Arc<Shared>) -> Result<ClusterStatus, JoinE
     tokio::task::spawn_blocking(move || cluster(&shared)).await
 }
 
+/// Looks at the cluster once a second, so that a problem's start time does not depend on when somebody asks.
+pub(crate) async fn track(shared: Arc<Shared>) {
+    while current(&shared).await.is_ok() {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
 /// All three nodes as this one knows them. This may block on the disk.
 pub(crate) fn cluster(shared: &Shared) -> ClusterStatus {
+    let mut status = gather(shared);
+    report::correct_readiness(&mut status);
+    let now = unix_ms();
+    let start = |problem: &report::Problem| (problem.key(), if problem.since > 0 { problem.since } else { now });
+    let problems = report::assess(&status).problems;
+    let onsets = shared
+        .memory
+        .problems
+        .observe(boottime_ms(), problems.iter().map(start));
+    if let Some(own) = &mut status.nodes[shared.config.this].status {
+        own.problem_since = onsets.into_iter().map(|(key, onset)| (key, onset.unix_ms)).collect();
+    }
+    status
+}
+
+fn gather(shared: &Shared) -> ClusterStatus {
     let own = node(shared);
     let now = unix_ms();
     let inner = shared.inner();
@@ -227,13 +255,13 @@ pub(crate) fn why(nodes: &[PeerView], active: Option<&NodeStatus>) -> String {
     match active {
         Some(active) => {
             let how = match &active.last_failover {
-                Some(failover) if failover.reason.starts_with("planned") => format!("took over as {}", failover.reason),
-                Some(failover) if !failover.from.is_empty() => format!("took over, for {},", failover.reason),
-                _ => "was elected with the most complete log".into(),
+                Some(failover) if failover.reason.starts_with("planned") => "took over in a planned switchover",
+                Some(failover) if !failover.from.is_empty() => "took over in a failover",
+                _ => "was elected",
             };
             format!("{} {how} in term {} and holds the lease", active.name, active.term)
         }
-        None if here < 2 => "no majority of the three nodes is reachable from here".into(),
+        None if here < 2 => "no quorum is reachable from this node".into(),
         None => {
             let busy = nodes
                 .iter()
@@ -241,8 +269,8 @@ pub(crate) fn why(nodes: &[PeerView], active: Option<&NodeStatus>) -> String {
                 .filter_map(|view| view.status.as_ref());
             let promoting = busy.clone().find(|status| status.role() == Role::Promoting);
             match promoting {
-                Some(status) => format!("{} was elected and is bringing the file system up", status.name),
-                None => "an election is under way or no reachable node is able to serve".into(),
+                Some(status) => format!("{} was elected and is mounting the file system", status.name),
+                None => "an election is running, or no reachable node can serve".into(),
             }
         }
     }

@@ -63,14 +63,30 @@ pub fn count(number: u64, thing: &str) -> String {
     format!("{number} {thing}{}", if number == 1 { "" } else { "s" })
 }
 
+/// `n1`, `n1 and n2`, `n1, n2 and n3`.
+pub fn list(items: &[impl AsRef<str>]) -> String {
+    let items: Vec<&str> = items.iter().map(AsRef::as_ref).collect();
+    match items.split_last() {
+        Some((last, others)) if !others.is_empty() => format!("{} and {last}", others.join(", ")),
+        _ => items.concat(),
+    }
+}
+
 /// What a peer has said instead of an answer, or what became of the connection to it.
 pub fn refusal(status: &tonic::Status) -> String {
     let causes = std::iter::successors(status.source(), |error: &&dyn Error| (*error).source());
     match causes.last() {
         // The transport's own words say what it was doing, not what happened.
-        Some(cause) => format!("the connection broke: {cause}"),
+        Some(cause) => {
+            let cause = cause.to_string();
+            let cause = cause.split(" (os error").next().unwrap_or_default();
+            format!(
+                "connection failed: {}",
+                cause.replace("deadline has elapsed", "timed out")
+            )
+        }
         None if status.message().is_empty() => status.code().description().to_owned(),
-        None => status.message().to_owned(),
+        None => crate::escape::printable(status.message()),
     }
 }
 
@@ -88,5 +104,6 @@ mod tests {
         assert_eq!(behind(0, 0), "0 B");
         assert_eq!(behind(2 << 20, 3204), "2.0 MiB, 3.20 s");
         assert_eq!(count(1, "file"), "1 file");
+        assert_eq!([list(&["a"]), list(&["a", "b", "c"])], ["a", "a, b and c"]);
     }
 }

@@ -16,6 +16,7 @@ struct State {
     lines: Vec<u8>,
     /// Lines dropped after those in `lines`.
     dropped: u64,
+    dropped_total: u64,
     is_writing: bool,
 }
 
@@ -42,6 +43,10 @@ impl Queue {
     pub(crate) fn flush_within(&self, limit: Duration) {
         let is_busy = |state: &mut State| state.is_writing || !state.is_empty();
         drop(self.changed.wait_timeout_while(self.lock(), limit, is_busy));
+    }
+
+    pub(crate) fn dropped(&self) -> u64 {
+        self.lock().dropped_total
     }
 
     fn drain(&self, mut output: impl Write) {
@@ -76,6 +81,7 @@ impl Write for &Queue {
             state.lines.extend_from_slice(line);
         } else {
             state.dropped += 1;
+            state.dropped_total += 1;
         }
         drop(state);
         self.changed.notify_all();
@@ -116,6 +122,7 @@ mod tests {
             }
         }
         assert!(next == LINES && dropped > 0, "{next} lines, {dropped} dropped");
+        assert_eq!(queue.dropped(), dropped);
         (&*queue).write_all(b"afterwards\n").unwrap();
         assert_eq!(lines.next().unwrap(), "afterwards");
     }

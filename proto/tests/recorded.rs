@@ -125,6 +125,7 @@ fn status() -> control::NodeStatus {
         odd_one_out: String::new(),
         unheard: String::new(),
         history: 0,
+        ..control::NodeStatus::default()
     }
 }
 

@@ -268,14 +268,14 @@ fn ports(node: &Node) -> [SocketAddr; 2] {
 #[test]
 fn a_port_that_another_process_has_is_named() {
     let (lab, standby) = with_dead_standby();
-    for (port, purpose) in ports(&standby).into_iter().zip(["for peers", "for control"]) {
+    for (port, purpose) in ports(&standby).into_iter().zip(["for peers", "the control port"]) {
         let netns = standby.netns().clone();
         let bound = start(move || {
             netns.enter_thread().unwrap();
             TcpListener::bind(port).unwrap()
         });
         let other = bound.within(seconds(10)).expect("binding ends");
-        assert_refuses(&standby, &[purpose, &port.to_string(), "another process has that port"]);
+        assert_refuses(&standby, &[purpose, &port.to_string(), "another process"]);
         drop(other);
     }
     assert_kept(&lab);

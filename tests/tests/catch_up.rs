@@ -19,15 +19,8 @@ fn it_says_that_it_stands_still_and_why_and_then_how_long_the_rest_takes() {
     let written = write_synced(active.mnt().join("missed"), vec![7; 100 << 20]);
     written.within(PATIENCE).expect("nobody waits for it").unwrap();
     let catches_up = format!("{} is catching up", standby.name());
-    wait_status(
-        &active,
-        &[&catches_up, "hasn't become less", "nothing has been taken in"],
-    );
-    wait_logged(
-        standby,
-        "holdfast",
-        &["doesn't come nearer", "nothing has been taken in"],
-    );
+    wait_status(&active, &[standby.name(), "no changes from", "arrive there"]);
+    wait_logged(standby, "holdfast", &["lacks changes, and none arrive"]);
 
     // The rest takes seconds then.
     lab.slow_down(80).unwrap();

@@ -199,7 +199,7 @@ fn under_the_heaviest_load_no_difference_is_seen() {
         let status = active.exec_within(&["holdfast", "status"], seconds(20)).unwrap();
         let status = String::from_utf8_lossy(&status.stdout).into_owned();
         assert!(
-            !status.contains("doesn't hold the same") && !status.contains("damaged"),
+            !status.contains("[replicas-differ]") && !status.contains("[corrupt"),
             "{status}"
         );
     }

@@ -138,8 +138,8 @@ fn a_certificate_that_runs_out_soon_is_warned_of() {
         status(&node)
     };
     let said = said_before_the_end(31);
-    assert!(said.contains(node.name()) && !said.contains("runs out"), "{said}");
+    assert!(said.contains(node.name()) && !said.contains("expires"), "{said}");
     let said = said_before_the_end(30);
-    assert!(said.contains("runs out on") && said.contains("in 30 days"), "{said}");
+    assert!(said.contains("expires on") && said.contains("in 30 days"), "{said}");
     wait_logged(&node, "holdfast", &["the certificate", "in 30 days"]);
 }

@@ -17,6 +17,7 @@ mod disk_faults;
 mod durability;
 mod failover;
 mod full_disks;
+mod health;
 mod host_faults;
 mod import;
 mod lab;

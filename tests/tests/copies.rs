@@ -125,7 +125,7 @@ fn a_node_whose_disk_is_new_gets_a_whole_copy() {
     assert_same(&lab);
     assert_records(&active.mnt().join("records"), acknowledged);
     assert!(
-        !log(&active, "holdfast").contains("was started without"),
+        !log(&active, "holdfast").contains("started without"),
         "a new disk forgets nothing"
     );
     // It is a member like any other: with its help alone another node may be lost.
@@ -263,7 +263,7 @@ fn a_copy_that_stands_still_says_so_and_goes_on() {
     lab.cut(lost.name()).unwrap();
     let status = || {
         let said = lost.exec_within(&["holdfast", "status"], seconds(20)).unwrap();
-        String::from_utf8_lossy(&said.stdout).into_owned()
+        String::from_utf8_lossy(&said.stdout).replace("\n    ", " ")
     };
     // At first that nothing comes, and as soon as an answer is overdue, what that node's silence is.
     let why = wait_for("status to say why", PATIENCE, || {
@@ -333,7 +333,7 @@ fn an_older_store_that_is_put_back_is_told_of() {
         .unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     stop(&node);
-    let told = format!("{} was started without", node.name());
+    let told = format!("{} started without", node.name());
     assert!(
         !log(&active, "holdfast").contains(&told),
         "an orderly stop forgets nothing"
@@ -381,10 +381,10 @@ fn a_tail_that_is_given_up_for_a_copy_is_told_of() {
     outrun_the_log(new.mnt());
     assert!(unheard.within(PATIENCE).expect("its mount ends").is_err());
     lab.heal().unwrap();
-    wait_logged(&old, "holdfast", &["is given up with the copy", "/alone"]);
+    wait_logged(&old, "holdfast", &["the resync discards the end", "/alone"]);
     wait_logged(&old, "holdfast", &["the copy is whole"]);
-    wait_status(&old, &["given up when its store was copied"]);
-    wait_status(&old, &["They belonged to", "/alone"]);
+    wait_status(&old, &["a resync discarded the end of its log"]);
+    wait_status(&old, &["Affected files", "/alone"]);
     assert_eq!(content(&new.mnt().join("alone")), b"");
     assert_same(&lab);
 }

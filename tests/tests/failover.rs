@@ -288,15 +288,10 @@ fn a_cut_active_node_falls_silent_and_gives_the_address_up() {
     lab.heal().unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     // What it had sequenced alone is gone, and that is said.
-    let said = old.exec_within(&["holdfast", "status"], seconds(20)).unwrap();
-    let said = String::from_utf8_lossy(&said.stdout);
-    let is_said = said.contains("dropped when it followed the active node") && said.contains("/alone");
+    let said = crate::common::status(&old);
+    let is_said = said.contains("never reached a quorum") && said.contains("/alone");
     assert!(is_said, "{said}");
-    wait_logged(
-        &old,
-        "holdfast",
-        &["dropped when it followed the active node", "/alone"],
-    );
+    wait_logged(&old, "holdfast", &["never reached a quorum", "/alone"]);
     let unheard = unheard.within(seconds(10)).expect("its mount has ended");
     assert!(
         unheard.is_err(),
@@ -644,7 +639,7 @@ fn a_paused_active_node_wakes_up_without_the_role() {
 
 #[test]
 fn when_the_durable_logs_alone_decide_status_names_the_files_that_may_lack_bytes() {
-    what_is_said_after_all_have_crashed(2, 2000, "the durable logs alone decided");
+    what_is_said_after_all_have_crashed(2, 2000, "two logs decided");
 }
 
 #[test]

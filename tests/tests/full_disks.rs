@@ -109,7 +109,7 @@ fn fill_until_refused(lab: &Lab, active: &Node) {
         let refused = outcome.expect("a write ends").err()?;
         // Bytes that are being applied count twice, so on a busy machine the first refusal can come while there is room.
         pause(seconds(1));
-        let is_full = said_of(lab, active).unwrap().1.contains("below its reserve");
+        let is_full = said_of(lab, active).unwrap().1.contains("below the reserve");
         (is_full || refused.raw_os_error() != Some(libc::ENOSPC)).then_some(refused)
     });
     let refused = refused.unwrap_or_else(|| panic!("375 MB were taken\n{}", lab.log_tails(10)));
@@ -119,7 +119,7 @@ fn fill_until_refused(lab: &Lab, active: &Node) {
         "{refused}\n{}",
         lab.log_tails(20)
     );
-    wait_said(lab, active, "below its reserve");
+    wait_said(lab, active, "below the reserve");
 }
 
 fn wait_room(lab: &Lab, active: &Node) {
@@ -263,7 +263,7 @@ fn a_full_store_lets_what_is_there_be_written_over() {
     for node in lab.nodes() {
         leave_free(disks.of(node.name()), "ballast", 460);
     }
-    wait_said(&lab, &active, "below its reserve");
+    wait_said(&lab, &active, "below the reserve");
     assert_eq!(over(1_000_000, 100_000), Ok(()));
     assert_eq!(over(3_999_999, 2), Err(Some(libc::ENOSPC)), "it would be longer");
     for node in lab.nodes() {
@@ -388,7 +388,7 @@ fn stores_without_free_inodes_refuse_new_files_and_go_on_when_some_are_removed()
         lab.log_tails(20)
     );
     assert!(count > 1000, "only {count} files");
-    wait_said(&lab, &active, "of bytes or of inodes");
+    wait_said(&lab, &active, "of bytes or inodes");
     assert_all_run(&lab);
     // A node that is as full takes over: what makes room is done through its mount.
     active.kill().unwrap();

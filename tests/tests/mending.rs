@@ -99,7 +99,7 @@ fn switch(from: &Node, to: &Node) {
 }
 
 fn notices(node: &Node) -> String {
-    holdfast(node, &["status"]).1
+    crate::common::status(node)
 }
 
 /// The alarm is to come within ten seconds.
@@ -124,7 +124,7 @@ fn a_read_that_meets_rot_gets_what_was_written() {
     assert!(is_sound(&active, ino), "its disk has the bytes again");
     let said = notices(&active);
     assert!(
-        said.contains("4 blocks") && said.contains("given the right bytes back"),
+        said.contains("4 corrupt blocks") && said.contains("[corruption-repaired]"),
         "{said}"
     );
     assert_same(&lab);
@@ -157,7 +157,7 @@ fn rot_that_nobody_meets_is_mended_too() {
     rot(standby, ino, &[5]);
     let mended = wait_for("the scrub", seconds(150), || Ok(is_sound(standby, ino).then_some(())));
     mended.unwrap_or_else(|error| panic!("{error:#}: {}", notices(standby)));
-    wait_notice(standby, "given the right bytes back", true);
+    wait_notice(standby, "[corruption-repaired]", true);
     wait_scrub(&lab, standby, |scrub| {
         scrub["ended_unix_ms"].is_u64() && scrub["mended"] == 1
     });
@@ -344,7 +344,7 @@ fn rot_that_redo_took_for_torn_is_mended_by_itself() {
     });
     mended.unwrap_or_else(|error| panic!("{error:#}: {}", notices(&active)));
     wait_logged(&standby, "holdfast", &["redo found torn", "blocks=1"]);
-    wait_notice(&active, "doesn't hold the same", false);
+    wait_notice(&active, "[replicas-differ]", false);
     assert_same(&lab);
 }
 
@@ -425,7 +425,7 @@ fn differences_put_in_by_hand_are_named_and_mended() {
     // Two that differ are an alarm, also while the third is connected and says nothing.
     let mute = lab.others(active.name())[1].clone();
     mute.signal_daemon("holdfast", Signal::STOP).unwrap();
-    wait_notice(&active, "n't hold the same", true);
+    wait_notice(&active, "[replicas-differ]", true);
     mute.signal_daemon("holdfast", Signal::CONT).unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     let (output, said) = holdfast(&active, &["check", "--quick"]);
@@ -434,7 +434,7 @@ fn differences_put_in_by_hand_are_named_and_mended() {
         said.contains(&format!("{} is the divergent replica", odd.name())),
         "{said}"
     );
-    wait_notice(&active, &format!("{} doesn't hold the same", odd.name()), true);
+    wait_notice(&active, &format!("the replica of {} differs", odd.name()), true);
 
     let (output, said) = holdfast(&active, &["check", "--full"]);
     assert_eq!(output.status.code(), Some(1), "{said}");
@@ -455,7 +455,7 @@ fn differences_put_in_by_hand_are_named_and_mended() {
     assert!(said.contains("different: 4 differences"), "{said}");
 
     // It takes the role from none that is as good as the third.
-    let because = format!("{}: no, because it doesn't hold the same as the two others", odd.name());
+    let because = format!("{}: no, because its replica differs", odd.name());
     wait_notice(&active, &because, true);
     let (output, said) = holdfast(&active, &["switchover", "--to", odd.name()]);
     assert!(
@@ -494,7 +494,7 @@ fn differences_put_in_by_hand_are_named_and_mended() {
     assert_same(&lab);
     let (output, said) = holdfast(&active, &["check", "--quick"]);
     assert!(output.status.success(), "{said}");
-    wait_notice(&active, "doesn't hold the same", false);
+    wait_notice(&active, "[replicas-differ]", false);
     // As a reader sees it there.
     switch(&active, &odd);
     assert!(content(&odd.mnt().join("file")) == bytes());
@@ -535,13 +535,13 @@ fn replicas_that_differ_raise_the_alarm_by_themselves() {
         file.sync_all()
     });
     changed.within(PATIENCE).expect("writing ends").unwrap();
-    wait_notice(&active, &format!("{} doesn't hold the same", odd.name()), true);
+    wait_notice(&active, &format!("the replica of {} differs", odd.name()), true);
     let (output, said) = holdfast(&active, &["check", "--repair"]);
     assert!(
         output.status.success() && said.contains(&format!("mended: {} now has what ", odd.name())),
         "{said}"
     );
-    wait_notice(&active, "doesn't hold the same", false);
+    wait_notice(&active, "[replicas-differ]", false);
     assert_same(&lab);
 }
 
@@ -558,7 +558,7 @@ fn a_copy_of_one_of_two_that_differ_outvotes_nobody() {
     std::fs::remove_dir_all(copied.dir().join("store")).unwrap();
     let (output, said) = holdfast(&apart, &["scrub"]);
     assert_eq!(output.status.code(), Some(1), "{said}");
-    wait_notice(&active, "the replicas don't hold the same", true);
+    wait_notice(&active, "the replicas differ", true);
     copied.start().unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
 
@@ -573,7 +573,7 @@ fn a_copy_of_one_of_two_that_differ_outvotes_nobody() {
     std::fs::remove_dir_all(apart.dir().join("store")).unwrap();
     apart.start().unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
-    wait_notice(&active, "the replicas don't hold the same", false);
+    wait_notice(&active, "the replicas differ", false);
     assert_same(&lab);
 }
 
@@ -601,12 +601,12 @@ fn an_active_node_that_differs_is_mended_after_it_gave_the_role_away() {
         .within(PATIENCE)
         .expect("ends")
         .unwrap();
-    wait_notice(&odd, &format!("{} doesn't hold the same", odd.name()), true);
+    wait_notice(&odd, &format!("the replica of {} differs", odd.name()), true);
     let active = lab.others(odd.name())[0].clone();
     switch(&odd, &active);
     let (output, said) = holdfast(&active, &["check", "--repair"]);
     assert!(output.status.success() && said.contains("same now: "), "{said}");
-    wait_notice(&active, "doesn't hold the same", false);
+    wait_notice(&active, "[replicas-differ]", false);
     assert_same(&lab);
 }
 

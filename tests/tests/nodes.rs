@@ -54,7 +54,7 @@ fn take_address(node: &Node, address: &str) {
 }
 
 fn status(node: &Node) -> String {
-    called(node, &["holdfast", "status"]).1
+    called(node, &["holdfast", "status"]).1.replace("\n    ", " ")
 }
 
 fn wait_status(node: &Node, words: &str) {
@@ -161,7 +161,7 @@ fn a_new_machine_takes_the_place_of_a_dead_one() {
     let load = Appender::start(records.clone(), true);
     load.wait_for(50);
     dead.kill().unwrap();
-    wait_status(&active, &format!("{name}: not reached"));
+    wait_status(&active, &format!("{name} is unreachable"));
 
     // Another cluster's CA, before anything was changed.
     let other = active.dir().join("other");
@@ -260,7 +260,7 @@ fn a_new_machine_counts_only_when_all_go_by_its_place() {
     let (ca, address, name) = (ca(&lab), spare(&lab, &dead), dead.name().to_owned());
     let replace = ["replace", &name, "--addr", &address, "--ca", &ca];
     dead.kill().unwrap();
-    wait_status(&active, &format!("{name}: not reached"));
+    wait_status(&active, &format!("{name} is unreachable"));
     let old = Old::keep(&dead);
     let fixed = Fixed::new(third.files().config());
     // Its connections end a moment later.
@@ -316,7 +316,7 @@ fn new_machines_take_the_places_of_all_but_the_last() {
     let (recovered, said) = crate::recover::recover(&last, &["--force"], "lab\n");
     assert!(recovered && said.contains("done: "), "{said}");
     last.start().unwrap();
-    wait_status(&last, "waits for the first of its new peers");
+    wait_status(&last, "[recovery-waiting]");
 
     for node in &dead {
         let address = spare(&lab, node);
@@ -364,7 +364,7 @@ fn all_nodes_move_to_other_addresses_one_after_the_other() {
 
     let before = fs::read_to_string(second.files().config()).unwrap();
     stop(&second);
-    wait_status(&active, &format!("{}: not reached", second.name()));
+    wait_status(&active, &format!("{} is unreachable", second.name()));
     let moving = ["move", first.name(), "--addr", &spare(&lab, &first)];
     refused(
         call(&active, &moving),
@@ -432,7 +432,7 @@ fn relocate(lab: &Lab, node: &Node, asked: &Node) {
     );
     let text = fs::read_to_string(node.files().config()).unwrap();
     assert!(text.contains(&to), "its own file has it, too: {text}");
-    wait_status(node, &format!("this node is to be at {to}"));
+    wait_status(node, &format!("configured to be at {to}"));
     stop(node);
     // In this order: with the first address of a network the kernel takes those away that came after it.
     take_address(node, &from);
@@ -451,9 +451,9 @@ fn a_node_that_was_taken_out_is_not_heard_until_it_is_taken_in() {
     let [gone, other] = [0, 1].map(|at| lab.others(active.name())[at].clone());
     refused(call(&active, &["remove", gone.name()]), "answers, so it isn't gone");
     stop(&gone);
-    wait_status(&active, &format!("{}: not reached", gone.name()));
+    wait_status(&active, &format!("{} is unreachable", gone.name()));
     stop(&other);
-    wait_status(&active, &format!("{}: not reached", other.name()));
+    wait_status(&active, "[no-quorum]");
     refused(call(&active, &["remove", gone.name()]), "both others are needed");
     other.start().unwrap();
     let active = lab.node(&lab.wait_ready(PATIENCE).unwrap()).clone();
@@ -467,9 +467,9 @@ fn a_node_that_was_taken_out_is_not_heard_until_it_is_taken_in() {
         Ok(call(&asked, &["remove", gone.name()]).0.then_some(()))
     });
     removed.unwrap();
-    wait_status(&asked, &format!("{} was taken out of the cluster", gone.name()));
+    wait_status(&asked, &format!("{} was removed from the cluster", gone.name()));
     let shown = status(&asked);
-    assert!(!shown.contains('!') && !shown.contains("no replication"), "{shown}");
+    assert!(!shown.contains('!') && !shown.contains("cannot connect"), "{shown}");
     done(called(&asked, &["holdfast", "check"]));
     gone.start().unwrap();
     wait_logged(&gone, "holdfast", &["was removed from the cluster"]);
@@ -492,7 +492,7 @@ fn a_node_that_was_taken_out_is_not_heard_until_it_is_taken_in() {
     assert_same(&lab);
     // Not reached from one node alone, it isn't gone.
     lab.cut_between(left.unwrap().name(), gone.name()).unwrap();
-    wait_status(left.unwrap(), &format!("no replication to {}", gone.name()));
+    wait_status(left.unwrap(), &format!("cannot connect to {}", gone.name()));
     let reached = format!("{} reaches it, so it isn't gone", asked.name());
     // Its connection ends a moment later.
     let said = wait_for("the other node's word", PATIENCE, || {
@@ -574,10 +574,10 @@ fn certificates_are_exchanged_without_an_interruption() {
     let key = lab.dir().join("conf").join(active.name()).join("node.key");
     let had = fs::read_to_string(&key).unwrap();
     put(&key, "no key");
-    wait_status(&active, "what the configuration's files say isn't in use");
+    wait_status(&active, "[config-invalid]");
     put(&key, &had);
     let quiet = wait_for("the end of the notice", PATIENCE, || {
-        Ok((!status(&active).contains("isn't in use")).then_some(()))
+        Ok((!status(&active).contains("[config-invalid]")).then_some(()))
     });
     quiet.unwrap();
 

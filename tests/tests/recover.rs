@@ -109,9 +109,7 @@ fn goes_on_alone(beyond: bool) {
     // Alone it serves nobody, and says what it waits for.
     last.start().unwrap();
     let waits = wait_for("the notice", PATIENCE, || {
-        Ok(status(&last)
-            .contains("waits for the first of its new peers")
-            .then_some(()))
+        Ok(status(&last).contains("[recovery-waiting]").then_some(()))
     });
     waits.unwrap();
     pause(seconds(2));
@@ -169,7 +167,7 @@ fn goes_on_alone(beyond: bool) {
     let are_outlived = || {
         for node in &lost {
             // Status shows the other one's notice, too.
-            let is_own = |line: &str| line.contains(&format!("{}: what this node has is from before", node.name()));
+            let is_own = |line: &str| line.contains(&format!("[store-obsolete] {}", node.name()));
             if !status(node).lines().any(is_own) {
                 return Ok(None);
             }
@@ -208,7 +206,7 @@ fn recovered_by_mistake(lab: &Lab) -> (Node, Node, Node, String) {
     assert!(ok && said.contains("done: "), "{said}");
     mistaken.start().unwrap();
     wait_for("the recovered node", PATIENCE, || {
-        Ok(status(&mistaken).contains("made the only one by").then_some(()))
+        Ok(status(&mistaken).contains("[recovery-waiting]").then_some(()))
     })
     .unwrap();
     let (ca, spare) = (lab.dir().join("conf/ca"), lab.id().spare(other.name()).to_string());

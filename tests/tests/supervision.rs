@@ -196,7 +196,7 @@ fn a_standby_with_other_files_is_named_and_takes_over_only_if_no_other_can() {
     fs::write(first.dir().join("firewall"), "old").unwrap();
     wait_status(
         matching,
-        &["!", &format!("{}: this node", first.name()), "firewall differs"],
+        &["!", &format!("{}: software", first.name()), "firewall differs"],
     );
     matching.kill().unwrap();
     let last = wait_other(&lab, matching);

@@ -101,7 +101,7 @@ fn two_releases_apart_is_refused_in_words_and_the_others_go_on() {
     );
     wait_status(
         &active,
-        &[&format!("no replication to {}", far.name()), &theirs, &own, &way],
+        &[&format!("cannot connect to {}", far.name()), &theirs, &own, &way],
     );
     wait_logged(&active, "holdfast", &[&theirs, &own, &way]);
     // It hears the same from them.

@@ -64,7 +64,7 @@ fn a_lost_link_is_reported_and_moves_the_role_to_a_standby_that_has_one() {
     let says = |wanted: bool| {
         wait_for("what status says", PATIENCE, || {
             let status = lab.exec(active.name(), &["holdfast", "status"])?;
-            let text = String::from_utf8_lossy(&status.stdout).into_owned();
+            let text = String::from_utf8_lossy(&status.stdout).replace("\n    ", " ");
             let said = text.contains("interface pbx0, on which the virtual address belongs, has no link");
             Ok((said == wanted).then_some(()))
         })

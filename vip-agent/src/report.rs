@@ -42,6 +42,7 @@ impl Reporter {
             vip: self.vip.clone(),
             interface: core.interface().unwrap_or_default().to_owned(),
             pid: self.pid,
+            log_lines_dropped: holdfast_logging::dropped_lines(),
             notices: [notices(core), inventory.notices].concat(),
             pbx_failed: core.pbx_failed(now),
             pbx_stable: core.pbx_stable(now.boot),

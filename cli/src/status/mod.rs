@@ -1,5 +1,6 @@
 //! `holdfast status`: the cluster as this machine's daemon knows it.
 
+mod page;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -17,16 +18,29 @@ use crate::error::Result;
 use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
 use crate::output;
 pub use holdfast_daemon::report::json;
-use holdfast_daemon::report::{explain, intended, view};
+use holdfast_daemon::report::json_without_daemon;
+use holdfast_daemon::report::view::Cluster;
 pub use text::text;
-use view::Cluster;
+
+const HELP: &str = "\
+Exit codes:
+  0  a node is active and reachable, even if the PBX has failed; monitors should use `holdfast health`
+  1  no active node is reachable
+  2  this node's daemon did not answer
+
+Members of the group holdfast may run this without root. Set NO_COLOR=1 to turn colour off.
+
+Examples:
+  holdfast status --watch
+  holdfast status --json | jq .problems";
 
 #[derive(Debug, Args)]
+#[command(after_help = HELP)]
 pub struct Status {
-    /// JSON instead of text; with --watch, one document a line
+    /// Print JSON instead of text; with --watch, one document per line
     #[arg(long)]
     json: bool,
-    /// Again every second, until Ctrl-C
+    /// Refresh every second until Ctrl-C
     #[arg(long)]
     watch: bool,
     #[command(flatten)]
@@ -35,21 +49,30 @@ pub struct Status {
 
 impl Status {
     pub fn run(self) -> Result<ExitCode> {
-        let socket = self.target.resolve()?;
-        block_on(async {
-            if self.watch {
-                return watch::run(&socket, self.json).await;
-            }
-            let status = ask(socket).await?;
-            let text = if self.json {
-                format!("{:#}\n", json(&status))
-            } else {
-                text(&status, &Clock::read())
-            };
-            output::print(&text)?;
-            Ok(exit_code(&status))
-        })
+        if self.watch {
+            return block_on(watch::run(&self.target.resolve()?, self.json));
+        }
+        let answer = fetch(&self.target);
+        output::print(&match (&answer, self.json) {
+            (Ok(status), true) => format!("{:#}\n", json(status)),
+            (Ok(status), false) => for_stdout(status),
+            (Err(error), true) => format!("{:#}\n", json_without_daemon(&error.to_string())),
+            (Err(_), false) => String::new(),
+        })?;
+        Ok(exit_code(&answer?))
     }
+}
+
+/// Asks the daemon once.
+pub(crate) fn fetch(target: &Target) -> Result<ClusterStatus> {
+    block_on(ask(target.resolve()?))
+}
+
+/// Returns the text, with colour if standard output is a terminal that wants it.
+fn for_stdout(status: &ClusterStatus) -> String {
+    let is_declined = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
+        || std::env::var_os("TERM").is_some_and(|term| term == "dumb");
+    text::render(status, &Clock::read(), output::is_terminal() && !is_declined)
 }
 
 async fn ask(socket: PathBuf) -> Result<ClusterStatus> {

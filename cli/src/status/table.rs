@@ -1,23 +1,105 @@
-//! Columns of text.
+//! The table of the nodes.
 
-/// Rows of equal length, the first being the head; columns named in `right` are aligned to the right.
-pub(super) fn table(rows: &[Vec<String>], right: &[usize]) -> String {
-    let columns = rows.first().map_or(0, Vec::len);
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..columns).map(width).collect();
-    let mut text = String::new();
-    for row in rows {
-        let cells = row.iter().enumerate().map(|(column, cell)| {
-            let width = widths[column];
-            if right.contains(&column) {
-                format!("{cell:>width$}")
-            } else {
-                format!("{cell:<width$}")
+use comfy_table::{CellAlignment, ColumnConstraint, Table, presets};
+use holdfast_daemon::escape::printable;
+use holdfast_daemon::report::view::{Cluster, LAG_UNKNOWN, Node};
+use holdfast_proto::control::{CopyProgress, Role};
+use textwrap::core::display_width;
+
+use super::page::WIDTH;
+use crate::words;
+
+const HEAD: [&str; 11] = [
+    "NODE",
+    "ADDRESS",
+    "ROLE",
+    "TERM",
+    "COMMITTED",
+    "DURABLE",
+    "APPLIED",
+    "BEHIND",
+    "VIP",
+    "MOUNT",
+    "PBX",
+];
+const NUMBERS: [&str; 4] = ["TERM", "COMMITTED", "DURABLE", "APPLIED"];
+/// These columns are left out, in this order, until the table fits.
+const OPTIONAL: [&str; 5] = ["TERM", "APPLIED", "DURABLE", "COMMITTED", "ADDRESS"];
+
+pub(super) fn lines(cluster: &Cluster<'_>) -> Vec<String> {
+    let mut table = Table::new();
+    table.load_preset(presets::NOTHING).set_header(HEAD);
+    table.add_rows(cluster.nodes.iter().map(|node| row(node).map(|cell| printable(&cell))));
+    let mut lines = Vec::new();
+    for left_out in 0..=OPTIONAL.len() {
+        for (column, name) in table.column_iter_mut().zip(HEAD) {
+            column.set_padding((0, 2));
+            if NUMBERS.contains(&name) {
+                column.set_cell_alignment(CellAlignment::Right);
             }
-        });
-        let line = cells.collect::<Vec<_>>().join("  ");
-        text += line.trim_end();
-        text.push('\n');
+            if OPTIONAL[..left_out].contains(&name) {
+                column.set_constraint(ColumnConstraint::Hidden);
+            }
+        }
+        lines = table.lines().map(|line| line.trim_end().to_owned()).collect();
+        if lines.iter().all(|line| display_width(line) <= WIDTH) {
+            break;
+        }
     }
-    text
+    lines
+}
+
+fn row(node: &Node<'_>) -> [String; 11] {
+    let status = &node.status;
+    let heard = node.reachable || node.last_heard_unix_ms > 0;
+    let number = |number: u64| if heard { number.to_string() } else { "-".to_owned() };
+    // The last known state of an unreachable node is not shown as its current one.
+    let current = |text: &str| if node.reachable { text } else { "-" }.to_owned();
+    let behind = match (node.role, &status.copy) {
+        (Role::Active | Role::Handover, _) => "-".to_owned(),
+        (_, Some(resync)) => format!("resync {} %", percent(resync)),
+        _ if status.lag_bytes == LAG_UNKNOWN => "?".to_owned(),
+        _ => words::bytes(status.lag_bytes),
+    };
+    let mount = match (status.mounted, status.writable) {
+        (_, true) => "serving",
+        (true, false) => "mounted",
+        (false, false) => "no",
+    };
+    [
+        node.name.to_owned(),
+        node.address.to_owned(),
+        node.role_word().to_owned(),
+        number(status.term),
+        number(status.committed),
+        number(status.durable),
+        number(status.applied),
+        current(&behind),
+        current(if node.holds_vip() { "yes" } else { "no" }),
+        current(mount),
+        current(&units(node)),
+    ]
+}
+
+/// A node that runs an older release reports only how many keys it has compared.
+fn percent(resync: &CopyProgress) -> u64 {
+    match resync.permille {
+        0 => resync.keys.saturating_mul(100) / resync.keys_total.max(resync.keys).max(1),
+        permille => u64::from(permille / 10),
+    }
+}
+
+/// Returns the state that all units share, or how many are healthy. The problems name the others.
+fn units(node: &Node<'_>) -> String {
+    let Some(agent) = node.agent() else {
+        return "no agent".to_owned();
+    };
+    match agent.units.as_slice() {
+        [] => "none".to_owned(),
+        [first, others @ ..] if others.iter().all(|unit| unit.state == first.state) => first.state.clone(),
+        units => {
+            let healthy = units.iter().filter(|unit| unit.state == "healthy").count();
+            format!("{healthy}/{} healthy", units.len())
+        }
+    }
 }

@@ -97,6 +97,8 @@ fn unreachable(index: usize) -> ClusterStatus {
 
 fn shows(cluster: &ClusterStatus, parts: &[&str]) -> String {
     let text = text(cluster, &CLOCK);
+    assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
+    let text = text.replace("\n    ", " ");
     for part in parts {
         assert!(text.contains(part), "{part:?} is missing in:\n{text}");
     }
@@ -129,19 +131,15 @@ fn it_says_when_each_node_was_verified() {
         }),
         ..Scrub::default()
     });
-    let text = text(&status, &CLOCK);
-    let line = text
-        .lines()
-        .find(|line| line.starts_with("Data read and verified"))
-        .unwrap();
-    for part in [
-        "nothing rotten;",
-        "2 blocks rotten, 2 mended",
-        "n3 25 %, nothing rotten so far (before at ",
-        ", 5 blocks rotten, 5 mended, metadata not as applied)",
-    ] {
-        assert!(line.contains(part), "{line}");
-    }
+    shows(
+        &status,
+        &[
+            "n1: 22:13:19 UTC, no corruption\n",
+            "2 corrupt blocks, 2 repaired",
+            "n3: running, 25 %, no corruption so far (at ",
+            ": 5 corrupt blocks, 5 repaired, corrupt metadata)",
+        ],
+    );
     assert_eq!(json(&status)["nodes"][1]["scrub"]["mended"], 2);
 }
 
@@ -150,16 +148,17 @@ fn a_healthy_cluster() {
     let text = shows(
         &healthy(),
         &[
-            "Cluster pbx, term 5, as n2 sees it",
+            "Cluster pbx, term 5, as n2 sees it at 22:13:20 UTC",
             "n1 is active: elected in term 5",
             "VIP 10.0.0.130/24 on n1",
             "n2: yes",
             "n3: yes",
-            "Last change from n3 to n1 at 22:12:20 (n3 not heard)",
+            "Last change from n3 to n1 at 22:12:20 UTC (n3 not heard)",
             "detected 0.61 s, lease 0.95 s, mounted 1.10 s, VIP 1.70 s, PBX healthy 2.90 s\n",
             "Nothing needs attention.",
         ],
     );
+    assert!(text.starts_with("OK: n1 is serving; n2 and n3 could take over\n"));
     let row = |name: &str| {
         let line = text
             .lines()
@@ -200,44 +199,53 @@ fn a_healthy_cluster() {
 }
 
 #[test]
-fn a_node_out_of_reach() {
-    let last = "not reached since 22:12:47 (last known: standby, 0 B behind)";
-    let text = shows(
+fn an_unreachable_node() {
+    let problem = "! [node-unreachable] n3 is unreachable (last known role: standby) Since 22:12:47 UTC. ";
+    shows(
         &unreachable(2),
-        &["down", &format!("n3: no: {last}"), "systemctl start holdfast"],
+        &[
+            "DEGRADED",
+            "down",
+            problem,
+            "n3: no, because it has not answered since 22:12:47",
+        ],
     );
-    assert!(text.contains(&format!("! n3: {last}")), "{text}");
     let mut never = unreachable(2);
     never.nodes[2].last_heard_unix_ms = 0;
-    shows(&never, &["n3: never reached since this daemon started"]);
+    shows(&never, &["has not answered since this daemon started"]);
     shows(
         &unreachable(0),
         &[
-            "n1 was active and isn't now, or can't be reached",
-            "(last known: active)",
-            "no node that can",
+            "CRITICAL",
+            "n1 is no longer active",
+            "role: active)",
+            "on no reachable node",
         ],
     );
 }
 
 #[test]
-fn no_majority() {
-    let mut cluster = unreachable(0);
-    cluster.nodes[2].reachable = false;
-    cluster.active.clear();
-    shows(&cluster, &["n1 leads, and doesn't answer questions"]);
-    for status in cluster.nodes.iter_mut().filter_map(|node| node.status.as_mut()) {
-        status.leader.clear();
-    }
-    shows(
-        &cluster,
-        &[
-            "no node is active",
-            "n2 sees no majority",
-            "it reaches 1",
-            "Start it, or mend the network",
-        ],
-    );
+fn long_names_addresses_and_output_fit_and_stay_text() {
+    let mut cluster = with(0, |node| {
+        node.committed = u64::MAX;
+        let unit = &mut node.agent.as_mut().unwrap().units[0];
+        unit.state = "failed".into();
+        unit.detail = format!("\u{1b}[2J\n  ! forged {}", "x".repeat(300));
+    });
+    cluster.nodes[1].address = "fd00:1111:2222:3333:4444:5555:6666:7777".into();
+    cluster.nodes[2].status.as_mut().unwrap().name = "n".repeat(63);
+    let text = shows(&cluster, &[r"\x1b[2J\n", "ROLE", "PBX"]);
+    assert_eq!((text.matches("\n  !").count(), text.contains('\u{1b}')), (1, false));
+}
+
+#[test]
+fn colour_marks_the_verdict_and_changes_no_word() {
+    let coloured = text::render(&unreachable(2), &CLOCK, true);
+    assert!(coloured.starts_with("\u{1b}[1m\u{1b}[33mDEGRADED"), "{coloured:?}");
+    let plain = ["0", "1", "33"]
+        .iter()
+        .fold(coloured, |text, code| text.replace(&format!("\u{1b}[{code}m"), ""));
+    assert_eq!(plain, text(&unreachable(2), &CLOCK));
 }
 
 #[test]
@@ -247,11 +255,11 @@ fn only_one_has_the_data() {
     for peer in &mut cluster.nodes {
         peer.status.as_mut().unwrap().role = Role::Candidate.into();
     }
-    let said = "n2 alone has the data: n1 and n3 have none";
-    assert!(!text(&cluster, &CLOCK).contains("alone has the data"));
+    let said = "only n2 has the data: the stores of n1 and n3";
+    assert!(!text(&cluster, &CLOCK).contains(said));
     cluster.nodes[0].status.as_mut().unwrap().applied = 0;
     cluster.nodes[2].status.as_mut().unwrap().copy = Some(CopyProgress::default());
-    shows(&cluster, &[said, "Two nodes are gone for good"]);
+    shows(&cluster, &[said, "Two nodes are lost"]);
     let copy = |source: &str| CopyProgress {
         source: source.into(),
         ..CopyProgress::default()
@@ -259,9 +267,12 @@ fn only_one_has_the_data() {
     cluster.nodes[2].status.as_mut().unwrap().copy = Some(copy("n2"));
     shows(
         &cluster,
-        &["n2 has all data, and n3 gets what it lacks", "becomes active by itself"],
+        &[
+            "only n2 has all the data, and n3 is resyncing",
+            "active after the resync",
+        ],
     );
-    assert!(!text(&cluster, &CLOCK).contains("alone has the data"));
+    assert!(!text(&cluster, &CLOCK).contains(said));
     cluster.nodes[2].status.as_mut().unwrap().copy = Some(copy(""));
     cluster.nodes[2].reachable = false;
     assert!(
@@ -273,14 +284,14 @@ fn only_one_has_the_data() {
 #[test]
 fn every_role_is_explained() {
     let cases = [
-        (Role::Starting, "recovers its own store"),
+        (Role::Starting, "recovers its store"),
         (Role::CatchingUp, "is catching up"),
         (Role::Promoting, "is taking over"),
-        (Role::Suspended, "the VIP is dropped, requests wait"),
-        (Role::Lost, "is being killed"),
-        (Role::Handover, "giving the active role away"),
+        (Role::Suspended, "released the VIP, and requests wait"),
+        (Role::Lost, "is killing its PBX"),
+        (Role::Handover, "handing the active role over"),
         (Role::Candidate, "knows no leader"),
-        (Role::Halted, "stopped itself"),
+        (Role::Halted, "has halted"),
         (Role::Unspecified, "is starting"),
     ];
     for (role, sentence) in cases {
@@ -288,73 +299,60 @@ fn every_role_is_explained() {
             status.role = role.into();
             status.could_take_over = false;
         });
-        shows(&cluster, &["n2 ", sentence, "n2: no, because it is "]);
+        shows(&cluster, &["n2 ", sentence, "n2: no, because it"]);
     }
 }
 
 #[test]
 fn catching_up_says_how_long_and_whether_it_stands_still() {
-    let behind = |left_ms, still_ms| {
+    let behind = |left_ms, still_ms, silent_ms| {
         with(1, |status| {
-            status.role = Role::CatchingUp.into();
-            (status.lag_bytes, status.lag_ms) = (300 << 20, 9000);
-            (status.lag_left_ms, status.lag_still_ms) = (left_ms, still_ms);
+            (status.role, status.lag_bytes) = (Role::CatchingUp.into(), 300 << 20);
+            (status.lag_left_ms, status.lag_still_ms, status.lag_silent_ms) = (left_ms, still_ms, silent_ms);
         })
     };
     shows(
-        &behind(2500, 0),
-        &["- n2 is catching up: 300.0 MiB, 9.00 s behind, about 2.50 s left"],
+        &behind(2500, 0, 0),
+        &["- [replication-lag] n2 is catching up: 300.0 MiB behind, about 2.50 s left"],
     );
     shows(
-        &behind(0, 7000),
-        &[
-            "! n2 is catching up: 300.0 MiB, 9.00 s behind, and for 7.00 s that hasn't become less: as much is written as comes",
-        ],
+        &behind(0, 7000, 0),
+        &["! [replication-lag]", "the lag has not shrunk for 7 s"],
     );
-    let mut silent = behind(0, 7000);
-    let status = silent.nodes[1].status.as_mut().unwrap();
-    status.lag_silent_ms = 6000;
-    shows(&silent, &["hasn't become less: nothing has been taken in for 6.00 s"]);
+    shows(
+        &behind(0, 7000, 6000),
+        &["! [replication-stalled] nothing from n1 has arrived at n2", "for 6 s"],
+    );
 }
 
 #[test]
 fn duties_not_done() {
     shows(
         &with(0, |n| n.writable = false),
-        &["n1 is active and its file system doesn't serve yet"],
+        &["n1 is active, but its file system does not serve"],
     );
     shows(
         &with(1, |n| n.mounted = false),
-        &["/var/lib/portsip isn't mounted on n2"],
+        &["/var/lib/portsip is not mounted on n2"],
     );
     shows(
         &with(1, |n| n.agent = None),
-        &["vip-agent isn't connected on n2", "systemctl start vip-agent"],
+        &["vip-agent is not connected on n2", "systemctl start vip-agent"],
     );
     let copied = with(1, |n| {
         (n.agent, n.copy, n.role) = (None, Some(CopyProgress::default()), Role::CatchingUp.into());
     });
     let shown = text(&copied, &CLOCK);
-    assert!(!shown.contains("vip-agent isn't connected"), "{shown}");
+    assert!(!shown.contains("vip-agent is not connected"), "{shown}");
     shows(
         &with(0, |n| n.agent = Some(agent(false, "healthy"))),
-        &["n1 is active and doesn't hold the VIP"],
+        &["n1 is active but does not hold the VIP"],
     );
     let both = with(1, |n| n.agent = Some(agent(true, "stopped")));
-    shows(
-        &both,
-        &[
-            "n1 and n2 each say that they hold the VIP",
-            "n2 holds the VIP and is standby",
-        ],
-    );
+    shows(&both, &["n1 and n2 each report that they hold the VIP"]);
     shows(
         &with(1, |n| n.role = Role::Active.into()),
-        &["n1 and n2 each say that they are active"],
-    );
-    shows(
-        &with(1, |n| n.forgetful = true),
-        &["n2 ended without a clean stop", "doesn't vote yet"],
+        &["n1 and n2 each report that they are active"],
     );
     let ill = with(1, |n| {
         let agent = n.agent.as_mut().unwrap();
@@ -368,11 +366,8 @@ fn duties_not_done() {
 fn units_not_as_they_should_be() {
     let state = |index, state: &str| with(index, |n| n.agent.as_mut().unwrap().units[0].state = state.into());
     shows(&state(0, "unhealthy"), &["db on n1 is unhealthy", "journalctl"]);
-    shows(&state(0, "stopped"), &["db on n1 is stopped", "should run here"]);
-    shows(
-        &state(1, "healthy"),
-        &["db on n2 is healthy", "A standby's PBX must not run"],
-    );
+    shows(&state(0, "stopped"), &["db on n1 is stopped", "[unit-not-running]"]);
+    shows(&state(1, "healthy"), &["db on n2 is healthy", "[unit-stray]"]);
     let mixed = with(0, |n| {
         let unit = UnitStatus {
             name: "pbx".into(),
@@ -381,7 +376,10 @@ fn units_not_as_they_should_be() {
         };
         n.agent.as_mut().unwrap().units.push(unit);
     });
-    shows(&mixed, &["db healthy, pbx starting", "- pbx on n1 is starting"]);
+    shows(
+        &mixed,
+        &["1/2 healthy", "- [unit-not-running] unit pbx on n1 is starting"],
+    );
 }
 
 #[test]
@@ -402,7 +400,7 @@ fn notices_and_reasons() {
         &cluster,
         &[
             "n2: no, because its disk is full; port 5060 is taken",
-            "! n2: the store is below its reserve (since 2023-11-13 21:13:20)\n    Make room.",
+            "! [unclassified] n2: the store is below its reserve Since 2023-11-13 21:13:20 UTC. Make room.",
         ],
     );
 }
@@ -424,6 +422,8 @@ fn json_of_a_node_that_is_gone_claims_nothing_of_now() {
 fn json_has_its_keys() {
     let document = json(&healthy());
     for key in [
+        "health",
+        "problems",
         "cluster",
         "cluster_id",
         "asked",
@@ -502,7 +502,7 @@ fn an_empty_answer_is_shown_too() {
         nodes: vec![PeerView::default(); 3],
         ..ClusterStatus::default()
     };
-    shows(&cluster, &["no node is active", "never reached"]);
+    shows(&cluster, &["no node is active", "has not answered"]);
     assert!(json(&cluster)["active"].is_null());
     cluster.nodes.clear();
     shows(&cluster, &["no node is active"]);

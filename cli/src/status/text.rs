@@ -1,200 +1,163 @@
-//! Status for people: a compact table, then sentences.
+//! Status for people: the verdict, the problems, and then the details.
 
-use holdfast_proto::control::{ClusterStatus, CopyProgress, Role, Scrub};
+use anstyle::{AnsiColor, Style};
+use holdfast_daemon::report::intended::is_intended;
+use holdfast_daemon::report::view::{Cluster, Node, phases};
+use holdfast_daemon::report::{self, Health, Problem, Severity};
+use holdfast_proto::control::{ClusterStatus, Scrub};
 
-use super::explain::{self, reached};
-use super::table::table;
-use super::view::{Cluster, Node, phases};
+use super::page::Page;
+use super::table;
 use crate::clock::Clock;
 use crate::words;
 
-/// Where the package puts it.
-const RUNBOOK: &str = "/usr/share/holdfast/docs/runbook.md";
+/// Where the package installs the page.
+const TROUBLESHOOTING: &str = "/usr/share/holdfast/docs/troubleshooting.md";
 
+const GREEN: Style = AnsiColor::Green.on_default();
+const YELLOW: Style = AnsiColor::Yellow.on_default();
+const RED: Style = AnsiColor::Red.on_default();
+const BOLD: Style = Style::new().bold();
+
+/// Returns the status without colour.
 pub fn text(status: &ClusterStatus, clock: &Clock) -> String {
-    let cluster = Cluster::of(status);
-    [
-        head(&cluster),
-        nodes(&cluster),
-        super::intended::text(&cluster, clock),
-        readiness(&cluster, clock),
-        last_failover(&cluster, clock),
-        scrubs(&cluster, clock),
-        attention(&cluster, clock),
-    ]
-    .into_iter()
-    .filter(|part| !part.is_empty())
-    .collect::<Vec<_>>()
-    .join("\n")
+    render(status, clock, false)
 }
 
-fn head(cluster: &Cluster<'_>) -> String {
+pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> String {
+    let (cluster, assessment) = (Cluster::of(status), report::assess(status));
+    let mut page = Page::new(colour);
+    let style = match assessment.health {
+        Health::Ok => GREEN,
+        Health::Degraded => YELLOW,
+        Health::Critical => RED,
+    };
+    page.styled("", &report::headline(status, &assessment), style.bold());
+    problems(&mut page, &assessment.problems, clock);
+    head(&mut page, &cluster, clock);
+    page.gap();
+    for (number, line) in table::lines(&cluster).iter().enumerate() {
+        page.styled("", line, if number == 0 { BOLD } else { Style::new() });
+    }
+    readiness(&mut page, &cluster, clock);
+    last_failover(&mut page, &cluster, clock);
+    scrubs(&mut page, &cluster, clock);
+    page.finish()
+}
+
+fn problems(page: &mut Page, problems: &[Problem], clock: &Clock) {
+    if problems.is_empty() {
+        return page.line("", "Nothing needs attention.");
+    }
+    let (intended, faults): (Vec<_>, Vec<_>) = problems.iter().partition(|problem| is_intended(problem));
+    for (title, problems) in [("Attention", &faults), ("Set by an operator", &intended)] {
+        if !problems.is_empty() {
+            page.gap();
+            page.styled("", title, BOLD);
+            problems.iter().for_each(|it| problem(page, it, clock));
+        }
+    }
+    if !faults.is_empty() {
+        page.line("  ", &format!("Look the ids up in {TROUBLESHOOTING}"));
+    }
+}
+
+fn problem(page: &mut Page, problem: &Problem, clock: &Clock) {
+    let mark = match (is_intended(problem), problem.needs_action) {
+        (true, _) => "  * ",
+        (_, true) => "  ! ",
+        (_, false) => "  - ",
+    };
+    let style = match problem.severity {
+        Severity::Info => Style::new(),
+        Severity::Warning => YELLOW,
+        Severity::Critical => RED,
+    };
+    page.styled(mark, &format!("[{}] {}", problem.id, problem.summary), style);
+    let since = match problem.since {
+        0 => String::new(),
+        since => format!("Since {}. ", clock.at(since)),
+    };
+    page.line("    ", &format!("{since}{}", problem.advice));
+}
+
+fn head(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     let status = cluster.status;
+    let (name, term, asked, now) = (&status.cluster, status.term, &status.asked, clock.at(clock.now_unix_ms));
+    page.gap();
+    page.line("", &format!("Cluster {name}, term {term}, as {asked} sees it at {now}"));
     let active = match cluster.active() {
         Some(node) => format!("{} is active", node.name),
         None if status.active.is_empty() => "no node is active".to_owned(),
-        None => format!("{} was active and isn't now, or can't be reached", status.active),
+        None => format!("{} is no longer active, or is unreachable", status.active),
     };
-    let why = if status.why.is_empty() {
-        String::new()
-    } else {
-        format!(": {}", status.why)
-    };
+    let separator = if status.why.is_empty() { "" } else { ": " };
+    page.line("", &format!("{active}{separator}{}", status.why));
     let vip = match (status.vip.as_str(), cluster.vip_holders().as_slice()) {
         ("", _) => "no VIP is configured".to_owned(),
-        (vip, []) => format!("VIP {vip} is on no node that can be reached"),
-        (vip, holders) => format!("VIP {vip} on {}", holders.join(" and ")),
+        (vip, []) => format!("VIP {vip} is on no reachable node"),
+        (vip, holders) => format!("VIP {vip} on {}", words::list(holders)),
     };
-    format!(
-        "Cluster {}, term {}, as {} sees it\n{active}{why}\n{vip}\n",
-        status.cluster, status.term, status.asked
-    )
+    page.line("", &vip);
 }
 
-fn nodes(cluster: &Cluster<'_>) -> String {
-    let head = [
-        "NODE",
-        "ADDRESS",
-        "ROLE",
-        "TERM",
-        "COMMITTED",
-        "DURABLE",
-        "APPLIED",
-        "BEHIND",
-        "VIP",
-        "MOUNT",
-        "PBX",
-    ];
-    let mut rows = vec![head.map(str::to_owned).to_vec()];
-    rows.extend(cluster.nodes.iter().map(row));
-    table(&rows, &[3, 4, 5, 6])
-}
-
-/// In per cent. A node of the release before doesn't say how far it is, only how many keys it has compared.
-fn copied(copy: &CopyProgress) -> u64 {
-    let keys = copy.keys.saturating_mul(100) / copy.keys_total.max(copy.keys).max(1);
-    if copy.permille > 0 {
-        u64::from(copy.permille / 10)
-    } else {
-        keys
-    }
-}
-
-fn row(node: &Node<'_>) -> Vec<String> {
-    let status = &node.status;
-    let heard = node.reachable || node.last_heard_unix_ms > 0;
-    let number = |number: u64| if heard { number.to_string() } else { "-".to_owned() };
-    // What is only last known isn't shown as if it were so.
-    let now = |text: String| if node.reachable { text } else { "-".to_owned() };
-    let behind = match node.role {
-        Role::Active | Role::Handover => "-".to_owned(),
-        _ => now(status.copy.as_ref().map_or_else(
-            || words::behind(status.lag_bytes, status.lag_ms),
-            |copy| format!("copy {} %", copied(copy)),
-        )),
-    };
-    let mount = match (status.mounted, status.writable) {
-        (_, true) => "serving",
-        (true, false) => "mounted",
-        (false, false) => "no",
-    };
-    vec![
-        node.name.to_owned(),
-        node.address.to_owned(),
-        node.role_word().to_owned(),
-        number(status.term),
-        number(status.committed),
-        number(status.durable),
-        number(status.applied),
-        behind,
-        now(if node.holds_vip() {
-            "yes".to_owned()
-        } else {
-            "no".to_owned()
-        }),
-        now(mount.to_owned()),
-        now(units(node)),
-    ]
-}
-
-/// `healthy`, `stopped`, or each unit with its state where they differ.
-fn units(node: &Node<'_>) -> String {
-    let Some(agent) = node.agent() else {
-        return "no vip-agent".to_owned();
-    };
-    let [first, others @ ..] = agent.units.as_slice() else {
-        return "none".to_owned();
-    };
-    if others.iter().all(|unit| unit.state == first.state) {
-        return first.state.clone();
-    }
-    agent
-        .units
-        .iter()
-        .map(|unit| format!("{} {}", unit.name, unit.state))
-        .collect::<Vec<_>>()
-        .join(", ")
-}
-
-fn readiness(cluster: &Cluster<'_>, clock: &Clock) -> String {
+fn readiness(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     let active = cluster.active().map(|node| node.name);
-    let mut text = String::from("Could take over\n");
+    page.gap();
+    page.styled("", "Could take over", BOLD);
     for node in cluster.nodes.iter().filter(|node| Some(node.name) != active) {
-        text += &format!("  {}: {}\n", node.name, could_take_over(node, clock));
+        page.line("  ", &format!("{}: {}", node.name, could_take_over(node, clock)));
     }
-    text
 }
 
 fn could_take_over(node: &Node<'_>, clock: &Clock) -> String {
     if node.removed {
-        return "no: it was taken out of the cluster".to_owned();
-    }
-    if !node.reachable {
-        return format!("no: {}", reached(node, clock));
-    }
-    if node.could_take_over() {
-        return "yes".to_owned();
-    }
-    match node.status.cannot_because.as_slice() {
-        [] => format!("no, because it is {}", words::role(node.role)),
-        reasons => format!("no, because {}", reasons.join("; ")),
+        "no, because it was removed from the cluster".to_owned()
+    } else if node.could_take_over() {
+        "yes".to_owned()
+    } else if node.reachable {
+        format!("no, because {}", node.why_not_ready())
+    } else if node.last_heard_unix_ms == 0 {
+        "no, because it has not answered since this daemon started".to_owned()
+    } else {
+        format!(
+            "no, because it has not answered since {}",
+            clock.at(node.last_heard_unix_ms)
+        )
     }
 }
 
-fn last_failover(cluster: &Cluster<'_>, clock: &Clock) -> String {
+fn last_failover(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     let Some((node, failover)) = cluster.last_failover() else {
-        return String::new();
+        return;
     };
-    let from = if failover.from.is_empty() {
-        String::new()
-    } else {
-        format!(" from {}", failover.from)
-    };
-    let reason = if failover.reason.is_empty() {
-        String::new()
-    } else {
-        format!(" ({})", failover.reason)
-    };
-    // As they came: the file system doesn't wait for the PBX to be healthy.
-    let mut passed: Vec<_> = phases(failover)
-        .into_iter()
-        .filter_map(|(phase, ms)| Some((ms?, phase)))
-        .collect();
+    let mut title = "Last change".to_owned();
+    if !failover.from.is_empty() {
+        title += &format!(" from {}", failover.from);
+    }
+    title += &format!(" to {} at {}", node.name, clock.at(failover.began_unix_ms));
+    if !failover.reason.is_empty() {
+        title += &format!(" ({})", failover.reason);
+    }
+    // The phases are shown as they happened: the first write may come before the PBX is healthy.
+    let mut passed = Vec::from_iter(
+        phases(failover)
+            .into_iter()
+            .filter_map(|(phase, ms)| Some((ms?, phase))),
+    );
     passed.sort_by_key(|(ms, _)| *ms);
-    let passed: Vec<String> = passed
-        .into_iter()
-        .map(|(ms, phase)| format!("{} {}", phase_for_people(phase), words::seconds(ms)))
-        .collect();
-    let passed = if passed.is_empty() {
-        "no phase is over yet".to_owned()
-    } else {
-        passed.join(", ")
-    };
-    format!(
-        "Last change{from} to {} at {}{reason}\n  {passed}\n",
-        node.name,
-        clock.at(failover.began_unix_ms)
-    )
+    let describe = |(ms, phase)| format!("{} {}", phase_for_people(phase), words::seconds(ms));
+    let passed = Vec::from_iter(passed.into_iter().map(describe)).join(", ");
+    page.gap();
+    page.line("", &title);
+    page.line(
+        "  ",
+        if passed.is_empty() {
+            "no phase has finished yet"
+        } else {
+            &passed
+        },
+    );
 }
 
 fn phase_for_people(phase: &str) -> &str {
@@ -206,57 +169,40 @@ fn phase_for_people(phase: &str) -> &str {
     }
 }
 
-/// One line: what a reading of all that is stored has found, of each node that can be asked.
-fn scrubs(cluster: &Cluster<'_>, clock: &Clock) -> String {
-    let known = cluster.nodes.iter().filter(|node| node.reachable);
-    let scrubs: Vec<String> = known
-        .filter_map(|node| Some(format!("{} {}", node.name, scrub(node.status.scrub.as_ref()?, clock))))
-        .collect();
-    if scrubs.is_empty() {
-        return String::new();
+fn scrubs(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
+    let answering = cluster.nodes.iter().filter(|node| node.reachable);
+    let scrubs = Vec::from_iter(answering.filter_map(|node| Some((node.name, node.status.scrub.as_ref()?))));
+    if !scrubs.is_empty() {
+        page.gap();
+        page.styled("", "Last scrub", BOLD);
     }
-    format!("Data read and verified: {}\n", scrubs.join("; "))
+    for (node, progress) in scrubs {
+        page.line("  ", &format!("{node}: {}", scrub(progress, clock)));
+    }
 }
 
-fn scrub_found(found: u64, mended: u64, metadata_differ: bool, unjudged: u64) -> String {
+fn scrub_result(found: u64, repaired: u64, metadata_differ: bool, unverified: u64) -> String {
     let blocks = match found {
-        0 if unjudged > 0 => format!("{} not judged", words::count(unjudged, "block")),
-        0 => "nothing rotten".to_owned(),
-        found => format!("{} rotten, {mended} mended", words::count(found, "block")),
+        0 if unverified > 0 => words::count(unverified, "unverified block"),
+        0 => "no corruption".to_owned(),
+        found => format!("{}, {repaired} repaired", words::count(found, "corrupt block")),
     };
-    if metadata_differ {
-        return format!("{blocks}, metadata not as applied");
-    }
-    blocks
+    blocks + if metadata_differ { ", corrupt metadata" } else { "" }
 }
 
 fn scrub(scrub: &Scrub, clock: &Clock) -> String {
-    let found = scrub_found(scrub.found, scrub.mended, scrub.metadata_differ, scrub.unjudged);
+    let result = scrub_result(scrub.found, scrub.mended, scrub.metadata_differ, scrub.unjudged);
     if scrub.running {
         let share = scrub.keys.saturating_mul(100) / scrub.keys_total.max(scrub.keys).max(1);
-        let before = scrub.last.as_ref().map_or_else(String::new, |last| {
-            let found = scrub_found(last.found, last.mended, last.metadata_differ, last.unjudged);
-            format!(" (before at {}, {found})", clock.at(scrub.ended_unix_ms))
+        let previous = scrub.last.as_ref().map_or_else(String::new, |last| {
+            let result = scrub_result(last.found, last.mended, last.metadata_differ, last.unjudged);
+            format!(" (at {}: {result})", clock.at(scrub.ended_unix_ms))
         });
-        return format!("{share} %, {found} so far{before}");
+        return format!("running, {share} %, {result} so far{previous}");
     }
     match scrub.ended_unix_ms {
-        0 if scrub.next_unix_ms == 0 => "not yet".to_owned(),
-        0 => format!("not yet, begins at {}", clock.at(scrub.next_unix_ms)),
-        ended => format!("at {}, {found}", clock.at(ended)),
+        0 if scrub.next_unix_ms == 0 => "none yet".to_owned(),
+        0 => format!("none yet, the first starts at {}", clock.at(scrub.next_unix_ms)),
+        ended => format!("{}, {result}", clock.at(ended)),
     }
-}
-
-fn attention(cluster: &Cluster<'_>, clock: &Clock) -> String {
-    let findings = explain::findings(cluster, clock);
-    if findings.is_empty() {
-        return "Nothing needs attention.\n".to_owned();
-    }
-    let mut text = String::from("Attention\n");
-    for finding in findings {
-        let mark = if finding.serious { '!' } else { '-' };
-        text += &format!("  {mark} {}\n    {}\n", finding.what, finding.advice);
-    }
-    text += &format!("More of each in the runbook: {RUNBOOK}\n");
-    text
 }

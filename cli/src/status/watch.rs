@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use tokio::time::MissedTickBehavior;
 
-use super::{ask, exit_code, json, text};
-use crate::clock::Clock;
+use super::{ask, exit_code, for_stdout, json, json_without_daemon};
 use crate::error::{Error, Result};
 use crate::output::{self, Reader};
 
@@ -50,8 +49,8 @@ pub(super) async fn run(socket: &Path, as_json: bool) -> Result<ExitCode> {
 fn page(answer: Result<holdfast_proto::control::ClusterStatus>, as_json: bool) -> String {
     match (answer, as_json) {
         (Ok(status), true) => format!("{}\n", json(&status)),
-        (Ok(status), false) => format!("{}\n", text(&status, &Clock::read())),
-        (Err(error), true) => format!("{}\n", serde_json::json!({ "error": error.to_string() })),
+        (Ok(status), false) => format!("{}\n", for_stdout(&status)),
+        (Err(error), true) => format!("{}\n", json_without_daemon(&error.to_string())),
         (Err(error), false) => format!("{error}\n"),
     }
 }

@@ -32,6 +32,28 @@ fn status_without_an_active_node() {
 }
 
 #[test]
+fn health_is_one_line_with_a_nagios_exit_code() {
+    let (code, said, complaint) = ask(&Daemon::with(Answers::default()), &["health"]);
+    assert_eq!((code, said.lines().count(), complaint.as_str()), (2, 1, ""));
+    assert!(said.starts_with("CRITICAL: no service - [no-active-node]"), "{said}");
+    let (code, said, _) = told(&holdfast(&["health", "--socket", "/nonexistent/a|b\nc"]));
+    assert_eq!((code, said.lines().count()), (3, 1));
+    assert!(said.starts_with("UNKNOWN: ") && !said.contains('|'), "{said}");
+    assert_eq!(told(&holdfast(&["health", "--no-such-flag"])).0, 3);
+    assert_eq!(told(&holdfast(&["health", "--help"])).0, 0);
+}
+
+#[test]
+fn status_prints_json_without_a_daemon() {
+    for target in ["--socket", "--config"] {
+        let (code, said, _) = told(&holdfast(&["status", "--json", target, "/nonexistent/file"]));
+        let document: serde_json::Value = serde_json::from_str(&said).unwrap();
+        assert_eq!((code, &document["health"]), (2, &"critical".into()));
+        assert_eq!(document["problems"][0]["id"], "daemon-unreachable");
+    }
+}
+
+#[test]
 fn the_environment_names_the_socket() {
     let daemon = Daemon::with(Answers {
         active: Some("n1"),

@@ -28,7 +28,9 @@ pub(crate) struct OperatorService {
 impl Operator for OperatorService {
     async fn give(&self, request: Request<OrderRequest>) -> Result<Response<OrderAnswer>, Status> {
         if request.peer_certs().is_some() {
-            return Err(Status::permission_denied("orders are given on a node's own socket"));
+            return Err(Status::permission_denied(
+                "operator commands are accepted only on a node's local socket",
+            ));
         }
         let (book, set) = (&self.shared.orders, request.into_inner().set);
         self.refuse_older_release()?;
@@ -55,7 +57,7 @@ impl Operator for OperatorService {
         let from = self.shared.name_of(asking(&self.shared, &request, None)?);
         let status = self.shared.heard(&from);
         if status.is_some_and(|status| self.shared.is_of_another_history(&status)) {
-            return Err(Status::failed_precondition("it holds another file system"));
+            return Err(Status::failed_precondition("it has a different file system"));
         }
         let book = &self.shared.orders;
         book.merge(request.get_ref());

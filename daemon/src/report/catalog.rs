@@ -89,6 +89,7 @@ problem_ids! {
     CONFIG_PENDING = "config-pending",
     CONFIG_DIFFERS = "config-differs",
     MEMBERSHIP_DIFFERS = "membership-differs",
+    MEMBERSHIP_NOT_ADOPTED = "membership-not-adopted",
     ADDRESS_CHANGE_PENDING = "address-change-pending",
     LOG_SIZE_DIFFERS = "log-size-differs",
     CERTIFICATE_EXPIRING = "certificate-expiring",

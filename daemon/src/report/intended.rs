@@ -1,10 +1,10 @@
-//! The states that an operator has asked for. They are not faults, and each is shown with the command that ends it.
+//! The states that an operator has set. They count for the verdict, and each is shown with the command that ends it.
 
 use holdfast_proto::control::Order;
 use serde_json::{Value, json};
 
 use super::view::Cluster;
-use crate::clock::Clock;
+use super::{Problem, Severity, catalog};
 use crate::orders;
 
 impl Cluster<'_> {
@@ -18,32 +18,42 @@ impl Cluster<'_> {
     }
 }
 
-pub fn text(cluster: &Cluster<'_>, clock: &Clock) -> String {
-    let entry = |order: &Order, what: &str, command: &str| {
-        let since = clock.at(order.unix_ms);
-        format!(
-            "  * {what} (since {since}, entered on {})\n    End it with `holdfast {command}`.\n",
-            order.node
-        )
+/// True if the problem is a state that an operator has set.
+pub fn is_intended(problem: &Problem) -> bool {
+    [catalog::PBX_STOPPED, catalog::MAINTENANCE_ON, catalog::NODE_DRAINED].contains(&problem.id.as_str())
+}
+
+pub(super) fn problems(cluster: &Cluster<'_>) -> Vec<Problem> {
+    let problem = |id, severity, order: &Order, what: &str, command: &str| {
+        let advice = format!("This was set on {}. End it with `holdfast {command}`.", order.node);
+        Problem::new(id, severity, what, advice).since(order.unix_ms).passing()
     };
-    let stopped = cluster
-        .order(orders::STOP)
-        .map(|order| entry(order, "The PBX is kept stopped", "pbx start"));
-    let maintenance = cluster.order(orders::MAINTENANCE).map(|order| {
-        entry(
+    let mut problems = Vec::new();
+    if let Some(order) = cluster.order(orders::STOP) {
+        let what = "the PBX is kept stopped";
+        problems.push(problem(
+            catalog::PBX_STOPPED,
+            Severity::Critical,
             order,
-            "Maintenance is on: the PBX is neither restarted nor moved",
-            "maintenance off",
-        )
-    });
-    let drained = cluster
-        .drained()
-        .map(|(node, order)| entry(order, &format!("{node} is drained"), &format!("node undrain {node}")));
-    let entries: String = stopped.into_iter().chain(maintenance).chain(drained).collect();
-    if entries.is_empty() {
-        return entries;
+            what,
+            "pbx start",
+        ));
     }
-    format!("Set by an operator\n{entries}")
+    if let Some(order) = cluster.order(orders::MAINTENANCE) {
+        let what = "maintenance is on: a PBX that fails is neither restarted nor moved";
+        problems.push(problem(
+            catalog::MAINTENANCE_ON,
+            Severity::Warning,
+            order,
+            what,
+            "maintenance off",
+        ));
+    }
+    for (node, order) in cluster.drained() {
+        let (what, command) = (format!("{node} is drained"), format!("node undrain {node}"));
+        problems.push(problem(catalog::NODE_DRAINED, Severity::Warning, order, &what, &command).on(node));
+    }
+    problems
 }
 
 pub fn json(cluster: &Cluster<'_>) -> Value {

@@ -27,6 +27,19 @@ pub fn json(status: &ClusterStatus) -> Value {
     })
 }
 
+/// Returns the document for a local daemon that does not answer. Only this document has the key `error`.
+pub fn json_without_daemon(error: &str) -> Value {
+    let assessment = super::daemon_unreachable(error);
+    json!({
+        "health": assessment.health,
+        "problems": assessment.problems.iter().map(problem).collect::<Vec<_>>(),
+        "error": error,
+        "active": null,
+        "vip_holders": [],
+        "nodes": [],
+    })
+}
+
 /// Returns one element of `problems`.
 pub fn problem(problem: &Problem) -> Value {
     json!({
@@ -37,6 +50,7 @@ pub fn problem(problem: &Problem) -> Value {
         "since_unix_ms": (problem.since > 0).then_some(problem.since),
         "summary": problem.summary,
         "advice": problem.advice,
+        "needs_action": problem.needs_action,
     })
 }
 
@@ -113,7 +127,8 @@ fn node(node: &Node<'_>) -> Value {
         "could_take_over": node.could_take_over(),
         "cannot_because": cannot_because(node),
         "software_differences": status.software_differences,
-        "notices": notices(node),
+        "notices": node.notices().map(notice).collect::<Vec<_>>(),
+        "log_lines_dropped": status.log_lines_dropped,
         "last_failover": node.failover().map(|seen| failover(node.name, seen)),
         "uptime_ms": status.uptime_ms,
         "version": status.version,
@@ -132,7 +147,7 @@ fn cannot_because(node: &Node<'_>) -> Vec<String> {
     if node.reachable {
         node.status.cannot_because.clone()
     } else {
-        vec!["it can't be reached".to_owned()]
+        vec!["it is unreachable".to_owned()]
     }
 }
 
@@ -140,20 +155,14 @@ fn unit(unit: &UnitStatus) -> Value {
     json!({ "name": unit.name, "state": unit.state, "detail": unit.detail, "since_unix_ms": unit.since_unix_ms, "critical": !unit.non_critical })
 }
 
-fn notices(node: &Node<'_>) -> Vec<Value> {
-    let agents = node.agent().map(|agent| agent.notices.as_slice()).unwrap_or_default();
-    let notice = |Notice {
-                      what,
-                      advice,
-                      since_unix_ms,
-                      serious,
-                      id,
-                      ..
-                  }: &Notice| {
-        let since = (*since_unix_ms > 0).then_some(since_unix_ms);
-        json!({ "id": (!id.is_empty()).then_some(id), "what": what, "advice": advice, "since_unix_ms": since, "serious": serious })
-    };
-    node.status.notices.iter().chain(agents).map(notice).collect()
+fn notice(notice: &Notice) -> Value {
+    json!({
+        "id": (!notice.id.is_empty()).then_some(&notice.id),
+        "what": notice.what,
+        "advice": notice.advice,
+        "since_unix_ms": (notice.since_unix_ms > 0).then_some(notice.since_unix_ms),
+        "serious": notice.serious,
+    })
 }
 
 fn failover(to: &str, failover: &Failover) -> Value {

@@ -2,13 +2,21 @@
 //!
 //! Everything here is a pure function of a `ClusterStatus`, so all views of the cluster agree.
 
+mod assess;
 pub mod catalog;
-pub mod explain;
 pub mod intended;
 mod json;
+mod network;
+mod node;
 mod problem;
+mod quorum;
+mod readiness;
+mod service;
+#[cfg(test)]
+mod tests;
 pub mod view;
 
-pub use explain::assess;
-pub use json::{json, problem as problem_json};
+pub use assess::{assess, daemon_unreachable, headline};
+pub use json::{json, json_without_daemon, problem as problem_json};
 pub use problem::{Assessment, Health, Problem, Severity};
+pub(crate) use readiness::correct_readiness;

@@ -56,7 +56,7 @@ impl Severity {
     }
 }
 
-/// One cause of trouble. Its texts are not escaped: they may hold file names and the output of units.
+/// One cause of trouble. Its texts may quote file names and the output of units; they hold no control characters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     /// One of [`super::catalog::ALL`], or an id from a peer that runs a newer release.
@@ -77,6 +77,51 @@ pub struct Problem {
 }
 
 impl Problem {
+    pub(super) fn new(id: &str, severity: Severity, summary: impl Into<String>, advice: impl Into<String>) -> Self {
+        Self {
+            id: id.to_owned(),
+            severity,
+            node: None,
+            subject: String::new(),
+            since: 0,
+            summary: summary.into(),
+            advice: advice.into(),
+            needs_action: true,
+        }
+    }
+
+    pub(super) fn warning(id: &str, summary: impl Into<String>, advice: impl Into<String>) -> Self {
+        Self::new(id, Severity::Warning, summary, advice)
+    }
+
+    pub(super) fn critical(id: &str, summary: impl Into<String>, advice: impl Into<String>) -> Self {
+        Self::new(id, Severity::Critical, summary, advice)
+    }
+
+    pub(super) fn on(mut self, node: &str) -> Self {
+        self.node = Some(node.to_owned());
+        self
+    }
+
+    pub(super) fn about(mut self, subject: &str) -> Self {
+        subject.clone_into(&mut self.subject);
+        self
+    }
+
+    pub(super) fn since(self, since: u64) -> Self {
+        Self { since, ..self }
+    }
+
+    /// Marks the problem as one that needs no action.
+    pub(super) fn passing(mut self) -> Self {
+        self.needs_action = false;
+        self
+    }
+
+    pub(super) fn is_on(&self, node: &str) -> bool {
+        self.node.as_deref() == Some(node)
+    }
+
     /// Returns a key that is unique within an assessment and stays the same for as long as the problem lasts.
     pub fn key(&self) -> String {
         format!("{}/{}/{}", self.id, self.node.as_deref().unwrap_or(""), self.subject)

@@ -1,7 +1,10 @@
 //! The daemon's answer, with what is only last known kept apart from what is so.
 
 use crate::{orders, words};
-use holdfast_proto::control::{AgentReport, ClusterStatus, Failover, NodeStatus, Orders, PeerView, Role};
+use holdfast_proto::control::{AgentReport, ClusterStatus, Failover, Link, NodeStatus, Notice, Orders, PeerView, Role};
+
+/// The value of `lag_bytes` for a node that is behind by an unknown amount. No log entry is this small.
+pub const LAG_UNKNOWN: u64 = 1;
 
 pub struct Cluster<'a> {
     pub status: &'a ClusterStatus,
@@ -46,8 +49,19 @@ impl<'a> Cluster<'a> {
         (named.reachable && matches!(named.role, Role::Active | Role::Handover)).then_some(named)
     }
 
-    pub fn reachable(&self) -> usize {
-        self.nodes.iter().filter(|node| node.reachable).count()
+    /// Returns the node that answered.
+    pub fn asked(&self) -> Option<&Node<'a>> {
+        self.nodes.iter().find(|node| node.name == self.status.asked)
+    }
+
+    /// Returns the leader of the highest term that an answering node knows. It may be unreachable itself.
+    pub fn leader(&self) -> Option<&Node<'a>> {
+        let led = self
+            .nodes
+            .iter()
+            .filter(|node| node.reachable && !node.status.leader.is_empty());
+        let newest = led.max_by_key(|node| node.status.term)?;
+        self.nodes.iter().find(|node| node.name == newest.status.leader)
     }
 
     /// Nobody is active, and of all three, which answer, one has the file system; and who hasn't.
@@ -144,6 +158,33 @@ impl<'a> Node<'a> {
 
     pub fn could_take_over(&self) -> bool {
         self.reachable && self.status.could_take_over
+    }
+
+    /// Returns the reasons why an answering node could not take over, as a clause.
+    pub fn why_not_ready(&self) -> String {
+        match (self.status.cannot_because.as_slice(), self.role) {
+            ([], Role::Candidate) => "it knows no leader".to_owned(),
+            ([], role) => format!("its role is {}", words::role(role)),
+            (reasons, _) => reasons.join("; "),
+        }
+    }
+
+    /// Returns how much the node lacks, for use in a sentence.
+    pub fn lag(&self) -> String {
+        match self.status.lag_bytes {
+            LAG_UNKNOWN => "some changes".to_owned(),
+            bytes => words::bytes(bytes),
+        }
+    }
+
+    pub fn link(&self, peer: &str) -> Option<&Link> {
+        self.status.links.iter().find(|link| link.peer == peer)
+    }
+
+    /// Returns the notices of the daemon and those of its agent.
+    pub fn notices(&self) -> impl Iterator<Item = &Notice> {
+        let of_agent = self.agent().into_iter().flat_map(|agent| &agent.notices);
+        self.status.notices.iter().chain(of_agent)
     }
 
     pub fn failover(&self) -> Option<&Failover> {

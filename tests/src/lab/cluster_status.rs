@@ -29,7 +29,8 @@ pub enum CheckVerdict {
 pub fn of_node(node: &Node) -> Result<Value> {
     let output = node.exec_within(&["holdfast", "status", "--json"], STATUS_LIMIT)?;
     let said = String::from_utf8_lossy(&output.stderr);
-    serde_json::from_slice(&output.stdout).with_context(|| {
+    let view = serde_json::from_slice::<Value>(&output.stdout).ok();
+    view.filter(|view| view["error"].is_null()).with_context(|| {
         format!(
             "{} returned no status ({}): {}",
             node.name(),

@@ -296,10 +296,10 @@ impl Drop for Held {
     }
 }
 
-/// What `holdfast status` says there.
+/// What `holdfast status` says there, with each wrapped entry and its advice joined into one line.
 pub(crate) fn status(node: &Node) -> String {
     let output = node.exec_within(&["holdfast", "status"], seconds(10)).unwrap();
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    String::from_utf8_lossy(&output.stdout).replace("\n    ", " ")
 }
 
 /// Waits until that has all these words in one line.

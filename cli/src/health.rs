@@ -1,0 +1,72 @@
+//! `holdfast health`: the verdict in one line, with the exit codes of a Nagios plugin.
+
+use std::process::ExitCode;
+
+use clap::Args;
+use holdfast_daemon::escape::printable;
+use holdfast_daemon::report::{self, Assessment};
+
+use crate::error::Result;
+use crate::local::Target;
+use crate::{output, status};
+
+/// The exit code for a verdict that cannot be determined.
+pub const UNKNOWN: u8 = 3;
+
+const HELP: &str = "\
+Exit codes:
+  0  OK        the PBX is served, and both standbys could take over
+  1  DEGRADED  the PBX is served, but redundancy is reduced or something needs action
+  2  CRITICAL  there is no service, for example no quorum, no VIP holder or a failed PBX
+  3  UNKNOWN   this node's daemon did not answer, or the arguments are wrong
+
+Members of the group holdfast may run this without root.
+
+Example:
+  holdfast health";
+
+#[derive(Debug, Args)]
+#[command(after_help = HELP)]
+pub struct Health {
+    #[command(flatten)]
+    target: Target,
+}
+
+impl Health {
+    pub fn run(self) -> Result<ExitCode> {
+        let (code, line) = match status::fetch(&self.target) {
+            Ok(status) => {
+                let assessment = report::assess(&status);
+                let code = match assessment.health {
+                    report::Health::Ok => 0,
+                    report::Health::Degraded => 1,
+                    report::Health::Critical => 2,
+                };
+                (code, report::headline(&status, &assessment) + &details(&assessment))
+            }
+            Err(error) => (
+                UNKNOWN,
+                format!("UNKNOWN: [{}] {error}", report::catalog::DAEMON_UNREACHABLE),
+            ),
+        };
+        // Nagios takes whatever follows a vertical bar for performance data.
+        output::print(&format!("{}\n", printable(&line).replace('|', r"\x7c")))?;
+        Ok(ExitCode::from(code))
+    }
+}
+
+/// Returns the worst problem in full, and the ids of the others that affect the verdict.
+fn details(assessment: &Assessment) -> String {
+    let problems = assessment.problems.iter();
+    let mut problems = problems.filter(|problem| problem.severity > report::Severity::Info);
+    let Some(worst) = problems.next() else {
+        return String::new();
+    };
+    let others: Vec<&str> = problems.map(|problem| problem.id.as_str()).collect();
+    let also = if others.is_empty() {
+        String::new()
+    } else {
+        format!("; also {}", others.join(", "))
+    };
+    format!(" - [{}] {}{also}", worst.id, worst.summary)
+}

@@ -1,0 +1,111 @@
+//! Who may do what on the Unix socket. Root may do everything, and members of the group `holdfast` may read.
+//!
+//! The socket's mode decides who can connect. The caller's credentials, which the kernel supplies, decide each call.
+
+use std::ffi::CStr;
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::middleware::{self, Next};
+use axum::response::Response;
+use tonic::Status;
+use tonic::service::Routes;
+use tonic::transport::server::UdsConnectInfo;
+
+const GROUP: &CStr = c"holdfast";
+/// The group may be created after the daemon has started.
+const LOOK_FOR_GROUP_EVERY: Duration = Duration::from_secs(5);
+
+/// The calls that change nothing and reveal no secret. Every other call, including any added later, needs root.
+const READ_ONLY: &[&str] = &[
+    "/holdfast.control.Control/GetNodeStatus",
+    "/holdfast.control.Control/GetClusterStatus",
+];
+
+/// Puts the check of the caller in front of all local services.
+pub(crate) fn guard(routes: Routes) -> Routes {
+    routes.into_axum_router().layer(middleware::from_fn(authorize)).into()
+}
+
+async fn authorize(request: Request, next: Next) -> Response {
+    let caller = request.extensions().get::<UdsConnectInfo>();
+    let uid = caller
+        .and_then(|caller| caller.peer_cred)
+        .map(|credentials| credentials.uid());
+    if is_allowed(uid, request.uri().path()) {
+        return next.run(request).await;
+    }
+    Status::permission_denied("this command needs root; members of the group holdfast may only read the status")
+        .into_http()
+}
+
+fn is_allowed(uid: Option<u32>, method: &str) -> bool {
+    uid == Some(0) || READ_ONLY.contains(&method)
+}
+
+/// Opens the socket to the group as soon as that exists. The lookup may ask a directory server, so it has a thread.
+pub(crate) async fn admit_group(socket: PathBuf) {
+    loop {
+        let path = socket.clone();
+        match tokio::task::spawn_blocking(move || group_id(GROUP).map(|gid| share(&path, gid))).await {
+            Ok(None) => tokio::time::sleep(LOOK_FOR_GROUP_EVERY).await,
+            Ok(Some(Err(error))) => return tracing::warn!(%error, "cannot open the socket to the group holdfast"),
+            Ok(Some(Ok(()))) | Err(_) => return,
+        }
+    }
+}
+
+fn share(socket: &Path, gid: u32) -> io::Result<()> {
+    std::os::unix::fs::chown(socket, None, Some(gid))?;
+    std::fs::set_permissions(socket, std::fs::Permissions::from_mode(0o660))
+}
+
+fn group_id(name: &CStr) -> Option<u32> {
+    // The buffer takes the names of all members.
+    let mut buffer = vec![0; 64 << 10];
+    // SAFETY: `group` is plain data, for which all zeros is a valid value.
+    let mut group: libc::group = unsafe { std::mem::zeroed() };
+    let mut found = std::ptr::null_mut();
+    // SAFETY: all pointers are valid for the call, and the length is that of the buffer.
+    unsafe {
+        libc::getgrnam_r(
+            name.as_ptr(),
+            &raw mut group,
+            buffer.as_mut_ptr(),
+            buffer.len(),
+            &raw mut found,
+        )
+    };
+    (!found.is_null()).then_some(group.gr_gid)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_root_may_call_what_is_not_listed_as_read_only() {
+        for method in READ_ONLY {
+            assert!(is_allowed(Some(1000), method));
+        }
+        let privileged = [
+            "Control/Switchover",
+            "Control/GetConfiguration",
+            "Agent/Follow",
+            "Operator/Merge",
+            "New/Call",
+        ];
+        for method in privileged.map(|method| format!("/holdfast.control.{method}")) {
+            assert!(is_allowed(Some(0), &method));
+            assert!(!is_allowed(Some(1000), &method) && !is_allowed(None, &method));
+        }
+    }
+
+    #[test]
+    fn a_group_is_found_by_its_name() {
+        assert_eq!((group_id(c"root"), group_id(c"no such group")), (Some(0), None));
+    }
+}

@@ -1,0 +1,178 @@
+//! Tells a node that is down from one that only some connections do not reach, and names those connections.
+
+use holdfast_proto::control::Connection;
+
+use super::view::{Cluster, Node};
+use super::{Problem, catalog};
+use crate::words;
+
+/// A node that returns needs this long to reopen all its connections. Until then their errors mean nothing.
+const SETTLE_MS: u64 = 4_000;
+/// A connection that breaks and is reopened sooner is not reported as down.
+const DOWN_MS: u64 = 2_000;
+/// Peers are queried once a second, so others may hear a dying node this much later than the asked node did.
+const QUERY_GAP_MS: u64 = 1_300;
+/// A sign of life counts for this long.
+const SIGN_VALID_MS: u64 = 4_000;
+
+/// One direction between two running nodes in which at least one port fails.
+struct Failure<'a> {
+    from: &'a str,
+    to: &'a str,
+    replication: Option<&'a Connection>,
+    control: Option<&'a Connection>,
+}
+
+impl Failure<'_> {
+    fn touches(&self, node: &str) -> bool {
+        self.from == node || self.to == node
+    }
+
+    fn connections(&self) -> impl Iterator<Item = &Connection> {
+        self.replication.into_iter().chain(self.control)
+    }
+
+    fn describe(&self) -> String {
+        let ports: Vec<String> = self.connections().map(|it| it.port.to_string()).collect();
+        let plural = if ports.len() > 1 { "s" } else { "" };
+        let error = self.connections().next().map_or("", |it| &it.error);
+        let (from, to, ports) = (self.from, self.to, words::list(&ports));
+        format!("{from} cannot connect to {to} on TCP port{plural} {ports} ({error})")
+    }
+}
+
+/// The state of the network between the nodes, from the reports of all nodes that answer.
+pub(super) struct Links<'a> {
+    cluster: &'a Cluster<'a>,
+    failures: Vec<Failure<'a>>,
+}
+
+impl<'a> Links<'a> {
+    pub(super) fn of(cluster: &'a Cluster<'a>) -> Self {
+        let mut links = Self {
+            cluster,
+            failures: Vec::new(),
+        };
+        for from in links.reporters() {
+            for to in &cluster.nodes {
+                links.failures.extend(links.failure(from, to));
+            }
+        }
+        links
+    }
+
+    fn reporters(&self) -> impl Iterator<Item = &'a Node<'a>> + use<'a> {
+        self.cluster.nodes.iter().filter(|node| node.reachable)
+    }
+
+    fn failure(&self, from: &'a Node<'a>, to: &'a Node<'a>) -> Option<Failure<'a>> {
+        let link = from.link(to.name)?;
+        if to.removed || !self.is_up(to) || !self.has_settled(from) || !self.has_settled(to) {
+            return None;
+        }
+        let failing = |connection: &'a Option<Connection>, for_ms| {
+            connection
+                .as_ref()
+                .filter(|it| !it.error.is_empty() && it.for_ms >= for_ms)
+        };
+        // The asked node's own failure is already visible as a node that is down, so it is explained at once.
+        let control_ms = if from.name == self.cluster.status.asked {
+            0
+        } else {
+            DOWN_MS
+        };
+        let failure = Failure {
+            from: from.name,
+            to: to.name,
+            // A node does not listen on the replication port during a resync.
+            replication: failing(&link.replication, DOWN_MS).filter(|_| to.status.copy.is_none()),
+            control: failing(&link.control, control_ms),
+        };
+        (failure.replication.is_some() || failure.control.is_some()).then_some(failure)
+    }
+
+    /// True if the node has been in contact with at least one other node for a while.
+    pub(super) fn has_settled(&self, node: &Node<'_>) -> bool {
+        self.reporters().any(|reporter| {
+            let mut links = reporter.status.links.iter();
+            links.any(|link| (reporter.name == node.name || link.peer == node.name) && link.heard_for_ms >= SETTLE_MS)
+        })
+    }
+
+    /// True if the node answers status queries, or if it does not and another sign shows that it runs.
+    pub(super) fn is_up(&self, node: &Node<'_>) -> bool {
+        if node.reachable || node.removed {
+            return node.reachable;
+        }
+        let now = self.reporters().map(|it| it.last_heard_unix_ms).max().unwrap_or(0);
+        let sign = |reporter: &Node<'_>| {
+            let silent_ms = reporter.link(node.name)?.silent_ms?;
+            Some(reporter.last_heard_unix_ms.saturating_sub(silent_ms))
+        };
+        let is_current = |at: u64| {
+            at > node.last_heard_unix_ms.saturating_add(QUERY_GAP_MS) && now.saturating_sub(at) < SIGN_VALID_MS
+        };
+        // Without an error of its own to explain the silence, the asked node reports the peer as unreachable.
+        let is_explained = self.cluster.asked().is_some_and(|asked| {
+            let control = asked.link(node.name).and_then(|link| link.control.as_ref());
+            self.has_settled(asked) && control.is_some_and(|it| !it.error.is_empty())
+        });
+        is_explained && self.has_settled(node) && self.reporters().filter_map(sign).any(is_current)
+    }
+
+    /// True if a replication connection between this standby and the leader is reported as down.
+    pub(super) fn is_cut_from_leader(&self, node: &str) -> bool {
+        let leader = self.cluster.leader().map(|leader| leader.name);
+        leader.is_some_and(|leader| {
+            let cuts = |it: &Failure<'_>| it.replication.is_some() && it.touches(node) && it.touches(leader);
+            leader != node && self.failures.iter().any(cuts)
+        })
+    }
+
+    /// Returns at most two problems: one for all pairs of nodes with a replication failure, one for the other pairs.
+    pub(super) fn problems(&self) -> Vec<Problem> {
+        let pair_replicates = |failure: &&Failure<'_>| {
+            let mut pair = self
+                .failures
+                .iter()
+                .filter(|it| it.touches(failure.from) && it.touches(failure.to));
+            pair.all(|it| it.replication.is_none())
+        };
+        let (control, replication): (Vec<_>, Vec<_>) = self.failures.iter().partition(pair_replicates);
+        let mut problems = Vec::new();
+        if !replication.is_empty() {
+            let effect = if self.cluster.nodes.iter().any(|node| self.is_cut_from_leader(node.name)) {
+                "A standby without replication in both directions cannot take over."
+            } else {
+                "Nodes that cannot reach each other cannot elect a new active node."
+            };
+            problems.push(self.problem(catalog::REPLICATION_LINK_DOWN, &replication, effect));
+        }
+        if !control.is_empty() {
+            let effect = match self.cluster.leader().filter(|leader| !leader.reachable) {
+                Some(leader) => format!(
+                    "Replication works. Run `holdfast status` on {} to see its state.",
+                    leader.name
+                ),
+                None => "Replication works, but status, commands, resync and repair need this port.".to_owned(),
+            };
+            problems.push(self.problem(catalog::CONTROL_LINK_DOWN, &control, &effect));
+        }
+        problems
+    }
+
+    fn problem(&self, id: &str, failures: &[&Failure<'_>], effect: &str) -> Problem {
+        let summary: Vec<String> = failures.iter().map(|failure| failure.describe()).collect();
+        let advice = format!(
+            "{effect} Unless the error names another cause, check the firewalls and the network between these nodes."
+        );
+        let mut problem = Problem::warning(id, summary.join("; "), advice);
+        // The problem belongs to the node that all failures have in common, and to the standby if there are two.
+        let is_common = |node: &&Node<'_>| failures.iter().all(|failure| failure.touches(node.name));
+        let common = self.cluster.nodes.iter().filter(is_common);
+        let leader = self.cluster.leader().map(|leader| leader.name);
+        let node = common.min_by_key(|node| Some(node.name) == leader);
+        problem.node = node.map(|node| node.name.to_owned());
+        problem
+    }
+}

@@ -1,0 +1,218 @@
+//! The problems of one node that answers: its own notices, its role and its replication.
+
+use std::cmp::Reverse;
+
+use holdfast_proto::control::{Notice, Role};
+
+use super::network::Links;
+use super::view::{Cluster, Node};
+use super::{Problem, Severity, catalog};
+use crate::words;
+
+/// A standby at which nothing has arrived for this long is an alarm.
+const STALLED_MS: u64 = 5_000;
+
+/// Notices that are derived here from the state of all nodes, and that a node keeps for its journal and older commands.
+const DERIVED: &[&str] = &[
+    catalog::REPLICATION_LINK_DOWN,
+    catalog::REPLICATION_STALLED,
+    catalog::REPLICATION_LAG,
+    catalog::AGENT_DISCONNECTED,
+    catalog::LEASE_EXPIRED,
+    catalog::SWITCHOVER_IN_PROGRESS,
+];
+
+/// Notices in which a node reports the problem of the peer that the subject names.
+const ABOUT_A_PEER: &[&str] = &[
+    catalog::RESYNC_NEEDED,
+    catalog::STORE_CHANGED,
+    catalog::DISK_LOST_WRITES,
+    catalog::CONFIG_DIFFERS,
+    catalog::MEMBERSHIP_DIFFERS,
+];
+
+/// Notices that need no action and still reduce redundancy.
+const DEGRADING: &[&str] = &[
+    catalog::UNCLEAN_SHUTDOWN,
+    catalog::RESYNC_NEEDED,
+    catalog::RESYNC_RUNNING,
+    catalog::STORE_CHANGED,
+    catalog::DISK_SLOW,
+];
+
+pub(super) fn problems(cluster: &Cluster<'_>, links: &Links<'_>, node: &Node<'_>) -> Vec<Problem> {
+    let mut problems: Vec<Problem> = node.notices().filter_map(|notice| of_notice(node, notice)).collect();
+    if links.is_cut_from_leader(node.name) {
+        problems.retain(|problem| problem.id != catalog::UNCLEAN_SHUTDOWN);
+    } else {
+        problems.extend(of_replication(cluster, links, node).map(|problem| problem.on(node.name)));
+    }
+    problems.extend(of_role(cluster, node).map(|problem| problem.on(node.name)));
+    problems
+}
+
+fn of_notice(node: &Node<'_>, notice: &Notice) -> Option<Problem> {
+    let id = match notice.id.as_str() {
+        // A node that runs an older release reports its links only in this form.
+        "" if notice.what.starts_with("no replication to ") => return None,
+        "" => catalog::UNCLASSIFIED,
+        id if DERIVED.contains(&id) => return None,
+        id => id,
+    };
+    let what = notice.what.trim_end_matches('.');
+    let is_about_peer = ABOUT_A_PEER.contains(&id) && !notice.subject.is_empty();
+    let (owner, summary, subject) = if is_about_peer {
+        (notice.subject.as_str(), what.to_owned(), "")
+    } else if notice.id.is_empty() {
+        // Only the wording tells such notices apart, and the figures in it change.
+        let words = what.split(|c: char| c.is_ascii_digit() || c == ':').next();
+        (node.name, format!("{}: {what}", node.name), words.unwrap_or("").trim())
+    } else {
+        (node.name, format!("{}: {what}", node.name), notice.subject.as_str())
+    };
+    let is_warning = notice.serious || DEGRADING.contains(&id);
+    let problem = Problem::warning(id, summary, &notice.advice);
+    Some(Problem {
+        severity: if is_warning { Severity::Warning } else { Severity::Info },
+        needs_action: notice.serious,
+        ..problem.on(owner).about(subject).since(notice.since_unix_ms)
+    })
+}
+
+fn of_role(cluster: &Cluster<'_>, node: &Node<'_>) -> Option<Problem> {
+    let name = node.name;
+    let journal = format!("read `journalctl -u holdfast -u vip-agent` on {name}");
+    let serves_elsewhere = cluster.active().is_some_and(|active| active.name != name);
+    let severity = if serves_elsewhere {
+        Severity::Warning
+    } else {
+        Severity::Critical
+    };
+    Some(match node.role {
+        Role::Unspecified | Role::Starting => {
+            let advice = format!("It joins the cluster automatically. If this lasts, {journal}.");
+            Problem::warning(
+                catalog::NODE_STARTING,
+                format!("{name} is starting and recovers its store"),
+                advice,
+            )
+            .passing()
+        }
+        Role::Promoting => {
+            let advice = format!("It serves in a moment. If this lasts, {journal}.");
+            let summary = format!("{name} won the election and is taking over");
+            Problem::new(catalog::SWITCHOVER_IN_PROGRESS, severity, summary, advice).passing()
+        }
+        Role::Handover => {
+            let advice = "Wait. The PBX is stopped gracefully and then starts on the new active node.";
+            let summary = format!("{name} is handing the active role over");
+            Problem::new(catalog::SWITCHOVER_IN_PROGRESS, severity, summary, advice).passing()
+        }
+        Role::Suspended => {
+            let summary = format!("the lease of {name} has expired: it has released the VIP, and requests wait");
+            let advice = "If a standby answers within the grace period, the calls continue. Otherwise this node kills its \
+                          PBX. Check the network between the nodes.";
+            Problem::new(catalog::LEASE_EXPIRED, severity, summary, advice)
+        }
+        Role::Lost => {
+            let summary = format!("{name} has lost the active role and is killing its PBX");
+            let advice = format!("It becomes a standby within seconds. If it does not, reboot {name}.");
+            Problem::warning(catalog::ROLE_LOST, summary, advice)
+        }
+        // A node's own notice gives the reason and takes precedence.
+        Role::Halted => {
+            let advice = format!("For the reason, {journal}. Fix it, then restart holdfast there.");
+            Problem::warning(
+                catalog::NODE_HALTED,
+                format!("{name} has halted to protect its data"),
+                advice,
+            )
+        }
+        Role::Candidate | Role::Standby | Role::CatchingUp | Role::Active | Role::Down => return None,
+    })
+}
+
+fn of_replication(cluster: &Cluster<'_>, links: &Links<'_>, node: &Node<'_>) -> Option<Problem> {
+    let (name, status) = (node.name, &node.status);
+    let leader = cluster
+        .leader()
+        .filter(|leader| leader.name != name && status.copy.is_none())?;
+    let has_settled = status.links.is_empty() || links.has_settled(node);
+    if status.lag_silent_ms >= STALLED_MS && has_settled {
+        let port = leader.link(name).and_then(|link| link.replication.as_ref());
+        let port = port.map_or_else(
+            || "the replication port".to_owned(),
+            |it| format!("TCP port {}", it.port),
+        );
+        let silent = words::duration(status.lag_silent_ms / 1000);
+        let leader = leader.name;
+        let summary = format!("nothing from {leader} has arrived at {name} on {port} for {silent}");
+        let advice = format!(
+            "{name} lacks changes and cannot take over. If small packets pass and large ones do not, correct the MTU: test \
+             it with `ping -M do -s 1472 {}` on {leader}. Also check the firewalls and the disk of {name}.",
+            node.address
+        );
+        return Some(Problem::warning(catalog::REPLICATION_STALLED, summary, advice));
+    }
+    match node.role {
+        Role::Candidate if cluster.active().is_some() => {
+            let summary = format!("{name} does not follow the leader {}", leader.name);
+            let advice = format!("If this lasts, check the network and read `journalctl -u holdfast` on {name}.");
+            Some(Problem::warning(catalog::NO_LEADER, summary, advice))
+        }
+        // The notice of an unclean shutdown explains a node that lacks nothing.
+        Role::CatchingUp if status.forgetful && status.lag_bytes == 0 => None,
+        Role::CatchingUp => Some(lag(node)),
+        _ => None,
+    }
+}
+
+fn lag(node: &Node<'_>) -> Problem {
+    let (name, status) = (node.name, &node.status);
+    let behind = format!("{name} is catching up: {} behind", node.lag());
+    if status.lag_still_ms >= STALLED_MS && status.lag_silent_ms == 0 {
+        let summary = format!(
+            "{behind}, and the lag has not shrunk for {}",
+            words::duration(status.lag_still_ms / 1000)
+        );
+        let advice = format!("{name} cannot keep up with the writes. Check its disk (`iostat -x 1`) and its network.");
+        return Problem::warning(catalog::REPLICATION_LAG, summary, advice);
+    }
+    let summary = match status.lag_left_ms {
+        0 => behind,
+        ms => format!("{behind}, about {} left", words::seconds(ms)),
+    };
+    let advice = "It catches up automatically. If the lag grows, check its disk and its network.";
+    Problem::warning(catalog::REPLICATION_LAG, summary, advice).passing()
+}
+
+/// Keeps one problem where several nodes report the same cause.
+pub(super) fn merge_shared_causes(cluster: &Cluster<'_>, problems: &mut Vec<Problem>) {
+    let active = cluster.active().map(|active| active.name);
+    for id in [catalog::CONFIG_DIFFERS, catalog::MEMBERSHIP_DIFFERS] {
+        // Each node names the peers that differ from it, so the odd node is named most often.
+        let is_report = |problem: &Problem| problem.id == id;
+        let named = |node: &Node<'_>| {
+            problems
+                .iter()
+                .filter(|it| is_report(it) && it.is_on(node.name))
+                .count()
+        };
+        let odd = cluster
+            .nodes
+            .iter()
+            .min_by_key(|node| (Reverse(named(node)), Some(node.name) == active));
+        problems.retain(|problem| !is_report(problem) || odd.is_some_and(|odd| problem.is_on(odd.name)));
+    }
+    // The active node reports that writes fail. The table of standbys shows which of them are full.
+    if let Some(active) = active
+        && problems
+            .iter()
+            .any(|it| it.id == catalog::DISK_FULL && it.is_on(active))
+    {
+        problems.retain(|problem| problem.id != catalog::DISK_FULL || problem.is_on(active));
+    }
+    // All nodes that were elected after one crash report it. A second report adds something only if it names other files.
+    let mut advices = std::collections::HashSet::new();
+    problems.retain(|problem| problem.id != catalog::UNSYNCED_WRITES_LOST || advices.insert(problem.advice.clone()));
+}

@@ -1,0 +1,119 @@
+//! The problems of the cluster as a whole: missing nodes, no quorum, and no active node or more than one.
+
+use holdfast_proto::control::Role;
+
+use super::network::Links;
+use super::view::{Cluster, Node};
+use super::{Problem, catalog};
+use crate::words;
+
+pub(super) fn problems(cluster: &Cluster<'_>, links: &Links<'_>) -> Vec<Problem> {
+    let removed = cluster.nodes.iter().filter(|node| node.removed && !node.reachable);
+    let mut problems: Vec<Problem> = removed.map(removed_node).collect();
+    let is_down = |node: &&Node<'_>| !node.removed && !links.is_up(node);
+    let down: Vec<&Node<'_>> = cluster.nodes.iter().filter(is_down).collect();
+    let up = cluster.nodes.iter().filter(|node| links.is_up(node)).count();
+    // A node that serves holds the lease, so it has a quorum whatever its status queries say.
+    if up < 2 && !cluster.active().is_some_and(|active| active.status.writable) {
+        problems.push(no_quorum(cluster, &down));
+        return problems;
+    }
+    problems.extend(down.iter().map(|node| unreachable(cluster, node)));
+    problems.extend(no_active_node(cluster, links));
+    problems.extend(conflicting_claims(cluster));
+    problems
+}
+
+fn no_quorum(cluster: &Cluster<'_>, down: &[&Node<'_>]) -> Problem {
+    let asked = &cluster.status.asked;
+    let names: Vec<&str> = down.iter().map(|node| node.name).collect();
+    let summary = format!("{asked} has no quorum: it cannot reach {}", words::list(&names));
+    let mut advice = format!("{asked} cannot serve until it reaches a second node. Start one, or fix the network.");
+    if down.len() > 1 {
+        advice += &format!(" If only {asked} is disconnected, run `holdfast status` on another node.");
+    }
+    let since = down.iter().map(|node| node.last_heard_unix_ms).max().unwrap_or(0);
+    Problem::critical(catalog::NO_QUORUM, summary, advice)
+        .on(asked)
+        .since(since)
+}
+
+fn removed_node(node: &Node<'_>) -> Problem {
+    let name = node.name;
+    let summary = format!("{name} was removed from the cluster, so both remaining nodes are required");
+    let advice = format!("Add a machine in its place with `holdfast node replace {name} --ca DIR`.");
+    Problem::warning(catalog::NODE_REMOVED, summary, advice)
+        .on(name)
+        .passing()
+}
+
+fn unreachable(cluster: &Cluster<'_>, node: &Node<'_>) -> Problem {
+    let (name, address) = (node.name, node.address);
+    let history = match node.last_heard_unix_ms {
+        0 => "it has not answered since this daemon started".to_owned(),
+        _ => format!("last known role: {}", words::role(node.last_role())),
+    };
+    let mut advice = format!(
+        "Check the power and the network of {name} ({address}), and run `systemctl start holdfast` there. It catches up \
+         automatically."
+    );
+    if cluster.active().is_some() {
+        advice += " Until then, do not stop either of the other nodes.";
+    }
+    Problem::warning(
+        catalog::NODE_UNREACHABLE,
+        format!("{name} is unreachable ({history})"),
+        advice,
+    )
+    .on(name)
+    .since(node.last_heard_unix_ms)
+}
+
+fn no_active_node(cluster: &Cluster<'_>, links: &Links<'_>) -> Option<Problem> {
+    // These roles have critical problems of their own, which say more.
+    let is_in_transition = |node: &Node<'_>| matches!(node.role, Role::Promoting | Role::Suspended);
+    let leader_is_hidden = cluster
+        .leader()
+        .is_some_and(|leader| !leader.reachable && links.is_up(leader));
+    if cluster.active().is_some() || cluster.nodes.iter().any(is_in_transition) || leader_is_hidden {
+        return None;
+    }
+    Some(if let Some((source, target)) = cluster.being_copied() {
+        let summary = format!("no node is active: only {source} has all the data, and {target} is resyncing from it");
+        let advice = format!(
+            "Start the third node if its store still exists. Otherwise {source} becomes active after the resync, unless \
+             {target} has a new disk: then follow \"Two nodes are lost\" in docs/troubleshooting.md."
+        );
+        Problem::critical(catalog::SINGLE_REPLICA, summary, advice)
+    } else if let Some((last, others)) = cluster.last_with_data() {
+        let summary = format!("only {last} has the data: the stores of {others} are empty or partly resynced");
+        let advice = format!(
+            "No node becomes active until two have the data. Bring one of the old stores back if you can. Otherwise follow \
+             \"Two nodes are lost\" in docs/troubleshooting.md, on {last}."
+        );
+        Problem::critical(catalog::SINGLE_REPLICA, summary, advice)
+    } else {
+        let advice = "An election takes about two seconds, or up to 30 after an unclean shutdown of several nodes. If this \
+                      lasts, fix what keeps the nodes from taking over.";
+        Problem::critical(catalog::NO_ACTIVE_NODE, "no node is active", advice)
+    })
+}
+
+fn conflicting_claims(cluster: &Cluster<'_>) -> Vec<Problem> {
+    const ASK_AGAIN: &str = "One answer may be older than the other, so run `holdfast status` again. If it persists,";
+    let mut problems = Vec::new();
+    let active = cluster.nodes.iter().filter(|node| node.role == Role::Active);
+    let active: Vec<&str> = active.map(|node| node.name).collect();
+    if active.len() > 1 {
+        let summary = format!("{} each report that they are active", words::list(&active));
+        let advice = format!("{ASK_AGAIN} disconnect the node with the lower term.");
+        problems.push(Problem::warning(catalog::MULTIPLE_ACTIVE, summary, advice));
+    }
+    let holders = cluster.vip_holders();
+    if holders.len() > 1 {
+        let summary = format!("{} each report that they hold the VIP", words::list(&holders));
+        let advice = format!("{ASK_AGAIN} stop vip-agent on the node that is not active.");
+        problems.push(Problem::warning(catalog::VIP_DUPLICATE, summary, advice));
+    }
+    problems
+}

@@ -1,0 +1,68 @@
+//! Corrects each standby's lag and readiness by what really arrives there.
+//!
+//! A standby that hears nothing from the leader cannot know what it lacks, and one that is not heard cannot know that.
+
+use holdfast_proto::control::{ClusterStatus, Link, NodeStatus, Role};
+
+use super::view::{Cluster, LAG_UNKNOWN};
+
+pub(crate) fn correct_readiness(status: &mut ClusterStatus) {
+    let cluster = Cluster::of(status);
+    let answering = || cluster.nodes.iter().filter(|node| node.reachable);
+    let committed = answering().map(|node| node.status.committed).max().unwrap_or(0);
+    let leader = cluster.leader();
+    let from_leader = leader.filter(|it| it.reachable).map(|it| it.status.links.clone());
+    let leader = leader.map_or_else(String::new, |leader| leader.name.to_owned());
+    for peer in &mut status.nodes {
+        let Some(node) = peer
+            .status
+            .as_mut()
+            .filter(|node| node.name != leader && node.copy.is_none())
+        else {
+            continue;
+        };
+        let inbound = from_leader.iter().flatten().find(|link| link.peer == node.name);
+        if let Some(link) = inbound.filter(|link| link.stalled_ms > 0) {
+            node.lag_bytes = node.lag_bytes.max(link.lag_bytes).max(LAG_UNKNOWN);
+            node.lag_left_ms = 0;
+            for time in [&mut node.lag_ms, &mut node.lag_still_ms, &mut node.lag_silent_ms] {
+                *time = link.stalled_ms.max(*time);
+            }
+        }
+        if !peer.reachable {
+            continue;
+        }
+        let obstacle = obstacle(node, &leader, inbound);
+        if (obstacle.is_some() || node.leader.is_empty()) && node.sequenced < committed {
+            node.lag_bytes = node.lag_bytes.max(LAG_UNKNOWN);
+        }
+        if let Some(obstacle) = obstacle {
+            node.could_take_over = false;
+            node.cannot_because.push(obstacle);
+            if node.role() == Role::Standby && node.lag_bytes > 0 {
+                node.set_role(Role::CatchingUp);
+            }
+        }
+    }
+}
+
+fn obstacle(node: &NodeStatus, leader: &str, inbound: Option<&Link>) -> Option<String> {
+    let failing_port = |link: &Link| {
+        link.replication
+            .as_ref()
+            .filter(|it| !it.error.is_empty())
+            .map(|it| it.port)
+    };
+    if let Some(port) = node
+        .links
+        .iter()
+        .find(|link| link.peer == leader)
+        .and_then(failing_port)
+    {
+        Some(format!("it cannot connect to {leader} on TCP port {port}"))
+    } else if let Some(port) = inbound.and_then(failing_port) {
+        Some(format!("{leader} cannot connect to it on TCP port {port}"))
+    } else {
+        (node.lag_silent_ms > 0 && !leader.is_empty()).then(|| format!("no changes from {leader} arrive there"))
+    }
+}

@@ -1,0 +1,257 @@
+//! Whether a node does what its role requires: the mount, the VIP and the PBX's units.
+
+use holdfast_proto::control::{AgentReport, Role, UnitStatus};
+
+use super::view::{Cluster, Node};
+use super::{Problem, Severity, catalog};
+use crate::orders;
+
+/// Adds to the node's `problems`. Where a notice already names the cause of an outage, it is made critical instead.
+pub(super) fn review(cluster: &Cluster<'_>, node: &Node<'_>, problems: &mut Vec<Problem>) {
+    let is_active = node.role == Role::Active && cluster.active().is_some_and(|active| active.name == node.name);
+    let mut review = Review {
+        cluster,
+        node,
+        problems,
+        is_active,
+    };
+    review.mount();
+    match node.agent() {
+        Some(agent) if is_active => {
+            review.vip(agent);
+            agent.units.iter().for_each(|unit| review.unit(agent, unit));
+            review.active_agent(agent);
+        }
+        Some(agent) => review.standby_agent(agent),
+        // A node has no use for its agent during a resync.
+        None if cluster.status.needs_agent && node.status.copy.is_none() => review.missing_agent(),
+        None => {}
+    }
+}
+
+/// True if this standby is ineligible only because of a unit that is now failing on the active node as well.
+pub(super) fn has_failed_there_too(cluster: &Cluster<'_>, node: &Node<'_>) -> bool {
+    let (Some(active), Some(agent)) = (cluster.active(), node.agent()) else {
+        return false;
+    };
+    let failed = active.notices().filter(|notice| notice.id == catalog::UNIT_FAILED);
+    let prefixes: Vec<String> = failed.map(|notice| format!("unit {} ", notice.subject)).collect();
+    let names_one = |reason: &String| prefixes.iter().any(|prefix| reason.starts_with(prefix));
+    node.reachable && agent.last_resort && agent.not_eligible_because.iter().all(names_one)
+}
+
+struct Review<'a> {
+    cluster: &'a Cluster<'a>,
+    node: &'a Node<'a>,
+    problems: &'a mut Vec<Problem>,
+    is_active: bool,
+}
+
+impl Review<'_> {
+    fn add(&mut self, problem: Problem) {
+        self.problems.push(problem.on(self.node.name));
+    }
+
+    fn has_outage(&self) -> bool {
+        self.problems
+            .iter()
+            .any(|problem| problem.severity == Severity::Critical)
+    }
+
+    /// Raises the first matching problem to `severity`. Returns false if there is none.
+    fn escalate(&mut self, severity: Severity, matches: impl Fn(&Problem) -> bool) -> bool {
+        let found = self.problems.iter_mut().find(|problem| matches(problem));
+        found
+            .map(|problem| problem.severity = problem.severity.max(severity))
+            .is_some()
+    }
+
+    /// What stops the service on the active node only reduces redundancy on a standby.
+    fn severity(&self) -> Severity {
+        if self.is_active {
+            Severity::Critical
+        } else {
+            Severity::Warning
+        }
+    }
+
+    fn journal(&self, unit: &str) -> String {
+        format!("`journalctl -u {unit}` on {}", self.node.name)
+    }
+
+    fn mount(&mut self) {
+        let (name, status) = (self.node.name, &self.node.status);
+        let is_missing = !status.mounted && matches!(self.node.role, Role::Active | Role::Standby | Role::CatchingUp);
+        let is_failing = is_missing || (self.is_active && !status.writable);
+        if !is_failing || self.escalate(self.severity(), |problem| problem.id == catalog::MOUNT_FAILED) {
+            return;
+        }
+        let summary = if is_missing {
+            format!("{} is not mounted on {name}", status.mount_path)
+        } else {
+            format!("{name} is active, but its file system does not serve")
+        };
+        let advice = format!("If this lasts for ten seconds, read {}.", self.journal("holdfast"));
+        self.add(Problem::new(catalog::MOUNT_FAILED, self.severity(), summary, advice));
+    }
+
+    fn missing_agent(&mut self) {
+        let name = self.node.name;
+        let effect = if self.is_active {
+            "nothing holds the VIP or supervises the PBX"
+        } else {
+            "it cannot take over"
+        };
+        let summary = format!("vip-agent is not connected on {name}, so {effect}");
+        let advice = format!("Run `systemctl start vip-agent` on {name}. If that fails, read its journal.");
+        let notice = self
+            .node
+            .notices()
+            .find(|notice| notice.id == catalog::AGENT_DISCONNECTED);
+        let since = notice.map_or(0, |notice| notice.since_unix_ms);
+        self.add(Problem::new(catalog::AGENT_DISCONNECTED, self.severity(), summary, advice).since(since));
+    }
+
+    fn vip(&mut self, agent: &AgentReport) {
+        let vip = &self.cluster.status.vip;
+        let names_cause = |it: &Problem| it.id.starts_with("vip-") && it.id != catalog::VIP_STRAY && it.needs_action;
+        self.escalate(Severity::Critical, |problem| problem.id == catalog::VIP_LINK_DOWN);
+        // An agent that gives up although no unit has failed finds its address useless.
+        let is_useless = !agent.vip_held || (agent.gives_up && !agent.pbx_failed);
+        if vip.is_empty() || !is_useless || self.has_outage() || self.escalate(Severity::Critical, names_cause) {
+            return;
+        }
+        if !agent.vip_held {
+            let summary = format!("{} is active but does not hold the VIP {vip}", self.node.name);
+            let reasons = agent.not_eligible_because.join("; ");
+            let state = if reasons.is_empty() { &agent.phase } else { &reasons };
+            let advice = format!(
+                "vip-agent reports: {state}. If this lasts, read {}.",
+                self.journal("vip-agent")
+            );
+            self.add(Problem::critical(catalog::VIP_NOT_HELD, summary, advice));
+        }
+    }
+
+    fn unit(&mut self, agent: &AgentReport, unit: &UnitStatus) {
+        let has_notice = |id: &'static str| move |problem: &Problem| problem.id == id && problem.subject == unit.name;
+        let is_stopped_by_order = self.cluster.order(orders::STOP).is_some();
+        if unit.state == "healthy" || (is_stopped_by_order && matches!(unit.state.as_str(), "stopped" | "stopping")) {
+            return;
+        }
+        let severity = if unit.non_critical {
+            Severity::Warning
+        } else {
+            Severity::Critical
+        };
+        if self.escalate(severity, has_notice(catalog::UNIT_FAILED)) {
+            self.problems
+                .retain(|problem| !has_notice(catalog::UNIT_RESTARTED)(problem));
+            return;
+        }
+        if unit.state == "unhealthy" && self.problems.iter().any(has_notice(catalog::UNIT_STATE_UNKNOWN)) {
+            return;
+        }
+        let is_in_transition = matches!(unit.state.as_str(), "starting" | "stopping");
+        let is_broken = matches!(unit.state.as_str(), "failed" | "unhealthy");
+        // Units wait for the VIP and for each other. Only what they wait for is reported.
+        let holds_up =
+            |other: &UnitStatus| !other.non_critical && !matches!(other.state.as_str(), "healthy" | "stopped");
+        let waits = unit.state == "stopped" && agent.units.iter().any(holds_up);
+        if !is_broken && (waits || self.has_outage()) {
+            return;
+        }
+        let id = match unit.state.as_str() {
+            "failed" => catalog::UNIT_FAILED,
+            "unhealthy" => catalog::UNIT_UNHEALTHY,
+            _ => catalog::UNIT_NOT_RUNNING,
+        };
+        let (summary, journal) = (self.describe(unit), self.journal("vip-agent"));
+        let problem = if self.cluster.order(orders::MAINTENANCE).is_some() {
+            Problem::new(
+                id,
+                severity,
+                summary,
+                "Maintenance is on, so Holdfast does nothing about it.",
+            )
+            .passing()
+        } else if is_in_transition {
+            Problem::new(
+                id,
+                severity,
+                summary,
+                "Wait. The unit's timeouts are in the configuration.",
+            )
+            .passing()
+        } else {
+            Problem::new(id, severity, summary, format!("Read the unit's own log and {journal}."))
+        };
+        self.add(problem.about(&unit.name));
+    }
+
+    fn describe(&self, unit: &UnitStatus) -> String {
+        let state = if unit.state == "failed" { "has" } else { "is" };
+        let separator = if unit.detail.is_empty() { "" } else { ": " };
+        format!(
+            "unit {} on {} {state} {}{separator}{}",
+            unit.name, self.node.name, unit.state, unit.detail
+        )
+    }
+
+    /// Covers whatever else the active node's agent objects to.
+    fn active_agent(&mut self, agent: &AgentReport) {
+        let has_alarm = self.problems.iter().any(is_agent_alarm);
+        if self.has_outage() || (!agent.gives_up && (agent.eligible || has_alarm)) {
+            return;
+        }
+        let severity = if agent.gives_up {
+            Severity::Critical
+        } else {
+            Severity::Warning
+        };
+        let summary = format!("{} is active but unfit to serve: {}", self.node.name, reasons(agent));
+        let advice = format!("Fix the cause. {} has the details.", self.journal("vip-agent"));
+        self.add(Problem::new(catalog::NODE_NOT_READY, severity, summary, advice));
+    }
+
+    fn standby_agent(&mut self, agent: &AgentReport) {
+        let (name, role) = (self.node.name, self.node.role);
+        if !matches!(role, Role::Standby | Role::CatchingUp | Role::Candidate | Role::Halted) {
+            return;
+        }
+        if agent.vip_held {
+            let advice = "The address expires within two seconds. If it stays, remove it with `ip address del`.";
+            self.add(Problem::warning(
+                catalog::VIP_STRAY,
+                format!("{name} holds the VIP but is not active"),
+                advice,
+            ));
+        }
+        for unit in agent
+            .units
+            .iter()
+            .filter(|unit| !matches!(unit.state.as_str(), "stopped" | "stopping"))
+        {
+            let summary = format!("{}, although this node is not active", self.describe(unit));
+            let advice = "vip-agent kills it. Disable what starts it, such as a systemd unit or a restart policy.";
+            self.add(Problem::warning(catalog::UNIT_STRAY, summary, advice).about(&unit.name));
+        }
+        if agent.eligible || self.problems.iter().any(is_agent_alarm) || has_failed_there_too(self.cluster, self.node) {
+            return;
+        }
+        let summary = format!("{name} may not become active: {}", reasons(agent));
+        let advice = "It still replicates and votes. It becomes eligible again when the cause is fixed.";
+        self.add(Problem::warning(catalog::NODE_NOT_READY, summary, advice));
+    }
+}
+
+fn is_agent_alarm(problem: &Problem) -> bool {
+    problem.needs_action && (problem.id.starts_with("vip-") || problem.id.starts_with("unit-"))
+}
+
+fn reasons(agent: &AgentReport) -> String {
+    match agent.not_eligible_because.as_slice() {
+        [] => "vip-agent gives no reason".to_owned(),
+        reasons => reasons.join("; "),
+    }
+}

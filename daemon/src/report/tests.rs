@@ -1,0 +1,350 @@
+//! Each cause gives one problem, with the right severity and advice.
+
+use holdfast_proto::control::{
+    AgentReport, ClusterStatus, Connection, CopyProgress, Link, NodeStatus, Notice, Order, Orders, PeerView, Role,
+    UnitStatus,
+};
+
+use super::catalog::*;
+use super::{Health, Problem, assess, correct_readiness, headline};
+
+const NOW: u64 = 1_700_000_000_000;
+const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+
+/// A cluster in which n1 is active.
+struct Scene(ClusterStatus);
+
+impl Scene {
+    fn asked_on(asked: &str) -> Self {
+        Self(ClusterStatus {
+            active: "n1".into(),
+            vip: "10.0.0.9/24".into(),
+            needs_agent: true,
+            asked: asked.into(),
+            nodes: NAMES.map(healthy_node).to_vec(),
+            ..ClusterStatus::default()
+        })
+    }
+
+    fn peer(&mut self, name: &str) -> &mut PeerView {
+        &mut self.0.nodes[NAMES.iter().position(|it| *it == name).unwrap()]
+    }
+
+    fn node(&mut self, name: &str) -> &mut NodeStatus {
+        self.peer(name).status.as_mut().unwrap()
+    }
+
+    fn agent(&mut self, name: &str) -> &mut AgentReport {
+        self.node(name).agent.as_mut().unwrap()
+    }
+
+    fn link(&mut self, from: &str, to: &str) -> &mut Link {
+        self.node(from).links.iter_mut().find(|link| link.peer == to).unwrap()
+    }
+
+    fn block(&mut self, from: &str, to: &str, ports: &[u32]) {
+        let link = self.link(from, to);
+        for connection in [&mut link.replication, &mut link.control].into_iter().flatten() {
+            if ports.contains(&connection.port) {
+                (connection.error, connection.for_ms) = ("timed out".into(), 30_000);
+            }
+        }
+        if ports.contains(&7401) && self.0.asked == from {
+            let peer = self.peer(to);
+            (peer.reachable, peer.last_heard_unix_ms) = (false, NOW - 30_000);
+        }
+    }
+
+    fn cut(&mut self, one: &str, other: &str) {
+        for (from, to) in [(one, other), (other, one)] {
+            self.block(from, to, &[7400, 7401]);
+            let link = self.link(from, to);
+            (link.silent_ms, link.heard_for_ms) = (Some(30_000), 0);
+        }
+    }
+
+    fn unplug(&mut self, name: &str) {
+        NAMES
+            .iter()
+            .filter(|other| **other != name)
+            .for_each(|other| self.cut(name, other));
+        let node = self.node(name);
+        (node.role, node.leader, node.could_take_over) = (Role::Candidate.into(), String::new(), false);
+    }
+
+    /// Asserts the verdict and the ids of all problems, and returns the worst problem.
+    #[track_caller]
+    fn gives(&mut self, health: Health, ids: &[&str]) -> Problem {
+        correct_readiness(&mut self.0);
+        let assessment = assess(&self.0);
+        let found: Vec<&str> = assessment.problems.iter().map(|it| it.id.as_str()).collect();
+        assert_eq!((assessment.health, found.as_slice()), (health, ids), "{assessment:#?}");
+        assessment.problems[0].clone()
+    }
+}
+
+fn healthy_node(name: &str) -> PeerView {
+    let is_active = name == "n1";
+    let connection = |port| {
+        Some(Connection {
+            port,
+            ..Connection::default()
+        })
+    };
+    let link = |peer: &&str| Link {
+        peer: (*peer).into(),
+        replication: connection(7400),
+        control: connection(7401),
+        silent_ms: Some(100),
+        heard_for_ms: 60_000,
+        ..Link::default()
+    };
+    let unit = |name: &str| UnitStatus {
+        name: name.into(),
+        state: if is_active { "healthy" } else { "stopped" }.into(),
+        ..UnitStatus::default()
+    };
+    let status = NodeStatus {
+        name: name.into(),
+        role: if is_active { Role::Active } else { Role::Standby }.into(),
+        leader: "n1".into(),
+        sequenced: 9,
+        committed: 9,
+        applied: 9,
+        mounted: true,
+        writable: is_active,
+        could_take_over: !is_active,
+        links: NAMES.iter().filter(|peer| **peer != name).map(link).collect(),
+        agent: Some(AgentReport {
+            vip_held: is_active,
+            eligible: true,
+            units: vec![unit("db"), unit("pbx")],
+            ..AgentReport::default()
+        }),
+        ..NodeStatus::default()
+    };
+    PeerView {
+        status: Some(status),
+        last_heard_unix_ms: NOW,
+        reachable: true,
+        ..PeerView::default()
+    }
+}
+
+fn alarm(id: &str, subject: &str) -> Notice {
+    Notice {
+        id: id.into(),
+        subject: subject.into(),
+        what: "what".into(),
+        serious: true,
+        ..Notice::default()
+    }
+}
+
+#[test]
+fn a_healthy_cluster_has_no_problem() {
+    let status = Scene::asked_on("n2").0;
+    let assessment = assess(&status);
+    assert_eq!(assessment.problems, []);
+    assert_eq!(
+        headline(&status, &assessment),
+        "OK: n1 is serving; n2 and n3 could take over"
+    );
+}
+
+#[test]
+fn a_pulled_cable_is_one_problem_on_every_node() {
+    for asked in NAMES {
+        let mut scene = Scene::asked_on(asked);
+        scene.unplug("n3");
+        scene.link("n1", "n3").stalled_ms = 30_000;
+        let problem = match asked {
+            "n3" => scene.gives(Health::Critical, &[NO_QUORUM]),
+            _ => scene.gives(Health::Degraded, &[NODE_UNREACHABLE]),
+        };
+        assert_eq!((problem.node.as_deref(), problem.since), (Some("n3"), NOW - 30_000));
+        assert_eq!(problem.advice.contains("do not stop"), asked != "n3");
+    }
+}
+
+#[test]
+fn a_blocked_port_is_one_problem_with_its_direction_on_every_node() {
+    let cases: [(_, _, &[u32], _, _); 5] = [
+        ("n2", "n1", &[7400, 7401], REPLICATION_LINK_DOWN, "ports 7400 and 7401"),
+        ("n1", "n2", &[7400], REPLICATION_LINK_DOWN, "port 7400"),
+        ("n2", "n3", &[7400], REPLICATION_LINK_DOWN, "port 7400"),
+        ("n2", "n1", &[7401], CONTROL_LINK_DOWN, "port 7401"),
+        ("n1", "n2", &[7401], CONTROL_LINK_DOWN, "port 7401"),
+    ];
+    for (from, to, ports, id, named) in cases {
+        for asked in NAMES {
+            let mut scene = Scene::asked_on(asked);
+            scene.block(from, to, ports);
+            let problem = scene.gives(Health::Degraded, &[id]);
+            assert_eq!(
+                problem.summary,
+                format!("{from} cannot connect to {to} on TCP {named} (timed out)")
+            );
+            assert_eq!(problem.node.as_deref(), Some("n2"));
+            assert_eq!(scene.node("n2").could_take_over, id == CONTROL_LINK_DOWN || to == "n3");
+        }
+    }
+}
+
+#[test]
+fn a_node_that_has_just_returned_raises_no_alarm() {
+    let mut scene = Scene::asked_on("n3");
+    scene.block("n1", "n2", &[7400, 7401]);
+    scene.link("n1", "n2").stalled_ms = 30_000;
+    for (from, to) in [("n1", "n2"), ("n3", "n2"), ("n2", "n1"), ("n2", "n3")] {
+        scene.link(from, to).heard_for_ms = 200;
+    }
+    assert!(!scene.gives(Health::Degraded, &[REPLICATION_LAG]).needs_action);
+}
+
+#[test]
+fn a_standby_that_receives_nothing_is_behind_and_not_ready_whatever_it_believes() {
+    for role in [Role::Standby, Role::Candidate] {
+        let mut scene = Scene::asked_on("n2");
+        scene.node("n2").set_role(role);
+        let link = scene.link("n1", "n2");
+        (link.stalled_ms, link.lag_bytes) = (7_000, 4096);
+        let problem = scene.gives(Health::Degraded, &[REPLICATION_STALLED]);
+        assert_eq!(
+            problem.summary,
+            "nothing from n1 has arrived at n2 on TCP port 7400 for 7 s"
+        );
+        let node = scene.node("n2");
+        assert_eq!((node.lag_bytes, node.could_take_over), (4096, false));
+    }
+}
+
+#[test]
+fn a_standby_that_is_not_ready_is_never_ok() {
+    let mut scene = Scene::asked_on("n1");
+    scene.node("n2").could_take_over = false;
+    scene.gives(Health::Degraded, &[NODE_NOT_READY]);
+}
+
+#[test]
+fn a_unit_that_fails_everywhere_is_one_critical_problem() {
+    let mut scene = Scene::asked_on("n1");
+    let agent = scene.agent("n1");
+    (agent.eligible, agent.gives_up, agent.pbx_failed) = (false, true, true);
+    agent.notices = vec![alarm(UNIT_RESTARTED, "db"), alarm(UNIT_FAILED, "db")];
+    agent.units[1].state = "stopped".into();
+    for standby in ["n2", "n3"] {
+        scene.node(standby).could_take_over = false;
+        let agent = scene.agent(standby);
+        (agent.eligible, agent.last_resort) = (false, true);
+        agent.not_eligible_because = vec!["unit db failed here".into()];
+    }
+    for state in ["failed", "starting", "unhealthy"] {
+        scene.agent("n1").units[0].state = state.into();
+        assert_eq!(scene.gives(Health::Critical, &[UNIT_FAILED]).subject, "db");
+    }
+}
+
+#[test]
+fn a_unit_that_is_not_critical_only_degrades() {
+    let mut scene = Scene::asked_on("n1");
+    let unit = &mut scene.agent("n1").units[1];
+    (unit.state, unit.non_critical) = ("failed".into(), true);
+    scene.gives(Health::Degraded, &[UNIT_FAILED]);
+}
+
+#[test]
+fn whatever_stops_the_service_is_critical_and_reported_once() {
+    let cases: [(fn(&mut Scene), &str); 8] = [
+        (|it| it.node("n1").writable = false, MOUNT_FAILED),
+        (|it| it.node("n1").agent = None, AGENT_DISCONNECTED),
+        (|it| it.agent("n1").vip_held = false, VIP_NOT_HELD),
+        (
+            |it| it.agent("n1").notices = vec![alarm(VIP_LINK_DOWN, "")],
+            VIP_LINK_DOWN,
+        ),
+        (|it| it.agent("n1").gives_up = true, NODE_NOT_READY),
+        (|it| it.agent("n1").units[0].state = "unhealthy".into(), UNIT_UNHEALTHY),
+        (|it| it.node("n1").set_role(Role::Handover), SWITCHOVER_IN_PROGRESS),
+        (|it| it.node("n1").set_role(Role::Suspended), LEASE_EXPIRED),
+    ];
+    for (fault, id) in cases {
+        let mut scene = Scene::asked_on("n2");
+        fault(&mut scene);
+        if let Some(agent) = scene.node("n1").agent.as_mut().filter(|agent| !agent.gives_up) {
+            agent.units[1].state = "stopped".into();
+        }
+        scene.gives(Health::Critical, &[id]);
+    }
+}
+
+#[test]
+fn what_an_operator_has_set_counts_and_needs_no_action() {
+    let cases = [
+        ("stop", Health::Critical, PBX_STOPPED),
+        ("maintenance", Health::Degraded, MAINTENANCE_ON),
+        ("drain/n2", Health::Degraded, NODE_DRAINED),
+    ];
+    for (key, health, id) in cases {
+        let mut scene = Scene::asked_on("n1");
+        let order = Order {
+            revision: 1,
+            on: true,
+            ..Order::default()
+        };
+        scene.node("n3").orders = Some(Orders {
+            by_key: [(key.to_owned(), order)].into_iter().collect(),
+        });
+        scene.node("n2").could_take_over = id != NODE_DRAINED;
+        if id == PBX_STOPPED {
+            scene
+                .agent("n1")
+                .units
+                .iter_mut()
+                .for_each(|unit| unit.state = "stopped".into());
+        }
+        assert!(!scene.gives(health, &[id]).needs_action);
+    }
+}
+
+#[test]
+fn settings_that_differ_on_one_node_are_that_nodes_problem() {
+    let mut scene = Scene::asked_on("n1");
+    for (reporter, peer) in [("n1", "n3"), ("n2", "n3"), ("n3", "n1"), ("n3", "n2")] {
+        scene.node(reporter).notices.push(alarm(CONFIG_DIFFERS, peer));
+    }
+    assert_eq!(
+        scene.gives(Health::Degraded, &[CONFIG_DIFFERS]).node.as_deref(),
+        Some("n3")
+    );
+}
+
+#[test]
+fn a_resync_is_one_problem() {
+    let mut scene = Scene::asked_on("n1");
+    scene.block("n1", "n3", &[7400]);
+    scene.node("n1").notices = vec![alarm(RESYNC_NEEDED, "n3"), alarm(STORE_CHANGED, "n3")];
+    *scene.node("n3") = NodeStatus {
+        name: "n3".into(),
+        role: Role::CatchingUp.into(),
+        mounted: true,
+        copy: Some(CopyProgress::default()),
+        notices: vec![alarm(RESYNC_RUNNING, "")],
+        ..NodeStatus::default()
+    };
+    scene.gives(Health::Degraded, &[RESYNC_RUNNING]);
+}
+
+#[test]
+fn a_notice_from_an_older_release_is_kept_and_made_printable() {
+    let mut scene = Scene::asked_on("n1");
+    scene.node("n2").links.clear();
+    scene.node("n2").notices = vec![Notice {
+        what: "bad\n\u{1b}[2J".into(),
+        ..alarm("", "")
+    }];
+    assert_eq!(
+        scene.gives(Health::Degraded, &[UNCLASSIFIED]).summary,
+        r"n2: bad\n\x1b[2J"
+    );
+}
