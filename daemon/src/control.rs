@@ -1,7 +1,7 @@
 //! The operator's questions and orders.
 
 use super::peers::{Peers, admit, asking};
-use super::repair::Healer;
+use super::repair::Repairer;
 use super::shared::Shared;
 use super::{check, classes, status};
 use holdfast_proto::control::control_client::ControlClient;
@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status};
 pub(crate) struct ControlService {
     pub(crate) shared: Arc<Shared>,
     pub(crate) peers: Arc<Peers>,
-    pub(crate) healer: Arc<Healer>,
+    pub(crate) repairer: Arc<Repairer>,
 }
 
 /// How long a new active node may take until it serves.
@@ -78,7 +78,7 @@ impl Control for ControlService {
         let (events, stream) = mpsc::channel(64);
         match self.elsewhere()? {
             None => {
-                tokio::spawn(check::run(self.healer.clone(), request.into_inner(), events));
+                tokio::spawn(check::run(self.repairer.clone(), request.into_inner(), events));
             }
             Some(mut active) => forward(active.check(request.into_inner()).await?.into_inner(), events),
         }
@@ -121,8 +121,8 @@ impl Control for ControlService {
     async fn scrub(&self, request: Request<ScrubRequest>) -> Result<Response<Self::ScrubStream>, Status> {
         admit(&self.shared.live, &request)?;
         let (events, stream) = mpsc::channel(4);
-        let healer = self.healer.clone();
-        tokio::spawn(async move { healer.shared().scrubber.run_now(&healer, events).await });
+        let repairer = self.repairer.clone();
+        tokio::spawn(async move { repairer.shared().scrubber.run_now(&repairer, events).await });
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 

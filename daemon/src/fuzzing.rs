@@ -2,9 +2,9 @@
 //! state file.
 
 use super::check::fuzzing::compare;
-use super::copy::fuzzing::blocks;
 use super::live::fuzzing::members;
 use super::repair::fuzzing::{record, requests};
+use super::resync::fuzzing::blocks;
 use holdfast_proto::{control, copy, repair};
 use prost::Message as _;
 

@@ -3,21 +3,23 @@
 mod access;
 mod agent;
 mod alike;
-mod behind;
+mod background;
+mod changed_files;
 mod check;
 mod classes;
 pub mod clock;
 mod clocks;
 mod control;
-mod copy;
 mod events;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
+mod integrity;
 pub mod last_heard;
 mod links;
 mod listen;
 mod live;
+mod membership;
 mod mounts;
 mod notices;
 mod notify;
@@ -25,11 +27,11 @@ mod onsets;
 pub mod orders;
 pub mod paths;
 mod peers;
-mod places;
 pub mod preflight;
 mod reload;
 mod repair;
 pub mod report;
+mod resync;
 mod shared;
 mod software;
 mod status;
@@ -41,7 +43,6 @@ pub use holdfast_logging::escape;
 use agent::AgentService;
 use anyhow::Context as _;
 use control::ControlService;
-use copy::{CopyService, Outcome};
 use holdfast_config::Config;
 use holdfast_proto::control::agent_server::AgentServer;
 use holdfast_proto::control::control_server::ControlServer;
@@ -53,13 +54,15 @@ use holdfast_replicator::clock::boottime_ms;
 use holdfast_replicator::copy::Receiver;
 use holdfast_replicator::net::PROTOCOL;
 use holdfast_replicator::net::reach::Reach;
+use holdfast_replicator::resync::OfferWatch;
 use holdfast_replicator::roles::Role;
 use holdfast_replicator::{Options, Replica};
 use holdfast_storage::RealStore;
 use holdfast_storage::error::StoreError;
 use live::Live;
-use places::PlacesService;
-use repair::{Healer, RepairService};
+use membership::MembershipService;
+use repair::{RepairService, Repairer};
+use resync::{Outcome, ResyncService};
 use shared::Shared;
 use std::path::Path;
 use std::sync::Arc;
@@ -119,7 +122,7 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
         if let Some(sound) = copy.take() {
             drop(between.take());
             let stop = listened(&mut stop)?;
-            let outcome = runtime.block_on(copy::receive(live.clone(), options, sound, stop));
+            let outcome = runtime.block_on(resync::receive(live.clone(), options, sound, stop));
             runtime.shutdown_timeout(LEAVE);
             if matches!(outcome?, Outcome::Stopped) {
                 notify::send("STOPPING=1");
@@ -135,9 +138,9 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
             replica.handle.inherit_dropped(dropped);
         }
         let store = Arc::downgrade(replica.handle.store());
-        let shared = Arc::new(Shared::new(config, live.clone(), replica.handle.clone(), protocol));
+        let shared = Arc::new(Shared::new(config, live.clone(), replica.handle.clone(), protocol)?);
         let ended = runtime.block_on(serve(shared.clone(), &replica, &listened(&mut stop)?));
-        if matches!(ended, Ok(Ended::NeedsCopy)) {
+        if matches!(ended, Ok(Ended::NeedsResync)) {
             between = Some(notify::Alive::tell());
         } else {
             notify::send("STOPPING=1");
@@ -171,8 +174,8 @@ fn let_go(store: &std::sync::Weak<RealStore>) -> anyhow::Result<()> {
 /// Why serving ended.
 enum Ended {
     Stopped,
-    /// This node can't come back by the log; the active node agrees to a copy.
-    NeedsCopy,
+    /// This node cannot catch up from the log, and a peer has agreed to resync it.
+    NeedsResync,
 }
 
 /// What the next start must know. If not, it is tried again with the next look.
@@ -193,11 +196,11 @@ fn listened(stop: &mut Option<Stop>) -> anyhow::Result<Stop> {
 
 async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::Result<Ended> {
     let peers = Arc::new(peers::Peers::open(shared.live.clone())?);
-    let healer = Arc::new(Healer::new(shared.clone(), peers.clone()));
+    let repairer = Arc::new(Repairer::new(shared.clone(), peers.clone()));
     let control = ControlServer::new(ControlService {
         shared: shared.clone(),
         peers: peers.clone(),
-        healer: healer.clone(),
+        repairer: repairer.clone(),
     });
     let operator = OperatorServer::new(orders::OperatorService {
         shared: shared.clone(),
@@ -206,20 +209,21 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
     let local = Routes::new(control.clone())
         .add_service(operator.clone())
         .add_service(AgentServer::new(AgentService(shared.clone())))
-        .add_service(PlacesServer::new(PlacesService {
+        .add_service(PlacesServer::new(MembershipService {
             shared: shared.clone(),
             peers: peers.clone(),
         }));
     let remote = Routes::new(control)
         .add_service(operator)
-        .add_service(CopyServer::new(CopyService::new(shared.clone(), healer.clone())))
-        .add_service(RepairServer::new(RepairService(healer.clone())));
+        .add_service(CopyServer::new(ResyncService::new(shared.clone(), repairer.clone())))
+        .add_service(RepairServer::new(RepairService(repairer.clone())));
     let servers = listen::start(shared.live.clone(), local, remote).await?;
     peers.watch(&shared);
     let following = [
-        tokio::spawn(repair::follow_reads(healer.clone())),
-        tokio::spawn(repair::follow_scrub(healer)),
-        tokio::spawn(check::follow_digests(shared.clone())),
+        tokio::spawn(repair::follow(repairer.clone())),
+        tokio::spawn(repair::follow_scrub(repairer.clone())),
+        tokio::spawn(integrity::watch_digests(repairer)),
+        tokio::spawn(integrity::keep_trust(shared.clone())),
         tokio::spawn(events::follow(shared.clone())),
         tokio::spawn(status::track(shared.clone())),
         tokio::spawn(last_heard::follow(shared.clone())),
@@ -232,8 +236,7 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
     let mounts = tokio::spawn(mounts::follow(shared.clone()));
     notify::send("READY=1");
     let mut watchdog = tokio::time::interval(std::time::Duration::from_secs(1));
-    // Looks in a row at which the active node said that this one needs a copy: just after a start it may not know better.
-    let mut offers = 0;
+    let mut offers = OfferWatch::default();
     let (mut is_outlived_noted, mut is_elsewhere_noted) = (false, false);
     let ended = loop {
         tokio::select! {
@@ -252,23 +255,15 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
                 if let Some(at) = lineage.elsewhere().filter(|_| !is_elsewhere_noted) {
                     is_elsewhere_noted = is_noted(&shared.handle.note_elsewhere(at), "another node has the data");
                 }
-                // What is on an outlived store only the operator gives up. A disk that has refused a write takes no copy either: this
-                // node stays and says so.
-                let may_take = shared.handle.lineage().outlived().is_none() && !shared.view().out;
-                let is_offered = may_take && !shared.offers_of_copies().is_empty();
-                offers = if is_offered { offers + 1 } else { 0 };
-                if offers == 0 {
-                    shared.set_no_copy(None);
-                }
-                if offers >= 2 && copy::offered(&shared).await {
-                    break Ended::NeedsCopy;
+                if resync::is_agreed(&shared, &mut offers).await {
+                    break Ended::NeedsResync;
                 }
             }
         }
     };
     match ended {
         Ended::Stopped => tracing::info!("stopping"),
-        Ended::NeedsCopy => {
+        Ended::NeedsResync => {
             tracing::info!("this node cannot catch up from the log; closing the store for a resync");
             if let Some(dropped) = shared.handle.give_up_tail() {
                 tracing::warn!(

@@ -5,7 +5,9 @@ use anyhow::{Context as _, bail};
 use holdfast_config::tls_files::{End, first_end};
 use holdfast_config::{Cluster, Config, Node, edit, text};
 use holdfast_proto::control::{Member, Members};
+use holdfast_replicator::NodeId;
 use holdfast_replicator::clock::unix_ms;
+use holdfast_replicator::membership::{self, Adoption, MembershipError};
 use holdfast_replicator::net::reach::Reach;
 use holdfast_replicator::net::tls::Tls;
 use std::os::unix::fs::MetadataExt as _;
@@ -17,8 +19,6 @@ use tokio::sync::watch;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const ADOPT_AGAIN: Duration = Duration::from_secs(10);
-/// No operator comes near it.
-pub(crate) const REVISION_MAX: u64 = 1 << 32;
 
 pub(crate) struct Live {
     now: watch::Sender<Arc<Current>>,
@@ -109,10 +109,20 @@ impl Current {
     }
 
     pub(crate) fn members(&self) -> Members {
-        Members {
-            revision: self.cluster.revision,
-            nodes: self.cluster.nodes.iter().map(member).collect(),
-        }
+        members(&self.cluster)
+    }
+
+    /// The ids of all nodes that were not removed.
+    pub(crate) fn member_ids(&self) -> Vec<NodeId> {
+        let nodes = (1..).map(NodeId).zip(&self.config.cluster.nodes);
+        nodes.filter(|(_, node)| !node.removed).map(|(id, _)| id).collect()
+    }
+}
+
+fn members(cluster: &Cluster) -> Members {
+    Members {
+        revision: cluster.revision,
+        nodes: cluster.nodes.iter().map(member).collect(),
     }
 }
 
@@ -185,7 +195,7 @@ impl Live {
         }
         *seen = stamp;
         // What fails here fails in `load`, too, but for a file that can't be written.
-        if let Ok(true) = keep_places(&before).inspect_err(|error| tracing::debug!("{error:#}")) {
+        if let Ok(true) = restore_membership(&before).inspect_err(|error| tracing::debug!("{error:#}")) {
             *seen = self::stamp(&before.config);
         }
         match load(&before) {
@@ -194,7 +204,7 @@ impl Live {
                     file = %before.config.file.display(),
                     revision = next.cluster.revision,
                     certificates_until = next.certificate_end.as_ref().map(|end| end.day.as_str()),
-                    "addresses and certificates were read anew; whatever else has changed there takes effect at the next start"
+                    "reloaded the addresses and certificates; other changes in the file take effect at the next start"
                 );
                 set(&self.fault, None);
                 // Somebody may have put by hand what couldn't be taken over.
@@ -206,25 +216,30 @@ impl Live {
                 if set(&self.fault, Some(why.clone())) {
                     tracing::error!(
                         why,
-                        "the configuration isn't taken over; this daemon goes on with what it has"
+                        "could not reload the configuration; the daemon keeps its current settings"
                     );
                 }
             }
         }
     }
 
-    /// Writes these places into the file and goes by them.
-    pub(crate) fn change(&self, change: impl FnOnce(&mut Cluster) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    /// Changes the membership in the file and puts it into effect.
+    pub(crate) fn change(
+        &self,
+        change: impl FnOnce(&Members) -> Result<Members, MembershipError>,
+    ) -> anyhow::Result<()> {
         let file = self.now().config.file.clone();
         let mut one_at_a_time = self.seen();
         // The file may have been changed since the last look.
         self.look_at(&mut one_at_a_time);
-        // It would take effect when that is mended, which may be days from now.
+        // It would take effect when that is fixed, which may be days from now.
         if let Some((why, _)) = self.fault() {
-            bail!("nothing was changed, for the configuration or the certificates can't be used as they are: {why}");
+            bail!("nothing was changed, because the configuration or the certificates are invalid: {why}");
         }
         let mut cluster = holdfast_config::load_without_keys(&file)?.cluster;
-        change(&mut cluster)?;
+        let changed = change(&members(&cluster))?;
+        cluster.nodes = changed.nodes.iter().map(node).collect::<Result<_, _>>()?;
+        cluster.revision = changed.revision;
         let text = edit::with_places(&file, &cluster)?;
         let had = text::read(&file).with_context(|| format!("reading {}", file.display()))?;
         if had == text {
@@ -233,48 +248,35 @@ impl Live {
         edit::replace(&file, &text).with_context(|| format!("writing {}", file.display()))?;
         self.look_at(&mut one_at_a_time);
         let Some((why, _)) = self.fault() else { return Ok(()) };
-        edit::replace(&file, &had).with_context(|| format!("writing {} as it was", file.display()))?;
+        edit::replace(&file, &had).with_context(|| format!("restoring {}", file.display()))?;
         self.look_at(&mut one_at_a_time);
         bail!(
-            "{} is as it was: with the change it can't be used: {why}",
+            "{} is unchanged, because the change would make it invalid: {why}",
             file.display()
         )
     }
 
-    /// What a peer says of all nodes is newer than what is known here, or counts whatever is. One at a time, and after a failure not at once again.
-    pub(crate) fn adopt(&self, from: &str, members: &Members, counts: bool) {
+    /// Adopts a peer's membership. Only one attempt runs at a time, and a failure delays the next.
+    pub(crate) fn adopt(&self, from: &str, members: &Members, why: Adoption) {
         if self.adopting.swap(true, Ordering::AcqRel) {
             return;
         }
-        self.adopt_now(from, members, counts);
+        self.adopt_now(from, members, why);
         if self.deaf().is_some() {
             std::thread::park_timeout(ADOPT_AGAIN);
         }
         self.adopting.store(false, Ordering::Release);
     }
 
-    fn adopt_now(&self, from: &str, members: &Members, counts: bool) {
-        let adopted = self.change(|cluster| {
-            let (had, this) = (cluster.clone(), self.now().config.this);
-            let is_later = members.revision > had.revision;
-            if !is_later && !counts {
-                return Ok(());
-            }
-            take(cluster, members)?;
-            if !is_later {
-                // Where it is itself a node knows best. And with a lower revision than before this would count as a file that somebody put back.
-                cluster.nodes[this].clone_from(&had.nodes[this]);
-                cluster.revision = had.revision;
-            }
-            Ok(())
-        });
-        match adopted {
+    fn adopt_now(&self, from: &str, members: &Members, why: Adoption) {
+        let own = NodeId(self.now().config.this as u64 + 1);
+        match self.change(|ours| membership::adopted(ours, own, members, why)) {
             Ok(()) if self.now().cluster.revision >= members.revision => {
                 set(&self.deaf, None);
                 tracing::info!(
                     from,
                     revision = members.revision,
-                    "took over the nodes' addresses from a peer"
+                    "adopted the nodes' addresses from a peer"
                 );
             }
             Ok(()) => {}
@@ -285,7 +287,7 @@ impl Live {
                     tracing::error!(
                         from,
                         why,
-                        "the nodes' addresses aren't taken over; this daemon goes on with those that it has"
+                        "could not adopt the nodes' addresses from a peer; the daemon keeps the current ones"
                     );
                 }
             }
@@ -303,38 +305,14 @@ fn set(known: &Mutex<Option<(String, u64)>>, why: Option<String>) -> bool {
     is_new
 }
 
-/// The same nodes in the same order, at other places.
-fn take(cluster: &mut Cluster, members: &Members) -> anyhow::Result<()> {
-    anyhow::ensure!(members.revision < REVISION_MAX, "no revision is {}", members.revision);
-    let names = |nodes: &[Member]| {
-        nodes
-            .iter()
-            .map(|node| node.name.clone())
-            .collect::<Vec<_>>()
-            .join(", ")
-    };
-    let same = cluster.nodes.len() == members.nodes.len()
-        && cluster
-            .nodes
-            .iter()
-            .zip(&members.nodes)
-            .all(|(own, theirs)| own.name == theirs.name);
-    anyhow::ensure!(same, "they are {} there", names(&members.nodes));
-    for (own, theirs) in cluster.nodes.iter_mut().zip(&members.nodes) {
-        *own = node(theirs)?;
-    }
-    cluster.revision = members.revision;
-    Ok(())
-}
-
 /// Checked as a part of the whole file before it is used.
-pub(crate) fn node(member: &Member) -> anyhow::Result<Node> {
+fn node(member: &Member) -> anyhow::Result<Node> {
     let Member { name, address, .. } = member;
-    let port = |port: u32| u16::try_from(port).with_context(|| format!("{port} is no port"));
+    let port = |port: u32| u16::try_from(port).with_context(|| format!("expected a port from 1 to 65535; got {port}"));
     Ok(Node {
         address: address
             .parse()
-            .with_context(|| format!("{address:?} is no IP address"))?,
+            .with_context(|| format!("expected an IP address, such as 10.0.0.2; got {address:?}"))?,
         replication_port: port(member.replication_port)?,
         control_port: port(member.control_port)?,
         removed: member.removed,
@@ -344,7 +322,7 @@ pub(crate) fn node(member: &Member) -> anyhow::Result<Node> {
 
 /// Somebody put a file back that is from before a `holdfast node` command, on all three nodes at once perhaps: then none would know where the others are.
 /// The places that are in use are written into it again. Whether that was so.
-fn keep_places(before: &Current) -> anyhow::Result<bool> {
+fn restore_membership(before: &Current) -> anyhow::Result<bool> {
     let file = &before.config.file;
     let found = holdfast_config::load_without_keys(file)?.cluster;
     let names = |cluster: &Cluster| cluster.nodes.iter().map(|node| node.name.clone()).collect::<Vec<_>>();
@@ -357,7 +335,7 @@ fn keep_places(before: &Current) -> anyhow::Result<bool> {
         file = %file.display(),
         revision = found.revision,
         in_use = before.cluster.revision,
-        "the configuration was older than the nodes' addresses that are in use: these were written into it again"
+        "the configuration file had older addresses than those in use; wrote the current ones back into it"
     );
     Ok(true)
 }
@@ -375,12 +353,12 @@ fn load(before: &Current) -> anyhow::Result<Current> {
     };
     anyhow::ensure!(
         names(&found) == names(known) && found.this == known.this && found.cluster.id == known.cluster.id,
-        "{}: names of nodes, their order and the cluster's id don't change while the daemon runs",
+        "{}: the names and order of the nodes and the cluster's id cannot change while the daemon runs",
         known.file.display()
     );
     anyhow::ensure!(
         found.cluster.revision >= before.cluster.revision,
-        "{}: it is older than the nodes' addresses that are in use, and these couldn't be written into it: is the disk full?",
+        "{}: it has older addresses than those in use, and the current ones could not be written to it; check that the disk is not full",
         known.file.display()
     );
     let mut config = known.clone();
@@ -401,17 +379,14 @@ pub(crate) mod fuzzing {
     pub(in super::super) fn members(data: &[u8]) {
         let Ok(theirs) = Members::decode(data) else { return };
         let nodes = ["n1", "n2", "n3"].map(|name| Node::new(name, [10, 0, 0, 1].into()));
-        let mut cluster = Cluster {
-            name: "pbx".into(),
-            id: "1".into(),
+        let ours = Members {
             revision: 0,
-            nodes: nodes.to_vec(),
+            nodes: nodes.iter().map(member).collect(),
         };
-        if take(&mut cluster, &theirs).is_ok() {
-            assert!(
-                cluster.revision == theirs.revision
-                    && cluster.nodes.iter().map(|node| &node.name).eq(["n1", "n2", "n3"])
-            );
+        if let Ok(taken) = membership::adopted(&ours, NodeId(1), &theirs, Adoption::Serving) {
+            assert_eq!(taken.revision, theirs.revision);
+            assert!(taken.nodes.iter().map(|node| &node.name).eq(["n1", "n2", "n3"]));
+            taken.nodes.iter().map(node).for_each(drop);
         }
     }
 }

@@ -53,18 +53,18 @@ pub(crate) fn admit<T>(live: &Live, request: &Request<T>) -> Result<(), Status> 
     let current = live.now();
     let refuse = |why: String| Err(Status::permission_denied(why));
     let Some(node) = current.node(&name) else {
-        return refuse(format!("{name:?} is no node of this cluster"));
+        return refuse(format!("{name:?} is not a node of this cluster"));
     };
     let from = request.remote_addr().map(|from| from.ip().to_canonical());
     match from {
         _ if node.removed => refuse(format!("{name} was removed from the cluster")),
         Some(from) if from == node.address => Ok(()),
         Some(from) => refuse(format!(
-            "{name} is at {} in the configuration of {}, and this comes from {from}",
+            "{name} is at {} in the configuration of {}, but this request comes from {from}",
             node.address,
             current.own().name
         )),
-        None => refuse(format!("it can't be seen from where {name} calls")),
+        None => refuse(format!("the address from which {name} connects is unknown")),
     }
 }
 
@@ -86,7 +86,7 @@ pub(crate) fn asking<T>(shared: &Shared, request: &Request<T>, named: Option<&st
             "the request names another node than its certificate",
         ));
     }
-    found.ok_or_else(|| Status::permission_denied("only a peer's certificate opens this door"))
+    found.ok_or_else(|| Status::permission_denied("this request needs the certificate of a peer"))
 }
 
 pub(crate) type Control = ControlClient<Channel>;
@@ -140,13 +140,7 @@ impl Peers {
         self.find(name).map(|peer| peer.control)
     }
 
-    /// Each peer's door for mending, with its name.
-    pub(crate) fn menders(&self) -> Vec<(String, RepairClient<Channel>)> {
-        let each = self.all().into_iter();
-        each.map(|peer| (peer.name, peer.repair)).collect()
-    }
-
-    pub(crate) fn mender(&self, name: &str) -> Option<RepairClient<Channel>> {
+    pub(crate) fn repair_client(&self, name: &str) -> Option<RepairClient<Channel>> {
         self.find(name).map(|peer| peer.repair)
     }
 
@@ -173,7 +167,7 @@ impl Peers {
                 Ok(clients) => *self.clients.write().unwrap_or_else(PoisonError::into_inner) = clients,
                 Err(error) => tracing::error!(
                     error = format!("{error:#}"),
-                    "the peers are asked where they were before"
+                    "could not apply the new addresses or certificates; still using the old ones to reach the peers"
                 ),
             }
         }
@@ -234,8 +228,10 @@ async fn ask(shared: &Arc<Shared>, peer: &str, mut client: ControlClient<Channel
             shared.orders.merge(orders);
         }
         shared.hear_software(status.get_ref());
-        shared.hear_members(peer, status.get_ref());
-        shared.hear_odd_one_out(peer, status.get_ref());
+        if let Some(peer) = shared.id_of(peer) {
+            shared.hear_members(peer, status.get_ref());
+            shared.hear_trust(peer, status.get_ref());
+        }
     }
     let mut inner = shared.inner();
     // Another question's answer may have come meanwhile; it is at least as new.

@@ -5,18 +5,19 @@ use holdfast_config::{Config, Node};
 use holdfast_fuse_mount::Mounted;
 use holdfast_proto::control::{self as proto, AgentReport, NodeStatus};
 use holdfast_replicator::clock::unix_ms;
-use holdfast_replicator::dropped::Dropped;
 use holdfast_replicator::roles::{Reign, Role};
 use holdfast_replicator::view::View;
-use holdfast_replicator::{AgentFacts, Handle};
-use holdfast_storage::types::{BLOCK, Ino};
+use holdfast_replicator::{AgentFacts, Handle, NodeId};
+use holdfast_storage::error::StoreError;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
-use super::check::{Divergence, Doubted};
-use super::live::{Live, REVISION_MAX};
+use super::changed_files::ChangedFiles;
+use super::integrity::Integrity;
+use super::live::Live;
 use super::orders::OrderBook;
-use super::repair::{Damage, Healed, Scrubber};
+use super::repair::Scrubber;
+use super::resync;
 use super::software;
 use crate::orders;
 
@@ -32,33 +33,11 @@ pub(crate) struct Shared {
     pub(crate) memory: crate::onsets::StatusMemory,
     pub(crate) reload: crate::reload::Reload,
     inner: Mutex<Inner>,
-    last_changed: OnceLock<String>,
-    /// Looked for once for each time that something was dropped.
-    dropped: Mutex<Option<(Dropped, String)>>,
-    /// Files that the log output is still to name, and what is to be said of them.
-    unlogged: Mutex<Vec<(&'static str, Vec<Ino>)>>,
+    pub(crate) changed_files: ChangedFiles,
     pub(crate) scrubber: Scrubber,
-    damage: Mutex<Damage>,
-    divergence: Mutex<Option<Divergence>>,
-    /// The node that doesn't hold the same as the two others, by the last comparison that could tell: this node's if it is active,
-    /// else what the active one said last.
-    odd_one_out: Mutex<Option<String>>,
-    /// Who has a copy of one of two nodes that differed, by name.
-    unheard: Mutex<Option<String>>,
-    /// Why a copy of the store that this node needs isn't begun.
-    no_copy: Mutex<Option<String>>,
+    pub(crate) integrity: Integrity,
+    pub(crate) resync_refusal: resync::Refusal,
 }
-
-/// Damaged blocks that one answer names.
-const DAMAGE_NAMED: usize = 100;
-
-/// Names in one sentence; the log output has them all, so many in a line.
-const FILES_NAMED: usize = 8;
-const FILES_LOGGED: usize = 50;
-/// Entries of directories that are read for their names.
-const LOOKED_AT: usize = 5_000_000;
-
-const IN_THE_LOG: &str = " (`journalctl -u holdfast` names each)";
 
 #[derive(Default)]
 pub(crate) struct Inner {
@@ -97,12 +76,13 @@ pub(crate) enum MountKind {
 }
 
 impl Shared {
-    pub(crate) fn new(config: Arc<Config>, live: Arc<Live>, handle: Handle, protocol: u32) -> Self {
+    pub(crate) fn new(config: Arc<Config>, live: Arc<Live>, handle: Handle, protocol: u32) -> Result<Self, StoreError> {
         let inner = Inner {
             agent_gone_since: Some(unix_ms()),
             ..Inner::default()
         };
-        Self {
+        Ok(Self {
+            integrity: Integrity::open(&handle, NodeId(config.this as u64 + 1))?,
             orders: OrderBook::open(config.store.path.clone()),
             reload: crate::reload::Reload::default(),
             config,
@@ -112,16 +92,10 @@ impl Shared {
             started_ms: unix_ms(),
             memory: crate::onsets::StatusMemory::default(),
             inner: Mutex::new(inner),
-            last_changed: OnceLock::new(),
-            dropped: Mutex::default(),
-            unlogged: Mutex::default(),
+            changed_files: ChangedFiles::default(),
             scrubber: Scrubber::default(),
-            damage: Mutex::default(),
-            divergence: Mutex::default(),
-            odd_one_out: Mutex::default(),
-            unheard: Mutex::default(),
-            no_copy: Mutex::default(),
-        }
+            resync_refusal: resync::Refusal::default(),
+        })
     }
 
     /// Of all nodes that weren't removed.
@@ -134,102 +108,11 @@ impl Shared {
             .collect()
     }
 
-    /// A node that was recovered by mistake, or was given up, says nothing about where the nodes of this cluster are.
-    pub(crate) fn is_of_another_history(&self, status: &NodeStatus) -> bool {
-        let own = self.handle.lineage().history();
-        own != 0 && status.history != 0 && status.history != own
-    }
-
-    /// Where a peer says that the nodes are. The later revision counts, but an empty store may be what is left of a node that went its own way:
-    /// it has no say in it, and goes by what those say who serve.
-    pub(crate) fn hear_members(self: &Arc<Self>, from: &str, status: &NodeStatus) {
-        let Some(theirs) = &status.members else { return };
-        let is_empty = self.handle.lineage().history() == 0;
-        let is_later = theirs.revision > self.live.now().cluster.revision;
-        let is_heard = match (is_empty, status.applied == 0) {
-            (false, true) => false,
-            // It may have been recovered by mistake, and stand alone with what it says.
-            (true, false) if status.recovering => {
-                self.is_undisputed(from, status) && (is_later || self.looks_elsewhere(theirs))
-            }
-            (true, false) if !status.leader.is_empty() => is_later || self.looks_elsewhere(theirs),
-            _ => is_later,
-        };
-        if is_heard {
-            let (shared, from, theirs) = (self.clone(), from.to_owned(), theirs.clone());
-            tokio::task::spawn_blocking(move || shared.live.adopt(&from, &theirs, !is_later));
-        }
-    }
-
-    /// Every other node is known not to answer, to be empty, or to have the same file system.
-    fn is_undisputed(&self, from: &str, status: &NodeStatus) -> bool {
-        let inner = self.inner();
-        let agrees = |name: &String| {
-            let heard = inner.peers.get(name).map(|heard| &heard.status);
-            inner.silent.contains_key(name)
-                || heard.is_some_and(|other| other.applied == 0 || other.history == status.history)
-        };
-        let mut others = self.config.cluster.nodes.iter().map(|node| &node.name);
-        others.all(|name| name == from || *name == self.node().name || agrees(name))
-    }
-
-    /// Whether these have another node elsewhere than this node has it. Where it is itself it knows best.
-    pub(crate) fn looks_elsewhere(&self, theirs: &proto::Members) -> bool {
-        let (own, current) = (&self.node().name, self.live.now().members());
-        let mut rows = current.nodes.iter().zip(&theirs.nodes);
-        rows.any(|(ours, theirs)| ours != theirs && ours.name != *own)
-    }
-
-    /// The highest that this node or a peer has.
-    pub(crate) fn newest_revision(&self) -> u64 {
-        let inner = self.inner();
-        let theirs = inner.peers.values().filter_map(|heard| heard.status.members.as_ref());
-        let sound = theirs
-            .map(|members| members.revision)
-            .filter(|revision| *revision < REVISION_MAX);
-        let newest = sound.max().unwrap_or(0);
-        newest.max(self.live.now().cluster.revision)
-    }
-
-    /// Whether a peer has these places, as far as it was heard; one that is out of reach and never was heard takes them over before
-    /// it counts for anything. One of another history never counts.
-    pub(crate) fn goes_by(&self, peer: &str, places: &proto::Members) -> bool {
-        let known = match self.inner().peers.get(peer) {
-            Some(heard) if self.is_of_another_history(&heard.status) => return true,
-            heard => heard.map(|heard| heard.status.members.clone()),
-        };
-        match known {
-            Some(theirs) => theirs.is_some_and(|theirs| theirs.nodes == places.nodes),
-            None => {
-                let view = self.view();
-                let mut peers = view.peers.iter();
-                !peers.any(|(id, known)| self.name_of(*id) == peer && known.up)
-            }
-        }
-    }
-
-    /// Says it in the journal when it is another reason than before.
-    pub(crate) fn set_no_copy(&self, why: Option<String>) {
-        let mut known = self.no_copy.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(why) = why.as_ref().filter(|why| known.as_ref() != Some(why)) {
-            tracing::info!(why, "a copy of the store isn't begun");
-        }
-        *known = why;
-    }
-
-    pub(crate) fn no_copy(&self) -> Option<String> {
-        self.no_copy.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
     /// What a peer said that answers.
     pub(crate) fn heard(&self, peer: &str) -> Option<NodeStatus> {
         let inner = self.inner();
         let known = inner.peers.get(peer).filter(|_| !inner.silent.contains_key(peer));
         known.map(|heard| heard.status.clone())
-    }
-
-    pub(crate) fn is_here(&self, node: &str) -> bool {
-        node == self.node().name || self.heard(node).is_some()
     }
 
     pub(crate) fn silent(&self, peer: &str, why: &str) {
@@ -245,193 +128,32 @@ impl Shared {
         &self.config.cluster.nodes[self.config.this]
     }
 
+    pub(crate) fn id(&self) -> NodeId {
+        NodeId(self.config.this as u64 + 1)
+    }
+
+    pub(crate) fn id_of(&self, name: &str) -> Option<NodeId> {
+        let mut nodes = (1..).map(NodeId).zip(&self.config.cluster.nodes);
+        nodes.find(|(_, node)| node.name == name).map(|(id, _)| id)
+    }
+
+    /// The names of these nodes in alphabetical order.
+    pub(crate) fn names_of(&self, nodes: &[NodeId]) -> Vec<String> {
+        let mut names: Vec<_> = nodes.iter().map(|node| self.name_of(node.0)).collect();
+        names.sort();
+        names
+    }
+
+    /// Each group of nodes as in `n1+n3`.
+    pub(crate) fn group_names(&self, groups: &[Vec<NodeId>]) -> Vec<String> {
+        groups.iter().map(|nodes| self.names_of(nodes).join("+")).collect()
+    }
+
     pub(crate) fn name_of(&self, id: u64) -> String {
         let node = usize::try_from(id)
             .ok()
             .and_then(|id| self.config.cluster.nodes.get(id.checked_sub(1)?));
         node.map_or_else(String::new, |node| node.name.clone())
-    }
-
-    /// Files that were changed last before this node's unclean stop, for people. Looked for once all that its log held then is
-    /// applied, and until then whenever somebody asks: before, some have no names yet.
-    pub(crate) fn last_changed_files(&self) -> String {
-        if self.handle.store().applied() < self.handle.last_before() {
-            return self.find_last_changed();
-        }
-        let look = || {
-            self.to_log(
-                "what was written here right before the crash may be missing",
-                self.handle.last_changed(),
-            );
-            self.find_last_changed()
-        };
-        self.last_changed.get_or_init(look).clone()
-    }
-
-    /// Status names a few of them; `log_files` all.
-    fn to_log(&self, what: &'static str, files: &[Ino]) {
-        if files.len() > FILES_NAMED {
-            let mut unlogged = self.unlogged.lock().unwrap_or_else(PoisonError::into_inner);
-            unlogged.push((what, files.to_vec()));
-        }
-    }
-
-    /// Reads directories, which may take a moment.
-    pub(crate) fn log_files(&self) {
-        let unlogged = std::mem::take(&mut *self.unlogged.lock().unwrap_or_else(PoisonError::into_inner));
-        for (what, files) in unlogged {
-            let (names, unfound) = crate::paths::of_files(self.handle.store(), &files, LOOKED_AT);
-            for some in names.chunks(FILES_LOGGED) {
-                tracing::warn!(files = some.join(", "), "{what}");
-            }
-            if unfound > 0 {
-                tracing::warn!(files = unfound, "{what}; the names of these weren't found");
-            }
-        }
-    }
-
-    fn find_last_changed(&self) -> String {
-        self.names(self.handle.last_changed())
-    }
-
-    /// Files of entries that were dropped: those that they made by the name alone, for the number may be another file's now.
-    pub(crate) fn dropped_files(&self, dropped: &Dropped) -> String {
-        let mut known = self.dropped.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, names)) = known.as_ref().filter(|(of, _)| of == dropped) {
-            return names.clone();
-        }
-        let changed = &dropped.changed;
-        let made = changed.named.values();
-        let made: Vec<String> = made
-            .map(|name| format!("{:?}", String::from_utf8_lossy(name)))
-            .collect();
-        let files = changed.files.iter().copied();
-        let before: Vec<Ino> = files.filter(|ino| !changed.named.contains_key(ino)).collect();
-        self.to_log("changes of these files were dropped", &before);
-        for some in made.chunks(FILES_LOGGED).filter(|_| made.len() > FILES_NAMED) {
-            tracing::warn!(
-                names = some.join(", "),
-                "files were made with these names, and that was dropped"
-            );
-        }
-        let few = made[..made.len().min(FILES_NAMED)].join(", ");
-        let given = match made.len().saturating_sub(FILES_NAMED) {
-            0 => format!("names that were given: {few}"),
-            more => format!("names that were given: {few}, and {more} more{IN_THE_LOG}"),
-        };
-        let names = match (before.is_empty(), made.is_empty()) {
-            (_, true) => self.names(&before),
-            (true, false) => given,
-            (false, false) => format!("{}; {given}", self.names(&before)),
-        };
-        *known = Some((dropped.clone(), names.clone()));
-        names
-    }
-
-    fn is_file(&self, ino: Ino) -> bool {
-        let inode = self.handle.store().inode(ino);
-        inode.is_ok_and(|inode| inode.is_file() && inode.nlink > 0)
-    }
-
-    /// The first few of these that are files.
-    pub(crate) fn names(&self, files: &[Ino]) -> String {
-        let files: Vec<_> = files.iter().filter(|ino| self.is_file(**ino)).collect();
-        let names: Vec<_> = files
-            .iter()
-            .filter_map(|ino| crate::paths::path(self.handle.store(), **ino).ok())
-            .map(|path| format!("/{path}"))
-            .take(FILES_NAMED)
-            .collect();
-        match (names.len(), files.len() - names.len()) {
-            (0, 0) => "none that its log names".to_owned(),
-            (0, more) => format!("{more}, none of which has a name any more"),
-            (_, 0) => names.join(", "),
-            (_, more) => format!("{}, and {more} more{IN_THE_LOG}", names.join(", ")),
-        }
-    }
-
-    /// Blocks of this node that were looked at, and what came of it.
-    pub(crate) fn healed(&self, healed: &Healed, blocks: &[(Ino, u64)]) {
-        self.damage().note(healed, blocks);
-    }
-
-    pub(crate) fn damage(&self) -> MutexGuard<'_, Damage> {
-        self.damage.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn divergence(&self) -> Option<Divergence> {
-        self.divergence.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    pub(crate) fn odd_one_out(&self) -> Option<String> {
-        self.odd_one_out.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    pub(crate) fn set_odd_one_out(&self, node: Option<&str>) {
-        let mut known = self.odd_one_out.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.as_deref() != node {
-            let nodes = (1..).zip(&self.config.cluster.nodes);
-            let id = nodes.into_iter().find(|(_, of)| node == Some(&of.name));
-            self.handle.odd_one_out(id.map(|(id, _)| id));
-            *known = node.map(ToOwned::to_owned);
-        }
-    }
-
-    /// Who has a copy of one of two nodes that differed: it agrees with that one whichever is right, so it has no say in that.
-    pub(crate) fn unheard(&self) -> Option<String> {
-        self.unheard.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    /// Whose word isn't enough where the replicas differ.
-    pub(crate) fn doubted(&self) -> Doubted {
-        Doubted {
-            odd: self.odd_one_out(),
-            copy: self.unheard(),
-        }
-    }
-
-    pub(crate) fn set_unheard(&self, node: Option<&str>) {
-        *self.unheard.lock().unwrap_or_else(PoisonError::into_inner) = node.map(ToOwned::to_owned);
-    }
-
-    /// A standby goes by what the active node says that it has found.
-    pub(crate) fn hear_odd_one_out(&self, from: &str, status: &NodeStatus) {
-        let is_followed = self.view().leader.is_some_and(|leader| self.name_of(leader) == from);
-        if is_followed && status.role() == proto::Role::Active && !self.is_active() {
-            self.set_odd_one_out(Some(status.odd_one_out.as_str()).filter(|node| !node.is_empty()));
-            self.set_unheard(Some(status.unheard.as_str()).filter(|node| !node.is_empty()));
-        }
-    }
-
-    /// What the last comparison found. Said once; since when it has been so is kept.
-    pub(crate) fn set_divergence(&self, found: Option<Divergence>) {
-        let mut known = self.divergence.lock().unwrap_or_else(PoisonError::into_inner);
-        match (&*known, found) {
-            (None, None) => {}
-            (Some(_), None) => {
-                tracing::info!("the replicas hold the same again");
-                *known = None;
-            }
-            (Some(before), Some(found)) => {
-                let since_unix_ms = before.since_unix_ms;
-                *known = Some(Divergence { since_unix_ms, ..found });
-            }
-            (None, Some(found)) => {
-                tracing::error!(groups = ?found.groups, odd_one_out = found.odd_one_out, "the replicas don't hold the same: `holdfast check` says where");
-                *known = Some(found);
-            }
-        }
-    }
-
-    /// Each in one sentence.
-    pub(crate) fn still_damaged(&self) -> Vec<String> {
-        let left = self.damage().left.clone();
-        let words = |((ino, number), why): (&(Ino, u64), &String)| {
-            let store = self.handle.store();
-            let path = crate::paths::path(store, *ino).map_or_else(|_| String::new(), |path| format!(" (/{path})"));
-            format!("inode {ino}{path}, block at {}: {why}", number * BLOCK)
-        };
-        left.iter().take(DAMAGE_NAMED).map(words).collect()
     }
 
     pub(crate) fn view(&self) -> Arc<View> {
@@ -457,23 +179,6 @@ impl Shared {
         let inner = self.inner();
         let follows = leader.and_then(|name| inner.peers.get(&name));
         self.is_active() || follows.is_some_and(|heard| heard.status.role() == proto::Role::Active)
-    }
-
-    /// Raft ids of nodes that lead and say that this node can't come back by the log.
-    pub(crate) fn offers_of_copies(&self) -> Vec<u64> {
-        let id = self.config.this as u64 + 1;
-        let inner = self.inner();
-        let nodes = (1..).zip(&self.config.cluster.nodes);
-        nodes
-            .filter(|(_, node)| !inner.silent.contains_key(&node.name))
-            .filter_map(|(peer, node)| Some((peer, &inner.peers.get(&node.name)?.status)))
-            .filter(|(_, status)| {
-                // Without a majority for its entries a leader doesn't become active.
-                let leads = status.role() == proto::Role::Active || status.leader == status.name;
-                (leads || status.recovering) && status.needs_copy.contains(&id)
-            })
-            .map(|(peer, _)| peer)
-            .collect()
     }
 
     pub(crate) fn needs_agent(&self) -> bool {

@@ -1,8 +1,10 @@
 //! This node's state in the words of the control protocol.
 
+use super::integrity::Integrity;
 use super::shared::{MountKind, Shared};
 use super::{links, notices, report};
 use holdfast_proto::control::{ClusterStatus, Failover, NodeStatus, PeerView, Role};
+use holdfast_replicator::NodeId;
 use holdfast_replicator::clock::{boottime_ms, unix_ms};
 use holdfast_replicator::fitness::PLANNED;
 use holdfast_replicator::roles;
@@ -35,6 +37,8 @@ pub(crate) fn node(shared: &Shared) -> NodeStatus {
         .map(|id| shared.name_of(id));
     let role = role(&view);
     let cannot_because = notices::cannot_take_over(shared, &view, agent.as_ref(), mount_fault.as_ref(), offer);
+    let trust = shared.integrity.trust();
+    let name = |node: Option<NodeId>| node.map(|node| shared.name_of(node.0)).unwrap_or_default();
     NodeStatus {
         name: shared.node().name.clone(),
         id: shared.config.this as u64 + 1,
@@ -79,8 +83,9 @@ pub(crate) fn node(shared: &Shared) -> NodeStatus {
         software_differences: shared.software_differences(),
         members: Some(shared.live.now().members()),
         settings: shared.settings(),
-        odd_one_out: shared.odd_one_out().unwrap_or_default(),
-        unheard: shared.unheard().unwrap_or_default(),
+        odd_one_out: name(trust.divergent.node),
+        unheard: name(trust.resynced.node),
+        trust: Some(Integrity::indexes(&trust)),
         recovering: shared.handle.is_recovering(),
         history: shared.handle.lineage().history(),
         scrub: Some(shared.scrubber.message()),

@@ -31,10 +31,6 @@ impl Stop {
         Ok(Self(heard))
     }
 
-    pub(crate) fn is_said(&self) -> bool {
-        *self.0.borrow()
-    }
-
     pub(crate) async fn said(&self) {
         // The other end goes when it has been said.
         let _ = self.0.clone().wait_for(|said| *said).await;

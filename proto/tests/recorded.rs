@@ -124,6 +124,7 @@ fn status() -> control::NodeStatus {
         settings: std::collections::HashMap::new(),
         odd_one_out: String::new(),
         unheard: String::new(),
+        trust: None,
         history: 0,
         ..control::NodeStatus::default()
     }

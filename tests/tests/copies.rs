@@ -93,7 +93,7 @@ fn bytes_copied(node: &Node) -> usize {
     let line = text
         .lines()
         .rev()
-        .find(|line| line.contains("what differed has been copied"));
+        .find(|line| line.contains("the resync has transferred all differences"));
     let line = line.unwrap_or_else(|| panic!("{} made no copy:\n{}", node.name(), node.log_tails(30)));
     let (_, rest) = line.split_once(" bytes=").expect("it says how many bytes");
     rest.split(' ').next().expect("a word").parse().expect("a number")
@@ -119,7 +119,7 @@ fn a_node_whose_disk_is_new_gets_a_whole_copy() {
     let writer = Appender::start(active.mnt().join("records"), true);
     writer.wait_for(100);
     lost.start().unwrap();
-    wait_logged(&lost, "holdfast", &["the copy is whole"]);
+    wait_logged(&lost, "holdfast", &["the resync is complete"]);
     let (acknowledged, error) = writer.finish();
     assert!(error.is_none(), "{error:?}");
     assert_same(&lab);
@@ -146,11 +146,11 @@ fn where_the_third_disk_is_lost_a_node_that_was_away_too_long_is_copied_and_help
     // Longer than a role waits for its lease to come back.
     pause(seconds(5));
     away.start().unwrap();
-    wait_logged(&away, "holdfast", &["the copy is whole"]);
+    wait_logged(&away, "holdfast", &["the resync is complete"]);
     lab.wait_writable(active.name(), PATIENCE)
         .unwrap_or_else(|error| panic!("{error:#}\n{}", lab.log_tails(30)));
     third.start().unwrap();
-    wait_logged(&third, "holdfast", &["the copy is whole"]);
+    wait_logged(&third, "holdfast", &["the resync is complete"]);
     assert_same(&lab);
     serves_alone_with(&lab, &away);
 }
@@ -162,7 +162,7 @@ fn a_node_that_was_away_too_long_gets_what_differs() {
     away.kill().unwrap();
     outrun_the_log(active.mnt());
     away.start().unwrap();
-    wait_logged(&away, "holdfast", &["what differed has been copied"]);
+    wait_logged(&away, "holdfast", &["the resync has transferred all differences"]);
     assert_same(&lab);
     let came = bytes_copied(&away);
     assert!(
@@ -174,7 +174,9 @@ fn a_node_that_was_away_too_long_gets_what_differs() {
 
 /// How many copies the daemon says that it has begun to give.
 fn begun(source: &Node) -> usize {
-    log(source, "holdfast").matches("a copy of this store begins").count()
+    log(source, "holdfast")
+        .matches("a resync from this node begins")
+        .count()
 }
 
 /// Killed in the middle, and its source killed in the middle; under a load that goes on.
@@ -184,7 +186,7 @@ fn a_copy_that_is_broken_off_goes_on() {
     lose_store(&lost);
     // The whole takes seconds then.
     lab.slow_down(60).unwrap();
-    let is_whole = || log(&lost, "holdfast").contains("the copy is whole");
+    let is_whole = || log(&lost, "holdfast").contains("the resync is complete");
     let writer = Appender::start(active.mnt().join("records"), true);
     // The first time it asks beforehand whether a copy would be given.
     for asks in [2, 1, 1] {
@@ -236,11 +238,11 @@ fn what_has_come_of_a_copy_is_not_sent_again() {
     .unwrap_or_else(|error| panic!("{error:#}\n{}", lost.log_tails(20)));
     lost.kill().unwrap();
     assert!(
-        !log(&lost, "holdfast").contains("the copy is whole"),
+        !log(&lost, "holdfast").contains("the resync is complete"),
         "it was to be broken off"
     );
     lost.start().unwrap();
-    wait_logged(&lost, "holdfast", &["the copy is whole"]);
+    wait_logged(&lost, "holdfast", &["the resync is complete"]);
     let came = bytes_copied(&lost);
     assert!(came < 32 * MIB, "16 of 43 MiB were there, and {came} bytes came");
     assert_same(&lab);
@@ -268,15 +270,18 @@ fn a_copy_that_stands_still_says_so_and_goes_on() {
     // At first that nothing comes, and as soon as an answer is overdue, what that node's silence is.
     let why = wait_for("status to say why", PATIENCE, || {
         let said = status();
-        let why = said.split_once("that doesn't go on: ").map(|(_, why)| why.to_owned());
+        let why = said
+            .split_once("has been blocked for ")
+            .and_then(|(_, rest)| rest.split_once(": "))
+            .map(|(_, why)| why.to_owned());
         Ok(why)
     });
     let why = why.unwrap_or_else(|error| panic!("{error:#}\n{}", status()));
     let why = why.lines().next().unwrap_or_default();
     assert!(why.contains(active.name()) && !why.contains("h2"), "{why}");
-    assert!(!log(&lost, "holdfast").contains("the copy is whole"));
+    assert!(!log(&lost, "holdfast").contains("the resync is complete"));
     lab.heal().unwrap();
-    wait_logged(&lost, "holdfast", &["the copy is whole"]);
+    wait_logged(&lost, "holdfast", &["the resync is complete"]);
     assert_same(&lab);
 }
 
@@ -289,14 +294,14 @@ fn an_old_store_that_comes_back_after_a_copy_is_copied_over() {
     let (store, old) = (node.dir().join("store"), node.dir().join("old-store"));
     fs::rename(&store, &old).unwrap();
     node.start().unwrap();
-    wait_logged(&node, "holdfast", &["the copy is whole"]);
+    wait_logged(&node, "holdfast", &["the resync is complete"]);
     assert_same(&lab);
     node.kill().unwrap();
     fs::remove_dir_all(&store).unwrap();
     fs::rename(&old, &store).unwrap();
     node.start().unwrap();
     wait_for("the second copy", PATIENCE, || {
-        Ok((log(&node, "holdfast").matches("the copy is whole").count() == 2).then_some(()))
+        Ok((log(&node, "holdfast").matches("the resync is complete").count() == 2).then_some(()))
     })
     .unwrap_or_else(|error| panic!("{error:#}\n{}", node.log_tails(20)));
     assert!(bytes_copied(&node) < MIB, "it had all of the files");
@@ -382,7 +387,7 @@ fn a_tail_that_is_given_up_for_a_copy_is_told_of() {
     assert!(unheard.within(PATIENCE).expect("its mount ends").is_err());
     lab.heal().unwrap();
     wait_logged(&old, "holdfast", &["the resync discards the end", "/alone"]);
-    wait_logged(&old, "holdfast", &["the copy is whole"]);
+    wait_logged(&old, "holdfast", &["the resync is complete"]);
     wait_status(&old, &["a resync discarded the end of its log"]);
     wait_status(&old, &["Affected files", "/alone"]);
     assert_eq!(content(&new.mnt().join("alone")), b"");
@@ -481,7 +486,7 @@ fn the_last_node_with_the_data_is_not_copied_over() {
     }
     lab.wait_active(PATIENCE).unwrap();
     active.start().unwrap();
-    wait_logged(&active, "holdfast", &["they were made at different times"]);
+    wait_logged(&active, "holdfast", &["they were created at different times"]);
     pause(seconds(4));
     assert!(!active.dir().join("store/copying").exists());
     active.kill().unwrap();

@@ -195,7 +195,7 @@ fn a_standby_that_comes_back_full_gets_its_copy() {
     away.start().unwrap();
     lab.wait_all_up_to_date(PATIENCE * 3)
         .unwrap_or_else(|error| panic!("{error:#}\n{}", lab.log_tails(20)));
-    wait_logged(&away, "holdfast", &["the copy is whole"]);
+    wait_logged(&away, "holdfast", &["the resync is complete"]);
     assert_same(&lab);
 }
 

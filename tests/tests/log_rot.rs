@@ -91,7 +91,7 @@ fn a_peer_gets_a_copy_where_no_log_can_be_read() {
     damage(&active.dir().join("store/log"));
     damage(&other.dir().join("store/log"));
     away.start().unwrap();
-    wait_logged(&away, "holdfast", &["what differed has been copied"]);
+    wait_logged(&away, "holdfast", &["the resync has transferred all differences"]);
     // The only one whose disk can be read gets the role, and a comparison would be broken off by that.
     let sound = wait_for("the role to go there", seconds(90), || {
         Ok(lab.wait_active(PATIENCE)?.eq(away.name()).then_some(()))

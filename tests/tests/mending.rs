@@ -140,7 +140,7 @@ fn rot_that_a_copy_meets_is_mended_before_it_is_given() {
     crate::copies::lose_store(new);
     rot(&active, ino, &[0, 7, 8, BLOCKS - 1]);
     new.start().unwrap();
-    wait_logged(new, "holdfast", &["what differed has been copied"]);
+    wait_logged(new, "holdfast", &["the resync has transferred all differences"]);
     let copied = std::fs::read(stored(new, ino)).unwrap();
     assert!(copied.starts_with(&bytes()), "{}", new.log_tails(10));
     assert!(is_sound(&active, ino));
@@ -337,13 +337,24 @@ fn rot_that_redo_took_for_torn_is_mended_by_itself() {
     applied.unwrap();
     standby.kill().unwrap();
     rot(&standby, ino, &[5]);
+    // The repair needs two comparisons, so this clean restart comes first. The second redo sees no mismatch.
+    standby.start().unwrap();
+    let list = standby.dir().join("store/unverified");
+    wait_for("the list", PATIENCE, || Ok(list.exists().then_some(()))).unwrap();
+    stop(&standby);
     standby.start().unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     let mended = wait_for("the mended block", PATIENCE, || {
         Ok((std::fs::read(stored(&standby, ino)).unwrap() == expected).then_some(()))
     });
     mended.unwrap_or_else(|error| panic!("{error:#}: {}", notices(&active)));
-    wait_logged(&standby, "holdfast", &["redo found torn", "blocks=1"]);
+    wait_logged(&standby, "holdfast", &["unverified blocks", "blocks=1"]);
+    wait_for(
+        "the list to be cleared",
+        PATIENCE,
+        || Ok((!list.exists()).then_some(())),
+    )
+    .unwrap();
     wait_notice(&active, "[replicas-differ]", false);
     assert_same(&lab);
 }
@@ -538,7 +549,7 @@ fn replicas_that_differ_raise_the_alarm_by_themselves() {
     wait_notice(&active, &format!("the replica of {} differs", odd.name()), true);
     let (output, said) = holdfast(&active, &["check", "--repair"]);
     assert!(
-        output.status.success() && said.contains(&format!("mended: {} now has what ", odd.name())),
+        output.status.success() && said.contains(&format!("repaired {} from ", odd.name())),
         "{said}"
     );
     wait_notice(&active, "[replicas-differ]", false);
@@ -565,7 +576,7 @@ fn a_copy_of_one_of_two_that_differ_outvotes_nobody() {
     let (output, said) = holdfast(&active, &["check", "--repair"]);
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(
-        said.contains("nobody knows what is right") && said.contains("the correct replica is unknown"),
+        said.contains("the correct data is unknown") && said.contains("the correct replica is unknown"),
         "{said}"
     );
     // Somebody has decided.
@@ -575,6 +586,101 @@ fn a_copy_of_one_of_two_that_differ_outvotes_nobody() {
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     wait_notice(&active, "the replicas differ", false);
     assert_same(&lab);
+}
+
+/// Makes a node active whose store has lost the name "file", which no digest shows yet, and wipes a standby. Returns
+/// that node, the standby with the correct data, and the wiped one.
+fn wrong_source_and_wiped_standby(lab: &Lab) -> [Node; 3] {
+    let good = ready(lab);
+    with_file(lab, &good, "file");
+    let [wrong, wiped] = [0, 1].map(|at| lab.others(good.name())[at].clone());
+    change_store(lab, &wrong, |_| vec![Change::Delete(key::dirent(Ino::ROOT, b"file"))]);
+    make_active(lab, &wrong);
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    crate::copies::lose_store(&wiped);
+    [wrong, good, wiped]
+}
+
+fn make_active(lab: &Lab, node: &Node) {
+    let active = ready(lab);
+    if active.name() != node.name() {
+        switch(&active, node);
+    }
+}
+
+fn kill_and_restart_all(lab: &Lab) {
+    lab.nodes().iter().for_each(|node| node.kill().unwrap());
+    lab.nodes().iter().for_each(|node| drop(node.start().unwrap()));
+    lab.wait_ready(PATIENCE).unwrap();
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+}
+
+fn assert_repair_is_refused(lab: &Lab, active: &Node) {
+    make_active(lab, active);
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    let (output, said) = holdfast(active, &["check", "--repair"]);
+    assert!(
+        output.status.code() == Some(1) && said.contains("is untrusted"),
+        "{said}"
+    );
+}
+
+#[test]
+fn a_resynced_replica_stays_untrusted_across_restarts_and_switchovers() {
+    let lab = lab(LabOptions::default());
+    let [wrong, good, resynced] = wrong_source_and_wiped_standby(&lab);
+    assert_eq!(holdfast(&wrong, &["scrub"]).0.status.code(), Some(1));
+    wait_logged(&wrong, "holdfast", &["the replicas differ"]);
+    resynced.start().unwrap();
+    wait_logged(&resynced, "holdfast", &["the resync is complete"]);
+    kill_and_restart_all(&lab);
+    for active in [&wrong, &resynced, &good] {
+        assert_repair_is_refused(&lab, active);
+    }
+    assert!(content(&good.mnt().join("file")) == bytes());
+}
+
+#[test]
+fn a_replica_resynced_before_the_divergence_was_found_outvotes_nobody() {
+    let lab = lab(LabOptions::default());
+    let [wrong, good, resynced] = wrong_source_and_wiped_standby(&lab);
+    resynced.start().unwrap();
+    wait_logged(&resynced, "holdfast", &["the resync is complete"]);
+    lab.nodes().iter().for_each(|node| node.kill().unwrap());
+    // The receiver's own record is enough.
+    for node in [&wrong, &good] {
+        let _may_be_absent = std::fs::remove_file(node.dir().join("store/trust"));
+    }
+    lab.nodes().iter().for_each(|node| drop(node.start().unwrap()));
+    assert_repair_is_refused(&lab, &wrong);
+    make_active(&lab, &good);
+    assert!(content(&good.mnt().join("file")) == bytes());
+}
+
+/// After the restart, the divergent node and one other have a vote each, so only the record tells which is wrong.
+#[test]
+fn a_divergent_replica_stays_known_across_a_restart() {
+    let lab = lab(LabOptions::default());
+    let good = ready(&lab);
+    with_file(&lab, &good, "file");
+    let [wrong, wiped] = [0, 1].map(|at| lab.others(good.name())[at].clone());
+    change_store(&lab, &wrong, |_| vec![Change::Delete(key::dirent(Ino::ROOT, b"file"))]);
+    assert_eq!(holdfast(&wrong, &["scrub"]).0.status.code(), Some(1));
+    let recorded = wait_for("the record on the divergent node", PATIENCE, || {
+        Ok(wrong.dir().join("store/trust").exists().then_some(()))
+    });
+    recorded.unwrap();
+    crate::copies::lose_store(&wiped);
+    for node in [&good, &wrong] {
+        stop(node);
+    }
+    lab.nodes().iter().for_each(|node| drop(node.start().unwrap()));
+    wait_logged(&wiped, "holdfast", &["the resync is complete"]);
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    let (output, said) = holdfast(&good, &["check", "--repair"]);
+    assert!(output.status.success(), "{said}");
+    make_active(&lab, &wrong);
+    assert!(content(&wrong.mnt().join("file")) == bytes());
 }
 
 /// While it is active its differences may be in the kernel's memory and the PBX's.
@@ -590,7 +696,7 @@ fn an_active_node_that_differs_is_mended_after_it_gave_the_role_away() {
     let (output, said) = holdfast(&odd, &["check", "--repair"]);
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(
-        said.contains("it is active: move the role") && !said.contains("  mended"),
+        said.contains("it is active: run `holdfast switchover`") && !said.contains("  repaired"),
         "{said}"
     );
     let (output, said) = holdfast(&odd, &["scrub"]);

@@ -142,7 +142,7 @@ const NOT_HEARD: &str = "in this node's configuration, and this comes from";
 
 fn not_heard(logged: &str) {
     assert!(logged.contains(NOT_HEARD), "{logged}");
-    assert!(!logged.contains("the store is to be copied"), "{logged}");
+    assert!(!logged.contains("this node is being resynced"), "{logged}");
 }
 
 #[test]
@@ -155,8 +155,8 @@ fn a_new_machine_takes_the_place_of_a_dead_one() {
     let dead = lab.others(active.name())[0].clone();
     let (ca, address, name) = (ca(&lab), spare(&lab, &dead), dead.name().to_owned());
     let replace = ["replace", &name, "--addr", &address, "--ca", &ca];
-    refused(call(&active, &replace), "answers, so it isn't gone");
-    refused(call(&dead, &replace), "is this very node");
+    refused(call(&active, &replace), "still answers");
+    refused(call(&dead, &replace), "is this node");
     let records = active.mnt().join("records");
     let load = Appender::start(records.clone(), true);
     load.wait_for(50);
@@ -278,15 +278,12 @@ fn a_new_machine_counts_only_when_all_go_by_its_place() {
     wait_status(
         &dead,
         &format!(
-            "{} doesn't go by the addresses that {} has",
+            "{} has not adopted the addresses that {} has",
             third.name(),
             active.name()
         ),
     );
-    refused(
-        call(&third, &["remove", &name]),
-        "hasn't taken over the newest addresses",
-    );
+    refused(call(&third, &["remove", &name]), "has not adopted the newest addresses");
     // The old one can come to nothing either: it isn't heard where the new place is known.
     not_heard(&old.run(&dead));
     drop(fixed);
@@ -351,7 +348,7 @@ fn all_nodes_move_to_other_addresses_one_after_the_other() {
     let to = spare(&lab, &active);
     refused(
         call(&first, &["move", active.name(), "--addr", &to]),
-        "is active, and would be cut off",
+        "is active and would be cut off",
     );
     refused(
         call(&first, &["move", first.name(), "--addr", "10.0.0"]),
@@ -368,7 +365,7 @@ fn all_nodes_move_to_other_addresses_one_after_the_other() {
     let moving = ["move", first.name(), "--addr", &spare(&lab, &first)];
     refused(
         call(&active, &moving),
-        &format!("both others are needed, and {} doesn't answer", second.name()),
+        &format!("both other nodes are needed, and {} does not answer", second.name()),
     );
     second.start().unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
@@ -428,7 +425,7 @@ fn relocate(lab: &Lab, node: &Node, asked: &Node) {
     let third = third.expect("three nodes").name();
     refused(
         call(asked, &["move", third, "--addr", &lab.id().spare(third).to_string()]),
-        &format!("both others are needed, and {} ", node.name()),
+        &format!("both other nodes are needed, and {} ", node.name()),
     );
     let text = fs::read_to_string(node.files().config()).unwrap();
     assert!(text.contains(&to), "its own file has it, too: {text}");
@@ -449,12 +446,12 @@ fn a_node_that_was_taken_out_is_not_heard_until_it_is_taken_in() {
     });
     let active = ready(&lab);
     let [gone, other] = [0, 1].map(|at| lab.others(active.name())[at].clone());
-    refused(call(&active, &["remove", gone.name()]), "answers, so it isn't gone");
+    refused(call(&active, &["remove", gone.name()]), "still answers");
     stop(&gone);
     wait_status(&active, &format!("{} is unreachable", gone.name()));
     stop(&other);
     wait_status(&active, "[no-quorum]");
-    refused(call(&active, &["remove", gone.name()]), "both others are needed");
+    refused(call(&active, &["remove", gone.name()]), "both other nodes are needed");
     other.start().unwrap();
     let active = lab.node(&lab.wait_ready(PATIENCE).unwrap()).clone();
     let asked = if active.name() == gone.name() {
@@ -473,7 +470,7 @@ fn a_node_that_was_taken_out_is_not_heard_until_it_is_taken_in() {
     done(called(&asked, &["holdfast", "check"]));
     gone.start().unwrap();
     wait_logged(&gone, "holdfast", &["was removed from the cluster"]);
-    refused(call(&asked, &["remove", other.name()]), "answers, so it isn't gone");
+    refused(call(&asked, &["remove", other.name()]), "still answers");
     refused(
         call(&asked, &["move", gone.name(), "--addr", "10.0.0.9"]),
         "was removed",
@@ -485,7 +482,7 @@ fn a_node_that_was_taken_out_is_not_heard_until_it_is_taken_in() {
         .find(|node| ![gone.name(), asked.name()].contains(&node.name()));
     refused(
         call(&asked, &["move", left.unwrap().name(), "--addr", "10.0.0.9"]),
-        &format!("{} was removed: take a machine in for it first", gone.name()),
+        &format!("{} was removed: add a machine for it first", gone.name()),
     );
     done(call(&asked, &["replace", gone.name(), "--ca", &ca(&lab)]));
     lab.wait_all_up_to_date(PATIENCE).unwrap();
@@ -493,7 +490,7 @@ fn a_node_that_was_taken_out_is_not_heard_until_it_is_taken_in() {
     // Not reached from one node alone, it isn't gone.
     lab.cut_between(left.unwrap().name(), gone.name()).unwrap();
     wait_status(left.unwrap(), &format!("cannot connect to {}", gone.name()));
-    let reached = format!("{} reaches it, so it isn't gone", asked.name());
+    let reached = format!("{} still reaches it", asked.name());
     // Its connection ends a moment later.
     let said = wait_for("the other node's word", PATIENCE, || {
         let (done, said) = call(left.unwrap(), &["remove", gone.name()]);
@@ -528,7 +525,7 @@ fn certificates_are_exchanged_without_an_interruption() {
     let had = certificate(&active);
     done(call(&active, &["certify", "--ca", &ca(&lab)]));
     assert_ne!(certificate(&active), had);
-    wait_logged(&active, "holdfast", &["addresses and certificates were read anew"]);
+    wait_logged(&active, "holdfast", &["reloaded the addresses and certificates"]);
 
     // In a folder that goes with the lab.
     let new = lab.dir().join("conf/new");

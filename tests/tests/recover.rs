@@ -294,11 +294,7 @@ fn an_empty_node_does_not_decide_whose_data_is_right() {
     fs::remove_dir_all(emptied.dir().join("store")).unwrap();
     mistaken.start().unwrap();
     emptied.start().unwrap();
-    let told = || {
-        Ok(status(&emptied)
-            .contains("isn't for an empty node to decide")
-            .then_some(()))
-    };
+    let told = || Ok(status(&emptied).contains("An empty node cannot decide").then_some(()));
     wait_for("the refusal", PATIENCE, told).unwrap_or_else(|error| panic!("{error:#}\n{}", status(&emptied)));
     pause(seconds(3));
     assert!(status(&emptied).contains("no node is active"), "{}", status(&emptied));
@@ -348,7 +344,7 @@ fn a_copy_that_had_begun_goes_on_after_a_recovery() {
 
 /// How often any node has said that another one's file system isn't its own.
 fn refusals(lab: &Lab) -> usize {
-    let words = "were made at different times";
+    let words = "were created at different times";
     let counts = lab
         .nodes()
         .iter()

@@ -30,13 +30,13 @@ fn switch_to(lab: &Lab, to: &Node) {
 fn copies_go_both_ways(lab: &Lab, other: &Node, protocol: u32, third: &Node) {
     lose_store(third);
     third.start().unwrap();
-    wait_logged(other, "holdfast", &["all of the copy has been read", third.name()]);
+    wait_logged(other, "holdfast", &["has read all data of the resync", third.name()]);
     assert_same(lab);
     switch_to(lab, third);
     stop(other);
     std::fs::remove_dir_all(other.dir().join("store")).unwrap();
     other.start_release(protocol).unwrap();
-    wait_logged(third, "holdfast", &["all of the copy has been read", other.name()]);
+    wait_logged(third, "holdfast", &["has read all data of the resync", other.name()]);
     assert_same(lab);
 }
 

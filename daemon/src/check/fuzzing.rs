@@ -1,18 +1,21 @@
 //! What three peers say to one question.
 
-use super::compare::{Answers, Doubted, blocks, digests, is_mended, keys};
 use bytes::Bytes;
+use holdfast_replicator::NodeId;
+use holdfast_replicator::integrity::compare::{Answers, blocks, digests, is_repaired, keys};
+use holdfast_replicator::integrity::{Distrust, IntegrityError};
 use holdfast_storage::check::Found;
 use holdfast_storage::data::sums::{DAMAGED, HOLE, Sum};
+use holdfast_storage::types::Ino;
 
 /// Answers as the replicator has understood them: of each node a byte a block and a byte a key, each behind their number.
 pub(in super::super) fn compare(data: &[u8]) {
     let mut answers = Answers::new();
     let mut bytes = data.iter().copied();
-    for node in ["n1", "n2", "n3"] {
+    for node in [1, 2, 3].map(NodeId) {
         let Some(blocks) = bytes.next() else { break };
         if blocks == u8::MAX {
-            answers.insert(node.to_owned(), Err("it doesn't answer".into()));
+            answers.insert(node, Err(IntegrityError::NoAnswer));
             continue;
         }
         let sums: Vec<Sum> = bytes.by_ref().take(blocks.into()).map(sum).collect();
@@ -27,19 +30,17 @@ pub(in super::super) fn compare(data: &[u8]) {
             sums,
             ..Found::default()
         };
-        answers.insert(node.to_owned(), Ok(found));
+        answers.insert(node, Ok(found));
     }
-    for difference in blocks(&answers) {
-        assert!(difference.views.len() >= difference.damaged().len());
+    let differences = blocks(&answers, (Ino(2), 0));
+    for difference in &differences {
+        assert!(difference.views.len() >= difference.corrupt().len());
         assert_eq!(difference.groups().concat().len(), difference.views.len());
-        if let Some(odd) = difference.odd_one_out(&Doubted::default()) {
-            assert!(
-                difference
-                    .right(&Doubted::default())
-                    .is_some_and(|(_, right)| !right.contains(&odd))
-            );
+        if let Some(divergent) = difference.divergent(Distrust::default()) {
+            let verdict = difference.verdict(Distrust::default());
+            assert!(verdict.is_some_and(|verdict| !verdict.holders.contains(&divergent)));
         }
-        assert!(!is_mended(&difference, &answers, &blocks(&answers)));
+        assert!(!is_repaired(difference, &answers, &differences));
     }
     let (different, end) = keys(&answers);
     for difference in different {

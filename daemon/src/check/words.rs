@@ -1,82 +1,91 @@
-//! Differences in words that an operator can do something with.
+//! Describes differences and repairs to the operator.
 
-use super::super::shared::Shared;
-use super::compare::{Difference, Doubted};
+use crate::escape;
+use crate::shared::Shared;
+use holdfast_replicator::NodeId;
+use holdfast_replicator::integrity::IntegrityError;
+use holdfast_replicator::integrity::check::{Outcome, Subject};
+use holdfast_storage::identity::hex;
 use holdfast_storage::key;
 use holdfast_storage::types::{BLOCK, Ino};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What is other there, and a name that leads to it.
-pub(super) fn of_key(shared: &Shared, key: &[u8], names: &Names) -> (String, String) {
+/// What differs, and the inode to which it belongs.
+pub(super) fn subject(shared: &Shared, subject: &Subject) -> (String, Option<Ino>) {
+    match subject {
+        Subject::Digest => ("the digest of all metadata and checksums".into(), None),
+        Subject::Key(key) => of_key(key),
+        Subject::Blocks { first, count, corrupt } => {
+            let mut what = format!(
+                "data of inode {} at {}, {} bytes",
+                first.0,
+                first.1 * BLOCK,
+                count * BLOCK
+            );
+            for node in shared.names_of(corrupt) {
+                what += &format!("; {node}: checksum mismatch");
+            }
+            (what, Some(first.0))
+        }
+        Subject::UnreadableKeys(from, errors) => {
+            (format!("metadata keys from 0x{}; {}", hex(from), list(errors)), None)
+        }
+        Subject::UnreadableData(ino, offset, error) => {
+            (format!("data of inode {ino} at {offset}; {error}"), Some(*ino))
+        }
+    }
+}
+
+fn of_key(key: &[u8]) -> (String, Option<Ino>) {
     let ino = key::owner(key);
     let number = ino.map_or_else(String::new, |ino| ino.to_string());
     let tail = key.get(9..).unwrap_or_default();
     let what = match key.first() {
         Some(b'i') => format!("attributes (size, owner, mode, times) of inode {number}"),
-        Some(b'd') => format!("the name {:?} in directory {number}", String::from_utf8_lossy(tail)),
+        Some(b'd') => format!("the name {} in directory {number}", escape::quoted(tail)),
         Some(b'c') => format!(
-            "place {} in the listing of directory {number}",
+            "position {} in the listing of directory {number}",
             key::tail_number(key).unwrap_or(0)
         ),
         Some(b'x') => format!("extended attributes of inode {number}"),
-        Some(b'o') => format!("whether inode {number} has no name"),
+        Some(b'o') => format!("whether inode {number} is unlinked"),
         Some(b'p') => format!("the class of directory {}", key::tail_number(key).unwrap_or(0)),
-        _ => format!("the store's own value {:?}", String::from_utf8_lossy(key)),
+        _ => format!("the internal key {}", escape::quoted(key)),
     };
-    let path = ino.and_then(|ino| names.path_of(shared, ino)).unwrap_or_default();
-    (what, path)
+    (what, ino)
 }
 
-/// Consecutive blocks about which the nodes are split in the same way.
-pub(super) fn runs(differences: &[Difference<(Ino, u64)>]) -> Vec<&[Difference<(Ino, u64)>]> {
-    let follows = |one: &Difference<(Ino, u64)>, two: &Difference<(Ino, u64)>| {
-        one.place.1 + 1 == two.place.1 && one.groups() == two.groups() && one.damaged() == two.damaged()
-    };
-    differences.chunk_by(follows).collect()
+fn list(errors: &[IntegrityError]) -> String {
+    errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 
-pub(super) fn of_blocks(run: &[Difference<(Ino, u64)>]) -> String {
-    let (ino, first) = run[0].place;
-    let mut what = format!(
-        "data of inode {ino} at {}, {} bytes",
-        first * BLOCK,
-        run.len() as u64 * BLOCK
-    );
-    for node in run[0].damaged() {
-        what.push_str(&format!("; {node}: the bytes on disk don't fit their checksum"));
+pub(super) fn outcome(shared: &Shared, outcome: &Outcome) -> String {
+    let names = |nodes: &[NodeId]| shared.names_of(nodes).join(" and ");
+    match outcome {
+        Outcome::NotAttempted => String::new(),
+        Outcome::Repaired(wrong, _) if wrong.is_empty() => "repaired".into(),
+        Outcome::Repaired(wrong, right) => format!("repaired {} from {}", names(wrong), names(right)),
+        Outcome::NotRepaired(obstacles) if obstacles.is_empty() => {
+            "not repaired: the data changed during the repair, or a node stopped answering".into()
+        }
+        Outcome::NotRepaired(obstacles) => format!("not repaired: {}", list(obstacles)),
+        Outcome::NeedsResync => {
+            "not repaired: it still differs after the repair; see \"Resync a node\" in operations.md".into()
+        }
     }
-    what
 }
 
-/// Who got what is right there, and from whom.
-pub(super) fn of_mending<P>(difference: &Difference<P>, doubted: &Doubted) -> String {
-    let Some((is, right)) = difference.right(doubted) else {
-        return "mended".into();
-    };
-    let wrong = difference.views.iter().filter(|(_, view)| **view != is);
-    let wrong: Vec<&str> = wrong.map(|(node, _)| node.as_str()).collect();
-    let have = |count| if count == 1 { "has" } else { "have" };
-    format!(
-        "mended: {} now {} what {} {}",
-        wrong.join(" and "),
-        have(wrong.len()),
-        right.join(" and "),
-        have(right.len())
-    )
-}
-
-/// Names of directories that one check reads to find paths. Where very much differs in very long ones the rest goes by its
-/// inodes' numbers alone, for each path may take a whole listing.
+/// The most directory entries that one check reads to find paths. After that, differences are reported by inode.
 const READ_MAX: u64 = 10_000_000;
 
 #[derive(Default)]
-pub(super) struct Names {
+pub(super) struct Paths {
     read: AtomicU64,
 }
 
-impl Names {
-    /// A name that leads to the inode, found from its parents; only asked for when something differs.
-    pub(super) fn path_of(&self, shared: &Shared, ino: Ino) -> Option<String> {
+impl Paths {
+    /// A path to the inode, found through its parents.
+    pub(super) fn of(&self, shared: &Shared, ino: Ino) -> Option<String> {
         let store = shared.handle.store();
         let mut parts = Vec::new();
         let mut at = ino;
@@ -90,7 +99,7 @@ impl Names {
                     return None;
                 }
                 if let Some((_, child)) = entries.into_iter().find(|(_, child)| child.ino == at) {
-                    break String::from_utf8_lossy(&child.name).into_owned();
+                    break escape::escape(&child.name);
                 }
             };
             parts.push(name);

@@ -42,7 +42,7 @@ pub(crate) async fn follow(shared: Arc<Shared>) {
             None => LastHeard::forget(&store),
         });
         if let Ok(Err(error)) = written.await {
-            tracing::warn!(%error, "who led last can't be noted in the store's folder");
+            tracing::warn!(%error, "could not record the last leader in the store directory");
         }
     }
 }

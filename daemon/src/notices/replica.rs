@@ -157,10 +157,13 @@ impl Notices<'_> {
             }
             self.alarm(catalog::CORRUPT_BLOCKS, what, advice).since_unix_ms = damage.left_since_unix_ms;
         }
-        if damage.mended > 0 && !shared.orders.is_cleared(damage.mended_unix_ms) {
-            let what = format!("repaired {} from a peer", words::count(damage.mended, "corrupt block"));
+        if damage.repaired > 0 && !shared.orders.is_cleared(damage.repaired_unix_ms) {
+            let what = format!(
+                "repaired {} from a peer",
+                words::count(damage.repaired, "corrupt block")
+            );
             let advice = "Nothing is lost. Check the disk with `smartctl`, then run `holdfast clear`.";
-            self.inform(catalog::CORRUPTION_REPAIRED, what, advice).since_unix_ms = damage.mended_unix_ms;
+            self.inform(catalog::CORRUPTION_REPAIRED, what, advice).since_unix_ms = damage.repaired_unix_ms;
         }
         drop(damage);
         if let Some(divergence) = shared.divergence() {

@@ -1,15 +1,18 @@
-//! What a peer asks to be mended, and where the scrub goes on.
+//! Fuzzes a peer's repair requests and the scrub's state file.
 
-use super::healer::sum;
 use super::record::Record;
 use super::scrub::bytes_of;
+use super::wire;
 use holdfast_proto::repair::{BlockRequest, ExamineRequest, MendAnswer, MendRequest, ValueRequest};
+use holdfast_replicator::NodeId;
 use prost::Message as _;
 
 pub(in super::super) fn requests(data: &[u8]) {
     if let Ok(mend) = MendRequest::decode(data) {
-        for change in &mend.blocks {
-            assert_eq!(sum(&change.is).is_ok(), change.is.len() == 16);
+        let id = |_: &str| Some(NodeId(2));
+        if let Ok(order) = wire::decode(&mend, id) {
+            let again = wire::decode(&wire::encode(order.clone(), |node| node.to_string()), id);
+            assert_eq!(again.ok(), Some(order));
         }
         assert_eq!(MendRequest::decode(&mend.encode_to_vec()[..]), Ok(mend));
     }

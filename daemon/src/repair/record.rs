@@ -46,7 +46,7 @@ pub(in super::super) fn forget(store: &Path) {
     if let Err(error) = std::fs::remove_file(path(store))
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(%error, file = %path(store).display(), "the next scrub can't be brought forward");
+        tracing::warn!(%error, file = %path(store).display(), "could not schedule an early scrub");
     }
 }
 
@@ -92,12 +92,12 @@ impl Record {
         match read {
             Ok(Ok(record)) => record,
             Ok(Err(error)) => {
-                tracing::warn!(%error, file = %path(store).display(), "where the scrub was isn't known: it begins anew");
+                tracing::warn!(%error, file = %path(store).display(), "could not read the scrub's progress; it starts over");
                 Self::default()
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Self::default(),
             Err(error) => {
-                tracing::warn!(%error, file = %path(store).display(), "where the scrub was isn't known: it begins anew");
+                tracing::warn!(%error, file = %path(store).display(), "could not read the scrub's progress; it starts over");
                 Self::default()
             }
         }

@@ -1,9 +1,10 @@
 //! Reads everything that this node has stored, from time to time and paced, or at once if an operator asks.
 
-use super::super::behind;
-use super::Healer;
-use super::healer::no_thread;
+use super::super::background;
+use super::Repairer;
 use super::record::Record;
+use super::repairer::no_thread;
+use crate::shared::Shared;
 use bytes::Bytes;
 use holdfast_proto::control::{Scrub, ScrubEvent, ScrubResult};
 use holdfast_replicator::clock::{boottime_ms, unix_ms};
@@ -13,7 +14,7 @@ use holdfast_storage::error::{StoreError, chain};
 use holdfast_storage::identity::hex;
 use holdfast_storage::meta::Meta as _;
 use holdfast_storage::scrub::{self, Step};
-use holdfast_storage::types::Ino;
+use holdfast_storage::types::{BLOCK, Ino};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -27,6 +28,8 @@ const SAVE_EVERY_MS: u64 = 5_000;
 const AGAIN: Duration = Duration::from_secs(1);
 /// What a key costs, in bytes read, for the pace.
 const KEY_COST: u64 = 256;
+/// The most corrupt blocks that one answer names.
+const CORRUPT_NAMED: usize = 100;
 const TELL_EVERY: Duration = Duration::from_millis(200);
 
 /// What is known of it; the task writes, status and the operator's command read.
@@ -114,7 +117,11 @@ impl Scrubber {
     }
 
     /// Until a whole one has ended, which begins now or is another operator's, or nobody listens any more.
-    pub(in super::super) async fn run_now(&self, healer: &Healer, events: mpsc::Sender<Result<ScrubEvent, Status>>) {
+    pub(in super::super) async fn run_now(
+        &self,
+        repairer: &Repairer,
+        events: mpsc::Sender<Result<ScrubEvent, Status>>,
+    ) {
         let (tell, mut told) = oneshot::channel();
         {
             let mut state = self.state();
@@ -128,7 +135,7 @@ impl Scrubber {
             let event = match tokio::time::timeout(TELL_EVERY, &mut told).await {
                 Ok(outcome) => Ok(ScrubEvent {
                     scrub: Some(outcome.expect("who waits is told")),
-                    damaged: healer.shared().still_damaged(),
+                    damaged: still_corrupt(repairer.shared()),
                     done: true,
                 }),
                 Err(_) => self.state().progress(),
@@ -141,10 +148,21 @@ impl Scrubber {
     }
 }
 
-pub(in super::super) async fn follow(healer: Arc<Healer>) {
-    let scrubber = &healer.shared().scrubber;
-    let store = healer.shared().config.store.path.clone();
-    let every_ms = healer.shared().config.scrub.every.as_millis() as u64;
+/// One sentence for each block that is still corrupt.
+fn still_corrupt(shared: &Shared) -> Vec<String> {
+    let left = shared.damage().left.clone();
+    let sentences = left.into_iter().take(CORRUPT_NAMED).map(|((ino, number), why)| {
+        let path = crate::paths::path(shared.handle.store(), ino);
+        let path = path.map_or_else(|_| String::new(), |path| format!(" (/{path})"));
+        format!("inode {ino}{path}, block at {}: {why}", number * BLOCK)
+    });
+    sentences.collect()
+}
+
+pub(in super::super) async fn follow(repairer: Arc<Repairer>) {
+    let scrubber = &repairer.shared().scrubber;
+    let store = repairer.shared().config.store.path.clone();
+    let every_ms = repairer.shared().config.scrub.every.as_millis() as u64;
     let record = Record::read(&store);
     {
         let mut state = scrubber.state();
@@ -160,11 +178,11 @@ pub(in super::super) async fn follow(healer: Arc<Healer>) {
             let _ = tokio::time::timeout(Duration::from_millis(left_ms), scrubber.now.notified()).await;
             continue;
         }
-        match through(&healer).await {
+        match through(&repairer).await {
             Ok(()) => scrubber.state().trouble = None,
             Err(error) => {
-                healer.shared().handle.read_failed(&error);
-                let why = format!("reading what is stored here failed: {}", chain(&error));
+                repairer.shared().handle.read_failed(&error);
+                let why = format!("reading the store failed: {}", chain(&error));
                 if scrubber.state().trouble.replace(why.clone()).is_none() {
                     tracing::error!(why, "the scrub stopped");
                 }
@@ -176,31 +194,31 @@ pub(in super::super) async fn follow(healer: Arc<Healer>) {
                 }
             }
         }
-        save(&healer).await;
+        save(&repairer).await;
     }
 }
 
 /// On a thread that may block: the disk may be ill.
-async fn save(healer: &Healer) {
-    let record = healer.shared().scrubber.state().record.clone();
-    let store = healer.shared().config.store.path.clone();
+async fn save(repairer: &Repairer) {
+    let record = repairer.shared().scrubber.state().record.clone();
+    let store = repairer.shared().config.store.path.clone();
     if let Ok(Err(error)) = tokio::task::spawn_blocking(move || record.write(&store)).await {
-        tracing::warn!(%error, "where the scrub is can't be kept; it begins anew after a restart");
+        tracing::warn!(%error, "could not save the scrub's progress; it starts over after a restart");
     }
 }
 
 /// From where it was to the end, or until a new one is asked for.
-async fn through(healer: &Arc<Healer>) -> Result<(), StoreError> {
-    let scrubber = &healer.shared().scrubber;
-    let store = healer.shared().handle.store().clone();
-    let rate = healer.shared().config.scrub.rate;
+async fn through(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
+    let scrubber = &repairer.shared().scrubber;
+    let store = repairer.shared().handle.store().clone();
+    let rate = repairer.shared().config.scrub.rate;
     let mut buffer = AlignedBuf::default();
     let mut saved_ms = boottime_ms();
     scrubber.state().keys_total = store.meta.count()?;
     let is_to_verify = scrubber.state().record.is_to_verify();
     let mut unverified = None;
     if is_to_verify {
-        let shared = healer.shared().clone();
+        let shared = repairer.shared().clone();
         let mut since = boottime_ms();
         // Gone with this future, when the daemon ends: then there is no rest any more.
         let (_here, gone) = std::sync::mpsc::channel::<()>();
@@ -211,17 +229,17 @@ async fn through(healer: &Arc<Healer>) -> Result<(), StoreError> {
             }
             since = boottime_ms();
         };
-        match healer.verify_at_pace(pause).await {
+        match repairer.verify_at_pace(pause).await {
             Ok(true) => scrubber.state().record.unverified = false,
             Ok(false) => {
                 scrubber.state().record.unverified = false;
                 scrubber.state().record.metadata_differ = true;
                 // The digest has been corrected: after a restart this wouldn't be found again.
-                save(healer).await;
+                save(repairer).await;
             }
             // The blocks are looked at all the same.
             Err(error @ StoreError::Meta { .. }) => {
-                healer.shared().handle.read_failed(&error);
+                repairer.shared().handle.read_failed(&error);
                 unverified = Some(error);
             }
             Err(error) => return Err(error),
@@ -239,7 +257,7 @@ async fn through(healer: &Arc<Healer>) -> Result<(), StoreError> {
         let from = bytes_of(&from).unwrap_or_default();
         let since = boottime_ms();
         let reading = store.clone();
-        let read = behind::run("hf-scrub", move || {
+        let read = background::run("hf-scrub", move || {
             let step = scrub::step(&reading, &from, &mut buffer);
             (step, buffer)
         });
@@ -254,14 +272,14 @@ async fn through(healer: &Arc<Healer>) -> Result<(), StoreError> {
             unreadable,
         } = step?;
         if !unreadable.is_empty() {
-            tracing::error!(inodes = ?unreadable, "attributes stored here can't be read: `holdfast check --repair` puts them right");
+            tracing::error!(inodes = ?unreadable, "the attributes of these inodes are corrupt; run `holdfast check --repair`");
         }
         let suspected: Vec<(Ino, u64)> = suspects.into_iter().chain(damaged).collect();
-        let mut healed = healer.heal(&suspected).await;
-        if !healed.again.is_empty() {
+        let mut repaired = repairer.repair(&suspected).await;
+        if !repaired.undecided.is_empty() {
             tokio::time::sleep(AGAIN).await;
-            let again = std::mem::take(&mut healed.again);
-            healed.join(healer.heal(&again).await);
+            let again = std::mem::take(&mut repaired.undecided);
+            repaired.extend(repairer.repair(&again).await);
         }
         let is_last = next.is_none();
         if let Some(error) = unverified.take_if(|_| is_last) {
@@ -278,9 +296,9 @@ async fn through(healer: &Arc<Healer>) -> Result<(), StoreError> {
             let record = &mut state.record;
             record.keys += keys;
             record.bytes += bytes;
-            record.found += healed.mended + healed.left.len() as u64;
-            record.mended += healed.mended;
-            record.unjudged += healed.again.len() as u64;
+            record.found += repaired.count + repaired.left.len() as u64;
+            record.mended += repaired.count;
+            record.unjudged += repaired.undecided.len() as u64;
             record.metadata_differ |= !unreadable.is_empty();
             record.next = next.map(|key| hex(&key));
             if is_last {
@@ -301,18 +319,12 @@ async fn through(healer: &Arc<Healer>) -> Result<(), StoreError> {
                 mended,
                 ..
             } = scrubber.message();
-            tracing::info!(
-                keys,
-                bytes,
-                found,
-                mended,
-                "everything that is stored here has been read"
-            );
+            tracing::info!(keys, bytes, found, repaired = mended, "the scrub has finished");
             return Ok(());
         }
         if boottime_ms() >= saved_ms + SAVE_EVERY_MS {
             saved_ms = boottime_ms();
-            save(healer).await;
+            save(repairer).await;
         }
         if !asked {
             let took_ms = boottime_ms().saturating_sub(since);

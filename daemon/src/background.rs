@@ -1,4 +1,4 @@
-//! Work that reads much and hurries nobody: on threads of its own, which may block and come after all others of the daemon.
+//! Runs long reads on threads of their own, which may block and have a lower priority than the rest of the daemon.
 
 use std::io;
 use tokio::sync::oneshot;
@@ -13,7 +13,7 @@ pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Res
     std::thread::Builder::new().name(name.into()).spawn(work).map(drop)
 }
 
-/// None: there was no thread for it.
+/// Returns `None` if no thread could be started.
 pub(crate) async fn run<T: Send + 'static>(name: &str, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     let (done, result) = oneshot::channel();
     spawn(name, move || drop(done.send(work()))).ok()?;

@@ -1,4 +1,4 @@
-//! How many parts of a comparison are on their way together. Pure.
+//! Decides how many ranges of a check are in flight.
 
 /// Half of them keep the fastest disk busy while the next ones go through the logs.
 const MOST: usize = 32;
@@ -7,11 +7,11 @@ const LEAST: usize = 2;
 const LATE_MS: u64 = 250;
 
 pub(super) struct Window {
-    /// As many as the slowest disk answers in time.
+    /// The number of ranges that the slowest disk answers in time.
     parts: usize,
-    /// Of the part that was asked for last.
+    /// The log index of the last question.
     index: u64,
-    /// Nothing came into the log between the last two. Other writes are to find the apply threads free.
+    /// No other entry came between the last two questions. Other writes must find the apply threads free.
     is_alone: bool,
 }
 
@@ -26,23 +26,19 @@ impl Default for Window {
 }
 
 impl Window {
-    /// How many to ask for now. Not one for each answer: those that are asked for together share a sync of the logs.
-    pub(super) fn room(&self, on_their_way: usize) -> usize {
+    /// How many ranges to ask for now. Questions are asked in groups, which share a sync of the logs.
+    pub(super) fn room(&self, in_flight: usize) -> usize {
         let parts = if self.is_alone { self.parts } else { 1 };
-        if on_their_way > parts / 2 {
-            0
-        } else {
-            parts - on_their_way
-        }
+        if in_flight > parts / 2 { 0 } else { parts - in_flight }
     }
 
-    /// At this index of the log.
+    /// A question was appended at this log index.
     pub(super) fn asked(&mut self, index: u64) {
         self.is_alone = index == self.index + 1;
         self.index = index;
     }
 
-    /// So long after it was asked for.
+    /// A question was answered after this time.
     pub(super) fn answered(&mut self, took_ms: u64) {
         let parts = if took_ms > LATE_MS {
             self.parts - 1

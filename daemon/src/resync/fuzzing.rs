@@ -1,7 +1,7 @@
 //! What the source of a copy says.
 
-use super::receive::Missing;
 use holdfast_proto::copy::{Begun, BlocksAnswer, Ended, KeysAnswer, Piece};
+use holdfast_replicator::resync::Missing;
 use prost::Message as _;
 
 /// Blocks are taken only where they were asked for; the other answers are at least decoded.

@@ -1,4 +1,4 @@
-//! What a node answers while its store is being copied: how far that is. All else is asked of the others.
+//! What a node answers during its resync: the progress. It gets the rest of the status from a peer.
 
 use super::super::alike;
 use super::super::live::Live;
@@ -45,7 +45,7 @@ impl ReceiverControl {
             mount_path: self.config.mount.path.display().to_string(),
             mounted: !progress.unmounted,
             notices: vec![progress.notice()],
-            cannot_because: vec!["its store is being copied from another node".into()],
+            cannot_because: vec!["it is being resynced".into()],
             uptime_ms: unix_ms().saturating_sub(self.started_ms),
             version: env!("CARGO_PKG_VERSION").into(),
             resident_bytes: resident_bytes(),
@@ -102,7 +102,7 @@ impl ReceiverControl {
     fn refuse<T>(&self) -> Result<T, Status> {
         let own = &self.config.cluster.nodes[self.config.this].name;
         Err(Status::unavailable(format!(
-            "the store of {own} is being copied from another node (`holdfast status` says how far it is): ask another node"
+            "{own} is being resynced (`holdfast status` shows the progress): run the command on another node"
         )))
     }
 }

@@ -1,4 +1,4 @@
-//! How far a copy has come, for status and for the log.
+//! The progress of a resync, for status.
 
 use holdfast_proto::control::{CopyProgress, Notice};
 use holdfast_replicator::clock::{boottime_ms, unix_ms};
@@ -194,40 +194,35 @@ impl Progress {
     pub(super) fn notice(&self) -> Notice {
         let now_ms = boottime_ms();
         let still_ms = now_ms.saturating_sub(self.moved_ms);
-        let advice = "It goes on by itself, also after an interruption; then this node catches up and can take over again. Until then none of the others may stop.";
+        let advice = "The resync continues automatically, even after an interruption. Keep both other nodes running until this node has caught up.";
         let (what, serious) = match (&self.trouble, self.preparing) {
             (Some(why), _) => (
-                format!(
-                    "the store is to be copied from another node, and for {} that doesn't go on: {why}",
-                    words::seconds(still_ms)
-                ),
+                format!("the resync has been blocked for {}: {why}", words::seconds(still_ms)),
                 true,
             ),
             (None, Some((read, files))) => {
                 let still = if still_ms >= STALLED_MS {
-                    format!("; the next one takes {} so far", words::seconds(still_ms))
+                    format!("; the current file has taken {}", words::seconds(still_ms))
                 } else {
                     String::new()
                 };
                 let left = self.left(now_ms);
-                let what = format!(
-                    "before the store is copied from another node, its files are read to see what they hold: {read} of {files}{left}{still}"
-                );
+                let what = format!("preparing the resync by reading the local files: {read} of {files}{left}{still}");
                 (what, false)
             }
             (None, None) => {
                 let stalled = if still_ms >= STALLED_MS {
-                    format!("; nothing has come for {}", words::seconds(still_ms))
+                    format!("; nothing has arrived for {}", words::seconds(still_ms))
                 } else {
                     String::new()
                 };
                 let left = self.left(now_ms);
                 let pass = match self.passes {
                     0 | 1 => String::new(),
-                    pass => format!(" (pass {pass}: the one before took longer than the log reaches back)"),
+                    pass => format!(" (pass {pass}: the previous one took longer than the log reaches back)"),
                 };
                 let what = format!(
-                    "the store is being copied from {}{pass}: {:.0} % compared, {} have come{left}{stalled}",
+                    "resyncing from {}{pass}: {:.0} % compared, {} received{left}{stalled}",
                     self.source,
                     self.share() * 100.0,
                     words::bytes(self.bytes),
@@ -237,7 +232,7 @@ impl Progress {
         };
         let advice = if self.passes >= MANY_PASSES {
             format!(
-                "{advice} So much is changed meanwhile that it doesn't come to an end: it will when less is, or with a larger `store.log_mib` on all three nodes (their daemons started anew, a standby's first)."
+                "{advice} Data changes too fast for it to finish. Wait for a lower write load, or raise `store.log_mib` on all three nodes and restart their daemons, standbys first."
             )
         } else {
             advice.to_owned()

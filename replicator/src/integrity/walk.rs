@@ -1,33 +1,32 @@
-//! The parts of files, in order, without the holes. Pure.
+//! The ranges of all files in order, without their holes.
 
 use holdfast_storage::effects::CheckPart;
 use holdfast_storage::types::Ino;
 use std::collections::VecDeque;
 
-/// Bytes of a file in one part: the apply thread of each replica stands still for so long.
+/// The bytes in one range. Each replica's apply thread pauses while it reads them.
 pub(super) const BYTES: u64 = 4 << 20;
 
 #[derive(Default)]
 pub(super) struct Walk {
     files: VecDeque<(Ino, u64)>,
-    /// The file that we are in, and its size.
+    /// The current file and its size.
     file: Option<(Ino, u64)>,
     offset: u64,
-    /// Bytes of the files behind us: holes count.
+    /// The bytes of the files that are done, including holes.
     passed: u64,
 }
 
-/// One part.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct Range {
     pub(super) ino: Ino,
     pub(super) offset: u64,
     pub(super) len: u64,
-    /// Bytes of all files before it.
+    /// The bytes of all files before this range.
     pub(super) before: u64,
 }
 
-impl Place {
+impl Range {
     pub(super) fn part(&self) -> CheckPart {
         CheckPart::Data {
             ino: self.ino,
@@ -38,18 +37,18 @@ impl Place {
 }
 
 impl Walk {
-    /// Files that come next, with their sizes.
+    /// Adds the next files with their sizes.
     pub(super) fn add(&mut self, files: Vec<(Ino, u64)>) {
         self.files.extend(files);
     }
 
-    pub(super) fn next(&mut self) -> Option<Place> {
+    pub(super) fn next(&mut self) -> Option<Range> {
         loop {
             match self.file {
                 Some((ino, size)) if self.offset < size => {
                     let offset = self.offset;
                     self.offset = offset.saturating_add(BYTES);
-                    return Some(Place {
+                    return Some(Range {
                         ino,
                         offset,
                         len: BYTES.min(size - offset),
@@ -88,7 +87,7 @@ mod tests {
 
     fn rest(walk: &mut Walk) -> Vec<(Ino, u64, u64, u64)> {
         std::iter::from_fn(|| walk.next())
-            .map(|place| (place.ino, place.offset, place.len, place.before))
+            .map(|range| (range.ino, range.offset, range.len, range.before))
             .collect()
     }
 
@@ -107,11 +106,11 @@ mod tests {
         walk.next();
         walk.next();
         walk.skip(A, BYTES / 2);
-        assert_eq!(walk.next().map(|place| place.offset), Some(2 * BYTES), "never back");
+        assert_eq!(walk.next().map(|range| range.offset), Some(2 * BYTES), "never back");
         walk.skip(B, 100 * BYTES);
-        assert_eq!(walk.next().map(|place| place.offset), Some(3 * BYTES));
+        assert_eq!(walk.next().map(|range| range.offset), Some(3 * BYTES));
         walk.skip(A, 50 * BYTES + 3);
-        assert_eq!(walk.next().map(|place| place.offset), Some(50 * BYTES));
+        assert_eq!(walk.next().map(|range| range.offset), Some(50 * BYTES));
         walk.skip(A, u64::MAX);
         // The last part of the longest file that there can be, then the other.
         let left = rest(&mut walk);

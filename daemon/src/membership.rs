@@ -1,0 +1,182 @@
+//! The `Places` service, which changes the membership: it asks `holdfast_replicator::membership` whether the change is
+//! allowed, writes it to this node's configuration file, and waits until the peers have adopted it.
+
+use crate::peers::{Control, Peers};
+use crate::shared::Shared;
+use crate::{status, words};
+use holdfast_proto::control::change_request::Change;
+use holdfast_proto::control::places_server::Places;
+use holdfast_proto::control::{
+    ChangeAnswer, ChangeRequest, ClusterStatusRequest, Members, NodeStatus, NodeStatusRequest, PeerView,
+};
+use holdfast_replicator::NodeId;
+use holdfast_replicator::clock::boottime_ms;
+use holdfast_replicator::membership::{self, ChangeRefusal, Peer, Snapshot, Spread};
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::{Request, Response, Status};
+
+/// Each node asks its peers once a second, so a change spreads well within this time. So does an election's result.
+const SPREADS_WITHIN_MS: u64 = 5_000;
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// A follower hears of a new leader within this time.
+const SETTLED_AFTER: Duration = Duration::from_millis(500);
+
+impl Shared {
+    pub(crate) fn membership(&self) -> Snapshot {
+        let (view, lineage) = (self.view(), self.handle.lineage());
+        let others = (1..).map(NodeId).zip(&self.config.cluster.nodes);
+        let peers = others.filter(|(id, _)| *id != self.id()).map(|(id, node)| {
+            let inner = self.inner();
+            let peer = Peer {
+                status: inner.peers.get(&node.name).map(|heard| heard.status.clone()),
+                is_silent: inner.silent.contains_key(&node.name),
+                is_connected: view.peers.get(&id.0).is_some_and(|peer| peer.up),
+            };
+            (id, peer)
+        });
+        Snapshot {
+            id: self.id(),
+            members: self.live.now().members(),
+            history: lineage.history(),
+            is_data_elsewhere: lineage.elsewhere().is_some(),
+            is_recovering: self.handle.is_recovering(),
+            is_out: view.out,
+            is_forgetful: view.forgetful,
+            role: status::role(&view),
+            active: self.active().and_then(|name| self.id_of(&name)),
+            peers: peers.collect(),
+        }
+    }
+
+    pub(crate) fn is_of_another_history(&self, status: &NodeStatus) -> bool {
+        membership::is_of_another_history(self.handle.lineage().history(), status)
+    }
+
+    /// Adopts the membership in a peer's status if it counts.
+    pub(crate) fn hear_members(self: &Arc<Self>, from: NodeId, status: &NodeStatus) {
+        if let (Some(why), Some(theirs)) = (self.membership().adoption(from, status), &status.members) {
+            let (live, from, theirs) = (self.live.clone(), self.name_of(from.0), theirs.clone());
+            tokio::task::spawn_blocking(move || live.adopt(&from, &theirs, why));
+        }
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct MembershipService {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) peers: Arc<Peers>,
+}
+
+#[tonic::async_trait]
+impl Places for MembershipService {
+    async fn change(&self, request: Request<ChangeRequest>) -> Result<Response<ChangeAnswer>, Status> {
+        let request = request.into_inner();
+        let change = request.change();
+        let member = request.member.unwrap_or_default();
+        let permitted = self.permits(&member.name, change).await;
+        permitted.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
+        // These clients have the old addresses, where a node that moves must hear of it.
+        let mut peers = self.peers.controls();
+        peers.retain(|(name, _)| *name != member.name || change == Change::Move);
+        let (live, newest) = (self.shared.live.clone(), self.shared.membership().newest_revision());
+        let changing = move || live.change(|ours| membership::changed(ours, &member, change, newest));
+        let changed = tokio::task::spawn_blocking(changing).await;
+        let changed = changed.map_err(|panic| Status::internal(panic.to_string()))?;
+        changed.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
+        let members = self.shared.live.now().members();
+        tracing::info!(
+            revision = members.revision,
+            ?change,
+            "an operator changed the membership"
+        );
+        let (mut took, mut not_yet) = (vec![self.shared.node().name.clone()], Vec::new());
+        let until_ms = boottime_ms() + SPREADS_WITHIN_MS;
+        for (name, client) in peers {
+            match wait_for_adoption(client, &members, until_ms).await {
+                None => took.push(name),
+                Some(why) => not_yet.push(format!("{name}: {why}")),
+            }
+        }
+        Ok(Response::new(ChangeAnswer {
+            members: Some(members),
+            took,
+            not_yet,
+        }))
+    }
+}
+
+impl MembershipService {
+    async fn permits(&self, name: &str, change: Change) -> Result<(), ChangeRefusal> {
+        self.peers.refresh(&self.shared).await;
+        if self.shared.membership().permits(name, change, false).is_err() {
+            // Just after a switchover the peers may still name the former active node.
+            tokio::time::sleep(SETTLED_AFTER).await;
+            self.peers.refresh(&self.shared).await;
+            let is_idle = change == Change::Move && self.stays_idle().await;
+            self.shared.membership().permits(name, change, is_idle)?;
+        }
+        if change != Change::Move
+            && let Some(other) = self.reached_by(name).await
+        {
+            let name = name.to_owned();
+            return Err(ChangeRefusal::ReachedByOther { name, other });
+        }
+        Ok(())
+    }
+
+    /// The third node, if it still reaches this one. A node that was just stopped gets time to disappear.
+    async fn reached_by(&self, name: &str) -> Option<String> {
+        let until_ms = boottime_ms() + SPREADS_WITHIN_MS;
+        let is_reached = |view: &PeerView| view.reachable && view.status.as_ref().is_some_and(|of| of.name == name);
+        let (other, mut client) = self.peers.controls().into_iter().find(|(other, _)| other != name)?;
+        loop {
+            let answer = tokio::time::timeout(ANSWER_WITHIN, client.get_cluster_status(ClusterStatusRequest {})).await;
+            if !answer.ok()?.ok()?.get_ref().nodes.iter().any(is_reached) {
+                return None;
+            }
+            if boottime_ms() >= until_ms {
+                return Some(other);
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// True if no node leads for longer than an election takes.
+    async fn stays_idle(&self) -> bool {
+        let until_ms = boottime_ms() + SPREADS_WITHIN_MS;
+        while self.shared.membership().nobody_leads() {
+            if boottime_ms() >= until_ms {
+                return true;
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        false
+    }
+}
+
+/// Returns why the peer has not adopted the change, if it has not.
+async fn wait_for_adoption(mut client: Control, members: &Members, until_ms: u64) -> Option<String> {
+    const LATER: &str = "it adopts the change when it reaches a node that has it";
+    loop {
+        let why = match tokio::time::timeout(ANSWER_WITHIN, client.get_node_status(NodeStatusRequest {})).await {
+            Ok(Ok(status)) => match membership::spread(status.get_ref().members.as_ref(), members) {
+                Spread::Adopted => return None,
+                Spread::Conflict => {
+                    return Some("it has another change that was made at the same time: run the command again".into());
+                }
+                Spread::NotYet if status.get_ref().copy.is_some() => {
+                    "it is being resynced and adopts the change afterwards".to_owned()
+                }
+                Spread::NotYet => "it has not adopted the change yet; if this persists, see `holdfast status`".into(),
+            },
+            Ok(Err(status)) => format!("{}; {LATER}", words::refusal(&status)),
+            Err(_) => format!("no answer; {LATER}"),
+        };
+        if boottime_ms() >= until_ms {
+            return Some(why);
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}

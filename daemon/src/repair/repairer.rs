@@ -1,0 +1,226 @@
+//! Connects check and repair to this node's replica, its clock and its peers.
+
+use super::wire;
+use crate::peers::Peers;
+use crate::shared::Shared;
+use crate::{background, words};
+use bytes::Bytes;
+use holdfast_proto::repair::repair_client::RepairClient;
+use holdfast_proto::repair::{BlockNumber, BlockRequest, ExamineRequest, ValueRequest};
+use holdfast_replicator::NodeId;
+use holdfast_replicator::clock::{boottime_ms, unix_ms};
+use holdfast_replicator::integrity::{
+    self, BlockId, Distrust, Environment, Heard, IntegrityError, RepairOrder, Repaired, Write,
+};
+use holdfast_replicator::view::View;
+use holdfast_storage::check::Part;
+use holdfast_storage::data::sums::Sum;
+use holdfast_storage::digest;
+use holdfast_storage::effects::CheckPart;
+use holdfast_storage::error::{StoreError, chain};
+use holdfast_storage::mend::{Mended, State};
+use holdfast_storage::types::LogIndex;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tonic::transport::Channel;
+
+const FETCH_WITHIN: Duration = Duration::from_secs(2);
+const ORDER_WITHIN: Duration = Duration::from_secs(20);
+/// Verifying a digest reads all metadata.
+const VERIFY_WITHIN: Duration = Duration::from_secs(3600);
+/// Only a full disk stops the apply thread for longer.
+const INSPECT_WITHIN: Duration = Duration::from_secs(30);
+/// A read waits this long for a repair, which is a part of its deadline.
+pub(super) const READER_WAITS: Duration = Duration::from_secs(4);
+
+pub(crate) struct Repairer {
+    shared: Arc<Shared>,
+    peers: Arc<Peers>,
+    /// Two tasks that find the same digest wrong must not both correct it.
+    verifying: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Repairer {
+    pub(crate) fn new(shared: Arc<Shared>, peers: Arc<Peers>) -> Self {
+        Self {
+            shared,
+            peers,
+            verifying: Arc::default(),
+        }
+    }
+
+    pub(crate) fn shared(&self) -> &Arc<Shared> {
+        &self.shared
+    }
+
+    pub(crate) async fn refresh_peers(&self) {
+        self.peers.refresh(&self.shared).await;
+    }
+
+    /// Repairs those of the blocks that are corrupt, and records the result for status.
+    pub(super) async fn repair(&self, blocks: &[BlockId]) -> Repaired {
+        let repaired = integrity::repair(self, blocks).await;
+        self.shared.damage().note(blocks, &repaired, unix_ms());
+        repaired
+    }
+
+    /// Repairs for as long as a reader can wait, and leaves the rest for later. Returns whether all blocks are intact.
+    pub(crate) async fn repair_for_reader(&self, blocks: &[BlockId]) -> bool {
+        let repaired = timeout(READER_WAITS, self.repair(blocks)).await;
+        if repaired.is_err() {
+            self.shared.damage().defer(blocks);
+        }
+        repaired.is_ok_and(|repaired| repaired.is_complete())
+    }
+
+    /// Returns whether the stored metadata matches the digest. If it does not, the digest is corrected, so that the
+    /// next comparison with the peers shows the difference. `rest` is called between batches of keys.
+    pub(super) async fn verify_at_pace(&self, mut rest: impl FnMut() + Send + 'static) -> Result<bool, StoreError> {
+        let (handle, turn) = (self.shared.handle.clone(), self.verifying.clone());
+        let verify = async move {
+            let _one_at_a_time = turn.lock().await;
+            let store = handle.store().clone();
+            let verified = background::run("hf-verify", move || digest::verify_at_pace(&store.meta, &mut rest)).await;
+            let Some(mismatch) = verified.ok_or_else(no_thread)?? else {
+                return Ok(true);
+            };
+            tracing::error!(
+                "the stored metadata does not match its digest; the next comparison shows whether this replica is divergent"
+            );
+            if handle.correct_digest(mismatch).await.is_none() {
+                tracing::warn!(why = %IntegrityError::Halted, "could not correct the digest");
+            }
+            Ok(false)
+        };
+        // A task of its own runs to the end even if the caller is gone.
+        tokio::spawn(verify).await.map_err(|_| no_thread())?
+    }
+
+    fn client(&self, peer: NodeId) -> Result<RepairClient<Channel>, IntegrityError> {
+        let client = self.peers.repair_client(&self.name(peer));
+        client.ok_or(IntegrityError::NotAMember)
+    }
+}
+
+async fn answer<T>(
+    within: Duration,
+    call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+) -> Result<T, IntegrityError> {
+    let answer = timeout(within, call).await.map_err(|_| IntegrityError::NoAnswer)?;
+    let answer = answer.map_err(|status| IntegrityError::Reported(words::refusal(&status)))?;
+    Ok(answer.into_inner())
+}
+
+impl Environment for Repairer {
+    type Answers = mpsc::UnboundedReceiver<(u64, Part)>;
+
+    fn id(&self) -> NodeId {
+        self.shared.id()
+    }
+
+    fn members(&self) -> Vec<NodeId> {
+        self.shared.live.now().member_ids()
+    }
+
+    fn name(&self, node: NodeId) -> String {
+        self.shared.name_of(node.0)
+    }
+
+    fn view(&self) -> Arc<View> {
+        self.shared.view()
+    }
+
+    fn distrust(&self) -> Distrust {
+        self.shared.integrity.trust().distrust()
+    }
+
+    fn now_ms(&self) -> u64 {
+        boottime_ms()
+    }
+
+    async fn pause(&self, ms: u64) {
+        tokio::time::sleep(Duration::from_millis(ms)).await;
+    }
+
+    async fn ask(&self, part: CheckPart) -> Result<(LogIndex, Self::Answers), IntegrityError> {
+        let (index, answers) = self.shared.handle.check(part).await.map_err(IntegrityError::Reported)?;
+        Ok((LogIndex(index), answers))
+    }
+
+    async fn next_answer(&self, answers: &mut Self::Answers, within_ms: u64) -> Heard {
+        match timeout(Duration::from_millis(within_ms), answers.recv()).await {
+            Ok(Some((node, part))) => Heard::Answer(NodeId(node), part.found),
+            Ok(None) => Heard::Closed,
+            Err(_) => Heard::Nothing,
+        }
+    }
+
+    async fn inspect(&self, blocks: Vec<BlockId>) -> Result<Vec<State>, IntegrityError> {
+        let states = timeout(INSPECT_WITHIN, self.shared.handle.look(blocks)).await;
+        states
+            .map_err(|_| IntegrityError::Stalled)?
+            .ok_or(IntegrityError::Halted)
+    }
+
+    async fn write(&self, write: Write) -> Option<Vec<Mended>> {
+        let handle = &self.shared.handle;
+        match write {
+            Write::Corrupt(as_of, blocks) => handle.mend_damaged(as_of, blocks).await,
+            Write::Divergent(term, as_of, blocks) => handle.mend_blocks(term.0, as_of, blocks).await,
+            Write::Keys(term, as_of, keys) => handle.mend_keys(term.0, as_of, keys).await,
+        }
+    }
+
+    async fn verify_digest(&self) -> Result<(), IntegrityError> {
+        let verified = self.verify_at_pace(|| {}).await;
+        verified
+            .map(drop)
+            .map_err(|error| IntegrityError::Reported(chain(&error)))
+    }
+
+    fn disk_failed(&self, error: &StoreError) {
+        self.shared.handle.read_failed(error);
+    }
+
+    async fn fetch_block(&self, peer: NodeId, (ino, number): BlockId, sum: Sum) -> Option<Bytes> {
+        let (ino, sum) = (ino.0, Bytes::copy_from_slice(&sum));
+        let mut client = self.client(peer).ok()?;
+        let block = answer(FETCH_WITHIN, client.block(BlockRequest { ino, number, sum })).await;
+        block.ok().filter(|block| block.found).map(|block| block.data)
+    }
+
+    async fn fetch_value(&self, peer: NodeId, key: Bytes, hash: Sum) -> Option<Bytes> {
+        let hash = Bytes::copy_from_slice(&hash);
+        let mut client = self.client(peer).ok()?;
+        let value = answer(FETCH_WITHIN, client.value(ValueRequest { key, hash })).await;
+        value.ok().filter(|value| value.found).map(|value| value.value)
+    }
+
+    async fn examine_on(&self, active: NodeId, blocks: Vec<BlockId>, differing: bool) -> Result<(), IntegrityError> {
+        let blocks = blocks
+            .into_iter()
+            .map(|(ino, number)| BlockNumber { ino: ino.0, number });
+        let blocks = blocks.collect();
+        let mut client = self.client(active)?;
+        let examined = answer(ORDER_WITHIN, client.examine(ExamineRequest { blocks, differing })).await;
+        examined.map(drop)
+    }
+
+    async fn send_order(&self, peer: NodeId, order: RepairOrder) -> Result<Vec<IntegrityError>, IntegrityError> {
+        let within = if order.verify { VERIFY_WITHIN } else { ORDER_WITHIN };
+        let request = wire::encode(order, |node| self.name(node));
+        let done = answer(within, self.client(peer)?.mend(request)).await?;
+        Ok(done.left.into_iter().map(IntegrityError::Reported).collect())
+    }
+}
+
+/// The error for a reading thread that could not be started. The disk is not at fault.
+pub(super) fn no_thread() -> StoreError {
+    StoreError::Disk {
+        what: "starting a thread to read",
+        path: "the store".into(),
+        source: rustix::io::Errno::NOMEM.into(),
+    }
+}

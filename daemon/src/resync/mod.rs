@@ -1,0 +1,14 @@
+//! The I/O of a resync: the source's gRPC service, the receiver's requests, and what the receiver reports meanwhile.
+//! The decisions are in `holdfast_replicator::resync`.
+
+mod control;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzzing;
+mod offer;
+mod progress;
+mod receive;
+mod source;
+
+pub(crate) use offer::{Refusal, is_agreed};
+pub(crate) use receive::{Outcome, receive};
+pub(crate) use source::ResyncService;

@@ -1,0 +1,254 @@
+//! The daemon while it receives a resync: it carries the receiver's requests over gRPC and answers status requests.
+
+use super::control::ReceiverControl;
+use super::progress::Shown;
+use crate::live::{Current, Live};
+use crate::peers::{Peers, channel};
+use crate::repair::forget_scrub;
+use crate::stop::Stop;
+use crate::{STOP_WITHIN, listen, notify, words};
+use anyhow::Context as _;
+use holdfast_config::Config;
+use holdfast_fuse_mount::Mounted;
+use holdfast_proto::control::agent_server::AgentServer;
+use holdfast_proto::control::control_server::ControlServer;
+use holdfast_proto::control::places_server::PlacesServer;
+use holdfast_proto::copy::copy_client::CopyClient;
+use holdfast_proto::copy::{BeginRequest, Begun, BlocksAnswer, Piece};
+use holdfast_replicator::clock::unix_ms;
+use holdfast_replicator::resync::{Action, Event, Failure, Progress, Receiver, ResyncError};
+use holdfast_replicator::{NodeId, Options, copy};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle as Runtime;
+use tonic::service::Routes;
+use tonic::transport::Channel;
+use tonic::{Status, Streaming};
+
+/// An answer that takes longer counts as none.
+const ANSWER_WITHIN: Duration = Duration::from_secs(20);
+
+pub(crate) enum Outcome {
+    /// The store is complete and can be started.
+    Complete,
+    /// The operator has stopped the daemon. The next start continues the resync.
+    Stopped,
+}
+
+/// Runs until the store is complete or the operator stops the daemon. For `sound`, see `copy::Receiver::open`.
+pub(crate) async fn receive(live: Arc<Live>, options: Options, sound: bool, stop: Stop) -> anyhow::Result<Outcome> {
+    let config = Arc::new(live.now().config.clone());
+    let progress = Arc::new(Shown::new());
+    let peers = Arc::new(Peers::open(live.clone())?);
+    let control = ReceiverControl {
+        config: config.clone(),
+        live: live.clone(),
+        peers: peers.clone(),
+        progress: progress.clone(),
+        started_ms: unix_ms(),
+    };
+    let remote = Routes::new(ControlServer::new(control.clone()));
+    let local = remote
+        .clone()
+        .add_service(AgentServer::new(control.clone()))
+        .add_service(PlacesServer::new(control));
+    let servers = listen::start(live.clone(), local, remote).await?;
+    tokio::spawn(live.clone().follow());
+    tokio::spawn(peers.follow());
+    let mount = standby_mount(&config, &progress);
+    notify::send("READY=1");
+    tracing::info!("this node is being resynced");
+    let mut work = {
+        let (progress, runtime, stop) = (progress.clone(), Runtime::current(), stop.clone());
+        tokio::task::spawn_blocking(move || resync(&live, &options, sound, &progress, &stop, &runtime))
+    };
+    let mut tick = tokio::time::interval(Duration::from_secs(1));
+    let outcome = loop {
+        tokio::select! {
+            done = &mut work => break done.context("the resync panicked")?,
+            () = stop.said() => break match tokio::time::timeout(STOP_WITHIN, &mut work).await {
+                Ok(done) => done.context("the resync panicked")?,
+                Err(_) => Ok(Outcome::Stopped),
+            },
+            _ = tick.tick() => notify::send("WATCHDOG=1"),
+        }
+    };
+    servers.stop();
+    if let Some(mount) = mount {
+        let _ = tokio::task::spawn_blocking(move || mount.end()).await;
+    }
+    outcome
+}
+
+/// Keeps programs from writing into the bare directory, as on any standby. The resync does not depend on it.
+fn standby_mount(config: &Config, progress: &Arc<Shown>) -> Option<Mounted> {
+    let (here, shown) = (config.cluster.nodes[config.this].name.clone(), progress.clone());
+    let notice = move || format!("not active here ({here}): {}\n", shown.get().notice().what);
+    match Mounted::standby(&config.mount.path, Arc::new(notice)) {
+        Ok(mount) => Some(mount),
+        Err(error) => {
+            tracing::error!(error = holdfast_storage::error::chain(&error), "mounting failed");
+            progress.unmounted();
+            None
+        }
+    }
+}
+
+/// Drives the receiver on a thread that may block, so the local disk sets the pace.
+fn resync(
+    live: &Live,
+    options: &Options,
+    sound: bool,
+    shown: &Shown,
+    stop: &Stop,
+    runtime: &Runtime,
+) -> anyhow::Result<Outcome> {
+    let mut told = |read, files| shown.update(|progress| progress.preparing = Some((read, files)));
+    let mut store = copy::Receiver::open(options, sound, &mut told)?;
+    shown.update(|progress| progress.preparing = None);
+    let own = NodeId(live.now().config.this as u64 + 1);
+    let mut receiver = Receiver::new(own, store.disk.clone(), options.log_bytes);
+    let (mut connection, mut event) = (Connection::default(), Event::Ready);
+    let joint = loop {
+        let current = live.now();
+        receiver.peers = current.member_ids();
+        receiver.peers.retain(|node| *node != own);
+        let action = receiver.step(&mut store.target, event);
+        let action = action.context("writing the resynced data to this node's disk")?;
+        for progress in receiver.take_progress() {
+            show(shown, &current.config, progress);
+        }
+        if let Action::Finish(joint) = action {
+            break joint;
+        }
+        let answer = runtime.block_on(async {
+            tokio::select! {
+                biased;
+                () = stop.said() => None,
+                answer = connection.perform(action, &current, options.protocol) => Some(answer),
+            }
+        });
+        let Some(answer) = answer else {
+            return Ok(Outcome::Stopped);
+        };
+        event = answer.unwrap_or_else(Event::Failed);
+    };
+    let counts = store.target.counts;
+    store.finish(joint).context("finishing the resync")?;
+    if counts.damaged > 0 {
+        forget_scrub(&options.store);
+    }
+    tracing::info!(
+        changed_keys = counts.changed,
+        bytes = counts.bytes,
+        damaged_blocks = counts.damaged,
+        "the resync has transferred all differences"
+    );
+    Ok(Outcome::Complete)
+}
+
+fn show(shown: &Shown, config: &Config, progress: Progress) {
+    let name = |node: NodeId| &config.cluster.nodes[node.0 as usize - 1].name;
+    match progress {
+        Progress::PassBegan { source, keys, inodes } => shown.begins(name(source), keys, inodes),
+        Progress::Compared { keys, to } => shown.update(|progress| progress.has(keys, &to)),
+        Progress::Received(bytes) => shown.update(|progress| progress.bytes = bytes),
+        Progress::Interrupted(failures) => {
+            let reasons = failures.into_iter().map(|Failure { node, error }| match error {
+                ResyncError::DiskFull { .. } => format!("{}: {error}", config.store.path.display()),
+                error => format!("{}: {error}", name(node)),
+            });
+            let why = reasons.collect::<Vec<_>>().join("; ");
+            if shown.get().trouble.as_ref() != Some(&why) {
+                tracing::warn!(why, "the resync is blocked; trying again");
+            }
+            shown.trouble(why);
+        }
+    }
+}
+
+/// The connection to the source of the current pass, and its open streams.
+#[derive(Default)]
+struct Connection {
+    client: Option<CopyClient<Channel>>,
+    pieces: Option<Streaming<Piece>>,
+    blocks: Option<Streaming<BlocksAnswer>>,
+}
+
+impl Connection {
+    async fn perform(&mut self, action: Action, current: &Current, protocol: u32) -> Result<Event, ResyncError> {
+        const BEGUN: &str = "the receiver begins a pass before it asks for anything";
+        Ok(match action {
+            Action::Begin(peer, request) => {
+                *self = Self::default();
+                let (client, begun) = begin(current, peer, protocol, request, ANSWER_WITHIN).await?;
+                self.client = Some(client);
+                Event::Begun(begun)
+            }
+            Action::NextPiece(request) => {
+                let pieces = match &mut self.pieces {
+                    Some(pieces) => pieces,
+                    none => {
+                        let client = self.client.as_mut().expect(BEGUN);
+                        none.insert(answer(client.pieces(request)).await?.into_inner())
+                    }
+                };
+                Event::Piece(answer(pieces.message()).await?)
+            }
+            Action::Keys(request) => {
+                let client = self.client.as_mut().expect(BEGUN);
+                Event::Keys(answer(client.keys(request)).await?.into_inner())
+            }
+            Action::Blocks(request) => {
+                let client = self.client.as_mut().expect(BEGUN);
+                let blocks = self.blocks.insert(answer(client.blocks(request)).await?.into_inner());
+                Event::Blocks(answer(blocks.message()).await?)
+            }
+            Action::NextBlocks => Event::Blocks(answer(self.blocks.as_mut().expect(BEGUN).message()).await?),
+            Action::End(request) => {
+                let client = self.client.as_mut().expect(BEGUN);
+                Event::Ended(answer(client.end(request)).await?.into_inner())
+            }
+            Action::Wait(ms) => {
+                *self = Self::default();
+                tokio::time::sleep(Duration::from_millis(ms)).await;
+                Event::Ready
+            }
+            Action::Finish(_) => unreachable!("the caller finishes the store"),
+        })
+    }
+}
+
+/// Connects to a peer and asks it to be the source.
+pub(super) async fn begin(
+    current: &Current,
+    peer: NodeId,
+    protocol: u32,
+    request: BeginRequest,
+    within: Duration,
+) -> Result<(CopyClient<Channel>, Begun), ResyncError> {
+    let channel = channel(current, &current.config.cluster.nodes[peer.0 as usize - 1]);
+    let mut client = CopyClient::new(channel.map_err(|error| ResyncError::Reported(format!("{error:#}")))?);
+    let request = BeginRequest {
+        node: current.own().name.clone(),
+        protocol,
+        version: env!("CARGO_PKG_VERSION").into(),
+        ..request
+    };
+    let begun = answer_within(within, client.begin(request)).await?;
+    Ok((client, begun.into_inner()))
+}
+
+async fn answer<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, ResyncError> {
+    answer_within(ANSWER_WITHIN, call).await
+}
+
+async fn answer_within<T>(within: Duration, call: impl Future<Output = Result<T, Status>>) -> Result<T, ResyncError> {
+    match tokio::time::timeout(within, call).await {
+        Ok(answer) => answer.map_err(|status| ResyncError::Reported(words::refusal(&status))),
+        Err(_) => Err(ResyncError::Reported(format!(
+            "no answer within {} s",
+            within.as_secs()
+        ))),
+    }
+}

@@ -1,0 +1,220 @@
+//! The `Copy` service, with which this node is the source of a resync. It reads on low-priority threads.
+
+use crate::background;
+use crate::peers::asking;
+use crate::repair::Repairer;
+use crate::shared::Shared;
+use holdfast_proto::copy::copy_server::Copy;
+use holdfast_proto::copy::{
+    BeginRequest, Begun, BlocksAnswer, BlocksRequest, EndRequest, Ended, KeysAnswer, KeysRequest, Piece, PiecesRequest,
+};
+use holdfast_replicator::NodeId;
+use holdfast_replicator::clock::boottime;
+use holdfast_replicator::integrity::BlockId;
+use holdfast_replicator::net::{Speaker, agreed};
+use holdfast_replicator::resync::{self, BlockAnswers, BlockStep, Pace, PieceAnswers, Session};
+use holdfast_storage::copy::Source;
+use holdfast_storage::disk::real::RealDisk;
+use holdfast_storage::error::{StoreError, chain};
+use holdfast_storage::meta::rocks::Rocks;
+use rand::RngExt as _;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::runtime::Handle as Runtime;
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+/// The most answers of one stream that wait for the network.
+const AHEAD: usize = 4;
+/// The most reading threads. Two receivers have two streams each at most.
+const STREAMS_MAX: usize = 8;
+
+#[derive(Clone)]
+pub(crate) struct ResyncService {
+    shared: Arc<Shared>,
+    repairer: Arc<Repairer>,
+    /// Each receiver's session with its number.
+    sessions: Arc<Mutex<BTreeMap<NodeId, (u64, Session)>>>,
+    streams: Arc<Semaphore>,
+    reader: Arc<Source<RealDisk, Rocks>>,
+    pace: Arc<Mutex<Pace>>,
+}
+
+type Answers<T> = ReceiverStream<Result<T, Status>>;
+
+fn refused(why: impl std::fmt::Display) -> Status {
+    Status::failed_precondition(why.to_string())
+}
+
+fn unreadable(error: &StoreError) -> Status {
+    if let StoreError::InFlux { .. } = error {
+        return Status::unavailable(error.to_string());
+    }
+    Status::data_loss(format!("it cannot read its store: {}", chain(error)))
+}
+
+impl ResyncService {
+    pub(crate) fn new(shared: Arc<Shared>, repairer: Arc<Repairer>) -> Self {
+        Self {
+            reader: Arc::new(Source::new(shared.handle.store().clone())),
+            shared,
+            repairer,
+            sessions: Arc::default(),
+            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            pace: Arc::default(),
+        }
+    }
+
+    fn sessions(&self) -> MutexGuard<'_, BTreeMap<NodeId, (u64, Session)>> {
+        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Finds the caller's session, and keeps the log for it a while longer.
+    fn session<T>(&self, request: &Request<T>, number: u64) -> Result<Session, Status> {
+        let node = NodeId(asking(&self.shared, request, None)?);
+        let known = self.sessions().get(&node).filter(|known| known.0 == number).cloned();
+        let (_, session) =
+            known.ok_or_else(|| Status::aborted("it no longer knows this resync, which starts again"))?;
+        self.shared.handle.go_on_copy(node.0, &session.basis);
+        Ok(session)
+    }
+
+    /// Sends what `next` reads on a thread of its own, until that returns `None` or the receiver is gone.
+    fn stream<T: Send + 'static>(
+        &self,
+        session: Session,
+        mut next: impl FnMut(&Self, &Session) -> Result<Option<T>, StoreError> + Send + 'static,
+    ) -> Result<Response<Answers<T>>, Status> {
+        let busy = |_| Status::unavailable("it is answering too many resync requests");
+        let turn = self.streams.clone().try_acquire_owned().map_err(busy)?;
+        let (answers, stream) = mpsc::channel(AHEAD);
+        let (service, runtime) = (self.clone(), Runtime::current());
+        let read = move || {
+            let (_turn, handle) = (turn, &service.shared.handle);
+            loop {
+                let began = boottime();
+                let answer = match next(&service, &session) {
+                    Ok(Some(answer)) => answer,
+                    Ok(None) => return,
+                    Err(error) => {
+                        handle.read_failed(&error);
+                        return drop(answers.blocking_send(Err(unreadable(&error))));
+                    }
+                };
+                handle.go_on_copy(session.receiver.0, &session.basis);
+                let (now, sequenced) = (boottime(), service.shared.view().sequenced);
+                let mut pace = service.pace.lock().unwrap_or_else(PoisonError::into_inner);
+                let rest = pace.rest(now.saturating_sub(began), sequenced, now.as_millis() as u64);
+                drop(pace);
+                if let Some(rest) = rest {
+                    let _ = runtime.block_on(async { tokio::time::timeout(rest, answers.closed()).await });
+                }
+                if answers.blocking_send(Ok(answer)).is_err() {
+                    return;
+                }
+            }
+        };
+        background::spawn("hf-resync", read)
+            .map_err(|error| Status::unavailable(format!("it cannot start a thread to read its store: {error}")))?;
+        Ok(Response::new(ReceiverStream::new(stream)))
+    }
+
+    /// Repairs in a task, because the calling thread may outlive the runtime, whose timers then panic.
+    fn repair(&self, runtime: &Runtime, blocks: Vec<BlockId>) -> bool {
+        let (repairer, (tell, told)) = (self.repairer.clone(), oneshot::channel());
+        runtime.spawn(async move { tell.send(repairer.repair_for_reader(&blocks).await) });
+        told.blocking_recv().unwrap_or(false)
+    }
+}
+
+#[tonic::async_trait]
+impl Copy for ResyncService {
+    type PiecesStream = Answers<Piece>;
+    type BlocksStream = Answers<BlocksAnswer>;
+
+    async fn begin(&self, request: Request<BeginRequest>) -> Result<Response<Begun>, Status> {
+        let shared = &self.shared;
+        let receiver = NodeId(asking(shared, &request, Some(&request.get_ref().node))?);
+        let request = request.into_inner();
+        let own = Speaker {
+            node: &shared.node().name,
+            protocol: shared.protocol,
+            version: env!("CARGO_PKG_VERSION"),
+        };
+        let theirs = Speaker {
+            node: &request.node,
+            // Early builds of protocol 2 do not send their version.
+            protocol: if request.protocol == 0 { 2 } else { request.protocol },
+            version: &request.version,
+        };
+        agreed(own, theirs).map_err(refused)?;
+        shared.membership().permits_resync(receiver).map_err(refused)?;
+        let is_divergent = shared.integrity.trust().divergent.node == Some(shared.id());
+        let session = (shared.handle).as_source(|source| source.begin(receiver, &request, is_divergent));
+        let session = session.map_err(refused)?;
+        let begun = Begun {
+            session: rand::rng().random(),
+            source: shared.node().name.clone(),
+            ..resync::begun(&self.reader, &session).map_err(|error| unreadable(&error))?
+        };
+        let (checkpoint, keys) = (begun.checkpoint, begun.keys);
+        tracing::info!(to = request.node, checkpoint, keys, "a resync from this node begins");
+        // A receiver that begins again has abandoned its earlier session.
+        self.sessions().insert(receiver, (begun.session, session));
+        Ok(Response::new(begun))
+    }
+
+    async fn pieces(&self, request: Request<PiecesRequest>) -> Result<Response<Self::PiecesStream>, Status> {
+        let session = self.session(&request, request.get_ref().session)?;
+        let mut pieces = PieceAnswers::default();
+        self.stream(session, move |service, _| pieces.next(&service.reader))
+    }
+
+    async fn keys(&self, request: Request<KeysRequest>) -> Result<Response<KeysAnswer>, Status> {
+        self.session(&request, request.get_ref().session)?;
+        let reader = self.reader.clone();
+        let read = tokio::task::spawn_blocking(move || resync::keys(&reader, request.get_ref())).await;
+        let read = read.map_err(|panic| Status::internal(panic.to_string()))?;
+        read.map(Response::new).map_err(|error| unreadable(&error))
+    }
+
+    async fn blocks(&self, request: Request<BlocksRequest>) -> Result<Response<Self::BlocksStream>, Status> {
+        let session = self.session(&request, request.get_ref().session)?;
+        let blocks = BlockAnswers::new(request.into_inner().ranges);
+        let mut blocks = blocks.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let runtime = Runtime::current();
+        self.stream(session, move |service, session| {
+            loop {
+                match blocks.step(&service.reader, session)? {
+                    BlockStep::Send(answer) => return Ok(Some(answer)),
+                    BlockStep::Done => return Ok(None),
+                    BlockStep::Repair(corrupt) => {
+                        let are_intact = service.repair(&runtime, corrupt.clone());
+                        blocks.repaired(&service.reader, &corrupt, are_intact);
+                    }
+                }
+            }
+        })
+    }
+
+    async fn end(&self, request: Request<EndRequest>) -> Result<Response<Ended>, Status> {
+        let (shared, session) = (&self.shared, self.session(&request, request.get_ref().session)?);
+        let (receiver, to) = (session.receiver, shared.name_of(session.receiver.0));
+        shared.membership().permits_resync(receiver).map_err(refused)?;
+        let joint = shared.handle.end_resync(shared.id(), session).await.map_err(refused)?;
+        self.sessions().remove(&receiver);
+        if let Some(joint) = joint {
+            shared.update_trust(|trust| trust.note_resync(receiver, joint.joined));
+            // The receiver records this too, so a source with a full disk can still finish the resync.
+            shared.save_trust().await;
+            tracing::info!(to, joined = %joint.joined, "the receiver has read all data of the resync");
+        } else {
+            tracing::info!(
+                to,
+                "the resync took longer than the log reaches back; it needs another pass"
+            );
+        }
+        Ok(Response::new(resync::ended(joint)))
+    }
+}

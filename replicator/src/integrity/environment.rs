@@ -1,0 +1,79 @@
+//! What check and repair need from the node that runs them. An implementation carries requests and decides nothing.
+
+use super::{BlockId, Distrust, IntegrityError, RepairOrder};
+use crate::NodeId;
+use crate::view::View;
+use bytes::Bytes;
+use holdfast_storage::check::Found;
+use holdfast_storage::data::sums::Sum;
+use holdfast_storage::effects::CheckPart;
+use holdfast_storage::error::StoreError;
+use holdfast_storage::mend::{self, Mended, State};
+use holdfast_storage::types::{LogIndex, Term};
+use std::sync::Arc;
+
+/// The result of waiting for an answer to a check entry.
+pub enum Heard {
+    /// A replica's finding, or its error as the stream protocol carries it.
+    Answer(NodeId, Result<Found, String>),
+    Nothing,
+    /// No more answers will come, because this node is no longer active.
+    Closed,
+}
+
+/// A change that the apply thread makes between two batches.
+pub enum Write {
+    /// Blocks that were never served, so any role may replace them. The index is the one at which the replicas were
+    /// compared; without it, each block is known by the checksum that is stored here.
+    Corrupt(Option<LogIndex>, Vec<mend::Block>),
+    /// Blocks that differ from the other replicas. Only a standby in this term replaces them.
+    Divergent(Term, LogIndex, Vec<mend::Block>),
+    /// Keys that differ from the other replicas, under the same condition.
+    Keys(Term, LogIndex, Vec<mend::Key>),
+}
+
+pub trait Environment: Sync {
+    /// The answers to one check entry.
+    type Answers: Send;
+
+    fn id(&self) -> NodeId;
+    /// All nodes that were not removed, including this one.
+    fn members(&self) -> Vec<NodeId>;
+    /// The name of a node in messages.
+    fn name(&self, node: NodeId) -> String;
+    fn view(&self) -> Arc<View>;
+    fn distrust(&self) -> Distrust;
+    fn now_ms(&self) -> u64;
+    fn pause(&self, ms: u64) -> impl Future<Output = ()> + Send;
+
+    /// Appends a check entry to the log, which every replica answers when it applies it.
+    fn ask(&self, part: CheckPart) -> impl Future<Output = Result<(LogIndex, Self::Answers), IntegrityError>> + Send;
+    fn next_answer(&self, answers: &mut Self::Answers, within_ms: u64) -> impl Future<Output = Heard> + Send;
+
+    /// The state of local blocks as the apply thread sees them. Fails with `Halted` or `Stalled`.
+    fn inspect(&self, blocks: Vec<BlockId>) -> impl Future<Output = Result<Vec<State>, IntegrityError>> + Send;
+    /// The outcome for each block or key, or `None` if the node has halted or refuses the write.
+    fn write(&self, write: Write) -> impl Future<Output = Option<Vec<Mended>>> + Send;
+    /// Recomputes the local digest from the stored metadata.
+    fn verify_digest(&self) -> impl Future<Output = Result<(), IntegrityError>> + Send;
+    /// Marks the local disk as unfit for an active node.
+    fn disk_failed(&self, error: &StoreError);
+
+    /// Asks a peer for the block with this checksum. The caller verifies the answer.
+    fn fetch_block(&self, peer: NodeId, block: BlockId, sum: Sum) -> impl Future<Output = Option<Bytes>> + Send;
+    /// Asks a peer for the metadata value with this hash. The caller verifies the answer.
+    fn fetch_value(&self, peer: NodeId, key: Bytes, hash: Sum) -> impl Future<Output = Option<Bytes>> + Send;
+    /// Has the active node, which is a peer, run [`super::examine`].
+    fn examine_on(
+        &self,
+        active: NodeId,
+        blocks: Vec<BlockId>,
+        divergent_too: bool,
+    ) -> impl Future<Output = Result<(), IntegrityError>> + Send;
+    /// Has a peer run [`super::carry_out`].
+    fn send_order(
+        &self,
+        peer: NodeId,
+        order: RepairOrder,
+    ) -> impl Future<Output = Result<Vec<IntegrityError>, IntegrityError>> + Send;
+}

@@ -1,0 +1,33 @@
+//! The decisions of check and repair: where replicas differ, which is divergent, which are trusted, what is repaired
+//! from whom, and when a failed repair is tried again.
+//!
+//! Nothing here has a clock, a channel, a socket or a runtime. [`Trust`], [`DigestWatch`] and [`Damage`] are plain
+//! state machines. Procedures with many steps are `async` functions that reach the world only through [`Environment`],
+//! which the daemon and the simulator both implement. See `docs/adr/0014-mending.md`.
+
+pub mod check;
+pub mod compare;
+mod damage;
+mod environment;
+mod error;
+mod order;
+mod poll;
+mod repair;
+mod trust;
+mod walk;
+mod watch;
+mod window;
+
+pub use damage::{Damage, UnverifiedRetry};
+pub use environment::{Environment, Heard, Write};
+pub use error::IntegrityError;
+pub use order::{BlockFix, KeyFix, RepairOrder, carry_out};
+pub use repair::{Repaired, examine, repair, request_examination};
+pub use trust::{Distrust, Finding, Trust};
+pub use watch::{Comparison, DigestWatch, Divergence, compare_digests};
+
+/// A block of a file: the inode and the block's number in it.
+pub type BlockId = (holdfast_storage::types::Ino, u64);
+
+/// The most blocks and keys that one request repairs.
+pub const BATCH: usize = 16;

@@ -1,0 +1,243 @@
+//! Repair orders: the active node decides what each replica takes from whom, and that replica carries it out.
+
+use super::compare::{Difference, Verdict};
+use super::{BATCH, BlockId, Environment, IntegrityError, Write};
+use crate::NodeId;
+use bytes::Bytes;
+use futures::future::join_all;
+use holdfast_storage::data::sums::{self, DAMAGED, HOLE, Sum};
+use holdfast_storage::error::StoreError;
+use holdfast_storage::mend::{self, Mended};
+use holdfast_storage::types::{BLOCK, LogIndex, Term};
+use std::collections::BTreeMap;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RepairOrder {
+    /// The index at which the replicas were compared.
+    pub as_of: LogIndex,
+    /// The term in which the sender leads.
+    pub term: Term,
+    pub blocks: Vec<BlockFix>,
+    pub keys: Vec<KeyFix>,
+    /// Whether the replica then recomputes its digest.
+    pub verify: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BlockFix {
+    pub block: BlockId,
+    /// True if the block fails its checksum on that replica, and false if it is intact but differs.
+    pub is_corrupt: bool,
+    pub correct: Sum,
+    pub holders: Vec<NodeId>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyFix {
+    pub key: Bytes,
+    /// The hash of the correct value, or `None` if the key must not exist.
+    pub correct: Option<Sum>,
+    pub holders: Vec<NodeId>,
+}
+
+/// A block or a key.
+pub(super) trait Place: Sync {
+    fn add_to(&self, order: &mut RepairOrder, is_corrupt: bool, verdict: &Verdict);
+}
+
+impl Place for BlockId {
+    fn add_to(&self, order: &mut RepairOrder, is_corrupt: bool, verdict: &Verdict) {
+        order.blocks.push(BlockFix {
+            block: *self,
+            is_corrupt,
+            correct: verdict.correct.unwrap_or(HOLE),
+            holders: verdict.holders.clone(),
+        });
+    }
+}
+
+impl Place for Bytes {
+    fn add_to(&self, order: &mut RepairOrder, _: bool, verdict: &Verdict) {
+        order.keys.push(KeyFix {
+            key: self.clone(),
+            correct: verdict.correct,
+            holders: verdict.holders.clone(),
+        });
+    }
+}
+
+/// Orders the repair of these differences and returns each obstacle once. Only another comparison shows the result.
+pub(super) async fn order_repairs<P: Place>(
+    env: &impl Environment,
+    as_of: LogIndex,
+    differences: &[Difference<P>],
+) -> Vec<IntegrityError> {
+    let mut obstacles = Vec::new();
+    for batch in differences.chunks(BATCH) {
+        for (node, order) in plan(env, as_of, batch, &mut obstacles) {
+            let left = deliver(env, node, order).await.unwrap_or_else(|error| vec![error]);
+            obstacles.extend(left.into_iter().map(|error| error.on(env.name(node))));
+        }
+    }
+    obstacles.sort_unstable();
+    obstacles.dedup();
+    obstacles
+}
+
+fn plan<P: Place>(
+    env: &impl Environment,
+    as_of: LogIndex,
+    differences: &[Difference<P>],
+    obstacles: &mut Vec<IntegrityError>,
+) -> BTreeMap<NodeId, RepairOrder> {
+    let (active, term, distrust) = (env.id(), Term(env.view().term), env.distrust());
+    let mut orders = BTreeMap::<NodeId, RepairOrder>::new();
+    for difference in differences {
+        let Some(verdict) = difference.verdict(distrust) else {
+            obstacles.push(if difference.verdict(Default::default()).is_none() {
+                IntegrityError::NoAgreement
+            } else {
+                let nodes = distrust.divergent.into_iter().chain(distrust.resynced);
+                let mut names: Vec<_> = nodes.map(|node| env.name(node)).collect();
+                names.dedup();
+                let names = names.join(" and ");
+                IntegrityError::Untrusted { names }
+            });
+            continue;
+        };
+        for node in difference.wrong(&verdict) {
+            let is_corrupt = difference.views[&node] == Some(DAMAGED);
+            // Corrupt data was never served. Anything else may be cached by the active node's kernel and PBX.
+            if node == active && !is_corrupt {
+                obstacles.push(IntegrityError::ActiveIsDivergent.on(env.name(active)));
+                continue;
+            }
+            let order = orders.entry(node).or_default();
+            (order.as_of, order.term) = (as_of, term);
+            difference.place.add_to(order, is_corrupt, &verdict);
+        }
+    }
+    orders
+}
+
+/// Has a node carry out an order. That node may be this one.
+pub(super) async fn deliver(
+    env: &impl Environment,
+    node: NodeId,
+    order: RepairOrder,
+) -> Result<Vec<IntegrityError>, IntegrityError> {
+    if node == env.id() {
+        carry_out(env, order).await
+    } else {
+        env.send_order(node, order).await
+    }
+}
+
+/// Repairs the local replica as the active node has ordered. Returns why parts of the order were left undone.
+pub async fn carry_out(env: &impl Environment, order: RepairOrder) -> Result<Vec<IntegrityError>, IntegrityError> {
+    let (mut corrupt, mut divergent, mut keys, mut left) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let fetched = join_all(order.blocks.iter().map(|fix| fetch_fix(env, fix))).await;
+    for (fix, block) in order.blocks.iter().zip(fetched) {
+        let (ino, number) = fix.block;
+        match block {
+            Some(block) if fix.is_corrupt => corrupt.push(block),
+            Some(block) => divergent.push(block),
+            None => left.push(IntegrityError::BlockNotSupplied { ino, number }),
+        }
+    }
+    for key in join_all(order.keys.iter().map(|fix| fetch_key(env, fix))).await {
+        match key {
+            Some(key) => keys.push(key),
+            None => left.push(IntegrityError::ValueNotSupplied),
+        }
+    }
+    let mut outcomes = Vec::new();
+    if !corrupt.is_empty() {
+        let written = env.write(Write::Corrupt(Some(order.as_of), corrupt)).await;
+        outcomes.extend(written.ok_or(IntegrityError::Halted)?);
+    }
+    if !divergent.is_empty() {
+        let written = env.write(Write::Divergent(order.term, order.as_of, divergent)).await;
+        outcomes.extend(written.ok_or(IntegrityError::RoleChanged)?);
+    }
+    if !keys.is_empty() {
+        let written = env.write(Write::Keys(order.term, order.as_of, keys)).await;
+        outcomes.extend(written.ok_or(IntegrityError::RoleChanged)?);
+    }
+    if outcomes.contains(&Mended::DoesNotHold) {
+        left.push(IntegrityError::WriteLost);
+        report_lost_write(env);
+    }
+    let repaired = outcomes.iter().filter(|outcome| **outcome == Mended::Done).count();
+    if repaired > 0 {
+        tracing::warn!(
+            blocks_and_keys = repaired,
+            "repaired data that was corrupt or differed from the other replicas"
+        );
+    }
+    if order.verify {
+        env.verify_digest().await?;
+    }
+    Ok(left)
+}
+
+pub(super) fn report_lost_write(env: &impl Environment) {
+    env.disk_failed(&StoreError::Disk {
+        what: "repairing",
+        path: "data".into(),
+        source: std::io::Error::other("the disk returned other data than was written"),
+    });
+}
+
+/// The block with exactly this checksum, from the first of `peers` that has it.
+pub(super) async fn fetch_block(
+    env: &impl Environment,
+    peers: &[NodeId],
+    (ino, number): BlockId,
+    sum: Sum,
+) -> Option<mend::Block> {
+    let mut block = mend::Block {
+        ino,
+        number,
+        is: sum,
+        data: Bytes::new(),
+        by_one: false,
+    };
+    if sum == HOLE {
+        return Some(block);
+    }
+    for &peer in peers {
+        if peer != env.id()
+            && let Some(data) = env.fetch_block(peer, (ino, number), sum).await
+            && data.len() as u64 == BLOCK
+            && sums::of(&data) == sum
+        {
+            block.data = data;
+            return Some(block);
+        }
+    }
+    None
+}
+
+async fn fetch_fix(env: &impl Environment, fix: &BlockFix) -> Option<mend::Block> {
+    let block = fetch_block(env, &fix.holders, fix.block, fix.correct).await?;
+    let by_one = fix.holders.len() < 2;
+    Some(mend::Block { by_one, ..block })
+}
+
+async fn fetch_key(env: &impl Environment, fix: &KeyFix) -> Option<mend::Key> {
+    let key = fix.key.clone();
+    let Some(hash) = fix.correct else {
+        return Some(mend::Key { key, value: None });
+    };
+    for &peer in &fix.holders {
+        if peer != env.id()
+            && let Some(value) = env.fetch_value(peer, key.clone(), hash).await
+            && mend::hash_of(&value) == hash
+        {
+            let value = Some(value);
+            return Some(mend::Key { key, value });
+        }
+    }
+    None
+}

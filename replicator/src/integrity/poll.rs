@@ -1,0 +1,193 @@
+//! Asks all replicas about one part of the state through the log, and decides how long to wait for each.
+
+use super::compare::Answers;
+use super::{Environment, Heard, IntegrityError};
+use crate::NodeId;
+use crate::roles::Role;
+use bytes::Bytes;
+use holdfast_storage::check::Found;
+use holdfast_storage::effects::CheckPart;
+use holdfast_storage::types::LogIndex;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A replica that is silent for this long takes no further part.
+const PATIENCE_MS: u64 = 10_000;
+/// The wait for a disconnected replica is short, because reads of corrupt blocks wait for the others' answers.
+const SHORT_PATIENCE_MS: u64 = 1_000;
+const RETRY_MS: u64 = 200;
+
+pub(super) struct Poll<'a, E> {
+    env: &'a E,
+    /// The nodes that take no further part, with the reason.
+    pub(super) missing: BTreeMap<NodeId, IntegrityError>,
+    /// The index of the last question that was answered.
+    pub(super) at_index: LogIndex,
+    /// The nodes that were disconnected at the beginning.
+    absent: BTreeSet<NodeId>,
+    /// Whether a silent node is asked a second time. A read or an alarm cannot wait for that.
+    is_patient: bool,
+}
+
+/// A question that is in the log.
+pub(super) struct Question<A> {
+    pub(super) index: LogIndex,
+    part: CheckPart,
+    answers: A,
+}
+
+fn hashes_differ(answers: &Answers) -> bool {
+    let mut hashes = answers.values().flatten().map(|found| &found.hash);
+    let first = hashes.next();
+    hashes.any(|hash| Some(hash) != first)
+}
+
+fn is_digest(part: &CheckPart) -> bool {
+    matches!(part, CheckPart::Meta { limit: 0, .. })
+}
+
+/// An older release answers without a digest, or without a checksum for each block.
+fn is_of_older_release(part: &CheckPart, found: &Found) -> bool {
+    match part {
+        CheckPart::Data { .. } => found.count > 0 && found.sums.is_empty(),
+        CheckPart::Meta { .. } => is_digest(part) && found.hash.len() != 16,
+    }
+}
+
+fn disconnected(env: &impl Environment) -> BTreeSet<NodeId> {
+    let view = env.view();
+    let down = view.peers.iter().filter(|(_, peer)| !peer.up);
+    down.map(|(id, _)| NodeId(*id)).collect()
+}
+
+impl<'a, E: Environment> Poll<'a, E> {
+    pub(super) fn new(env: &'a E) -> Self {
+        Self {
+            env,
+            missing: BTreeMap::new(),
+            at_index: LogIndex::ZERO,
+            absent: disconnected(env),
+            is_patient: false,
+        }
+    }
+
+    /// A poll for a long comparison.
+    pub(super) fn patient(env: &'a E) -> Self {
+        Self {
+            is_patient: true,
+            ..Self::new(env)
+        }
+    }
+
+    /// Each replica's digest of all that it has applied.
+    pub(super) async fn digests(&mut self) -> Result<Answers, IntegrityError> {
+        let from = Bytes::from_static(&[0xff]);
+        self.part(CheckPart::Meta { from, limit: 0 }).await
+    }
+
+    pub(super) async fn part(&mut self, part: CheckPart) -> Result<Answers, IntegrityError> {
+        let question = self.ask(part).await?;
+        self.answers(question).await
+    }
+
+    /// Appends the question to the log, waiting for an expired lease or a full log. Several questions may be in
+    /// flight, and their answers arrive in order.
+    pub(super) async fn ask(&self, part: CheckPart) -> Result<Question<E::Answers>, IntegrityError> {
+        let until_ms = self.env.now_ms() + PATIENCE_MS;
+        loop {
+            let error = match self.env.ask(part.clone()).await {
+                Ok((index, answers)) => return Ok(Question { index, part, answers }),
+                Err(error) => error,
+            };
+            let may_recover = matches!(self.env.view().role, Role::Active { .. } | Role::Suspended { .. });
+            if !may_recover || self.env.now_ms() >= until_ms {
+                return Err(error);
+            }
+            self.env.pause(RETRY_MS).await;
+        }
+    }
+
+    /// Collects the answers. The question is repeated for a node that is replaying its log or lags, and in a patient
+    /// poll once for a silent node, whose answer may have been lost with a connection. This node's answer is required.
+    pub(super) async fn answers(&mut self, mut question: Question<E::Answers>) -> Result<Answers, IntegrityError> {
+        let until_ms = self.env.now_ms() + PATIENCE_MS;
+        let mut is_last_try = !self.is_patient;
+        loop {
+            let (mut answers, silent) = self.collect(&mut question).await?;
+            let unready: BTreeMap<_, _> = answers
+                .iter()
+                .filter_map(|(node, found)| Some((*node, found.as_ref().err()?.clone())))
+                .filter(|(_, error)| error.is_temporary())
+                .collect();
+            // Two digests that differ are an alarm, whatever the third node will answer.
+            let is_alarm = is_digest(&question.part) && hashes_differ(&answers);
+            let waits_for_unready = !unready.is_empty() && !is_alarm && self.env.now_ms() < until_ms;
+            if (silent.is_empty() || is_last_try) && !waits_for_unready {
+                answers.retain(|node, _| !unready.contains_key(node));
+                self.missing.extend(unready);
+                self.missing.extend(silent);
+                return match self.missing.get(&self.env.id()) {
+                    Some(error) => Err(error.clone().on(self.env.name(self.env.id()))),
+                    None => Ok(answers),
+                };
+            }
+            is_last_try |= !silent.is_empty();
+            self.env.pause(RETRY_MS).await;
+            question = self.ask(question.part).await?;
+        }
+    }
+
+    /// Returns the answers to one entry, and the connected nodes that stayed silent.
+    async fn collect(
+        &mut self,
+        question: &mut Question<E::Answers>,
+    ) -> Result<(Answers, BTreeMap<NodeId, IntegrityError>), IntegrityError> {
+        self.at_index = question.index;
+        let mut awaited: BTreeSet<NodeId> = self.env.members().into_iter().collect();
+        awaited.retain(|node| !self.missing.contains_key(node));
+        let (mut answers, mut silent) = (Answers::new(), BTreeMap::new());
+        let mut heard_ms = self.env.now_ms();
+        while !awaited.is_empty() {
+            let patience_ms = self.patience_ms(&question.part, &awaited, &answers);
+            match self.env.next_answer(&mut question.answers, SHORT_PATIENCE_MS).await {
+                Heard::Answer(node, found) => {
+                    heard_ms = self.env.now_ms();
+                    awaited.remove(&node);
+                    if matches!(&found, Ok(found) if is_of_older_release(&question.part, found)) {
+                        self.missing.insert(node, IntegrityError::OlderRelease);
+                    } else if !self.missing.contains_key(&node) {
+                        answers.insert(node, found.map_err(IntegrityError::from_answer));
+                    }
+                }
+                Heard::Closed => return Err(IntegrityError::RoleLost),
+                Heard::Nothing if self.env.now_ms() < heard_ms + patience_ms => {}
+                Heard::Nothing => {
+                    let (index, seconds) = (question.index, patience_ms / 1000);
+                    for node in std::mem::take(&mut awaited) {
+                        if self.absent.contains(&node) {
+                            self.missing.insert(node, IntegrityError::Disconnected);
+                        } else {
+                            silent.insert(node, IntegrityError::NoAnswerFor { index, seconds });
+                        }
+                    }
+                }
+            }
+        }
+        Ok((answers, silent))
+    }
+
+    fn patience_ms(&self, part: &CheckPart, awaited: &BTreeSet<NodeId>, answers: &Answers) -> u64 {
+        let mut gone = self.absent.clone();
+        if is_digest(part) {
+            // An alarm does not wait for the third node, nor for one that has left since the question.
+            if hashes_differ(answers) {
+                return SHORT_PATIENCE_MS;
+            }
+            gone.extend(disconnected(self.env));
+        }
+        if awaited.is_subset(&gone) {
+            SHORT_PATIENCE_MS
+        } else {
+            PATIENCE_MS
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Repairs corrupt blocks of the local replica.
+//!
+//! A block whose checksum is known comes from any peer that has data with that checksum. For any other block the
+//! active node compares all replicas at one log index and orders the repair.
+
+use super::order::{fetch_block, order_repairs, report_lost_write};
+use super::poll::Poll;
+use super::{BATCH, BlockId, Environment, IntegrityError, Write, compare};
+use crate::NodeId;
+use crate::roles::Role;
+use futures::future::join_all;
+use holdfast_storage::effects::CheckPart;
+use holdfast_storage::mend::{Mended, State};
+use holdfast_storage::types::BLOCK;
+use std::collections::BTreeMap;
+
+/// What became of blocks that were suspected of corruption. Intact blocks do not appear.
+#[derive(Debug, Default)]
+pub struct Repaired {
+    pub count: u64,
+    /// The blocks that are still corrupt, with the reason.
+    pub left: BTreeMap<BlockId, IntegrityError>,
+    /// The blocks whose state is not known yet.
+    pub undecided: Vec<BlockId>,
+}
+
+impl Repaired {
+    pub fn is_complete(&self) -> bool {
+        self.left.is_empty() && self.undecided.is_empty()
+    }
+
+    pub fn extend(&mut self, other: Self) {
+        self.count += other.count;
+        self.left.extend(other.left);
+        self.undecided.extend(other.undecided);
+    }
+
+    fn fail(&mut self, blocks: &[BlockId], error: &IntegrityError) {
+        if *error == IntegrityError::Stalled {
+            self.undecided.extend(blocks);
+        } else {
+            self.left.extend(blocks.iter().map(|block| (*block, error.clone())));
+        }
+    }
+
+    fn note(&mut self, block: BlockId, outcome: Mended) {
+        match outcome {
+            Mended::Done => self.count += 1,
+            Mended::Sound => {}
+            Mended::Changed => self.undecided.push(block),
+            Mended::DoesNotHold => self.fail(&[block], &IntegrityError::WriteLost),
+        }
+    }
+}
+
+/// Inspects the blocks and repairs those that are corrupt.
+pub async fn repair(env: &impl Environment, blocks: &[BlockId]) -> Repaired {
+    let mut repaired = Repaired::default();
+    for batch in blocks.chunks(BATCH) {
+        let unknown = repair_by_checksum(env, batch, &mut repaired).await;
+        if !unknown.is_empty() {
+            repair_by_comparison(env, &unknown, &mut repaired).await;
+        }
+        if repaired.left.values().any(|error| *error == IntegrityError::WriteLost) {
+            report_lost_write(env);
+        }
+    }
+    repaired
+}
+
+/// Returns the corrupt blocks whose checksum is lost or which no peer supplied.
+async fn repair_by_checksum(env: &impl Environment, blocks: &[BlockId], repaired: &mut Repaired) -> Vec<BlockId> {
+    let states = match env.inspect(blocks.to_vec()).await {
+        Ok(states) => states,
+        Err(error) => {
+            repaired.fail(blocks, &error);
+            return Vec::new();
+        }
+    };
+    let (mut known, mut unknown) = (Vec::new(), Vec::new());
+    for (block, state) in blocks.iter().zip(states) {
+        match state {
+            State::Sound => {}
+            State::Rotten(sum) => known.push((*block, sum)),
+            State::Damaged => unknown.push(*block),
+            State::NotYet => repaired.undecided.push(*block),
+        }
+    }
+    let peers = env.members();
+    let fetched = join_all(known.iter().map(|(block, sum)| fetch_block(env, &peers, *block, *sum))).await;
+    let (mut places, mut supplied) = (Vec::new(), Vec::new());
+    for ((block, _), data) in known.into_iter().zip(fetched) {
+        match data {
+            Some(data) => {
+                places.push(block);
+                supplied.push(data);
+            }
+            // The other replicas may hold something else there, which is then correct.
+            None => unknown.push(block),
+        }
+    }
+    if !supplied.is_empty() {
+        match env.write(Write::Corrupt(None, supplied)).await {
+            Some(outcomes) => {
+                for (block, outcome) in places.into_iter().zip(outcomes) {
+                    repaired.note(block, outcome);
+                }
+            }
+            None => repaired.fail(&places, &IntegrityError::Halted),
+        }
+    }
+    unknown
+}
+
+async fn repair_by_comparison(env: &impl Environment, blocks: &[BlockId], repaired: &mut Repaired) {
+    let examined = request_examination(env, blocks, false).await;
+    let reason = examined.err().unwrap_or(IntegrityError::NoIntactReplica);
+    let states = match env.inspect(blocks.to_vec()).await {
+        Ok(states) => states,
+        Err(error) => return repaired.fail(blocks, &error),
+    };
+    for (block, state) in blocks.iter().zip(states) {
+        match state {
+            State::Sound => repaired.count += 1,
+            State::NotYet => repaired.undecided.push(*block),
+            State::Rotten(_) | State::Damaged => repaired.fail(&[*block], &reason),
+        }
+    }
+}
+
+/// Has the active node, which may be this one, run [`examine`].
+pub async fn request_examination(
+    env: &impl Environment,
+    blocks: &[BlockId],
+    divergent_too: bool,
+) -> Result<(), IntegrityError> {
+    let view = env.view();
+    let active = match view.role {
+        Role::Active { .. } | Role::HandOver { .. } => env.id(),
+        _ => view.leader.map(NodeId).ok_or(IntegrityError::NoActiveNode)?,
+    };
+    if active == env.id() {
+        return examine(env, blocks, divergent_too).await;
+    }
+    let examined = env.examine_on(active, blocks.to_vec(), divergent_too).await;
+    examined.map_err(|error| error.on(env.name(active)))
+}
+
+/// On the active node: compares these blocks on all replicas and orders the repair of those that are corrupt
+/// somewhere. With `divergent_too`, blocks that are intact everywhere but differ are repaired as well.
+pub async fn examine(env: &impl Environment, blocks: &[BlockId], divergent_too: bool) -> Result<(), IntegrityError> {
+    let mut poll = Poll::new(env);
+    for &(ino, number) in blocks {
+        let (offset, len) = (number * BLOCK, BLOCK);
+        let answers = poll.part(CheckPart::Data { ino, offset, len }).await?;
+        let mut differences = compare::blocks(&answers, (ino, number));
+        differences.retain(|difference| divergent_too || !difference.corrupt().is_empty());
+        for obstacle in order_repairs(env, poll.at_index, &differences).await {
+            tracing::warn!(%ino, offset, why = %obstacle, "a corrupt or divergent block is not repaired yet");
+        }
+    }
+    Ok(())
+}

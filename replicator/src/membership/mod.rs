@@ -1,0 +1,193 @@
+//! The decisions about membership, which is the nodes' addresses and whether a node was removed: which change an
+//! operator may make, which revision it gets, and when a node adopts a peer's membership.
+//!
+//! Everything here is a function of a [`Snapshot`]. Nothing reads a file, a clock or a socket.
+
+mod change;
+mod revision;
+
+pub use change::{ChangeRefusal, Hindrance};
+pub use revision::{Adoption, MembershipError, REVISION_MAX, Spread, adopted, changed, spread};
+
+use crate::NodeId;
+use holdfast_proto::control::{Member, Members, NodeStatus};
+use std::collections::BTreeMap;
+
+/// What a node knows about itself and its peers at one moment.
+#[derive(Clone, Debug)]
+pub struct Snapshot {
+    pub id: NodeId,
+    /// The membership in this node's configuration file.
+    pub members: Members,
+    /// The history of this node's file system, or 0 if its store is empty.
+    pub history: u64,
+    /// The store is empty and another node is known to have the data.
+    pub is_data_elsewhere: bool,
+    pub is_recovering: bool,
+    /// The disk has failed, so this node no longer listens to its peers.
+    pub is_out: bool,
+    pub is_forgetful: bool,
+    pub role: holdfast_proto::control::Role,
+    pub active: Option<NodeId>,
+    pub peers: BTreeMap<NodeId, Peer>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Peer {
+    /// Its last status, however old.
+    pub status: Option<NodeStatus>,
+    /// The last request for its status failed.
+    pub is_silent: bool,
+    /// The replication stream reaches it, whatever its control port does.
+    pub is_connected: bool,
+}
+
+/// True if a peer has another file system. A node that was recovered by mistake or given up says nothing about this
+/// cluster.
+pub fn is_of_another_history(own: u64, status: &NodeStatus) -> bool {
+    own != 0 && status.history != 0 && status.history != own
+}
+
+impl Snapshot {
+    fn nodes(&self) -> impl Iterator<Item = (NodeId, &Member)> {
+        (1..).map(NodeId).zip(&self.members.nodes)
+    }
+
+    /// The status of a peer that answers.
+    fn answer(&self, node: NodeId) -> Option<&NodeStatus> {
+        self.peers.get(&node).filter(|peer| !peer.is_silent)?.status.as_ref()
+    }
+
+    /// The statuses of all members that answer.
+    fn answers(&self) -> impl Iterator<Item = (NodeId, &NodeStatus)> {
+        let members = self.nodes().filter(|(_, member)| !member.removed);
+        members.filter_map(|(node, _)| Some((node, self.answer(node)?)))
+    }
+
+    fn is_connected(&self, node: NodeId) -> bool {
+        self.peers.get(&node).is_some_and(|peer| peer.is_connected)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_proto::control::Role;
+    use holdfast_proto::control::change_request::Change;
+
+    const N2: NodeId = NodeId(2);
+    const N3: NodeId = NodeId(3);
+
+    fn members(revision: u64, third: &str) -> Members {
+        let member = |(name, address): (&str, &str)| Member {
+            name: name.into(),
+            address: address.into(),
+            ..Member::default()
+        };
+        let nodes = [("n1", "10.0.0.1"), ("n2", "10.0.0.2"), ("n3", third)]
+            .map(member)
+            .into();
+        Members { revision, nodes }
+    }
+
+    fn status(members: Members) -> NodeStatus {
+        NodeStatus {
+            role: Role::Standby.into(),
+            leader: "n1".into(),
+            applied: 9,
+            history: 7,
+            members: Some(members),
+            ..NodeStatus::default()
+        }
+    }
+
+    /// The active node n1 of a healthy cluster.
+    fn healthy() -> Snapshot {
+        let peer = Peer {
+            status: Some(status(members(5, "10.0.0.3"))),
+            is_silent: false,
+            is_connected: true,
+        };
+        Snapshot {
+            id: NodeId(1),
+            members: members(5, "10.0.0.3"),
+            history: 7,
+            is_data_elsewhere: false,
+            is_recovering: false,
+            is_out: false,
+            is_forgetful: false,
+            role: Role::Active,
+            active: Some(NodeId(1)),
+            peers: [(N2, peer.clone()), (N3, peer)].into(),
+        }
+    }
+
+    fn without(mut known: Snapshot, node: NodeId) -> Snapshot {
+        let peer = known.peers.get_mut(&node).unwrap();
+        (peer.is_silent, peer.is_connected) = (true, false);
+        known
+    }
+
+    #[test]
+    fn a_change_must_not_cut_off_what_is_in_use() {
+        use ChangeRefusal::*;
+        let (known, degraded) = (healthy(), without(healthy(), N3));
+        assert_eq!(known.permits("n3", Change::Move, false), Ok(()));
+        assert!(matches!(known.permits("n1", Change::Move, false), Err(MovesActive(_))));
+        assert!(matches!(
+            known.permits("n3", Change::Remove, false),
+            Err(StillAnswers(_))
+        ));
+        assert!(matches!(
+            known.permits("n4", Change::Move, false),
+            Err(UnknownNode { .. })
+        ));
+        assert_eq!(degraded.permits("n3", Change::Replace, false), Ok(()));
+        assert!(matches!(
+            degraded.permits("n2", Change::Move, false),
+            Err(NeedsBoth { .. })
+        ));
+        let alone = without(degraded, N2);
+        assert!(matches!(
+            alone.permits("n3", Change::Replace, false),
+            Err(OtherSilent { .. })
+        ));
+    }
+
+    #[test]
+    fn a_later_revision_is_adopted_unless_an_empty_store_reports_it() {
+        let (mut known, mut later) = (healthy(), status(members(6, "10.0.0.9")));
+        assert_eq!(known.adoption(N2, &later), Some(Adoption::Later));
+        later.applied = 0;
+        assert_eq!(known.adoption(N2, &later), None);
+        let earlier = status(members(4, "10.0.0.9"));
+        assert_eq!(known.adoption(N2, &earlier), None);
+        known.history = 0;
+        assert_eq!(known.adoption(N2, &earlier), Some(Adoption::Serving));
+        let taken = adopted(&known.members, known.id, &members(4, "10.0.0.9"), Adoption::Serving);
+        assert_eq!(taken, Ok(members(5, "10.0.0.9")), "the revision never falls");
+    }
+
+    #[test]
+    fn a_resync_waits_until_the_third_node_has_the_same_addresses() {
+        let mut known = healthy();
+        assert_eq!(known.permits_resync(N3), Ok(()));
+        known.members = members(6, "10.0.0.9");
+        assert!(known.permits_resync(N3).is_err());
+    }
+
+    #[test]
+    fn a_concurrent_change_is_not_taken_for_this_one() {
+        let ours = members(5, "10.0.0.3");
+        let of = |revision, third| spread(Some(&members(revision, third)), &ours);
+        assert_eq!(
+            (spread(None, &ours), of(4, "10.0.0.3")),
+            (Spread::NotYet, Spread::NotYet)
+        );
+        assert_eq!(
+            (of(5, "10.0.0.3"), of(6, "10.0.0.9")),
+            (Spread::Adopted, Spread::Adopted)
+        );
+        assert_eq!(of(5, "10.0.0.9"), Spread::Conflict);
+    }
+}

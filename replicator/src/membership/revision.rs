@@ -1,0 +1,158 @@
+//! How a membership spreads: each change gets a higher revision, and nodes adopt the highest that they hear.
+
+use super::{Snapshot, is_of_another_history};
+use crate::NodeId;
+use holdfast_proto::control::change_request::Change;
+use holdfast_proto::control::{Member, Members, NodeStatus};
+
+/// No series of real changes comes near this revision.
+pub const REVISION_MAX: u64 = 1 << 32;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MembershipError {
+    #[error("the peer reports revision {0}, which is invalid")]
+    InvalidRevision(u64),
+    #[error("the peer's configuration has other nodes: {0}")]
+    OtherNodes(String),
+    #[error("no node is named {0:?} in the configuration file")]
+    UnknownNode(String),
+    #[error(
+        "{third} has not adopted the addresses that {own} has (revision {revision}), so it may take another machine for the node to be resynced. Run `holdfast status` on {third} to see why"
+    )]
+    NotAdopted { third: String, own: String, revision: u64 },
+}
+
+/// Why a peer's membership is adopted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Adoption {
+    /// It has a higher revision.
+    Later,
+    /// This node's store is empty and the peer is in service, so its addresses count whatever their revision.
+    Serving,
+}
+
+/// How far a peer is with a change that was made here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Spread {
+    NotYet,
+    Adopted,
+    /// It has another change with the same revision.
+    Conflict,
+}
+
+impl Snapshot {
+    /// Whether to adopt the membership in a peer's status. An empty store may be what is left of a node that went its
+    /// own way, so it does not overrule a node with data, and follows those that are in service.
+    pub fn adoption(&self, from: NodeId, status: &NodeStatus) -> Option<Adoption> {
+        let theirs = status.members.as_ref()?;
+        let later = (theirs.revision > self.members.revision).then_some(Adoption::Later);
+        let serving = || later.or_else(|| self.has_others_elsewhere(theirs).then_some(Adoption::Serving));
+        match (self.history == 0, status.applied == 0) {
+            (false, true) => None,
+            // The peer may have been recovered by mistake.
+            (true, false) if status.recovering => serving().filter(|_| self.is_undisputed(from, status)),
+            (true, false) if !status.leader.is_empty() => serving(),
+            _ => later,
+        }
+    }
+
+    /// True if the third node is known to be silent, to be empty, or to have the same file system as `from`.
+    fn is_undisputed(&self, from: NodeId, status: &NodeStatus) -> bool {
+        let agrees = |other: &NodeStatus| other.applied == 0 || other.history == status.history;
+        let mut others = self.peers.iter().filter(|(node, _)| **node != from);
+        others.all(|(_, peer)| peer.is_silent || peer.status.as_ref().is_some_and(agrees))
+    }
+
+    /// True if `theirs` differs for another node than this one, which knows its own address best.
+    fn has_others_elsewhere(&self, theirs: &Members) -> bool {
+        let mut rows = self.nodes().zip(&theirs.nodes);
+        rows.any(|((node, ours), theirs)| ours != theirs && node != self.id)
+    }
+
+    /// True if this node is empty and must adopt the source's addresses before it is resynced.
+    pub fn must_adopt_before_resync(&self, source: NodeId) -> bool {
+        let theirs = self.answer(source).and_then(|status| status.members.as_ref());
+        self.history == 0 && theirs.is_some_and(|theirs| self.has_others_elsewhere(theirs))
+    }
+
+    /// A source serves a resync only if the third node has the same membership. Otherwise each of them could count
+    /// another machine as the receiver.
+    pub fn permits_resync(&self, receiver: NodeId) -> Result<(), MembershipError> {
+        let is_third = |node: NodeId, member: &Member| node != self.id && node != receiver && !member.removed;
+        let mut nodes = self.nodes();
+        match nodes.find(|(node, member)| is_third(*node, member) && !self.agrees(*node)) {
+            Some((_, third)) if !self.is_recovering => Err(MembershipError::NotAdopted {
+                third: third.name.clone(),
+                own: self.members.nodes[self.id.0 as usize - 1].name.clone(),
+                revision: self.members.revision,
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    /// A peer that was never heard and is unreachable adopts the membership before it counts for anything.
+    fn agrees(&self, node: NodeId) -> bool {
+        match self.peers.get(&node).and_then(|peer| peer.status.as_ref()) {
+            Some(status) if is_of_another_history(self.history, status) => true,
+            Some(status) => (status.members.as_ref()).is_some_and(|theirs| theirs.nodes == self.members.nodes),
+            None => !self.is_connected(node),
+        }
+    }
+
+    /// The highest valid revision that this node or a peer has.
+    pub fn newest_revision(&self) -> u64 {
+        let peers = self.peers.values();
+        let theirs = peers.filter_map(|peer| Some(peer.status.as_ref()?.members.as_ref()?.revision));
+        let valid = theirs.filter(|revision| *revision < REVISION_MAX);
+        valid.fold(self.members.revision, u64::max)
+    }
+}
+
+/// The membership of node `own` after it has adopted a peer's. `ours` is read again just before it is replaced.
+pub fn adopted(ours: &Members, own: NodeId, theirs: &Members, why: Adoption) -> Result<Members, MembershipError> {
+    let is_later = theirs.revision > ours.revision;
+    if !is_later && why == Adoption::Later {
+        return Ok(ours.clone());
+    }
+    if theirs.revision >= REVISION_MAX {
+        return Err(MembershipError::InvalidRevision(theirs.revision));
+    }
+    let names = |members: &Members| members.nodes.iter().map(|node| node.name.clone()).collect::<Vec<_>>();
+    if names(ours) != names(theirs) {
+        return Err(MembershipError::OtherNodes(names(theirs).join(", ")));
+    }
+    let mut members = theirs.clone();
+    if !is_later {
+        // A node knows its own address best, and a lower revision would look like a restored old file.
+        let at = own.0 as usize - 1;
+        members.nodes[at].clone_from(&ours.nodes[at]);
+        members.revision = ours.revision;
+    }
+    Ok(members)
+}
+
+/// The membership after an operator's change. An empty address or a port of 0 in `wanted` keeps the current value.
+pub fn changed(ours: &Members, wanted: &Member, change: Change, newest: u64) -> Result<Members, MembershipError> {
+    let mut members = ours.clone();
+    members.revision = ours.revision.max(newest) + 1;
+    let node = members.nodes.iter_mut().find(|node| node.name == wanted.name);
+    let node = node.ok_or_else(|| MembershipError::UnknownNode(wanted.name.clone()))?;
+    node.removed = change == Change::Remove;
+    if !node.removed {
+        let or = |wanted: u32, had: u32| if wanted == 0 { had } else { wanted };
+        node.replication_port = or(wanted.replication_port, node.replication_port);
+        node.control_port = or(wanted.control_port, node.control_port);
+        if !wanted.address.is_empty() {
+            node.address.clone_from(&wanted.address);
+        }
+    }
+    Ok(members)
+}
+
+pub fn spread(theirs: Option<&Members>, ours: &Members) -> Spread {
+    match theirs {
+        Some(theirs) if theirs.revision == ours.revision && theirs.nodes != ours.nodes => Spread::Conflict,
+        Some(theirs) if theirs.revision >= ours.revision => Spread::Adopted,
+        _ => Spread::NotYet,
+    }
+}

@@ -1,0 +1,154 @@
+//! The source's answers during a pass, and the pace at which it reads.
+
+use super::{ResyncError, Session};
+use crate::integrity::BlockId;
+use bytes::Bytes;
+use holdfast_proto::copy::{Begun, BlocksAnswer, Ended, KeysAnswer, KeysRequest, Pair, Piece, Range};
+use holdfast_storage::copy::{BLOCKS_MAX, Joint, Source as Reader};
+use holdfast_storage::disk::Disk;
+use holdfast_storage::error::StoreError;
+use holdfast_storage::meta::Meta;
+use holdfast_storage::types::{BLOCK, Ino, MAX_FILE};
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// No receiver asks for more ranges at once.
+const RANGES_MAX: usize = 1 << 16;
+
+/// The answer to `Begin`. The transport adds the session's number and the source's name.
+pub fn begun<D: Disk, M: Meta>(reader: &Reader<D, M>, session: &Session) -> Result<Begun, StoreError> {
+    Ok(Begun {
+        keys: reader.count()?,
+        checkpoint: session.basis.checkpoint.0,
+        history: reader.history()?,
+        inodes: reader.inodes()?,
+        succeeds: reader.succeeds()?,
+        ..Begun::default()
+    })
+}
+
+pub fn keys<D: Disk, M: Meta>(reader: &Reader<D, M>, request: &KeysRequest) -> Result<KeysAnswer, StoreError> {
+    let (pairs, next) = reader.keys(&request.from, &request.to)?;
+    Ok(KeysAnswer {
+        pairs: pairs.into_iter().map(|(key, value)| Pair { key, value }).collect(),
+        more: next.is_some(),
+        next: next.unwrap_or_default(),
+    })
+}
+
+pub fn ended(joint: Option<Joint>) -> Ended {
+    let again = Ended {
+        again: true,
+        ..Ended::default()
+    };
+    joint.map_or(again, |joint| Ended {
+        again: false,
+        checkpoint: joint.checkpoint.0,
+        checkpoint_term: joint.checkpoint_term.0,
+        joined: joint.joined.0,
+        term: joint.term.0,
+        leader: joint.leader,
+    })
+}
+
+/// The hashes of all pieces of the key space, in order.
+#[derive(Default)]
+pub struct PieceAnswers {
+    from: Bytes,
+    is_done: bool,
+}
+
+impl PieceAnswers {
+    pub fn next<D: Disk, M: Meta>(&mut self, reader: &Reader<D, M>) -> Result<Option<Piece>, StoreError> {
+        if self.is_done {
+            return Ok(None);
+        }
+        let piece = reader.piece(&self.from)?;
+        (self.from, self.is_done) = (piece.to.clone(), piece.to.is_empty());
+        Ok(Some(Piece {
+            from: piece.from,
+            to: piece.to,
+            keys: piece.keys,
+            hash: Bytes::copy_from_slice(&piece.hash),
+        }))
+    }
+}
+
+/// The answers to one request for blocks. Corrupt blocks are repaired before they are sent, or two nodes would lack
+/// them. After a failed repair, the rest of the request does not wait for another.
+pub struct BlockAnswers {
+    ranges: VecDeque<Range>,
+    has_just_repaired: bool,
+    has_repair_failed: bool,
+}
+
+pub enum BlockStep {
+    Send(BlocksAnswer),
+    /// Try to repair these blocks, and call `BlockAnswers::repaired`.
+    Repair(Vec<BlockId>),
+    Done,
+}
+
+impl BlockAnswers {
+    pub fn new(ranges: Vec<Range>) -> Result<Self, ResyncError> {
+        let is_valid = |range: &Range| range.first < range.end && range.end <= MAX_FILE / BLOCK + 1;
+        if ranges.len() > RANGES_MAX || !ranges.iter().all(is_valid) {
+            return Err(ResyncError::InvalidRanges);
+        }
+        Ok(Self {
+            ranges: ranges.into(),
+            has_just_repaired: false,
+            has_repair_failed: false,
+        })
+    }
+
+    pub fn step<D: Disk, M: Meta>(&mut self, reader: &Reader<D, M>, of: &Session) -> Result<BlockStep, StoreError> {
+        let Some(range) = self.ranges.front_mut() else {
+            return Ok(BlockStep::Done);
+        };
+        let end = range.end.min(range.first + BLOCKS_MAX);
+        let blocks = reader.blocks(Ino(range.ino), range.first..end, &of.torn)?;
+        let corrupt: Vec<_> = blocks.damaged().map(|number| (blocks.ino, number)).collect();
+        if !std::mem::take(&mut self.has_just_repaired) && !self.has_repair_failed && !corrupt.is_empty() {
+            return Ok(BlockStep::Repair(corrupt));
+        }
+        range.first = end;
+        if range.first == range.end {
+            self.ranges.pop_front();
+        }
+        Ok(BlockStep::Send(BlocksAnswer {
+            ino: blocks.ino.0,
+            first: blocks.first,
+            sums: Bytes::copy_from_slice(blocks.sums.as_flattened()),
+            data: blocks.data,
+        }))
+    }
+
+    pub fn repaired<D: Disk, M: Meta>(&mut self, reader: &Reader<D, M>, blocks: &[BlockId], are_intact: bool) {
+        (self.has_just_repaired, self.has_repair_failed) = (true, !are_intact);
+        if are_intact {
+            blocks.iter().for_each(|(ino, number)| reader.was_mended(*ino, *number));
+        }
+    }
+}
+
+/// While changes arrive, the source leaves two thirds of the time to them.
+#[derive(Default)]
+pub struct Pace {
+    sequenced: u64,
+    busy_until_ms: u64,
+}
+
+impl Pace {
+    /// A node counts as busy for this long after a change, which is four times the age of a view.
+    const BUSY_MS: u64 = 250;
+    const REST_MAX: Duration = Duration::from_secs(1);
+
+    /// How long to rest after an answer that took `worked` to read.
+    pub fn rest(&mut self, worked: Duration, sequenced: u64, now_ms: u64) -> Option<Duration> {
+        if std::mem::replace(&mut self.sequenced, sequenced) != sequenced {
+            self.busy_until_ms = now_ms + Self::BUSY_MS;
+        }
+        (now_ms < self.busy_until_ms).then(|| (2 * worked).min(Self::REST_MAX))
+    }
+}

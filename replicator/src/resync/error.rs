@@ -1,0 +1,53 @@
+//! Why a resync does not begin or continue. Each of these is temporary from the receiver's point of view.
+
+use crate::NodeId;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ResyncError {
+    #[error("it is not the active node, or its lease has expired")]
+    NotActive,
+    #[error(
+        "`holdfast recover` was run on it, but another running node has the earlier file system. An empty node cannot decide which is correct: stop the wrong one"
+    )]
+    DisputedRecovery,
+    #[error(
+        "its replica is divergent, so it cannot be the source. Make the third node active once it is up to date (`holdfast switchover`). If the third node's disk is lost, `holdfast recover` on the divergent node declares its data correct"
+    )]
+    DivergentSource,
+    #[error("it sees no need for a resync: the node can catch up from the log, or has not connected yet")]
+    NotNeeded,
+    #[error("its log no longer reaches back to its last checkpoint")]
+    LogTrimmed,
+    #[error("no quorum confirmed the end of the resync")]
+    NoQuorum,
+    #[error("the active node changed during the resync")]
+    RoleChanged,
+    #[error("it is stopping")]
+    Stopping,
+    #[error("the request has too many ranges, or a range that no file can have")]
+    InvalidRanges,
+    #[error(
+        "it has another file system than this node; they were created at different times. This node's data is not overwritten (see \"Resync a node\" in operations.md)"
+    )]
+    OtherHistory,
+    #[error("it has other node addresses than this node, which adopts them first")]
+    OtherMembership,
+    #[error("its answer is incomplete or does not match the request")]
+    BadAnswer,
+    #[error(
+        "the store's disk has {} MiB free, and {} MiB are kept in reserve. Check that the right volume is mounted. If it is, enlarge it or remove files on the active node",
+        .free >> 20,
+        .reserve >> 20
+    )]
+    DiskFull { free: u64, reserve: u64 },
+    /// The message of a peer, the transport, the log or the store. No decision depends on its text.
+    #[error("{0}")]
+    Reported(String),
+}
+
+/// An error and the node that it concerns.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    pub node: NodeId,
+    pub error: ResyncError,
+}

@@ -1,0 +1,24 @@
+//! The decisions of a resync: when a node asks for one, who may be its source, what is compared and fetched, when a
+//! pass is repeated, and where the resync ends. The data itself is handled by `holdfast_storage::copy`.
+//!
+//! Nothing here has a clock, a channel or a socket. Requests and answers are the messages of `copy.proto`, which the
+//! daemon carries over gRPC and the simulator over its network.
+//!
+//! A node with a new disk may return under its old id for this reason: it takes part in nothing until an entry is
+//! committed without it that a leader sequenced after all that the node can ever have confirmed. Both other nodes then
+//! have all of that on disk. That leader's term supersedes any earlier vote, and the node's vote in that term is the
+//! leader's (`Joint::hard_state`).
+
+mod answers;
+mod error;
+mod offer;
+mod receiver;
+mod retention;
+mod source;
+
+pub use answers::{BlockAnswers, BlockStep, Pace, PieceAnswers, begun, ended, keys};
+pub use error::{Failure, ResyncError};
+pub use offer::{OfferWatch, accepts, begin_request, is_offer};
+pub use receiver::{Action, Event, Missing, Progress, Receiver};
+pub use retention::{Basis, Kept};
+pub use source::{COMMITTED_WITHIN, EndStep, Ending, Session, Source, Unleased, end_mark, given_up};

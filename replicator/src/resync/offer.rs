@@ -1,0 +1,53 @@
+//! Decides when a running replica stops to be resynced.
+
+use super::ResyncError;
+use crate::NodeId;
+use crate::lineage::Lineage;
+use crate::view::View;
+use holdfast_proto::control::{NodeStatus, Role};
+use holdfast_proto::copy::{BeginRequest, Begun};
+use holdfast_storage::copy::{GivenUp, may_copy_over};
+
+/// True if the peer with this status leads and reports that node `own` cannot catch up from the log.
+pub fn is_offer(status: &NodeStatus, own: NodeId) -> bool {
+    // A leader does not become active until a quorum has its entries.
+    let leads = status.role() == Role::Active || status.leader == status.name;
+    (leads || status.recovering) && status.needs_copy.contains(&own.0)
+}
+
+/// Counts the consecutive looks that found an offer. One is not enough, because a leader may be mistaken just after a
+/// start.
+#[derive(Default)]
+pub struct OfferWatch {
+    looks: u32,
+}
+
+impl OfferWatch {
+    /// Call this once a second with the peers that offer a resync. Returns those to ask now.
+    pub fn look(&mut self, view: &View, lineage: &Lineage, mut offers: Vec<NodeId>) -> Vec<NodeId> {
+        // Only the operator gives up a store that a forced recovery has superseded, and a failed disk takes no resync.
+        let is_offered = !offers.is_empty() && lineage.outlived().is_none() && !view.out;
+        self.looks = if is_offered { self.looks.saturating_add(1) } else { 0 };
+        // If this node knows the peer by another store, neither of them can decide whose data is correct.
+        let is_strange = |node: &NodeId| view.peers.get(&node.0).is_some_and(|peer| peer.strange);
+        offers.retain(|node| self.looks >= 2 && !is_strange(node));
+        offers
+    }
+}
+
+/// `has_begun` says that the receiver has given up its data. The transport adds the node's name and versions.
+pub fn begin_request(given_up: &GivenUp, has_begun: bool) -> BeginRequest {
+    BeginRequest {
+        begun: has_begun,
+        store: given_up.store.clone(),
+        log_term: given_up.last.0.0,
+        log_end: given_up.last.1.0,
+        ..BeginRequest::default()
+    }
+}
+
+/// Whether a replica with this history stops for the source that has answered with `begun`.
+pub fn accepts(history: u64, begun: &Begun) -> Result<(), ResyncError> {
+    let is_same = may_copy_over(history, begun.history);
+    is_same.then_some(()).ok_or(ResyncError::OtherHistory)
+}

@@ -1,0 +1,399 @@
+//! The receiving side of a resync. It finds a source, compares the key space piece by piece, and fetches what differs.
+//! After any interruption it begins another pass, which transfers only what still differs.
+
+use super::{Failure, ResyncError, begin_request};
+use crate::NodeId;
+use crate::integrity::Trust;
+use bytes::Bytes;
+use holdfast_proto::copy::{
+    self as proto, BeginRequest, Begun, BlocksAnswer, BlocksRequest, EndRequest, Ended, KeysAnswer, KeysRequest,
+    PiecesRequest,
+};
+use holdfast_storage::copy::{Blocks, Joint, Origin, Piece, Target, Wanted, is_copied};
+use holdfast_storage::disk::Disk;
+use holdfast_storage::error::StoreError;
+use holdfast_storage::meta::Meta;
+use holdfast_storage::types::{Ino, LogIndex, Term};
+use std::collections::VecDeque;
+use std::ops::Range;
+
+const RETRY_MS: u64 = 1_000;
+/// A full disk is looked at this often. Without room, the pause before the next pass doubles up to the maximum, because
+/// a pass that only looks for removed files costs the source time too.
+const ROOM_EVERY_MS: u64 = 30_000;
+const ROOM_PAUSE_MS_MAX: u64 = 600_000;
+/// Removing files needs this share of the reserve for the metadata.
+const RESERVE_SHARE_TO_REMOVE: u64 = 8;
+/// The most blocks in one request, which bounds what is in flight.
+const BLOCKS_AT_ONCE: u64 = 64 << 10;
+/// No valid index or term comes near this.
+const NUMBER_MAX: u64 = 1 << 62;
+
+/// What the driver does next. It passes the result to `Receiver::step`.
+pub enum Action {
+    /// Call `Begin` on this peer and drop any open stream. All requests until the next `Begin` go to this peer.
+    Begin(NodeId, BeginRequest),
+    /// Read the next piece, opening the stream first if it is not open.
+    NextPiece(PiecesRequest),
+    Keys(KeysRequest),
+    /// Open a stream of blocks and read its first message.
+    Blocks(BlocksRequest),
+    NextBlocks,
+    End(EndRequest),
+    /// Wait for this many milliseconds, then pass `Event::Ready`.
+    Wait(u64),
+    /// The store is complete. Call `Target::finish`.
+    Finish(Joint),
+}
+
+pub enum Event {
+    /// The resync starts, or a wait is over.
+    Ready,
+    Begun(Begun),
+    /// The next message of a stream, or `None` at its end.
+    Piece(Option<proto::Piece>),
+    Keys(KeysAnswer),
+    Blocks(Option<BlocksAnswer>),
+    Ended(Ended),
+    /// The request was refused or not answered.
+    Failed(ResyncError),
+}
+
+/// What a step has achieved, for status and the log.
+pub enum Progress {
+    PassBegan {
+        source: NodeId,
+        keys: u64,
+        inodes: u64,
+    },
+    /// So many more keys equal the source's, and the pass continues at this key.
+    Compared {
+        keys: u64,
+        to: Bytes,
+    },
+    /// The bytes that have arrived in all.
+    Received(u64),
+    Interrupted(Vec<Failure>),
+}
+
+pub struct Receiver<D: Disk> {
+    id: NodeId,
+    disk: D,
+    /// Bytes that stay free on the disk, as on any node.
+    reserve: u64,
+    /// The peers that may be the source. The driver keeps this current.
+    pub peers: Vec<NodeId>,
+    state: State,
+    room_pause_ms: u64,
+    progress: Vec<Progress>,
+}
+
+enum State {
+    Idle,
+    WaitingForRoom { left_ms: u64 },
+    Asking { peer: NodeId, refusals: Vec<Failure> },
+    Passing(Box<Pass>),
+}
+
+struct Pass {
+    source: NodeId,
+    session: u64,
+    history: u64,
+    /// The piece that was received last.
+    piece: Option<Piece>,
+    /// Where the next request for keys of that piece begins, or the one in flight began.
+    keys_from: Option<Bytes>,
+    wanted: VecDeque<Wanted>,
+    missing: Missing,
+    /// Some blocks were skipped for lack of room, so this pass cannot be the last.
+    has_skipped: bool,
+}
+
+/// Why a pass cannot continue.
+enum Stop {
+    Retry(ResyncError),
+    /// The local disk has failed.
+    Fatal(StoreError),
+}
+
+impl From<StoreError> for Stop {
+    fn from(error: StoreError) -> Self {
+        match error {
+            StoreError::Garbled { .. } => Self::Retry(ResyncError::Reported(error.to_string())),
+            error => Self::Fatal(error),
+        }
+    }
+}
+
+fn require(is_valid: bool) -> Result<(), Stop> {
+    is_valid.then_some(()).ok_or(Stop::Retry(ResyncError::BadAnswer))
+}
+
+impl<D: Disk> Receiver<D> {
+    /// `disk` is the one of the target that each step is given.
+    pub fn new(id: NodeId, disk: D, reserve: u64) -> Self {
+        Self {
+            id,
+            disk,
+            reserve,
+            peers: Vec::new(),
+            state: State::Idle,
+            room_pause_ms: ROOM_EVERY_MS,
+            progress: Vec::new(),
+        }
+    }
+
+    pub fn take_progress(&mut self) -> Vec<Progress> {
+        std::mem::take(&mut self.progress)
+    }
+
+    /// An error is a failure of the local disk, after which the process must end.
+    pub fn step(&mut self, target: &mut Target<D, impl Meta>, event: Event) -> Result<Action, StoreError> {
+        match std::mem::replace(&mut self.state, State::Idle) {
+            State::Idle => Ok(self.ask_next(target, None, Vec::new())),
+            State::WaitingForRoom { left_ms } => Ok(self.look_for_room(target, left_ms)),
+            State::Asking { peer, mut refusals } => match Self::begin(target, event) {
+                Ok(begun) => Ok(self.begin_pass(peer, &begun)),
+                Err(Stop::Fatal(error)) => Err(error),
+                // A peer from which nothing may be taken does not keep the other from being asked.
+                Err(Stop::Retry(error)) => {
+                    refusals.push(Failure { node: peer, error });
+                    Ok(self.ask_next(target, Some(peer), refusals))
+                }
+            },
+            State::Passing(mut pass) => match self.continue_pass(target, &mut pass, event) {
+                Ok(Some(action)) => {
+                    self.state = State::Passing(pass);
+                    Ok(action)
+                }
+                Ok(None) => Ok(self.ask_next(target, None, Vec::new())),
+                Err(Stop::Fatal(error)) => Err(error),
+                Err(Stop::Retry(error)) => {
+                    target.settled();
+                    Ok(self.interrupt(pass.source, error))
+                }
+            },
+        }
+    }
+
+    fn ask_next(&mut self, target: &Target<D, impl Meta>, after: Option<NodeId>, refusals: Vec<Failure>) -> Action {
+        let Some(peer) = self.peers.iter().copied().filter(|peer| Some(*peer) > after).min() else {
+            self.progress.push(Progress::Interrupted(refusals));
+            return Action::Wait(RETRY_MS);
+        };
+        self.state = State::Asking { peer, refusals };
+        Action::Begin(peer, begin_request(target.given_up(), true))
+    }
+
+    /// From here on, data of that source may be on the disk.
+    fn begin(target: &mut Target<D, impl Meta>, event: Event) -> Result<Begun, Stop> {
+        let begun = match event {
+            Event::Begun(begun) if begun.checkpoint < NUMBER_MAX => begun,
+            Event::Failed(error) => return Err(Stop::Retry(error)),
+            _ => return Err(Stop::Retry(ResyncError::BadAnswer)),
+        };
+        let origin = Origin {
+            history: begun.history,
+            succeeds: &begun.succeeds,
+            checkpoint: LogIndex(begun.checkpoint),
+        };
+        let is_accepted = target.begin_from(origin)?;
+        is_accepted
+            .then_some(begun)
+            .ok_or(Stop::Retry(ResyncError::OtherHistory))
+    }
+
+    fn begin_pass(&mut self, source: NodeId, begun: &Begun) -> Action {
+        let Begun {
+            session, keys, inodes, ..
+        } = *begun;
+        self.progress.push(Progress::PassBegan { source, keys, inodes });
+        self.state = State::Passing(Box::new(Pass {
+            source,
+            session,
+            history: begun.history,
+            piece: None,
+            keys_from: None,
+            wanted: VecDeque::new(),
+            missing: Missing(VecDeque::new()),
+            has_skipped: false,
+        }));
+        Action::NextPiece(PiecesRequest { session })
+    }
+
+    fn interrupt(&mut self, source: NodeId, error: ResyncError) -> Action {
+        let is_full = matches!(error, ResyncError::DiskFull { .. });
+        let node = if is_full { self.id } else { source };
+        self.progress.push(Progress::Interrupted(vec![Failure { node, error }]));
+        if !is_full {
+            return Action::Wait(RETRY_MS);
+        }
+        let left_ms = self.room_pause_ms;
+        self.room_pause_ms = (2 * left_ms).min(ROOM_PAUSE_MS_MAX);
+        self.state = State::WaitingForRoom { left_ms };
+        Action::Wait(ROOM_EVERY_MS)
+    }
+
+    fn look_for_room(&mut self, target: &Target<D, impl Meta>, left_ms: u64) -> Action {
+        let left_ms = left_ms.saturating_sub(ROOM_EVERY_MS);
+        // If the free space is unknown, the next pass reports why.
+        if has_room(target, self.reserve).unwrap_or(true) {
+            self.room_pause_ms = ROOM_EVERY_MS;
+        } else if left_ms > 0 {
+            self.state = State::WaitingForRoom { left_ms };
+            return Action::Wait(ROOM_EVERY_MS);
+        }
+        self.ask_next(target, None, Vec::new())
+    }
+
+    /// Returns `None` if another pass follows at once.
+    fn continue_pass(
+        &mut self,
+        target: &mut Target<D, impl Meta>,
+        pass: &mut Pass,
+        event: Event,
+    ) -> Result<Option<Action>, Stop> {
+        match event {
+            Event::Piece(Some(piece)) => {
+                let piece = Piece {
+                    hash: (piece.hash.as_ref().try_into()).map_err(|_| Stop::Retry(ResyncError::BadAnswer))?,
+                    from: piece.from,
+                    to: piece.to,
+                    keys: piece.keys,
+                };
+                pass.keys_from = (!target.has(&piece)?).then(|| piece.from.clone());
+                pass.piece = Some(piece);
+            }
+            Event::Keys(answer) => self.take_keys(target, pass, answer)?,
+            Event::Blocks(Some(answer)) => {
+                self.take_blocks(target, pass, answer)?;
+                return Ok(Some(Action::NextBlocks));
+            }
+            Event::Blocks(None) => require(pass.missing.0.is_empty())?,
+            Event::Piece(None) => {
+                // A stream that ended early would leave the rest of the store as it was.
+                require(pass.piece.as_ref().is_some_and(|piece| piece.to.is_empty()))?;
+                if pass.has_skipped {
+                    // What the pass has removed may have made room.
+                    return self.require_room(target, self.reserve).map(|()| None);
+                }
+                return Ok(Some(Action::End(EndRequest { session: pass.session })));
+            }
+            Event::Ended(ended) if ended.again => return Ok(None),
+            Event::Ended(ended) => return self.end(pass, &ended).map(Some),
+            Event::Failed(error) => return Err(Stop::Retry(error)),
+            Event::Ready | Event::Begun(_) => require(false)?,
+        }
+        self.next_request(target, pass).map(Some)
+    }
+
+    /// The blocks of the last keys come first, then the piece's remaining keys, then the next piece.
+    fn next_request(&mut self, target: &mut Target<D, impl Meta>, pass: &mut Pass) -> Result<Action, Stop> {
+        let (session, mut blocks, mut ranges) = (pass.session, 0, Vec::new());
+        while blocks < BLOCKS_AT_ONCE
+            && let Some(Wanted { ino, blocks: range }) = pass.wanted.pop_front()
+        {
+            let (ino, first, end) = (ino.0, range.start, range.end);
+            blocks += end - first;
+            ranges.push(proto::Range { ino, first, end });
+            pass.missing.0.push_back((ino, range));
+        }
+        if !ranges.is_empty() {
+            return Ok(Action::Blocks(BlocksRequest { session, ranges }));
+        }
+        target.settled();
+        let piece = pass.piece.as_ref().ok_or(Stop::Retry(ResyncError::BadAnswer))?;
+        let (keys, to) = (piece.keys, piece.to.clone());
+        if let Some(from) = pass.keys_from.clone() {
+            return Ok(Action::Keys(KeysRequest { session, from, to }));
+        }
+        self.progress.push(Progress::Compared { keys, to });
+        Ok(Action::NextPiece(PiecesRequest { session }))
+    }
+
+    fn take_keys(&self, target: &mut Target<D, impl Meta>, pass: &mut Pass, answer: KeysAnswer) -> Result<(), Stop> {
+        let (Some(piece), Some(from)) = (&pass.piece, pass.keys_from.take()) else {
+            return require(false);
+        };
+        let next = answer.more.then_some(answer.next);
+        require(next.as_ref().is_none_or(|next| *next > from))?;
+        let to = next.as_ref().unwrap_or(&piece.to);
+        self.require_room(target, self.reserve / RESERVE_SHARE_TO_REMOVE)?;
+        let pairs: Vec<(Bytes, Bytes)> = answer.pairs.into_iter().map(|pair| (pair.key, pair.value)).collect();
+        let is_inside = |key: &Bytes| *key >= from && (to.is_empty() || key < to) && is_copied(key);
+        require(pairs.windows(2).all(|two| two[0].0 < two[1].0) && pairs.iter().all(|(key, _)| is_inside(key)))?;
+        let wanted = target.take(&from, to, pairs)?;
+        if wanted.is_empty() || has_room(target, self.reserve)? {
+            pass.wanted = wanted.into();
+        } else {
+            pass.has_skipped = true;
+        }
+        pass.keys_from = next;
+        Ok(())
+    }
+
+    fn take_blocks(
+        &mut self,
+        target: &mut Target<D, impl Meta>,
+        pass: &mut Pass,
+        answer: BlocksAnswer,
+    ) -> Result<(), Stop> {
+        let (sums, rest) = answer.sums.as_chunks::<16>();
+        require(rest.is_empty() && pass.missing.take(answer.ino, answer.first, sums.len() as u64))?;
+        target.put(&Blocks {
+            ino: Ino(answer.ino),
+            first: answer.first,
+            sums: sums.to_vec(),
+            data: answer.data,
+        })?;
+        self.progress.push(Progress::Received(target.counts.bytes));
+        Ok(())
+    }
+
+    fn end(&self, pass: &Pass, ended: &Ended) -> Result<Action, Stop> {
+        require(ended.checkpoint <= ended.joined && ended.joined.max(ended.term) < NUMBER_MAX)?;
+        // This is durable before the store can start, so no crash lets it count as independent of its source.
+        let mut trust = Trust::load(&self.disk, pass.history, self.id)?;
+        trust.note_resync(self.id, LogIndex(ended.joined));
+        trust.save(&self.disk, pass.history)?;
+        Ok(Action::Finish(Joint {
+            checkpoint: LogIndex(ended.checkpoint),
+            checkpoint_term: Term(ended.checkpoint_term),
+            joined: LogIndex(ended.joined),
+            term: Term(ended.term),
+            leader: ended.leader,
+        }))
+    }
+
+    fn require_room(&self, target: &Target<D, impl Meta>, kept: u64) -> Result<(), Stop> {
+        if has_room(target, kept)? {
+            return Ok(());
+        }
+        let (free, reserve) = (target.space()?.free, self.reserve);
+        Err(Stop::Retry(ResyncError::DiskFull { free, reserve }))
+    }
+}
+
+fn has_room<D: Disk>(target: &Target<D, impl Meta>, kept: u64) -> Result<bool, StoreError> {
+    Ok(target.space()?.above(kept) > 0)
+}
+
+/// The blocks that were requested and have not arrived, by inode, in the order in which they must arrive.
+pub struct Missing(pub VecDeque<(u64, Range<u64>)>);
+
+impl Missing {
+    /// Returns false if these are not the next blocks.
+    pub fn take(&mut self, ino: u64, first: u64, count: u64) -> bool {
+        let Some((of, next)) = self.0.front_mut() else {
+            return false;
+        };
+        if *of != ino || next.start != first || count == 0 || count > next.end - next.start {
+            return false;
+        }
+        next.start += count;
+        if next.is_empty() {
+            self.0.pop_front();
+        }
+        true
+    }
+}

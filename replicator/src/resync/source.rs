@@ -1,0 +1,311 @@
+//! The source's decisions: whether it may serve a resync, where a pass begins, and where it ends.
+
+use super::{Basis, Kept, ResyncError};
+use crate::core::HERE_MS;
+use crate::lineage::Lineage;
+use crate::view::{PeerView, View};
+use crate::{Gate, NodeId, pins};
+use bytes::Bytes;
+use holdfast_proto::copy::BeginRequest;
+use holdfast_storage::copy::{GivenUp, Joint};
+use holdfast_storage::disk::Disk;
+use holdfast_storage::effects::CheckPart;
+use holdfast_storage::log::LogReader;
+use holdfast_storage::mend::Since;
+use holdfast_storage::meta::Meta;
+use holdfast_storage::store::Store;
+use holdfast_storage::types::{LogIndex, Term};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The entry that ends a resync must be committed within this time, or the pass is repeated.
+pub const COMMITTED_WITHIN: Duration = Duration::from_secs(10);
+
+/// What a resync would replace. If the end of the log is not on disk yet it counts as of `term`, the latest possible.
+pub fn given_up<D: Disk>(store: &str, log: &LogReader<D>, last: LogIndex, term: Term) -> GivenUp {
+    GivenUp {
+        store: store.to_owned(),
+        last: (log.term(last).unwrap_or(term), last),
+    }
+}
+
+/// The check entry that marks the end of a resync. It asks for no keys.
+pub fn end_mark() -> CheckPart {
+    CheckPart::Meta {
+        from: Bytes::from_static(b"\xff"),
+        limit: 0,
+    }
+}
+
+/// Whether a node that is not active may replace what a receiver gives up, as any Raft node may send a snapshot.
+///
+/// `checkpoint` is the last entry of the snapshot, and is committed. If Raft considers the receiver's log no longer
+/// than that, then whatever the receiver has confirmed is either in the snapshot or can never be committed, and its vote
+/// elects nobody whom it could not have elected before. This fails for a new disk, which has forgotten what the old one
+/// confirmed, so the receiver's store must be `known`. An empty source has nothing to give.
+fn is_covered(given_up: &GivenUp, known: bool, checkpoint: (Term, LogIndex)) -> bool {
+    known && checkpoint.1 > LogIndex::ZERO && given_up.last <= checkpoint
+}
+
+/// What a node without a lease knows when it is asked for a resync.
+pub struct Unleased {
+    /// Its disk has failed.
+    pub is_out: bool,
+    /// When it last heard the leader that it follows.
+    pub leader_heard_ms: Option<u64>,
+    /// The fingerprint of the store by which it knows the receiver.
+    pub pinned: Option<u64>,
+    /// Its last checkpoint, or `None` if the log does not know that entry's term.
+    pub checkpoint: Option<(Term, LogIndex)>,
+}
+
+impl Unleased {
+    /// True if it serves the resync: no leader would, and the receiver forgets nothing by it.
+    pub fn covers(&self, given_up: &GivenUp, now_ms: u64) -> bool {
+        let follows = self.leader_heard_ms.is_some_and(|heard_ms| heard_ms + HERE_MS > now_ms);
+        let known = self.pinned == Some(pins::print(&given_up.store));
+        !self.is_out && !follows && self.checkpoint.is_some_and(|at| is_covered(given_up, known, at))
+    }
+}
+
+/// A running replica at one moment, as far as serving a resync depends on it.
+pub struct Source<'a, D: Disk, M: Meta> {
+    pub view: &'a View,
+    pub gate: &'a Gate,
+    pub lineage: &'a Lineage,
+    pub kept: &'a Kept,
+    pub store: &'a Store<D, M>,
+    pub log: &'a LogReader<D>,
+    /// It is the only replica left after a forced recovery, and waits for its first peer.
+    pub is_recovering: bool,
+    /// Entries up to this one may have been applied before the node started.
+    pub last_before: LogIndex,
+    pub now_ms: u64,
+}
+
+/// One pass of a resync on the source.
+#[derive(Clone)]
+pub struct Session {
+    pub receiver: NodeId,
+    pub basis: Basis,
+    pub given_up: GivenUp,
+    /// The blocks that a crash may have torn and redo has not yet rewritten.
+    pub torn: Arc<Since>,
+}
+
+impl View {
+    /// True if a peer cannot catch up from the log: the log does not reach back to it, or it has a new store.
+    pub fn needs_copy(&self, node: u64) -> bool {
+        let has_new_store = |peer: &PeerView| peer.strange && !peer.other_history;
+        self.left_behind.contains(&node) || self.peers.get(&node).is_some_and(has_new_store)
+    }
+}
+
+impl<D: Disk, M: Meta> Source<'_, D, M> {
+    pub fn needs_resync(&self, node: NodeId) -> bool {
+        let view = self.view;
+        let is_behind = |peer: &PeerView| peer.up && !peer.other_history && peer.last_index + 1 < view.first;
+        view.needs_copy(node.0) || (self.is_recovering && view.peers.get(&node.0).is_some_and(is_behind))
+    }
+
+    /// Begins a pass and keeps the log for it. `is_divergent` says that this replica is known to differ from the others.
+    pub fn begin(&self, receiver: NodeId, request: &BeginRequest, is_divergent: bool) -> Result<Session, ResyncError> {
+        // Its wrong data would end up on two nodes.
+        if is_divergent {
+            return Err(ResyncError::DivergentSource);
+        }
+        let given_up = GivenUp {
+            store: request.store.clone(),
+            last: (Term(request.log_term), LogIndex(request.log_end)),
+        };
+        let checkpoint = self.store.checkpointed();
+        if let Err(error) = self.must_lead()
+            && !self.covers(receiver, &given_up, checkpoint)
+        {
+            return Err(error);
+        }
+        if !request.begun && !self.needs_resync(receiver) {
+            return Err(ResyncError::NotNeeded);
+        }
+        let basis = self.kept.begin(receiver.0, checkpoint, self.log, self.now_ms);
+        let basis = basis.ok_or(ResyncError::LogTrimmed)?;
+        Ok(Session {
+            receiver,
+            basis,
+            given_up,
+            torn: Arc::new(self.torn(&basis)),
+        })
+    }
+
+    pub(crate) fn torn(&self, basis: &Basis) -> Since {
+        if self.store.applied() >= self.last_before || self.has_lease() {
+            return Since::default();
+        }
+        basis.torn(self.log, self.last_before.min(LogIndex(self.view.durable)))
+    }
+
+    fn has_lease(&self) -> bool {
+        self.gate.may_answer(self.now_ms)
+    }
+
+    /// A recovered replica counts as leading, because nothing changes on it and no other node can lead.
+    fn must_lead(&self) -> Result<(), ResyncError> {
+        if self.is_recovering && self.lineage.is_disputed(self.now_ms) {
+            Err(ResyncError::DisputedRecovery)
+        } else if self.is_recovering || self.has_lease() {
+            Ok(())
+        } else {
+            Err(ResyncError::NotActive)
+        }
+    }
+
+    /// Whether this node may resync the receiver while no node is active.
+    fn covers(&self, receiver: NodeId, given_up: &GivenUp, checkpoint: LogIndex) -> bool {
+        let leader = self.view.leader.and_then(|leader| self.view.peers.get(&leader));
+        let unleased = Unleased {
+            is_out: self.view.out,
+            leader_heard_ms: leader.map(|leader| leader.heard_ms),
+            pinned: self.view.stores.get(&receiver.0).copied(),
+            checkpoint: self.log.term(checkpoint).map(|term| (term, checkpoint)),
+        };
+        !self.is_recovering && unleased.covers(given_up, self.now_ms)
+    }
+}
+
+/// Ends a pass after the receiver has read everything.
+///
+/// A leader appends an entry that follows all that can have been applied to the transferred data, and waits for its
+/// commit, which proves that it led until then. No other resync ends at that entry, so of two stores of one node the
+/// one with the higher `joined` is the later one.
+pub struct Ending {
+    source: NodeId,
+    session: Session,
+    state: EndState,
+}
+
+#[derive(Clone)]
+enum EndState {
+    New,
+    /// A source without a lease waits for a view that is newer than the last read.
+    Unleased {
+        since_ms: u64,
+        refusal: ResyncError,
+    },
+    Marking {
+        term: u64,
+    },
+    Committing {
+        term: u64,
+        index: LogIndex,
+        until_ms: u64,
+    },
+}
+
+pub enum EndStep {
+    /// Append [`end_mark`] to the log, and call `Ending::marked` with its index.
+    Mark,
+    /// Call `Ending::step` again with a newer view.
+    Wait,
+    /// The receiver continues there, or needs another pass.
+    Done(Option<Joint>),
+}
+
+impl Ending {
+    pub fn new(source: NodeId, session: Session) -> Self {
+        let state = EndState::New;
+        Self { source, session, state }
+    }
+
+    pub fn marked(&mut self, index: LogIndex, now_ms: u64) {
+        if let EndState::Marking { term } = self.state {
+            let until_ms = now_ms + COMMITTED_WITHIN.as_millis() as u64;
+            self.state = EndState::Committing { term, index, until_ms };
+        }
+    }
+
+    pub fn step<D: Disk, M: Meta>(&mut self, source: &Source<'_, D, M>) -> Result<EndStep, ResyncError> {
+        let Session { receiver, basis, .. } = self.session;
+        let (view, now_ms) = (source.view, source.now_ms);
+        let done = |joined, term, leader| Ok(EndStep::Done(basis.joint(source.log, joined, term, leader)));
+        match self.state.clone() {
+            EndState::New if !source.kept.has_read(receiver.0, &basis, now_ms) => Ok(EndStep::Done(None)),
+            EndState::New => match source.must_lead() {
+                Err(refusal) => {
+                    let since_ms = now_ms;
+                    self.state = EndState::Unleased { since_ms, refusal };
+                    Ok(EndStep::Wait)
+                }
+                Ok(()) if source.is_recovering && !source.has_lease() => {
+                    done(source.store.applied().0, view.term, self.source.0)
+                }
+                Ok(()) => {
+                    self.state = EndState::Marking { term: view.term };
+                    Ok(EndStep::Mark)
+                }
+            },
+            EndState::Unleased { since_ms, .. } if view.at_ms <= since_ms => Ok(EndStep::Wait),
+            // This holds even if the lease is back by now, because the pass has no entry of its own.
+            EndState::Unleased { refusal, .. } => {
+                if !source.covers(receiver, &self.session.given_up, basis.checkpoint) {
+                    return Err(refusal);
+                }
+                done(view.sequenced, basis.checkpoint_term.0, 0)
+            }
+            EndState::Marking { .. } => Ok(EndStep::Mark),
+            EndState::Committing { term, index, until_ms } => {
+                if view.committed < index.0 {
+                    return (now_ms < until_ms)
+                        .then_some(EndStep::Wait)
+                        .ok_or(ResyncError::NoQuorum);
+                }
+                // In another term, another entry may have that index.
+                if view.term != term {
+                    return Err(ResyncError::RoleChanged);
+                }
+                source.must_lead()?;
+                done(index.0, term, self.source.0)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_forgets_nothing_is_covered() {
+        let given_up = |term, index| GivenUp {
+            store: "aa".into(),
+            last: (Term(term), LogIndex(index)),
+        };
+        let checkpoint = (Term(4), LogIndex(100));
+        let covers = |term, index| is_covered(&given_up(term, index), true, checkpoint);
+        assert!(covers(4, 100) && covers(3, 7));
+        assert!(covers(3, 900), "a tail that nobody took over");
+        assert!(!covers(4, 101) && !covers(5, 20));
+        assert!(
+            !is_covered(&given_up(3, 7), false, checkpoint),
+            "another disk had confirmed more"
+        );
+        assert!(covers(0, 0), "it has never got an entry");
+        let empty = given_up(0, 0);
+        assert!(!is_covered(&empty, true, empty.last), "nothing to give");
+    }
+
+    #[test]
+    fn what_an_older_release_gives_up_is_not_known() {
+        let unleased = Unleased {
+            is_out: false,
+            leader_heard_ms: None,
+            pinned: Some(pins::print("aa")),
+            checkpoint: Some((Term(4), LogIndex(100))),
+        };
+        let empty = |store: &str| GivenUp {
+            store: store.into(),
+            ..GivenUp::default()
+        };
+        assert!(unleased.covers(&empty("aa"), 0));
+        assert!(!unleased.covers(&empty(""), 0) && !unleased.covers(&empty("bb"), 0));
+    }
+}
