@@ -40,6 +40,8 @@ pub(crate) struct Current {
     /// For those who make their TLS themselves.
     pub(crate) pem: Pem,
     pub(crate) certificate_end: Option<End>,
+    /// The whole file, if it has changed since the start.
+    pub(crate) edited: Option<Config>,
 }
 
 pub(crate) struct Pem {
@@ -76,6 +78,7 @@ impl Current {
             },
             tls: Tls::load(&files.ca, &files.cert, &files.key)?,
             certificate_end: first_end(files),
+            edited: None,
             config,
             cluster,
         })
@@ -365,8 +368,10 @@ fn load(before: &Current) -> anyhow::Result<Current> {
     let own = known.cluster.nodes[known.this].clone();
     config.cluster = found.cluster.clone();
     config.cluster.nodes[known.this] = own;
-    config.tls = found.tls;
-    Current::load(config, found.cluster)
+    config.tls = found.tls.clone();
+    let mut current = Current::load(config, found.cluster.clone())?;
+    current.edited = Some(found);
+    Ok(current)
 }
 
 /// For `crate::fuzzing`.

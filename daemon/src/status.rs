@@ -254,6 +254,14 @@ fn gather(shared: &Shared) -> ClusterStatus {
     }
 }
 
+fn follows_unreachable_leader(nodes: &[PeerView]) -> bool {
+    let statuses = |reachable| {
+        let nodes = nodes.iter().filter(move |node| node.reachable == reachable);
+        nodes.filter_map(|node| node.status.as_ref())
+    };
+    statuses(true).any(|follower| statuses(false).any(|other| other.name == follower.leader))
+}
+
 /// Why this node is active, or why none is.
 pub(crate) fn why(nodes: &[PeerView], active: Option<&NodeStatus>) -> String {
     let here = nodes.iter().filter(|view| view.reachable).count();
@@ -266,6 +274,7 @@ pub(crate) fn why(nodes: &[PeerView], active: Option<&NodeStatus>) -> String {
             };
             format!("{} {how} in term {} and holds the lease", active.name, active.term)
         }
+        None if follows_unreachable_leader(nodes) => "the leader does not answer status queries from this node".into(),
         None if here < 2 => "no quorum is reachable from this node".into(),
         None => {
             let busy = nodes

@@ -187,3 +187,15 @@ fn a_user_who_may_open_the_socket_can_read_and_change_nothing() {
     }
     assert_eq!(as_nobody("health").0, 0);
 }
+
+#[test]
+fn an_edit_that_is_not_in_effect_is_shown_until_it_is_undone() {
+    let (_lab, active, standby) = healthy_lab(LabOptions::default());
+    let file = standby.files().config();
+    let original = fs::read_to_string(&file).unwrap();
+    let resized = original.replace("log_mib = 64", "log_mib = 128");
+    fs::write(&file, resized + &pbx("exec sleep 1000").replace("{dir}", "/run")).unwrap();
+    steady_problem(&active, "config-pending", "[store] and [[unit]]");
+    fs::write(&file, original).unwrap();
+    wait_health(&active, 0);
+}

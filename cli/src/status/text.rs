@@ -88,6 +88,9 @@ fn head(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     page.line("", &format!("Cluster {name}, term {term}, as {asked} sees it at {now}"));
     let active = match cluster.active() {
         Some(node) => format!("{} is active", node.name),
+        None if status.active.is_empty() && cluster.leader().is_some_and(|leader| !leader.reachable) => {
+            "no active node is reachable".to_owned()
+        }
         None if status.active.is_empty() => "no node is active".to_owned(),
         None => format!("{} is no longer active, or is unreachable", status.active),
     };

@@ -1,12 +1,13 @@
 //! Notices about the configuration, the certificates and the clock.
 
 use holdfast_config::tls_files::End;
+use holdfast_config::units_fingerprint;
 use holdfast_proto::control::Members;
 use holdfast_replicator::clock::unix_ms;
 
 use super::Notices;
 use crate::report::catalog;
-use crate::{alike, clocks, escape};
+use crate::{alike, clocks, escape, words};
 
 /// A certificate is reported this long before it expires.
 const WARN_DAYS: i64 = 30;
@@ -15,6 +16,7 @@ const DAY_S: i64 = 24 * 60 * 60;
 impl Notices<'_> {
     pub(super) fn configuration(&mut self) {
         self.files();
+        self.pending_edits();
         self.log_size();
         self.peer_settings();
         let current = self.shared.live.now();
@@ -57,6 +59,39 @@ impl Notices<'_> {
                           machine has replaced it, run `systemctl disable --now holdfast vip-agent`.";
             self.alarm(catalog::ADDRESS_CHANGE_PENDING, what, advice);
         }
+    }
+
+    /// Addresses, certificates, `[web]` and `[alerts]` follow the file, so they are never pending.
+    fn pending_edits(&mut self) {
+        let current = self.shared.live.now();
+        let (running, file) = (&*self.shared.config, current.edited.as_ref().unwrap_or(&current.config));
+        let units_differ = match self.shared.units_config() {
+            Some(in_use) => in_use.fingerprint != units_fingerprint(&file.units),
+            None => running.units != file.units,
+        };
+        let sections = [
+            ("`socket`", running.socket != file.socket),
+            ("[cluster]", running.cluster.name != file.cluster.name),
+            ("[store]", running.store != file.store),
+            ("[mount]", running.mount != file.mount),
+            ("[scrub]", running.scrub != file.scrub),
+            ("[classes]", running.classes != file.classes),
+            ("[timers]", running.timers != file.timers),
+            ("[vip]", running.vip != file.vip),
+            ("[watchdog]", running.watchdog != file.watchdog),
+            ("[[unit]]", units_differ),
+        ];
+        let edited = Vec::from_iter(sections.iter().filter(|(_, differs)| *differs).map(|(name, _)| *name));
+        let how = match edited.as_slice() {
+            [] => return,
+            ["[[unit]]"] if self.shared.units_config().is_some() => {
+                "run `systemctl reload vip-agent`, which restarts the units whose commands changed"
+            }
+            _ => self.how_to_restart(),
+        };
+        let (path, edited) = (escape::path(&running.file), words::list(&edited));
+        let what = format!("changes to {edited} are not in effect yet, in {path}");
+        self.alarm(catalog::CONFIG_PENDING, what, format!("Undo the edit, or {how}."));
     }
 
     fn log_size(&mut self) {
