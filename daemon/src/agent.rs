@@ -108,5 +108,24 @@ fn lease_facts(shared: &Shared, view: &View) -> LeaseFacts {
         clear_revision: orders::revision(&given, orders::CLEAR),
         pbx_stable_elsewhere: shared.is_pbx_stable_elsewhere(),
         config_revision: shared.reload.revision(),
+        vip_served_elsewhere: count_peers(shared, |role, agent| {
+            role == control::Role::Active && agent.vip_held && !agent.gives_up
+        }) > 0,
+        vip_unanswered: count_peers(shared, |_, agent| agent.vip_unanswered) == 2,
     }
+}
+
+/// Counts the peers that answer and whose role and agent's report match.
+fn count_peers(shared: &Shared, matches: impl Fn(control::Role, &AgentReport) -> bool) -> usize {
+    let inner = shared.inner();
+    let answering = inner.peers.iter().filter(|(name, _)| !inner.silent.contains_key(*name));
+    answering
+        .filter(|(_, heard)| {
+            heard
+                .status
+                .agent
+                .as_ref()
+                .is_some_and(|agent| matches(heard.status.role(), agent))
+        })
+        .count()
 }

@@ -65,7 +65,7 @@ fn a_lost_link_is_reported_and_moves_the_role_to_a_standby_that_has_one() {
         wait_for("what status says", PATIENCE, || {
             let status = lab.exec(active.name(), &["holdfast", "status"])?;
             let text = String::from_utf8_lossy(&status.stdout).replace("\n    ", " ");
-            let said = text.contains("interface pbx0, on which the virtual address belongs, has no link");
+            let said = text.contains("pbx0 has no link");
             Ok((said == wanted).then_some(()))
         })
         .unwrap();
@@ -179,7 +179,7 @@ fn an_address_that_outlives_its_time_is_waited_for() {
             !others.iter().any(|node| holds_vip(&lab, node.name())),
             "two nodes have the address"
         );
-        let said = |node: &&&Node| node.log_tails(20).contains("answers for the virtual address");
+        let said = |node: &&&Node| node.log_tails(20).contains("is using the VIP");
         Ok(others.iter().find(said).map(|_| ()))
     })
     .unwrap();

@@ -1,29 +1,33 @@
-//! The one loop: events in, duties out. It runs on a thread of its own with real-time priority, together with the netlink
-//! socket and the connection to the daemon, so that neither units nor probes can delay a renewal.
+//! The agent's loop: events in, duties out.
+//!
+//! It runs on a thread of its own with real-time priority, together with the netlink socket and the connection to the
+//! daemon. That thread opens no file and starts no program, so neither a disk nor a unit can delay a renewal.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use holdfast_config::Config;
 use holdfast_proto::control::AgentReport;
 use tokio::runtime::{Builder, Handle};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::{error, info, warn};
 
-use crate::announce::announce;
 use crate::clock::{self, BootMs};
-use crate::core::{AddressEvent, Core, Duty, Event, Policy};
+use crate::core::{AddressEvent, Core, Duty, Event, Policy, ReloadedUnit};
 use crate::error::{Error, Result};
-use crate::follow::follow;
-use crate::netlink::Netlink;
+use crate::follow::Follower;
+use crate::netlink::{self, Change};
 use crate::notify::Notify;
-use crate::question::Question;
 use crate::realtime;
+use crate::reload::{Reload, Reloader};
 use crate::report::Reporter;
-use crate::software;
-use crate::units::Units;
+use crate::software::Surveyor;
+use crate::units::{self, UnitBuilder, UnitSet, Units};
+use crate::vip::VipDriver;
 use crate::watchdog::Watchdog;
 
 /// Duties that depend on time alone are at most so late: a small part of the slack in the VIP arithmetic.
@@ -34,86 +38,138 @@ const SHUTDOWN_SLACK: Duration = Duration::from_secs(15);
 /// Resolves when the operator wants the agent to end.
 pub type Shutdown = oneshot::Receiver<()>;
 
-/// Runs until `shutdown`; returns once nothing is held any more. Must be called inside a runtime, which the units' commands
-/// and probes run on.
+/// Runs until `shutdown`, and returns once nothing is held any more. SIGHUP reloads the units. Must be called inside a
+/// runtime, on which the units' commands and probes run.
 pub async fn run(config: Config, shutdown: Shutdown) -> Result<()> {
-    let units_runtime = Handle::current();
+    let config = Arc::new(config);
+    let helpers = Helpers::start(&config)?;
     let (done, ended) = oneshot::channel();
     let thread = thread::Builder::new().name("vip".to_owned()).spawn(move || {
         // The receiver is there as long as this function's caller waits.
-        let _ = done.send(run_thread(&config, shutdown, &units_runtime));
+        let _ = done.send(run_thread(&config, shutdown, helpers));
     });
     thread.map_err(|source| Error::Io {
-        doing: "starting the thread that renews the address".to_owned(),
+        doing: "starting the thread that renews the VIP".to_owned(),
         source,
     })?;
     ended.await.unwrap_or_else(|_| {
-        // The address runs out by itself; what this process knew about the units is lost.
-        error!("the thread that renews the address has panicked");
+        // The VIP expires, and what this process knew about the units is lost.
+        error!("the thread that renews the VIP has panicked");
         holdfast_logging::flush();
         std::process::abort()
     })
 }
 
-fn run_thread(config: &Config, shutdown: Shutdown, units_runtime: &Handle) -> Result<()> {
+fn run_thread(config: &Config, shutdown: Shutdown, helpers: Helpers) -> Result<()> {
     realtime::ask_for_priority();
     let runtime = Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|source| Error::Io {
         doing: "starting a runtime".to_owned(),
         source,
     })?;
-    runtime.block_on(async { Agent::new(config, units_runtime)?.run(shutdown).await })
+    runtime.block_on(async { Agent::new(config, helpers)?.run(shutdown).await })
+}
+
+/// The loop's connections to the tasks on the ordinary runtime.
+struct Helpers {
+    units: Units,
+    reporter: Reporter,
+    event_sender: mpsc::UnboundedSender<Event>,
+    events: mpsc::UnboundedReceiver<Event>,
+    reload_requests: watch::Sender<u64>,
+    reloads: mpsc::Receiver<Reload>,
+}
+
+impl Helpers {
+    fn start(config: &Arc<Config>) -> Result<Self> {
+        let hangups = signal(SignalKind::hangup()).map_err(|source| Error::Io {
+            doing: "listening for SIGHUP".to_owned(),
+            source,
+        })?;
+        let (event_sender, events) = mpsc::unbounded_channel();
+        if let Some(vip) = &config.vip {
+            let events = event_sender.clone();
+            netlink::monitor(vip.address, move |change| {
+                let routing = change == Change::Routing;
+                // Nobody listens any more only when the agent ends.
+                let _ = events.send(Event::Address(AddressEvent::Changed { routing }));
+            })?;
+        }
+        units::reap_orphans();
+        let builder = UnitBuilder::new(config);
+        let units = Units::new(builder.current(), Handle::current(), event_sender.clone());
+        let (mut surveyor, inventory) = Surveyor::new(&config.mount.path);
+        surveyor.follow(builder.current());
+        let reporter = Reporter::new(config, builder.current(), inventory);
+        let ((reload_requests, requests), (results, reloads)) = (watch::channel(0), mpsc::channel(1));
+        let reloader = Reloader {
+            config: config.clone(),
+            builder,
+            surveyor,
+            hangups,
+            requests,
+            results,
+        };
+        tokio::spawn(reloader.run());
+        Ok(Self {
+            units,
+            reporter,
+            event_sender,
+            events,
+            reload_requests,
+            reloads,
+        })
+    }
 }
 
 struct Agent {
     core: Core,
-    /// Absent: no address is managed.
-    netlink: Option<Netlink>,
-    /// Open while the network is asked for another owner of the address.
-    question: Option<Question>,
+    /// `None` if no VIP is configured.
+    vip: Option<VipDriver>,
     units: Units,
     reporter: Reporter,
     reports: watch::Sender<AgentReport>,
     events: mpsc::UnboundedReceiver<Event>,
+    reloads: mpsc::Receiver<Reload>,
+    /// The revision and the units of a reload that waits for old units to stop.
+    reloading: Option<(u64, UnitSet)>,
     notify: Notify,
     watchdog: Option<Watchdog>,
-    /// It isn't fed any more: this machine is going to be reset.
+    /// The watchdog is no longer fed, so this machine is going to be reset.
     doomed: bool,
     told_alive: BootMs,
-    /// How long a shutdown may take.
-    shutdown_within: Duration,
-    shutdown_since: Option<BootMs>,
+    shutdown_deadline: Option<BootMs>,
     phase: String,
     notices: BTreeSet<String>,
 }
 
 impl Agent {
-    fn new(config: &Config, units_runtime: &Handle) -> Result<Self> {
+    fn new(config: &Config, helpers: Helpers) -> Result<Self> {
         let now = clock::now();
-        let (event_sender, events) = mpsc::unbounded_channel();
         let core = Core::new(Policy::from(config), now);
-        let units = Units::new(config, units_runtime, event_sender.clone());
-        let (survey, inventory) = software::watch(config, units.runners());
-        units_runtime.spawn(survey);
-        let reporter = Reporter::new(config, inventory);
-        let (reports, report_receiver) = watch::channel(reporter.report(&core, now));
-        let netlink = config.vip.as_ref().map(Netlink::open).transpose()?;
-        tokio::spawn(follow(config.socket.clone(), report_receiver, event_sender));
-        let stops: Duration = config.units.iter().map(|unit| unit.stop_timeout).sum();
+        let (reports, report_receiver) = watch::channel(helpers.reporter.report(&core, now));
+        let vip = config.vip.as_ref().map(VipDriver::open).transpose()?;
+        let follower = Follower {
+            socket: config.socket.clone(),
+            reports: report_receiver,
+            events: helpers.event_sender,
+            reload_requests: helpers.reload_requests,
+        };
+        tokio::spawn(follower.run());
         Ok(Self {
             core,
-            netlink,
-            question: None,
-            units,
-            reporter,
+            vip,
+            units: helpers.units,
+            reporter: helpers.reporter,
             reports,
-            events,
+            events: helpers.events,
+            reloads: helpers.reloads,
+            reloading: None,
             notify: Notify::from_environment(),
             watchdog: config.watchdog.as_ref().map(Watchdog::new),
             doomed: false,
             told_alive: BootMs(0),
-            shutdown_within: stops + SHUTDOWN_SLACK,
-            shutdown_since: None,
+            shutdown_deadline: None,
             phase: String::new(),
             notices: BTreeSet::new(),
         })
@@ -132,7 +188,14 @@ impl Agent {
                 Some(event) = self.events.recv() => event,
                 _ = tick.tick() => Event::Tick,
             };
+            let is_tick = matches!(event, Event::Tick);
             self.handle(event).await;
+            if is_tick {
+                for event in self.vip.as_mut().map(VipDriver::listen).unwrap_or_default() {
+                    self.handle(Event::Address(event)).await;
+                }
+                self.advance_reload();
+            }
             self.feed_watchdog();
             self.tell();
         }
@@ -148,36 +211,50 @@ impl Agent {
         let mut duties = VecDeque::from(self.core.step(clock::now(), event));
         while let Some(duty) = duties.pop_front() {
             for event in self.perform(duty).await {
-                let urgent = self.core.step(clock::now(), event);
+                let urgent = self.core.step(clock::now(), Event::Address(event));
                 urgent.into_iter().rev().for_each(|duty| duties.push_front(duty));
             }
         }
     }
 
-    async fn perform(&mut self, duty: Duty) -> Vec<Event> {
-        let done = match (duty, &mut self.netlink) {
-            (Duty::Unit { unit, job, verb }, _) => {
-                self.units.begin(unit, job, verb);
-                return Vec::new();
-            }
-            (_, None) => return Vec::new(),
-            (Duty::AddVip | Duty::RenewVip, Some(netlink)) => {
-                self.question = None;
-                put(netlink, duty).await
-            }
-            (Duty::AskForVip { anew }, Some(netlink)) => {
-                let question = self.question.take().filter(|_| !anew);
-                let (question, other) = ask(netlink, question).await;
-                self.question = question;
-                vec![AddressEvent::Asked { other }]
-            }
-            (Duty::DropVip, Some(netlink)) => drop_vip(netlink).await,
-            (Duty::ReadVip, Some(netlink)) => read(netlink).await,
-            (Duty::Announce, Some(netlink)) => tell_network(netlink).await,
-            (Duty::SetSource, Some(netlink)) => source(netlink.set_source().await, AddressEvent::SourceSet),
-            (Duty::ClearSource, Some(netlink)) => source(netlink.clear_source().await, AddressEvent::SourceCleared),
+    async fn perform(&mut self, duty: Duty) -> Vec<AddressEvent> {
+        match (duty, &mut self.vip) {
+            (Duty::Unit { unit, job, verb }, _) => self.units.begin(unit, job, verb),
+            (_, Some(vip)) => return vip.perform(duty).await,
+            (_, None) => {}
+        }
+        Vec::new()
+    }
+
+    /// Completes a reload whose old units have stopped, and begins the next one.
+    fn advance_reload(&mut self) {
+        if self.core.is_reloading() || self.core.shutting_down() {
+            return;
+        }
+        if let Some((revision, units)) = self.reloading.take() {
+            self.units.retain(&units);
+            self.reporter.reloaded(revision, Ok(&units));
+            info!("the units were reloaded; changes to other sections take effect when vip-agent is restarted");
+        }
+        let Ok(Reload { revision, units }) = self.reloads.try_recv() else {
+            return;
         };
-        done.into_iter().map(Event::Address).collect()
+        match units {
+            Ok(units) => {
+                self.units.extend(&units);
+                let reloaded = units.0.iter().map(|member| ReloadedUnit {
+                    id: member.id,
+                    policy: (&member.config).into(),
+                    is_changed: member.is_changed,
+                });
+                self.core.reload(clock::now(), reloaded.collect());
+                self.reloading = Some((revision, units));
+            }
+            Err(why) => {
+                self.core.refuse_reload(clock::now(), &why);
+                self.reporter.reloaded(revision, Err(why));
+            }
+        }
     }
 
     fn feed_watchdog(&mut self) {
@@ -186,9 +263,7 @@ impl Agent {
         };
         if self.core.stuck(now.boot) {
             if !self.doomed {
-                error!(
-                    "the PBX of a lost role can't be killed: the watchdog isn't fed any more and resets this machine"
-                );
+                error!("this node is no longer active but cannot kill its PBX, so the watchdog will reset the machine");
             }
             self.doomed = true;
             return;
@@ -209,7 +284,7 @@ impl Agent {
         let notices: BTreeSet<String> = report
             .notices
             .iter()
-            .map(|notice| format!("{} (advice: {})", notice.what, notice.advice))
+            .map(|notice| format!("[{}] {}. {}", notice.id, notice.what, notice.advice))
             .collect();
         for notice in notices.difference(&self.notices) {
             warn!("{notice}");
@@ -235,80 +310,16 @@ impl Agent {
             return false;
         }
         let now = clock::now().boot;
-        let since = *self.shutdown_since.get_or_insert_with(|| {
-            self.notify.stopping(self.shutdown_within + SHUTDOWN_SLACK);
-            now
+        let deadline = *self.shutdown_deadline.get_or_insert_with(|| {
+            let new_units = self.reloading.as_ref().map(|(_, units)| units.stop_timeout());
+            let within = self.reporter.stop_timeout() + new_units.unwrap_or_default() + SHUTDOWN_SLACK;
+            self.notify.stopping(within + SHUTDOWN_SLACK);
+            now.plus(within)
         });
-        let late = now.since(since) >= self.shutdown_within;
+        let late = now >= deadline;
         if late {
-            error!("ending although not all units could be stopped; the address runs out by itself");
+            error!("exiting although some units could not be stopped; the VIP expires automatically");
         }
         late || self.core.finished()
-    }
-}
-
-async fn put(netlink: &mut Netlink, duty: Duty) -> Vec<AddressEvent> {
-    let asked = clock::now().boot;
-    match netlink.put_address().await {
-        Ok(()) if duty == Duty::AddVip => [vec![AddressEvent::Renewed { asked }], read(netlink).await].concat(),
-        Ok(()) => vec![AddressEvent::Renewed { asked }],
-        Err(error) => vec![AddressEvent::Failed { what: error.sentence() }],
-    }
-}
-
-async fn drop_vip(netlink: &mut Netlink) -> Vec<AddressEvent> {
-    match netlink.drop_address().await {
-        Ok(present) => vec![seen(netlink, present).await],
-        Err(error) => vec![AddressEvent::Failed { what: error.sentence() }],
-    }
-}
-
-async fn read(netlink: &mut Netlink) -> Vec<AddressEvent> {
-    match netlink.read_address().await {
-        Ok(present) => vec![seen(netlink, present).await],
-        Err(error) => vec![AddressEvent::Failed { what: error.sentence() }],
-    }
-}
-
-async fn seen(netlink: &Netlink, present: bool) -> AddressEvent {
-    let interface = netlink.find_interface().await;
-    AddressEvent::Read {
-        present,
-        has_link: interface.as_ref().is_ok_and(|found| found.has_link),
-        interface: interface.map(|found| found.name).map_err(|error| error.sentence()),
-    }
-}
-
-/// Where it can't be asked, nobody answers: the arithmetic of lease and lifetimes stands alone then.
-async fn ask(netlink: &Netlink, question: Option<Question>) -> (Option<Question>, Option<String>) {
-    let opened = match question {
-        Some(open) => Ok(open),
-        None => match netlink.find_interface().await {
-            Ok(interface) => Question::open(netlink.address(), &interface),
-            Err(error) => Err(error),
-        },
-    };
-    let asked = opened.and_then(|mut question| question.ask().map(|other| (Some(question), other)));
-    asked.unwrap_or_else(|error| {
-        warn!("{}", error.sentence());
-        (None, None)
-    })
-}
-
-async fn tell_network(netlink: &Netlink) -> Vec<AddressEvent> {
-    let told = match netlink.find_interface().await {
-        Ok(interface) => announce(netlink.address(), &interface),
-        Err(error) => Err(error),
-    };
-    if let Err(error) = told {
-        warn!("{}", error.sentence());
-    }
-    Vec::new()
-}
-
-fn source(done: Result<()>, well: AddressEvent) -> Vec<AddressEvent> {
-    match done {
-        Ok(()) => vec![well],
-        Err(error) => vec![AddressEvent::SourceFailed { what: error.sentence() }],
     }
 }

@@ -19,7 +19,7 @@ pub(crate) fn announce(address: IpAddr, interface: &Interface) -> Result<()> {
         index: interface.index,
         source,
     };
-    let socket = link::socket(interface.index, None).map_err(failed)?;
+    let socket = link::sender().map_err(failed)?;
     let to = link::through(interface.index).map_err(failed)?;
     for frame in frames(address, mac) {
         socket.send_to(&frame, &to).map_err(failed)?;

@@ -5,8 +5,11 @@ use std::path::PathBuf;
 const HELP: &str = "\
 Stopping or restarting the agent on the active node stops the PBX, which interrupts calls.
 
-Example:
-  vip-agent --config /etc/holdfast/holdfast.toml";
+SIGHUP reloads the [[unit]] sections. That interrupts calls only if it removes a unit or changes what a unit starts.
+
+Examples:
+  vip-agent --config /etc/holdfast/holdfast.toml
+  systemctl reload vip-agent";
 
 /// Hold the virtual IP address and run the PBX while this node is active
 #[derive(clap::Parser)]

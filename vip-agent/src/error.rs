@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::IpAddr;
+use std::process::ExitStatus;
 use std::time::Duration;
 
 #[derive(Debug, thiserror::Error)]
@@ -16,11 +17,13 @@ pub enum Error {
     },
     #[error("netlink: {doing}: the kernel did not answer within {after:?}")]
     NetlinkSlow { doing: &'static str, after: Duration },
-    #[error("there is no interface {name}; set vip.interface to one that `ip link` shows")]
+    #[error("there is no interface {name}, which vip.interface names")]
     NoSuchInterface { name: String },
-    #[error("no interface has a static address in the network of {address}/{prefix}; add one, or set vip.interface")]
+    #[error(
+        "no interface has a static address in the network of the VIP {address}/{prefix}, and vip.interface is not set"
+    )]
     NoInterfaceInNetwork { address: IpAddr, prefix: u8 },
-    #[error("interface {name} has no Ethernet address, so the move of the VIP can't be announced on it")]
+    #[error("interface {name} has no MAC address, so the VIP cannot be announced or probed on it")]
     NotEthernet { name: String },
     #[error("announcing {address} on interface {index}")]
     Announce {
@@ -29,7 +32,7 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    #[error("asking the network who has {address}")]
+    #[error("probing the network for {address}")]
     Ask {
         address: IpAddr,
         #[source]
@@ -41,9 +44,9 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    #[error("an empty command has no program to run; write it as [\"program\", \"argument\", ...]")]
+    #[error("the command is empty; expected [\"program\", \"argument\", ...]")]
     EmptyCommand,
-    #[error("`{command}` ended with {status}{said}")]
+    #[error("`{command}` failed with {status}{said}")]
     CommandFailed {
         command: String,
         /// None: it was ended by a signal.
@@ -51,7 +54,7 @@ pub enum Error {
         status: String,
         said: String,
     },
-    #[error("`{command}` did not end within {after:?}")]
+    #[error("`{command}` did not finish within {after:?}")]
     CommandSlow { command: String, after: Duration },
     #[error("systemd: {doing}")]
     Systemd {
@@ -84,6 +87,19 @@ pub enum Error {
 }
 
 impl Error {
+    pub(crate) fn command_failed(command: String, status: ExitStatus, last_line: Option<String>) -> Self {
+        Self::CommandFailed {
+            command,
+            code: status.code(),
+            status: status.to_string(),
+            said: last_line.map_or_else(String::new, |line| format!("; last output: {line}")),
+        }
+    }
+
+    pub(crate) fn is_missing_interface(&self) -> bool {
+        matches!(self, Self::NoSuchInterface { .. } | Self::NoInterfaceInNetwork { .. })
+    }
+
     /// As scripts of /etc/init.d have it: status unknown.
     pub(crate) fn says_nothing(&self) -> bool {
         matches!(self, Self::CommandFailed { code: Some(4), .. })

@@ -1,6 +1,6 @@
 //! The conversation with the daemon: its facts come in, our reports go out. Connects again for ever.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::stream;
@@ -14,78 +14,87 @@ use tonic::transport::{Endpoint, Uri};
 use tracing::{info, warn};
 
 use crate::clock;
-use crate::core::Event;
+use crate::core::{AddressEvent, Event};
 use crate::lease::Facts;
 
 const FIRST_WAIT: Duration = Duration::from_millis(50);
 const LONGEST_WAIT: Duration = Duration::from_millis(500);
 const REPORT_AT_LEAST_EVERY: Duration = Duration::from_millis(500);
 
-pub(crate) async fn follow(
-    socket: PathBuf,
-    reports: watch::Receiver<AgentReport>,
-    events: mpsc::UnboundedSender<Event>,
-) {
-    let mut wait = FIRST_WAIT;
-    let mut said = String::new();
-    loop {
-        let ended = converse(&socket, reports.clone(), &events, &mut wait).await;
-        if events.send(Event::Disconnected).is_err() {
-            return;
-        }
-        // The same trouble is told once, however often it is met.
-        if ended != said {
-            warn!(
-                "not connected to the daemon at {}: {ended}; trying again",
-                socket.display()
-            );
-            said = ended;
-        }
-        tokio::time::sleep(wait).await;
-        wait = (wait * 2).min(LONGEST_WAIT);
-    }
-}
-
-/// Until the connection ends; says why it did.
-async fn converse(
-    socket: &Path,
-    reports: watch::Receiver<AgentReport>,
-    events: &mpsc::UnboundedSender<Event>,
-    wait: &mut Duration,
-) -> String {
-    match try_converse(socket, reports, events, wait).await {
-        Ok(()) => "the daemon ended the connection".to_owned(),
-        Err(error) => sentence(error.as_ref()),
-    }
-}
-
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
-async fn try_converse(
-    socket: &Path,
-    reports: watch::Receiver<AgentReport>,
-    events: &mpsc::UnboundedSender<Event>,
-    wait: &mut Duration,
-) -> Result<(), AnyError> {
-    let path = socket.to_owned();
-    let connector = tower::service_fn(move |_: Uri| {
-        let path = path.clone();
-        async move { UnixStream::connect(path).await.map(TokioIo::new) }
-    });
-    // The name is only there because a URI needs one.
-    let channel = Endpoint::from_static("http://daemon.local")
-        .connect_with_connector(connector)
-        .await?;
-    let mut facts = AgentClient::new(channel).follow(outgoing(reports)).await?.into_inner();
-    info!("connected to the daemon at {}", socket.display());
-    *wait = FIRST_WAIT;
-    while let Some(heard) = facts.message().await? {
-        let facts = Facts::new(&heard, clock::now().boot);
-        if events.send(Event::Facts(facts)).is_err() {
-            break;
+pub(crate) struct Follower {
+    pub socket: PathBuf,
+    pub reports: watch::Receiver<AgentReport>,
+    pub events: mpsc::UnboundedSender<Event>,
+    /// Receives each new `config_revision`.
+    pub reload_requests: watch::Sender<u64>,
+}
+
+impl Follower {
+    pub(crate) async fn run(self) {
+        let mut wait = FIRST_WAIT;
+        let mut logged = String::new();
+        loop {
+            let why = match self.converse(&mut wait).await {
+                Ok(()) => "the daemon closed the connection".to_owned(),
+                Err(error) => sentence(error.as_ref()),
+            };
+            if self.events.send(Event::Disconnected).is_err() {
+                return;
+            }
+            self.tell_peers((false, false));
+            if why != logged {
+                warn!(
+                    "not connected to the daemon at {}: {why}; retrying",
+                    self.socket.display()
+                );
+                logged = why;
+            }
+            tokio::time::sleep(wait).await;
+            wait = (wait * 2).min(LONGEST_WAIT);
         }
     }
-    Ok(())
+
+    /// Returns when the connection ends.
+    async fn converse(&self, wait: &mut Duration) -> Result<(), AnyError> {
+        let path = self.socket.clone();
+        let connector = tower::service_fn(move |_: Uri| {
+            let path = path.clone();
+            async move { UnixStream::connect(path).await.map(TokioIo::new) }
+        });
+        // The name is only there because a URI needs one.
+        let channel = Endpoint::from_static("http://daemon.local")
+            .connect_with_connector(connector)
+            .await?;
+        let reports = outgoing(self.reports.clone());
+        let mut facts = AgentClient::new(channel).follow(reports).await?.into_inner();
+        info!("connected to the daemon at {}", self.socket.display());
+        *wait = FIRST_WAIT;
+        let mut peers = (false, false);
+        while let Some(heard) = facts.message().await? {
+            let facts = Facts::new(&heard, clock::now().boot);
+            if self.events.send(Event::Facts(facts)).is_err() {
+                break;
+            }
+            if peers != (heard.vip_served_elsewhere, heard.vip_unanswered) {
+                peers = (heard.vip_served_elsewhere, heard.vip_unanswered);
+                self.tell_peers(peers);
+            }
+            if heard.config_revision != 0 && heard.config_revision != *self.reload_requests.borrow() {
+                self.reload_requests.send_replace(heard.config_revision);
+            }
+        }
+        Ok(())
+    }
+
+    fn tell_peers(&self, (serve_vip, get_no_answer): (bool, bool)) {
+        // Nobody listens any more only when the agent ends.
+        let _ = self.events.send(Event::Address(AddressEvent::Peers {
+            serve_vip,
+            get_no_answer,
+        }));
+    }
 }
 
 /// The newest report at once, then whenever it changed and at least every 500 ms.

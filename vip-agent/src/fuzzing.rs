@@ -1,7 +1,7 @@
 //! Frames that anybody on the network can send, for `fuzz/`. Not there in any other build.
 
 use crate::link::{self, Mac};
-use crate::question::claimant;
+use crate::neighbours::claimant;
 use std::net::{IpAddr, Ipv6Addr};
 
 /// What one input is given to.
@@ -21,7 +21,7 @@ pub fn neighbour(frame: &[u8]) {
         assert_eq!(frame[6..12], mac);
         let named = match address {
             IpAddr::V4(address) => frame[28..32] == address.octets(),
-            IpAddr::V6(address) => frame[62..78] == address.octets(),
+            IpAddr::V6(address) => frame[22..38] == address.octets() || frame[62..78] == address.octets(),
         };
         assert!(named);
     }

@@ -1,7 +1,7 @@
 //! Holds the virtual address and runs the PBX where, and only while, the replicator's lease says so.
 //!
-//! `core` decides, from the facts that `follow` hears; `netlink`, `announce`, `units` and `probes` do what it says, and
-//! `agent` is the one loop between them. `software` finds out what this node would start. See the modules for the rules.
+//! `core` decides, from the facts that `follow` hears; `vip`, `units` and `probes` do what it says, and `agent` is the
+//! one loop between them. `software` finds out what this node would start, and `reload` reads changed units.
 //!
 //! # Beginning and end
 //! * An agent that starts adopts what it finds if the daemon says that this node is active: address and healthy units
@@ -23,14 +23,16 @@ mod follow;
 pub mod fuzzing;
 mod lease;
 mod link;
+mod neighbours;
 pub mod netlink;
 mod notify;
 mod probes;
-mod question;
 mod realtime;
+mod reload;
 mod report;
 mod software;
 mod units;
+mod vip;
 mod watchdog;
 
 pub use agent::{Shutdown, run};

@@ -1,7 +1,8 @@
 //! Whole Ethernet frames to and from a raw packet socket: they go out and come in whatever routes and tables say.
 
 use std::io;
-use std::net::Ipv6Addr;
+use std::net::{IpAddr, Ipv6Addr};
+use std::os::fd::AsRawFd;
 
 use socket2::{Domain, Protocol, SockAddr, SockAddrStorage, SockFilter, Socket, Type};
 
@@ -11,7 +12,8 @@ pub(crate) const BROADCAST: Mac = [0xff; 6];
 pub(crate) const ARP: u16 = 0x0806;
 pub(crate) const IPV6: u16 = 0x86dd;
 pub(crate) const ICMPV6: u8 = 58;
-/// Type of an ICMPv6 message.
+/// The types of the ICMPv6 messages of neighbour discovery.
+pub(crate) const SOLICITATION: u8 = 135;
 pub(crate) const ADVERTISEMENT: u8 = 136;
 
 pub(crate) fn ethernet(to: Mac, from: Mac, kind: u16) -> Vec<u8> {
@@ -59,41 +61,84 @@ pub(crate) fn icmpv6_checksum(from: Ipv6Addr, to: Ipv6Addr, message: &[u8]) -> u
     !((folded & 0xffff) + (folded >> 16)) as u16
 }
 
-/// A socket on this interface. `kind`: it also hears frames of that type; none: it only sends.
-pub(crate) fn socket(index: u32, kind: Option<u16>) -> io::Result<Socket> {
-    // Made with protocol 0, it hears nothing until it is bound to its one interface.
-    let socket = Socket::new(Domain::PACKET, Type::RAW.nonblocking(), None::<Protocol>)?;
-    if let Some(kind) = kind {
-        // Before it hears anything: what the buffer is filled with must not be the node's other traffic.
-        socket.attach_filter(&filter(kind))?;
-        socket.bind(&address(index, kind)?)?;
+/// The multicast group to which solicitations for this address go, and the group's MAC address.
+pub(crate) fn solicited_node(address: Ipv6Addr) -> (Ipv6Addr, Mac) {
+    let [.., a, b, c] = address.octets();
+    let group = Ipv6Addr::from([0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0xff, a, b, c]);
+    (group, [0x33, 0x33, 0xff, a, b, c])
+}
+
+/// A socket that only sends. With protocol 0 it receives nothing until it is bound.
+pub(crate) fn sender() -> io::Result<Socket> {
+    Socket::new(Domain::PACKET, Type::RAW.nonblocking(), None::<Protocol>)
+}
+
+/// A socket on this interface that also receives the ARP or neighbour discovery frames that name `vip`.
+pub(crate) fn listener(index: u32, vip: IpAddr) -> io::Result<Socket> {
+    let socket = sender()?;
+    // The filter comes before the bind, so that the node's other traffic never fills the buffer.
+    socket.attach_filter(&filter(vip))?;
+    socket.bind(&address(index, if vip.is_ipv4() { ARP } else { IPV6 })?)?;
+    if let IpAddr::V6(vip) = vip {
+        join(&socket, index, solicited_node(vip).1)?;
     }
     Ok(socket)
 }
 
-/// Of IPv6 neighbour advertisements alone, of anything else all: ARP is rare.
-fn filter(kind: u16) -> Vec<SockFilter> {
-    let load_byte = |at| SockFilter::new((libc::BPF_LD | libc::BPF_B | libc::BPF_ABS) as u16, 0, 0, at);
-    let equal = |value: u8, else_skip| {
-        SockFilter::new(
-            (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16,
-            0,
-            else_skip,
-            u32::from(value),
+/// Makes the network card accept frames for a multicast MAC address while the socket is open.
+fn join(socket: &Socket, index: u32, [a, b, c, d, e, f]: Mac) -> io::Result<()> {
+    let request = libc::packet_mreq {
+        mr_ifindex: i32::try_from(index).map_err(io::Error::other)?,
+        mr_type: libc::PACKET_MR_MULTICAST as u16,
+        mr_alen: 6,
+        mr_address: [a, b, c, d, e, f, 0, 0],
+    };
+    let (value, length) = ((&raw const request).cast(), size_of_val(&request) as libc::socklen_t);
+    // SAFETY: the option takes a packet_mreq of this length, which outlives the call.
+    let done = unsafe {
+        libc::setsockopt(
+            socket.as_raw_fd(),
+            libc::SOL_PACKET,
+            libc::PACKET_ADD_MEMBERSHIP,
+            value,
+            length,
         )
     };
-    let answer = |bytes| SockFilter::new((libc::BPF_RET | libc::BPF_K) as u16, 0, 0, bytes);
-    if kind != IPV6 {
-        return vec![answer(u32::MAX)];
+    if done == 0 {
+        Ok(())
+    } else {
+        Err(io::Error::last_os_error())
     }
-    vec![
-        load_byte(20), // next header
-        equal(ICMPV6, 3),
-        load_byte(54), // type
-        equal(ADVERTISEMENT, 1),
-        answer(u32::MAX),
-        answer(0),
-    ]
+}
+
+/// Accepts the frames whose sender or target address ends in the same four bytes as `vip`.
+fn filter(vip: IpAddr) -> Vec<SockFilter> {
+    let load = |size: u32, at| SockFilter::new((libc::BPF_LD | size | libc::BPF_ABS) as u16, 0, 0, at);
+    // The two numbers say how many instructions are skipped if the value is equal, and if it is not.
+    let equal = |value, yes, no| SockFilter::new((libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16, yes, no, value);
+    let accept = |bytes| SockFilter::new((libc::BPF_RET | libc::BPF_K) as u16, 0, 0, bytes);
+    let (mut program, word, sender_at, target_at) = match vip {
+        IpAddr::V4(vip) => (Vec::new(), vip.to_bits(), 28, 38),
+        IpAddr::V6(vip) => {
+            let is_neighbour_discovery = vec![
+                load(libc::BPF_B, 20), // next header
+                equal(ICMPV6.into(), 0, 8),
+                load(libc::BPF_B, 54), // type
+                equal(SOLICITATION.into(), 1, 0),
+                equal(ADVERTISEMENT.into(), 0, 5),
+            ];
+            (is_neighbour_discovery, vip.to_bits() as u32, 34, 74)
+        }
+    };
+    program.extend([
+        load(libc::BPF_W, sender_at),
+        equal(word, 2, 0),
+        load(libc::BPF_W, target_at),
+        equal(word, 0, 1),
+        accept(u32::MAX),
+        accept(0),
+    ]);
+    program
 }
 
 /// Where a frame is sent through.

@@ -12,8 +12,10 @@ use vip_agent::Arguments;
 fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
     let _log = holdfast_logging::init("info").context("starting the log")?;
+    // A reload reads the file again, after the change of directory below.
+    let file = std::path::absolute(&arguments.config).context("resolving the path of the configuration file")?;
     // This agent only talks to its own machine: a certificate that has expired must not take the address down.
-    let config = holdfast_config::load_without_keys(&arguments.config).inspect_err(|_| wait_for_a_mended_file())?;
+    let config = holdfast_config::load_without_keys(&file).inspect_err(|_| delay_restart())?;
     // A supervisor must hold nothing open on the mount, its working directory included.
     std::env::set_current_dir("/").context("changing to /")?;
     vip_agent::lock_memory();
@@ -21,13 +23,17 @@ fn main() -> anyhow::Result<()> {
         .worker_threads(2)
         .enable_all()
         .build();
-    runtime.context("starting a runtime")?.block_on(serve(config))
+    let runtime = runtime.context("starting a runtime")?;
+    let served = runtime.block_on(serve(config));
+    // A thread may be waiting for a disk that hangs.
+    runtime.shutdown_timeout(Duration::from_secs(1));
+    served
 }
 
 /// systemd starts the agent again at once and without end, so that it is never missing for long. With a file that can't be read that would fill the
 /// journal with the same lines.
 #[expect(clippy::disallowed_methods, reason = "nothing happens here that could be waited for")]
-fn wait_for_a_mended_file() {
+fn delay_restart() {
     if std::env::var_os("NOTIFY_SOCKET").is_some() {
         std::thread::sleep(Duration::from_secs(5));
     }
@@ -39,8 +45,8 @@ async fn serve(config: holdfast_config::Config) -> anyhow::Result<()> {
     let (stop, stopped) = oneshot::channel();
     tokio::spawn(async move {
         tokio::select! {
-            _ = terminate.recv() => info!("SIGTERM: stopping in order"),
-            _ = interrupt.recv() => info!("SIGINT: stopping in order"),
+            _ = terminate.recv() => info!("SIGTERM: shutting down gracefully"),
+            _ = interrupt.recv() => info!("SIGINT: shutting down gracefully"),
         }
         // The agent may have ended by itself already.
         let _ = stop.send(());

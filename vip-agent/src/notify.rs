@@ -53,7 +53,7 @@ impl Notify {
     fn say(&self, word: &str) {
         let Some((socket, address)) = &self.socket else { return };
         if let Err(error) = socket.send_to_addr(word.as_bytes(), address) {
-            warn!(%error, word, "telling systemd");
+            warn!(%error, state = word, "cannot notify systemd");
         }
     }
 }

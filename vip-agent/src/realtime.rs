@@ -4,12 +4,12 @@
 use rustix::mm::{MlockAllFlags, mlockall};
 use tracing::warn;
 
-/// Pages that were touched once stay in memory.
+/// Reads the whole program into memory and keeps it there, so that code that runs for the first time, such as fencing,
+/// never waits for a disk. Call it before starting threads, whose stacks would otherwise be allocated in full.
 pub fn lock_memory() {
-    let flags = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
-    if let Err(error) = mlockall(flags) {
-        warn!(%error, "memory isn't locked: under memory pressure a renewal may be late and the address dropped for a while; \
-               allow it with LimitMEMLOCK=infinity");
+    let later = MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
+    if let Err(error) = mlockall(MlockAllFlags::CURRENT).and_then(|()| mlockall(later)) {
+        warn!(%error, "cannot lock memory, so the VIP may expire under memory pressure; set LimitMEMLOCK=infinity");
     }
 }
 
@@ -22,7 +22,6 @@ pub(crate) fn ask_for_priority() {
     };
     if done != 0 {
         let error = std::io::Error::last_os_error();
-        warn!(%error, "no real-time priority: on a busy machine a renewal may be late and the address dropped for a while; \
-               allow it with LimitRTPRIO=10 or CAP_SYS_NICE");
+        warn!(%error, "cannot get real-time priority, so the VIP may expire on a busy machine; set LimitRTPRIO=10");
     }
 }

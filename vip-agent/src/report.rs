@@ -1,28 +1,47 @@
 //! What the core knows, as the daemon hears it.
 
-use holdfast_config::{Config, Vip};
-use holdfast_proto::control::{AgentReport, Notice, UnitStatus};
+use std::time::Duration;
+
+use holdfast_config::{Config, Vip, units_fingerprint, units_summary};
+use holdfast_proto::control::{AgentReport, Notice, UnitStatus, UnitsConfig};
 use tokio::sync::watch;
 
 use crate::clock::{BootMs, Now, UnixMs};
 use crate::core::Core;
 use crate::software::Inventory;
+use crate::units::UnitSet;
 
 /// The parts of a report that do not come from the core.
 pub(crate) struct Reporter {
     vip: String,
     pid: u64,
     inventory: watch::Receiver<Inventory>,
+    units: UnitsConfig,
 }
 
 impl Reporter {
-    pub(crate) fn new(config: &Config, inventory: watch::Receiver<Inventory>) -> Self {
+    pub(crate) fn new(config: &Config, units: &UnitSet, inventory: watch::Receiver<Inventory>) -> Self {
         let text = |vip: &Vip| format!("{}/{}", vip.address, vip.prefix);
         Self {
             vip: config.vip.as_ref().map(text).unwrap_or_default(),
             pid: u64::from(std::process::id()),
             inventory,
+            units: units_config(units),
         }
+    }
+
+    /// Notes that a reload has been applied or refused.
+    pub(crate) fn reloaded(&mut self, revision: u64, result: Result<&UnitSet, String>) {
+        match result {
+            Ok(units) => self.units = units_config(units),
+            Err(why) => self.units.reload_error = why,
+        }
+        self.units.config_revision = revision;
+    }
+
+    /// How long the units in effect may take to stop.
+    pub(crate) fn stop_timeout(&self) -> Duration {
+        Duration::from_millis(self.units.stop_timeout_ms)
     }
 
     pub(crate) fn report(&self, core: &Core, now: Now) -> AgentReport {
@@ -48,8 +67,19 @@ impl Reporter {
             pbx_stable: core.pbx_stable(now.boot),
             restart_revision: core.restart_revision(),
             software: inventory.software,
-            units_config: None,
+            units_config: Some(self.units.clone()),
+            vip_unanswered: core.vip_unanswered(),
         }
+    }
+}
+
+fn units_config(units: &UnitSet) -> UnitsConfig {
+    let configs = units.configs();
+    UnitsConfig {
+        fingerprint: units_fingerprint(&configs),
+        summary: units_summary(&configs),
+        stop_timeout_ms: units.stop_timeout().as_millis() as u64,
+        ..UnitsConfig::default()
     }
 }
 

@@ -12,13 +12,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blake3::{Hash, Hasher};
-use holdfast_config::{Config, Unit};
 use holdfast_proto::control::{Notice, Software};
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::clock;
-use crate::units::{Compose, Problem, Runner};
+use crate::core::id;
+use crate::units::{Compose, Problem, Runner, UnitSet};
 
 const EVERY: Duration = Duration::from_secs(5);
 /// A compose file is resolved at least once in this many rounds, because the files that it includes are not watched.
@@ -31,44 +31,64 @@ pub(crate) struct Inventory {
     pub notices: Vec<Notice>,
 }
 
-/// Returns a task that takes the inventory every few seconds, and the receiver of its results.
-pub(crate) fn watch(
-    config: &Config,
-    runners: &[Arc<Runner>],
-) -> (impl Future<Output = ()> + use<>, watch::Receiver<Inventory>) {
-    let (sender, receiver) = watch::channel(Inventory::default());
-    let survey = |(unit, runner): (&Unit, &Arc<Runner>)| Survey {
-        unit: unit.name.clone(),
-        runner: runner.clone(),
-        mount: config.mount.path.clone(),
-        paths: unit.compare.iter().map(|path| (path.clone(), None)).collect(),
-        resolved: None,
-    };
-    let mut surveys: Vec<Survey> = config.units.iter().zip(runners).map(survey).collect();
-    let task = async move {
-        while !sender.is_closed() {
-            let rounds = futures::future::join_all(surveys.iter_mut().map(Survey::round)).await;
-            let (software, problems): (Vec<_>, Vec<_>) = rounds.into_iter().unzip();
-            sender.send_modify(|inventory| {
-                let notices = problems.into_iter().flatten().map(|it| notice(it, &inventory.notices));
-                inventory.notices = notices.collect();
-                inventory.software = software.concat();
-            });
-            tokio::time::sleep(EVERY).await;
-        }
-    };
-    (task, receiver)
+/// Takes the inventory every few seconds.
+pub(crate) struct Surveyor {
+    mount: PathBuf,
+    inventory: watch::Sender<Inventory>,
+    task: Option<JoinHandle<()>>,
 }
 
-fn notice(problem: Problem, earlier: &[Notice]) -> Notice {
+impl Surveyor {
+    pub(crate) fn new(mount: &Path) -> (Self, watch::Receiver<Inventory>) {
+        let (inventory, receiver) = watch::channel(Inventory::default());
+        let surveyor = Self {
+            mount: mount.to_owned(),
+            inventory,
+            task: None,
+        };
+        (surveyor, receiver)
+    }
+
+    /// Surveys these units from now on. Must be called inside a runtime.
+    pub(crate) fn follow(&mut self, units: &UnitSet) {
+        let surveys = units.0.iter().map(|member| Survey {
+            unit: member.config.name.clone(),
+            runner: member.runner.clone(),
+            mount: self.mount.clone(),
+            paths: member.config.compare.iter().map(|path| (path.clone(), None)).collect(),
+            resolved: None,
+        });
+        self.task.iter().for_each(JoinHandle::abort);
+        self.task = Some(tokio::spawn(take_inventory(surveys.collect(), self.inventory.clone())));
+    }
+}
+
+async fn take_inventory(mut surveys: Vec<Survey>, sender: watch::Sender<Inventory>) {
+    while !sender.is_closed() {
+        let rounds = futures::future::join_all(surveys.iter_mut().map(Survey::round)).await;
+        let (software, problems): (Vec<_>, Vec<_>) = rounds.into_iter().unzip();
+        sender.send_modify(|inventory| {
+            let named = surveys
+                .iter()
+                .zip(problems)
+                .flat_map(|(survey, problems)| problems.into_iter().map(|it| (&survey.unit, it)));
+            let notices = named.map(|(unit, problem)| notice(unit, problem, &inventory.notices));
+            inventory.notices = notices.collect();
+            inventory.software = software.concat();
+        });
+        tokio::time::sleep(EVERY).await;
+    }
+}
+
+fn notice(unit: &str, problem: Problem, earlier: &[Notice]) -> Notice {
     let earlier = earlier.iter().find(|notice| notice.what == problem.what);
     Notice {
         since_unix_ms: earlier.map_or_else(|| clock::now().unix.0, |notice| notice.since_unix_ms),
         what: problem.what,
         advice: problem.advice,
         serious: true,
-        id: "unit-misconfigured".to_owned(),
-        subject: String::new(),
+        id: id::UNIT_MISCONFIGURED.to_owned(),
+        subject: unit.to_owned(),
     }
 }
 
@@ -111,7 +131,8 @@ impl Survey {
                 },
             });
         }
-        (software, runner.problems())
+        let problems = spawn_blocking(move || runner.problems()).await;
+        (software, problems.unwrap_or_default())
     }
 
     /// Resolves the compose file if it may have changed. That runs a program, so it is not done in every round.

@@ -123,13 +123,13 @@ impl Feeder {
                 let opened = OpenOptions::new().write(true).open(&self.settings.device);
                 let device = opened.map_err(|error| format!("opening {path} failed: {error}"))?;
                 self.set_timeout(&device);
-                info!(device = %path, "the watchdog is fed");
+                info!(device = %path, "the watchdog is armed");
                 self.device.insert(device)
             }
         };
         device
             .write_all(b"\0")
-            .map_err(|error| format!("feeding {path} failed: {error}"))
+            .map_err(|error| format!("writing to {path} failed: {error}"))
     }
 
     fn set_timeout(&self, device: &File) {
@@ -138,7 +138,7 @@ impl Feeder {
         let done = unsafe { libc::ioctl(device.as_raw_fd(), SET_TIMEOUT, &raw mut seconds) };
         if done != 0 {
             let error = std::io::Error::last_os_error();
-            warn!(%error, "the watchdog keeps its driver's own timeout");
+            warn!(%error, "cannot set the watchdog's timeout, so the driver's default applies");
         }
     }
 }

@@ -479,3 +479,166 @@ fn a_watchdog_that_is_not_there_is_said() {
         stage.until("a notice", 3000, said).await;
     });
 }
+
+fn alarm<'a>(report: &'a AgentReport, id: &str) -> Option<&'a str> {
+    let notice = report.notices.iter().find(|notice| notice.id == id && notice.serious);
+    notice.map(|notice| notice.what.as_str())
+}
+
+/// Another host: a network namespace at the far end of the cable of v0.
+struct Host(Child);
+
+impl Host {
+    const MAC: &str = "02:00:00:00:00:08";
+
+    async fn plug_in() -> Self {
+        let mut command = Command::new("sleep");
+        // SAFETY: unshare is async-signal-safe and touches no memory.
+        unsafe {
+            command.pre_exec(|| match libc::unshare(libc::CLONE_NEWNET) {
+                0 => Ok(()),
+                _ => Err(std::io::Error::last_os_error()),
+            });
+        }
+        let host = Self(command.arg("1000").kill_on_drop(true).spawn().expect("sleep starts"));
+        ip(format!("link set v1 netns {}", host.0.id().expect("running"))).await;
+        host.ip(&format!("link set v1 address {} up", Self::MAC)).await;
+        host
+    }
+
+    async fn ip(&self, arguments: &str) {
+        let mut command = Command::new("nsenter");
+        command.args(["-n", "-t", &self.0.id().expect("running").to_string(), "ip"]);
+        let status = command.args(arguments.split(' ')).status().await;
+        assert!(status.expect("nsenter runs").success(), "ip {arguments}");
+    }
+}
+
+async fn stage_for(vip: &str, prefix: u8) -> Stage {
+    let (folder, mut config) = stage_folder();
+    config.vip = Some(Vip {
+        interface: Some("v0".to_owned()),
+        ..Vip::new(vip.parse().expect("an address"), prefix)
+    });
+    Stage::set_with(folder, &config).await
+}
+
+/// The host announces nothing, so only a probe finds it.
+#[test]
+fn a_silent_host_that_takes_the_vip_is_named_with_either_ip_version() {
+    for (vip, prefix) in [(VIP, 24), (VIP_6, 64)] {
+        in_namespace(move || async move {
+            let host = Host::plug_in().await;
+            let stage = stage_for(vip, prefix).await;
+            stage.activate(7).await;
+            host.ip(&format!("address add {vip}/{prefix} dev v1 nodad")).await;
+            let names_host =
+                |report: &AgentReport| alarm(report, "vip-conflict").is_some_and(|it| it.contains(Host::MAC));
+            let report = stage.until("a conflict", 8000, names_host).await;
+            assert!(report.vip_held && !report.gives_up, "{report:#?}");
+        });
+    }
+}
+
+#[test]
+fn a_standby_notices_when_an_ipv6_vip_stops_answering() {
+    in_namespace(|| async {
+        let host = Host::plug_in().await;
+        host.ip(&format!("address add {VIP_6}/64 dev v1 nodad")).await;
+        let stage = stage_for(VIP_6, 64).await;
+        stage.daemon.set(|facts| facts.vip_served_elsewhere = true);
+        sleep(4500).await;
+        assert_eq!(stage.daemon.report().notices, []);
+        host.ip(&format!("address del {VIP_6}/64 dev v1")).await;
+        let is_cut_off = |report: &AgentReport| alarm(report, "vip-network-silent").is_some();
+        let report = stage.until("an alarm", 15_000, is_cut_off).await;
+        assert!(!report.eligible && report.last_resort, "{report:#?}");
+    });
+}
+
+#[test]
+fn a_rule_that_drops_the_vips_traffic_is_a_fault_until_it_is_removed() {
+    for (family, vip, prefix) in [("-4", VIP, 24), ("-6", VIP_6, 64)] {
+        in_namespace(move || async move {
+            let stage = stage_for(vip, prefix).await;
+            stage.activate(7).await;
+            ip(format!("{family} rule add from {vip} prohibit")).await;
+            let report = stage.until("a fault", 8000, |report| report.gives_up).await;
+            assert!(alarm(&report, "vip-no-route").is_some(), "{report:#?}");
+            ip(format!("{family} rule del from {vip} prohibit")).await;
+            let is_healthy = |report: &AgentReport| !report.gives_up && report.notices.is_empty();
+            stage.until("no fault", 8000, is_healthy).await;
+        });
+    }
+}
+
+/// Opening a file on which this process has a write lease waits, as it does on a disk that hangs.
+#[test]
+fn programs_that_cannot_be_read_do_not_delay_fencing() {
+    use std::os::fd::AsRawFd as _;
+    /// Chooses the signal with which the kernel asks for a lease back.
+    const F_SETSIG: i32 = 10;
+
+    in_namespace(|| async {
+        let (folder, mut config) = stage_folder();
+        let probe = folder.path().join("probe");
+        let copied = Command::new("cp").arg("/bin/true").arg(&probe).status().await;
+        assert!(copied.expect("cp runs").success());
+        for unit in &mut config.units {
+            unit.health = Some(holdfast_config::Health::Command(vec![probe.display().to_string()]));
+        }
+        let stage = Stage::set_with(folder, &config).await;
+        stage.activate(7).await;
+        let file = fs::File::open(&probe).expect("opened");
+        // SAFETY: both requests take an integer. SIGURG is ignored by default.
+        let lease = || unsafe {
+            libc::fcntl(file.as_raw_fd(), F_SETSIG, libc::SIGURG);
+            libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_WRLCK)
+        };
+        let begun = boot_ms();
+        // It is refused while a probe runs.
+        while lease() != 0 {
+            assert!(boot_ms() - begun < 5000, "no lease");
+            sleep(7).await;
+        }
+        sleep(1000).await;
+        stage.daemon.say(Role::Lost, 7);
+        stage
+            .until("released", 10_000, |report| report.released_term == 7)
+            .await;
+        assert_eq!((stage.unit("first"), stage.unit("second")), (None, None));
+    });
+}
+
+#[test]
+fn a_new_revision_from_the_daemon_reloads_the_units_and_is_reported_back() {
+    in_namespace(|| async {
+        let (folder, mut config) = stage_folder();
+        let stage = Stage::set_with(folder, &config).await;
+        stage.activate(7).await;
+        let reload = async |revision, config: &Config| {
+            fs::write(&config.file, holdfast_config::render(config)).expect("written");
+            stage.daemon.set(|facts| facts.config_revision = revision);
+            let is_done = |report: &AgentReport| {
+                report
+                    .units_config
+                    .as_ref()
+                    .is_some_and(|it| it.config_revision == revision)
+            };
+            stage
+                .until("reloaded", 8000, is_done)
+                .await
+                .units_config
+                .expect("reported")
+        };
+        config.units.truncate(1);
+        let applied = reload(5, &config).await;
+        assert_eq!(applied.fingerprint, holdfast_config::units_fingerprint(&config.units));
+        assert_eq!(stage.story(), "start-first start-second stop-second ");
+
+        config.units[0].health = Some(holdfast_config::Health::Command(vec!["/no/such/probe".to_owned()]));
+        let refused = reload(6, &config).await;
+        assert!(refused.reload_error.contains("/no/such/probe"), "{refused:?}");
+        assert_eq!(refused.fingerprint, applied.fingerprint);
+    });
+}

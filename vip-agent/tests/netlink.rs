@@ -229,3 +229,56 @@ fn the_interface_is_found_by_its_static_address_or_by_name() {
         assert!(error.to_string().contains("there is no interface eth7"), "{error}");
     });
 }
+
+#[test]
+fn an_interface_without_an_address_gets_a_route_to_the_network_while_it_has_the_vip() {
+    in_namespace(|| async {
+        let before = own_routes().await;
+        for (address, prefix, phone) in [("10.78.0.10", 24, "10.78.0.77"), ("fd78::10", 64, "fd78::77")] {
+            let mut vip = Vip::new(address.parse().expect("an address"), prefix);
+            vip.interface = Some("w1".to_owned());
+            let mut netlink = Netlink::open(&vip).expect("a socket");
+            for _ in 0..2 {
+                netlink.put_address().await.expect("added");
+                netlink.set_source().await.expect("source set");
+                let route = ip(format!("route get {phone}")).await;
+                assert!(route.contains("dev w1") && !route.contains("via"), "{route}");
+                assert_eq!(source_towards(phone).await.to_string(), address);
+            }
+            netlink.clear_source().await.expect("source cleared");
+            netlink.drop_address().await.expect("dropped");
+        }
+        assert_eq!(own_routes().await, before);
+    });
+}
+
+/// The other interface may carry replication.
+#[test]
+fn a_network_that_another_interface_is_in_keeps_its_route() {
+    in_namespace(|| async {
+        let mut vip = Vip::new(VIP.parse().expect("an address"), 24);
+        vip.interface = Some("w1".to_owned());
+        let mut netlink = Netlink::open(&vip).expect("a socket");
+        netlink.put_address().await.expect("added");
+        netlink.set_source().await.expect("source set");
+        assert!(ip("route get 10.99.0.2").await.contains("dev v0"));
+    });
+}
+
+#[test]
+fn the_vip_of_a_bridge_port_belongs_on_the_bridge_and_needs_the_ports_link() {
+    in_namespace(|| async {
+        for command in [
+            "add br0 type bridge",
+            "set v0 master br0",
+            "set w1 master br0",
+            "set br0 up",
+        ] {
+            ip(format!("link {command}")).await;
+        }
+        let netlink = open(VIP, 24);
+        assert_eq!(netlink.find_interface().await.expect("found").name, "br0");
+        ip("link set v1 down").await;
+        assert!(!netlink.find_interface().await.expect("found").has_link);
+    });
+}

@@ -65,6 +65,10 @@ problem_ids! {
     VIP_NOT_HELD = "vip-not-held",
     VIP_DUPLICATE = "vip-duplicate",
     VIP_LINK_DOWN = "vip-link-down",
+    VIP_NO_INTERFACE = "vip-no-interface",
+    VIP_NO_ROUTE = "vip-no-route",
+    VIP_UNREACHABLE = "vip-unreachable",
+    VIP_NETWORK_SILENT = "vip-network-silent",
     VIP_ERROR = "vip-error",
     VIP_SOURCE_ERROR = "vip-source-error",
     VIP_CONFLICT = "vip-conflict",
@@ -82,6 +86,7 @@ problem_ids! {
     UNIT_KILL_FAILED = "unit-kill-failed",
     UNIT_STRAY = "unit-stray",
     UNIT_MISCONFIGURED = "unit-misconfigured",
+    UNIT_RELOAD_FAILED = "unit-reload-failed",
     SOFTWARE_DIFFERS = "software-differs",
 
     // Configuration.

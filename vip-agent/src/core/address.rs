@@ -1,10 +1,16 @@
-//! The address as this agent knows it to be in the kernel, and what follows for it. Decides nothing about roles.
+//! The VIP as this agent knows it to be in the kernel, and the duties that follow. Decides nothing about roles.
+
+mod conflict;
+mod reachability;
+mod witness;
 
 use std::time::Duration;
 
-use super::notices::{Notice, Notices};
+use super::notices::{Notices, id};
 use super::{Duty, VipPolicy};
 use crate::clock::{BootMs, Now, UnixMs};
+use conflict::Conflict;
+use reachability::Reachability;
 
 /// What lease and role ask for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,6 +52,33 @@ pub enum AddressEvent {
     SourceFailed {
         what: String,
     },
+    /// The kernel was asked how it routes the VIP's traffic.
+    RoutesChecked {
+        problem: Option<String>,
+        has_default_route: bool,
+    },
+    /// The kernel has reported a change of its interfaces, addresses or routes.
+    Changed {
+        /// Somebody other than this agent has changed a route or a rule.
+        routing: bool,
+    },
+    /// The VIP now belongs on another interface, or its interface has another MAC address.
+    Moved,
+    /// Another host has said that it has the VIP.
+    Claimed {
+        mac: String,
+        /// It said so in answer to this node's probe.
+        is_answer: bool,
+    },
+    /// Another node's probe for the VIP has arrived.
+    ProbeHeard,
+    /// What the daemon has heard from its peers.
+    Peers {
+        /// The active node is a peer that holds the VIP and knows of no fault.
+        serve_vip: bool,
+        /// Both peers report that the VIP has stopped answering their probes.
+        get_no_answer: bool,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,6 +101,8 @@ const ANNOUNCE_EVERY: Duration = Duration::from_millis(250);
 /// From then on now and then, for those that were out of reach: a router may remember for hours where the address was before.
 const ANNOUNCE_AGAIN: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_millis(100);
+/// A duty that keeps failing is retried well within this time.
+const ERROR_OVER_AFTER: Duration = Duration::from_secs(1);
 /// A kernel answers within milliseconds.
 const ASK_EVERY: Duration = Duration::from_millis(50);
 /// The first only empties the ear; after the third two have had their time to be answered.
@@ -76,8 +111,10 @@ const QUESTIONS: u32 = 3;
 /// at most, and has to wait for its own locks; but some networks answer for machines that are gone, and a PBX without an
 /// address helps nobody.
 pub(super) const CONTESTED_MAX: Duration = Duration::from_secs(3);
+/// Every node probes for the VIP: the active node to find a conflict, and the standbys to see that it answers.
+const PROBE_EVERY: Duration = Duration::from_secs(2);
+/// The kernel's notifications cause a check at once. These checks cover the changes that it does not report.
 const READ_EVERY: Duration = Duration::from_millis(500);
-/// Routes of the node may change while the address is here; ours follow them.
 const SOURCE_EVERY: Duration = Duration::from_secs(5);
 
 pub struct Address {
@@ -100,9 +137,14 @@ pub struct Address {
     announce_at: BootMs,
     source: Source,
     source_at: Option<BootMs>,
-    interface: Option<String>,
-    no_interface: Option<String>,
-    has_link: bool,
+    /// The routes are checked after the next read, which finds the interface that they depend on.
+    routes_stale: bool,
+    /// The VIP is renewed at once, because its interface is another one.
+    moved: bool,
+    probed_at: Option<BootMs>,
+    failed_at: Option<BootMs>,
+    conflict: Conflict,
+    reachability: Reachability,
 }
 
 impl Address {
@@ -123,9 +165,12 @@ impl Address {
             announce_at: BootMs(0),
             source: Source::Unknown,
             source_at: None,
-            interface: None,
-            no_interface: None,
-            has_link: true,
+            routes_stale: false,
+            moved: false,
+            probed_at: None,
+            failed_at: None,
+            conflict: Conflict::default(),
+            reachability: Reachability::default(),
         }
     }
 
@@ -148,16 +193,42 @@ impl Address {
     }
 
     pub fn interface(&self) -> Option<&str> {
-        self.interface.as_deref()
+        self.reachability.interface()
     }
 
+    /// Why no interface matches the configuration.
     pub fn trouble(&self) -> Option<&str> {
-        self.no_interface.as_deref()
+        self.reachability.interface_problem()
     }
 
-    /// The interface, if nobody can be reached by it.
+    /// The VIP's interface, if it has no link.
     pub fn lacks_link(&self) -> Option<&str> {
-        self.interface.as_deref().filter(|_| !self.has_link)
+        self.interface().filter(|_| !self.reachability.has_link())
+    }
+
+    /// Whether phones cannot reach the VIP on this node.
+    pub(super) fn is_unreachable(&self) -> bool {
+        (self.trouble().is_some() && !self.held()) || self.reachability.is_faulty()
+    }
+
+    /// Why this node, as a standby, should take over only if no other can.
+    pub(super) fn objection(&self) -> Option<String> {
+        self.reachability.objection()
+    }
+
+    /// Whether the VIP on another node has stopped answering this node's probes.
+    pub(super) fn gets_no_answer(&self) -> bool {
+        self.reachability.witness.answers_have_stopped()
+    }
+
+    pub(super) fn forget_failures(&mut self) {
+        self.reachability.forget();
+    }
+
+    /// Keeps the alarms about the VIP raised for as long as their causes last.
+    pub(super) fn update_alarms(&mut self, now: Now, notices: &mut Notices) {
+        self.conflict.expire(now, notices);
+        self.reachability.update(now, notices);
     }
 
     pub fn renew_min_lease(&self) -> Duration {
@@ -173,43 +244,52 @@ impl Address {
                 has_link,
             } => {
                 self.hear_read(now, present, notices);
-                self.has_link = has_link;
-                match &interface {
-                    Ok(name) if !has_link => notices.go_on("vip-link", no_link(now, name), now.unix),
-                    _ => notices.clear("vip-link"),
-                }
-                match interface {
-                    Ok(name) => (self.interface, self.no_interface) = (Some(name), None),
-                    Err(why) => (self.interface, self.no_interface) = (None, Some(why)),
+                if self.reachability.hear_interface(interface, has_link) {
+                    // A switch forgets its MAC addresses with the link.
+                    self.announce_afresh(now.boot);
                 }
             }
             AddressEvent::Asked { other } => self.hear_asked(now, other, notices),
             AddressEvent::Failed { what } => {
                 self.kernel = Kernel::Unknown;
-                notices.raise(
-                    "vip",
-                    notice(
-                        now,
-                        format!("the address could not be changed or read: {what}"),
-                        "it is tried again",
-                        true,
-                    ),
-                );
+                let what = format!("the VIP could not be changed or read: {what}");
+                let advice = "vip-agent retries. An active node that cannot add the VIP fails over.";
+                // A missing interface has an alarm of its own.
+                let what = self.trouble().is_none().then_some(what);
+                notices.set_alarm(now, (id::VIP_ERROR, ""), what, advice);
+                self.failed_at = Some(now.boot);
             }
-            AddressEvent::SourceSet => {
-                self.source = Source::Set;
-                notices.clear("source");
+            AddressEvent::SourceSet => self.hear_source(now, Source::Set, None),
+            AddressEvent::SourceCleared => self.hear_source(now, Source::Clear, None),
+            AddressEvent::SourceFailed { what } => self.hear_source(now, Source::Unknown, Some(what)),
+            AddressEvent::RoutesChecked {
+                problem,
+                has_default_route,
+            } => self.reachability.hear_routes(now.boot, problem, has_default_route),
+            AddressEvent::Changed { routing } => {
+                (self.read_at, self.routes_stale) = (None, true);
+                if routing {
+                    self.reachability.hear_routes_changed();
+                }
             }
-            AddressEvent::SourceCleared => {
-                self.source = Source::Clear;
-                notices.clear("source");
-            }
-            AddressEvent::SourceFailed { what } => {
-                self.source = Source::Unknown;
-                let what = format!("the routes with the address as source could not be changed: {what}");
-                notices.raise("source", notice(now, what, "it is tried again", true));
+            AddressEvent::Moved => self.moved = self.held(),
+            AddressEvent::Claimed { mac, .. } if self.is_live(now.boot) => self.conflict.hear_claim(now, mac, notices),
+            AddressEvent::Claimed { is_answer: true, .. } => self.reachability.witness.hear_answer(),
+            AddressEvent::Claimed { .. } => {}
+            AddressEvent::ProbeHeard => self.reachability.witness.hear_probe(),
+            AddressEvent::Peers {
+                serve_vip,
+                get_no_answer,
+            } => {
+                self.reachability.witness.expect_answers(serve_vip);
+                self.reachability.hear_standbys(get_no_answer);
             }
         }
+    }
+
+    fn hear_source(&mut self, now: Now, source: Source, error: Option<String>) {
+        self.source = source;
+        self.reachability.hear_source(now.boot, error);
     }
 
     /// Asked for in time, but the thread may have been stopped before the kernel heard it: then a lifetime was given
@@ -217,11 +297,16 @@ impl Address {
     fn hear_renewed(&mut self, now: Now, asked: BootMs, lease_left: Duration) {
         if self.kernel != Kernel::Held || self.expired(asked) {
             self.since = Some(now.unix);
-            self.announce_left = ANNOUNCEMENTS;
-            self.announce_at = now.boot;
+            self.announce_afresh(now.boot);
             self.source = Source::Unknown;
             self.source_at = None;
+            self.probed_at = Some(now.boot);
         }
+        if std::mem::take(&mut self.moved) {
+            self.announce_afresh(now.boot);
+            self.source_at = None;
+        }
+        self.reachability.hold(now.boot);
         self.kernel = Kernel::Held;
         self.renewed = asked;
         self.acted_at = None;
@@ -230,37 +315,39 @@ impl Address {
     }
 
     fn hear_asked(&mut self, now: Now, other: Option<String>, notices: &mut Notices) {
+        // The answers to the periodic probes are heard as `Claimed`.
+        if self.asked_at.is_none() {
+            return;
+        }
         let Some(mac) = other else {
             self.unanswered += 1;
-            if self.unanswered >= QUESTIONS {
-                notices.clear("vip-contested");
+            if self.unanswered == QUESTIONS {
+                notices.clear((id::VIP_CONFLICT, ""));
+                self.conflict = Conflict::default();
             }
             return;
         };
         self.unanswered = 0;
-        let what = format!("the machine with the MAC address {mac} answers for the virtual address");
-        let advice = format!(
-            "it is added here when nobody answers any more, or after {} s; if that machine isn't one of the three nodes, take the address from it",
-            CONTESTED_MAX.as_secs()
-        );
-        notices.raise("vip-contested", notice(now, what, &advice, true));
+        self.conflict.hear_claim(now, mac, notices);
     }
 
     fn hear_read(&mut self, now: Now, present: bool, notices: &mut Notices) {
         match (self.kernel, present) {
             (Kernel::Gone, true) => {
-                let what = "the virtual address was found here although this node doesn't hold it".to_owned();
-                let advice = "it is removed; if it comes back, something else on this node sets it: look at the network configuration";
-                notices.raise("vip-stray", notice(now, what, advice, true));
+                let what = "something other than vip-agent added the VIP to this node";
+                let advice =
+                    "vip-agent removes it. If it returns, check netplan, keepalived and Pacemaker on this node.";
+                notices.alarm(now, (id::VIP_STRAY, ""), what, advice);
             }
             (Kernel::Held, false) => {
-                let what = "the virtual address was taken off the interface by something else, or ran out".to_owned();
-                notices.raise(
-                    "vip-vanished",
-                    notice(now, what, "it is added again while the lease lasts", false),
-                );
+                let what = "the VIP expired, or something other than vip-agent removed it";
+                let advice = "vip-agent adds it again while this node holds the lease.";
+                notices.inform(now, (id::VIP_VANISHED, ""), what, advice);
             }
             _ => {}
+        }
+        if std::mem::take(&mut self.routes_stale) && present {
+            self.source_at = None;
         }
         if present && self.kernel != Kernel::Held {
             // Found, not set by us: its lifetime isn't known, so it counts as run out and is set anew or removed.
@@ -274,7 +361,9 @@ impl Address {
             self.announce_left = 0;
         }
         self.read_at = Some(now.boot);
-        notices.clear("vip");
+        if due(self.failed_at, ERROR_OVER_AFTER, now.boot) {
+            notices.clear((id::VIP_ERROR, ""));
+        }
     }
 
     pub fn duties(&mut self, now: Now, want: Want, duties: &mut Vec<Duty>) {
@@ -286,7 +375,7 @@ impl Address {
             Want::Drop => self.stop_asking(),
         }
         match want {
-            Want::Hold if self.kernel == Kernel::Held && !self.expired(now.boot) => self.renew(now.boot, duties),
+            Want::Hold if self.is_live(now.boot) => self.renew(now.boot, duties),
             Want::Hold if self.idle(now.boot) => {
                 if self.nobody_else_has_it(now.boot) {
                     self.stop_asking();
@@ -296,7 +385,7 @@ impl Address {
                     self.ask(now.boot, duties);
                 }
             }
-            Want::Keep if self.kernel == Kernel::Held && !self.expired(now.boot) => self.renew(now.boot, duties),
+            Want::Keep if self.is_live(now.boot) => self.renew(now.boot, duties),
             Want::Hold | Want::Keep | Want::Lapse => {}
             Want::Drop => self.drop_it(now.boot, duties),
             Want::Soon => {
@@ -304,10 +393,11 @@ impl Address {
                 self.ask(now.boot, duties);
             }
         }
-        if !matches!(want, Want::Drop | Want::Soon) && self.kernel == Kernel::Held && !self.expired(now.boot) {
+        if !matches!(want, Want::Drop | Want::Soon) && self.is_live(now.boot) {
             self.announce(now.boot, duties);
             self.set_source(now.boot, duties);
         }
+        self.probe(now.boot, duties);
         if due(self.read_at, READ_EVERY, now.boot) && !duties.contains(&Duty::DropVip) {
             self.read_at = Some(now.boot);
             duties.push(Duty::ReadVip);
@@ -328,12 +418,20 @@ impl Address {
         }
     }
 
+    fn probe(&mut self, now: BootMs, duties: &mut Vec<Duty>) {
+        if self.asked_at.is_none() && self.reachability.has_link() && due(self.probed_at, PROBE_EVERY, now) {
+            self.probed_at = Some(now);
+            self.reachability.witness.probe_sent();
+            duties.push(Duty::AskForVip { anew: true });
+        }
+    }
+
     fn stop_asking(&mut self) {
         (self.unanswered, self.asked_at, self.wanted_since) = (0, None, None);
     }
 
     fn renew(&mut self, now: BootMs, duties: &mut Vec<Duty>) {
-        if now.since(self.renewed) >= self.policy.renew_every && self.idle(now) {
+        if (self.moved || now.since(self.renewed) >= self.policy.renew_every) && self.idle(now) {
             self.acted_at = Some(now);
             duties.push(Duty::RenewVip);
         }
@@ -341,6 +439,7 @@ impl Address {
 
     fn drop_it(&mut self, now: BootMs, duties: &mut Vec<Duty>) {
         self.announce_left = 0;
+        self.reachability.release();
         if self.kernel != Kernel::Gone && due(self.dropped_at, RETRY, now) {
             self.dropped_at = Some(now);
             self.kernel = Kernel::Unknown;
@@ -352,8 +451,12 @@ impl Address {
         }
     }
 
+    fn announce_afresh(&mut self, now: BootMs) {
+        (self.announce_left, self.announce_at) = (ANNOUNCEMENTS, now);
+    }
+
     fn announce(&mut self, now: BootMs, duties: &mut Vec<Duty>) {
-        if now >= self.announce_at {
+        if self.conflict.take_defence(now) || now >= self.announce_at {
             self.announce_left = self.announce_left.saturating_sub(1);
             let next = if self.announce_left > 0 {
                 ANNOUNCE_EVERY
@@ -366,15 +469,20 @@ impl Address {
     }
 
     fn set_source(&mut self, now: BootMs, duties: &mut Vec<Duty>) {
-        let every = if self.source == Source::Set {
-            SOURCE_EVERY
-        } else {
-            RETRY
+        let every = match self.source {
+            Source::Set if self.reachability.has_routing_fault() => READ_EVERY,
+            Source::Set => SOURCE_EVERY,
+            Source::Unknown | Source::Clear => RETRY,
         };
         if due(self.source_at, every, now) {
             self.source_at = Some(now);
             duties.push(Duty::SetSource);
         }
+    }
+
+    /// The kernel has the VIP with a lifetime that this agent gave it.
+    fn is_live(&self, now: BootMs) -> bool {
+        self.kernel == Kernel::Held && !self.expired(now)
     }
 
     /// The kernel may have dropped it by itself since.
@@ -387,23 +495,6 @@ impl Address {
     }
 }
 
-/// No reason to move: a switch that fails takes the link from all three, and gives it back to one after the other.
-fn no_link(now: Now, interface: &str) -> Notice {
-    let what = format!("interface {interface}, on which the virtual address belongs, has no link");
-    let advice =
-        "Check its cable and its switch port. On the active node, the role moves to a standby that has a link.";
-    notice(now, what, advice, true)
-}
-
 fn due(last: Option<BootMs>, every: Duration, now: BootMs) -> bool {
     last.is_none_or(|last| now.since(last) >= every)
-}
-
-fn notice(now: Now, what: String, advice: &str, serious: bool) -> Notice {
-    Notice {
-        what,
-        advice: advice.to_owned(),
-        since: now.unix,
-        serious,
-    }
 }

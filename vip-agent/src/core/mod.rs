@@ -26,6 +26,10 @@ mod policy_tests;
 #[cfg(test)]
 mod properties;
 #[cfg(test)]
+mod reachability_tests;
+#[cfg(test)]
+mod reload_tests;
+#[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod world;
@@ -36,7 +40,8 @@ use holdfast_config::Config;
 
 pub use address::{Address, AddressEvent, Want};
 pub use notices::Notice;
-pub use pbx::{Goal, Pbx};
+pub(crate) use notices::id;
+pub use pbx::{Goal, Pbx, ReloadedUnit};
 pub use unit::{Outcome, Seen, ServiceSeen, State, UnitPolicy, UnitReport, Verb};
 
 use crate::clock::{BootMs, Now, UnixMs};
@@ -59,9 +64,10 @@ pub enum Duty {
     },
     /// One gratuitous ARP or unsolicited NA.
     Announce,
-    /// Make our rule and our table as they should be while the address is here.
+    /// Give the routes of the VIP's interface the VIP as their source, and check that they work.
     SetSource,
     ClearSource,
+    /// `unit` is an id. It is the unit's position in `Policy::units` unless a reload has added the unit.
     Unit {
         unit: usize,
         job: u64,
@@ -192,6 +198,7 @@ impl Core {
         let want = self.want_address(now.boot, standing);
         if let Some(address) = &mut self.address {
             address.duties(now, want, &mut duties);
+            address.update_alarms(now, &mut self.notices);
         }
         let goal = self.goal(now.boot, standing);
         let orders = self.orders.current();
@@ -238,16 +245,32 @@ impl Core {
 
     /// What an operator should know of the machine's watchdog; `None`: nothing.
     pub fn note_watchdog(&mut self, now: Now, trouble: Option<&str>) {
-        let Some(trouble) = trouble else {
-            return self.notices.clear("watchdog");
-        };
-        let notice = Notice {
-            what: format!("the watchdog doesn't protect this machine: {trouble}"),
-            advice: "see `[watchdog]` in the configuration, and that nothing else uses the device".to_owned(),
-            since: now.unix,
-            serious: true,
-        };
-        self.notices.go_on("watchdog", notice, now.unix);
+        let what = trouble.map(|trouble| format!("the watchdog does not protect this machine: {trouble}"));
+        let advice = "Check `[watchdog]` in the configuration, and that no other program uses the device.";
+        self.notices
+            .set_alarm(now, (id::WATCHDOG_UNAVAILABLE, ""), what, advice);
+    }
+
+    /// Makes these the units. The duties follow with the next steps. Call it only while `is_reloading` is false.
+    pub fn reload(&mut self, now: Now, units: Vec<ReloadedUnit>) {
+        self.notices.clear((id::UNIT_RELOAD_FAILED, ""));
+        self.pbx.reload(now, units, &mut self.notices);
+    }
+
+    pub fn refuse_reload(&mut self, now: Now, why: &str) {
+        let what = format!("vip-agent did not reload its units: {why}");
+        let advice = "The units are unchanged. Correct the file, then run `systemctl reload vip-agent`.";
+        self.notices.alarm(now, (id::UNIT_RELOAD_FAILED, ""), what, advice);
+    }
+
+    /// Whether units that a reload has removed or replaced are still being stopped.
+    pub fn is_reloading(&self) -> bool {
+        self.pbx.is_reloading()
+    }
+
+    /// On a standby: the VIP used to answer this node's probes and has stopped, although other frames still arrive.
+    pub fn vip_unanswered(&self) -> bool {
+        self.address.as_ref().is_some_and(Address::gets_no_answer)
     }
 
     pub fn shutting_down(&self) -> bool {
@@ -289,16 +312,11 @@ impl Core {
             reasons.push(trouble.to_owned());
         }
         let standing = self.standing(now.boot);
-        reasons.extend(self.without_link(standing));
+        if matches!(standing, Standing::Idle | Standing::Waiting) {
+            reasons.extend(self.address.as_ref().and_then(Address::objection));
+        }
         reasons.extend(self.pbx.not_eligible_because(now.boot, standing));
         reasons
-    }
-
-    /// A standby without a link is not eligible, so the role stays where it is when a failed switch takes the link from all nodes.
-    fn without_link(&self, standing: Standing) -> Option<String> {
-        let interface = self.address.as_ref().and_then(Address::lacks_link)?;
-        let idle = matches!(standing, Standing::Idle | Standing::Waiting);
-        idle.then(|| format!("interface {interface}, on which the virtual address belongs, has no link"))
     }
 
     /// Without a role: what makes this node ineligible may be as bad on the others, or over when it serves.
@@ -310,12 +328,10 @@ impl Core {
 
     /// On an active node: nothing that this agent did has brought a unit, or the address, up. Another node may do better.
     pub fn gives_up(&self, now: Now) -> bool {
-        let in_trouble =
-            |address: &Address| (address.trouble().is_some() && !address.held()) || address.lacks_link().is_some();
         let is_active = self.facts.as_ref().is_some_and(|facts| facts.role == Role::Active);
         is_active
             && !self.shutdown
-            && (self.pbx.has_given_up(now.boot) || self.address.as_ref().is_some_and(in_trouble))
+            && (self.pbx.has_given_up(now.boot) || self.address.as_ref().is_some_and(Address::is_unreachable))
     }
 
     /// A critical unit has failed on this active node.
@@ -334,47 +350,49 @@ impl Core {
     }
 
     pub fn notices(&self) -> Vec<Notice> {
-        self.notices.all()
+        self.notices.iter().map(|(_, notice)| notice.clone()).collect()
     }
 
     /// Returns each notice with its problem id and subject.
     pub fn identified_notices(&self) -> impl Iterator<Item = ((&str, &str), &Notice)> {
-        self.notices.identified()
+        self.notices.iter()
     }
 
     /// One sentence for status: what the agent is doing.
     pub fn phase(&self, now: BootMs) -> String {
         let standing = self.standing(now);
         if self.shutdown {
-            return "stopping, as asked: PBX in order, then the address".to_owned();
+            return "shutting down: stopping the PBX gracefully, then removing the VIP".to_owned();
         }
         if self.facts.is_none() && standing == Standing::Lost {
-            return "no word from the daemon: nothing is held here".to_owned();
+            return "not connected to the daemon: neither the VIP nor the PBX runs here".to_owned();
         }
         match standing {
-            Standing::Waiting => "waiting for the daemon's first word".to_owned(),
+            Standing::Waiting => "waiting for the daemon".to_owned(),
             Standing::Idle if self.pbx.all_stopped() && self.address_gone() => {
-                "standby: nothing is held here".to_owned()
+                "standby: neither the VIP nor the PBX runs here".to_owned()
             }
-            Standing::Idle => "standby: clearing away what is left of a role".to_owned(),
+            Standing::Idle => "standby: making sure that the PBX is stopped and the VIP removed".to_owned(),
             Standing::Suspended if self.promoting() => "promoting: waiting for a lease".to_owned(),
             Standing::Suspended => {
-                "suspended: no lease, so no address; the PBX isn't touched during the grace".to_owned()
+                "suspended: the lease has expired and the VIP is removed; the PBX keeps running for the grace period"
+                    .to_owned()
             }
             Standing::Lost if self.pbx.all_stopped() && self.address_gone() => {
-                "the role is over: nothing is held here".to_owned()
+                "no longer active: the PBX is stopped and the VIP removed".to_owned()
             }
-            Standing::Lost => "the role is over: killing the PBX".to_owned(),
+            Standing::Lost => "no longer active: killing the PBX".to_owned(),
             Standing::Handover if self.pbx.all_stopped() && self.address_gone() => {
-                "handing over: PBX stopped, address gone".to_owned()
+                "switchover: the PBX is stopped and the VIP removed".to_owned()
             }
             Standing::Handover if self.pbx.all_stopped() => {
-                "handing over: PBX stopped, removing the address".to_owned()
+                "switchover: the PBX is stopped; removing the VIP".to_owned()
             }
-            Standing::Handover => "handing over: stopping the PBX in order".to_owned(),
-            Standing::Holding if self.stale => "promoting: killing PBX units of an earlier role first".to_owned(),
-            Standing::Holding if !self.address_ready() => {
-                "promoting: waiting until the address may be added".to_owned()
+            Standing::Handover => "switchover: stopping the PBX gracefully".to_owned(),
+            Standing::Holding if self.stale => "promoting: killing units that still use the previous mount".to_owned(),
+            Standing::Holding if !self.address_ready() => "promoting: waiting until the VIP can be added".to_owned(),
+            Standing::Holding if self.address.as_ref().is_some_and(Address::is_unreachable) => {
+                "active, but phones may not reach the VIP".to_owned()
             }
             Standing::Holding => self.pbx.phase(),
         }
@@ -411,6 +429,13 @@ impl Core {
         }
         if facts.role == Role::Standby && facts.stable_elsewhere {
             self.pbx.hear_stable_elsewhere();
+        }
+        let is_cleared = self
+            .facts
+            .as_ref()
+            .is_some_and(|last| facts.orders.clear_revision > last.orders.clear_revision);
+        if let Some(address) = self.address.as_mut().filter(|_| is_cleared) {
+            address.forget_failures();
         }
         self.orders.hear(facts.orders, now, &mut self.pbx, &mut self.notices);
         match facts.role {

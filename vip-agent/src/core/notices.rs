@@ -1,10 +1,33 @@
-//! What an operator should hear of. Each is kept for a while after it was last raised.
+//! The notices that status shows for this agent. Each is kept for a while after it was last raised.
 
 use std::collections::BTreeMap;
 
-use crate::clock::UnixMs;
+use crate::clock::{Now, UnixMs};
 
 const KEPT_MS: u64 = 10 * 60 * 1000;
+
+/// The problem ids of this agent. The daemon's catalogue and docs/troubleshooting.md list each of them.
+pub(crate) mod id {
+    pub(crate) const VIP_CONFLICT: &str = "vip-conflict";
+    pub(crate) const VIP_ERROR: &str = "vip-error";
+    pub(crate) const VIP_LINK_DOWN: &str = "vip-link-down";
+    pub(crate) const VIP_NETWORK_SILENT: &str = "vip-network-silent";
+    pub(crate) const VIP_NO_INTERFACE: &str = "vip-no-interface";
+    pub(crate) const VIP_NO_ROUTE: &str = "vip-no-route";
+    pub(crate) const VIP_SOURCE_ERROR: &str = "vip-source-error";
+    pub(crate) const VIP_STRAY: &str = "vip-stray";
+    pub(crate) const VIP_UNREACHABLE: &str = "vip-unreachable";
+    pub(crate) const VIP_VANISHED: &str = "vip-vanished";
+    pub(crate) const WATCHDOG_UNAVAILABLE: &str = "watchdog-unavailable";
+    pub(crate) const UNIT_FAILED: &str = "unit-failed";
+    pub(crate) const UNIT_KILL_FAILED: &str = "unit-kill-failed";
+    pub(crate) const UNIT_MISCONFIGURED: &str = "unit-misconfigured";
+    pub(crate) const UNIT_RELOAD_FAILED: &str = "unit-reload-failed";
+    pub(crate) const UNIT_RESTARTED: &str = "unit-restarted";
+    pub(crate) const UNIT_STATE_UNKNOWN: &str = "unit-state-unknown";
+    pub(crate) const UNIT_STOP_TIMEOUT: &str = "unit-stop-timeout";
+    pub(crate) const UNIT_STRAY: &str = "unit-stray";
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
@@ -14,62 +37,68 @@ pub struct Notice {
     pub serious: bool,
 }
 
-/// With the moment at which each was last raised.
+/// A problem id and its subject: a unit, `unit/service`, or nothing.
+pub(super) type Key<'a> = (&'static str, &'a str);
+
+/// Each notice is stored with the time at which it was last raised.
 #[derive(Default)]
-pub struct Notices(BTreeMap<String, (Notice, UnixMs)>);
+pub struct Notices(BTreeMap<(&'static str, String), (Notice, UnixMs)>);
 
 impl Notices {
-    /// `key` names the state: raised again it replaces the older one.
-    pub fn raise(&mut self, key: impl Into<String>, notice: Notice) {
-        let raised = notice.since;
-        self.0.insert(key.into(), (notice, raised));
+    /// Reports an event that needs no action.
+    pub(super) fn inform(&mut self, now: Now, key: Key<'_>, what: impl Into<String>, advice: &str) {
+        self.clear(key);
+        self.raise(now, key, what.into(), advice, false);
     }
 
-    /// As `raise`, for a state that lasts: the same notice keeps its beginning.
-    pub fn go_on(&mut self, key: &str, notice: Notice, now: UnixMs) {
-        match self.0.get_mut(key) {
-            Some((known, raised)) if known.what == notice.what => *raised = now,
-            _ => drop(self.0.insert(key.to_owned(), (notice, now))),
+    /// Reports a state that needs an operator. An alarm that is raised again keeps its start time.
+    pub(super) fn alarm(&mut self, now: Now, key: Key<'_>, what: impl Into<String>, advice: &str) {
+        self.raise(now, key, what.into(), advice, true);
+    }
+
+    /// Raises the alarm if there is a text for it, and clears it otherwise.
+    pub(super) fn set_alarm(&mut self, now: Now, key: Key<'_>, what: Option<String>, advice: &str) {
+        match what {
+            Some(what) => self.alarm(now, key, what, advice),
+            None => self.clear(key),
         }
     }
 
-    pub fn clear(&mut self, key: &str) {
-        self.0.remove(key);
+    fn raise(&mut self, now: Now, (id, subject): Key<'_>, what: String, advice: &str, serious: bool) {
+        let key = (id, subject.to_owned());
+        let earlier = self.0.get(&key).filter(|(notice, _)| notice.serious == serious);
+        let notice = Notice {
+            what,
+            advice: advice.to_owned(),
+            since: earlier.map_or(now.unix, |(notice, _)| notice.since),
+            serious,
+        };
+        self.0.insert(key, (notice, now.unix));
+    }
+
+    pub(super) fn clear(&mut self, key: Key<'_>) {
+        self.0.retain(|(id, subject), _| (*id, subject.as_str()) != key);
+    }
+
+    /// Clears the alarms about a unit and its services.
+    pub(super) fn clear_alarms_of(&mut self, unit: &str) {
+        self.0
+            .retain(|(_, subject), (notice, _)| !notice.serious || subject.split('/').next() != Some(unit));
     }
 
     /// A notice whose cause lasts is raised again at the next step.
-    pub fn clear_all(&mut self) {
+    pub(super) fn clear_all(&mut self) {
         self.0.clear();
     }
 
-    pub fn forget_old(&mut self, now: UnixMs) {
+    pub(super) fn forget_old(&mut self, now: UnixMs) {
         self.0.retain(|_, (_, raised)| now.0.saturating_sub(raised.0) < KEPT_MS);
     }
 
-    pub fn all(&self) -> Vec<Notice> {
-        self.0.values().map(|(notice, _)| notice.clone()).collect()
-    }
-
     /// Returns each notice with its problem id and subject.
-    pub fn identified(&self) -> impl Iterator<Item = ((&str, &str), &Notice)> {
-        self.0.iter().map(|(key, (notice, _))| (identify(key), notice))
-    }
-}
-
-/// Maps a key to a problem id from the daemon's catalogue and to the unit that it names. Any other key is its own id.
-fn identify(key: &str) -> (&str, &str) {
-    match key.split_once('-').unwrap_or((key, "")) {
-        ("failed", unit) => ("unit-failed", unit),
-        ("restart", unit) => ("unit-restarted", unit),
-        ("unclear", unit) => ("unit-state-unknown", unit),
-        ("stop", unit) => ("unit-stop-timeout", unit),
-        ("kill", unit) => ("unit-kill-failed", unit),
-        ("stray", unit) => ("unit-stray", unit),
-        ("vip", "") => ("vip-error", ""),
-        ("vip", "link") => ("vip-link-down", ""),
-        ("vip", "contested") => ("vip-conflict", ""),
-        ("source", "") => ("vip-source-error", ""),
-        ("watchdog", "") => ("watchdog-unavailable", ""),
-        _ => (key, ""),
+    pub(super) fn iter(&self) -> impl Iterator<Item = ((&str, &str), &Notice)> {
+        self.0
+            .iter()
+            .map(|((id, subject), (notice, _))| ((*id, subject.as_str()), notice))
     }
 }

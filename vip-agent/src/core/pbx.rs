@@ -4,6 +4,8 @@
 //! eligible again when the PBX has been stable on another node, or with `holdfast clear`. A PBX that fails everywhere
 //! therefore visits each node once and then stays where it is.
 
+mod reload;
+
 use std::time::Duration;
 
 use super::Duty;
@@ -12,6 +14,8 @@ use super::track::{Context, Step, Track};
 use super::unit::{Outcome, State, UnitPolicy, UnitReport};
 use crate::clock::{BootMs, Now, UnixMs};
 use crate::lease::Standing;
+
+pub use reload::ReloadedUnit;
 
 /// What the role asks of the PBX.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,6 +53,8 @@ struct Failure {
 
 pub struct Pbx {
     units: Vec<Track>,
+    /// The units that a reload has removed or replaced, until they have stopped.
+    retiring: Vec<Track>,
     /// For each unit, the units that it comes after, directly or through others.
     dependencies: Vec<Vec<usize>>,
     goal: Goal,
@@ -62,7 +68,8 @@ impl Pbx {
         let dependencies = dependencies(&policies);
         let units = policies.into_iter().enumerate();
         Self {
-            units: units.map(|(index, policy)| Track::new(index, policy, now)).collect(),
+            units: units.map(|(id, policy)| Track::new(id, policy, now)).collect(),
+            retiring: Vec::new(),
             dependencies,
             goal: Goal::Leave,
             limits: Limits::default(),
@@ -110,7 +117,7 @@ impl Pbx {
     }
 
     pub fn all_stopped(&self) -> bool {
-        self.units.iter().all(|unit| unit.state == State::Stopped)
+        self.retiring.is_empty() && self.units.iter().all(|unit| unit.state == State::Stopped)
     }
 
     /// When all critical units were first healthy in this role.
@@ -123,15 +130,28 @@ impl Pbx {
     }
 
     pub fn report(&self, now: BootMs) -> Vec<UnitReport> {
-        self.units.iter().map(|unit| unit.report(now)).collect()
+        // A unit that is being replaced is shown until its successor takes over.
+        let retiring = |name: &str| self.retiring.iter().find(|old| old.policy.name == name);
+        let current = self
+            .units
+            .iter()
+            .map(|unit| retiring(&unit.policy.name).unwrap_or(unit));
+        let is_removed = |old: &&Track| self.units.iter().all(|unit| unit.policy.name != old.policy.name);
+        let all = current.chain(self.retiring.iter().filter(is_removed));
+        all.map(|unit| unit.report(now)).collect()
     }
 
     pub fn phase(&self) -> String {
         match self.critical().find(|unit| unit.state != State::Healthy) {
-            _ if self.limits.maintenance => "active: maintenance is on, so the PBX is only watched".to_owned(),
-            _ if self.limits.stopped && self.all_stopped() => "active: the PBX is stopped, as ordered".to_owned(),
-            _ if self.goal == Goal::Stop => "active: stopping the PBX, as ordered".to_owned(),
-            None => "active: address held, PBX healthy".to_owned(),
+            _ if self.is_reloading() => "active: stopping the units that a reload has changed or removed".to_owned(),
+            _ if self.limits.maintenance => {
+                "active: maintenance is on, so the PBX is monitored but not restarted".to_owned()
+            }
+            _ if self.limits.stopped && self.all_stopped() => {
+                "active: the PBX was stopped by `holdfast pbx stop`".to_owned()
+            }
+            _ if self.goal == Goal::Stop => "active: stopping the PBX at an operator's request".to_owned(),
+            None => "active: the PBX is healthy".to_owned(),
             Some(unit) if unit.state == State::Failed => {
                 format!("active, but unit {} has failed: {}", unit.policy.name, unit.detail)
             }
@@ -150,7 +170,8 @@ impl Pbx {
                  PBX has been stable on another node"
             )
         });
-        let units = self.units.iter().filter_map(|unit| unit.blocks_promotion(now));
+        let units = self.retiring.iter().chain(&self.units);
+        let units = units.filter_map(|unit| unit.blocks_promotion(now));
         failure.chain(units).collect()
     }
 
@@ -168,13 +189,16 @@ impl Pbx {
         if self.goal != Goal::Run || self.limits.maintenance || self.limits.daemon_gone {
             return None;
         }
+        let retiring = self.retiring.iter().filter(|unit| unit.policy.critical);
         self.critical()
+            .chain(retiring)
             .find_map(|unit| Some((unit.policy.name.as_str(), unit.failure(now)?)))
     }
 
     pub fn duties(&mut self, now: Now, goal: Goal, notices: &mut Notices, duties: &mut Vec<Duty>) {
         self.goal = goal;
         let step = &mut Step { now, notices, duties };
+        self.retire(step);
         let count = self.units.len();
         for position in 0..count {
             // What starts first stops last.
@@ -188,13 +212,22 @@ impl Pbx {
         self.note_health(now);
     }
 
-    pub fn hear(&mut self, now: Now, index: usize, job: u64, outcome: Outcome, notices: &mut Notices) {
-        if let Some(unit) = self.units.get_mut(index) {
+    pub fn hear(&mut self, now: Now, id: usize, job: u64, outcome: Outcome, notices: &mut Notices) {
+        if let Some(unit) = self
+            .units
+            .iter_mut()
+            .chain(&mut self.retiring)
+            .find(|unit| unit.id == id)
+        {
             unit.hear(now, job, outcome, notices);
         }
     }
 
     fn step_unit(&mut self, index: usize, step: &mut Step<'_>) {
+        if self.is_reloading() && self.units[index].state == State::Unknown {
+            // A look at a new unit could find the processes of the one that it replaces.
+            return;
+        }
         let waits_for_vip = self.limits.vip_missing && self.units[index].policy.needs_vip;
         let goal = match self.goal {
             Goal::Run if waits_for_vip => Goal::Leave,
@@ -216,7 +249,7 @@ impl Pbx {
             Goal::Stop => {
                 let mut others = self.units.iter().zip(&self.dependencies);
                 let is_its_turn = others.all(|(unit, after)| unit.state == State::Stopped || !after.contains(&index));
-                self.units[index].stop(is_its_turn, step);
+                self.units[index].stop(is_its_turn && self.retiring.is_empty(), step);
             }
             Goal::Kill => self.units[index].kill(step),
         }

@@ -28,6 +28,10 @@ impl Restarts {
         }
     }
 
+    pub(super) fn set_limit(&mut self, limit: u32, window: Duration) {
+        (self.limit, self.window) = (limit as usize, window);
+    }
+
     /// Whether fewer than the allowed number of restarts fall within the window that ends now.
     pub(super) fn has_budget(&self, now: BootMs) -> bool {
         let within = self.recent.iter().filter(|at| now.since(**at) < self.window);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::notices::id::{UNIT_FAILED, UNIT_RESTARTED};
 use super::restarts::Restarts;
 use super::track::Step;
 use super::unit::{ServiceSeen, UnitPolicy};
@@ -67,7 +68,7 @@ impl Services {
             let Some(why) = &service.fault else {
                 let up_for = service.up_since.map(|since| now.since(since));
                 if up_for.is_some_and(|time| time >= policy.health_grace) {
-                    step.notices.clear(&format!("failed-{}", name()));
+                    step.notices.clear((UNIT_FAILED, &name()));
                 }
                 if up_for.is_some_and(|time| time >= policy.restart_window) {
                     service.restarts.reset();
@@ -76,15 +77,11 @@ impl Services {
             };
             if service.retry_at.is_none() && service.restarts.has_budget(now) {
                 let what = format!("the non-critical service {} was restarted: {why}", name());
-                step.inform(
-                    format!("restart-{}", name()),
-                    what,
-                    "The other services were not touched.",
-                );
+                step.inform((UNIT_RESTARTED, &name()), what, "The other services were not touched.");
             } else {
                 let what = format!("the non-critical service {} keeps failing: {why}", name());
                 let advice = "It is retried with a growing delay and causes no failover. See its log (`docker logs`).";
-                step.alarm(&format!("failed-{}", name()), what, advice);
+                step.alarm((UNIT_FAILED, &name()), what, advice);
                 if now < *service.retry_at.get_or_insert_with(|| service.restarts.back_off(now)) {
                     continue;
                 }

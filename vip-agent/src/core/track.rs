@@ -5,7 +5,7 @@ mod recovery;
 
 use std::time::Duration;
 
-use super::notices::{Notice, Notices};
+use super::notices::{Key, Notices, id};
 use super::restarts::Restarts;
 use super::services::Services;
 use super::unit::{Outcome, Seen, State, UnitPolicy, UnitReport, Verb};
@@ -41,23 +41,13 @@ pub(super) struct Step<'a> {
 
 impl Step<'_> {
     /// Reports an event that needs no action.
-    pub(super) fn inform(&mut self, key: String, what: String, advice: &str) {
-        self.notices.raise(key, notice(self.now, what, advice, false));
+    pub(super) fn inform(&mut self, key: Key<'_>, what: String, advice: &str) {
+        self.notices.inform(self.now, key, what, advice);
     }
 
     /// Reports a state that needs an operator.
-    pub(super) fn alarm(&mut self, key: &str, what: String, advice: &str) {
-        self.notices
-            .go_on(key, notice(self.now, what, advice, true), self.now.unix);
-    }
-}
-
-fn notice(now: Now, what: String, advice: &str, serious: bool) -> Notice {
-    Notice {
-        what,
-        advice: advice.to_owned(),
-        since: now.unix,
-        serious,
+    pub(super) fn alarm(&mut self, key: Key<'_>, what: String, advice: &str) {
+        self.notices.alarm(self.now, key, what, advice);
     }
 }
 
@@ -86,7 +76,7 @@ struct Episode {
 }
 
 pub(super) struct Track {
-    index: usize,
+    pub(super) id: usize,
     pub(super) policy: UnitPolicy,
     pub(super) state: State,
     since: Now,
@@ -110,9 +100,9 @@ pub(super) struct Track {
 }
 
 impl Track {
-    pub(super) fn new(index: usize, policy: UnitPolicy, now: Now) -> Self {
+    pub(super) fn new(id: usize, policy: UnitPolicy, now: Now) -> Self {
         Self {
-            index,
+            id,
             state: State::Unknown,
             since: now,
             detail: String::new(),
@@ -148,6 +138,24 @@ impl Track {
         if self.state == State::Starting {
             self.judged_from = now.boot;
         }
+    }
+
+    /// Applies new settings without touching the unit. Checks that began with the old settings no longer count.
+    pub(super) fn reconfigure(&mut self, policy: UnitPolicy, now: Now) {
+        self.restarts.set_limit(policy.restarts, policy.restart_window);
+        self.revivals.set_limit(recovery::REVIVALS, policy.restart_window);
+        self.services.forget();
+        self.policy = policy;
+        let episode = &mut self.episode;
+        (episode.probe, episode.probed, episode.seen, episode.failures) = (None, None, None, 0);
+        if self.state == State::Starting {
+            self.judged_from = now.boot;
+        }
+    }
+
+    /// Whether a retiring unit can be forgotten. One whose state could never be determined was not started by this agent.
+    pub(super) fn is_gone(&self) -> bool {
+        self.state == State::Stopped || (self.state == State::Unknown && self.unclear.is_some())
     }
 
     pub(super) fn allow_start(&mut self) {
@@ -188,7 +196,7 @@ impl Track {
             State::Stopping if now.since(self.since.boot) >= timeout => {
                 let what = format!("unit {name} did not stop within {timeout:?} and was killed");
                 step.inform(
-                    format!("stop-{name}"),
+                    (id::UNIT_STOP_TIMEOUT, name),
                     what,
                     "Raise its stop_timeout_ms if it needs longer.",
                 );
@@ -210,7 +218,7 @@ impl Track {
                         "It is killed again. If it stays, it needs a `kill` command that reaches it.",
                     ),
                 };
-                step.alarm(&format!("kill-{name}"), what, advice);
+                step.alarm((id::UNIT_KILL_FAILED, name), what, advice);
                 self.begin_kill(step);
             }
             // A `kill` command may go on after everything is dead, so its end is not awaited.
@@ -273,7 +281,7 @@ impl Track {
         }
         match self.state {
             State::Unknown | State::Stopped | State::Stopping | State::Killing if seen == Seen::NotRunning => {
-                notices.clear(&format!("kill-{}", self.policy.name));
+                notices.clear((id::UNIT_KILL_FAILED, &self.policy.name));
                 self.enter(now, State::Stopped, "");
             }
             State::Stopping | State::Killing => {}
@@ -290,7 +298,7 @@ impl Track {
         let what = format!("unit {name} was found running although this node is not active");
         let advice =
             "It was killed. If it comes back, disable what starts it: a systemd unit or a container's restart policy.";
-        notices.raise(format!("stray-{name}"), notice(now, what, advice, true));
+        notices.alarm(now, (id::UNIT_STRAY, name), what, advice);
         self.enter(now, State::Failed, "found running although this node is not active");
     }
 
@@ -322,7 +330,7 @@ impl Track {
 
     /// Begins a job. The one before it, if any, is abandoned.
     fn begin(&mut self, verb: Verb, step: &mut Step<'_>) {
-        self.job = Some(issue(self.index, &mut self.next_job, verb, step));
+        self.job = Some(issue(self.id, &mut self.next_job, verb, step));
     }
 
     /// Asks a question if the last one is answered and was asked at least `every` ago.
@@ -335,7 +343,7 @@ impl Track {
             .is_some_and(|probe| now.since(probe.began) < lost_after);
         let is_early = self.episode.probed.is_some_and(|at| now.since(at) < every);
         if !is_waiting && !is_early {
-            self.episode.probe = Some(issue(self.index, &mut self.next_job, verb, step));
+            self.episode.probe = Some(issue(self.id, &mut self.next_job, verb, step));
             self.episode.probed = Some(now);
         }
     }
@@ -353,8 +361,8 @@ impl Track {
         match (self.state, unclear.filter(|_| self.policy.critical)) {
             (_, Some(why)) => Some(format!("the state of unit {name} cannot be determined here: {why}")),
             (State::Stopped, None) => None,
-            (State::Unknown, None) => Some(format!("unit {name} has not been looked at yet")),
-            (_, None) => Some(format!("unit {name} still runs here from an earlier role")),
+            (State::Unknown, None) => Some(format!("unit {name} has not been checked yet")),
+            (_, None) => Some(format!("unit {name} is still running on this standby")),
         }
     }
 
@@ -370,7 +378,7 @@ impl Track {
             State::Failed => "failed",
         };
         let detail = if self.state == State::Unknown && self.detail.is_empty() {
-            "not looked at yet"
+            "not checked yet"
         } else {
             &self.detail
         };

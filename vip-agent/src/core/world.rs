@@ -44,6 +44,8 @@ pub(super) struct World {
     /// The first question about another owner in this role, since the address was last here.
     asking_since: Option<u64>,
     pub(super) has_link: bool,
+    pub(super) route_problem: Option<String>,
+    pub(super) has_default_route: bool,
     /// Everything done since last taken, in order.
     pub(super) done: Vec<Duty>,
     needs_vip: Vec<bool>,
@@ -67,8 +69,14 @@ impl World {
     }
 
     pub(super) fn of(policies: Vec<UnitPolicy>) -> Self {
-        let units = policies.len();
-        let needs_vip = policies.iter().map(|policy| policy.needs_vip).collect();
+        Self::with_spare_ids(policies, 0)
+    }
+
+    /// A world that has room for the units that a reload adds.
+    pub(super) fn with_spare_ids(policies: Vec<UnitPolicy>, spare: usize) -> Self {
+        let units = policies.len() + spare;
+        let mut needs_vip: Vec<bool> = policies.iter().map(|policy| policy.needs_vip).collect();
+        needs_vip.resize(units, true);
         let policy = Policy {
             vip: Some(VipPolicy {
                 valid: Duration::from_millis(VALID_MS),
@@ -101,6 +109,8 @@ impl World {
             other: (0, 0),
             asking_since: None,
             has_link: true,
+            route_problem: None,
+            has_default_route: false,
             done: Vec::new(),
             needs_vip,
             pending: BTreeMap::new(),
@@ -211,7 +221,7 @@ impl World {
             self.suspect(*duty);
             match duty {
                 Duty::AskForVip { .. } => self.asking_since = self.asking_since.or(Some(self.now)),
-                Duty::AddVip => self.asking_since = None,
+                Duty::AddVip | Duty::RenewVip => self.asking_since = None,
                 _ => {}
             }
         }
@@ -241,7 +251,13 @@ impl World {
             Duty::AskForVip { .. } => AddressEvent::Asked {
                 other: self.another_has_it().then(|| "02:00:00:00:00:08".to_owned()),
             },
-            Duty::SetSource => AddressEvent::SourceSet,
+            Duty::SetSource => {
+                let checked = AddressEvent::RoutesChecked {
+                    problem: self.route_problem.clone(),
+                    has_default_route: self.has_default_route,
+                };
+                return vec![Event::Address(AddressEvent::SourceSet), Event::Address(checked)];
+            }
             Duty::ClearSource => AddressEvent::SourceCleared,
             Duty::Announce => return Vec::new(),
             Duty::Unit { unit, job, verb } => {

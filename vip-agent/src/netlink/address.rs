@@ -7,6 +7,7 @@
 use std::net::IpAddr;
 
 use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, CacheInfo};
+use tracing::info;
 
 use super::{Netlink, ask, list};
 use crate::error::Result;
@@ -14,7 +15,7 @@ use crate::error::Result;
 impl Netlink {
     /// Adds the address, or gives the one that is there its full lifetime again.
     pub async fn put_address(&mut self) -> Result<()> {
-        let interface = self.place().await?;
+        let interface = self.place().await?.interface;
         let mut request = self
             .handle
             .address()
@@ -30,23 +31,50 @@ impl Netlink {
         // Deprecated from the start, an IPv6 address is never chosen as source unless a route says so: ours does.
         lifetime.ifa_preferred = if self.vip.is_ipv6() { 0 } else { self.valid_s };
         attributes.push(AddressAttribute::CacheInfo(lifetime));
-        let done = ask("giving the virtual address its lifetime", request.execute()).await;
-        if done.is_err() {
-            self.place = None;
+        let done = ask("adding or renewing the VIP", request.execute()).await;
+        match done {
+            Ok(()) => self.is_held = true,
+            // The interface may have been replaced. The next attempt reports it if there is none.
+            Err(_) => drop(self.refresh_place().await),
         }
         done
     }
 
+    /// Removes every instance of the VIP but this agent's own. One that somebody added without a lifetime would stay
+    /// when this node hangs, and one on a former interface would answer there.
+    pub(crate) async fn drop_duplicates(&mut self) -> Result<()> {
+        let (vip, index) = (self.vip, self.place().await?.interface.index);
+        // An interface has an IPv6 address only once, whatever the prefix.
+        let is_own = |message: &AddressMessage| {
+            message.header.index == index && (vip.is_ipv6() || message.header.prefix_len == host_prefix(vip))
+        };
+        let instances = self
+            .addresses()
+            .await?
+            .into_iter()
+            .filter(|it| address_of(it) == Some(vip));
+        let (own, duplicates): (Vec<_>, Vec<_>) = instances.partition(is_own);
+        for message in duplicates.into_iter().filter(|_| !own.is_empty()) {
+            info!(
+                interface = message.header.index,
+                "removing a second instance of the VIP"
+            );
+            ask(
+                "removing a second instance of the VIP",
+                self.handle.address().del(message).execute(),
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
     /// Removes the address from every interface that has it, whatever its prefix, then reads back.
     pub async fn drop_address(&mut self) -> Result<bool> {
+        self.is_held = false;
         for message in self.addresses().await? {
             if address_of(&message) == Some(self.vip) {
                 // It may have run out since it was listed: what counts is what is read back.
-                let _ = ask(
-                    "removing the virtual address",
-                    self.handle.address().del(message).execute(),
-                )
-                .await;
+                let _ = ask("removing the VIP", self.handle.address().del(message).execute()).await;
             }
         }
         self.read_address().await

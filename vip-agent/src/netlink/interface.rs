@@ -1,40 +1,80 @@
-//! Where the address belongs: the configured interface, or the one with a static address in the same network.
+//! Finds the VIP's interface: the configured one, or the one with a static address in the VIP's network. If that is a
+//! port of a bridge or bond, the VIP belongs on the bridge or bond, because a port passes all that it receives to them.
 
 use std::net::IpAddr;
 
-use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
+use rtnetlink::packet_route::link::{InfoPortKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, Prop};
 
 use super::address::address_of;
+use super::lookup::bounds;
 use super::{Netlink, list};
 use crate::error::{Error, Result};
+
+/// A bond in a bridge needs two steps. The limit only guards against a dump that changed while it was read.
+const CONTROLLERS_MAX: usize = 4;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Interface {
     pub index: u32,
     pub name: String,
-    /// Absent: not Ethernet.
+    /// `None` if the interface is not Ethernet.
     pub mac: Option<[u8; 6]>,
-    /// It is up, and so is what it is connected to, as far as its driver knows.
+    /// The interface is up and has a carrier.
     pub has_link: bool,
 }
 
+/// The interface on which the VIP belongs, with what the routes and the probes need to know about it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Place {
+    pub interface: Interface,
+    /// The ports through which it was found.
+    pub ports: Vec<u32>,
+    /// The VIP's network is reached through this interface and the main table. That is not so for an interface that is
+    /// down or in a VRF, nor for a loopback, dummy or tunnel interface, whose addresses are reached by routing.
+    pub manages_routes: bool,
+    /// The MAC addresses of all interfaces. Linux answers for the VIP on any of them, which is no conflict.
+    pub own_macs: Vec<[u8; 6]>,
+}
+
 impl Netlink {
-    /// Looked up anew, whatever was found before.
+    /// Looks up the interface that the configuration describes now.
     pub async fn find_interface(&self) -> Result<Interface> {
-        let links = list("listing the interfaces", self.handle.link().get().execute()).await?;
-        let links: Vec<Interface> = links.iter().map(interface_of).collect();
+        let links = self.links().await?;
+        self.configured_place(&links).await.map(|place| place.interface)
+    }
+
+    /// Finds the VIP's interface again, and returns its name. If none matches the configuration any more, as after a
+    /// rename, a VIP that this agent holds stays on its interface for as long as that exists.
+    pub(crate) async fn refresh_place(&mut self) -> Result<String> {
+        let links = self.links().await?;
+        match self.configured_place(&links).await {
+            Ok(place) => Ok(self.place.insert(place).interface.name.clone()),
+            Err(error) if error.is_missing_interface() => {
+                let held_on = self.place.take().filter(|_| self.is_held);
+                self.place = held_on.and_then(|place| place_of(&links, place.interface.index));
+                Err(error)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn links(&self) -> Result<Vec<LinkMessage>> {
+        list("listing the interfaces", self.handle.link().get().execute()).await
+    }
+
+    async fn configured_place(&self, links: &[LinkMessage]) -> Result<Place> {
         if let Some(name) = &self.wanted_interface {
-            let found = links.into_iter().find(|link| link.name == *name);
-            return found.ok_or_else(|| Error::NoSuchInterface { name: name.clone() });
+            let named = links.iter().find(|link| is_named(link, name));
+            let place = named.and_then(|link| place_of(links, link.header.index));
+            return place.ok_or_else(|| Error::NoSuchInterface { name: name.clone() });
         }
         let addresses = self.addresses().await?;
-        let index = addresses
+        let places = addresses
             .iter()
-            .find(|message| address_of(message).is_some_and(|address| self.is_neighbour(address)))
-            .map(|message| message.header.index);
-        links
-            .into_iter()
-            .find(|link| Some(link.index) == index)
+            .filter(|message| address_of(message).is_some_and(|address| self.is_neighbour(address)))
+            .filter_map(|message| place_of(links, message.header.index));
+        places
+            .min_by_key(|place| !place.interface.has_link)
             .ok_or(Error::NoInterfaceInNetwork {
                 address: self.vip,
                 prefix: self.prefix,
@@ -46,35 +86,78 @@ impl Netlink {
     }
 }
 
-fn interface_of(link: &LinkMessage) -> Interface {
-    let mut found = Interface {
-        index: link.header.index,
-        name: String::new(),
-        mac: None,
-        has_link: link.header.flags.contains(LinkFlags::Up | LinkFlags::LowerUp),
-    };
-    for attribute in &link.attributes {
-        match attribute {
-            LinkAttribute::IfName(name) => found.name.clone_from(name),
-            LinkAttribute::Address(bytes) => found.mac = bytes.as_slice().try_into().ok(),
-            _ => {}
-        }
+fn place_of(links: &[LinkMessage], index: u32) -> Option<Place> {
+    let find = |index| links.iter().find(|link| link.header.index == index);
+    let (mut link, mut ports) = (find(index)?, Vec::new());
+    // A bridge keeps its carrier as long as any port has one, such as that of a container.
+    let port_has_link = interface_of(link).has_link || port_kind(link) != Some(&InfoPortKind::Bridge);
+    while let Some(controller) = controller_of(link).and_then(find)
+        && port_kind(link) != Some(&InfoPortKind::Vrf)
+        && ports.len() < CONTROLLERS_MAX
+    {
+        ports.push(link.header.index);
+        link = controller;
     }
-    found
+    let (mut interface, flags) = (interface_of(link), link.header.flags);
+    interface.has_link &= port_has_link;
+    Some(Place {
+        interface,
+        ports,
+        manages_routes: flags.contains(LinkFlags::Up)
+            && !flags.intersects(LinkFlags::Loopback | LinkFlags::Noarp)
+            && controller_of(link).is_none(),
+        own_macs: links.iter().filter_map(mac_of).collect(),
+    })
 }
 
-fn same_network(one: IpAddr, other: IpAddr, prefix: u8) -> bool {
-    match (one, other) {
-        (IpAddr::V4(one), IpAddr::V4(other)) => {
-            let mask = u32::MAX.checked_shl(32 - u32::from(prefix.min(32))).unwrap_or(0);
-            u32::from(one) & mask == u32::from(other) & mask
-        }
-        (IpAddr::V6(one), IpAddr::V6(other)) => {
-            let mask = u128::MAX.checked_shl(128 - u32::from(prefix.min(128))).unwrap_or(0);
-            u128::from(one) & mask == u128::from(other) & mask
-        }
-        _ => false,
+fn interface_of(link: &LinkMessage) -> Interface {
+    let name = link.attributes.iter().find_map(|attribute| match attribute {
+        LinkAttribute::IfName(name) => Some(name.clone()),
+        _ => None,
+    });
+    Interface {
+        index: link.header.index,
+        name: name.unwrap_or_default(),
+        mac: mac_of(link),
+        has_link: link.header.flags.contains(LinkFlags::Up | LinkFlags::LowerUp),
     }
+}
+
+fn mac_of(link: &LinkMessage) -> Option<[u8; 6]> {
+    link.attributes.iter().find_map(|attribute| match attribute {
+        LinkAttribute::Address(bytes) => bytes.as_slice().try_into().ok(),
+        _ => None,
+    })
+}
+
+fn is_named(link: &LinkMessage, wanted: &str) -> bool {
+    link.attributes.iter().any(|attribute| match attribute {
+        LinkAttribute::IfName(name) => name == wanted,
+        LinkAttribute::PropList(properties) => properties.contains(&Prop::AltIfName(wanted.to_owned())),
+        _ => false,
+    })
+}
+
+fn controller_of(link: &LinkMessage) -> Option<u32> {
+    link.attributes.iter().find_map(|attribute| match attribute {
+        LinkAttribute::Controller(index) => Some(*index),
+        _ => None,
+    })
+}
+
+fn port_kind(link: &LinkMessage) -> Option<&InfoPortKind> {
+    let infos = link.attributes.iter().find_map(|attribute| match attribute {
+        LinkAttribute::LinkInfo(infos) => Some(infos),
+        _ => None,
+    })?;
+    infos.iter().find_map(|info| match info {
+        LinkInfo::PortKind(kind) => Some(kind),
+        _ => None,
+    })
+}
+
+pub(super) fn same_network(one: IpAddr, other: IpAddr, prefix: u8) -> bool {
+    bounds(one, prefix) == bounds(other, prefix)
 }
 
 #[cfg(test)]

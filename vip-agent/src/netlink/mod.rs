@@ -2,6 +2,8 @@
 
 mod address;
 mod interface;
+mod lookup;
+mod monitor;
 mod source;
 
 use std::future::Future;
@@ -12,6 +14,8 @@ use futures::TryStreamExt;
 use holdfast_config::Vip;
 
 pub use interface::Interface;
+pub(crate) use interface::Place;
+pub(crate) use monitor::{Change, monitor};
 pub use source::PROTOCOL;
 
 use crate::error::{Error, Result};
@@ -25,8 +29,10 @@ pub struct Netlink {
     prefix: u8,
     wanted_interface: Option<String>,
     valid_s: u32,
-    /// Where the address belongs, as found last; looked up anew after any error.
-    place: Option<Interface>,
+    /// Where the VIP belongs. `refresh_place` updates it after each change that the kernel reports.
+    place: Option<Place>,
+    /// The VIP was added by this agent and has not been dropped since.
+    is_held: bool,
 }
 
 impl Netlink {
@@ -41,6 +47,7 @@ impl Netlink {
             wanted_interface: vip.interface.clone(),
             valid_s: u32::try_from(vip.valid.as_secs()).unwrap_or(1).max(1),
             place: None,
+            is_held: false,
         })
     }
 
@@ -48,13 +55,17 @@ impl Netlink {
         self.vip
     }
 
-    async fn place(&mut self) -> Result<Interface> {
-        if let Some(place) = &self.place {
-            return Ok(place.clone());
+    pub(crate) fn known_place(&self) -> Option<&Place> {
+        self.place.as_ref()
+    }
+
+    async fn place(&mut self) -> Result<Place> {
+        loop {
+            match &self.place {
+                Some(place) => return Ok(place.clone()),
+                None => self.refresh_place().await?,
+            };
         }
-        let found = self.find_interface().await?;
-        self.place = Some(found.clone());
-        Ok(found)
     }
 }
 

@@ -4,17 +4,24 @@
 //! by the address's interface gets a copy in front of it, with the address as source; the route itself stays as it
 //! is. Whatever becomes of us, the kernel lets the copies go with the address, and the node's own routes hold again.
 //! (Of IPv6 routes it only takes the source away, which comes to the same.)
+//!
+//! If the node has no route of its own to the VIP's network, as on an interface without an address, one is added in the
+//! same way.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use futures::StreamExt as _;
 use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::route::{
-    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteNextHopFlags, RouteProtocol, RouteType,
+    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteNextHopFlags, RouteProtocol, RouteScope,
+    RouteType,
 };
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 
-use super::{Netlink, ask, list};
+use super::address::host_prefix;
+use super::interface::same_network;
+use super::lookup::bounds;
+use super::{Netlink, Place, ask, list};
 use crate::error::Result;
 
 const MAIN: u8 = 254;
@@ -25,16 +32,20 @@ pub const PROTOCOL: u8 = 74;
 impl Netlink {
     /// Makes the copies that the node's routes ask for now. The address must be here: the kernel takes no other source.
     pub async fn set_source(&mut self) -> Result<()> {
-        let interface = self.place().await?;
+        let link = self.place().await?;
         let main = self.main_routes().await?;
         // The kernel lists the routes to one destination in the order in which it takes them.
         let mut right = Vec::new();
         let mut missing = Vec::new();
+        let network = self.network_route(&main, &link);
         for (at, route) in main.iter().enumerate() {
-            if is_ours(route) || !is_first(&main[..at], route) || !leaves_by(route, interface.index) {
+            if is_ours(route) || !is_first(&main[..at], route) || !leaves_by(route, link.interface.index) {
                 continue;
             }
-            let Some(copy) = self.copy(route) else { continue };
+            let is_overridden = network.as_ref().is_some_and(|network| place(network) == place(route));
+            let Some(copy) = self.copy(route).filter(|_| !is_overridden) else {
+                continue;
+            };
             match main[..at]
                 .iter()
                 .position(|there| is_ours(there) && is_same(there, &copy))
@@ -43,11 +54,22 @@ impl Netlink {
                 None => missing.push(copy),
             }
         }
+        if let Some(route) = network {
+            let is_it = |there: &RouteMessage| is_ours(there) && is_same(there, &route);
+            // It must come before every route that it competes with.
+            let first = main.iter().position(|there| place(there) == place(&route));
+            match first.filter(|first| is_it(&main[*first])) {
+                Some(there) => right.push(there),
+                None => missing.push(route),
+            }
+        }
         for (at, route) in main.iter().enumerate() {
             if is_ours(route) && !right.contains(&at) {
                 self.remove(route).await?;
             }
         }
+        // The kernel refuses a gateway to which it has no route yet.
+        missing.sort_by_key(has_gateway);
         for copy in missing {
             self.put_in_front(copy).await?;
         }
@@ -67,7 +89,46 @@ impl Netlink {
         }
     }
 
-    async fn main_routes(&self) -> Result<Vec<RouteMessage>> {
+    /// The route to the VIP's network that has to be added, unless the node's own routes lead there directly.
+    fn network_route(&self, main: &[RouteMessage], link: &Place) -> Option<RouteMessage> {
+        if !link.manages_routes || self.prefix == host_prefix(self.vip) {
+            return None;
+        }
+        let covers = |route: &&RouteMessage| {
+            let (length, destination, ..) = place(route);
+            let matches = |address| same_network(address, self.vip, length);
+            !is_ours(route) && length <= self.prefix && destination.and_then(ip_of).is_none_or(matches)
+        };
+        let best = main
+            .iter()
+            .filter(covers)
+            .min_by_key(|route| std::cmp::Reverse(route.header.destination_prefix_length));
+        if best.is_some_and(|route| is_direct(route, link)) {
+            return None;
+        }
+        let mut route = RouteMessage::default();
+        route.header = RouteHeader {
+            address_family: self.family(),
+            destination_prefix_length: self.prefix,
+            table: MAIN,
+            protocol: RouteProtocol::Other(PROTOCOL),
+            scope: RouteScope::Link,
+            kind: RouteType::Unicast,
+            ..RouteHeader::default()
+        };
+        route.attributes = vec![
+            RouteAttribute::Destination(bounds(self.vip, self.prefix).0.into()),
+            RouteAttribute::Oif(link.interface.index),
+            RouteAttribute::PrefSource(self.vip.into()),
+        ];
+        if self.vip.is_ipv6() {
+            // IPv6 reads a metric of 0 as its default of 1024.
+            route.attributes.push(RouteAttribute::Priority(1));
+        }
+        Some(route)
+    }
+
+    pub(super) async fn main_routes(&self) -> Result<Vec<RouteMessage>> {
         let mut question = RouteMessage::default();
         question.header.address_family = self.family();
         let mut routes = list("listing the routes", self.handle.route().get(question).execute()).await?;
@@ -77,7 +138,7 @@ impl Netlink {
 
     async fn remove(&self, route: &RouteMessage) -> Result<()> {
         ask(
-            "removing our copy of a route",
+            "removing a route of the VIP",
             self.handle.route().del(route.clone()).execute(),
         )
         .await
@@ -97,7 +158,7 @@ impl Netlink {
             }
             Ok(())
         };
-        ask("adding our copy of a route", request).await
+        ask("adding a route for the VIP", request).await
     }
 
     /// The same route with the address as source; none where the address has nothing to do with the traffic.
@@ -134,7 +195,7 @@ impl Netlink {
         Some(copy)
     }
 
-    fn family(&self) -> AddressFamily {
+    pub(super) fn family(&self) -> AddressFamily {
         if self.vip.is_ipv4() {
             AddressFamily::Inet
         } else {
@@ -143,8 +204,39 @@ impl Netlink {
     }
 }
 
-fn is_ours(route: &RouteMessage) -> bool {
+pub(super) fn is_ours(route: &RouteMessage) -> bool {
     route.header.protocol == RouteProtocol::Other(PROTOCOL)
+}
+
+/// Whether the route leads straight to a network through the VIP's interface, or through another working interface with
+/// an address in it. The latter may carry replication, which must not be drawn to the VIP's interface.
+fn is_direct(route: &RouteMessage, link: &Place) -> bool {
+    let is_usable = |index: u32| {
+        let is_connected = route.header.protocol == RouteProtocol::Kernel;
+        let has_link = !route.header.flags.contains(RouteFlags::Linkdown);
+        index == link.interface.index || (is_connected && has_link && !link.ports.contains(&index))
+    };
+    route.header.kind == RouteType::Unicast && !has_gateway(route) && output_interface(route).is_some_and(is_usable)
+}
+
+pub(super) fn has_gateway(route: &RouteMessage) -> bool {
+    let is_gateway = |attribute| matches!(attribute, &RouteAttribute::Gateway(_) | &RouteAttribute::Via(_));
+    route.attributes.iter().any(is_gateway)
+}
+
+pub(super) fn output_interface(route: &RouteMessage) -> Option<u32> {
+    route.attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::Oif(index) => Some(*index),
+        _ => None,
+    })
+}
+
+fn ip_of(address: &RouteAddress) -> Option<IpAddr> {
+    match address {
+        RouteAddress::Inet(address) => Some((*address).into()),
+        RouteAddress::Inet6(address) => Some((*address).into()),
+        _ => None,
+    }
 }
 
 /// No route of the node's own comes before it with the same destination and metric.

@@ -5,17 +5,17 @@ use std::io::Seek;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
+use holdfast_logging::escape::escape;
 use rustix::fs::{MemfdFlags, memfd_create};
-use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 
 use crate::error::{Error, Result};
-use crate::units::Environment;
+use crate::units::{Environment, spawn};
 
 /// How much of the end of the output is kept, and how much of its last line is reported.
 const KEPT_BYTES: usize = 4096;
-const REPORTED_CHARS: usize = 200;
+const REPORTED_BYTES: usize = 200;
 /// What a pipe can hold.
 const PIPE_BYTES: usize = 65_536;
 
@@ -54,17 +54,21 @@ async fn run_with(words: &[String], environment: &Environment, within: Duration,
         None => command.stdout(writer.try_clone().map_err(spawn_failed)?),
     };
     command.stderr(writer);
-    let mut child = command.spawn().map_err(spawn_failed)?;
-    drop(command);
-    let mut group = KillOnDrop(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
+    let name = text.clone();
+    let spawned = spawn::off_runtime(move || spawn::child(&mut command, &name));
 
     let mut output = Vec::new();
     let exited = async {
-        tokio::select! {
-            status = child.wait() => return status,
-            () = keep_tail(&mut reader, &mut output) => {}
-        }
-        child.wait().await
+        let (mut child, group) = spawned.await?;
+        let status = tokio::select! {
+            status = child.wait() => status,
+            () = keep_tail(&mut reader, &mut output) => child.wait().await,
+        };
+        group.disarm();
+        status.map_err(|source| Error::Io {
+            doing: format!("waiting for `{text}`"),
+            source,
+        })
     };
     let Ok(status) = tokio::time::timeout(within, exited).await else {
         return Err(Error::CommandSlow {
@@ -72,11 +76,7 @@ async fn run_with(words: &[String], environment: &Environment, within: Duration,
             after: within,
         });
     };
-    group.0 = None;
-    let status = status.map_err(|source| Error::Io {
-        doing: format!("waiting for `{text}`"),
-        source,
-    })?;
+    let status = status?;
     if status.success() {
         return Ok(());
     }
@@ -84,24 +84,7 @@ async fn run_with(words: &[String], environment: &Environment, within: Duration,
     if let Ok(length) = rustix::io::read(&reader, &mut rest[..]) {
         output.extend(&rest[..length]);
     }
-    Err(Error::CommandFailed {
-        command: text,
-        code: status.code(),
-        status: status.to_string(),
-        said: last_line(&output).map_or_else(String::new, |line| format!("; it said: {line}")),
-    })
-}
-
-/// Kills the process group of a command that has timed out or was abandoned.
-struct KillOnDrop(Option<Pid>);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        if let Some(group) = self.0 {
-            // The group may have ended just now.
-            let _ = kill_process_group(group, Signal::KILL);
-        }
-    }
+    Err(Error::command_failed(text, status, last_line(&output)))
 }
 
 /// Reads until the pipe is closed, and keeps the end of what was read.
@@ -114,7 +97,7 @@ async fn keep_tail(reader: &mut pipe::Receiver, tail: &mut Vec<u8>) {
 }
 
 fn last_line(output: &[u8]) -> Option<String> {
-    let text = String::from_utf8_lossy(output);
-    let line = text.lines().rev().find(|line| !line.trim().is_empty())?;
-    Some(line.chars().take(REPORTED_CHARS).collect())
+    let mut lines = output.rsplit(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_end);
+    let line = lines.find(|line| !line.is_empty())?;
+    Some(escape(&line[..line.len().min(REPORTED_BYTES)]))
 }

@@ -15,8 +15,15 @@ use crate::error::{Error, Result};
 use crate::units::Environment;
 
 /// Runs all probes at once, and returns the first failure.
-pub(crate) async fn probe_all(probes: &[Health], environment: &Environment, within: Duration) -> Result<()> {
-    let all = probes.iter().map(|health| probe(health, environment, within));
+pub(crate) async fn probe_all(
+    probes: impl IntoIterator<Item = &Health>,
+    environment: &Environment,
+    within: Duration,
+) -> Result<()> {
+    let mut all = Vec::new();
+    for health in probes {
+        all.push(probe(health, environment, within));
+    }
     let mut failures: Vec<Error> = futures::future::join_all(all)
         .await
         .into_iter()
@@ -76,14 +83,14 @@ mod tests {
         run(&shell("sleep 5 & exit 0"), within).await.unwrap();
         let failed = run(&shell("sleep 5 & echo broken; exit 1"), within).await;
         let failed = failed.unwrap_err().sentence();
-        assert!(failed.contains("it said: broken"), "{failed}");
+        assert!(failed.contains("last output: broken"), "{failed}");
     }
 
     #[tokio::test]
     async fn much_output_does_not_block_a_command() {
         let failed = run(&shell("seq 200000; exit 1"), Duration::from_secs(20)).await;
         let failed = failed.unwrap_err().sentence();
-        assert!(failed.ends_with("it said: 200000"), "{failed}");
+        assert!(failed.ends_with("last output: 200000"), "{failed}");
     }
 
     #[tokio::test]

@@ -35,7 +35,7 @@ impl Cgroup {
         if made.is_none() {
             warn!(
                 unit,
-                "no cgroup v2 can be written here: the unit's processes are tracked by their sessions"
+                "cannot create a cgroup v2, so a process that leaves the unit's session cannot be killed; run vip-agent with Delegate=yes"
             );
         }
         Self {

@@ -7,11 +7,12 @@
 //! * `kill` reaches what is not in the cgroup, such as containers. It runs after the cgroup has been killed.
 //! * `revive` is run like `start`, while a part of the unit still runs.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::cgroup::Cgroup;
-use super::output::Output;
-use super::{Environment, Places};
+use super::Environment;
+use super::sandbox::Sandbox;
+use super::setting::Setting;
 use crate::error::{Error, Result};
 use crate::probes::run;
 
@@ -19,170 +20,131 @@ const KILL_WITHIN: Duration = Duration::from_secs(5);
 /// As scripts of /etc/init.d have it; and the shell's words for a program that it can't run, or doesn't find.
 const SAYS_NOTHING: [i32; 3] = [4, 126, 127];
 
-pub(crate) struct Command {
-    start: Vec<String>,
+/// The commands that a reload can change while the unit runs.
+struct Commands {
     stop: Vec<String>,
     status: Vec<String>,
     kill: Vec<String>,
     revive: Vec<String>,
+}
+
+impl Commands {
+    fn new(commands: [&Vec<String>; 4]) -> Self {
+        let [stop, status, kill, revive] = commands.map(Clone::clone);
+        Self {
+            stop,
+            status,
+            kill,
+            revive,
+        }
+    }
+}
+
+pub(super) struct Command {
+    start: Vec<String>,
+    commands: Setting<Commands>,
     environment: Environment,
-    cgroup: Cgroup,
-    output: Output,
+    sandbox: Arc<Sandbox>,
 }
 
 impl Command {
-    pub(crate) fn new(
-        name: &str,
-        [start, stop, status, kill, revive]: [&Vec<String>; 5],
+    /// `others` are the `stop`, `status`, `kill` and `revive` commands.
+    pub(super) fn new(
+        start: &[String],
+        others: [&Vec<String>; 4],
         environment: Environment,
-        places: &Places,
+        sandbox: Arc<Sandbox>,
     ) -> Self {
         Self {
-            start: start.clone(),
-            stop: stop.clone(),
-            status: status.clone(),
-            kill: kill.clone(),
-            revive: revive.clone(),
+            start: start.to_vec(),
+            commands: Setting::new(Commands::new(others)),
             environment,
-            cgroup: Cgroup::of_unit(&places.cgroup, name),
-            output: Output::of_unit(&places.run, name),
+            sandbox,
         }
     }
 
+    pub(super) fn reconfigure(&self, others: [&Vec<String>; 4]) {
+        self.commands.set(Commands::new(others));
+    }
+
     /// Returns when the command has ended, which may be never.
-    pub(crate) async fn start(&self) -> Result<()> {
-        let ended = run_in_cgroup(&self.start, &self.environment, &self.cgroup, &self.output).await;
-        if !self.status.is_empty() {
+    pub(super) async fn start(&self) -> Result<()> {
+        let ended = self.sandbox.run_inside(&self.start, &self.environment).await;
+        if !self.commands.get().status.is_empty() {
             return ended;
         }
         // The processes in the cgroup are all that shows whether the unit runs, so the workers of a server that has
         // crashed must not stay.
         match ended {
-            Ok(()) if self.cgroup.populated() => Ok(()),
+            Ok(()) if self.sandbox.cgroup.populated() => Ok(()),
             Ok(()) => Err(Error::Unhealthy {
                 what: format!("`{}` exited and left no process running", self.start.join(" ")),
             }),
-            Err(error) => self.cgroup.kill().and(Err(error)),
+            Err(error) => self.sandbox.cgroup.kill().and(Err(error)),
         }
     }
 
-    /// As `start`.
-    pub(crate) async fn revive(&self) -> Result<()> {
-        run_in_cgroup(&self.revive, &self.environment, &self.cgroup, &self.output).await
+    /// Returns when the command has ended, which may be never.
+    pub(super) async fn revive(&self) -> Result<()> {
+        self.sandbox
+            .run_inside(&self.commands.get().revive, &self.environment)
+            .await
     }
 
-    pub(crate) async fn stop(&self, within: Duration) -> Result<()> {
-        if self.stop.is_empty() {
-            return self.cgroup.terminate();
-        }
-        let mut command = self.environment.command(&self.stop)?;
-        command.kill_on_drop(true);
-        self.output.attach(&mut command)?;
-        let spawned = command.spawn();
-        let mut child = spawned.map_err(|source| Error::Spawn {
-            command: self.stop.join(" "),
-            source,
-        })?;
-        match tokio::time::timeout(within, child.wait()).await {
-            Ok(Ok(status)) if status.success() => Ok(()),
-            Ok(Ok(status)) => Err(failed(&self.stop, status, &self.output)),
-            Ok(Err(source)) => Err(Error::Io {
-                doing: format!("waiting for `{}`", self.stop.join(" ")),
-                source,
-            }),
-            Err(_) => Err(Error::CommandSlow {
-                command: self.stop.join(" "),
-                after: within,
-            }),
+    pub(super) async fn stop(&self, within: Duration) -> Result<()> {
+        match self.commands.get().stop.as_slice() {
+            [] => self.sandbox.cgroup.terminate(),
+            stop => self.sandbox.run_outside(stop, &self.environment, within).await,
         }
     }
 
-    /// The cgroup first: it takes no process to do.
-    pub(crate) async fn kill(&self) -> Result<()> {
-        let killed = self.cgroup.kill();
-        if !self.kill.is_empty() {
-            run(&self.kill, &self.environment, KILL_WITHIN).await?;
+    /// Kills the cgroup first, because that needs neither a new process nor a disk.
+    pub(super) async fn kill(&self) -> Result<()> {
+        let (killed, commands) = (self.sandbox.cgroup.kill(), self.commands.get());
+        if !commands.kill.is_empty() {
+            run(&commands.kill, &self.environment, KILL_WITHIN).await?;
         }
         killed
     }
 
     /// Whether anything of it is still there.
-    pub(crate) async fn runs(&self, within: Duration) -> Result<bool> {
-        if self.cgroup.populated() || self.status.is_empty() {
-            return Ok(self.cgroup.populated());
+    pub(super) async fn runs(&self, within: Duration) -> Result<bool> {
+        let (is_populated, commands) = (self.sandbox.cgroup.populated(), self.commands.get());
+        if is_populated || commands.status.is_empty() {
+            return Ok(is_populated);
         }
-        match self.says_up(within).await {
+        match self.says_up(&commands.status, within).await {
             // `pg_ctl status` and its like cannot tell on a standby, where the mount shows no files. The empty cgroup then
             // decides, unless a `kill` command shows that the unit runs elsewhere and `status` does not need the mount.
-            Err(_) if self.kill.is_empty() || self.environment.mount_is_named_in(&self.status) => Ok(false),
+            Err(_) if commands.kill.is_empty() || self.environment.mount_is_named_in(&commands.status) => Ok(false),
             answer => answer,
         }
     }
 
     /// Whether the unit has no `status` command and no process left.
-    pub(crate) fn has_exited(&self) -> bool {
-        self.status.is_empty() && !self.cgroup.populated()
+    pub(super) fn has_exited(&self) -> bool {
+        self.commands.get().status.is_empty() && !self.sandbox.cgroup.populated()
     }
 
     /// Whether it says that it is up.
-    pub(crate) async fn up(&self, within: Duration) -> Result<()> {
-        let up = if self.status.is_empty() {
-            self.cgroup.populated()
-        } else {
-            self.says_up(within).await?
+    pub(super) async fn up(&self, within: Duration) -> Result<()> {
+        let (is_up, otherwise) = match self.commands.get().status.as_slice() {
+            [] => (self.sandbox.cgroup.populated(), "it has no running process"),
+            status => (
+                self.says_up(status, within).await?,
+                "its `status` command reports that it is not running",
+            ),
         };
-        if up {
-            Ok(())
-        } else {
-            Err(Error::Unhealthy {
-                what: "its status says that it isn't running".to_owned(),
-            })
-        }
+        is_up.then_some(()).ok_or_else(|| Error::Unhealthy {
+            what: otherwise.to_owned(),
+        })
     }
 
-    async fn says_up(&self, within: Duration) -> Result<bool> {
-        match run(&self.status, &self.environment, within).await {
+    async fn says_up(&self, status: &[String], within: Duration) -> Result<bool> {
+        match run(status, &self.environment, within).await {
             Ok(()) => Ok(true),
             Err(Error::CommandFailed { code: Some(code), .. }) if !SAYS_NOTHING.contains(&code) => Ok(false),
             Err(error) => Err(error),
         }
-    }
-}
-
-/// Runs a command in the unit's cgroup until it exits. The command is not killed if the caller is cancelled.
-pub(super) async fn run_in_cgroup(
-    words: &[String],
-    environment: &Environment,
-    cgroup: &Cgroup,
-    output: &Output,
-) -> Result<()> {
-    let mut command = environment.command(words)?;
-    output.attach(&mut command)?;
-    cgroup.attach(&mut command)?;
-    let spawned = command.spawn();
-    let mut child = spawned.map_err(|source| Error::Spawn {
-        command: words.join(" "),
-        source,
-    })?;
-    cgroup.begun(child.id());
-    let ended = child.wait().await;
-    let status = ended.map_err(|source| Error::Io {
-        doing: format!("waiting for `{}`", words.join(" ")),
-        source,
-    })?;
-    if status.success() {
-        Ok(())
-    } else {
-        Err(failed(words, status, output))
-    }
-}
-
-fn failed(command: &[String], status: std::process::ExitStatus, output: &Output) -> Error {
-    let said = output.last_line().map(|line| format!("; it said: {line}"));
-    Error::CommandFailed {
-        command: command.join(" "),
-        code: status.code(),
-        status: status.to_string(),
-        said: said.unwrap_or_default(),
     }
 }

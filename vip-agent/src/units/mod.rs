@@ -10,22 +10,28 @@ mod ocf;
 mod output;
 mod reaper;
 mod runner;
+mod sandbox;
+mod set;
+mod setting;
+pub(crate) mod spawn;
 mod systemd;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use holdfast_config::Config;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tracing::warn;
 
 pub(crate) use compose::Compose;
 pub(crate) use environment::Environment;
+pub(crate) use reaper::reap_orphans;
 pub(crate) use runner::Runner;
+pub(crate) use set::{UnitBuilder, UnitSet};
 
 use crate::core::{Event, Verb};
+use sandbox::Sandbox;
 
 /// Something on this node that is wrong with a unit, whether or not the unit runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,12 +41,12 @@ pub(crate) struct Problem {
 }
 
 /// Where things of this node's units lie that aren't on the mount.
-#[derive(Debug, Clone)]
 pub(crate) struct Places {
     /// For the pipes that carry the units' output.
     pub run: PathBuf,
     /// Names this node's cgroup; no other agent on this machine has the same.
     pub cgroup: String,
+    sandboxes: Mutex<BTreeMap<String, Weak<Sandbox>>>,
 }
 
 impl Places {
@@ -50,7 +56,21 @@ impl Places {
         Self {
             run: socket.with_extension("units"),
             cgroup: format!("vip-agent{escaped}"),
+            sandboxes: Mutex::default(),
         }
+    }
+
+    /// Returns the sandbox of the unit with this name. Must be called inside a runtime.
+    fn sandbox(&self, unit: &str) -> Arc<Sandbox> {
+        let mut known = self.sandboxes.lock().unwrap_or_else(PoisonError::into_inner);
+        known.get(unit).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let sandbox = Arc::new(Sandbox {
+                cgroup: cgroup::Cgroup::of_unit(&self.cgroup, unit),
+                output: output::Output::of_unit(&self.run, unit),
+            });
+            known.insert(unit.to_owned(), Arc::downgrade(&sandbox));
+            sandbox
+        })
     }
 }
 
@@ -62,43 +82,62 @@ pub fn units_cgroup(socket: &Path) -> Option<PathBuf> {
 
 /// Runs the verbs and sends their outcomes back as events.
 pub(crate) struct Units {
-    runners: Vec<Arc<Runner>>,
-    /// The start, stop or kill under way for each unit.
-    jobs: Vec<Option<JoinHandle<()>>>,
-    /// The restarts of non-critical services under way for each unit.
-    service_jobs: Vec<Vec<JoinHandle<()>>>,
+    /// By the unit's id.
+    slots: BTreeMap<usize, Slot>,
     runtime: Handle,
     events: mpsc::UnboundedSender<Event>,
 }
 
+struct Slot {
+    runner: Arc<Runner>,
+    /// The start, stop or kill under way.
+    job: Option<JoinHandle<()>>,
+    /// The restarts of non-critical services under way.
+    service_jobs: Vec<JoinHandle<()>>,
+}
+
 impl Units {
-    pub(crate) fn new(config: &Config, runtime: &Handle, events: mpsc::UnboundedSender<Event>) -> Self {
-        let _entered = runtime.enter();
-        reaper::reap_orphans();
-        let (places, environment) = (Places::beside(&config.socket), Environment::of_node(config));
-        let file = places.run.join("environment");
-        if let Err(error) = environment.write_file(&file) {
-            warn!(%error, "cannot write the units' environment to {}", file.display());
-        }
-        let runner = |unit| Arc::new(Runner::new(unit, &environment, &places));
-        let runners: Vec<_> = config.units.iter().map(runner).collect();
-        Self {
-            jobs: runners.iter().map(|_| None).collect(),
-            service_jobs: runners.iter().map(|_| Vec::new()).collect(),
-            runners,
-            runtime: runtime.clone(),
+    pub(crate) fn new(units: &UnitSet, runtime: Handle, events: mpsc::UnboundedSender<Event>) -> Self {
+        let mut all = Self {
+            slots: BTreeMap::new(),
+            runtime,
             events,
+        };
+        all.extend(units);
+        all
+    }
+
+    /// Adds the units that are new.
+    pub(crate) fn extend(&mut self, units: &UnitSet) {
+        for member in &units.0 {
+            self.slots.entry(member.id).or_insert_with(|| Slot {
+                runner: member.runner.clone(),
+                job: None,
+                service_jobs: Vec::new(),
+            });
         }
     }
 
-    /// The runners, in the order of the configuration.
-    pub(crate) fn runners(&self) -> &[Arc<Runner>] {
-        &self.runners
+    /// Forgets all other units, which must have stopped.
+    pub(crate) fn retain(&mut self, units: &UnitSet) {
+        let (kept, retired) = std::mem::take(&mut self.slots)
+            .into_iter()
+            .partition(|(id, _)| units.0.iter().any(|member| member.id == *id));
+        self.slots = kept;
+        for slot in retired.into_values() {
+            // A `stop` or `kill` command that is still running must not reach the unit's successor.
+            slot.job.iter().for_each(JoinHandle::abort);
+            // Dropping a runner removes its cgroup, which can wait for the kernel.
+            self.runtime.spawn_blocking(move || drop(slot));
+        }
     }
 
     pub(crate) fn begin(&mut self, unit: usize, job: u64, verb: Verb) {
-        let runner = self.runners[unit].clone();
-        let events = self.events.clone();
+        let slot = self
+            .slots
+            .get_mut(&unit)
+            .expect("the core knows only units that were added here");
+        let (runner, events) = (slot.runner.clone(), self.events.clone());
         let task = self.runtime.spawn(async move {
             let outcome = runner.perform(verb).await;
             // Nobody listens any more only when the agent ends.
@@ -107,14 +146,14 @@ impl Units {
         match verb {
             Verb::Look | Verb::Check => {}
             Verb::RestartService(_) => {
-                self.service_jobs[unit].retain(|job| !job.is_finished());
-                self.service_jobs[unit].push(task);
+                slot.service_jobs.retain(|job| !job.is_finished());
+                slot.service_jobs.push(task);
             }
             // A new job takes the place of the one before it.
-            _ => self.jobs[unit].replace(task).iter().for_each(JoinHandle::abort),
+            _ => slot.job.replace(task).iter().for_each(JoinHandle::abort),
         }
         if matches!(verb, Verb::Stop | Verb::Kill | Verb::Abort) {
-            self.service_jobs[unit].drain(..).for_each(|job| job.abort());
+            slot.service_jobs.drain(..).for_each(|job| job.abort());
         }
     }
 }

@@ -1,14 +1,15 @@
 //! A unit that is an OCF resource agent, run as Pacemaker runs a primitive resource.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holdfast_config::Unit;
 use tokio::sync::Mutex;
 
-use super::cgroup::Cgroup;
-use super::output::Output;
+use super::sandbox::Sandbox;
+use super::setting::Setting;
 use super::{Environment, Places, Problem};
 use crate::core::Seen;
 use crate::error::{Error, Result};
@@ -22,11 +23,9 @@ pub(crate) struct Ocf {
     unit: String,
     program: PathBuf,
     environment: Environment,
-    start_timeout: Duration,
-    monitor_timeout: Duration,
-    monitor_every: Duration,
-    cgroup: Cgroup,
-    output: Output,
+    /// The unit's settings, of which the timeouts and the interval are passed to the resource agent.
+    settings: Setting<Unit>,
+    sandbox: Arc<Sandbox>,
     /// Held during `start`. Resource agents do not expect a `monitor` at the same time.
     starting: Mutex<()>,
     /// The resource was started or seen running, and no `stop` action has run to its end since.
@@ -60,22 +59,23 @@ impl Ocf {
             unit: unit.name.clone(),
             program: root.join("resource.d").join(&ocf.provider).join(&ocf.agent),
             environment,
-            start_timeout: unit.start_timeout,
-            monitor_timeout: unit.health_timeout,
-            monitor_every: unit.health_every,
-            cgroup: Cgroup::of_unit(&places.cgroup, &unit.name),
-            output: Output::of_unit(&places.run, &unit.name),
+            settings: Setting::new(unit.clone()),
+            sandbox: places.sandbox(&unit.name),
             starting: Mutex::default(),
             may_run: AtomicBool::new(false),
         }
+    }
+
+    pub(crate) fn reconfigure(&self, unit: &Unit) {
+        self.settings.set(unit.clone());
     }
 
     /// The core enforces the start timeout, by killing the unit.
     pub(crate) async fn start(&self) -> Result<()> {
         let _starting = self.starting.lock().await;
         self.may_run.store(true, Ordering::Relaxed);
-        let (words, environment) = self.action("start", self.start_timeout, Duration::ZERO);
-        super::command::run_in_cgroup(&words, &environment, &self.cgroup, &self.output).await
+        let (words, environment) = self.action("start", self.settings.get().start_timeout, Duration::ZERO);
+        self.sandbox.run_inside(&words, &environment).await
     }
 
     pub(crate) async fn stop(&self, within: Duration) -> Result<()> {
@@ -85,17 +85,17 @@ impl Ocf {
             self.may_run.store(false, Ordering::Relaxed);
         }
         // The resource has stopped, so whatever is left in the cgroup is a leftover, such as an interrupted `start`.
-        stopped.and_then(|()| self.cgroup.kill())
+        stopped.and_then(|()| self.sandbox.cgroup.kill())
     }
 
     /// Kills the cgroup, which needs no file system. The `stop` action then ends what runs elsewhere, such as containers.
     pub(crate) async fn kill(&self) -> Result<()> {
-        let killed = self.cgroup.kill();
+        let killed = self.sandbox.cgroup.kill();
         self.stop(KILL_WITHIN).await.and(killed)
     }
 
     pub(crate) async fn runs(&self) -> Result<bool> {
-        if self.cgroup.populated() {
+        if self.sandbox.cgroup.populated() {
             return Ok(true);
         }
         // An interval of zero tells the agent that this is a probe, for which the resource may well be stopped.
@@ -113,9 +113,9 @@ impl Ocf {
     /// The state of the resource. The unit's probes are not considered.
     pub(crate) async fn check(&self) -> Seen {
         if self.starting.try_lock().is_err() {
-            return Seen::Unhealthy("its `start` action has not ended yet".to_owned());
+            return Seen::Unhealthy("its `start` action has not finished yet".to_owned());
         }
-        match self.monitor(self.monitor_every).await {
+        match self.monitor(self.settings.get().health_every).await {
             Monitor::Running => Seen::Healthy,
             Monitor::NotRunning => Seen::NotRunning,
             Monitor::Failed(error) | Monitor::TimedOut(error) => Seen::Unhealthy(error.sentence()),
@@ -136,8 +136,9 @@ impl Ocf {
     }
 
     async fn monitor(&self, interval: Duration) -> Monitor {
-        let (words, environment) = self.action("monitor", self.monitor_timeout, interval);
-        let Err(error) = run(&words, &environment, self.monitor_timeout).await else {
+        let timeout = self.settings.get().health_timeout;
+        let (words, environment) = self.action("monitor", timeout, interval);
+        let Err(error) = run(&words, &environment, timeout).await else {
             return Monitor::Running;
         };
         match error {

@@ -7,10 +7,12 @@ use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use holdfast_logging::escape::escape;
 use rustix::fs::{Mode, mkfifoat};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 use tokio::process::Command;
+use tokio::task::JoinHandle;
 use tracing::{info, warn};
 
 use crate::error::{Error, Result};
@@ -21,27 +23,35 @@ const LINE_MAX: usize = 4096;
 pub(super) struct Output {
     pipe: PathBuf,
     last: Arc<Mutex<String>>,
+    reader: Option<JoinHandle<()>>,
+}
+
+impl Drop for Output {
+    fn drop(&mut self) {
+        self.reader.iter().for_each(JoinHandle::abort);
+    }
 }
 
 impl Output {
     /// Must be called inside a runtime: it hosts the reading task.
     pub(super) fn of_unit(run: &Path, unit: &str) -> Self {
-        let output = Self {
+        let mut output = Self {
             pipe: run.join(format!("{unit}.out")),
             last: Arc::default(),
+            reader: None,
         };
         match output.open(run) {
             Ok(receiver) => {
-                tokio::spawn(read_lines(unit.to_owned(), receiver, output.last.clone()));
+                output.reader = Some(tokio::spawn(read_lines(unit.to_owned(), receiver, output.last.clone())));
             }
-            Err(error) => warn!(unit, "its output isn't logged: {}", error.sentence()),
+            Err(error) => warn!(unit, "the unit's output is not logged: {}", error.sentence()),
         }
         output
     }
 
     fn open(&self, run: &Path) -> Result<pipe::Receiver> {
         let failed = |source| Error::Io {
-            doing: format!("making the pipe {}", self.pipe.display()),
+            doing: format!("creating the pipe {}", self.pipe.display()),
             source,
         };
         fs::create_dir_all(run).map_err(failed)?;
@@ -84,7 +94,7 @@ async fn read_lines(unit: String, mut receiver: pipe::Receiver, last: Arc<Mutex<
                 line.push(*byte);
             }
             if *byte == b'\n' || line.len() == LINE_MAX {
-                say(&unit, &String::from_utf8_lossy(&line), &last);
+                say(&unit, &escape(line.trim_ascii_end()), &last);
                 line.clear();
             }
         }

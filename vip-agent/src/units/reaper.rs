@@ -14,9 +14,9 @@ use tracing::warn;
 const EVERY: Duration = Duration::from_millis(100);
 
 /// Must be called inside a runtime: it hosts the task.
-pub(super) fn reap_orphans() {
+pub(crate) fn reap_orphans() {
     if let Err(error) = set_child_subreaper(Some(getpid())) {
-        warn!(%error, "units' orphans go to process 1");
+        warn!(%error, "cannot become a subreaper, so process 1 reaps the orphaned processes of units");
         return;
     }
     tokio::spawn(async {

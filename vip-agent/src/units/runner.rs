@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_config::{Health, Unit, UnitControl};
+use holdfast_config::{Unit, UnitControl};
 use tracing::{info, warn};
 
 use super::command::Command;
 use super::compose::Compose;
 use super::ocf::Ocf;
+use super::setting::Setting;
 use super::systemd::Systemd;
 use super::{Environment, Places, Problem};
 use crate::core::{Outcome, Seen, Verb};
@@ -29,9 +30,7 @@ pub(crate) struct Runner {
     name: String,
     control: Control,
     environment: Environment,
-    probes: Vec<Health>,
-    health_timeout: Duration,
-    stop_timeout: Duration,
+    settings: Setting<Unit>,
 }
 
 impl Runner {
@@ -46,8 +45,13 @@ impl Runner {
                 kill,
                 revive,
             } => {
-                let commands = [start, stop, status, kill, revive];
-                Control::Command(Command::new(&unit.name, commands, environment.clone(), places))
+                let sandbox = places.sandbox(&unit.name);
+                Control::Command(Command::new(
+                    start,
+                    [stop, status, kill, revive],
+                    environment.clone(),
+                    sandbox,
+                ))
             }
             UnitControl::Compose(compose) => {
                 Control::Compose(Arc::new(Compose::new(unit, compose, environment.clone())))
@@ -58,10 +62,30 @@ impl Runner {
             name: unit.name.clone(),
             control,
             environment,
-            probes: unit.probes().cloned().collect(),
-            health_timeout: unit.health_timeout,
-            stop_timeout: unit.stop_timeout,
+            settings: Setting::new(unit.clone()),
         }
+    }
+
+    /// Applies the settings that can change while the unit runs. What the unit starts must be the same.
+    pub(super) fn reconfigure(&self, unit: &Unit) {
+        match (&self.control, &unit.control) {
+            (
+                Control::Command(command),
+                UnitControl::Command {
+                    stop,
+                    status,
+                    kill,
+                    revive,
+                    ..
+                },
+            ) => {
+                command.reconfigure([stop, status, kill, revive]);
+            }
+            (Control::Compose(compose), UnitControl::Compose(config)) => compose.reconfigure(unit, config),
+            (Control::Ocf(ocf), _) => ocf.reconfigure(unit),
+            _ => {}
+        }
+        self.settings.set(unit.clone());
     }
 
     pub(crate) fn compose(&self) -> Option<&Arc<Compose>> {
@@ -114,16 +138,17 @@ impl Runner {
                 what: "this kind of unit can only be restarted as a whole".to_owned(),
             }),
         };
-        self.started("restarting a part", done)
+        self.started("restarting a part of the unit", done)
     }
 
     async fn stop(&self) -> Result<()> {
         info!(unit = self.name, "stopping");
+        let within = self.settings.get().stop_timeout;
         match &self.control {
-            Control::Command(command) => command.stop(self.stop_timeout).await,
+            Control::Command(command) => command.stop(within).await,
             Control::Systemd(systemd) => systemd.stop().await,
-            Control::Compose(compose) => compose.stop(self.stop_timeout).await,
-            Control::Ocf(ocf) => ocf.stop(self.stop_timeout).await,
+            Control::Compose(compose) => compose.stop(within).await,
+            Control::Ocf(ocf) => ocf.stop(within).await,
         }
     }
 
@@ -201,10 +226,9 @@ impl Runner {
 
     /// Returns `None` if the unit has no probes.
     async fn probe(&self) -> Option<Result<()>> {
-        match self.probes.as_slice() {
-            [] => None,
-            all => Some(probes::probe_all(all, &self.environment, self.health_timeout).await),
-        }
+        let unit = self.settings.get();
+        unit.health.as_ref()?;
+        Some(probes::probe_all(unit.probes(), &self.environment, unit.health_timeout).await)
     }
 
     /// Judges a command or systemd unit. `up` is `Error::Unhealthy` if the unit is down, and any other error if that
@@ -237,7 +261,7 @@ impl Runner {
     fn logged(&self, doing: &str, done: Result<()>) -> std::result::Result<(), String> {
         done.map_err(|error| {
             let why = error.sentence();
-            warn!(unit = self.name, "{doing}: {why}");
+            warn!(unit = self.name, "{doing} failed: {why}");
             why
         })
     }
@@ -245,6 +269,8 @@ impl Runner {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_config::Health;
+
     use super::*;
 
     const YES: &str = "/bin/true";

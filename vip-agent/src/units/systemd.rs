@@ -87,7 +87,7 @@ impl Systemd {
         match self.state().await?.as_str() {
             "active" | "reloading" => Ok(()),
             state => Err(Error::Unhealthy {
-                what: format!("systemd says that {} is {state}", self.unit),
+                what: format!("systemd reports that {} is {state}", self.unit),
             }),
         }
     }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::{Episode, PATROL_ACTIVE, POLL, Step, Track, UNCLEAR_REPORTED_AFTER, UNKILLABLE_AFTER, issue};
 use crate::clock::{BootMs, Now};
-use crate::core::Goal;
 use crate::core::unit::{Seen, State, Verb};
+use crate::core::{Goal, id};
 
 /// How often `revive` is tried within the restart window before the whole unit is restarted.
 pub(super) const REVIVALS: u32 = 3;
@@ -69,9 +69,9 @@ impl Track {
             self.recover(&why, step);
         }
         if self.state == State::Healthy && !context.maintenance {
-            let (index, next_job) = (self.index, &mut self.next_job);
-            self.services.supervise(&self.policy, step, |id, step| {
-                issue(index, next_job, Verb::RestartService(id), step).id
+            let (unit, next_job) = (self.id, &mut self.next_job);
+            self.services.supervise(&self.policy, step, |service, step| {
+                issue(unit, next_job, Verb::RestartService(service), step).id
             });
         }
         if self.is_stable(now) {
@@ -107,7 +107,7 @@ impl Track {
         if self.can_revive(now) {
             let what = format!("unit {name} was unhealthy, and its `revive` command was run: {why}");
             step.inform(
-                format!("restart-{name}"),
+                (id::UNIT_RESTARTED, name),
                 what,
                 "If that does not help, the whole unit is restarted.",
             );
@@ -120,11 +120,11 @@ impl Track {
         } else if self.exhausted.is_none() && self.restarts.has_budget(now) {
             let what = format!("unit {name} was restarted in place: {why}");
             let advice = if self.policy.critical {
-                "If it keeps failing, the PBX moves to a standby."
+                "If it keeps failing, the PBX fails over to a standby."
             } else {
                 "It is not critical, and the other units were not touched."
             };
-            step.inform(format!("restart-{name}"), what, advice);
+            step.inform((id::UNIT_RESTARTED, name), what, advice);
             self.restart(why, step);
         } else {
             let seen = self.episode.seen.take();
@@ -228,13 +228,13 @@ impl Track {
     pub(in crate::core) fn update_alarms(&self, maintenance: bool, step: &mut Step<'_>) {
         let name = &self.policy.name;
         let is_supervised = matches!(self.goal, Goal::Run | Goal::Leave) && !maintenance;
-        let key = format!("failed-{name}");
+        let key = (id::UNIT_FAILED, name.as_str());
         match self.exhausted.as_ref().filter(|_| is_supervised) {
             Some(why) if self.policy.critical => {
-                let advice = "The PBX moves to a standby if one is ready. Until then the unit is retried here with a growing delay. \
+                let advice = "The PBX fails over if a standby is ready. Until then the unit is retried here with a growing delay. \
                               Repair the cause, then run `holdfast clear`.";
                 step.alarm(
-                    &key,
+                    key,
                     format!("unit {name} has failed, and restarts did not help: {why}"),
                     advice,
                 );
@@ -242,14 +242,14 @@ impl Track {
             Some(why) => {
                 let advice = "It is retried with a growing delay and causes no failover. See its log.";
                 step.alarm(
-                    &key,
+                    key,
                     format!("the non-critical unit {name} keeps failing: {why}"),
                     advice,
                 );
             }
-            None => step.notices.clear(&key),
+            None => step.notices.clear(key),
         }
-        let key = format!("unclear-{name}");
+        let key = (id::UNIT_STATE_UNKNOWN, name.as_str());
         match self
             .unclear_for(step.now.boot, UNCLEAR_REPORTED_AFTER)
             .filter(|_| is_supervised)
@@ -258,12 +258,12 @@ impl Track {
                 let advice =
                     "Repair what reports its state, such as Docker. After a minute a critical unit counts as failed.";
                 step.alarm(
-                    &key,
+                    key,
                     format!("the state of unit {name} cannot be determined: {why}"),
                     advice,
                 );
             }
-            None => step.notices.clear(&key),
+            None => step.notices.clear(key),
         }
     }
 }

@@ -80,7 +80,7 @@ impl Launch {
                     stage.send_replace(Stage::Started);
                     compose.wait_until(&name, condition).await
                 };
-                let within = compose.start_timeout;
+                let within = compose.start_timeout();
                 let late = |_| Err(format!("service {name} was not ready within {within:?}"));
                 let done = timeout(within, steps).await.unwrap_or_else(late);
                 if let (Err(why), false) = (&done, project.services[&name].critical) {
@@ -147,7 +147,7 @@ impl Compose {
             options.push("--no-recreate");
         }
         for group in project.creation_groups(names) {
-            self.cli.up(project, &options, &group, self.start_timeout).await?;
+            self.cli.up(project, &options, &group, self.start_timeout()).await?;
         }
         Ok(())
     }
@@ -162,12 +162,12 @@ impl Compose {
         for container in of_service(&containers, name) {
             self.take_over(&container.id).await?;
             if !service.started_by_compose {
-                self.engine.start(&container.id, self.start_timeout).await?;
+                self.engine.start(&container.id, self.start_timeout()).await?;
             }
         }
         if service.started_by_compose {
             let options = ["--detach", "--no-recreate"];
-            self.cli.up(project, &options, &[name], self.start_timeout).await?;
+            self.cli.up(project, &options, &[name], self.start_timeout()).await?;
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ mod process;
 mod project;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -25,14 +25,18 @@ use self::container::{Container, State};
 use self::engine::{Details, Engine, unless_gone};
 use self::launch::{Launch, Recreate};
 use self::project::Project;
+use super::setting::Setting;
 use super::{Environment, Problem};
 use crate::core::{Seen, ServiceSeen};
 use crate::error::{Error, Result};
 
 pub(crate) struct Compose {
     unit: String,
-    config: holdfast_config::Compose,
-    start_timeout: Duration,
+    file: PathBuf,
+    /// The configured name of the project.
+    project_name: Option<String>,
+    non_critical: Setting<Vec<String>>,
+    start_timeout: Setting<Duration>,
     cli: Cli,
     engine: Engine,
     /// The latest version of the file that could be resolved.
@@ -57,8 +61,10 @@ impl Compose {
         let engine = Engine::new(config.docker_socket.as_deref());
         Self {
             unit: unit.name.clone(),
-            config: config.clone(),
-            start_timeout: unit.start_timeout,
+            file: config.file.clone(),
+            project_name: config.project.clone(),
+            non_critical: Setting::new(config.non_critical.clone()),
+            start_timeout: Setting::new(unit.start_timeout),
             cli: Cli::new(config, environment, engine.socket()),
             engine,
             project: Mutex::default(),
@@ -69,8 +75,17 @@ impl Compose {
         }
     }
 
+    pub(crate) fn reconfigure(&self, unit: &Unit, config: &holdfast_config::Compose) {
+        self.non_critical.set(config.non_critical.clone());
+        self.start_timeout.set(unit.start_timeout);
+    }
+
+    fn start_timeout(&self) -> Duration {
+        *self.start_timeout.get()
+    }
+
     pub(crate) fn file(&self) -> &Path {
-        &self.config.file
+        &self.file
     }
 
     /// Starts the whole project. It returns without waiting for the non-critical services.
@@ -115,7 +130,8 @@ impl Compose {
     /// Restarts one non-critical service. Its id is its position in `non_critical`.
     pub(crate) async fn restart_service(&self, id: u16) -> Result<()> {
         let project = self.known_project()?;
-        let name = self.config.non_critical.get(usize::from(id));
+        let non_critical = self.non_critical.get();
+        let name = non_critical.get(usize::from(id));
         let Some(name) = name.filter(|name| project.services.contains_key(*name)) else {
             // The service has been removed from the file since the check.
             return Ok(());
@@ -127,10 +143,10 @@ impl Compose {
 
     async fn bounded(&self, start: impl Future<Output = Result<()>>) -> Result<()> {
         let _starting = self.starting.lock().await;
-        let started = tokio::time::timeout(self.start_timeout, start).await;
+        let started = tokio::time::timeout(self.start_timeout(), start).await;
         started.unwrap_or_else(|_| {
             Err(Error::Unhealthy {
-                what: format!("its critical services did not start within {:?}", self.start_timeout),
+                what: format!("its critical services did not start within {:?}", self.start_timeout()),
             })
         })
     }
@@ -171,9 +187,10 @@ impl Compose {
             Seen::Healthy if self.starting.try_lock().is_err() => Seen::Unhealthy("it is still being started".into()),
             seen => seen,
         };
+        let non_critical = self.non_critical.get();
         let mut listed = BTreeSet::new();
         let services = (0..=u16::MAX)
-            .zip(&self.config.non_critical)
+            .zip(non_critical.iter())
             .filter(|(_, name)| project.services.contains_key(*name) && listed.insert(*name))
             .map(|(id, name)| ServiceSeen {
                 id,
@@ -228,16 +245,17 @@ impl Compose {
     }
 
     pub(crate) fn problems(&self) -> Vec<Problem> {
-        let (unit, file) = (&self.unit, self.config.file.display());
+        let (unit, file) = (&self.unit, self.file.display());
         let mut problems = Vec::from_iter(lock(&self.file_error).iter().map(|why| Problem {
             what: format!("unit {unit} cannot be started on this node: {why}"),
             advice: format!("Check that `docker compose --file {file} config` works here."),
         }));
         if let Some(project) = self.project() {
             let services = Vec::from_iter(project.services.keys().map(String::as_str)).join(", ");
-            let names = self.config.non_critical.iter();
+            let names = self.non_critical.get();
             problems.extend(
                 names
+                    .iter()
                     .filter(|name| !project.services.contains_key(*name))
                     .map(|name| Problem {
                         what: format!("non_critical of unit {unit} names {name:?}, which is not a service in {file}"),
@@ -249,7 +267,7 @@ impl Compose {
     }
 
     async fn resolve(&self) -> Result<Arc<Project>> {
-        let resolved = self.cli.resolve(&self.config.non_critical).await;
+        let resolved = self.cli.resolve(&self.non_critical.get()).await;
         *lock(&self.file_error) = resolved.as_ref().err().map(Error::sentence);
         let project = Arc::new(resolved?);
         *lock(&self.project) = Some(project.clone());
@@ -262,7 +280,7 @@ impl Compose {
 
     fn known_project(&self) -> Result<Arc<Project>> {
         self.project().ok_or_else(|| {
-            let unread = || format!("{} has not been read yet", self.config.file.display());
+            let unread = || format!("{} has not been read yet", self.file.display());
             Error::Unhealthy {
                 what: lock(&self.file_error).clone().unwrap_or_else(unread),
             }
@@ -272,14 +290,10 @@ impl Compose {
     /// Lists the containers of the project. Their labels identify them even if the file cannot be read.
     async fn containers(&self) -> Result<Vec<Container>> {
         let mut containers = self.engine.list().await?;
-        let name = self
-            .config
-            .project
-            .clone()
-            .or_else(|| Some(self.project()?.name.clone()));
+        let name = self.project_name.clone().or_else(|| Some(self.project()?.name.clone()));
         let mut projects = BTreeSet::from_iter(name.clone());
-        if self.config.project.is_none() {
-            let is_from_file = |it: &&Container| it.files.iter().any(|file| Path::new(file) == self.config.file);
+        if self.project_name.is_none() {
+            let is_from_file = |it: &&Container| it.files.iter().any(|file| Path::new(file) == self.file);
             projects.extend(containers.iter().filter(is_from_file).map(|it| it.project.clone()));
         }
         containers.retain(|container| projects.contains(&container.project));

@@ -1,0 +1,56 @@
+//! Another host that uses the VIP: reporting it, and defending the address as in RFC 5227, section 2.4 (c).
+//!
+//! The VIP is never given up. A failover would not help, because the other host would conflict with the next node too.
+
+use std::time::Duration;
+
+use crate::clock::{BootMs, Now};
+use crate::core::notices::{Notices, id};
+
+/// The pause between defensive announcements doubles from here, so that a single claim is corrected at once.
+const DEFEND_INTERVAL_FIRST: Duration = Duration::from_secs(1);
+/// The RFC's DEFEND_INTERVAL. It keeps two hosts that both defend the address from flooding the network.
+const DEFEND_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// A host that still has the address answers several probes within this time.
+const OVER_AFTER: Duration = Duration::from_secs(12);
+
+#[derive(Default)]
+pub(super) struct Conflict {
+    /// The MAC address of the other host, and when it last claimed the VIP.
+    claim: Option<(String, BootMs)>,
+    /// Other hosts may have cached the wrong MAC address since the last defence.
+    needs_defence: bool,
+    defend_at: BootMs,
+    interval: Duration,
+}
+
+impl Conflict {
+    pub(super) fn hear_claim(&mut self, now: Now, mac: String, notices: &mut Notices) {
+        let what = format!("another host, with the MAC address {mac}, is using the VIP");
+        let advice = "Phones may reach that host instead of the PBX. Find it in the switch's MAC table and remove the \
+                      address from it. The active node keeps announcing the VIP.";
+        notices.alarm(now, (id::VIP_CONFLICT, ""), what, advice);
+        self.claim = Some((mac, now.boot));
+        self.needs_defence = true;
+    }
+
+    /// Turns the alarm into a notice about the past once the other host has been silent for long enough.
+    pub(super) fn expire(&mut self, now: Now, notices: &mut Notices) {
+        if let Some((mac, _)) = self.claim.take_if(|(_, at)| now.boot.since(*at) >= OVER_AFTER) {
+            let what = format!("another host, with the MAC address {mac}, used the VIP and has stopped");
+            let advice = "Make sure that the VIP is outside every DHCP range and is configured on no other host.";
+            notices.inform(now, (id::VIP_CONFLICT, ""), what, advice);
+            self.interval = Duration::ZERO;
+        }
+    }
+
+    /// Whether the VIP is to be announced now.
+    pub(super) fn take_defence(&mut self, now: BootMs) -> bool {
+        let is_due = self.needs_defence && now >= self.defend_at;
+        if is_due {
+            self.interval = (self.interval * 2).clamp(DEFEND_INTERVAL_FIRST, DEFEND_INTERVAL_MAX);
+            (self.needs_defence, self.defend_at) = (false, now.plus(self.interval));
+        }
+        is_due
+    }
+}

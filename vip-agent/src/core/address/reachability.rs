@@ -1,0 +1,220 @@
+//! Whether phones can reach the VIP on this node, as opposed to whether the kernel has the address.
+//!
+//! An active node with a fault asks for a failover. A standby with one is not eligible, so the role stays where it is
+//! when all nodes have the fault. Some faults show only while the VIP is held. A node remembers those as a standby, or
+//! the role would go round for ever.
+
+use std::time::Duration;
+
+use super::witness::Witness;
+use crate::clock::{BootMs, Now};
+use crate::core::notices::{Notices, id};
+
+/// Routes are briefly incomplete while a network manager applies its configuration.
+const FAULT_AFTER: Duration = Duration::from_secs(1);
+/// What the standbys report may predate the VIP on this node by a probe interval and a status round.
+const STANDBYS_COUNT_AFTER: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Fault {
+    /// The routes with the VIP as their source cannot be changed.
+    Source(String),
+    /// The kernel has no usable route for the VIP's traffic.
+    Route(String),
+    DefaultRouteLost,
+    /// The standbys get no answer from the VIP.
+    Unanswered,
+}
+
+impl Fault {
+    fn id(&self) -> &'static str {
+        match self {
+            Self::Source(_) => id::VIP_SOURCE_ERROR,
+            Self::Route(_) | Self::DefaultRouteLost => id::VIP_NO_ROUTE,
+            Self::Unanswered => id::VIP_UNREACHABLE,
+        }
+    }
+
+    fn what(&self) -> String {
+        match self {
+            Self::Source(why) => format!("the routes for the VIP cannot be changed: {why}"),
+            Self::Route(why) => format!("the VIP cannot exchange traffic with its network: {why}"),
+            Self::DefaultRouteLost => "the default route has disappeared, so other networks get no answer".to_owned(),
+            Self::Unanswered => "the VIP no longer answers the probes of either standby".to_owned(),
+        }
+    }
+
+    fn advice(&self) -> &'static str {
+        match self {
+            Self::Source(_) | Self::Route(_) => {
+                "Check `ip route` and `ip rule`. The PBX fails over if a standby is ready."
+            }
+            Self::DefaultRouteLost => {
+                "Restore the route, or run `holdfast clear` if it is not needed. The PBX fails over if a standby is ready."
+            }
+            Self::Unanswered => {
+                "Check this node's switch port, VLAN and ARP or ICMPv6 filters. The PBX fails over if a standby is ready."
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Reachability {
+    /// The VIP's interface, or why there is none. `None` until the first look.
+    interface: Option<Result<String, String>>,
+    has_link: bool,
+    /// Since when this node has wanted and had the VIP.
+    held_since: Option<BootMs>,
+    /// What is wrong with the routes, and since when something has been.
+    routing: Option<(Fault, BootMs)>,
+    had_default_route: bool,
+    standbys_get_no_answer: bool,
+    /// The fault that has lasted long enough to count.
+    fault: Option<Fault>,
+    /// The fault that this node had when it last held the VIP.
+    former_fault: Option<Fault>,
+    pub(super) witness: Witness,
+}
+
+impl Reachability {
+    /// Returns whether the link has come back.
+    pub(super) fn hear_interface(&mut self, interface: Result<String, String>, has_link: bool) -> bool {
+        self.interface = Some(interface);
+        !std::mem::replace(&mut self.has_link, has_link) && has_link
+    }
+
+    pub(super) fn hear_routes(&mut self, now: BootMs, problem: Option<String>, has_default_route: bool) {
+        self.had_default_route |= has_default_route;
+        let lost = (self.had_default_route && !has_default_route).then_some(Fault::DefaultRouteLost);
+        self.set_routing(now, problem.map(Fault::Route).or(lost));
+    }
+
+    pub(super) fn hear_source(&mut self, now: BootMs, error: Option<String>) {
+        if error.is_some() || matches!(self.routing, Some((Fault::Source(_), _))) {
+            self.set_routing(now, error.map(Fault::Source));
+        }
+    }
+
+    fn set_routing(&mut self, now: BootMs, fault: Option<Fault>) {
+        let since = self.routing.as_ref().map_or(now, |(_, since)| *since);
+        self.routing = fault.map(|fault| (fault, since));
+    }
+
+    /// Somebody has changed this node's routes or rules, which may have repaired them.
+    pub(super) fn hear_routes_changed(&mut self) {
+        self.former_fault.take_if(|fault| *fault != Fault::Unanswered);
+    }
+
+    pub(super) fn hear_standbys(&mut self, get_no_answer: bool) {
+        self.standbys_get_no_answer = get_no_answer;
+    }
+
+    /// Forgets past faults and accepts the network as it is now, for `holdfast clear`.
+    pub(super) fn forget(&mut self) {
+        self.routing.take_if(|(fault, _)| *fault == Fault::DefaultRouteLost);
+        (self.former_fault, self.had_default_route) = (None, false);
+        self.witness.forget();
+    }
+
+    pub(super) fn hold(&mut self, now: BootMs) {
+        self.held_since.get_or_insert(now);
+        self.former_fault = None;
+        self.witness.suspend();
+    }
+
+    pub(super) fn release(&mut self) {
+        if self.held_since.take().is_some() {
+            self.former_fault = self.fault.clone();
+            (self.routing, self.had_default_route) = (None, false);
+        }
+    }
+
+    /// Decides which fault counts now, and raises or clears the alarms.
+    pub(super) fn update(&mut self, now: Now, notices: &mut Notices) {
+        if !self.has_link {
+            self.witness.suspend();
+        }
+        if self.witness.works_elsewhere() {
+            self.former_fault.take_if(|fault| *fault == Fault::Unanswered);
+        }
+        let lasts = |since: BootMs, time| now.boot.since(since) >= time;
+        let routing = self.routing.as_ref().filter(|(_, since)| lasts(*since, FAULT_AFTER));
+        let is_settled = self.held_since.is_some_and(|since| lasts(since, STANDBYS_COUNT_AFTER));
+        let unanswered = (is_settled && self.standbys_get_no_answer).then_some(Fault::Unanswered);
+        // A missing link explains every other fault.
+        let fault = routing.map(|(fault, _)| fault.clone()).or(unanswered);
+        self.fault = fault.filter(|_| self.has_link);
+        self.update_alarms(now, notices);
+    }
+
+    fn update_alarms(&self, now: Now, notices: &mut Notices) {
+        let advice = "Check its cable and switch port. An active node fails over to a standby that has a link.";
+        notices.set_alarm(now, (id::VIP_LINK_DOWN, ""), self.link_problem(), advice);
+        let advice = "Restore the interface, or correct vip.interface and restart vip-agent. An active node that cannot \
+                      keep the VIP fails over.";
+        let missing = self.interface_problem().map(str::to_owned);
+        notices.set_alarm(now, (id::VIP_NO_INTERFACE, ""), missing, advice);
+        let advice = "Check the switch port and VLAN of this node, then of the active node. If the servers are now isolated \
+                      from each other on purpose, run `holdfast clear`.";
+        notices.set_alarm(now, (id::VIP_NETWORK_SILENT, ""), self.silence(), advice);
+        for id in [id::VIP_SOURCE_ERROR, id::VIP_NO_ROUTE, id::VIP_UNREACHABLE] {
+            match self.fault.as_ref().filter(|fault| fault.id() == id) {
+                Some(fault) => notices.alarm(now, (id, ""), fault.what(), fault.advice()),
+                None if id == id::VIP_UNREACHABLE && self.witness.was_never_answered() => {
+                    let what = "the VIP on the active node has never answered this standby's probes";
+                    let advice = "Ping the VIP from another host. Check the active node's switch port, VLAN and ARP or \
+                                  ICMPv6 filters.";
+                    notices.alarm(now, (id, ""), what, advice);
+                }
+                None => notices.clear((id, "")),
+            }
+        }
+    }
+
+    pub(super) fn interface(&self) -> Option<&str> {
+        self.interface.as_ref()?.as_deref().ok()
+    }
+
+    /// Why no interface matches the configuration.
+    pub(super) fn interface_problem(&self) -> Option<&str> {
+        self.interface.as_ref()?.as_ref().err().map(String::as_str)
+    }
+
+    pub(super) fn has_link(&self) -> bool {
+        self.has_link
+    }
+
+    fn link_problem(&self) -> Option<String> {
+        let interface = self.interface().filter(|_| !self.has_link)?;
+        Some(format!("the VIP's interface {interface} has no link"))
+    }
+
+    fn silence(&self) -> Option<String> {
+        let interface = self.interface().filter(|_| self.witness.is_cut_off())?;
+        Some(format!(
+            "the VIP's interface {interface} has a link, but no longer receives anything from the other nodes"
+        ))
+    }
+
+    /// Whether the routes are to be checked again soon.
+    pub(super) fn has_routing_fault(&self) -> bool {
+        self.routing.is_some()
+    }
+
+    /// Whether phones cannot reach the VIP here even if the kernel has it.
+    pub(super) fn is_faulty(&self) -> bool {
+        (self.interface.is_some() && !self.has_link) || self.fault.is_some()
+    }
+
+    /// Why this node, as a standby, should take over only if no other can.
+    pub(super) fn objection(&self) -> Option<String> {
+        let former = self.former_fault.as_ref().map(|fault| {
+            format!(
+                "the VIP failed here when this node was active ({}); fix the cause, then run `holdfast clear`",
+                fault.what()
+            )
+        });
+        self.link_problem().or_else(|| self.silence()).or(former)
+    }
+}

@@ -1,0 +1,76 @@
+//! Changes the set of units while the PBX runs.
+//!
+//! A unit that is removed or replaced *retires*: it is stopped gracefully with its old settings, and then forgotten. New
+//! units wait for that, because they may need the same cgroup, ports or files. All other units keep running, as they do
+//! when a faulty unit is restarted.
+
+use super::{Goal, Pbx, dependencies};
+use crate::clock::Now;
+use crate::core::notices::Notices;
+use crate::core::track::{Step, Track};
+use crate::core::unit::{State, UnitPolicy};
+
+/// One unit of the new configuration.
+#[derive(Debug, Clone)]
+pub struct ReloadedUnit {
+    /// The number that duties and outcomes carry. A unit that keeps running keeps its id, and no id is used twice.
+    pub id: usize,
+    pub policy: UnitPolicy,
+    /// Whether any of its settings has changed, including those that are not part of the policy.
+    pub is_changed: bool,
+}
+
+impl Pbx {
+    pub(in crate::core) fn reload(&mut self, now: Now, units: Vec<ReloadedUnit>, notices: &mut Notices) {
+        let policies: Vec<UnitPolicy> = units.iter().map(|unit| unit.policy.clone()).collect();
+        self.dependencies = dependencies(&policies);
+        // The new settings may be what the failed unit needed.
+        let is_unchanged = |name: &str| units.iter().any(|unit| unit.policy.name == name && !unit.is_changed);
+        self.failure.take_if(|failure| !is_unchanged(&failure.unit));
+        let mut old = std::mem::take(&mut self.units);
+        for ReloadedUnit { id, policy, is_changed } in units {
+            let track = match old.iter().position(|track| track.id == id) {
+                Some(position) => {
+                    let mut track = old.remove(position);
+                    if is_changed {
+                        notices.clear_alarms_of(&policy.name);
+                        track.reconfigure(policy, now);
+                    }
+                    track
+                }
+                None => {
+                    let ran = |track: &Track| track.policy.name == policy.name && track.state != State::Stopped;
+                    let replaces_running_unit = old.iter().any(ran);
+                    let mut track = Track::new(id, policy, now);
+                    if replaces_running_unit {
+                        // The restart is completed even during maintenance.
+                        track.allow_start();
+                    }
+                    track
+                }
+            };
+            self.units.push(track);
+        }
+        self.retiring.extend(old);
+    }
+
+    pub(in crate::core) fn is_reloading(&self) -> bool {
+        !self.retiring.is_empty()
+    }
+
+    /// Stops the retiring units, the last one first.
+    pub(super) fn retire(&mut self, step: &mut Step<'_>) {
+        for unit in self.retiring.extract_if(.., |unit| unit.is_gone()) {
+            step.notices.clear_alarms_of(&unit.policy.name);
+        }
+        let goal = if self.goal == Goal::Run { Goal::Stop } else { self.goal };
+        for (later, unit) in self.retiring.iter_mut().rev().enumerate() {
+            unit.set_goal(goal, step.now);
+            match goal {
+                Goal::Run | Goal::Stop => unit.stop(later == 0, step),
+                Goal::Leave => unit.finish(step),
+                Goal::Kill => unit.kill(step),
+            }
+        }
+    }
+}

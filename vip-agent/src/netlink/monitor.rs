@@ -1,0 +1,70 @@
+//! The kernel's notifications about interfaces, addresses, routes and rules.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures::{FutureExt as _, StreamExt as _};
+use rtnetlink::MulticastGroup as Group;
+use rtnetlink::packet_core::NetlinkPayload;
+use rtnetlink::packet_route::RouteNetlinkMessage as Message;
+use rtnetlink::packet_route::address::AddressHeaderFlags;
+
+use super::address::address_of;
+use super::source::is_ours;
+use crate::error::{Error, Result};
+
+/// One command causes a burst of notifications. They are reported together, which also bounds the rate of reports.
+const BURST: Duration = Duration::from_millis(50);
+/// The kernel maintains this table itself, also for the VIP.
+const LOCAL_TABLE: u8 = 255;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Change {
+    Other,
+    /// A route or rule that belongs neither to this agent nor to the local table.
+    Routing,
+}
+
+/// Calls `changed` after each change that may concern the VIP. Must be called inside a runtime, which hosts the tasks.
+pub(crate) fn monitor(vip: IpAddr, changed: impl Fn(Change) + Send + 'static) -> Result<()> {
+    let groups = match vip {
+        IpAddr::V4(_) => [Group::Link, Group::Ipv4Ifaddr, Group::Ipv4Route, Group::Ipv4Rule],
+        IpAddr::V6(_) => [Group::Link, Group::Ipv6Ifaddr, Group::Ipv6Route, Group::Ipv6Rule],
+    };
+    let (connection, _, mut messages) = rtnetlink::new_multicast_connection(&groups).map_err(Error::NetlinkSocket)?;
+    tokio::spawn(connection);
+    tokio::spawn(async move {
+        while let Some((first, _)) = messages.next().await {
+            let Some(mut change) = classify(vip, &first.payload) else {
+                continue;
+            };
+            tokio::time::sleep(BURST).await;
+            while let Some(Some((next, _))) = messages.next().now_or_never() {
+                change = change.max(classify(vip, &next.payload).unwrap_or(change));
+            }
+            changed(change);
+        }
+    });
+    Ok(())
+}
+
+/// Returns `None` for the echo of this agent's own renewals and routes.
+fn classify(vip: IpAddr, payload: &NetlinkPayload<Message>) -> Option<Change> {
+    let NetlinkPayload::InnerMessage(message) = payload else {
+        // The socket's buffer overflowed, so anything may have changed.
+        return Some(Change::Other);
+    };
+    match message {
+        Message::NewAddress(address)
+            if address_of(address) == Some(vip) && !address.header.flags.contains(AddressHeaderFlags::Permanent) =>
+        {
+            None
+        }
+        Message::NewRoute(route) if is_ours(route) => None,
+        Message::NewRoute(route) | Message::DelRoute(route) if !is_ours(route) && route.header.table != LOCAL_TABLE => {
+            Some(Change::Routing)
+        }
+        Message::NewRule(_) | Message::DelRule(_) => Some(Change::Routing),
+        _ => Some(Change::Other),
+    }
+}

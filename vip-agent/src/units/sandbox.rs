@@ -1,0 +1,71 @@
+//! The cgroup and the output pipe of a unit's commands.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::process::Child;
+
+use super::cgroup::Cgroup;
+use super::output::Output;
+use super::{Environment, spawn};
+use crate::error::{Error, Result};
+
+/// Both are named after the unit, so a unit and the one that replaces it share them.
+pub(super) struct Sandbox {
+    pub(super) cgroup: Cgroup,
+    pub(super) output: Output,
+}
+
+impl Sandbox {
+    /// Runs a command in the unit's cgroup until it exits. Once it has started, cancelling the caller does not kill it.
+    pub(super) async fn run_inside(self: &Arc<Self>, words: &[String], environment: &Environment) -> Result<()> {
+        let (mut command, sandbox, text) = (environment.command(words)?, self.clone(), words.join(" "));
+        let child = spawn::off_runtime(move || {
+            sandbox.output.attach(&mut command)?;
+            sandbox.cgroup.attach(&mut command)?;
+            spawn::child(&mut command, &text)
+        });
+        // A start that was cancelled by a kill must not come up after that kill.
+        let (child, group) = child.await?;
+        self.cgroup.begun(child.id());
+        group.disarm();
+        self.wait(words, child).await
+    }
+
+    /// Runs a command outside the cgroup, and kills it when the time is over or the caller is cancelled.
+    pub(super) async fn run_outside(
+        self: &Arc<Self>,
+        words: &[String],
+        environment: &Environment,
+        within: Duration,
+    ) -> Result<()> {
+        let (mut command, sandbox, text) = (environment.command(words)?, self.clone(), words.join(" "));
+        let child = spawn::off_runtime(move || {
+            sandbox.output.attach(&mut command)?;
+            spawn::child(&mut command, &text)
+        });
+        let ended = tokio::time::timeout(within, async {
+            let (child, group) = child.await?;
+            let ended = self.wait(words, child).await;
+            group.disarm();
+            ended
+        });
+        ended.await.unwrap_or_else(|_| {
+            Err(Error::CommandSlow {
+                command: words.join(" "),
+                after: within,
+            })
+        })
+    }
+
+    async fn wait(&self, words: &[String], mut child: Child) -> Result<()> {
+        let status = child.wait().await.map_err(|source| Error::Io {
+            doing: format!("waiting for `{}`", words.join(" ")),
+            source,
+        })?;
+        if status.success() {
+            return Ok(());
+        }
+        Err(Error::command_failed(words.join(" "), status, self.output.last_line()))
+    }
+}

@@ -1,0 +1,129 @@
+//! Builds the runners for the units of a configuration, and decides which running units survive a reload.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_config::{Config, Unit, UnitControl};
+use tracing::{info, warn};
+
+use super::{Environment, Places, Runner};
+
+#[derive(Clone)]
+pub(crate) struct Member {
+    /// See `core::ReloadedUnit::id`.
+    pub id: usize,
+    pub config: Unit,
+    pub runner: Arc<Runner>,
+    /// Whether the last reload added or changed the unit.
+    pub is_changed: bool,
+}
+
+/// The units in the order of the configuration.
+#[derive(Clone, Default)]
+pub(crate) struct UnitSet(pub Vec<Member>);
+
+impl UnitSet {
+    pub(crate) fn configs(&self) -> Vec<Unit> {
+        self.0.iter().map(|member| member.config.clone()).collect()
+    }
+
+    /// How long the units may take to stop, one after the other.
+    pub(crate) fn stop_timeout(&self) -> Duration {
+        self.0.iter().map(|member| member.config.stop_timeout).sum()
+    }
+}
+
+/// It creates files and cgroups, so it must not run on the thread that renews the VIP.
+pub(crate) struct UnitBuilder {
+    places: Places,
+    environment: Environment,
+    current: UnitSet,
+    next_id: usize,
+}
+
+impl UnitBuilder {
+    /// The ids of the first units are their positions. Must be called inside a runtime.
+    pub(crate) fn new(config: &Config) -> Self {
+        let mut builder = Self {
+            places: Places::beside(&config.socket),
+            environment: Environment::of_node(config),
+            current: UnitSet::default(),
+            next_id: 0,
+        };
+        let file = builder.places.run.join("environment");
+        if let Err(error) = builder.environment.write_file(&file) {
+            warn!(%error, "cannot write the units' environment to {}", file.display());
+        }
+        builder.current = UnitSet(config.units.iter().map(|unit| builder.add(unit.clone())).collect());
+        builder
+    }
+
+    pub(crate) fn current(&self) -> &UnitSet {
+        &self.current
+    }
+
+    /// A unit that keeps running keeps its id and its runner, which uses the new settings from now on.
+    pub(crate) fn rebuild(&mut self, units: Vec<Unit>) -> UnitSet {
+        let old = std::mem::take(&mut self.current).0;
+        let is_removed = |member: &&Member| units.iter().all(|unit| unit.name != member.config.name);
+        for member in old.iter().filter(is_removed) {
+            info!(unit = member.config.name, "reload: the unit is removed");
+        }
+        for unit in units {
+            let member = match old.iter().find(|member| member.config.name == unit.name) {
+                Some(known) if !needs_restart(&known.config.control, &unit.control) => keep(known, unit),
+                Some(_) => {
+                    info!(
+                        unit = unit.name,
+                        "reload: the unit is replaced, which restarts it if it runs"
+                    );
+                    self.add(unit)
+                }
+                None => {
+                    info!(unit = unit.name, "reload: the unit is added");
+                    self.add(unit)
+                }
+            };
+            self.current.0.push(member);
+        }
+        self.current.clone()
+    }
+
+    fn add(&mut self, config: Unit) -> Member {
+        self.next_id += 1;
+        Member {
+            id: self.next_id - 1,
+            runner: Arc::new(Runner::new(&config, &self.environment, &self.places)),
+            config,
+            is_changed: true,
+        }
+    }
+}
+
+fn keep(known: &Member, config: Unit) -> Member {
+    let is_changed = known.config != config;
+    if is_changed {
+        info!(
+            unit = config.name,
+            "reload: the unit gets new settings without a restart"
+        );
+        known.runner.reconfigure(&config);
+    }
+    Member {
+        id: known.id,
+        runner: known.runner.clone(),
+        config,
+        is_changed,
+    }
+}
+
+/// Only a change in what is started needs a restart. How a unit is watched and stopped can change while it runs.
+fn needs_restart(old: &UnitControl, new: &UnitControl) -> bool {
+    match (old, new) {
+        (UnitControl::Command { start: old, .. }, UnitControl::Command { start: new, .. }) => old != new,
+        (UnitControl::Compose(old), UnitControl::Compose(new)) => {
+            (&old.file, &old.project, &old.docker_socket) != (&new.file, &new.project, &new.docker_socket)
+        }
+        _ => old != new,
+    }
+}
