@@ -1,13 +1,13 @@
 //! Connects the state machines of [`crate::resync`] to a running replica and to the store on the real disk.
 
 use crate::NodeId;
-use crate::clock::boottime_ms;
 use crate::error::ReplicaError;
-use crate::handle::Handle;
-use crate::own_store;
+use crate::node::view::View;
 use crate::resync::{EndStep, Ending, ResyncError, Session, Source, begin_request};
-use crate::start::Options;
-use crate::view::View;
+use crate::runtime::clock::boottime_ms;
+use crate::runtime::handle::Handle;
+use crate::runtime::own_store;
+use crate::runtime::start::Options;
 use holdfast_storage::copy::{Joint, Target, is_copying};
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::StoreError;
@@ -26,36 +26,35 @@ impl Handle {
     /// After `Replica::stop`: true if the store's checksums certainly match its files, because redo has repeated
     /// whatever a crash interrupted and nothing has failed since.
     pub fn is_sound(&self) -> bool {
-        let view = self.view.latest();
-        self.is_made_good(LogIndex(view.sequenced)) && view.halted.is_none()
-    }
-
-    /// True if redo has repeated what a crash may have interrupted. Entries after `last`, the log's end, never counted.
-    pub(crate) fn is_made_good(&self, last: LogIndex) -> bool {
-        self.store.applied() >= self.broken_off.min(last)
+        self.shared.is_intact_after_stop(&self.view.latest())
     }
 
     /// True if all that may have been applied before this start was applied again.
     pub fn is_redone(&self) -> bool {
-        self.store.applied() >= self.last_before
+        self.shared.store.applied() >= self.shared.last_before
     }
 
     /// What this node would give up for a resync.
     pub fn given_up(&self) -> GivenUp {
         let view = self.view.latest();
-        given_up(&self.store_id, &self.log, LogIndex(view.sequenced), Term(view.term))
+        given_up(
+            &self.shared.store_id,
+            &self.shared.log,
+            LogIndex(view.sequenced),
+            Term(view.term),
+        )
     }
 
     fn source<'a>(&'a self, view: &'a View) -> Source<'a, RealDisk, Rocks> {
         Source {
             view,
-            gate: &self.gate,
-            lineage: &self.lineage,
-            kept: &self.kept,
-            store: &self.store,
-            log: &self.log,
+            gate: &self.shared.gate,
+            lineage: &self.shared.lineage,
+            kept: &self.shared.kept,
+            store: &self.shared.store,
+            log: &self.shared.log,
             is_recovering: self.is_recovering(),
-            last_before: self.last_before,
+            last_before: self.shared.last_before,
             now_ms: boottime_ms(),
         }
     }
@@ -72,7 +71,7 @@ impl Handle {
 
     /// The receiver has sent another request, so the log is kept for it a while longer.
     pub fn go_on_copy(&self, node: u64, basis: &Basis) {
-        self.kept.go_on(node, basis, boottime_ms());
+        self.shared.kept.go_on(node, basis, boottime_ms());
     }
 
     /// Drives [`Ending`] on this node, whose id is `own`.

@@ -27,7 +27,7 @@ pub enum ReplicaError {
     #[error("reading the certificate files: {0}")]
     Tls(String),
     #[error(transparent)]
-    Frame(#[from] crate::wire::BadFrame),
+    Frame(#[from] crate::raft::wire::BadFrame),
     #[error(
         "this node's disk has failed, so nothing more is written to it; the next start recovers with the peers' help"
     )]

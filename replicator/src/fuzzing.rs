@@ -1,14 +1,14 @@
 //! What comes from a peer over the replication stream, for `fuzz/`: no panic, no answer that isn't a refusal or what was said,
 //! and what was decoded and is encoded again gives the same value. Not there in any other build.
 
-use crate::core::{Core, CoreConfig, CoreStart, Sizes};
-use crate::memory_log::{OldEntries, Unread};
-pub use crate::net::fuzzing::greeting;
-use crate::net::fuzzing::{hello, read};
-use crate::net::tls::node_name;
-use crate::pins::Pins;
-use crate::task::told;
-use crate::wire::{self, PeerMessage, RaftMessage};
+use crate::node::decode_result;
+use crate::node::store_ids::StoreIds;
+use crate::raft::core::{Core, CoreConfig, CoreStart, Sizes};
+use crate::raft::memory_log::{OldEntries, Unread};
+use crate::raft::wire::{self, PeerMessage, RaftMessage};
+pub use crate::runtime::net::fuzzing::greeting;
+use crate::runtime::net::fuzzing::{hello, read};
+use crate::runtime::net::tls::node_name;
 use bytes::Bytes;
 use holdfast_proto::stream;
 use holdfast_storage::log::LogEntry;
@@ -48,7 +48,7 @@ pub fn stream(data: &[u8]) {
         let (frame, payload) = read(&mut &bytes[..]).expect("what this software writes");
         assert_eq!(wire::decode(frame, payload), Ok(message.clone()));
         if let PeerMessage::CheckPart(part) = message {
-            let _ = told(part);
+            let _ = decode_result(part);
         }
     }
 }
@@ -212,8 +212,8 @@ fn raft(from: u64, input: &mut Input<'_>) -> RaftMessage {
 /// The file that says which stores the peers have.
 pub fn peers(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
-    if let Ok(known) = Pins::parse(text) {
-        assert_eq!(Pins::parse(&Pins::text(&known)), Ok(known));
+    if let Ok(known) = StoreIds::parse(text) {
+        assert_eq!(StoreIds::parse(&StoreIds::text(&known)), Ok(known));
     }
 }
 

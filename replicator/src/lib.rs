@@ -1,57 +1,35 @@
-//! One order for three nodes: consensus, the lease, the active role, and the replication stream.
+//! Replicates one log to three nodes and decides which of them is active.
 //!
-//! `core` is the sans-IO heart, `task` the one loop that owns it; everything else serves them. Nothing here
-//! knows of FUSE or of addresses that move.
+//! Each module uses only those listed before it:
+//!
+//! - [`raft`]: the consensus core, the lease and the in-memory log;
+//! - [`write`]: the path of a change from its request to its acknowledgement;
+//! - [`node`]: the state machine of one node and its disk workers, which the daemon and the simulator both run;
+//! - [`membership`], [`resync`] and [`integrity`]: the decisions of membership changes, resyncs, checks and repairs;
+//! - [`runtime`]: the clock, the sockets and the threads that drive a node in the daemon.
+//!
+//! This crate knows nothing about FUSE or the virtual IP.
 
-pub mod api;
-pub mod batch;
-mod behind;
-pub mod clock;
+#[doc(hidden)]
+pub mod compat;
 pub mod copy;
-pub mod core;
-pub mod disk_health;
-pub mod dropped;
 pub mod error;
-pub mod fitness;
-pub mod forgetful;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
-mod gate;
-pub mod gather;
-mod handle;
-pub mod handover;
 mod id;
 pub mod integrity;
-pub mod lag;
-mod last_changed;
-pub mod lease;
-pub mod lineage;
-pub mod linger;
 pub mod membership;
-pub mod memory_log;
-pub mod net;
-mod own_store;
-pub mod pace;
-pub mod pins;
-mod promise;
-mod queue;
+pub mod node;
+pub mod raft;
 pub mod resync;
-pub mod roles;
-pub mod sequencer;
-mod start;
-pub mod synced;
-mod task;
-mod threads;
-pub mod unapplied;
-pub mod urgency;
-pub mod view;
-mod volume;
-mod waiting;
-pub mod wire;
+pub mod runtime;
+pub mod write;
 
-pub use gate::Gate;
-pub use handle::{AgentFacts, Handle, Rotten};
+#[doc(hidden)]
+pub use compat::paths::*;
 pub use id::NodeId;
-pub use last_changed::last_changed;
-pub use start::{Options, Replica};
+pub use node::AgentFacts;
+pub use runtime::handle::{Handle, Rotten};
+pub use runtime::start::{Options, Replica};
+pub use write::gate::Gate;

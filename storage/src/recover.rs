@@ -66,7 +66,7 @@ pub fn outlive<D: Disk>(disk: &D, by: &str) -> Result<(), StoreError> {
 }
 
 pub fn outlived<D: Disk>(disk: &D) -> Result<Option<String>, StoreError> {
-    Ok(read_text(disk, OUTLIVED)?.map(|by| by.trim_end().to_owned()))
+    Ok(crate::state_file::read_plain(disk, OUTLIVED)?.map(|by| by.trim_end().to_owned()))
 }
 
 /// Another node has the file system, and this store nothing yet: it must not begin a new one, whoever is there at its next start.
@@ -75,7 +75,7 @@ pub fn note_elsewhere<D: Disk>(disk: &D, at: &str) -> Result<(), StoreError> {
 }
 
 pub fn elsewhere<D: Disk>(disk: &D) -> Result<Option<String>, StoreError> {
-    Ok(read_text(disk, ELSEWHERE)?.map(|at| at.trim_end().to_owned()))
+    Ok(crate::state_file::read_plain(disk, ELSEWHERE)?.map(|at| at.trim_end().to_owned()))
 }
 
 /// Whether it can be that: not while a copy that it is isn't whole.
@@ -168,23 +168,13 @@ pub fn is_under_way<D: Disk>(disk: &D) -> Result<bool, StoreError> {
 }
 
 fn read_rest<D: Disk>(disk: &D) -> Result<Option<Rest>, StoreError> {
-    let Some(text) = read_text(disk, REST)? else {
+    let Some(text) = crate::state_file::read_plain(disk, REST)? else {
         return Ok(None);
     };
     Rest::decode(&text).map(Some).ok_or_else(|| StoreError::Identity {
         path: REST.into(),
         why: "the record of an interrupted recovery is corrupt. Use `holdfast export` to extract the files".into(),
     })
-}
-
-fn read_text<D: Disk>(disk: &D, path: &str) -> Result<Option<String>, StoreError> {
-    let file = match disk.open(path, OpenHow::default()) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        file => file.map_err(StoreError::disk("opening", path))?,
-    };
-    let mut text = [0; 256];
-    let len = file.read_at(&mut text, 0).map_err(StoreError::disk("reading", path))?;
-    Ok(Some(String::from_utf8_lossy(&text[..len]).into_owned()))
 }
 
 /// By rename: it is there as a whole or not at all.

@@ -42,6 +42,23 @@ pub fn read<D: Disk>(disk: &D, path: &str) -> Result<Contents, StoreError> {
 /// Replaces the file with `text`, which consists of whole lines. The change is durable on return, and a crash leaves
 /// either the old or the new file.
 pub fn write<D: Disk>(disk: &D, path: &str, text: &str) -> Result<(), StoreError> {
+    let sum = blake3::hash(text.as_bytes()).to_hex();
+    write_plain(disk, path, &format!("{text}{CHECKSUM}{sum}\n"))
+}
+
+/// Reads one of the files of a single short line that have no checksum. Returns `None` if it does not exist.
+pub fn read_plain<D: Disk>(disk: &D, path: &str) -> Result<Option<String>, StoreError> {
+    let file = match disk.open(path, OpenHow::default()) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        file => file.map_err(StoreError::disk("opening", path))?,
+    };
+    let mut text = [0; 256];
+    let len = file.read_at(&mut text, 0).map_err(StoreError::disk("reading", path))?;
+    Ok(Some(String::from_utf8_lossy(&text[..len]).into_owned()))
+}
+
+/// Does what `write` does, without adding a checksum.
+pub fn write_plain<D: Disk>(disk: &D, path: &str, text: &str) -> Result<(), StoreError> {
     let new = &format!("{path}.new");
     let how = OpenHow {
         create: true,
@@ -49,8 +66,7 @@ pub fn write<D: Disk>(disk: &D, path: &str, text: &str) -> Result<(), StoreError
     };
     let file = disk.open(new, how).map_err(StoreError::disk("creating", new))?;
     file.set_len(0).map_err(StoreError::disk("truncating", new))?;
-    let sealed = format!("{text}{CHECKSUM}{}\n", blake3::hash(text.as_bytes()).to_hex());
-    file.write_at(sealed.as_bytes(), 0)
+    file.write_at(text.as_bytes(), 0)
         .map_err(StoreError::disk("writing", new))?;
     file.sync_data().map_err(StoreError::disk("syncing", new))?;
     disk.rename(new, path).map_err(StoreError::disk("renaming", new))?;

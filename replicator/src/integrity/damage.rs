@@ -2,7 +2,7 @@
 
 use super::{BlockId, Distrust, IntegrityError, Repaired};
 use crate::NodeId;
-use crate::roles::Role;
+use crate::node::role::Role;
 use holdfast_storage::types::BLOCK;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

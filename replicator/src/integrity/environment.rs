@@ -2,7 +2,7 @@
 
 use super::{BlockId, Distrust, IntegrityError, RepairOrder};
 use crate::NodeId;
-use crate::view::View;
+use crate::node::view::View;
 use bytes::Bytes;
 use holdfast_storage::check::Found;
 use holdfast_storage::data::sums::Sum;

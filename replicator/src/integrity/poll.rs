@@ -3,7 +3,7 @@
 use super::compare::Answers;
 use super::{Environment, Heard, IntegrityError};
 use crate::NodeId;
-use crate::roles::Role;
+use crate::node::role::Role;
 use bytes::Bytes;
 use holdfast_storage::check::Found;
 use holdfast_storage::effects::CheckPart;

@@ -7,7 +7,7 @@ use super::order::{fetch_block, order_repairs, report_lost_write};
 use super::poll::Poll;
 use super::{BATCH, BlockId, Environment, IntegrityError, Write, compare};
 use crate::NodeId;
-use crate::roles::Role;
+use crate::node::role::Role;
 use futures::future::join_all;
 use holdfast_storage::effects::CheckPart;
 use holdfast_storage::mend::{Mended, State};

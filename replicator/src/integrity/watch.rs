@@ -4,7 +4,7 @@ use super::compare::{self, Difference};
 use super::poll::Poll;
 use super::{Distrust, Environment, IntegrityError, Trust};
 use crate::NodeId;
-use crate::roles::Role;
+use crate::node::role::Role;
 use holdfast_storage::types::LogIndex;
 
 const EVERY_MS: u64 = 3_000;

@@ -2,8 +2,8 @@
 
 use super::ResyncError;
 use crate::NodeId;
-use crate::lineage::Lineage;
-use crate::view::View;
+use crate::node::lineage::Lineage;
+use crate::node::view::View;
 use holdfast_proto::control::{NodeStatus, Role};
 use holdfast_proto::copy::{BeginRequest, Begun};
 use holdfast_storage::copy::{GivenUp, may_copy_over};

@@ -1,9 +1,9 @@
 //! The source's decisions: whether it may serve a resync, where a pass begins, and where it ends.
 
 use super::{Basis, Kept, ResyncError};
-use crate::core::HERE_MS;
-use crate::lineage::Lineage;
-use crate::view::{PeerView, View};
+use crate::node::lineage::Lineage;
+use crate::node::view::{PeerView, View};
+use crate::raft::core::HERE_MS;
 use crate::{Gate, NodeId, pins};
 use bytes::Bytes;
 use holdfast_proto::copy::BeginRequest;

@@ -77,7 +77,7 @@ fn policy() -> Policy {
             stop_timeout: Duration::from_millis(timers::UNITS_STOP_MS),
             ..UnitPolicy::named("pbx")
         }],
-        grace: Duration::from_millis(timers::GRACE_MS),
+        grace: holdfast_config::Timers::default().grace,
     }
 }
 

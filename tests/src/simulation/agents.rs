@@ -1,10 +1,10 @@
 //! The agents in their world: their starts and ends, their events, and what they and their daemons tell each other.
 
 use super::agent::{Agent, Around};
-use super::replica::Event;
 use super::world::{What, Whom, World};
 use holdfast_replicator::AgentFacts;
-use holdfast_replicator::roles::Role;
+use holdfast_replicator::node::Command;
+use holdfast_replicator::node::role::Role;
 
 impl World {
     pub(super) fn start_agent(&mut self, id: u64) {
@@ -30,7 +30,7 @@ impl World {
             eligible: true,
             ..AgentFacts::default()
         };
-        self.schedule(1000, Whom::Daemon(id, start), What::Daemon(Event::Agent(gone)));
+        self.schedule(1000, Whom::Daemon(id, start), What::Daemon(Command::Agent(gone).into()));
     }
 
     pub(super) fn agent_event(&mut self, id: u64, start: u64, what: What) {
@@ -81,7 +81,11 @@ impl World {
             let heard_us = &mut self.machines[id as usize - 1].agent_heard_us;
             *heard_us = arrives_us.max(*heard_us + 1);
             let takes = *heard_us - now_us;
-            self.schedule(takes, Whom::Daemon(id, daemon), What::Daemon(Event::Agent(report)));
+            self.schedule(
+                takes,
+                Whom::Daemon(id, daemon),
+                What::Daemon(Command::Agent(report).into()),
+            );
         }
         if added {
             self.tell(&format!("n{id} adds the address"));
@@ -98,8 +102,9 @@ impl World {
         let (Some(replica), true) = (machine.replica(), machine.agent.is_some()) else {
             return;
         };
+        let view = replica.node.view();
         let instant = |ms: u64| (ms > 0).then_some(vip_agent::BootMs(ms));
-        let (role, grace_until) = match replica.role {
+        let (role, grace_until) = match view.role {
             Role::None => (vip_agent::Role::Standby, 0),
             Role::Promoting { .. } => (vip_agent::Role::Promoting, 0),
             Role::Active { .. } => (vip_agent::Role::Active, 0),
@@ -109,14 +114,14 @@ impl World {
         };
         let facts = vip_agent::Facts {
             role,
-            term: if replica.role == Role::None {
-                replica.core.term()
+            term: if view.role == Role::None {
+                view.term
             } else {
-                replica.role.term()
+                view.role.term()
             },
-            lease_until: instant(replica.gate.lease_until_ms()),
-            vip_not_before: vip_agent::BootMs(replica.vip_not_before_ms),
-            writable: matches!(replica.role, Role::Active { .. } | Role::HandOver { .. }),
+            lease_until: instant(view.lease_until_ms),
+            vip_not_before: vip_agent::BootMs(view.vip_not_before_ms),
+            writable: view.role.accepts(),
             active: String::new(),
             grace_until: instant(grace_until),
             heard: vip_agent::BootMs(0),

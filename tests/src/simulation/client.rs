@@ -4,11 +4,13 @@ use super::choice::{Chosen, choose, created, touched, write};
 use super::clock::SECOND;
 use super::model::{Change, Files};
 use super::promises::answers_are_linearizable as linearizable;
-use super::replica::{Event, Proposed};
+use super::promises::one_writer;
+use super::replica::Sequenced;
 use super::timers;
 use super::world::{What, Whom, World};
-use holdfast_replicator::api::{Failure, Request, Scope, Wait};
-use holdfast_replicator::roles::Role;
+use holdfast_replicator::node::role::Role;
+use holdfast_replicator::node::{Command, Recipient};
+use holdfast_replicator::write::request::{Done, Failure, Request, Scope, Wait};
 use holdfast_storage::effects::Entry;
 use holdfast_storage::op::{Op, Refusal, Reply};
 use holdfast_storage::types::{BLOCK, Ino, LogIndex};
@@ -23,6 +25,8 @@ pub struct Running {
     slot: u64,
     node: u64,
     start: u64,
+    /// No two operations that wait for an entry on one node are equal, so this tells whose an entry is.
+    op: Option<Op>,
     /// What it changes; the number of a new inode comes with its entry.
     change: Option<Change>,
     /// Asked for by the client, beyond what the class wants.
@@ -65,6 +69,17 @@ impl Clients {
     }
 }
 
+/// The caller of a check, who does not wait: the judge gets each replica's result directly.
+struct Gone;
+
+impl<T> Recipient<T> for Gone {
+    fn send(&mut self, _: T) {}
+
+    fn is_gone(&self) -> bool {
+        true
+    }
+}
+
 type Answered = (Change, Result<(), Refusal>);
 
 fn keep_wrong(doubted: &mut Vec<Answered>, files: &Files) {
@@ -81,7 +96,7 @@ impl World {
             return;
         }
         let has_role = |id: &u64| {
-            let role = self.machines[*id as usize - 1].replica().map(|replica| replica.role);
+            let role = self.machines[*id as usize - 1].replica().map(|replica| replica.role());
             !matches!(role, None | Some(Role::None | Role::Lost { .. }))
         };
         // Programs run where there is a mount, also where it waits for its lease.
@@ -123,21 +138,27 @@ impl World {
         match chosen {
             Chosen::Read(ino) if answers => self.read(id, ino),
             Chosen::Read(_) => {}
-            Chosen::Check(part) => self.daemon(id, Event::Check(part)),
+            Chosen::Check(part) => {
+                let (results, sequenced) = (Box::new(Gone), Box::new(Gone));
+                self.daemon(
+                    id,
+                    Command::Check {
+                        part,
+                        results,
+                        sequenced,
+                    }
+                    .into(),
+                );
+            }
             Chosen::Change(op, change) => {
                 let wait = if self.random.chance(100) {
                     Wait::Committed
                 } else {
                     Wait::Sequenced
                 };
-                let (number, done) = self.begin(slot, id, Some(change), wait, Vec::new());
-                let request = Request {
-                    op,
-                    wait,
-                    deadline_ms: now_ms + timers::DEADLINE_MS,
-                    done: Box::new(move |outcome| done(outcome.map(Some))),
-                };
-                self.daemon(id, Event::Submit(number, request));
+                if let Some(command) = self.submit(slot, id, (op, change), wait) {
+                    self.daemon(id, command.into());
+                }
             }
             Chosen::Sync(scope) => {
                 let covers = machine
@@ -149,33 +170,66 @@ impl World {
                     })
                     .map(|(index, term, ..)| (*index, *term));
                 let covers = covers.collect();
-                let (_, done) = self.begin(slot, id, None, Wait::Committed, covers);
+                let epoch = replica.node.epoch();
+                let is_synced = replica.shared.is_synced(scope, epoch, now_ms);
+                let done = self.begin(slot, id, None, Wait::Committed, covers);
                 let deadline_ms = now_ms + timers::DEADLINE_MS;
-                let done = Box::new(move |outcome: Result<(), Failure>| done(outcome.map(|()| None)));
+                let done: Done<()> = Box::new(move |outcome| done(outcome.map(|()| None)));
+                if is_synced {
+                    done(Ok(()));
+                    return self.hear_outcomes();
+                }
                 self.daemon(
                     id,
-                    Event::Sync {
+                    Command::Sync {
+                        epoch,
                         scope,
                         deadline_ms,
                         done,
-                    },
+                    }
+                    .into(),
                 );
             }
         }
+    }
+
+    /// Returns the number of the operation that waits for its entry on this node and equals `op`.
+    fn unplaced(&self, node: u64, op: &Op) -> Option<u64> {
+        let is_it =
+            |running: &Running| running.node == node && running.placed.is_none() && running.op.as_ref() == Some(op);
+        let mut running = self.clients.running.iter();
+        running.find_map(|(number, running)| is_it(running).then_some(*number))
+    }
+
+    /// Returns `None` if an equal operation is already under way.
+    fn submit(&mut self, slot: u64, node: u64, (op, change): (Op, Change), wait: Wait) -> Option<Command> {
+        if self.unplaced(node, &op).is_some() {
+            return None;
+        }
+        let done = self.begin(slot, node, Some((op.clone(), change)), wait, Vec::new());
+        let request = Request {
+            op,
+            wait,
+            deadline_ms: self.machines[node as usize - 1].clock.at_ms(self.now_us) + timers::DEADLINE_MS,
+            done: Box::new(move |outcome| done(outcome.map(Some))),
+        };
+        Some(Command::Submit(request, self.epoch_of(node)))
     }
 
     fn begin(
         &mut self,
         slot: u64,
         node: u64,
-        change: Option<Change>,
+        change: Option<(Op, Change)>,
         wait: Wait,
         covers: Vec<(u64, u64)>,
-    ) -> (u64, impl FnOnce(Result<Option<Reply>, Failure>) + Send + use<>) {
+    ) -> impl FnOnce(Result<Option<Reply>, Failure>) + Send + use<> {
         self.clients.next_op += 1;
         let op = self.clients.next_op;
         let start = self.machines[node as usize - 1].start;
+        let (asked, change) = change.unzip();
         let running = Running {
+            op: asked,
             slot,
             node,
             start,
@@ -191,9 +245,7 @@ impl World {
         let late_us = self.machines[node as usize - 1].clock.true_us(late_ms);
         self.schedule(late_us, Whom::World, What::Late(op));
         let outcomes = self.clients.outcomes.clone();
-        (op, move |outcome| {
-            outcomes.lock().expect("one thread").push((op, outcome));
-        })
+        move |outcome| outcomes.lock().expect("one thread").push((op, outcome))
     }
 
     /// The deadline of an operation has passed.
@@ -203,7 +255,7 @@ impl World {
         };
         let (node, start, slot) = (running.node, running.start, running.slot);
         let machine = &self.machines[node as usize - 1];
-        let runs = machine.start == start && machine.replica().is_some_and(|replica| !replica.out);
+        let runs = machine.start == start && machine.replica().is_some_and(|replica| !replica.node.view().out);
         if runs && machine.daemon_frozen_us + 1_000_000 >= self.now_us {
             // The process stood still meanwhile.
             self.schedule(2_000_000, Whom::World, What::Late(op));
@@ -217,9 +269,11 @@ impl World {
     }
 
     /// What was sequenced on a node just now.
-    pub(super) fn placed(&mut self, id: u64, proposed: Vec<Proposed>) {
-        let mut doubted = self.answered_without_entry(id, &proposed);
-        for Proposed { index, term, data, op } in proposed {
+    pub(super) fn placed(&mut self, id: u64, sequenced: Vec<Sequenced>) {
+        let numbers: Vec<_> = sequenced.iter().map(|entry| self.unplaced(id, &entry.op)).collect();
+        let mut doubted = self.answered_without_entry(id, &numbers);
+        for (Sequenced { index, term, data, .. }, op) in sequenced.into_iter().zip(numbers) {
+            let (index, term) = (index.0, term.0);
             let Some(running) = op.and_then(|op| self.clients.running.get_mut(&op)) else {
                 continue;
             };
@@ -265,10 +319,10 @@ impl World {
     }
 
     /// By the planner, in this turn. Whether there is room isn't in the model.
-    fn answered_without_entry(&self, id: u64, proposed: &[Proposed]) -> Vec<Answered> {
+    fn answered_without_entry(&self, id: u64, placed: &[Option<u64>]) -> Vec<Answered> {
         let answered = |(op, outcome): &(u64, Result<Option<Reply>, Failure>)| {
             let running = self.clients.running.get(op).filter(|running| running.node == id)?;
-            if running.placed.is_some() || proposed.iter().any(|entry| entry.op == Some(*op)) {
+            if running.placed.is_some() || placed.contains(&Some(*op)) {
                 return None;
             }
             let answer = match outcome {
@@ -302,7 +356,10 @@ impl World {
 
     fn succeeded(&mut self, running: Running, reply: Option<&Reply>) {
         let (now_us, order) = (self.now_us, &self.judge.order);
-        let mut verdicts = Vec::new();
+        let mut verdicts = vec![(
+            "one writer",
+            one_writer::acknowledged(running.node, &self.machines, now_us),
+        )];
         match running.placed {
             Some((index, term, Wait::Committed)) => {
                 self.figures.durable += 1;
@@ -330,25 +387,14 @@ impl World {
         }
         // Nobody has it open: it can go.
         if let Some(Reply::Done { orphaned: Some(ino) }) = reply {
-            let now_ms = self.machines[running.node as usize - 1].clock.at_ms(now_us);
-            let (number, done) = self.begin(
-                running.slot,
-                running.node,
-                Some(Change::Reap { ino: *ino }),
-                Wait::Sequenced,
-                Vec::new(),
-            );
-            let request = Request {
-                op: Op::Reap { ino: *ino },
-                wait: Wait::Sequenced,
-                deadline_ms: now_ms + timers::DEADLINE_MS,
-                done: Box::new(move |outcome| done(outcome.map(Some))),
-            };
-            self.schedule(
-                200,
-                Whom::Daemon(running.node, running.start),
-                What::Daemon(Event::Submit(number, request)),
-            );
+            let reap = (Op::Reap { ino: *ino }, Change::Reap { ino: *ino });
+            if let Some(command) = self.submit(running.slot, running.node, reap, Wait::Sequenced) {
+                self.schedule(
+                    200,
+                    Whom::Daemon(running.node, running.start),
+                    What::Daemon(command.into()),
+                );
+            }
         }
     }
 

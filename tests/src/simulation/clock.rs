@@ -1,6 +1,7 @@
 //! What time it is on a machine: its own BOOTTIME, at its own rate, and a wall clock that may jump.
 
 use super::random::Random;
+use holdfast_replicator::write::sequencer::Now;
 use holdfast_storage::types::Time;
 
 pub const SECOND: u64 = 1_000_000;
@@ -9,6 +10,8 @@ pub struct Clock {
     offset_ms: u64,
     /// Parts in a million faster (or slower) than true time.
     drift_ppm: i64,
+    /// The part of that rate which the kernel adds on purpose, and reports.
+    slew_ppm: i64,
     wall_offset_s: i64,
 }
 
@@ -19,8 +22,15 @@ impl Clock {
         Self {
             offset_ms: random.between(1, 1 << 40),
             drift_ppm: random.between(0, 2 * most + 1) as i64 - most as i64,
+            slew_ppm: 0,
             wall_offset_s: 1_700_000_000 + random.between(0, 3) as i64,
         }
+    }
+
+    /// Returns what a daemon reads at this true time: its clocks, and their slew.
+    pub fn read(&self, true_us: u64) -> (Now, i64) {
+        let (wall, boot_ms) = (self.wall(true_us), self.at_ms(true_us));
+        (Now { wall, boot_ms }, self.slew_ppm)
     }
 
     pub fn at_ms(&self, true_us: u64) -> u64 {

@@ -14,13 +14,13 @@ use holdfast_storage::types::{LogIndex, Term};
 
 impl World {
     fn is_active(&self, id: u64) -> bool {
-        let role = self.machines[id as usize - 1].replica().map(|replica| replica.role);
+        let role = self.machines[id as usize - 1].replica().map(|replica| replica.role());
         matches!(role, Some(Role::Active { .. }))
     }
 
     fn leads(&self, id: u64) -> bool {
         let replica = self.machines[id as usize - 1].replica();
-        replica.is_some_and(|replica| replica.core.is_leader())
+        replica.is_some_and(|replica| replica.core().is_leader())
     }
 
     fn can_ask(&self, id: u64, peer: u64) -> bool {
@@ -56,11 +56,11 @@ impl World {
         let (Some(own), Some(theirs)) = (machine.replica(), source.replica()) else {
             return false;
         };
-        let known_otherwise = own.pins.lock().expect("one thread").is_strange(peer);
+        let known_otherwise = own.node.view().peers.get(&peer).is_some_and(|peer| peer.strange);
         let own_history = history(&own.store.meta).unwrap_or(0);
-        let same = may_copy_over(own_history, theirs.core.history);
-        let (last, term) = (LogIndex(own.core.last()), Term(own.core.term()));
-        let given_up = given_up(&own.store_id(), &own.reader, last, term);
+        let same = may_copy_over(own_history, theirs.core().history);
+        let (last, term) = (LogIndex(own.core().last()), Term(own.core().term()));
+        let given_up = given_up(&own.shared.store_id, &own.shared.log, last, term);
         let basis = theirs.begin_copy(id, false, &given_up, source.clock.at_ms(now_us));
         !known_otherwise && same && basis.is_some()
     }
@@ -117,7 +117,7 @@ impl World {
         }
         let now_ms = from.clock.at_ms(self.now_us);
         if let Some(replica) = from.replica() {
-            replica.kept.go_on(id, &basis, now_ms);
+            replica.shared.kept.go_on(id, &basis, now_ms);
         }
         let stepped = self.machines[id as usize - 1].receiver_mut().map(Receiver::step);
         let pause = match stepped {

@@ -8,8 +8,10 @@ use super::promises::{Rot, Shadow};
 use super::random::Random;
 use super::receiver::Receiver;
 use super::replica::Replica;
+use super::store_id_file::StoreIdFile;
 use super::timers;
-use holdfast_replicator::pins::Pins;
+use holdfast_config::Timers;
+use holdfast_replicator::error::ReplicaError;
 use holdfast_storage::copy;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::identity::Identity;
@@ -18,7 +20,6 @@ use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::open;
 use holdfast_storage::types::{Ino, LogIndex};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
 
 pub enum Daemon {
     Replica(Box<Replica>),
@@ -39,7 +40,9 @@ pub struct Machine {
     pub clock: Clock,
     pub disk: FaultyDisk,
     pub meta: SimMeta,
-    pub pins: Arc<Mutex<Pins>>,
+    pub store_ids: StoreIdFile,
+    /// These take effect at the next start.
+    pub timers: Timers,
     pub geometry: Geometry,
     pub kernel: Kernel,
     pub daemon: Option<Daemon>,
@@ -78,10 +81,6 @@ pub struct Machine {
     pub offers: u32,
 }
 
-fn no_pins() -> Arc<Mutex<Pins>> {
-    Arc::default()
-}
-
 impl Machine {
     pub fn new(id: u64, clock: Clock, geometry: Geometry) -> Self {
         Self {
@@ -89,7 +88,8 @@ impl Machine {
             clock,
             disk: FaultyDisk::default(),
             meta: SimMeta::new(),
-            pins: no_pins(),
+            store_ids: StoreIdFile::default(),
+            timers: Timers::default(),
             geometry,
             kernel: Kernel::default(),
             daemon: None,
@@ -120,13 +120,6 @@ impl Machine {
         self.daemon.as_ref()?.replica()
     }
 
-    pub fn replica_mut(&mut self) -> Option<&mut Replica> {
-        match self.daemon.as_mut()? {
-            Daemon::Replica(replica) => Some(replica),
-            Daemon::Receiver(_) => None,
-        }
-    }
-
     pub fn receiver_mut(&mut self) -> Option<&mut Receiver> {
         match self.daemon.as_mut()? {
             Daemon::Replica(_) => None,
@@ -139,7 +132,7 @@ impl Machine {
     }
 
     /// What `holdfast serve` does with what it finds: formats, goes on with a copy, or recovers.
-    pub fn boot(&mut self, now_us: u64, random: &mut Random) -> Result<(), StoreError> {
+    pub fn boot(&mut self, now_us: u64, random: &mut Random) -> Result<(), ReplicaError> {
         self.start += 1;
         let identity = match Identity::read(&self.disk)? {
             Some(identity) => identity,
@@ -149,8 +142,9 @@ impl Machine {
             self.stored.clear();
             Daemon::Receiver(Box::new(Receiver::open(&self.disk, &self.meta, false)?))
         } else {
-            let (now_ms, pins) = (self.clock.at_ms(now_us), self.pins.clone());
-            let replica = Replica::start(self.id, &self.disk, &self.meta, identity, pins, now_ms, random)?;
+            let config = timers::node_config(self.id, &self.timers, random.next());
+            let (disk, store_ids) = ((&self.disk, &self.meta), self.store_ids.load());
+            let replica = Replica::start(config, disk, identity, store_ids, self.clock.read(now_us))?;
             Daemon::Replica(Box::new(replica))
         });
         Ok(())
@@ -170,12 +164,12 @@ impl Machine {
     }
 
     /// Its process is killed, or loses power, in the midst of whatever it does. `outstanding`: indexes that somebody cares for.
-    pub fn end(&mut self, power: bool, outstanding: &[u64], random: &mut Random) {
+    pub fn end(&mut self, power: bool, outstanding: &[u64], now_us: u64, random: &mut Random) {
         if let Some(Daemon::Replica(mut replica)) = self.daemon.take() {
-            let held = |index: &u64| Some((*index, replica.reader.term(LogIndex(*index))?.0));
+            let held = |index: &u64| Some((*index, replica.shared.log.term(LogIndex(*index))?.0));
             self.stored = outstanding.iter().filter_map(held).collect();
             if random.chance(700) {
-                replica.threads.die(&self.disk, random);
+                replica.workers.die(&self.disk, self.clock.read(now_us).0, random);
             }
         }
         self.forget_process(power, random);
@@ -222,7 +216,7 @@ impl Machine {
     pub fn lose_disk(&mut self) {
         self.disk = FaultyDisk::default();
         self.meta = SimMeta::new();
-        self.pins = no_pins();
+        self.store_ids = StoreIdFile::default();
         self.rot = Rot::default();
         self.applied_before = 0;
         self.stored.clear();

@@ -5,9 +5,10 @@ use super::Store;
 use super::clock::SECOND;
 use super::world::{What, Whom, World};
 use bytes::Bytes;
+use holdfast_replicator::node::worker::RepairWork;
 use holdfast_storage::data::sums::{self, Sum};
 use holdfast_storage::disk::aligned::AlignedBuf;
-use holdfast_storage::mend::{self, Block, Mended, Since, State};
+use holdfast_storage::mend::{self, Block, Mended, State};
 use holdfast_storage::scrub;
 use holdfast_storage::types::{Ino, LogIndex};
 use std::sync::Arc;
@@ -73,16 +74,9 @@ impl World {
     /// The bytes are asked for now, of those that can be reached, and put in place later.
     pub(super) fn look_at(&mut self, id: u64, (ino, number): (Ino, u64), takes_us: u64) {
         let now_us = self.now_us;
-        let Some(applier) = self.machines[id as usize - 1]
-            .replica_mut()
-            .filter(|replica| !replica.out && replica.halted.is_none())
-            .and_then(|replica| replica.threads.applier.as_mut())
-        else {
-            return;
-        };
-        let wanted = match applier.look(ino, number) {
-            Ok(State::Rotten(sum)) => Some(sum),
-            Ok(State::Damaged) => None,
+        let wanted = match self.inspect(id, (ino, number)) {
+            Some(State::Rotten(sum)) => Some(sum),
+            Some(State::Damaged) => None,
             _ => return,
         };
         let others = self
@@ -101,35 +95,26 @@ impl World {
         }
     }
 
-    /// As the apply thread does it.
+    fn inspect(&mut self, id: u64, block: (Ino, u64)) -> Option<State> {
+        let work = |done| RepairWork::Inspect(vec![block], done);
+        self.with_replica(id, |replica, turn| replica.repair_now(work, turn))??
+            .pop()
+    }
+
+    fn write_block(&mut self, id: u64, as_of: Option<LogIndex>, block: Block) -> Option<Mended> {
+        let work = |done| RepairWork::Blocks(as_of, vec![block], done);
+        self.with_replica(id, |replica, turn| replica.repair_now(work, turn))??
+            .pop()
+    }
+
     pub(super) fn mend_one(&mut self, id: u64, given: &Given) {
-        let Some(replica) = self.machines[id as usize - 1].replica_mut() else {
-            return;
-        };
-        if replica.out || replica.halted.is_some() {
-            return;
+        let Block { ino, number, .. } = given.block;
+        let mended = self.write_block(id, given.as_of, given.block.clone());
+        if mended == Some(Mended::Done) {
+            self.figures.mended += 1;
+            self.machines[id as usize - 1].rot.mended_one(ino);
         }
-        let applied = replica.store.applied();
-        let since = match given.as_of {
-            None => Ok(Some(Since::anything())),
-            Some(as_of) => Since::read(&replica.reader, as_of, applied),
-        };
-        let (Ok(Some(since)), Some(applier)) = (since, replica.threads.applier.as_mut()) else {
-            return;
-        };
-        match applier.mend_blocks(std::slice::from_ref(&given.block), &since) {
-            Ok(mended) => {
-                let Block { ino, number, .. } = given.block;
-                if mended == [Mended::Done] {
-                    self.figures.mended += 1;
-                    self.machines[id as usize - 1].rot.mended_one(ino);
-                }
-                self.tell(&format!(
-                    "n{id}: block {number} of inode {ino} is to be mended: {mended:?}"
-                ));
-            }
-            Err(error) => drop(replica.halted.get_or_insert(error.to_string())),
-        }
+        self.tell(&format!("n{id}: repair of block {number} of inode {ino}: {mended:?}"));
     }
 
     /// Whether every damaged block of every machine could be mended.
@@ -142,15 +127,13 @@ impl World {
                 .filter(|(other, _)| *other != at)
                 .filter_map(|(_, machine)| Some(machine.replica()?.store.clone()))
                 .collect();
-            let machine = &mut self.machines[at];
-            let id = machine.id;
-            let Some(replica) = machine.replica_mut() else { continue };
-            let suspects = suspects(&replica.store)?;
-            let Some(applier) = replica.threads.applier.as_mut() else {
-                return Err(format!("n{id} still applies"));
+            let id = self.machines[at].id;
+            let Some(store) = self.machines[at].replica().map(|replica| replica.store.clone()) else {
+                continue;
             };
-            for (ino, number) in suspects {
-                let wanted = match applier.look(ino, number).map_err(|error| error.to_string())? {
+            for (ino, number) in suspects(&store)? {
+                let state = self.inspect(id, (ino, number));
+                let wanted = match state.ok_or_else(|| format!("n{id} has stopped applying"))? {
                     State::Sound => continue,
                     State::Rotten(sum) => Some(sum),
                     State::Damaged => None,
@@ -162,13 +145,12 @@ impl World {
                 let Some(block) = found else {
                     return Err(format!("n{id}: nobody has block {number} of inode {ino} sound"));
                 };
-                let mended = applier.mend_blocks(&[block], &Since::default());
-                let mended = mended.map_err(|error| error.to_string())?;
-                if mended != [Mended::Done] {
+                let mended = self.write_block(id, Some(store.applied()), block);
+                if mended != Some(Mended::Done) {
                     return Err(format!("n{id}: block {number} of inode {ino} was {mended:?}"));
                 }
             }
-            machine.rot.mended();
+            self.machines[at].rot.mended();
         }
         Ok(())
     }

@@ -1,7 +1,6 @@
-//! The whole product in one thread, under a virtual clock: for each of three machines the real consensus core over the real log,
-//! recovery, planner, overlay, sequencer, applier, checkpoint and copy, and vip-agent's real core. Simulated are the network,
-//! the disks, the kernels, the processes' lives and the clients. A seed is a whole run: the same seed gives the same run to the
-//! byte.
+//! Runs the whole product in one thread under a virtual clock: for each of three machines the daemon's `Node` with its
+//! workers and store, and vip-agent's core. Only the world is modelled: the network, the disks, the kernels, the lives of
+//! the processes and the clients. The same seed gives the same run, to the byte.
 //!
 //! A run is a time full of faults, drawn beforehand (`plan`), in which the `promises` are looked at after each event, and then
 //! one without, in which all must become well again within a bound.
@@ -31,6 +30,7 @@ mod replica;
 mod run;
 mod sequences;
 mod shrink;
+mod store_id_file;
 mod strike;
 mod timers;
 mod trace;

@@ -1,9 +1,11 @@
 //! Daemons' starts and ends, and the connections between them.
 
 use super::clock::SECOND;
-use super::replica::{Event, Replica};
+use super::machine::Machine;
+use super::replica::{Event, Replica, Workers};
 use super::world::{What, Whom, World};
-use holdfast_replicator::wire::PeerMessage;
+use holdfast_replicator::node::{Handshake, PeerEvent};
+use holdfast_replicator::raft::wire::PeerMessage;
 
 impl World {
     pub(super) fn start(&mut self, id: u64) {
@@ -23,13 +25,14 @@ impl World {
                 machine.disk.lives();
                 machine.disk.forget_harm();
                 if let Some(replica) = machine.daemon.as_ref().and_then(|daemon| daemon.replica()) {
-                    let redone = replica
-                        .memory
-                        .range(replica.redo_from..=replica.redo_until.max(replica.redo_from));
-                    let redone = self.judge.order.written(redone.map(|(index, term)| (*index, *term)));
+                    let terms = replica
+                        .redo
+                        .clone()
+                        .filter_map(|index| Some((index, replica.core().term_at(index)?)));
+                    let redone = self.judge.order.written(terms);
                     machine.rot.process_started(|ino| redone.contains(&ino));
                     // The log lacks what the files have: those blocks fit no checksum until they are mended.
-                    let ahead = replica.core.last() + 1..=std::mem::take(&mut machine.applied_before);
+                    let ahead = replica.core().last() + 1..=std::mem::take(&mut machine.applied_before);
                     let ahead = ahead.filter_map(|index| Some((index, self.judge.order.term(index)?)));
                     for ino in self.judge.order.written(ahead) {
                         machine.rot.insert_all_of(ino);
@@ -48,7 +51,8 @@ impl World {
                     self.schedule(1000, Whom::Daemon(id, start), What::CopyStep);
                 } else {
                     self.schedule(1, Whom::Daemon(id, start), What::Daemon(Event::Tick));
-                    self.schedule(500_000, Whom::Daemon(id, start), What::Daemon(Event::LookForCheckpoint));
+                    let (in_us, poll) = Workers::first_poll();
+                    self.schedule(in_us, Whom::Daemon(id, start), What::Daemon(poll));
                     self.schedule(SECOND, Whom::Daemon(id, start), What::LookForCopy);
                     self.schedule(SECOND, Whom::Daemon(id, start), What::LookAtMet);
                     // Not drawn: seeds keep their faults' outcomes where this makes no difference.
@@ -86,7 +90,7 @@ impl World {
         let outstanding: Vec<u64> = self.judge.received.indexes().collect();
         let is_harmed = self.settle_harm(id);
         let machine = &mut self.machines[id as usize - 1];
-        machine.end(power, &outstanding, &mut self.fate);
+        machine.end(power, &outstanding, self.now_us, &mut self.fate);
         if is_harmed {
             machine.stored.clear();
         }
@@ -117,6 +121,8 @@ impl World {
     }
 
     pub(super) fn send(&mut self, from: u64, to: u64, message: &PeerMessage) {
+        let verdict = self.judge.consensus.sent(&self.machines[from as usize - 1], message);
+        self.judge.judge(self.now_us, "consensus", verdict);
         let starts = (
             self.machines[to as usize - 1].start,
             self.machines[from as usize - 1].start,
@@ -125,10 +131,7 @@ impl World {
             return;
         }
         for at in self.net.arrivals(from, to, self.now_us, message) {
-            let event = Event::Message {
-                from,
-                message: message.clone(),
-            };
+            let event = Event::peer(from, PeerEvent::Message(message.clone()));
             self.schedule(at - self.now_us, Whom::Daemon(to, starts.0), What::Daemon(event));
         }
     }
@@ -150,23 +153,20 @@ impl World {
             }
             return;
         };
-        let (mine, theirs) = (one.core.history, other.core.history);
-        let stranger = mine != 0 && theirs != 0 && mine != theirs;
-        if frozen || stranger || !self.net.reaches(from, to, self.now_us) {
+        let (hello, answer) = (one.handshake(), other.handshake());
+        let admits = |replica: &Replica, machine: &Machine, peer: u64, theirs: &Handshake| {
+            let (lineage, now_ms) = (&replica.shared.lineage, machine.clock.at_ms(self.now_us));
+            lineage.admits(&format!("n{peer}"), theirs.history, &theirs.succeeds, now_ms)
+        };
+        let is_open = !frozen && self.net.reaches(from, to, self.now_us);
+        if !(is_open && admits(other, far, from, &hello) && admits(one, near, to, &answer)) {
             self.schedule(200_000, Whom::World, What::Connect(from, to));
             return;
         }
-        let greets = |replica: &Replica| Event::HasStore {
-            peer: replica.id,
-            store_id: replica.store_id(),
-            joined: replica.identity.joined.0,
-            has_data: replica.core.history != 0,
-        };
-        let (hello, answer) = (greets(one), greets(other));
         *self.net.link(from, to) = Some(starts);
-        self.daemon(to, hello);
-        self.daemon(from, answer);
-        self.daemon(from, Event::Up { peer: to });
+        self.daemon(to, Event::peer(from, PeerEvent::Handshake(hello)));
+        self.daemon(from, Event::peer(to, PeerEvent::Handshake(answer)));
+        self.daemon(from, Event::peer(to, PeerEvent::Connected));
     }
 
     pub(super) fn link_broke(&mut self, from: u64, to: u64, link: (u64, u64)) {
@@ -175,7 +175,8 @@ impl World {
         }
         *self.net.link(from, to) = None;
         if self.machines[from as usize - 1].replica().is_some() {
-            self.daemon(from, Event::Down { peer: to });
+            let why = "the connection broke".into();
+            self.daemon(from, Event::peer(to, PeerEvent::Disconnected { why }));
         }
         let pause = self.random.between(10_000, 300_000);
         self.schedule(pause, Whom::World, What::Connect(from, to));

@@ -91,7 +91,9 @@ impl World {
             (machine.disk_held_us, machine.away_until_us, machine.pbx_broken_until_us) = (0, 0, 0);
             machine.disk.lives();
             machine.disk.mend();
-            let halted = machine.replica().and_then(|replica| replica.halted.clone());
+            let halted = machine
+                .replica()
+                .and_then(|replica| replica.halted().map(str::to_owned));
             let ill = machine.has_faulty_reads || machine.disk.is_harmed();
             if let Some(why) = halted.filter(|_| !ill) {
                 let facts = format!("n{id} has, beside a sound disk: {why}");

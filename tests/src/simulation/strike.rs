@@ -8,8 +8,9 @@ use super::machine::{Daemon, Machine};
 use super::net::Weather;
 use super::plan::{Fault, Kind};
 use super::random::Random;
-use super::replica::Event;
+use super::replica::Turn;
 use super::world::{What, Whom, World};
+use holdfast_replicator::node::Command;
 use holdfast_replicator::roles::Role;
 use holdfast_storage::data;
 use holdfast_storage::types::{BLOCK, Ino};
@@ -19,7 +20,7 @@ impl World {
     /// The node that serves, or else any.
     pub(super) fn active_or(&self, any: u64) -> u64 {
         let active = |id: &u64| {
-            let role = self.machines[*id as usize - 1].replica().map(|replica| replica.role);
+            let role = self.machines[*id as usize - 1].replica().map(|replica| replica.role());
             matches!(role, Some(Role::Active { .. } | Role::HandOver { .. }))
         };
         (1..=3).find(active).unwrap_or(any)
@@ -63,7 +64,7 @@ impl World {
                 let id = if dice.chance(300) { self.active_or(any) } else { any };
                 if dice.chance(700) {
                     // As the daemon does it: an active node gives the role away first.
-                    self.daemon(id, Event::HandOver { to: None });
+                    self.switch_over(id, None);
                     self.stop_once_given(id, now_us + 10 * SECOND, pause);
                 } else {
                     self.stop(id, pause);
@@ -156,9 +157,17 @@ impl World {
                     .chance(500)
                     .then(|| (id + dice.between(0, 2)) % 3 + 1)
                     .filter(|to| *to != id);
-                self.daemon(id, Event::HandOver { to });
+                self.switch_over(id, to);
             }
-            Kind::Unmounted => self.daemon(self.active_or(any), Event::MountEnded),
+            Kind::Unmounted => {
+                let id = self.active_or(any);
+                if let Some(term) = self.machines[id as usize - 1]
+                    .replica()
+                    .map(|replica| replica.role().term())
+                {
+                    self.daemon(id, Command::MountEnded { term }.into());
+                }
+            }
             Kind::Storm => self.storm(self.active_or(any), dice.between(50, STORM_MAX)),
             Kind::ClockJump => {
                 let seconds = dice.one_of(&[-3600, -1, 1, 86_400]);
@@ -194,17 +203,22 @@ impl World {
         }
     }
 
+    pub(super) fn switch_over(&mut self, id: u64, to: Option<u64>) {
+        let (to, done) = (to.map(|to| format!("n{to}")), Box::new(drop));
+        self.daemon(id, Command::Switchover { to, done }.into());
+    }
+
     fn struck(&mut self, kind: Kind) {
         *self.figures.faults.entry(kind).or_default() += 1;
     }
 
-    fn crash(&mut self, id: u64, power: bool, pause: u64) {
+    pub(super) fn crash(&mut self, id: u64, power: bool, pause: u64) {
         self.end(id, power);
         self.schedule(pause, Whom::World, What::Start(id));
     }
 
     pub(super) fn stop_once_given(&mut self, id: u64, latest_us: u64, pause: u64) {
-        let role = self.machines[id as usize - 1].replica().map(|replica| replica.role);
+        let role = self.machines[id as usize - 1].replica().map(|replica| replica.role());
         if matches!(role, Some(Role::HandOver { .. } | Role::Lost { .. })) && self.now_us < latest_us {
             self.schedule(5000, Whom::World, What::StopOnceGiven(id, latest_us, pause));
         } else {
@@ -232,24 +246,13 @@ impl World {
         let is_harmed = self.settle_harm(id);
         let machine = &mut self.machines[id as usize - 1];
         let reader = match &machine.daemon {
-            Some(Daemon::Replica(replica)) => replica.reader.clone(),
+            Some(Daemon::Replica(replica)) => replica.shared.log.clone(),
             _ => return false,
         };
-        let (now_ms, wall) = (machine.clock.at_ms(now_us), machine.clock.wall(now_us));
         let Some(Daemon::Replica(replica)) = machine.daemon.take() else {
             return false;
         };
-        let mut turn = super::replica::Turn {
-            now_ms,
-            wall,
-            random: &mut self.random,
-            send: Vec::new(),
-            later: Vec::new(),
-            committed: Vec::new(),
-            proposed: Vec::new(),
-            parts: Vec::new(),
-            publish: false,
-        };
+        let mut turn = Turn::new(machine.clock.read(now_us), &mut self.random);
         let stopped = replica.stop(&mut turn);
         let committed = std::mem::take(&mut turn.committed);
         let held = |index: &u64| Some((*index, reader.term(holdfast_storage::types::LogIndex(*index))?.0));
@@ -320,7 +323,7 @@ impl World {
 
     fn has_all(&self, machine: &Machine) -> bool {
         let replica = machine.replica();
-        replica.is_some_and(|replica| replica.core.durable() >= self.judge.order.last())
+        replica.is_some_and(|replica| replica.core().durable() >= self.judge.order.last())
     }
 
     /// A byte of a file that has some, where another machine surely has it.
@@ -420,7 +423,7 @@ impl World {
     /// The two others run, and one of them has all: the other one gets it by the log or as a copy, and they go on.
     fn others_can_go_on(&self, id: u64) -> bool {
         let others = self.machines.iter().filter(|machine| machine.id != id);
-        let cores: Vec<_> = others.filter_map(|machine| Some(&machine.replica()?.core)).collect();
+        let cores: Vec<_> = others.filter_map(|machine| Some(machine.replica()?.core())).collect();
         let [one, other] = cores[..] else { return false };
         one.durable().max(other.durable()) >= self.judge.order.last()
     }

@@ -1,12 +1,11 @@
-//! The configuration's defaults, as they follow from each other in `config`.
+//! The timers of the simulated nodes. They are the defaults of the configuration unless a scenario changes them.
+
+use holdfast_config::Timers;
+use holdfast_replicator::NodeId;
+use holdfast_replicator::node::{Config, Limits};
 
 pub const TICK_MS: u64 = 50;
-pub const ELECTION_TICKS: u32 = 20;
-pub const HEARTBEAT_TICKS: u32 = 2;
 pub const DRIFT_PERMILLE: u64 = 10;
-/// Tick × (election − 1), less the drift.
-pub const LEASE_MS: u64 = 940;
-pub const GRACE_MS: u64 = 3000;
 pub const FORGETFUL_WAIT_MS: u64 = 10_000;
 pub const VALID_MS: u64 = 1000;
 pub const RENEW_EVERY_MS: u64 = 200;
@@ -19,20 +18,42 @@ pub const UNITS_STOP_MS: u64 = 5000;
 pub const CLIENTS: usize = 4;
 pub const DEADLINE_MS: u64 = 8000;
 
+/// `seed` also decides whether the apply worker reads most entries back from the log, as one that falls behind does.
+pub fn node_config(id: u64, timers: &Timers, seed: u64) -> Config {
+    Config {
+        id: NodeId(id),
+        names: (1..=3).map(|id| (NodeId(id), format!("n{id}"))).collect(),
+        tick_ms: TICK_MS,
+        heartbeat_ticks: timers.heartbeat_ticks,
+        election_ticks: timers.election_ticks,
+        lease_ms: timers.lease().as_millis() as u64,
+        grace_ms: timers.grace.as_millis() as u64,
+        unclean_wait_ms: FORGETFUL_WAIT_MS,
+        vip_wait_ms: VIP_WAIT_MS,
+        units_stop_ms: UNITS_STOP_MS,
+        disk_stall_ms: timers.disk_stall.as_millis() as u64,
+        needs_agent: true,
+        has_vip: true,
+        seed,
+        // A simulated disk has a few MiB, and a run lasts a minute.
+        limits: Limits {
+            apply_queue_bytes: [16 << 10, 256 << 10, 64 << 20][(seed % 3) as usize],
+            in_flight_bytes: 0,
+            checkpoint_room_bytes: 256 << 10,
+            idle_checkpoint_polls: 20,
+        },
+        observe: true,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn they_are_the_defaults_of_the_configuration() {
-        let timers = holdfast_config::Timers::default();
+        let timers = Timers::default();
         assert_eq!(timers.tick.as_millis() as u64, TICK_MS);
-        assert_eq!(
-            (timers.election_ticks, timers.heartbeat_ticks),
-            (ELECTION_TICKS, HEARTBEAT_TICKS)
-        );
-        assert_eq!(timers.lease().as_millis() as u64, LEASE_MS);
-        assert_eq!(timers.grace.as_millis() as u64, GRACE_MS);
         assert_eq!(timers.forgetful_wait.as_millis() as u64, FORGETFUL_WAIT_MS);
     }
 }

@@ -10,13 +10,16 @@ use super::net::Net;
 use super::plan::{Fault, Plan};
 use super::promises::Judge;
 use super::random::Random;
-use super::replica::{Event, Turn};
+use super::replica::{Event, Turn, Work};
 use super::timers;
 use super::trace::Trace;
-use holdfast_replicator::roles::Role;
+use holdfast_replicator::node::Command;
+use holdfast_replicator::node::role::Role;
+use holdfast_replicator::write::epoch::RoleEpoch;
 use holdfast_storage::log::Geometry;
 use holdfast_storage::types::Ino;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::Ordering;
 use vip_agent::core::Verb;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +47,8 @@ pub enum What {
     Broken(u64, u64, (u64, u64)),
     LookForCopy,
     LookAtMet,
+    /// The recordings that were closed during a switchover are sealed.
+    Sealed,
     /// The older part of the log has been read.
     ReadOlder,
     CopyStep,
@@ -231,10 +236,7 @@ impl World {
         if machine.start != start || machine.daemon.is_none() {
             return;
         }
-        let disk = matches!(
-            what,
-            What::Daemon(Event::LogDone | Event::ApplyDone | Event::CheckpointDone)
-        );
+        let disk = matches!(&what, What::Daemon(event) if event.needs_disk());
         let until = if disk {
             machine.daemon_frozen_us.max(machine.disk_held_us)
         } else {
@@ -248,7 +250,7 @@ impl World {
         }
         match what {
             What::Daemon(event) => {
-                let applies = matches!(event, Event::ApplyDone);
+                let applies = matches!(event, Event::Work(Work::Apply));
                 self.daemon(id, event);
                 if applies && self.random.chance(60) {
                     self.compare_with_history(id);
@@ -257,9 +259,11 @@ impl World {
             What::LookForCopy => self.look_for_copy(id),
             What::ReadOlder => {
                 if let Some(replica) = self.machines[id as usize - 1].replica() {
-                    replica.reader.read_older(|| {});
+                    replica.workers.reader.read_last_changed();
+                    replica.workers.reader.clone().into_older_log()();
                 }
             }
+            What::Sealed => self.count_unsealed(id, 0),
             What::LookAtMet => self.look_at_met(id),
             What::CopyStep => self.copy_step(id),
             What::LookAt(ino, number, takes_us) => self.look_at(id, (ino, number), takes_us),
@@ -275,7 +279,7 @@ impl World {
             eprintln!("{:>12.6} n{id} {}", self.now_us as f64 / 1e6, event.describe());
         }
         // What arrives in quick succession is taken in together.
-        let more_follows = matches!(event, Event::Message { .. }) && self.random.chance(300);
+        let more_follows = event.message().is_some() && self.random.chance(300);
         self.with_replica(id, |replica, turn| {
             replica.happen(event, turn);
             if more_follows {
@@ -285,7 +289,7 @@ impl World {
             }
         });
         if let Some(replica) = self.machines[id as usize - 1].replica() {
-            let core = &replica.core;
+            let core = replica.core();
             let numbers = [
                 core.term(),
                 core.last(),
@@ -306,29 +310,19 @@ impl World {
     ) -> Option<T> {
         let now_us = self.now_us;
         let machine = &mut self.machines[id as usize - 1];
-        let (now_ms, wall, start) = (machine.clock.at_ms(now_us), machine.clock.wall(now_us), machine.start);
+        let (clocks, start) = (machine.clock.read(now_us), machine.start);
         let Some(Daemon::Replica(replica)) = &mut machine.daemon else {
             return None;
         };
-        let was = replica.role;
-        let mut turn = Turn {
-            now_ms,
-            wall,
-            random: &mut self.random,
-            send: Vec::new(),
-            later: Vec::new(),
-            committed: Vec::new(),
-            proposed: Vec::new(),
-            parts: Vec::new(),
-            publish: false,
-        };
+        let was = replica.role();
+        let mut turn = Turn::new(clocks, &mut self.random);
         let result = what(replica, &mut turn);
-        let role = replica.role;
+        let role = replica.role();
         let Turn {
             send,
             later,
             committed,
-            mut proposed,
+            sequenced,
             parts,
             publish,
             ..
@@ -345,7 +339,7 @@ impl World {
         }
         self.committed(id, &committed);
         self.role_changed(id, was, role);
-        self.placed(id, std::mem::take(&mut proposed));
+        self.placed(id, sequenced);
         for part in parts {
             let verdict = self.judge.agree.found(&self.machines[id as usize - 1], part);
             self.judge.judge(now_us, "replicas agree", verdict);
@@ -382,7 +376,8 @@ impl World {
     fn disks(&self, index: u64, term: u64) -> Option<usize> {
         let has_synced = |machine: &&Machine| {
             let replica = machine.replica();
-            replica.is_some_and(|replica| replica.core.durable() >= index && replica.memory.get(&index) == Some(&term))
+            replica
+                .is_some_and(|replica| replica.core().durable() >= index && replica.core().term_at(index) == Some(term))
         };
         (self.now_us > self.ended_us + 10 * SECOND).then(|| self.machines.iter().filter(has_synced).count())
     }
@@ -397,20 +392,48 @@ impl World {
             Role::Promoting { term } => {
                 self.promoted(id);
                 let takes = self.random.between(10_000, 300_000);
-                self.schedule(takes, Whom::Daemon(id, start), What::Daemon(Event::Mounted { term }));
+                let epoch = self.epoch_of(id);
+                self.schedule(
+                    takes,
+                    Whom::Daemon(id, start),
+                    What::Daemon(Command::Mounted { epoch, term }.into()),
+                );
             }
             Role::Lost { term } => {
                 let machine = &mut self.machines[id as usize - 1];
                 machine.sequenced = None;
                 machine.role_ops.clear();
                 let takes = self.random.between(1000, 300_000);
-                self.schedule(takes, Whom::Daemon(id, start), What::Daemon(Event::Fenced { term }));
+                self.schedule(
+                    takes,
+                    Whom::Daemon(id, start),
+                    What::Daemon(Command::Fenced { term }.into()),
+                );
             }
             Role::None => {
                 self.machines[id as usize - 1].sequenced = None;
             }
+            // The PBX closes a recording as it stops. Sealing it may take longer than the switchover waits.
+            Role::HandOver { .. } if self.random.chance(400) => {
+                self.count_unsealed(id, 1);
+                let most = self.random.one_of(&[50_000, SECOND, 8 * SECOND]);
+                let takes = self.random.between(1000, most);
+                self.schedule(takes, Whom::Daemon(id, start), What::Sealed);
+            }
             _ => {}
         }
+    }
+
+    fn count_unsealed(&self, id: u64, files: usize) {
+        if let Some(replica) = self.machines[id as usize - 1].replica() {
+            replica.shared.gate.unsealed.store(files, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the epoch under which a node's file system is mounted now.
+    pub(super) fn epoch_of(&self, id: u64) -> RoleEpoch {
+        let replica = self.machines[id as usize - 1].replica();
+        replica.map(|replica| replica.node.epoch()).unwrap_or_default()
     }
 
     /// A node becomes active: what it will show is what is applied there, and it has all that was promised.
@@ -432,8 +455,8 @@ impl World {
             anew.advance(applied, order);
             anew.files
         };
-        for index in applied + 1..=replica.core.last() {
-            let term = replica.memory.get(&index).copied().unwrap_or_default();
+        for index in applied + 1..=replica.core().last() {
+            let term = replica.core().term_at(index).unwrap_or_default();
             if let Some(change) = order.proposed(index, term) {
                 files.apply(change);
             }

@@ -41,7 +41,7 @@ impl DurableStays {
 
     /// A node becomes active: it has all that was committed, and all that was acknowledged.
     pub fn promoted(&self, replica: &Replica, order: &OneOrder) -> Result<(), String> {
-        let last = replica.core.last();
+        let last = replica.core().last();
         if last < order.last() {
             return Err(format!(
                 "n{} becomes active with a log that ends at {last}, {} is committed",
@@ -50,8 +50,8 @@ impl DurableStays {
             ));
         }
         for (index, term) in &self.acknowledged {
-            let held = replica.memory.get(index);
-            if held != Some(term) {
+            let held = replica.core().term_at(*index);
+            if held != Some(*term) {
                 return Err(format!(
                     "n{} becomes active without entry {index} of term {term}, which was acknowledged as durable; it has {held:?} there",
                     replica.id

@@ -10,7 +10,7 @@ impl World {
     fn serving(&self) -> Result<u64, String> {
         let active = |id: &u64| {
             let machine = &self.machines[*id as usize - 1];
-            let role = machine.replica().map(|replica| replica.role);
+            let role = machine.replica().map(|replica| replica.role());
             matches!(role, Some(Role::Active { .. })) && machine.kernel.holds(self.now_us) && machine.unit_runs
         };
         (1..=3)
@@ -21,7 +21,7 @@ impl World {
     fn objections(&self) -> String {
         let of = |machine: &Machine| {
             let now_ms = machine.clock.at_ms(self.now_us);
-            let seen = machine.replica().map(|replica| replica.seen(now_ms));
+            let seen = machine.replica().map(|replica| format!("{:?}", replica.node.sight()));
             let seen = seen.unwrap_or_else(|| "its replica doesn't run".into());
             Some(format!(
                 "n{}: {}; {}",
@@ -39,21 +39,21 @@ impl World {
         let active = self.serving()?;
         let last = self.machines[active as usize - 1]
             .replica()
-            .map_or(0, |replica| replica.core.last());
+            .map_or(0, |replica| replica.core().last());
         for machine in &self.machines {
             let id = machine.id;
             let replica = machine.replica().ok_or_else(|| format!("n{id} doesn't run"))?;
-            if let Some(why) = &replica.halted {
+            if let Some(why) = replica.halted() {
                 return Err(format!("n{id} has halted: {why}"));
             }
-            let (applied, forgetful) = (replica.store.applied().0, replica.core.is_forgetful());
+            let (applied, forgetful) = (replica.store.applied().0, replica.core().is_forgetful());
             if applied != last || forgetful || !replica.is_redone() {
                 let active = self.machines[active as usize - 1].replica();
                 let needs = active.is_some_and(|replica| replica.needs_copy(id));
-                let first = active.map_or(0, |replica| replica.core.first());
+                let first = active.map_or(0, |replica| replica.core().first());
                 return Err(format!(
                     "n{id} has applied {applied} of {last}, its log ends at {}, forgetful {forgetful}; the active node's begins at {first}, needs a copy {needs}",
-                    replica.core.last()
+                    replica.core().last()
                 ));
             }
         }

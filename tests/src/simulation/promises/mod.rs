@@ -1,6 +1,7 @@
 //! What must hold whatever happens; one file a promise. The first that is broken ends the run.
 
 pub mod answers_are_linearizable;
+mod consensus;
 mod copies_end;
 mod durable_stays;
 mod every_request_ends;
@@ -11,7 +12,7 @@ mod memory_is_bounded;
 mod no_stale_read;
 mod one_address;
 mod one_order;
-mod one_writer;
+pub mod one_writer;
 mod received_stays;
 mod replicas_agree;
 mod rot_is_not_served;
@@ -35,6 +36,7 @@ pub struct Broken {
 
 #[derive(Default)]
 pub struct Judge {
+    pub consensus: consensus::Consensus,
     pub order: OneOrder,
     pub durable: DurableStays,
     pub received: ReceivedStays,
@@ -67,6 +69,8 @@ impl World {
         let now_us = self.now_us;
         let writer = one_writer::check(&self.machines, now_us);
         self.judge.judge(now_us, "one writer", writer);
+        let consensus = self.judge.consensus.check(&self.machines, now_us);
+        self.judge.judge(now_us, "consensus", consensus);
         let address = one_address::check(&self.machines, now_us);
         self.judge.judge(now_us, "one address", address);
         let bounded = memory_is_bounded::check(&self.machines);

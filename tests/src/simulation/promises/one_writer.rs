@@ -3,16 +3,11 @@
 use crate::simulation::machine::Machine;
 
 pub fn check(machines: &[Machine], now_us: u64) -> Result<(), String> {
-    let writes = |machine: &&Machine| {
-        machine
-            .replica()
-            .is_some_and(|replica| replica.may_answer(machine.clock.at_ms(now_us)))
-    };
     let writers: Vec<String> = machines
         .iter()
-        .filter(writes)
+        .filter(|machine| writes(machine, now_us))
         .map(|machine| {
-            let role = machine.replica().map(|replica| replica.role);
+            let role = machine.replica().map(|replica| replica.role());
             format!("n{} ({role:?})", machine.id)
         })
         .collect();
@@ -20,4 +15,23 @@ pub fn check(machines: &[Machine], now_us: u64) -> Result<(), String> {
         return Err(format!("{} both accept changes", writers.join(" and ")));
     }
     Ok(())
+}
+
+/// A node that acknowledges a request does so under its lease, so no other node accepts changes at that moment.
+pub fn acknowledged(by: u64, machines: &[Machine], now_us: u64) -> Result<(), String> {
+    match machines
+        .iter()
+        .find(|machine| machine.id != by && writes(machine, now_us))
+    {
+        Some(other) => Err(format!(
+            "n{by} acknowledges a request while n{} accepts changes",
+            other.id
+        )),
+        None => Ok(()),
+    }
+}
+
+fn writes(machine: &Machine, now_us: u64) -> bool {
+    let replica = machine.replica();
+    replica.is_some_and(|replica| replica.may_answer(machine.clock.at_ms(now_us)))
 }

@@ -18,10 +18,10 @@ pub struct ReceivedStays {
 
 fn holds(machine: &Machine, index: u64, term: u64) -> bool {
     let held = match machine.replica() {
-        Some(replica) => replica.memory.get(&index),
-        None => machine.stored.get(&index),
+        Some(replica) => replica.core().term_at(index),
+        None => machine.stored.get(&index).copied(),
     };
-    held == Some(&term)
+    held == Some(term)
 }
 
 impl ReceivedStays {
@@ -43,8 +43,8 @@ impl ReceivedStays {
 
     pub fn look(&mut self, machines: &[Machine]) -> Result<(), String> {
         let replicas = machines.iter().filter_map(Machine::replica);
-        for replica in replicas.filter(|replica| replica.core.is_forgetful()) {
-            let Some(decided_ms) = replica.core.durable_alone_ms() else {
+        for replica in replicas.filter(|replica| replica.core().is_forgetful()) {
+            let Some(decided_ms) = replica.core().durable_alone_ms() else {
                 continue;
             };
             let waited_ms = decided_ms.saturating_sub(replica.began_ms);
@@ -80,8 +80,8 @@ impl ReceivedStays {
 
     pub fn promoted(&self, replica: &Replica) -> Result<(), String> {
         for (index, term) in &self.acknowledged {
-            let held = replica.memory.get(index);
-            if held != Some(term) {
+            let held = replica.core().term_at(*index);
+            if held != Some(*term) {
                 return Err(format!(
                     "n{} becomes active without entry {index} of term {term}, which was acknowledged as received and isn't lost; it has {held:?} there",
                     replica.id

@@ -2,9 +2,9 @@
 
 use super::{Replica, Turn};
 use holdfast_replicator::copy::{Basis, COMMITTED_WITHIN, GivenUp, Unleased, end_mark};
+use holdfast_replicator::node::Command;
 use holdfast_storage::copy::Joint;
 use holdfast_storage::mend::Since;
-use holdfast_storage::open;
 use holdfast_storage::types::LogIndex;
 
 /// The entry that ends a copy, which has to be committed in this term.
@@ -21,54 +21,61 @@ pub struct Ending {
 impl Replica {
     /// A peer can't come back by itself.
     pub fn needs_copy(&self, node: u64) -> bool {
-        self.core.left_behind().contains(&node) || self.pins().is_strange(node)
+        self.node.view().needs_copy(node)
     }
 
     /// Whether that node may have a copy also while nobody is active.
     fn covers(&self, node: u64, given_up: &GivenUp, checkpoint: LogIndex, now_ms: u64) -> bool {
-        let leader = self.core.leader().and_then(|leader| self.core.peer(leader));
+        let leader = self.core().leader().and_then(|leader| self.core().peer(leader));
         let unleased = Unleased {
-            is_out: self.out,
+            is_out: self.node.view().out,
             leader_heard_ms: leader.map(|leader| leader.heard_ms),
-            pinned: self.pins().prints().get(&node).copied(),
-            checkpoint: self.reader.term(checkpoint).map(|term| (term, checkpoint)),
+            pinned: self.node.view().stores.get(&node).copied(),
+            checkpoint: self.shared.log.term(checkpoint).map(|term| (term, checkpoint)),
         };
         unleased.covers(given_up, now_ms)
     }
 
     pub fn begin_copy(&self, node: u64, begun: bool, given_up: &GivenUp, now_ms: u64) -> Option<Basis> {
         let checkpoint = self.store.checkpointed();
-        let may = self.gate.may_answer(now_ms) || self.covers(node, given_up, checkpoint, now_ms);
+        let may = self.shared.gate.may_answer(now_ms) || self.covers(node, given_up, checkpoint, now_ms);
         if !may || !(begun || self.needs_copy(node)) {
             return None;
         }
-        self.kept.begin(node, checkpoint, &self.reader, now_ms)
+        self.shared.kept.begin(node, checkpoint, &self.shared.log, now_ms)
     }
 
     /// As the handle has it.
     pub fn torn(&self, basis: &Basis, now_ms: u64) -> Since {
-        if self.is_redone() || self.gate.may_answer(now_ms) {
+        if self.is_redone() || self.shared.gate.may_answer(now_ms) {
             return Since::default();
         }
-        basis.torn(&self.reader, LogIndex(self.redo_until.min(self.core.durable())))
+        basis.torn(&self.shared.log, LogIndex(self.core().durable().min(*self.redo.end())))
     }
 
     /// All has been read: an entry of its own marks the end, if it is active.
     pub fn mark_end(&mut self, node: u64, basis: &Basis, turn: &mut Turn<'_>) -> Option<Ending> {
-        let is_kept = self.kept.has_read(node, basis, turn.now_ms);
-        let term = self.core.term();
-        let led = self.gate.may_answer(turn.now_ms);
+        let is_kept = self.shared.kept.has_read(node, basis, turn.now.boot_ms);
+        let term = self.core().term();
+        let led = self.shared.gate.may_answer(turn.now.boot_ms);
         let joined = if led {
-            self.begin_check(end_mark(), turn)?
+            let (sender, index) = std::sync::mpsc::channel();
+            let check = Command::Check {
+                part: end_mark(),
+                results: Box::new(drop),
+                sequenced: Box::new(move |index| sender.send(index).expect("it is awaited")),
+            };
+            self.happen(check.into(), turn);
+            index.try_recv().ok()?.ok()?.0
         } else {
-            self.core.last()
+            self.core().last()
         };
         Some(Ending {
             joined,
             term,
             is_kept,
             led,
-            since_ms: turn.now_ms,
+            since_ms: turn.now.boot_ms,
         })
     }
 
@@ -84,43 +91,20 @@ impl Replica {
             if !self.covers(node, given_up, basis.checkpoint, now_ms) {
                 return Some(Err(()));
             }
-            let joint = basis.joint(&self.reader, ending.joined, basis.checkpoint_term.0, 0);
+            let joint = basis.joint(&self.shared.log, ending.joined, basis.checkpoint_term.0, 0);
             return Some(Ok(joint.filter(|_| ending.is_kept)));
         }
-        if self.core.term() != ending.term {
+        if self.core().term() != ending.term {
             return Some(Err(()));
         }
-        if self.core.committed() < ending.joined {
+        if self.core().committed() < ending.joined {
             let is_over = now_ms >= ending.since_ms + COMMITTED_WITHIN.as_millis() as u64;
             return is_over.then_some(Err(()));
         }
-        if !self.gate.may_answer(now_ms) {
+        if !self.shared.gate.may_answer(now_ms) {
             return Some(Err(()));
         }
-        let joint = basis.joint(&self.reader, ending.joined, ending.term, self.id);
+        let joint = basis.joint(&self.shared.log, ending.joined, ending.term, self.id);
         Some(Ok(joint.filter(|_| ending.is_kept)))
-    }
-
-    /// Ends in order and leaves the mark of it, as `Replica::stop` does. Whether the store's checksums surely fit its files.
-    pub fn stop(mut self, turn: &mut Turn<'_>) -> Result<bool, String> {
-        if self.out {
-            return Err("its disk has failed".into());
-        }
-        self.end_role();
-        self.flush(turn);
-        let persists = self.gather.rest();
-        self.threads.write(persists);
-        if let Some(committed) = self.unapplied.due(turn.now_ms, true) {
-            self.threads.carry_out(committed);
-        }
-        if let Some(why) = self.halted {
-            return Err(why);
-        }
-        self.threads.end()?;
-        let is_sound = self.store.applied() >= self.broken_off.min(LogIndex(self.core.last()));
-        if let Some(last) = self.core.clean_end().filter(|_| is_sound) {
-            open::mark_clean(self.store.data.disk(), last).map_err(|error| error.to_string())?;
-        }
-        Ok(is_sound)
     }
 }

@@ -1,93 +1,66 @@
-//! What happens to a replica, and what comes of a round of it.
+//! What happens to a replica, and what comes of it.
 
+use super::workers::Work;
+use crate::simulation::random::Random;
 use bytes::Bytes;
-use holdfast_replicator::AgentFacts;
-use holdfast_replicator::api::{Failure, Request, Scope};
-use holdfast_replicator::memory_log::Wanted;
-use holdfast_replicator::roles::Reign;
-use holdfast_replicator::sequencer::Now;
-use holdfast_replicator::wire::{PeerMessage, RaftMessage};
+use holdfast_replicator::NodeId;
+use holdfast_replicator::node::{self, Command, PeerEvent};
+use holdfast_replicator::raft::wire::{PeerMessage, RaftMessage};
+use holdfast_replicator::write::sequencer::Now;
 use holdfast_storage::apply::Committed;
 use holdfast_storage::check::Part;
-use holdfast_storage::effects::CheckPart;
-use holdfast_storage::key::Key;
-use holdfast_storage::types::Time;
+use holdfast_storage::op::Op;
+use holdfast_storage::types::{LogIndex, Term};
 
-use crate::simulation::random::Random;
-
-/// What happens to a daemon.
 pub enum Event {
+    /// This goes to the node as it is.
+    Node(node::Event),
     Tick,
-    /// Something that was held back must go on.
+    /// The round that the node asked for is due.
     Wake,
-    Message {
-        from: u64,
-        message: PeerMessage,
-    },
-    Up {
-        peer: u64,
-    },
-    Down {
-        peer: u64,
-    },
-    HasStore {
-        peer: u64,
-        store_id: String,
-        joined: u64,
-        has_data: bool,
-    },
-    LogDone,
-    ApplyDone,
-    LookForCheckpoint,
-    CheckpointDone,
-    Entries(Wanted),
-    Keys(u64, Request, Vec<Key>, Reign),
-    Mounted {
-        term: u64,
-    },
-    /// The file system was unmounted by something else.
-    MountEnded,
-    Fenced {
-        term: u64,
-    },
-    Agent(AgentFacts),
-    HandOver {
-        to: Option<u64>,
-    },
-    Submit(u64, Request),
-    Sync {
-        scope: Scope,
-        deadline_ms: u64,
-        done: Answer,
-    },
-    Check(CheckPart),
+    /// A worker's piece of work has taken its time.
+    Work(Work),
+}
+
+impl From<Command> for Event {
+    fn from(command: Command) -> Self {
+        Self::Node(node::Event::Command(command))
+    }
 }
 
 impl Event {
-    /// For people who read a trace.
-    pub fn describe(&self) -> String {
+    pub fn peer(peer: u64, event: PeerEvent) -> Self {
+        Self::Node(node::Event::Peer(NodeId(peer), event))
+    }
+
+    pub fn message(&self) -> Option<(NodeId, &PeerMessage)> {
         match self {
-            Self::Message {
-                from,
-                message: PeerMessage::Raft(raft),
-            } => {
-                let RaftMessage {
-                    message, last_index, ..
-                } = raft;
-                format!(
-                    "from n{from}: {:?} term {} log_term {} index {} entries {} commit {} reject {} hint {} last {last_index}",
-                    message.msg_type,
-                    message.term,
-                    message.log_term,
-                    message.index,
-                    message.entries.len(),
-                    message.commit,
-                    message.reject,
-                    message.reject_hint,
-                )
-            }
-            Self::Message { from, message } => format!("from n{from}: {message:?}"),
-            other => other.name().to_owned(),
+            Self::Node(node::Event::Peer(from, PeerEvent::Message(message))) => Some((*from, message)),
+            _ => None,
+        }
+    }
+
+    /// Returns true if a hung disk delays this event.
+    pub fn needs_disk(&self) -> bool {
+        matches!(self, Self::Work(Work::Log | Work::Apply | Work::Checkpoint(_)))
+    }
+
+    /// Describes the event for a trace.
+    pub fn describe(&self) -> String {
+        match self.message() {
+            Some((from, PeerMessage::Raft(RaftMessage { message, .. }))) => format!(
+                "from n{from}: {:?} term {} log_term {} index {} entries {} commit {} reject {} hint {}",
+                message.msg_type,
+                message.term,
+                message.log_term,
+                message.index,
+                message.entries.len(),
+                message.commit,
+                message.reject,
+                message.reject_hint,
+            ),
+            Some((from, message)) => format!("from n{from}: {message:?}"),
+            None => self.name().to_owned(),
         }
     }
 
@@ -95,58 +68,55 @@ impl Event {
         match self {
             Self::Tick => "tick",
             Self::Wake => "wake",
-            Self::Message { .. } => "message",
-            Self::Up { .. } => "up",
-            Self::Down { .. } => "down",
-            Self::HasStore { .. } => "has-store",
-            Self::LogDone => "log",
-            Self::ApplyDone => "apply",
-            Self::LookForCheckpoint => "look",
-            Self::CheckpointDone => "checkpoint",
-            Self::Entries(_) => "entries",
-            Self::Keys(..) => "keys",
-            Self::Mounted { .. } => "mounted",
-            Self::MountEnded => "unmounted",
-            Self::Fenced { .. } => "fenced",
-            Self::Agent(_) => "agent",
-            Self::HandOver { .. } => "hand-over",
-            Self::Submit(..) => "submit",
-            Self::Sync { .. } => "sync",
-            Self::Check(_) => "check",
+            Self::Work(Work::Log) => "log",
+            Self::Work(Work::Apply) => "apply",
+            Self::Work(Work::PollCheckpoint | Work::Checkpoint(_) | Work::Trim(_)) => "checkpoint",
+            Self::Work(Work::Keys(_) | Work::Entries(_)) => "read",
+            Self::Node(node::Event::Peer(_, PeerEvent::Message(_))) => "message",
+            Self::Node(node::Event::Peer(..)) => "connection",
+            Self::Node(node::Event::Command(Command::Submit(..) | Command::Sync { .. })) => "request",
+            Self::Node(node::Event::Command(Command::Agent(_))) => "agent",
+            Self::Node(_) => "command",
         }
     }
 }
 
-pub type Answer = Box<dyn FnOnce(Result<(), Failure>) + Send>;
-
-/// What was proposed in a round, and for which client's operation.
-pub struct Proposed {
-    pub index: u64,
-    pub term: u64,
+/// An entry that a node has made for a client's operation.
+pub struct Sequenced {
+    pub op: Op,
+    pub index: LogIndex,
+    pub term: Term,
     pub data: Bytes,
-    pub op: Option<u64>,
 }
 
-/// One round: what it is told, and what comes of it.
+/// One moment of a replica: its clocks, and everything that leaves it.
 pub struct Turn<'a> {
-    pub now_ms: u64,
-    pub wall: Time,
+    pub now: Now,
+    pub slew_ppm: i64,
     pub random: &'a mut Random,
     pub send: Vec<(u64, PeerMessage)>,
-    /// In so many µs.
+    /// Events with their delays in microseconds.
     pub later: Vec<(u64, Event)>,
     pub committed: Vec<Committed>,
-    pub proposed: Vec<Proposed>,
+    pub sequenced: Vec<Sequenced>,
+    /// This replica's results of checks.
     pub parts: Vec<Part>,
-    /// The agent is to hear what the role is now.
+    /// True if the node has published a view, which its agent then hears of.
     pub publish: bool,
 }
 
-impl Turn<'_> {
-    pub(super) fn clocks(&self) -> Now {
-        Now {
-            wall: self.wall,
-            boot_ms: self.now_ms,
+impl<'a> Turn<'a> {
+    pub fn new((now, slew_ppm): (Now, i64), random: &'a mut Random) -> Self {
+        Self {
+            now,
+            slew_ppm,
+            random,
+            send: Vec::new(),
+            later: Vec::new(),
+            committed: Vec::new(),
+            sequenced: Vec::new(),
+            parts: Vec::new(),
+            publish: false,
         }
     }
 }

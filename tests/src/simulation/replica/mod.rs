@@ -1,492 +1,218 @@
-//! One replica of the daemon, step by step. The parts are the product's own: core, sequencer, gathering, role, log, applier,
-//! checkpoint. What is done here is what `replicator::task` and `replicator::threads` do around them with channels and
-//! threads, in the same order and with the same guarantees:
+//! Drives the product's `Node` and its workers in simulated time, as `replicator::runtime` does with threads.
 //!
-//! - a round takes what has happened, then hands out the core's output, steps the role, admits what waited, hands out again,
-//!   hurries the log, and answers at the very end, while the lease runs (`flush`);
-//! - the log thread writes one batch at a time and tells its number only when it is synced; what comes meanwhile gathers;
-//! - the apply thread gets what is committed and durable here, in order; a checkpoint runs beside it;
-//! - what a request or a peer needs from the disk is read off the round, and handed in again.
-//!
-//! Each of the threads' pieces of work takes simulated time between its beginning and its end, and a crash may come at any
-//! of its calls to the disk.
+//! This module decides only when things happen: how long a write takes, how late a tick is, where a crash falls.
 
 mod copies;
 mod event;
-mod fitness;
-mod handover;
-mod output;
-mod role;
-mod threads;
+mod workers;
 
 pub use copies::Ending;
-pub use event::{Event, Proposed, Turn};
-pub use threads::Threads;
+pub use event::{Event, Sequenced, Turn};
+pub use workers::{Work, Workers};
 
 use super::disk::FaultyDisk;
-use super::random::Random;
 use super::{Store, timers};
-use bytes::Bytes;
-use holdfast_replicator::api::{Failure, Request, Scope};
-use holdfast_replicator::copy::Kept;
-use holdfast_replicator::core::{Core, CoreConfig, CoreStart, Sizes};
-use holdfast_replicator::disk_health::DiskTrouble;
-use holdfast_replicator::fitness::{Fitness, PLANNED};
-use holdfast_replicator::gather::Gather;
-use holdfast_replicator::handover::{HandOver, Step};
-use holdfast_replicator::memory_log::Unread;
-use holdfast_replicator::pins::Pins;
-use holdfast_replicator::roles::{Reign, Role};
-use holdfast_replicator::sequencer::{Propose, Sequencer, Submitted};
-use holdfast_replicator::unapplied::Unapplied;
-use holdfast_replicator::wire::PeerMessage;
-use holdfast_replicator::{AgentFacts, Gate};
-use holdfast_storage::copy::history;
-use holdfast_storage::effects::{CheckPart, Effect, Entry};
-use holdfast_storage::error::StoreError;
-use holdfast_storage::identity::{Identity, hex};
+use holdfast_replicator::error::ReplicaError;
+use holdfast_replicator::node::role::Role;
+use holdfast_replicator::node::store_ids::StoreIds;
+use holdfast_replicator::node::worker::{RepairWork, Report};
+use holdfast_replicator::node::{self, Action, Actions, Command, Config, Handshake, Observation, ReplyTo, Stopped};
+use holdfast_replicator::raft::core::Core;
+use holdfast_replicator::raft::lease::Timing;
+use holdfast_replicator::write::sequencer::Now;
+use holdfast_storage::error::chain;
+use holdfast_storage::identity::Identity;
 use holdfast_storage::log::LogReader;
 use holdfast_storage::meta::sim::SimMeta;
-use holdfast_storage::op::{Op, Reply};
-use holdfast_storage::open::{self, Opened};
-use holdfast_storage::types::{LogIndex, Term};
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use holdfast_storage::open;
+use std::collections::VecDeque;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
-pub type SimCore = Core<LogReader<FaultyDisk>>;
-
-/// The core as the sequencer sees it; notes what is proposed.
-struct Proposer<'a> {
-    core: &'a mut SimCore,
-    made: &'a mut Vec<Proposed>,
-    /// Operations that wait, unless it is this one.
-    queued: &'a mut Vec<Queued>,
-    op: Option<u64>,
-}
-
-impl Proposer<'_> {
-    fn note(&mut self, data: Bytes, op: Option<u64>) -> Option<LogIndex> {
-        let index = self.core.propose(data.clone())?;
-        let term = self.core.term();
-        self.made.push(Proposed {
-            index: index.0,
-            term,
-            data,
-            op,
-        });
-        Some(index)
-    }
-}
-
-impl Propose for Proposer<'_> {
-    fn propose(&mut self, of: &Op, data: Bytes) -> Option<LogIndex> {
-        let at = self
-            .queued
-            .iter()
-            .position(|queued| queued.waits_with(of))
-            .filter(|_| self.op.is_none());
-        let index = self.note(data, self.op.or_else(|| Some(self.queued[at?].number)))?;
-        at.map(|at| self.queued.remove(at));
-        Some(index)
-    }
-}
-
-/// An operation that the sequencer has.
-struct Queued {
-    number: u64,
-    op: Op,
-    is_answered: Arc<AtomicBool>,
-}
+pub type Node = node::Node<FaultyDisk, SimMeta>;
+pub type Shared = node::Shared<FaultyDisk, SimMeta>;
 
 pub struct Replica {
     pub id: u64,
-    /// By its machine's clock.
-    pub began_ms: u64,
-    pub core: SimCore,
+    pub node: Node,
+    pub shared: Arc<Shared>,
     pub store: Arc<Store>,
-    pub sequencer: Sequencer<FaultyDisk, SimMeta>,
-    pub pins: Arc<Mutex<Pins>>,
     pub identity: Identity,
-    pub reader: LogReader<FaultyDisk>,
-    pub kept: Kept,
-    pub threads: Threads,
-    pub gate: Gate,
-    gather: Gather,
-    unapplied: Unapplied,
-    pub role: Role,
-    pub agent: AgentFacts,
-    handover: Option<HandOver>,
-    held: VecDeque<(u64, Request)>,
-    /// Operations that the sequencer keeps until there is room.
-    queued: Vec<Queued>,
-    pub halted: Option<String>,
-    /// The disk has failed: nothing is read from the peers, nothing said to them.
-    pub out: bool,
-    unreadable: bool,
-    has_room: bool,
-    disk: Option<DiskTrouble>,
-    fitness: Fitness,
-    /// Why and when the node before gave the role to this one.
-    came: Option<(String, u64)>,
-    reign: Reign,
-    pub vip_not_before_ms: u64,
-    sync_now: bool,
-    sync_asked: u64,
-    late_us: u64,
-    next_check: u64,
-    /// Log entries up to here may have been applied before this start.
-    pub redo_until: u64,
-    /// As `Handle::broken_off`.
-    broken_off: LogIndex,
-    /// The first of them.
-    pub redo_from: u64,
-    /// Terms of the entries in Raft's log in memory.
-    pub memory: BTreeMap<u64, u64>,
-    shown: (Role, Option<u64>, u64, bool, u64),
-    wakes_at_ms: u64,
-}
-
-impl Queued {
-    fn waits_with(&self, op: &Op) -> bool {
-        self.op == *op && !self.is_answered.load(Ordering::Relaxed)
-    }
-
-    fn follow(number: u64, request: Request) -> (Request, Self) {
-        let is_answered = Arc::new(AtomicBool::new(false));
-        let (op, told, done) = (request.op.clone(), is_answered.clone(), request.done);
-        let done = Box::new(move |outcome: Result<Reply, Failure>| {
-            told.store(true, Ordering::Relaxed);
-            done(outcome);
-        });
-        let queued = Self {
-            number,
-            op,
-            is_answered,
-        };
-        (Request { done, ..request }, queued)
-    }
+    pub workers: Workers,
+    /// When it started, by its machine's clock.
+    pub began_ms: u64,
+    pub ticks: u64,
+    /// True if its store had never seen a term when it started.
+    pub started_new: bool,
+    /// The entries that may have been applied before this start and are applied again.
+    pub redo: RangeInclusive<u64>,
+    timing: Timing,
+    /// The events that follow from actions.
+    follow_ups: VecDeque<node::Event>,
+    tick_late_us: u64,
+    wakes_at_ms: Option<u64>,
 }
 
 impl Replica {
-    /// What `Replica::start` does with a store that is formatted.
     pub fn start(
-        id: u64,
-        disk: &FaultyDisk,
-        meta: &SimMeta,
+        config: Config,
+        (disk, meta): (&FaultyDisk, &SimMeta),
         identity: Identity,
-        pins: Arc<Mutex<Pins>>,
-        now_ms: u64,
-        random: &mut Random,
-    ) -> Result<Self, StoreError> {
-        let opened = open::open_with_log(disk.clone(), meta.clone(), identity, 0)?;
-        let Opened {
-            mut store,
-            log,
-            recovered,
-            identity,
-            checkpoint,
-            clean,
-            redo,
-        } = opened;
-        // A reader in a simulation of one thread waits for nobody.
-        Arc::get_mut(&mut store).expect("nobody else has it yet").look_every = Duration::ZERO;
-        let config = CoreConfig {
-            id,
-            peers: (1..=3).filter(|peer| *peer != id).collect(),
-            election_ticks: timers::ELECTION_TICKS,
-            heartbeat_ticks: timers::HEARTBEAT_TICKS,
-            lease_ms: timers::LEASE_MS,
-            silent_ticks: timers::ELECTION_TICKS,
-            forgetful_wait_ms: timers::FORGETFUL_WAIT_MS,
-            seed: random.next(),
-            sizes: Sizes::of_log(log.geometry().total_bytes()),
+        store_ids: StoreIds,
+        (now, slew_ppm): (Now, i64),
+    ) -> Result<Self, ReplicaError> {
+        let mut opened = open::open_with_log(disk.clone(), meta.clone(), identity, 0)?;
+        // In a single thread, a reader has nobody to wait for.
+        Arc::get_mut(&mut opened.store).expect("not shared yet").look_every = Duration::ZERO;
+        let (id, identity) = (config.id.0, opened.identity.clone());
+        let redo = opened.checkpoint.0 + 1..=opened.redo.until.0;
+        let started_new = opened.recovered.hard_state.term.0 == 0;
+        let timing = Timing {
+            lease_ms: config.lease_ms,
+            after_lease_ms: config.vip_wait_ms,
         };
-        let start = CoreStart {
-            hard_state: recovered.hard_state,
-            last: recovered.last,
-            checkpoint,
-            committed: open::stored(&store)?,
-            clean,
-        };
-        let (reader, log_bytes) = (log.reader(), log.geometry().total_bytes());
-        let terms = |index: u64| Some((index, reader.term(LogIndex(index))?.0));
-        let memory = (recovered.first.0..=recovered.last.0).filter_map(terms).collect();
-        let core = Core::new(config, start, reader.clone(), now_ms).expect("a stored state is valid");
-        let sequencer = Sequencer::new(store.clone(), Arc::default());
+        let started = Node::start(config, opened, store_ids, now, slew_ppm)?;
+        let shared = started.node.shared().clone();
         Ok(Self {
             id,
-            began_ms: now_ms,
-            core,
-            sequencer,
-            pins,
+            workers: Workers::new(started.log, started.apply, started.checkpoint, started.reader),
+            node: started.node,
+            store: shared.store.clone(),
+            shared,
             identity,
-            reader,
-            kept: Kept::default(),
-            threads: Threads::new(log, store.clone(), redo)?,
-            store,
-            gate: Gate::default(),
-            gather: Gather::new(&recovered.hard_state),
-            unapplied: Unapplied::new(log_bytes),
-            role: Role::None,
-            agent: AgentFacts::default(),
-            handover: None,
-            held: VecDeque::new(),
-            queued: Vec::new(),
-            halted: None,
-            out: false,
-            unreadable: false,
-            has_room: true,
-            disk: None,
-            fitness: Fitness::default(),
-            came: None,
-            reign: Reign::default(),
-            vip_not_before_ms: 0,
-            sync_now: false,
-            sync_asked: 0,
-            late_us: 0,
-            next_check: 0,
-            redo_until: redo.until.0,
-            broken_off: if clean { LogIndex::ZERO } else { recovered.last },
-            redo_from: checkpoint.0 + 1,
-            memory,
-            shown: (Role::None, None, 0, false, 0),
-            wakes_at_ms: 0,
+            began_ms: now.boot_ms,
+            ticks: 0,
+            started_new,
+            redo,
+            timing,
+            follow_ups: VecDeque::new(),
+            tick_late_us: 0,
+            wakes_at_ms: None,
         })
     }
 
-    pub fn store_id(&self) -> String {
-        hex(&self.identity.store)
+    pub fn core(&self) -> &Core<LogReader<FaultyDisk>> {
+        self.node.core()
     }
 
-    /// All that may have been applied before this start was applied again, or that a copy may hold; what is no longer in the log never was.
-    pub fn is_redone(&self) -> bool {
-        let until = self.redo_until.min(self.core.last());
-        self.store.applied().0 >= until.max(self.identity.joined.0)
+    pub fn role(&self) -> Role {
+        self.node.role()
     }
 
-    /// What decides whether it may serve, for people.
-    pub fn seen(&self, now_ms: u64) -> String {
-        format!("{:?}", self.sight(now_ms))
-    }
-
-    /// A read of the store failed.
-    pub fn read_failed(&mut self, error: &StoreError) {
-        self.unreadable |= matches!(error, StoreError::Meta { .. } | StoreError::Disk { .. });
+    pub fn halted(&self) -> Option<&str> {
+        self.node.sight().halted
     }
 
     pub fn may_answer(&self, now_ms: u64) -> bool {
-        self.role.accepts() && self.gate.may_answer(now_ms)
+        self.shared.gate.may_answer(now_ms)
     }
 
-    // ---- events -------------------------------------------------------------------------------------
+    /// Returns true once the store has passed all that it may have held before this start, from a crash or a resync.
+    pub fn is_redone(&self) -> bool {
+        let until = self.core().last().min(*self.redo.end());
+        self.store.applied().0 >= until.max(self.identity.joined.0)
+    }
+
+    pub fn handshake(&self) -> Handshake {
+        Handshake {
+            store_id: self.shared.store_id.clone(),
+            joined: self.identity.joined,
+            history: self.shared.lineage.history(),
+            succeeds: self.shared.lineage.succeeds().to_vec(),
+            timing: self.timing,
+        }
+    }
 
     pub fn happen(&mut self, event: Event, turn: &mut Turn<'_>) {
         match event {
-            Event::Tick => self.tick(turn),
-            Event::Wake => self.wakes_at_ms = 0,
-            Event::Message { from, message } => self.message(from, message, turn),
-            Event::Up { peer } => self.core.reached(peer),
-            Event::Down { peer } => self.core.lost(peer),
-            Event::HasStore {
-                peer,
-                store_id,
-                joined,
-                has_data,
-            } => {
-                self.core.data_elsewhere |= has_data;
-                self.pins().accepts(peer, &store_id, joined);
+            Event::Node(event) => self.feed(event, turn),
+            Event::Tick => {
+                // Each tick is a little late, counted from when it was due, so the delays do not add up.
+                let late_us = turn.random.between(0, 3000);
+                let in_us = 1000 * timers::TICK_MS + late_us - std::mem::replace(&mut self.tick_late_us, late_us);
+                turn.later.push((in_us, Event::Tick));
+                self.ticks += 1;
+                let slew_ppm = turn.slew_ppm;
+                self.feed(node::Event::Tick { slew_ppm }, turn);
             }
-            Event::LogDone => self.log_done(turn),
-            Event::ApplyDone => self.apply_done(turn),
-            Event::LookForCheckpoint => self.look_for_checkpoint(turn),
-            Event::CheckpointDone => self.checkpoint_done(turn),
-            Event::Entries(wanted) => {
-                let read = wanted.read(&self.reader);
-                self.unreadable |= matches!(read, Err(Unread::Failed(_)));
-                self.core.fetched(wanted, read);
-            }
-            Event::Keys(_, request, _, of) if of != self.reign => (request.done)(Err(Failure::Lost)),
-            Event::Keys(op, request, keys, _) => match self.store.bring(&keys) {
-                Ok(()) => self.submit(op, request, turn),
-                Err(error) => {
-                    self.read_failed(&error);
-                    (request.done)(Err(Failure::Unreadable));
-                }
-            },
-            Event::Mounted { term } => {
-                if self.role == (Role::Promoting { term }) {
-                    self.role = Role::Active { term };
+            Event::Wake => self.wakes_at_ms = None,
+            Event::Work(work) => {
+                for report in self.workers.complete(work, &self.store, turn) {
+                    self.feed(node::Event::Worker(report), turn);
                 }
             }
-            Event::MountEnded => {
-                if let Role::Active { term } | Role::HandOver { term } = self.role {
-                    self.role = Role::Lost { term };
-                    self.end_role();
-                }
-            }
-            Event::Fenced { term } => {
-                if self.role == (Role::Lost { term }) {
-                    self.role = Role::None;
-                }
-            }
-            Event::Agent(facts) => self.agent = facts,
-            Event::HandOver { to } => self.begin_handover(to, PLANNED.into(), turn.now_ms),
-            Event::Submit(op, request) => self.submit(op, request, turn),
-            Event::Sync {
-                scope,
-                deadline_ms,
-                done,
-            } => match self.role {
-                // As `Handle::sync`.
-                _ if matches!(scope, Scope::File(ino) if self.gate.may_answer(turn.now_ms) && self.sequencer.synced.is_durable(ino, self.reign)) =>
-                {
-                    done(Ok(()));
-                }
-                Role::None => done(Err(Failure::NotActive)),
-                Role::Lost { .. } => done(Err(Failure::Lost)),
-                _ => self.sequencer.sync(scope, self.core.last(), deadline_ms, done),
-            },
-            Event::Check(part) => drop(self.begin_check(part, turn)),
         }
     }
 
-    fn pins(&self) -> std::sync::MutexGuard<'_, Pins> {
-        self.pins.lock().expect("one thread")
+    /// Runs a round, starts the workers that have work, and sets the timer for the next round.
+    pub fn round(&mut self, turn: &mut Turn<'_>) {
+        self.feed(node::Event::ROUND, turn);
+        self.workers.begin(turn);
+        if let Some(in_ms) = self.node.round_due_in_ms(turn.now.boot_ms) {
+            let at_ms = turn.now.boot_ms + in_ms;
+            if self.wakes_at_ms.is_none_or(|planned_ms| at_ms < planned_ms) {
+                self.wakes_at_ms = Some(at_ms);
+                turn.later.push((in_ms * 1000 + 100, Event::Wake));
+            }
+        }
     }
 
-    fn tick(&mut self, turn: &mut Turn<'_>) {
-        // Each is a little late, by when it was due: that doesn't add up.
-        let late_us = turn.random.between(0, 3000);
-        turn.later
-            .push((1000 * timers::TICK_MS + late_us - self.late_us, Event::Tick));
-        self.late_us = late_us;
-        if self.out {
-            return;
+    pub fn feed(&mut self, event: node::Event, turn: &mut Turn<'_>) {
+        self.follow_ups.push_back(event);
+        while let Some(event) = self.follow_ups.pop_front() {
+            let actions = self.node.step(turn.now, event);
+            self.carry_out(actions, turn);
         }
-        if self.core.history == 0 && self.store.applied().0 > 0 {
-            self.core.history = history(&self.store.meta).unwrap_or(0);
+    }
+
+    fn carry_out(&mut self, actions: Actions, turn: &mut Turn<'_>) {
+        for action in actions {
+            match action {
+                Action::Send(to, message) => turn.send.push((to.0, message)),
+                Action::Log(work) => self.workers.log.push(work),
+                Action::Apply(work) => self.workers.apply().push(work),
+                Action::RequestCheckpoint => self.workers.checkpoint.request(),
+                Action::ReadKeys(wanted) => Workers::read_keys(wanted, turn),
+                Action::ReadEntries { wanted, .. } => self.workers.read_entries(wanted, turn),
+                Action::Probe => {
+                    let report = Report::Probed(self.workers.reader.probe());
+                    self.follow_ups.push_back(node::Event::Worker(report));
+                }
+                Action::Publish(_) => turn.publish = true,
+                Action::Continue(phase) => self.follow_ups.push_back(node::Event::Round(phase)),
+                Action::Observe(Observation::Committed(entries)) => turn.committed.extend(entries),
+                Action::Observe(Observation::Sequenced { op, index, term, data }) => {
+                    turn.sequenced.push(Sequenced { op, index, term, data });
+                }
+            }
         }
-        self.look_at_space();
-        self.look_at_disk(turn.now_ms);
-        let (is_eligible, is_second_best) = {
-            let sight = self.sight(turn.now_ms);
-            (sight.is_eligible(), sight.is_second_best())
+    }
+
+    /// Stops gracefully, and returns whether the store's checksums are sure to match its files.
+    pub fn stop(mut self, turn: &mut Turn<'_>) -> Result<bool, String> {
+        let (actions, stopped) = self.node.stop(turn.now);
+        self.carry_out(actions, turn);
+        let Stopped::Draining(shutdown) = stopped else {
+            return Err("its disk has failed".into());
         };
-        self.core.eligible = is_eligible && self.core.has_settled();
-        self.core.second_best = is_second_best && self.core.has_settled();
-        // The clients' questions are forgotten at once.
-        self.core.tell_commits(false);
-        self.core.tick(turn.now_ms);
-        self.sequencer.expire(turn.now_ms);
-        let now_ms = turn.now_ms;
-        for (op, request) in std::mem::take(&mut self.held) {
-            if request.deadline_ms <= now_ms {
-                (request.done)(Err(Failure::Deadline));
-            } else {
-                self.held.push_back((op, request));
-            }
-        }
-        self.leave_if_unfit(turn);
+        self.workers.drain(turn)?;
+        shutdown.finish(turn.now.boot_ms).map_err(|error| chain(&error))?;
+        Ok(self.shared.is_intact_after_stop(self.node.view()))
     }
 
-    fn message(&mut self, from: u64, message: PeerMessage, turn: &mut Turn<'_>) {
-        if self.out || !self.pins().is_heard(from) {
-            return;
+    /// Passes work to the apply worker, and lets it finish its queue at once.
+    pub fn repair_now<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce(ReplyTo<T>) -> RepairWork,
+        turn: &mut Turn<'_>,
+    ) -> Option<T> {
+        let (sender, result) = std::sync::mpsc::channel();
+        let work = work(Box::new(move |value| drop(sender.send(value))));
+        self.happen(Command::Repair { work, ordered_in: None }.into(), turn);
+        for report in self.workers.apply_all(turn) {
+            self.feed(node::Event::Worker(report), turn);
         }
-        match message {
-            PeerMessage::CheckPart(_) => {}
-            PeerMessage::State(state) if !self.core.is_leader() => {
-                if let Some(third) = self.core.third(from).filter(|_| state.leader == from) {
-                    self.pins().told(third, state.third_store);
-                    self.pins().disputed(from, state.third_store);
-                }
-                self.pins().vouched(from, state.third_store);
-                self.core.message(from, PeerMessage::State(state), turn.now_ms);
-            }
-            message => {
-                self.sync_now |= matches!(message, PeerMessage::SyncNow(_));
-                self.core.message(from, message, turn.now_ms);
-            }
-        }
-    }
-
-    fn submit(&mut self, op: u64, request: Request, turn: &mut Turn<'_>) {
-        let mut handover = self.handover.iter();
-        let flushing = handover.any(|handover| handover.step != Step::Releasing);
-        match self.role {
-            Role::None | Role::Lost { .. } => (request.done)(Err(Failure::NotActive)),
-            Role::Promoting { .. } => self.held.push_back((op, request)),
-            _ if flushing => (request.done)(Err(Failure::NotActive)),
-            _ if !self.gate.may_answer(turn.now_ms) => self.held.push_back((op, request)),
-            _ => {
-                let (term, clocks, before) = (Term(self.core.term()), turn.clocks(), turn.proposed.len());
-                let (request, queued) = Queued::follow(op, request);
-                let mut proposer = Proposer {
-                    core: &mut self.core,
-                    made: &mut turn.proposed,
-                    queued: &mut self.queued,
-                    op: Some(op),
-                };
-                match self.sequencer.submit(request, &mut proposer, term, clocks) {
-                    Submitted::Fetch(request, keys) => {
-                        let takes = turn.random.between(20, 3000);
-                        turn.later.push((takes, Event::Keys(op, request, keys, self.reign)));
-                    }
-                    Submitted::Done if turn.proposed.len() == before => self.queued.push(queued),
-                    Submitted::Done => {}
-                }
-            }
-        }
-    }
-
-    fn drain(&mut self, turn: &mut Turn<'_>) {
-        let (term, clocks) = (Term(self.core.term()), turn.clocks());
-        self.queued.retain(|queued| !queued.is_answered.load(Ordering::Relaxed));
-        let mut fetch = Vec::new();
-        let mut proposer = Proposer {
-            core: &mut self.core,
-            made: &mut turn.proposed,
-            queued: &mut self.queued,
-            op: None,
-        };
-        self.sequencer.drain(&mut proposer, term, clocks, &mut fetch);
-        for (request, keys) in fetch {
-            let at = self.queued.iter().position(|queued| queued.waits_with(&request.op));
-            let at = at.expect("it came with a number");
-            let op = self.queued.remove(at).number;
-            turn.later.push((100, Event::Keys(op, request, keys, self.reign)));
-        }
-    }
-
-    /// Asks all replicas for a hash of one part, at one entry of the log.
-    pub fn begin_check(&mut self, part: CheckPart, turn: &mut Turn<'_>) -> Option<u64> {
-        if !self.role.accepts() {
-            return None;
-        }
-        self.next_check += 1;
-        let id = self.id << 56 | (turn.now_ms & 0xffff_ffff) << 20 | self.next_check & 0xf_ffff;
-        let entry = Entry {
-            term: Term(self.core.term()),
-            effects: vec![Effect::Check { id, part }],
-        };
-        let index = self.propose_own(&entry, turn)?;
-        self.sequencer.urgency.now();
-        self.core.tell_commits(true);
-        Some(index)
-    }
-
-    /// Something that no client asked for.
-    fn propose_own(&mut self, entry: &Entry, turn: &mut Turn<'_>) -> Option<u64> {
-        let mut proposer = Proposer {
-            core: &mut self.core,
-            made: &mut turn.proposed,
-            queued: &mut self.queued,
-            op: None,
-        };
-        let index = proposer.note(entry.encode(), None)?;
-        self.store.overlay.sequence(index, &entry.effects);
-        Some(index.0)
+        result.try_recv().ok()
     }
 }

@@ -1,0 +1,98 @@
+//! Keeps the released paths, names and signatures working. New code must not use this module.
+
+use crate::raft::core::Core;
+use crate::raft::memory_log::OldEntries;
+use crate::raft::wire::PeerMessage;
+use crate::runtime::handle::Handle;
+use crate::{NodeId, node::Recipient};
+use holdfast_storage::check::Part;
+use holdfast_storage::effects::CheckPart;
+use tokio::sync::mpsc;
+
+impl<O: OldEntries> Core<O> {
+    /// Does what `on_persisted` does, without the proof that the log was synced.
+    pub fn persisted(&mut self, number: u64) -> Vec<(u64, PeerMessage)> {
+        self.release_held(number)
+    }
+}
+
+impl Handle {
+    /// Does what `switch_over` does, and returns the error as text.
+    pub async fn hand_over(&self, to: Option<String>) -> Result<String, String> {
+        self.switch_over(to).await.map_err(|error| error.to_string())
+    }
+
+    /// Does what `begin_check` does, with plain numbers and the error as text.
+    pub async fn check(&self, part: CheckPart) -> Result<(u64, mpsc::UnboundedReceiver<(u64, Part)>), String> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        let index = self.sequence_check(part, Box::new(PlainIds(sender))).await;
+        Ok((index.map_err(|error| error.to_string())?.0, receiver))
+    }
+}
+
+struct PlainIds(mpsc::UnboundedSender<(u64, Part)>);
+
+impl Recipient<(NodeId, Part)> for PlainIds {
+    fn send(&mut self, (id, part): (NodeId, Part)) {
+        let _ = self.0.send((id.0, part));
+    }
+
+    fn is_gone(&self) -> bool {
+        self.0.is_closed()
+    }
+}
+
+/// The crate's root re-exports these.
+pub mod paths {
+    pub use crate::node::last_changed::last_changed;
+    pub use crate::node::{disk_health, dropped, lag, lineage};
+    pub use crate::raft::{core, lease, memory_log, unclean_start as forgetful, wire};
+    pub use crate::runtime::{clock, net};
+    pub use crate::write::{linger, request as api, sequencer};
+
+    pub mod batch {
+        pub use crate::node::worker::log_batch::*;
+    }
+
+    pub mod fitness {
+        pub use crate::node::eligibility::{Eligibility as Fitness, *};
+    }
+
+    pub mod gather {
+        pub use crate::write::group_commit::GroupCommit as Gather;
+    }
+
+    pub mod handover {
+        pub use crate::node::switchover::{Switchover as HandOver, *};
+    }
+
+    pub mod pace {
+        pub use crate::node::worker::checkpoint_schedule::{CheckpointSchedule as Pace, *};
+    }
+
+    pub mod pins {
+        pub use crate::node::store_ids::{StoreIds as Pins, *};
+    }
+
+    pub mod roles {
+        pub use crate::node::role::*;
+        pub use crate::write::epoch::RoleEpoch as Reign;
+    }
+
+    pub mod synced {
+        pub use crate::write::fsync_cache::FsyncCache as Synced;
+    }
+
+    pub mod unapplied {
+        pub use crate::write::apply_buffer::ApplyBuffer as Unapplied;
+    }
+
+    pub mod urgency {
+        pub use crate::write::fsync_predictor::FsyncPredictor as Urgency;
+    }
+
+    pub mod view {
+        pub use crate::node::view::*;
+        pub use crate::runtime::watch::Watch;
+    }
+}

@@ -1,0 +1,160 @@
+//! The inputs and outputs of `Node::step`.
+
+use super::view::View;
+use super::worker::{ApplyWork, KeysWanted, LogWork, RepairWork, Report};
+use super::{AgentFacts, CheckError, ReplyTo, SwitchoverError};
+use crate::id::NodeId;
+use crate::raft::lease::Timing;
+use crate::raft::memory_log::Wanted;
+use crate::raft::wire::PeerMessage;
+use crate::write::epoch::RoleEpoch;
+use crate::write::request::{Done, Request, Scope};
+use bytes::Bytes;
+use holdfast_storage::apply::Committed;
+use holdfast_storage::check::Part;
+use holdfast_storage::effects::CheckPart;
+use holdfast_storage::op::Op;
+use holdfast_storage::types::{LogIndex, Term};
+use std::sync::Arc;
+
+pub enum Event {
+    /// One tick has passed. After a stall there is one tick, not as many as were missed.
+    Tick {
+        /// How much faster the kernel runs this machine's clocks to correct them, in parts per million.
+        slew_ppm: i64,
+    },
+    Peer(NodeId, PeerEvent),
+    Worker(Report),
+    Command(Command),
+    Round(Phase),
+}
+
+impl Event {
+    /// Starts a round.
+    pub const ROUND: Self = Self::Round(Phase::Output);
+}
+
+/// A round acts on the events that came before it. Each phase is a step of its own, so that the clock is read again
+/// before requests are admitted and before they are answered: a process that was frozen in between must not rely on a
+/// lease that has expired since.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// Hands out the core's output, and advances the role and a switchover.
+    Output,
+    /// Sequences the requests that waited, and asks for a sync if somebody waits for one.
+    Admit,
+    /// Answers the requests whose entries are received or committed, and publishes the view.
+    Reply,
+}
+
+pub enum PeerEvent {
+    /// A connection in either direction has completed its handshake.
+    Handshake(Handshake),
+    /// This node's connection to the peer is up.
+    Connected,
+    Disconnected {
+        why: String,
+    },
+    Message(PeerMessage),
+}
+
+/// What a peer reports about itself when a connection opens.
+#[derive(Clone, Debug)]
+pub struct Handshake {
+    pub store_id: String,
+    /// The index at which its last resync ended, or zero.
+    pub joined: LogIndex,
+    /// Identifies its file system; zero if it has none yet.
+    pub history: u64,
+    /// The histories that its own replaced in forced recoveries.
+    pub succeeds: Vec<u64>,
+    pub timing: Timing,
+}
+
+/// A request from the rest of the daemon. Those with an epoch fail if that role has ended.
+pub enum Command {
+    Submit(Request, RoleEpoch),
+    /// Answers when everything in the scope is committed.
+    Sync {
+        epoch: RoleEpoch,
+        scope: Scope,
+        deadline_ms: u64,
+        done: Done<()>,
+    },
+    /// Answers as soon as this node holds the lease.
+    AwaitLease {
+        epoch: RoleEpoch,
+        deadline_ms: u64,
+        done: Done<()>,
+    },
+    /// The file system of a new role is mounted.
+    Mounted {
+        epoch: RoleEpoch,
+        term: u64,
+    },
+    /// Something else has unmounted or aborted the file system.
+    MountEnded {
+        term: u64,
+    },
+    /// Nothing uses the lost role of this term any more.
+    Fenced {
+        term: u64,
+    },
+    /// Names the node whose replica differs from the other two, if there is one.
+    Divergent(Option<NodeId>),
+    Agent(AgentFacts),
+    /// Gives the role to the named standby, or to the best one. The result is the name of the new active node.
+    Switchover {
+        to: Option<String>,
+        done: ReplyTo<Result<String, SwitchoverError>>,
+    },
+    /// Sequences an entry at which each replica hashes one part of its state.
+    Check {
+        part: CheckPart,
+        results: ReplyTo<(NodeId, Part)>,
+        sequenced: ReplyTo<Result<LogIndex, CheckError>>,
+    },
+    /// Passes work to the apply worker. Work that the leader of a term has ordered is dropped unless this node is a
+    /// standby in that term, because it may change what an active node has already served.
+    Repair {
+        work: RepairWork,
+        ordered_in: Option<Term>,
+    },
+}
+
+/// A driver carries these out in order.
+pub type Actions = Vec<Action>;
+
+pub enum Action {
+    /// The message may be lost, as on any network.
+    Send(NodeId, PeerMessage),
+    Log(LogWork),
+    Apply(ApplyWork),
+    /// The log is full and needs a checkpoint.
+    RequestCheckpoint,
+    ReadKeys(KeysWanted),
+    /// Reads old entries for these peers. A driver whose link to one of them is congested reports an empty result
+    /// instead, because the entries would be dropped. They are requested again with the peer's next answer.
+    ReadEntries {
+        wanted: Wanted,
+        peers: Vec<NodeId>,
+    },
+    /// Measures the free space. A driver skips this while the previous probe is still running.
+    Probe,
+    Publish(Arc<View>),
+    /// The driver must feed `Event::Round` with this phase next.
+    Continue(Phase),
+    Observe(Observation),
+}
+
+/// What a checker needs in order to follow the log. It is produced only with `Config::observe`.
+pub enum Observation {
+    Sequenced {
+        op: Op,
+        index: LogIndex,
+        term: Term,
+        data: Bytes,
+    },
+    /// These entries are committed, and durable on this node.
+    Committed(Vec<Committed>),
+}

@@ -1,0 +1,128 @@
+//! Gives the role away when this node is unfit for it, as `Eligibility` decides, and withdraws a node whose disk failed.
+
+use super::eligibility::{Leave, Others, Sight};
+use super::role::Role;
+use super::{Node, SwitchoverError};
+use crate::id::NodeId;
+use holdfast_proto::stream;
+use holdfast_storage::disk::Disk;
+use holdfast_storage::meta::Meta;
+
+impl<D: Disk, M: Meta> Node<D, M> {
+    /// Collects the facts about this node on which its eligibility depends.
+    pub fn sight(&self) -> Sight<'_> {
+        let (now_ms, agent) = (self.now.boot_ms, &self.agent);
+        let came = self.failover.as_ref().and_then(|failover| {
+            let reason = failover.given_away.as_deref()?;
+            Some((reason, failover.lease_ms))
+        });
+        let should_hold_vip = self.config.has_vip
+            && agent.connected
+            && matches!(self.role, Role::Active { .. })
+            && now_ms >= self.vip_not_before_ms;
+        Sight {
+            now_ms,
+            role: self.role,
+            agent: self.config.needs_agent.then_some(agent),
+            can_mount: !agent.cannot_mount,
+            drained: agent.drained,
+            halted: self.halted.as_deref(),
+            disk: self.disk_trouble.as_ref().map(|trouble| &trouble.fault),
+            has_room: self.has_room(),
+            differs: self.divergent == Some(self.config.id),
+            unapplied: self.core.unapplied(),
+            came,
+            lacks_lease: self.core.is_leader() && now_ms >= self.core.lease_until_ms(),
+            lacks_address: self.core.is_leader() && should_hold_vip && !agent.vip_held,
+        }
+    }
+
+    /// Returns true unless the store is known to be below its reserve.
+    pub(super) fn has_room(&self) -> bool {
+        let reserve = self.shared.log_bytes;
+        let has_room = |space: holdfast_storage::disk::Space| space.total == 0 || space.above(reserve) > 0;
+        self.probe.space.is_none_or(has_room)
+    }
+
+    pub(super) fn may_serve(&self) -> bool {
+        self.eligibility
+            .may_serve(&self.sight(), || self.best_standby().is_some())
+    }
+
+    fn best_standby(&self) -> Option<u64> {
+        self.core.best_standby(self.now.boot_ms, self.divergent.map(|id| id.0))
+    }
+
+    fn second_best(&self) -> Option<u64> {
+        self.core.second_best(self.now.boot_ms, self.divergent.map(|id| id.0))
+    }
+
+    /// Chooses the standby to take over. A second-best one will do if this node serves nobody.
+    pub(super) fn successor(&self) -> Option<NodeId> {
+        let fallback = || self.second_best().filter(|_| self.sight().is_useless());
+        self.best_standby().or_else(fallback).map(NodeId)
+    }
+
+    pub(super) fn leave_if_unfit(&mut self) {
+        let now_ms = self.now.boot_ms;
+        let others = Others {
+            best_standby: self.best_standby(),
+            second_best: self.second_best(),
+            are_all_eligible: self.core.are_all_eligible(now_ms),
+            go_on_alone: self.core.go_on_alone(now_ms, self.sequencer.is_full()),
+            are_led: self.core.is_leader() && !self.core.is_transferring(),
+        };
+        let mut eligibility = self.eligibility;
+        let leave = eligibility.leaves(&self.sight(), &others, self.switchover.is_some());
+        self.eligibility = eligibility;
+        match leave {
+            None => {}
+            Some(Leave::HandOver { why }) => {
+                tracing::warn!(why, "this node is not fit to be active");
+                self.begin_switchover(None, why, None);
+            }
+            Some(Leave::Transfer { to, why }) => {
+                self.transfer_leadership(NodeId(to), why);
+                if !matches!(self.role, Role::None | Role::Lost { .. }) {
+                    self.lose_role();
+                }
+            }
+        }
+    }
+
+    /// Transfers the leadership without a confirmation that the virtual IP is released.
+    fn transfer_leadership(&mut self, to: NodeId, reason: String) {
+        let handover = stream::Handover {
+            term: self.core.term(),
+            vip_released: false,
+            reason,
+        };
+        let messages = self.core.transfer(to.0, &handover);
+        self.send(messages);
+    }
+
+    /// Leaves the cluster until the next start, because this node can no longer keep promises about its disk. To the
+    /// peers it is dead from here on. It stays reachable for status.
+    pub(super) fn withdraw(&mut self, why: String) {
+        if self.withdrawn {
+            return;
+        }
+        tracing::error!(why, "this node has left the cluster; the other nodes continue");
+        if self.core.is_leader()
+            && let Some(to) = self.best_standby().or_else(|| self.second_best())
+        {
+            // This saves the others the election timeout.
+            self.transfer_leadership(NodeId(to), why.clone());
+            let last_messages = self.core.output().send;
+            self.send(last_messages);
+        }
+        self.withdrawn = true;
+        if let Some(switchover) = self.switchover.take() {
+            switchover.finish(Err(SwitchoverError::Withdrawn(why.clone())));
+        }
+        self.halted = Some(why);
+        self.shared.gate.set_lease(0);
+        self.lose_role();
+        self.publish_now();
+    }
+}

@@ -1,0 +1,193 @@
+//! The state machine of one node: consensus, the active role, switchovers and the admission of requests.
+//!
+//! [`Node::step`] takes the time and one event, and returns actions for a driver to carry out. The daemon's driver is
+//! `runtime::driver`; the simulator has another. A node has no clock, channel or socket, and leaves the disk to the
+//! [`worker`]s, so that a slow disk cannot delay the renewal of the lease.
+//!
+//! A driver feeds all events that are ready and then starts a round with [`Event::ROUND`], so that one write and one
+//! sync serve all of them.
+
+mod agent;
+mod checks;
+mod config;
+pub mod disk_health;
+pub mod dropped;
+pub(crate) mod election_timeout;
+pub mod eligibility;
+mod event;
+mod failover;
+pub mod lag;
+pub mod last_changed;
+pub mod lineage;
+mod peers;
+mod promotion;
+mod publish;
+mod recipient;
+mod requests;
+pub mod retention;
+pub mod role;
+mod round;
+mod shared;
+mod start;
+mod stop;
+pub mod store_ids;
+pub mod switchover;
+mod switchover_driver;
+mod tick;
+pub mod view;
+pub mod worker;
+
+pub use agent::AgentFacts;
+pub use checks::CheckError;
+#[cfg(any(test, fuzzing))]
+pub(crate) use checks::decode_result;
+pub use config::{Config, Limits};
+pub use event::{Action, Actions, Command, Event, Handshake, Observation, PeerEvent, Phase};
+pub use recipient::{Recipient, ReplyTo};
+pub use shared::Shared;
+pub use start::Started;
+pub use stop::{Shutdown, Stopped};
+pub use switchover_driver::SwitchoverError;
+
+use crate::id::NodeId;
+use crate::raft::core::Core;
+use crate::raft::wire::PeerMessage;
+use crate::write::apply_buffer::ApplyBuffer;
+use crate::write::epoch::RoleEpoch;
+use crate::write::group_commit::GroupCommit;
+use crate::write::sequencer::{Now, Sequencer};
+use holdfast_storage::disk::Disk;
+use holdfast_storage::log::LogReader;
+use holdfast_storage::meta::Meta;
+use role::Role;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use view::{Failover, PeerView, View};
+
+pub struct Node<D: Disk, M: Meta> {
+    config: Config,
+    shared: Arc<Shared<D, M>>,
+    core: Core<LogReader<D>>,
+    sequencer: Sequencer<D, M>,
+    group_commit: GroupCommit,
+    apply_buffer: ApplyBuffer,
+    store_ids: store_ids::StoreIds,
+    /// The bytes of the log that entries may use. The rest is kept for votes.
+    log_capacity: u64,
+
+    /// The time of the current step, and the actions that it has produced so far.
+    now: Now,
+    actions: Actions,
+    started_ms: u64,
+    ticks: u64,
+
+    role: Role,
+    epoch: RoleEpoch,
+    /// The timeline of this node's last promotion.
+    failover: Option<Failover>,
+    /// The previous holder of the virtual IP may keep it until then.
+    vip_not_before_ms: u64,
+    /// When another node was last heard as the leader. A failover to this node begins there.
+    previous_leader_heard_ms: u64,
+    switchover: Option<switchover_driver::Running>,
+    /// True once the root directory is in the store or in a committed entry.
+    has_root: bool,
+
+    agent: AgentFacts,
+    eligibility: eligibility::Eligibility,
+    /// The node, possibly this one, whose replica is known to differ from the other two.
+    divergent: Option<NodeId>,
+    disk_trouble: Option<disk_health::DiskTrouble>,
+    /// The latest measurement of the store's free space.
+    probe: worker::Probe,
+    /// The bytes that this node and the better standby can still take.
+    room: u64,
+    /// Why this node cannot serve. It still keeps the log and votes, unless it is `withdrawn` as well.
+    halted: Option<String>,
+    /// True after a failed write: the node ignores its peers and sends them nothing.
+    withdrawn: bool,
+
+    peers: BTreeMap<u64, PeerView>,
+    /// The peers that had an empty log at some time since this node started.
+    seen_empty: BTreeSet<NodeId>,
+    parked: requests::Parked,
+    checks: checks::Checks,
+
+    /// The core has output left that it did not hand out in the last round.
+    has_more_output: bool,
+    /// The leader has asked this node to sync its log now.
+    is_sync_requested: bool,
+    /// As the leader, this node has asked for a sync up to this index.
+    sync_requested_up_to: u64,
+    /// The tick at which an unreadable log was last reported.
+    unreadable_logged_at: u64,
+
+    /// How far this node is behind the leader, and how far applying is behind its own log.
+    lag: lag::Lag,
+    backlog: lag::Lag,
+    view: Arc<View>,
+}
+
+impl<D: Disk, M: Meta> Node<D, M> {
+    /// Handles one event. The driver must read the clock anew for each call, because the node checks the lease against
+    /// `now` before it answers a request.
+    #[must_use]
+    pub fn step(&mut self, now: Now, event: Event) -> Actions {
+        self.now = now;
+        match event {
+            Event::Tick { slew_ppm } => self.tick(slew_ppm),
+            Event::Peer(peer, event) => self.on_peer(peer, event),
+            Event::Worker(report) => self.on_report(report),
+            Event::Command(command) => self.on_command(command),
+            Event::Round(phase) => self.run_phase(phase),
+        }
+        std::mem::take(&mut self.actions)
+    }
+
+    pub fn shared(&self) -> &Arc<Shared<D, M>> {
+        &self.shared
+    }
+
+    /// Returns the view that was published last.
+    pub fn view(&self) -> &Arc<View> {
+        &self.view
+    }
+
+    pub fn core(&self) -> &Core<LogReader<D>> {
+        &self.core
+    }
+
+    pub fn role(&self) -> Role {
+        self.role
+    }
+
+    pub fn epoch(&self) -> RoleEpoch {
+        self.epoch
+    }
+
+    /// Returns the number of requests that wait for room or for a peer.
+    pub fn waiting_requests(&self) -> usize {
+        self.sequencer.waiting()
+    }
+
+    fn name(&self, id: NodeId) -> String {
+        let name = self.config.names.get(&id).cloned();
+        name.unwrap_or_else(|| format!("node {id}"))
+    }
+
+    fn may_answer(&self) -> bool {
+        self.shared.gate.may_answer(self.now.boot_ms)
+    }
+
+    /// Sends messages, except to a peer whose store is not the known one.
+    fn send(&mut self, messages: impl IntoIterator<Item = (u64, PeerMessage)>) {
+        for (to, mut message) in messages {
+            if let PeerMessage::State(state) = &mut message {
+                state.third_store = self.store_ids.vouches(to);
+            }
+            if !self.store_ids.is_strange(to) {
+                self.actions.push(Action::Send(NodeId(to), message));
+            }
+        }
+    }
+}

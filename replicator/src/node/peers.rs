@@ -1,0 +1,139 @@
+//! Handles what comes from the peers, and ignores a peer whose store is not the known one.
+
+use super::view::PeerView;
+use super::{Handshake, Node, PeerEvent};
+use crate::id::NodeId;
+use crate::raft::wire::PeerMessage;
+use holdfast_proto::stream::NodeState;
+use holdfast_storage::disk::Disk;
+use holdfast_storage::meta::Meta;
+
+impl<D: Disk, M: Meta> Node<D, M> {
+    pub(super) fn on_peer(&mut self, peer: NodeId, event: PeerEvent) {
+        match event {
+            PeerEvent::Handshake(handshake) => self.on_handshake(peer, handshake),
+            PeerEvent::Connected => {
+                tracing::info!(peer = self.name(peer), "connected");
+                self.core.reached(peer.0);
+                let view = self.peer_view(peer);
+                (view.up, view.down) = (true, None);
+            }
+            PeerEvent::Disconnected { why } => self.on_disconnected(peer, why),
+            PeerEvent::Message(message) => self.on_message(peer, message),
+        }
+    }
+
+    fn peer_view(&mut self, peer: NodeId) -> &mut PeerView {
+        self.peers.entry(peer.0).or_default()
+    }
+
+    fn on_handshake(&mut self, peer: NodeId, handshake: Handshake) {
+        let (store_id, joined) = (handshake.store_id, handshake.joined.0);
+        if handshake.history != 0 {
+            self.core.data_elsewhere = true;
+            self.shared.lineage.is_at(&self.name(peer));
+        }
+        self.core.greeted(peer.0, handshake.timing, joined);
+        let is_known = self.store_ids.accepts(peer.0, &store_id, joined);
+        if !is_known {
+            tracing::error!(
+                peer = self.name(peer),
+                store_id,
+                "this peer has a different store than before; it is ignored until it has been resynced"
+            );
+        }
+        let view = self.peer_view(peer);
+        // The peer may have been emptied since it showed another history. Its next state tells.
+        view.other_history = false;
+        view.succeeds = handshake.succeeds.into();
+        view.strange = !is_known;
+    }
+
+    fn on_disconnected(&mut self, peer: NodeId, why: String) {
+        let (name, now_ms) = (self.name(peer), self.now.boot_ms);
+        let view = self.peer_view(peer);
+        match &mut view.down {
+            Some((known, _)) if !view.up => *known = why,
+            _ => {
+                tracing::warn!(peer = name, why, "not connected");
+                view.down = Some((why, now_ms));
+            }
+        }
+        view.up = false;
+        self.core.lost(peer.0);
+    }
+
+    fn on_message(&mut self, from: NodeId, message: PeerMessage) {
+        let state = match &message {
+            PeerMessage::State(state) => Some(state),
+            _ => None,
+        };
+        if self.withdrawn
+            || state.is_some_and(|state| self.has_other_history(from, state))
+            || !self.store_ids.is_heard(from.0)
+        {
+            return;
+        }
+        if let Some(state) = state {
+            self.learn_third_store(from, state);
+        }
+        match message {
+            PeerMessage::CheckPart(part) => self.checks.on_peer_result(from, part),
+            message => {
+                self.is_sync_requested |= matches!(message, PeerMessage::SyncNow(_));
+                self.core.message(from.0, message, self.now.boot_ms);
+            }
+        }
+    }
+
+    /// Compares the store that a peer knows for the third node with the one that this node knows.
+    fn learn_third_store(&mut self, from: NodeId, state: &NodeState) {
+        if self.core.is_leader() {
+            return;
+        }
+        let fingerprint = state.third_store;
+        if state.leader == from.0 {
+            if let Some(third) = self.core.third(from.0) {
+                self.store_ids.told(third, fingerprint);
+            }
+            if let Some(peer) = self.store_ids.disputed(from.0, fingerprint).map(NodeId) {
+                self.peer_view(peer).strange = true;
+                tracing::error!(
+                    peer = self.name(peer),
+                    by = self.name(from),
+                    "the leader knows this peer with a different store; it is ignored until it has been resynced"
+                );
+            }
+        }
+        if let Some(peer) = self.store_ids.vouched(from.0, fingerprint).map(NodeId) {
+            self.peer_view(peer).strange = false;
+            tracing::warn!(
+                peer = self.name(peer),
+                by = self.name(from),
+                "the third node confirms this peer's new store; the peer is no longer ignored"
+            );
+        }
+    }
+
+    /// Detects that two clusters were created from one configuration. The handshake does that too, but it may have
+    /// come before either side had a file system.
+    fn has_other_history(&mut self, from: NodeId, state: &NodeState) -> bool {
+        if state.last_index == 0 {
+            self.seen_empty.insert(from);
+        }
+        // After a forced recovery, a peer with a log of unknown history is one of the nodes that were given up.
+        let was_given_up = state.history == 0 && self.shared.is_recovering() && !self.seen_empty.contains(&from);
+        let own = self.core.history;
+        let is_other = own != 0 && (was_given_up || (state.history != 0 && state.history != own));
+        if is_other && !std::mem::replace(&mut self.peer_view(from).other_history, true) {
+            self.store_ids.set_apart(from.0);
+            self.peer_view(from).strange = true;
+            tracing::error!(
+                peer = self.name(from),
+                "this peer has a different file system, created at another time, and is ignored; see \
+                 troubleshooting.md#two-empty-nodes-formed-a-new-cluster"
+            );
+        }
+        is_other
+    }
+}

@@ -1,0 +1,155 @@
+//! Begins and ends the active role on this node, as `Role::step` decides.
+
+use super::role::{Facts, Role};
+use super::view::Failover;
+use super::{Node, SwitchoverError};
+use crate::raft::core::Core;
+use crate::raft::memory_log::OldEntries;
+use crate::write::epoch::RoleEpoch;
+use holdfast_storage::apply::Committed;
+use holdfast_storage::disk::Disk;
+use holdfast_storage::effects::{Effect, Entry};
+use holdfast_storage::meta::Meta;
+use holdfast_storage::types::{Ino, LogIndex, Term};
+use holdfast_storage::{key, plan};
+
+impl<O: OldEntries> Core<O> {
+    /// Collects the facts on which the next step of this node's role depends.
+    pub fn facts_for(&self, role: Role, now_ms: u64, eligible: bool) -> Facts {
+        let has_voted_since = self.term() > role.term() && self.voted_for_other();
+        Facts {
+            now_ms,
+            term: self.term(),
+            leader: self.is_leader(),
+            own_term_applied: self.has_applied_own_term(),
+            other_elected: role.term() > 0 && (self.follows_other() || has_voted_since),
+            before_own_term: self.before_own_term(),
+            lease_until_ms: self.lease_until_ms(),
+            eligible,
+        }
+    }
+}
+
+impl<D: Disk, M: Meta> Node<D, M> {
+    pub(super) fn step_role(&mut self) {
+        let was = self.role;
+        let facts = self.core.facts_for(was, self.now.boot_ms, self.may_serve());
+        let role = was.step(&facts, self.config.grace_ms);
+        self.role = role;
+        let gate = &self.shared.gate;
+        gate.set_lease(if role == Role::None { 0 } else { facts.lease_until_ms });
+        gate.set_serving(role.accepts() && self.switchover_allows_requests());
+        self.core.suspended = matches!(role, Role::Suspended { .. });
+        if role == was {
+            return;
+        }
+        match role {
+            Role::Promoting { term } => self.promote(term),
+            Role::Suspended { .. } => {
+                tracing::warn!("suspended: there is no quorum; requests wait");
+                self.cancel_switchover(SwitchoverError::LeaseExpired);
+            }
+            Role::Active { term } => tracing::info!(term, "the lease is renewed"),
+            Role::Lost { term } => {
+                tracing::warn!(term, "the active role is lost");
+                self.end_role();
+            }
+            Role::None | Role::HandOver { .. } => {}
+        }
+    }
+
+    fn promote(&mut self, term: u64) {
+        let (now_ms, given) = (self.now.boot_ms, self.core.given_by());
+        self.vip_not_before_ms = now_ms.saturating_add(self.core.address_wait_ms(self.config.vip_wait_ms));
+        self.failover = Some(Failover {
+            term,
+            began_ms: self.previous_leader_heard_ms,
+            detected_ms: self.core.campaign_ms,
+            lease_ms: now_ms,
+            from: given.map(|(id, _)| id),
+            given_away: given.map(|(_, handover)| handover.reason.clone()),
+            ..Failover::default()
+        });
+        self.sequencer.end();
+        self.sequencer.synced.begin(self.epoch);
+        self.sync_requested_up_to = 0;
+        tracing::info!(term, "elected; mounting the file system");
+        if !self.has_root && self.sequence_own(plan::root(self.now.wall)).is_some() {
+            self.sequencer.urgency.now();
+        }
+    }
+
+    /// Watches the committed entries for the creation of the root directory, so that a promotion need not ask the disk.
+    /// A node is promoted only after all earlier entries have passed here or were in its store at the start.
+    pub(super) fn look_for_root(&mut self, committed: &[Committed]) {
+        let puts_root = |effect: &Effect| matches!(effect, Effect::Put { key, .. } if *key == key::inode(Ino::ROOT));
+        let creates_root = |entry: &Committed| {
+            Entry::decode(entry.index, &entry.data).is_ok_and(|entry| entry.effects.iter().any(puts_root))
+        };
+        self.has_root = self.has_root || committed.iter().any(creates_root);
+    }
+
+    /// Appends an entry that no client asked for.
+    pub(super) fn sequence_own(&mut self, effects: Vec<Effect>) -> Option<LogIndex> {
+        let term = Term(self.core.term());
+        let entry = Entry { term, effects };
+        let index = self.core.propose(entry.encode())?;
+        self.shared.store.overlay.sequence(index, &entry.effects);
+        Some(index)
+    }
+
+    /// Records the time of a phase of the current promotion, the first time that it is reached.
+    pub(super) fn mark_failover(&mut self, phase: impl FnOnce(&mut Failover) -> &mut u64) {
+        if let Some(failover) = &mut self.failover
+            && failover.term == self.core.term()
+        {
+            let at_ms = phase(failover);
+            if *at_ms == 0 {
+                *at_ms = self.now.boot_ms;
+            }
+        }
+    }
+
+    pub(super) fn on_mounted(&mut self, epoch: RoleEpoch, term: u64) {
+        if epoch == self.epoch && self.role == (Role::Promoting { term }) {
+            self.role = Role::Active { term };
+            self.mark_failover(|failover| &mut failover.mounted_ms);
+            tracing::info!(term, "active");
+        }
+    }
+
+    pub(super) fn on_mount_ended(&mut self, term: u64) {
+        if self.role.accepts() && self.role.term() == term {
+            tracing::error!(
+                term,
+                "the file system was unmounted or aborted by another program; the active role ends and starts again"
+            );
+            self.lose_role();
+        }
+    }
+
+    pub(super) fn on_fenced(&mut self, term: u64) {
+        if self.role == (Role::Lost { term }) {
+            self.role = Role::None;
+            tracing::info!(term, "fenced; this node is a standby again");
+        }
+    }
+
+    /// Gives up the role that this node has, if any. It stays lost until the daemon reports that it is fenced.
+    pub(super) fn lose_role(&mut self) {
+        if self.role != Role::None {
+            self.role = Role::Lost { term: self.role.term() };
+        }
+        self.end_role();
+    }
+
+    /// Fails everything that waits under the current role.
+    pub(super) fn end_role(&mut self) {
+        self.shared.gate.set_serving(false);
+        self.sequencer.end();
+        self.core.role_ended();
+        self.epoch = self.epoch.next();
+        self.parked.fail_all();
+        self.cancel_switchover(SwitchoverError::RoleLost);
+    }
+}

@@ -1,0 +1,102 @@
+//! Builds the view, which is all that the rest of the daemon sees of the node.
+
+use super::view::View;
+use super::{Action, Node};
+use crate::id::NodeId;
+use holdfast_storage::disk::Disk;
+use holdfast_storage::meta::Meta;
+use holdfast_storage::types::LogIndex;
+use std::sync::Arc;
+
+/// Changes other than those of the role, the leader and the lease are published at this interval.
+const PUBLISH_EVERY_MS: u64 = 50;
+
+impl<D: Disk, M: Meta> Node<D, M> {
+    pub(super) fn publish(&mut self) {
+        if self.core.follows_other() {
+            self.previous_leader_heard_ms = self.core.leader_heard_ms;
+        }
+        let shown = &self.view;
+        if shown.role != self.role
+            || shown.reign != self.epoch
+            || shown.leader != self.known_leader()
+            || shown.lease_until_ms != self.shared.gate.lease_until_ms()
+            || shown.handover.is_some() != self.switchover.is_some()
+            || self.now.boot_ms >= shown.at_ms + PUBLISH_EVERY_MS
+        {
+            self.publish_now();
+        }
+    }
+
+    /// A withdrawn node does not listen, so it cannot know who leads.
+    fn known_leader(&self) -> Option<u64> {
+        self.core.leader().filter(|_| !self.withdrawn)
+    }
+
+    fn update_lag(&mut self) {
+        let (now_ms, last) = (self.now.boot_ms, self.core.last());
+        let leader = self.core.leader().and_then(|id| self.core.peer(id)?.state);
+        let ahead = leader.filter(|leader| leader.last_index > last);
+        self.lag
+            .look(now_ms, ahead.map_or(0, |leader| leader.lag_bytes.max(1)), last);
+        if let Some(leader) = leader.filter(|_| self.lag.is_far()) {
+            self.apply_buffer.missed_up_to(LogIndex(leader.last_index));
+        }
+        self.backlog.look(now_ms, self.core.unapplied(), self.core.applied);
+    }
+
+    fn update_peers(&mut self) {
+        for (id, view) in &mut self.peers {
+            let Some(peer) = self.core.peer(*id) else { continue };
+            (view.heard_ms, view.forgot) = (peer.heard_ms, peer.forgot);
+            view.stall = self.core.stall(*id);
+            if let Some(state) = peer.state {
+                (view.last_index, view.eligible, view.forgetful) = (state.last_index, state.eligible, state.forgetful);
+            }
+        }
+    }
+
+    pub(super) fn publish_now(&mut self) {
+        self.update_lag();
+        self.update_peers();
+        let (core, store) = (&self.core, &self.shared.store);
+        let switchover = self.switchover.as_ref().map(|running| {
+            let to = self.name(NodeId(running.state.to));
+            format!("{:?} to {to}", running.state.step).to_lowercase()
+        });
+        self.view = Arc::new(View {
+            at_ms: self.now.boot_ms,
+            role: self.role,
+            reign: self.epoch,
+            term: core.term(),
+            leader: self.known_leader(),
+            candidate: self.known_leader().is_none(),
+            sequenced: core.last(),
+            durable: core.durable(),
+            committed: core.committed(),
+            applied: store.applied().0,
+            checkpointed: store.checkpointed().0,
+            first: core.first(),
+            lease_until_ms: self.shared.gate.lease_until_ms(),
+            vip_not_before_ms: self.vip_not_before_ms,
+            forgetful: core.is_forgetful(),
+            durable_alone_ms: core.durable_alone_ms(),
+            crashed_together_ms: core.crashed_together_ms(),
+            peers: self.peers.clone(),
+            stores: self.store_ids.prints(),
+            lag: self.lag,
+            left_behind: core.left_behind(),
+            halted: self.halted.clone(),
+            out: self.withdrawn,
+            disk: self.disk_trouble.clone(),
+            full: self.sequencer.full,
+            failover: self.failover.clone(),
+            handover: switchover,
+            waiting: self.sequencer.waiting(),
+            has_room: self.has_room(),
+            unapplied: self.backlog,
+            room: self.room,
+        });
+        self.actions.push(Action::Publish(self.view.clone()));
+    }
+}

@@ -1,0 +1,207 @@
+//! Handles commands, and admits file system requests while this node holds the role and the lease.
+
+use super::eligibility::PLANNED;
+use super::role::Role;
+use super::worker::{ApplyWork, KeysWanted};
+use super::{Action, Actions, AgentFacts, Command, Node, Observation};
+use crate::raft::core::Core;
+use crate::raft::memory_log::OldEntries;
+use crate::write::epoch::RoleEpoch;
+use crate::write::request::{Failure, Request};
+use crate::write::sequencer::{Propose, Submitted};
+use crate::write::waiters::Waiting;
+use bytes::Bytes;
+use holdfast_storage::disk::Disk;
+use holdfast_storage::error::{StoreError, chain};
+use holdfast_storage::key::Key;
+use holdfast_storage::meta::Meta;
+use holdfast_storage::op::Op;
+use holdfast_storage::types::{LogIndex, Term};
+use std::collections::{BTreeMap, VecDeque};
+
+/// The requests that have not reached the sequencer. The node keeps them, so that each ends by its deadline whatever the
+/// disk does.
+#[derive(Default)]
+pub(super) struct Parked {
+    /// Reads and changes that wait for the lease.
+    reads: Waiting,
+    changes: VecDeque<Request>,
+    /// Changes whose keys are being read from the disk, by request number.
+    fetching: BTreeMap<u64, Request>,
+    last_number: u64,
+}
+
+impl Parked {
+    pub(super) fn expire(&mut self, now_ms: u64) {
+        self.reads.expire(now_ms);
+        for request in std::mem::take(&mut self.changes) {
+            if request.deadline_ms <= now_ms {
+                (request.done)(Err(Failure::Deadline));
+            } else {
+                self.changes.push_back(request);
+            }
+        }
+        for (number, request) in std::mem::take(&mut self.fetching) {
+            if request.deadline_ms <= now_ms {
+                // Nothing of the change was done, so what the kernel has cached stays true.
+                (request.done)(Err(Failure::Unreadable));
+            } else {
+                self.fetching.insert(number, request);
+            }
+        }
+    }
+
+    pub(super) fn fail_all(&mut self) {
+        self.reads.fail_all(Failure::Lost);
+        let fetching = std::mem::take(&mut self.fetching).into_values();
+        for request in self.changes.drain(..).chain(fetching) {
+            (request.done)(Err(Failure::Lost));
+        }
+    }
+}
+
+impl<O: OldEntries> Propose for Core<O> {
+    fn propose(&mut self, _: &Op, data: Bytes) -> Option<LogIndex> {
+        Core::propose(self, data)
+    }
+}
+
+/// Proposes to the core, and records each entry if the driver observes them.
+struct Proposer<'a, O: OldEntries> {
+    core: &'a mut Core<O>,
+    observer: Option<&'a mut Actions>,
+}
+
+impl<O: OldEntries> Propose for Proposer<'_, O> {
+    fn propose(&mut self, op: &Op, data: Bytes) -> Option<LogIndex> {
+        let Some(actions) = &mut self.observer else {
+            return self.core.propose(data);
+        };
+        let index = self.core.propose(data.clone())?;
+        let (op, term) = (op.clone(), Term(self.core.term()));
+        actions.push(Action::Observe(Observation::Sequenced { op, index, term, data }));
+        Some(index)
+    }
+}
+
+impl<D: Disk, M: Meta> Node<D, M> {
+    pub(super) fn on_command(&mut self, command: Command) {
+        match command {
+            Command::Submit(request, epoch) if epoch != self.epoch => (request.done)(Err(Failure::Lost)),
+            Command::Submit(request, _) => self.submit(request),
+            Command::Sync {
+                epoch,
+                scope,
+                deadline_ms,
+                done,
+            } => match self.check_role(epoch) {
+                Ok(()) => self.sequencer.sync(scope, self.core.last(), deadline_ms, done),
+                failure => done(failure),
+            },
+            Command::AwaitLease {
+                epoch,
+                deadline_ms,
+                done,
+            } => match self.check_role(epoch) {
+                Ok(()) if !self.may_answer() => self.parked.reads.push(0, deadline_ms, done),
+                outcome => done(outcome),
+            },
+            Command::Mounted { epoch, term } => self.on_mounted(epoch, term),
+            Command::MountEnded { term } => self.on_mount_ended(term),
+            Command::Fenced { term } => self.on_fenced(term),
+            Command::Divergent(id) => self.divergent = id,
+            Command::Agent(facts) => self.on_agent(facts),
+            Command::Switchover { to, done } => self.begin_switchover(to.as_deref(), PLANNED.into(), Some(done)),
+            Command::Check {
+                part,
+                results,
+                mut sequenced,
+            } => sequenced.send(self.begin_check(part, results)),
+            Command::Repair { work, ordered_in } => {
+                // A role begins only after a later entry is applied, so the work is done before anything is served.
+                let is_standby_in = |term: Term| term.0 == self.core.term() && self.role == Role::None;
+                if ordered_in.is_none_or(is_standby_in) {
+                    self.actions.push(Action::Apply(ApplyWork::Repair(work)));
+                }
+            }
+        }
+    }
+
+    fn check_role(&self, epoch: RoleEpoch) -> Result<(), Failure> {
+        match self.role {
+            _ if epoch != self.epoch => Err(Failure::Lost),
+            Role::None => Err(Failure::NotActive),
+            Role::Lost { .. } => Err(Failure::Lost),
+            _ => Ok(()),
+        }
+    }
+
+    fn on_agent(&mut self, facts: AgentFacts) {
+        if facts.vip_held && !self.agent.vip_held {
+            self.mark_failover(|failover| &mut failover.vip_ms);
+        }
+        if facts.units_healthy && !self.agent.units_healthy {
+            self.mark_failover(|failover| &mut failover.units_ms);
+        }
+        self.agent = facts;
+    }
+
+    fn submit(&mut self, request: Request) {
+        match self.role {
+            Role::None | Role::Lost { .. } => (request.done)(Err(Failure::NotActive)),
+            // The mount is coming up, and its first requests wait for the role.
+            Role::Promoting { .. } => self.parked.changes.push_back(request),
+            _ if !self.switchover_allows_requests() => (request.done)(Err(Failure::NotActive)),
+            _ if !self.may_answer() => self.parked.changes.push_back(request),
+            _ => {
+                let term = Term(self.core.term());
+                let mut proposer = Proposer {
+                    core: &mut self.core,
+                    observer: self.config.observe.then_some(&mut self.actions),
+                };
+                if let Submitted::Fetch(request, keys) = self.sequencer.submit(request, &mut proposer, term, self.now) {
+                    self.read_keys(request, keys);
+                }
+            }
+        }
+    }
+
+    /// Lets the requests that waited for the lease or for room go on. The caller has checked the lease.
+    pub(super) fn admit_waiting(&mut self) {
+        self.parked.reads.reached(u64::MAX);
+        for request in std::mem::take(&mut self.parked.changes) {
+            self.submit(request);
+        }
+        let (term, mut unread) = (Term(self.core.term()), Vec::new());
+        let mut proposer = Proposer {
+            core: &mut self.core,
+            observer: self.config.observe.then_some(&mut self.actions),
+        };
+        self.sequencer.drain(&mut proposer, term, self.now, &mut unread);
+        for (request, keys) in unread {
+            self.read_keys(request, keys);
+        }
+    }
+
+    fn read_keys(&mut self, request: Request, keys: Vec<Key>) {
+        self.parked.last_number += 1;
+        let number = self.parked.last_number;
+        self.parked.fetching.insert(number, request);
+        self.actions
+            .push(Action::ReadKeys(KeysWanted { request: number, keys }));
+    }
+
+    pub(super) fn on_keys_read(&mut self, number: u64, read: Result<(), StoreError>) {
+        // The request is gone if its deadline has passed or the role has ended.
+        let Some(request) = self.parked.fetching.remove(&number) else {
+            return;
+        };
+        match read {
+            Ok(()) => self.submit(request),
+            Err(error) => {
+                tracing::error!(error = chain(&error), "reading metadata failed");
+                (request.done)(Err(Failure::Unreadable));
+            }
+        }
+    }
+}

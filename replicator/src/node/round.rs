@@ -1,0 +1,166 @@
+//! The phases of a round, which hand entries to the workers, messages to the peers and answers to the callers.
+
+use super::worker::{ApplyWork, LogWork, queued_bytes};
+use super::{Action, Node, Observation, Phase};
+use crate::id::NodeId;
+use crate::raft::wire::PeerMessage;
+use holdfast_storage::disk::Disk;
+use holdfast_storage::meta::Meta;
+use std::sync::atomic::{Ordering, fence};
+
+/// With fewer free inodes than this, entries are applied at once, so that the count stays accurate.
+const FEW_FILES: u64 = 16_384;
+
+impl<D: Disk, M: Meta> Node<D, M> {
+    /// Returns in how many milliseconds the node needs a round, even if no event comes.
+    pub fn round_due_in_ms(&self, now_ms: u64) -> Option<u64> {
+        if self.withdrawn {
+            return None;
+        }
+        let due = [
+            self.has_more_output.then_some(0),
+            self.group_commit.left_ms(now_ms),
+            self.apply_buffer.left_ms(now_ms),
+            self.sequencer.linger.left_ms(now_ms),
+        ];
+        due.into_iter().flatten().min()
+    }
+
+    pub(super) fn run_phase(&mut self, phase: Phase) {
+        if self.withdrawn {
+            return;
+        }
+        let next = match phase {
+            Phase::Output => {
+                self.update_log_room();
+                self.note_applied();
+                self.take_output();
+                if self.withdrawn {
+                    return;
+                }
+                self.step_role();
+                self.step_switchover();
+                Some(Phase::Admit)
+            }
+            Phase::Admit => {
+                if self.may_answer() {
+                    self.admit_waiting();
+                }
+                // What was sequenced just now goes out in the same round.
+                self.take_output();
+                self.flush_group_commit();
+                Some(Phase::Reply)
+            }
+            Phase::Reply => {
+                if self.may_answer() {
+                    self.acknowledge();
+                }
+                self.publish();
+                self.dispatch_apply().then_some(Phase::Output)
+            }
+        };
+        self.actions.extend(next.map(Action::Continue));
+    }
+
+    fn acknowledge(&mut self) {
+        let before = self.sequencer.acknowledged;
+        self.sequencer.progress(self.core.received(), self.core.committed());
+        if before == 0 && self.sequencer.acknowledged > 0 {
+            self.mark_failover(|failover| &mut failover.first_write_ms);
+        }
+    }
+
+    fn update_log_room(&mut self) {
+        let used = self.shared.log_used.load(Ordering::Relaxed);
+        self.core.log_room = self.log_capacity.saturating_sub(used);
+        if self.core.take_log_full() {
+            self.actions.push(Action::RequestCheckpoint);
+        }
+    }
+
+    pub(super) fn note_applied(&mut self) {
+        let applied = self.shared.store.applied();
+        if applied.0 > self.core.applied {
+            self.core.applied_to(applied);
+        }
+    }
+
+    /// Distributes the core's output, unless nobody waits for it and it may gather for a moment.
+    pub(super) fn take_output(&mut self) {
+        let now_ms = self.now.boot_ms;
+        if self.sequencer.may_linger(now_ms) && !self.checks.are_running() {
+            return;
+        }
+        self.sequencer.linger.handed_out();
+        let output = self.core.output();
+        self.has_more_output = output.more;
+        for persist in output.persist {
+            self.group_commit.push(persist, now_ms);
+        }
+        self.send(output.send);
+        self.look_for_root(&output.committed);
+        if self.config.observe && !output.committed.is_empty() {
+            let committed = Observation::Committed(output.committed.clone());
+            self.actions.push(Action::Observe(committed));
+        }
+        self.apply_buffer.push(output.committed, now_ms);
+        for wanted in output.fetch {
+            let peers = self.core.who_needs(wanted.low).map(NodeId).collect();
+            self.actions.push(Action::ReadEntries { wanted, peers });
+        }
+        if let Some(why) = output.broken {
+            self.shared.health.fail();
+            self.withdraw(why);
+        }
+    }
+
+    /// Has the log synced now, on all nodes, if somebody waits for that. Otherwise it follows within milliseconds.
+    fn flush_group_commit(&mut self) {
+        let mut is_urgent = std::mem::take(&mut self.is_sync_requested);
+        if self.sequencer.urgency.take() && self.core.is_leader() && self.core.last() > self.sync_requested_up_to {
+            is_urgent = true;
+            self.sync_requested_up_to = self.core.last();
+            let sync = self.sequencer.sync_now();
+            let messages = self.config.peers().map(|peer| (peer.0, PeerMessage::SyncNow(sync)));
+            self.send(messages.collect::<Vec<_>>());
+        }
+        if is_urgent {
+            self.group_commit.hurry();
+        }
+        if let Some(persists) = self.group_commit.due(self.now.boot_ms) {
+            self.actions.push(Action::Log(LogWork::Persist(persists)));
+        }
+    }
+
+    /// Hands over the entries that are due, and returns true if the round must be repeated because awaited entries were
+    /// applied meanwhile.
+    ///
+    /// The apply worker reports a batch only while something here waits for it. A wake-up for every batch would cost
+    /// more than applying it.
+    fn dispatch_apply(&mut self) -> bool {
+        let is_awaited = self.sequencer.is_full() || (self.core.is_leader() && !self.core.has_applied_own_term());
+        let has_few_files = self.probe.space.is_none_or(|space| space.free_files < FEW_FILES);
+        self.hand_to_apply(is_awaited || has_few_files || self.room < self.shared.log_bytes);
+        self.shared.apply_awaited.store(is_awaited, Ordering::Relaxed);
+        // This pairs with the fence in the apply worker: either it sees the flag, or this sees its progress.
+        fence(Ordering::SeqCst);
+        is_awaited && self.shared.store.applied().0 > self.core.applied
+    }
+
+    pub(super) fn hand_to_apply(&mut self, at_once: bool) {
+        let Some(entries) = self.apply_buffer.due(self.now.boot_ms, at_once) else {
+            return;
+        };
+        let Some(last) = entries.last().map(|entry| entry.index) else {
+            return;
+        };
+        let (bytes, queued) = (queued_bytes(&entries), &self.shared.apply_queued);
+        let work = if queued.load(Ordering::Acquire) + bytes > self.config.limits.apply_queue_bytes {
+            ApplyWork::UpTo(last)
+        } else {
+            queued.fetch_add(bytes, Ordering::AcqRel);
+            ApplyWork::Entries(entries)
+        };
+        self.actions.push(Action::Apply(work));
+    }
+}

@@ -1,0 +1,70 @@
+//! The state that a node shares with its workers and with the rest of the daemon.
+
+use super::disk_health::DiskHealth;
+use super::dropped::Drops;
+use super::last_changed::BeforeCrash;
+use super::lineage::Lineage;
+use super::retention::Kept;
+use super::view::View;
+use crate::write::epoch::RoleEpoch;
+use crate::write::fsync_cache::FsyncCache;
+use crate::write::gate::Gate;
+use crate::write::request::Scope;
+use holdfast_storage::disk::Disk;
+use holdfast_storage::log::LogReader;
+use holdfast_storage::meta::Meta;
+use holdfast_storage::store::Store;
+use holdfast_storage::types::LogIndex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+pub struct Shared<D: Disk, M: Meta> {
+    pub store: Arc<Store<D, M>>,
+    /// The id of the store, in hexadecimal digits.
+    pub store_id: String,
+    pub log: LogReader<D>,
+    /// The size of the log on disk. As many bytes are kept free on the store's file system.
+    pub log_bytes: u64,
+    pub gate: Arc<Gate>,
+    pub lineage: Arc<Lineage>,
+    pub health: DiskHealth,
+    /// The entries that are kept for nodes that resync from this one.
+    pub kept: Kept,
+    /// Entries up to this index may have been applied before this start.
+    pub last_before: LogIndex,
+    /// A crash before this start may have interrupted applying up to this index. It is zero after a clean stop.
+    pub(crate) interrupted_until: LogIndex,
+    /// True from a forced recovery until a second node has the data.
+    pub(crate) recovering: AtomicBool,
+    pub(crate) drops: Drops,
+    pub(crate) before_crash: BeforeCrash<D>,
+    pub(super) fsync_cache: Arc<FsyncCache>,
+    /// The bytes of the log that are in use.
+    pub(super) log_used: AtomicU64,
+    /// The bytes that were handed to the apply worker and are not applied yet.
+    pub(super) apply_queued: AtomicU64,
+    /// True while the node wants a report after each applied batch.
+    pub(super) apply_awaited: AtomicBool,
+}
+
+impl<D: Disk, M: Meta> Shared<D, M> {
+    /// Returns true if an fsync has nothing to wait for, so that it can be answered without asking the node.
+    pub fn is_synced(&self, scope: Scope, epoch: RoleEpoch, now_ms: u64) -> bool {
+        matches!(scope, Scope::File(ino) if self.gate.may_answer(now_ms) && self.fsync_cache.is_durable(ino, epoch))
+    }
+
+    pub fn is_recovering(&self) -> bool {
+        self.recovering.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if everything that a crash may have interrupted was applied again, so that the checksums match the
+    /// files. `last` is the current end of the log; entries that were cut off were never applied.
+    pub fn has_redone_crash(&self, last: LogIndex) -> bool {
+        self.store.applied() >= self.interrupted_until.min(last)
+    }
+
+    /// Returns true if the checksums of a stopped node, whose last view this is, are sure to match its files.
+    pub fn is_intact_after_stop(&self, view: &View) -> bool {
+        self.has_redone_crash(LogIndex(view.sequenced)) && view.halted.is_none()
+    }
+}

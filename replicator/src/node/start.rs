@@ -1,0 +1,188 @@
+//! Builds a node and its workers from an open store.
+
+use super::disk_health::DiskHealth;
+use super::dropped::Drops;
+use super::last_changed::BeforeCrash;
+use super::lineage::Lineage;
+use super::retention::Kept;
+use super::role::Role;
+use super::store_ids::StoreIds;
+use super::view::View;
+use super::worker::{ApplyWorker, CheckpointWorker, LogWorker, Reader};
+use super::{AgentFacts, Config, Node, Shared, election_timeout};
+use crate::error::ReplicaError;
+use crate::raft::core::{Core, CoreConfig, CoreStart, Sizes};
+use crate::write::apply_buffer::ApplyBuffer;
+use crate::write::epoch::RoleEpoch;
+use crate::write::group_commit::GroupCommit;
+use crate::write::sequencer::{Now, Sequencer};
+use holdfast_storage::apply::Applier;
+use holdfast_storage::disk::Disk;
+use holdfast_storage::error::StoreError;
+use holdfast_storage::identity::hex;
+use holdfast_storage::meta::Meta;
+use holdfast_storage::open::{self, Opened};
+use holdfast_storage::store::Store;
+use holdfast_storage::types::LogIndex;
+use holdfast_storage::{copy, recover};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+/// The parts of a running replica. The driver runs each worker concurrently with the node.
+pub struct Started<D: Disk, M: Meta> {
+    pub node: Node<D, M>,
+    pub log: LogWorker<D, M>,
+    pub apply: ApplyWorker<D, M>,
+    pub checkpoint: CheckpointWorker<D, M>,
+    pub reader: Reader<D, M>,
+}
+
+impl<D: Disk, M: Meta> Node<D, M> {
+    /// This call reads and writes the disk; the node takes part in consensus only afterwards. `slew_ppm` is as in
+    /// `Event::Tick`.
+    pub fn start(
+        config: Config,
+        opened: Opened<D, M>,
+        store_ids: StoreIds,
+        now: Now,
+        slew_ppm: i64,
+    ) -> Result<Started<D, M>, ReplicaError> {
+        let shared = Arc::new(share(&opened)?);
+        let core_config = core_config(&config, &shared, slew_ppm)?;
+        let recovered = &opened.recovered;
+        let core_start = CoreStart {
+            hard_state: recovered.hard_state,
+            last: recovered.last,
+            checkpoint: opened.checkpoint,
+            committed: open::stored(&opened.store)?,
+            clean: opened.clean,
+        };
+        let mut core = Core::new(core_config, core_start, opened.log.reader(), now.boot_ms)?;
+        core.data_elsewhere = shared.lineage.elsewhere().is_some();
+        let view = View {
+            term: recovered.hard_state.term.0,
+            sequenced: recovered.last.0,
+            durable: recovered.last.0,
+            committed: recovered.hard_state.commit.0,
+            applied: opened.checkpoint.0,
+            checkpointed: opened.checkpoint.0,
+            first: recovered.first.0,
+            candidate: true,
+            has_room: true,
+            ..View::default()
+        };
+        let reader = Reader::new(shared.clone());
+        let checkpoint = CheckpointWorker::new(shared.clone(), &config.limits);
+        let node = Self {
+            sequencer: Sequencer::new(opened.store.clone(), shared.fsync_cache.clone()),
+            group_commit: GroupCommit::new(&recovered.hard_state),
+            apply_buffer: ApplyBuffer::new(shared.log_bytes),
+            log_capacity: shared.log_bytes - opened.log.geometry().segment_bytes,
+            has_root: shared.lineage.history() != 0,
+            probe: reader.probe(),
+            shared: shared.clone(),
+            config,
+            core,
+            store_ids,
+            now,
+            actions: Vec::new(),
+            started_ms: now.boot_ms,
+            ticks: 0,
+            role: Role::None,
+            epoch: RoleEpoch::default(),
+            failover: None,
+            vip_not_before_ms: 0,
+            previous_leader_heard_ms: 0,
+            switchover: None,
+            agent: AgentFacts::default(),
+            eligibility: Default::default(),
+            divergent: None,
+            disk_trouble: None,
+            room: 0,
+            halted: None,
+            withdrawn: false,
+            peers: BTreeMap::new(),
+            seen_empty: BTreeSet::new(),
+            parked: Default::default(),
+            checks: Default::default(),
+            has_more_output: false,
+            is_sync_requested: false,
+            sync_requested_up_to: 0,
+            unreadable_logged_at: 0,
+            lag: Default::default(),
+            backlog: Default::default(),
+            view: Arc::new(view),
+        };
+        Ok(Started {
+            node,
+            apply: ApplyWorker::new(shared.clone(), Applier::new(opened.store, opened.redo)?),
+            log: LogWorker::new(shared, opened.log),
+            checkpoint,
+            reader,
+        })
+    }
+}
+
+fn share<D: Disk, M: Meta>(opened: &Opened<D, M>) -> Result<Shared<D, M>, StoreError> {
+    let last = opened.recovered.last;
+    let interrupted_until = if opened.clean { LogIndex::ZERO } else { last };
+    let is_recovering = recover::is_recovering(opened.store.data.disk())?;
+    Ok(Shared {
+        store: opened.store.clone(),
+        store_id: hex(&opened.identity.store),
+        log: opened.log.reader(),
+        log_bytes: opened.log.geometry().total_bytes(),
+        gate: Arc::default(),
+        lineage: Arc::new(lineage(&opened.store, is_recovering)?),
+        health: DiskHealth::default(),
+        kept: Kept::default(),
+        last_before: last.max(opened.identity.joined),
+        interrupted_until,
+        recovering: AtomicBool::new(is_recovering),
+        drops: Drops::default(),
+        before_crash: BeforeCrash::new(&opened.log, interrupted_until),
+        fsync_cache: Arc::default(),
+        log_used: AtomicU64::new(opened.log.used()),
+        apply_queued: AtomicU64::new(0),
+        apply_awaited: AtomicBool::new(false),
+    })
+}
+
+/// Reads what the peers are told about this store, and what was known about it before the last stop.
+fn lineage<D: Disk, M: Meta>(store: &Store<D, M>, is_recovering: bool) -> Result<Lineage, StoreError> {
+    let (meta, disk) = (&store.meta, store.data.disk());
+    let lineage = Lineage::new(copy::history(meta)?, copy::succeeds(meta)?);
+    // This cannot wait for the first tick: an old node that connects before it keeps that connection and is never told.
+    if !is_recovering {
+        lineage.tell();
+    }
+    if let Some(by) = recover::outlived(disk)? {
+        lineage.is_outlived_by(&by);
+    }
+    if let Some(at) = recover::elsewhere(disk)? {
+        lineage.is_at(&at);
+    }
+    Ok(lineage)
+}
+
+fn core_config<D: Disk, M: Meta>(
+    config: &Config,
+    shared: &Shared<D, M>,
+    slew_ppm: i64,
+) -> Result<CoreConfig, StoreError> {
+    let silent_ms = election_timeout::on_start(shared.store.data.disk(), config.election_ms())?;
+    // The silence must last that long in true time, also while the kernel runs the clocks fast.
+    let silent_ms = silent_ms + silent_ms * slew_ppm.max(0).cast_unsigned() / 1_000_000;
+    Ok(CoreConfig {
+        id: config.id.0,
+        peers: config.peers().map(|peer| peer.0).collect(),
+        election_ticks: config.election_ticks,
+        heartbeat_ticks: config.heartbeat_ticks,
+        lease_ms: config.lease_ms,
+        silent_ticks: u32::try_from(silent_ms.div_ceil(config.tick_ms)).unwrap_or(u32::MAX),
+        forgetful_wait_ms: config.unclean_wait_ms,
+        seed: config.seed,
+        sizes: Sizes::of_log(shared.log_bytes),
+    })
+}

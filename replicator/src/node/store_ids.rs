@@ -1,0 +1,332 @@
+//! Which store each peer has. A peer that comes back with another one has lost what it had confirmed, so it must not count
+//! as the same member; it is ignored until its store is one that was copied from a leader, later than the one known, or the
+//! third node vouches for it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Makes the store ids durable without making the caller wait.
+pub trait Saver: Send {
+    /// Starts to save this text, which replaces all earlier revisions.
+    fn save(&mut self, revision: u64, text: &str);
+
+    /// Returns the newest revision that is on stable storage, or zero.
+    fn saved(&self) -> u64;
+}
+
+/// Without a saver, the ids are kept in memory only.
+#[derive(Default)]
+pub struct StoreIds {
+    known: BTreeMap<u64, Known>,
+    /// The store that each peer reported last.
+    shown: BTreeMap<u64, Known>,
+    /// The peers that hold another file system, whatever their store's id.
+    apart: BTreeSet<u64>,
+    /// The revision that first had each peer's known store.
+    since: BTreeMap<u64, u64>,
+    revision: u64,
+    /// The text of the current revision.
+    text: String,
+    saver: Option<Box<dyn Saver>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Known {
+    store: String,
+    /// Log index up to which it was copied; 0: it wasn't.
+    joined: u64,
+}
+
+/// Of a store's id, as `NodeState::third_store` says it.
+pub fn print(store: &str) -> u64 {
+    let hash = blake3::hash(store.as_bytes());
+    u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("a hash is longer"))
+}
+
+/// In place of a store's id: the leader knows it, this node doesn't.
+const DISPUTED: &str = "?";
+/// Before a print in place of a store's id: a leader has told of it, this node hasn't met it.
+const TOLD: char = '#';
+
+impl Known {
+    fn print(&self) -> u64 {
+        match self.store.strip_prefix(TOLD) {
+            Some(print) => print.parse().unwrap_or(0),
+            None if self.store == DISPUTED => 0,
+            None => print(&self.store),
+        }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (store, joined) = text.split_once(' ').unwrap_or((text, "0"));
+        Some(Self {
+            store: store.to_owned(),
+            joined: joined.parse().ok()?,
+        })
+    }
+}
+
+impl StoreIds {
+    /// Parses saved text, which has one line per peer: its number, its store's id and the index at which its last resync
+    /// ended. The error is the line that is malformed.
+    pub fn restore(text: &str, saver: Box<dyn Saver>) -> Result<Self, &str> {
+        let known = Self::parse(text)?;
+        Ok(Self {
+            text: Self::text(&known),
+            known,
+            saver: Some(saver),
+            ..Self::default()
+        })
+    }
+
+    /// The error is the line that makes no sense.
+    pub(crate) fn parse(text: &str) -> Result<BTreeMap<u64, Known>, &str> {
+        let parse = |line| {
+            let (id, known) = str::split_once(line, ' ')?;
+            Some((id.parse().ok()?, Known::parse(known)?))
+        };
+        text.lines().map(|line| parse(line).ok_or(line)).collect()
+    }
+
+    pub(crate) fn text(known: &BTreeMap<u64, Known>) -> String {
+        known
+            .iter()
+            .map(|(id, known)| format!("{id} {} {}\n", known.store, known.joined))
+            .collect()
+    }
+
+    /// Remembers a peer's store at first sight, and one that was copied later than the one known.
+    pub fn accepts(&mut self, peer: u64, store_id: &str, joined: u64) -> bool {
+        let shown = Known {
+            store: store_id.to_owned(),
+            joined,
+        };
+        let known = self.known.entry(peer).or_insert_with(|| shown.clone());
+        if joined > known.joined || (known.store.starts_with(TOLD) && known.print() == shown.print()) {
+            *known = shown.clone();
+        }
+        self.shown.insert(peer, shown);
+        self.apart.remove(&peer);
+        self.write_down(peer);
+        !self.is_strange(peer)
+    }
+
+    /// This peer, which is heard itself, knows the third node with the store of which this is the print. If that is what the
+    /// third one has shown here, it is known with it from now on and returned: the store that this node knew has confirmed
+    /// nothing that the two count on, or this peer would know it, too. Not while this node leads: it may have counted on what
+    /// that store confirmed in its term, and gives the new one a copy.
+    pub fn vouched(&mut self, by: u64, print: u64) -> Option<u64> {
+        let is_older =
+            |peer: &u64, shown: &Known| self.known.get(peer).is_some_and(|known| known.joined > shown.joined);
+        let fits = |(peer, shown): &(&u64, &Known)| {
+            **peer != by && self.is_strange(**peer) && shown.print() == print && !is_older(peer, shown)
+        };
+        let (peer, shown) = self
+            .shown
+            .iter()
+            .find(fits)
+            .map(|(peer, shown)| (*peer, shown.clone()))?;
+        self.known.insert(peer, shown);
+        self.write_down(peer);
+        (!self.is_strange(peer)).then_some(peer)
+    }
+
+    /// The leader knows the third node with the store of this print. If this node has never met that one, it knows it so from now on:
+    /// a disk that is new by the time they meet has forgotten what the leader has counted on.
+    pub fn told(&mut self, third: u64, print: u64) {
+        if print != 0 && !self.known.contains_key(&third) {
+            let store = format!("{TOLD}{print}");
+            self.known.insert(third, Known { store, joined: 0 });
+            self.write_down(third);
+        }
+    }
+
+    /// The leader knows the third node with another store than this node, to which it has shown nothing else: this node came later. What the
+    /// store before had confirmed counts for the leader, so the new one must not vote with this node. Returns the third node.
+    pub fn disputed(&mut self, leader: u64, print: u64) -> Option<u64> {
+        let differs = |(peer, known): &(&u64, &mut Known)| {
+            **peer != leader && known.joined == 0 && known.store != DISPUTED && known.print() != print
+        };
+        if print == 0 {
+            return None;
+        }
+        let (peer, known) = self.known.iter_mut().find(differs)?;
+        known.store = DISPUTED.to_owned();
+        let peer = *peer;
+        self.write_down(peer);
+        Some(peer)
+    }
+
+    /// Print of the store with which the node that is neither this one nor `to` is known for good; 0: with none.
+    pub fn vouches(&self, to: u64) -> u64 {
+        let third = self.known.iter().find(|(peer, _)| **peer != to);
+        let met = third.filter(|(peer, known)| self.is_written(**peer) && !known.store.starts_with(TOLD));
+        met.map_or(0, |(_, known)| known.print())
+    }
+
+    /// Print of the store with which each peer is known.
+    pub fn prints(&self) -> BTreeMap<u64, u64> {
+        let prints = self.known.iter().map(|(peer, known)| (*peer, known.print()));
+        prints.collect()
+    }
+
+    fn write_down(&mut self, peer: u64) {
+        let text = Self::text(&self.known);
+        if let Some(saver) = &mut self.saver
+            && text != self.text
+        {
+            self.revision += 1;
+            saver.save(self.revision, &text);
+            self.text = text;
+            self.since.insert(peer, self.revision);
+        }
+    }
+
+    fn is_written(&self, peer: u64) -> bool {
+        let since = self.since.get(&peer).copied().unwrap_or(0);
+        self.saver.as_ref().is_none_or(|saver| saver.saved() >= since)
+    }
+
+    /// Whether what it says may count. Not before its store is written down: else a crash here would leave the way open
+    /// for the store that it had before, whose confirmations are other ones.
+    pub fn is_heard(&self, peer: u64) -> bool {
+        !self.is_strange(peer) && self.is_written(peer)
+    }
+
+    /// Whatever its store's id: it holds another file system.
+    pub fn set_apart(&mut self, peer: u64) {
+        self.apart.insert(peer);
+    }
+
+    pub fn is_strange(&self, peer: u64) -> bool {
+        let shown = self.shown.get(&peer).zip(self.known.get(&peer));
+        self.apart.contains(&peer) || shown.is_some_and(|(shown, known)| shown.store != known.store)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[test]
+    fn only_a_later_copy_takes_the_place_of_a_store() {
+        let folder = tempfile::tempdir().unwrap();
+        let load = || StoreIds::load(folder.path()).unwrap();
+        let mut pins = load();
+        assert!(pins.accepts(2, "aa", 0));
+        assert!(!pins.accepts(2, "bb", 0) && pins.is_strange(2));
+        drop(pins);
+        let mut pins = load();
+        assert!(!pins.accepts(2, "bb", 0));
+        assert!(pins.accepts(2, "bb", 70) && !pins.is_strange(2));
+        drop(pins);
+        let mut pins = load();
+        assert!(pins.accepts(2, "bb", 70));
+        for (store, joined) in [("aa", 0), ("cc", 69), ("cc", 70)] {
+            assert!(!pins.accepts(2, store, joined), "{store} {joined}");
+        }
+        assert!(pins.accepts(2, "dd", 71));
+    }
+
+    #[test]
+    fn lines_without_a_copy_are_read() {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("peers"), "2 aa\n").unwrap();
+        let mut pins = StoreIds::load(folder.path()).unwrap();
+        assert!(pins.accepts(2, "aa", 0) && !pins.accepts(2, "bb", 0));
+    }
+
+    fn is_heard_soon(pins: &StoreIds, peer: u64) -> bool {
+        (0..1000).any(|_| {
+            std::thread::park_timeout(Duration::from_millis(10));
+            pins.is_heard(peer)
+        })
+    }
+
+    #[test]
+    fn nobody_is_heard_before_its_store_is_written_down() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut pins = StoreIds::load(folder.path()).unwrap();
+        assert!(pins.accepts(2, "aa", 0) && is_heard_soon(&pins, 2));
+        assert_eq!(
+            std::fs::read_to_string(folder.path().join("peers")).unwrap(),
+            "2 aa 0\n"
+        );
+        let in_the_way = folder.path().join("peers.new");
+        std::fs::create_dir(&in_the_way).unwrap();
+        assert!(pins.accepts(2, "aa", 0) && pins.is_heard(2), "nothing new");
+        assert!(pins.accepts(3, "cc", 0) && pins.accepts(2, "bb", 7));
+        assert!(!pins.is_heard(2) && !pins.is_heard(3));
+        std::fs::remove_dir(&in_the_way).unwrap();
+        assert!(is_heard_soon(&pins, 2) && pins.is_heard(3));
+        assert!(!pins.accepts(2, "dd", 0) && !pins.is_heard(2), "strange");
+    }
+
+    #[test]
+    fn the_third_node_vouches_for_a_store() {
+        let mut pins = StoreIds::default();
+        assert_eq!(pins.vouches(3), 0);
+        let other = {
+            let mut pins = StoreIds::default();
+            pins.accepts(2, "bb", 0);
+            pins
+        };
+        assert!(pins.accepts(2, "aa", 0) && pins.accepts(3, "cc", 0));
+        assert_eq!(pins.vouched(3, other.vouches(1)), None, "what it has isn't strange");
+        assert!(!pins.accepts(2, "bb", 0));
+        assert_eq!(pins.vouched(3, 0), None);
+        assert_eq!(pins.vouched(3, pins.vouches(3)), None, "for the store that it had");
+        assert_eq!(pins.vouched(2, other.vouches(1)), None, "nobody vouches for itself");
+        assert!(pins.is_strange(2));
+        assert_eq!(pins.vouched(3, other.vouches(1)), Some(2));
+        assert!(!pins.is_strange(2) && pins.is_heard(2));
+        assert!(!pins.accepts(2, "aa", 0), "the old one is the strange one now");
+        assert!(pins.accepts(2, "dd", 9) && !pins.accepts(2, "bb", 0));
+        assert_eq!(pins.vouched(3, other.vouches(1)), None, "a copy is later");
+        pins.accepts(2, "bb", 0);
+        pins.set_apart(2);
+        assert_eq!(pins.vouched(3, other.vouches(1)), None, "another file system stays one");
+        assert!(pins.is_strange(2));
+    }
+
+    #[test]
+    fn a_store_that_was_only_told_of_is_known_too() {
+        let folder = tempfile::tempdir().unwrap();
+        let load = || StoreIds::load(folder.path()).unwrap();
+        let mut pins = load();
+        pins.told(2, 0);
+        pins.told(2, print("old"));
+        pins.told(2, print("new"));
+        drop(pins);
+        let mut pins = load();
+        assert_eq!(pins.vouches(3), 0, "hearsay");
+        assert!(!pins.accepts(2, "new", 0), "it has forgotten what it confirmed");
+        assert!(pins.accepts(2, "old", 0) && !pins.accepts(2, "new", 0));
+        pins.told(3, print("old"));
+        assert!(pins.accepts(3, "new", 5), "copied");
+    }
+
+    #[test]
+    fn the_leader_has_seen_the_store_that_was_there_before() {
+        let folder = tempfile::tempdir().unwrap();
+        let load = || StoreIds::load(folder.path()).unwrap();
+        let mut pins = load();
+        assert!(pins.accepts(2, "new", 0) && pins.accepts(3, "cc", 0));
+        assert_eq!(pins.disputed(3, 0), None, "it knows of none");
+        assert_eq!(pins.disputed(3, print("new")), None);
+        assert_eq!(pins.disputed(3, print("old")), Some(2));
+        assert_eq!(pins.disputed(3, print("old")), None, "once is enough");
+        assert!(pins.is_strange(2) && !pins.is_strange(3) && pins.vouches(3) == 0);
+        drop(pins);
+        let mut pins = load();
+        assert!(!pins.accepts(2, "new", 0));
+        assert_eq!(pins.vouched(3, print("new")), Some(2), "the leader thinks better of it");
+        assert_eq!(pins.disputed(3, print("old")), Some(2));
+        assert!(!pins.accepts(2, "new", 0) && pins.accepts(2, "new", 5), "copied");
+        assert_eq!(
+            pins.disputed(3, print("old")),
+            None,
+            "the leader hasn't heard of it yet"
+        );
+    }
+}

@@ -1,0 +1,170 @@
+//! Starts a switchover, carries out the steps that `Switchover` decides, and reports its outcome.
+
+use super::role::Role;
+use super::switchover::{Facts, Next, Step, Switchover};
+use super::{Node, ReplyTo};
+use crate::id::NodeId;
+use crate::raft::core::Unfit;
+use holdfast_storage::disk::Disk;
+use holdfast_storage::meta::Meta;
+use std::sync::atomic::Ordering;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SwitchoverError {
+    #[error("a switchover to {0} is already running; `holdfast status --watch` shows its progress")]
+    AlreadyRunning(String),
+    #[error("this node is not active, so it has no role to give away")]
+    NotActive,
+    #[error("no standby is reachable, up to date and able to take over; see `holdfast status`")]
+    NoStandby,
+    #[error("there is no node {0} in this cluster")]
+    UnknownNode(String),
+    #[error("{0} is the active node already")]
+    AlreadyActive(String),
+    #[error("{name} {}; nothing was changed", describe(*.why))]
+    Unfit { name: String, why: Unfit },
+    #[error("the lease expired before the switchover was complete; see `holdfast status`")]
+    LeaseExpired,
+    #[error("the active role was lost before the switchover was complete; see `holdfast status`")]
+    RoleLost,
+    #[error("{0}; this node stays active")]
+    Abandoned(&'static str),
+    #[error("{0} did not take the role; the nodes now elect one of them")]
+    NotTaken(String),
+    #[error("{0}")]
+    Withdrawn(String),
+    #[error("the daemon is stopping")]
+    Stopping,
+}
+
+fn describe(why: Unfit) -> String {
+    match why {
+        Unfit::NotReached => "is not reachable".into(),
+        Unfit::Differs => "has a divergent replica: run `holdfast check --repair` first".into(),
+        Unfit::NotEligible => "reports that it cannot take over: `holdfast status` shows why".into(),
+        Unfit::Forgetful => "is still catching up after an unclean shutdown".into(),
+        Unfit::LeftBehind => "needs a resync first, because the log no longer has the entries that it lacks".into(),
+        Unfit::Behind(bytes) => format!("is still catching up and is {} MiB behind", bytes >> 20),
+    }
+}
+
+type Outcome = Result<String, SwitchoverError>;
+
+pub(super) struct Running {
+    pub(super) state: Switchover,
+    /// Absent if the node started the switchover itself.
+    done: Option<ReplyTo<Outcome>>,
+}
+
+impl Running {
+    pub(super) fn finish(self, outcome: Outcome) {
+        if let Err(why) = &outcome {
+            tracing::warn!(%why, "the switchover failed");
+        }
+        if let Some(mut done) = self.done {
+            done.send(outcome);
+        }
+    }
+}
+
+impl<D: Disk, M: Meta> Node<D, M> {
+    /// `reason` goes to the next active node, which shows it in status.
+    pub(super) fn begin_switchover(&mut self, to: Option<&str>, reason: String, done: Option<ReplyTo<Outcome>>) {
+        match self.choose_target(to) {
+            Ok(to) => {
+                tracing::info!(to = self.name(to), "starting a switchover");
+                let term = self.role.term();
+                self.role = Role::HandOver { term };
+                let state = Switchover::new(term, to.0, reason, self.now.boot_ms);
+                self.switchover = Some(Running { state, done });
+            }
+            Err(error) => {
+                if let Some(mut done) = done {
+                    done.send(Err(error));
+                }
+            }
+        }
+    }
+
+    fn choose_target(&self, name: Option<&str>) -> Result<NodeId, SwitchoverError> {
+        if let Some(running) = &self.switchover {
+            return Err(SwitchoverError::AlreadyRunning(self.name(NodeId(running.state.to))));
+        }
+        if !matches!(self.role, Role::Active { .. }) {
+            return Err(SwitchoverError::NotActive);
+        }
+        let Some(name) = name.map(str::to_owned) else {
+            return self.successor().ok_or(SwitchoverError::NoStandby);
+        };
+        let Some((&id, _)) = self.config.names.iter().find(|(_, known)| **known == name) else {
+            return Err(SwitchoverError::UnknownNode(name));
+        };
+        if id == self.config.id {
+            return Err(SwitchoverError::AlreadyActive(name));
+        }
+        let divergent = self.divergent.map(|id| id.0);
+        match self.core.takes_over(id.0, self.now.boot_ms, divergent) {
+            Ok(()) => Ok(id),
+            Err(why) => Err(SwitchoverError::Unfit { name, why }),
+        }
+    }
+
+    /// The PBX needs its files while it stops, and closed recordings need their seals.
+    pub(super) fn switchover_allows_requests(&self) -> bool {
+        let allows = |running: &Running| matches!(running.state.step, Step::Releasing | Step::Sealing);
+        self.switchover.as_ref().is_none_or(allows)
+    }
+
+    /// Fails a switchover, unless its leadership transfer has begun and cannot be called back.
+    pub(super) fn cancel_switchover(&mut self, why: SwitchoverError) {
+        if let Some(running) = self
+            .switchover
+            .take_if(|running| running.state.step != Step::Transferring)
+        {
+            running.finish(Err(why));
+        }
+    }
+
+    pub(super) fn step_switchover(&mut self) {
+        let Some(mut running) = self.switchover.take() else {
+            return;
+        };
+        if running.state.step == Step::Flushing {
+            self.sequencer.urgency.now();
+            // The gate is closed, but the lease is valid, so the last requests can be answered before the transfer.
+            self.sequencer.progress(self.core.received(), self.core.committed());
+        }
+        let next = running.state.step(&Facts {
+            now_ms: self.now.boot_ms,
+            agent: &self.agent,
+            vip_not_before_ms: self.vip_not_before_ms,
+            units_stop_ms: self.config.units_stop_ms.max(self.agent.units_stop_ms),
+            is_mute: self.shared.health.mute_since(self.config.disk_stall_ms).is_some(),
+            is_sealed: self.shared.gate.unsealed.load(Ordering::Relaxed) == 0,
+            is_flushed: self.core.committed() == self.core.last(),
+            leader: self.core.leader(),
+            still_leads: self.core.is_leader() && !self.core.is_transferring(),
+        });
+        let to = NodeId(running.state.to);
+        match next {
+            Next::Wait => self.switchover = Some(running),
+            Next::Flush => {
+                self.switchover = Some(running);
+                self.shared.gate.set_serving(false);
+            }
+            Next::Transfer(handover) => {
+                self.switchover = Some(running);
+                let messages = self.core.transfer(to.0, &handover);
+                self.send(messages);
+                self.lose_role();
+            }
+            Next::Stay(why) => {
+                self.eligibility.stays(self.now.boot_ms);
+                self.role = Role::Active { term: self.role.term() };
+                running.finish(Err(SwitchoverError::Abandoned(why)));
+            }
+            Next::Ended { taken: true } => running.finish(Ok(self.name(to))),
+            Next::Ended { taken: false } => running.finish(Err(SwitchoverError::NotTaken(self.name(to)))),
+        }
+    }
+}

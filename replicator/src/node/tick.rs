@@ -1,0 +1,127 @@
+//! Handles the passing of time and the reports of the workers.
+
+use super::worker::{Probe, Report};
+use super::{Action, Node};
+use crate::id::NodeId;
+use crate::raft::memory_log::Unread;
+use holdfast_storage::disk::Disk;
+use holdfast_storage::error::chain;
+use holdfast_storage::meta::Meta;
+
+/// The ticks between two log lines about an unreadable log.
+const LOG_EVERY_TICKS: u64 = 100;
+
+impl<D: Disk, M: Meta> Node<D, M> {
+    pub(super) fn tick(&mut self, slew_ppm: i64) {
+        let now_ms = self.now.boot_ms;
+        self.ticks += 1;
+        if let Some(peer) = self.shared.lineage.outlived() {
+            self.withdraw(format!(
+                "{peer} and another node have continued without this one after a forced recovery"
+            ));
+        }
+        if self.withdrawn {
+            return self.publish();
+        }
+        if !self.shared.is_recovering() {
+            self.shared.lineage.tell();
+        }
+        self.core.history = self.shared.lineage.history();
+        // Far less than the reserve can be sequenced between two ticks.
+        self.actions.push(Action::Probe);
+        self.update_room();
+        self.update_disk_trouble();
+        // A node that has just started cannot vote yet, so no leader could transfer the role to it.
+        let sight = self.sight();
+        let (is_eligible, is_second_best) = (sight.is_eligible(), sight.is_second_best());
+        self.core.eligible = is_eligible && self.core.has_settled();
+        self.core.second_best = is_second_best && self.core.has_settled();
+        self.checks.forget_abandoned();
+        self.core.tell_commits(self.checks.are_running());
+        // A campaign scans the entries that are not applied yet, and memory no longer has those that are.
+        self.note_applied();
+        self.core.clocks_run(slew_ppm);
+        self.core.tick(now_ms);
+        self.sequencer.expire(now_ms);
+        self.parked.expire(now_ms);
+        self.leave_if_unfit();
+    }
+
+    pub(super) fn on_report(&mut self, report: Report) {
+        match report {
+            // A withdrawn node confirms nothing, not even what was written before its disk failed.
+            Report::Persisted(_) | Report::CheckResult(_) | Report::Probed(_) if self.withdrawn => {}
+            Report::Persisted(proof) => {
+                let released = self.core.on_persisted(proof);
+                self.send(released);
+            }
+            Report::CheckResult(part) => self.on_own_check_result(part),
+            Report::Probed(probe) => self.on_probe(probe),
+            // The round that follows reads the applied index from the store.
+            Report::Applied => {}
+            Report::ApplyFailed(error) => {
+                let why = format!("applying a log entry failed: {}", chain(&error));
+                tracing::error!(why, "this node cannot serve; it still keeps the log");
+                self.halted.get_or_insert(why);
+            }
+            Report::LogFailed(error) => self.withdraw(format!("writing the log failed: {}", chain(&error))),
+            Report::CheckpointFailed(error) => self.withdraw(format!("a checkpoint failed: {}", chain(&error))),
+            Report::EntriesRead(wanted, read) => {
+                if let Err(Unread::Failed(why)) = &read
+                    && self.ticks >= self.unreadable_logged_at + LOG_EVERY_TICKS
+                {
+                    self.unreadable_logged_at = self.ticks;
+                    let from = wanted.low;
+                    tracing::error!(
+                        from,
+                        why,
+                        "cannot read the log entries that a peer lacks; it will be resynced"
+                    );
+                }
+                self.core.fetched(wanted, read);
+            }
+            Report::KeysRead(request, read) => self.on_keys_read(request, read),
+        }
+    }
+
+    fn on_probe(&mut self, probe: Probe) {
+        if let Some(history) = probe.history {
+            self.shared.lineage.begins(history);
+            self.core.history = history;
+            // The peers' handshakes came before this node could tell whether they concern its file system.
+            for (peer, view) in &self.peers {
+                self.shared.lineage.hear(&self.name(NodeId(*peer)), &view.succeeds);
+            }
+        }
+        if probe.space.is_some() {
+            self.probe = probe;
+            self.update_room();
+        }
+    }
+
+    /// Decides whether new data, and whether overwrites, still fit on this node and on the better standby.
+    fn update_room(&mut self) {
+        let Some(space) = self.probe.space else { return };
+        let reserve = self.shared.log_bytes;
+        // Overwrites may use half of the reserve, but must stay clear of the quarter at which applying stops.
+        let overwrite_reserve = (reserve / 2).max(reserve / 4 + self.config.limits.in_flight_bytes);
+        let (core, applied) = (&mut self.core, self.probe.applied);
+        core.store_free = space.above(reserve);
+        core.store_spare = space.above(overwrite_reserve);
+        self.room = core.least_room((core.store_free, applied), |state| state.store_free);
+        self.sequencer.full = self.room == 0;
+        self.sequencer.spent = core.least_room((core.store_spare, applied), |state| state.store_spare) == 0;
+    }
+
+    fn update_disk_trouble(&mut self) {
+        self.shared.health.tick(self.ticks * self.config.tick_ms);
+        let found = self.shared.health.trouble(self.config.disk_stall_ms);
+        let known = self.disk_trouble.as_ref().map(|trouble| &trouble.fault);
+        if let Some(trouble) = &found
+            && known.map(std::mem::discriminant) != Some(std::mem::discriminant(&trouble.fault))
+        {
+            tracing::warn!("{}", trouble.fault);
+        }
+        self.disk_trouble = self.eligibility.disk(found, self.now.boot_ms);
+    }
+}

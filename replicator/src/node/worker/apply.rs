@@ -1,0 +1,253 @@
+//! Applies committed entries. When it falls behind, it reads them back from the log instead of keeping them in memory.
+
+use super::{RepairWork, Report, repair};
+use crate::node::Shared;
+use crate::node::disk_health::Work;
+use holdfast_storage::apply::{Applier, Committed};
+use holdfast_storage::disk::Disk;
+use holdfast_storage::effects;
+use holdfast_storage::error::StoreError;
+use holdfast_storage::log::{LogEntry, LogReader};
+use holdfast_storage::meta::Meta;
+use holdfast_storage::types::LogIndex;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{Ordering, fence};
+
+/// The most bytes, and the most entries other than writes, in one batch.
+const BATCH_BYTES: usize = 4 << 20;
+const BATCH_ENTRIES: usize = 4096;
+/// A batch may have more writes, because those to one file are joined.
+const BATCH_WRITES: usize = 16_384;
+/// An entry of at least this length counts as a write.
+const WRITE: usize = 1024;
+
+pub enum ApplyWork {
+    Entries(Vec<Committed>),
+    /// All entries up to this index are committed and must be read from the log.
+    UpTo(LogIndex),
+    Repair(RepairWork),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ApplyProgress {
+    Worked,
+    Idle,
+    /// The disk is too full. The driver tries again after `POLL_EVERY_MS`.
+    NoSpace,
+}
+
+pub struct ApplyWorker<D: Disk, M: Meta> {
+    shared: Arc<Shared<D, M>>,
+    applier: Applier<D, M>,
+    log: LogReader<D>,
+    queue: VecDeque<ApplyWork>,
+    /// The entries that are applied next, and how much of `Shared::apply_queued` they account for.
+    loaded: VecDeque<Committed>,
+    loaded_bytes: u64,
+    has_failed: bool,
+}
+
+impl<D: Disk, M: Meta> ApplyWorker<D, M> {
+    pub(in crate::node) fn new(shared: Arc<Shared<D, M>>, applier: Applier<D, M>) -> Self {
+        Self {
+            log: shared.log.clone(),
+            shared,
+            applier,
+            queue: VecDeque::new(),
+            loaded: VecDeque::new(),
+            loaded_bytes: 0,
+            has_failed: false,
+        }
+    }
+
+    /// A worker that has failed drops the work. Committed entries stay in the log, and whoever waits for a repair learns
+    /// that no answer will come.
+    pub fn push(&mut self, work: ApplyWork) {
+        if !self.has_failed {
+            self.queue.push_back(work);
+        }
+    }
+
+    pub fn has_work(&self) -> bool {
+        !self.loaded.is_empty() || !self.queue.is_empty()
+    }
+
+    /// Applies one batch or does one repair.
+    pub fn step(&mut self, report: &mut dyn FnMut(Report)) -> ApplyProgress {
+        if !self.has_work() {
+            return ApplyProgress::Idle;
+        }
+        self.try_step(report).unwrap_or_else(|error| {
+            self.has_failed = true;
+            self.queue.clear();
+            self.loaded.clear();
+            report(Report::ApplyFailed(error));
+            ApplyProgress::Idle
+        })
+    }
+
+    fn try_step(&mut self, report: &mut dyn FnMut(Report)) -> Result<ApplyProgress, StoreError> {
+        if self.loaded.is_empty() {
+            match self.queue.pop_front() {
+                Some(ApplyWork::Entries(entries)) => self.load(entries),
+                Some(ApplyWork::UpTo(index)) => self.load_from_log(index)?,
+                Some(ApplyWork::Repair(work)) => {
+                    let repair = || repair::run(work, &mut self.applier, &self.log, &self.shared);
+                    self.shared.health.watch(Work::Apply, repair)?;
+                }
+                None => {}
+            }
+        }
+        if !self.loaded.is_empty() && !self.apply_batch(report)? {
+            return Ok(ApplyProgress::NoSpace);
+        }
+        if self.loaded.is_empty() {
+            let bytes = std::mem::take(&mut self.loaded_bytes);
+            self.shared.apply_queued.fetch_sub(bytes, Ordering::AcqRel);
+        }
+        Ok(ApplyProgress::Worked)
+    }
+
+    /// Merges the entries with those queued behind them, so that one write to the metadata store serves many.
+    fn load(&mut self, mut entries: Vec<Committed>) {
+        let applied = self.shared.store.applied();
+        if let Some(first) = entries.first().map(|entry| entry.index)
+            && first > applied.next()
+        {
+            self.queue.push_front(ApplyWork::Entries(entries));
+            return self.queue.push_front(ApplyWork::UpTo(LogIndex(first.0 - 1)));
+        }
+        self.loaded_bytes = queued_bytes(&entries);
+        while entries.len() < BATCH_ENTRIES
+            && self.loaded_bytes < BATCH_BYTES as u64
+            && let Some(ApplyWork::Entries(more)) = self.queue.front_mut()
+        {
+            self.loaded_bytes += queued_bytes(more);
+            entries.append(more);
+            self.queue.pop_front();
+        }
+        // Some of them may have been read from the log already.
+        entries.retain(|entry| entry.index > applied);
+        self.loaded = entries.into();
+        self.applier.answers = true;
+    }
+
+    fn load_from_log(&mut self, last: LogIndex) -> Result<(), StoreError> {
+        let applied = self.shared.store.applied();
+        if applied >= last {
+            return Ok(());
+        }
+        let committed = |LogEntry { index, term, data, .. }| Committed { index, term, data };
+        let read = self.log.read(applied.next(), last.next(), BATCH_BYTES)?;
+        self.loaded = read.into_iter().map(committed).collect();
+        // Checks far behind the end are not answered, because nobody waits for them any more.
+        self.applier.answers = self.loaded.back().is_some_and(|entry| entry.index == last);
+        if !self.applier.answers {
+            self.queue.push_front(ApplyWork::UpTo(last));
+        }
+        Ok(())
+    }
+
+    /// Returns false if there is no room for even one entry.
+    fn apply_batch(&mut self, report: &mut dyn FnMut(Report)) -> Result<bool, StoreError> {
+        let Shared { store, health, .. } = &*self.shared;
+        // A metadata store that runs out of space has to be reopened, so applying stops well before that. If the free
+        // space cannot be read, the next write reports what is wrong.
+        let floor = self.shared.log_bytes / 4;
+        let room = store.space().map_or(u64::MAX, |space| space.entries_to_apply(floor));
+        health.set_full(room == 0);
+        if room == 0 {
+            return Ok(false);
+        }
+        let entries = self.loaded.make_contiguous();
+        let count = limit_zeros(&entries[..limit_count(entries)]).min(usize::try_from(room).unwrap_or(usize::MAX));
+        let answer = |part| {
+            health.begin(Work::Apply);
+            report(Report::CheckResult(part));
+        };
+        health.watch(Work::Apply, || self.applier.apply_answering(&entries[..count], answer))?;
+        self.loaded.drain(..count);
+        // This pairs with the fence in the node's round: either this sees the flag, or the node sees the progress.
+        fence(Ordering::SeqCst);
+        if self.shared.apply_awaited.load(Ordering::Relaxed) {
+            report(Report::Applied);
+        }
+        Ok(true)
+    }
+}
+
+/// Returns how many of the entries fit into one batch by their number.
+fn limit_count(entries: &[Committed]) -> usize {
+    let mut others = 0;
+    let is_last = |entry: &Committed| {
+        others += usize::from(entry.data.len() < WRITE);
+        others == BATCH_ENTRIES
+    };
+    let most = entries.len().min(BATCH_WRITES);
+    entries[..most].iter().position(is_last).map_or(most, |at| at + 1)
+}
+
+/// Returns how many of the entries fit into one batch by the zeros that they write. Such entries are short, but take
+/// space and time like any other write.
+fn limit_zeros(entries: &[Committed]) -> usize {
+    let mut zeros = 0;
+    let is_too_much = |entry: &Committed| {
+        zeros += effects::written(&entry.data).saturating_sub(entry.data.len());
+        zeros > BATCH_BYTES
+    };
+    entries.iter().position(is_too_much).unwrap_or(entries.len()).max(1)
+}
+
+/// Estimates the memory that queued entries take.
+pub(in crate::node) fn queued_bytes(entries: &[Committed]) -> u64 {
+    entries.iter().map(|entry| entry.data.len() as u64 + 128).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use holdfast_storage::effects::{Effect, Entry};
+    use holdfast_storage::types::{Ino, MAX_WRITE, Term};
+    use holdfast_storage::zeros;
+
+    fn entries(lengths: impl IntoIterator<Item = usize>) -> Vec<Committed> {
+        let entry = |(at, len)| Committed {
+            index: LogIndex(at),
+            term: Term(1),
+            data: Bytes::from(vec![0; len]),
+        };
+        (1..).zip(lengths).map(entry).collect()
+    }
+
+    fn write(index: u64, data: Bytes) -> Committed {
+        let (ino, offset) = (Ino(2), 0);
+        let effects = vec![Effect::Write { ino, offset, data }];
+        let term = Term(1);
+        Committed {
+            index: LogIndex(index),
+            term,
+            data: Entry { term, effects }.encode(),
+        }
+    }
+
+    #[test]
+    fn zeros_that_are_not_carried_count_for_a_batch() {
+        let blank: Vec<_> = (1..20).map(|index| write(index, zeros::of(MAX_WRITE))).collect();
+        assert_eq!(limit_zeros(&blank), BATCH_BYTES / MAX_WRITE);
+        let carried: Vec<_> = (1..20).map(|index| write(index, vec![1; MAX_WRITE].into())).collect();
+        assert_eq!(limit_zeros(&carried), carried.len());
+    }
+
+    #[test]
+    fn a_batch_takes_more_writes_than_other_changes() {
+        let (write, other) = (WRITE, 100);
+        assert_eq!(limit_count(&entries([write, other])), 2);
+        assert_eq!(limit_count(&entries([write].repeat(BATCH_WRITES + 1))), BATCH_WRITES);
+        assert_eq!(limit_count(&entries([other].repeat(BATCH_ENTRIES + 1))), BATCH_ENTRIES);
+        // Every second one is a write: they don't count.
+        let both = entries([write, other].repeat(BATCH_ENTRIES + 1));
+        assert_eq!(limit_count(&both), 2 * BATCH_ENTRIES);
+    }
+}

@@ -1,0 +1,139 @@
+//! Writes and syncs the log. What arrives during one sync goes into the next batch.
+
+use super::Report;
+use super::log_batch::Batch;
+use crate::node::Shared;
+use crate::node::disk_health::{Stopwatch, Work};
+use crate::raft::core::{Persist, Persisted};
+use crate::write::sequencer::Now;
+use holdfast_storage::disk::Disk;
+use holdfast_storage::log::{Log, LogError};
+use holdfast_storage::meta::Meta;
+use holdfast_storage::types::LogIndex;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// The most bytes that are merged into one batch.
+const BATCH_BYTES: u64 = 6 << 20;
+/// While the node stops, this many checkpoints may try to make room before the worker gives up.
+const CHECKPOINTS_AT_END: u32 = 2;
+
+pub enum LogWork {
+    /// These are written in order, in as few syncs as possible.
+    Persist(Vec<Persist>),
+    /// The entries up to this index are no longer needed.
+    Trim(LogIndex),
+    /// No more entries will come.
+    End,
+}
+
+pub enum LogOutcome {
+    Report(Report),
+    /// The log is full. The batch waits, and with it all acknowledgements, until a checkpoint has made room.
+    NeedsCheckpoint,
+}
+
+/// A driver calls `begin`, `write` and `finish` in turn.
+pub struct LogWorker<D: Disk, M: Meta> {
+    shared: Arc<Shared<D, M>>,
+    log: Log<D>,
+    waiting: VecDeque<Persist>,
+    batch: Option<Batch>,
+    stopwatch: Stopwatch,
+    is_blocked: bool,
+    has_failed: bool,
+    is_ending: bool,
+    checkpoints_at_end: u32,
+}
+
+impl<D: Disk, M: Meta> LogWorker<D, M> {
+    pub(in crate::node) fn new(shared: Arc<Shared<D, M>>, log: Log<D>) -> Self {
+        Self {
+            shared,
+            log,
+            waiting: VecDeque::new(),
+            batch: None,
+            stopwatch: Stopwatch::default(),
+            is_blocked: false,
+            has_failed: false,
+            is_ending: false,
+            checkpoints_at_end: 0,
+        }
+    }
+
+    pub fn push(&mut self, work: LogWork) {
+        match work {
+            LogWork::Persist(persists) if !self.has_failed => self.waiting.extend(persists),
+            LogWork::Persist(_) => {}
+            LogWork::Trim(index) => {
+                self.log.trim(index);
+                self.shared.log_used.store(self.log.used(), Ordering::Relaxed);
+                self.is_blocked = false;
+            }
+            LogWork::End => self.is_ending = true,
+        }
+    }
+
+    /// Returns true if the worker will write nothing more.
+    pub fn has_ended(&self) -> bool {
+        self.has_failed || (self.is_ending && self.batch.is_none() && self.waiting.is_empty())
+    }
+
+    /// Prepares the next batch, and returns false if there is none to write now.
+    pub fn begin(&mut self, now: Now) -> bool {
+        if self.has_failed || self.is_blocked {
+            return false;
+        }
+        if self.batch.is_none() {
+            let most = BATCH_BYTES.min(self.shared.log_bytes / 8);
+            let Some(batch) = Batch::next(&mut self.waiting, most as usize) else {
+                return false;
+            };
+            if let Some(first) = batch.entries.first() {
+                self.note_overwritten(first.index, now);
+            }
+            self.batch = Some(batch);
+        }
+        self.stopwatch = self.shared.health.begin_log_write(now.boot_ms);
+        true
+    }
+
+    /// Reads what status reports about old entries, before new ones from `first` on replace them.
+    fn note_overwritten(&self, first: LogIndex, now: Now) {
+        let Shared { health, drops, .. } = &*self.shared;
+        self.shared.before_crash.keep_from(first, &self.log, health);
+        let unix_ms = now.wall.secs.max(0).cast_unsigned() * 1000 + u64::from(now.wall.nanos / 1_000_000);
+        health.watch(Work::Log, || drops.note(&self.log.reader(), first, false, unix_ms));
+    }
+
+    /// Writes and syncs the batch that `begin` has prepared.
+    pub fn write(&mut self) -> LogOutcome {
+        let batch = self.batch.take().expect("`begin` has prepared a batch");
+        let health = &self.shared.health;
+        match self.log.append(batch.hard_state, &batch.entries) {
+            Ok(synced) => {
+                health.end(Work::Room);
+                self.shared.log_used.store(self.log.used(), Ordering::Relaxed);
+                LogOutcome::Report(Report::Persisted(Persisted::new(batch.number, synced)))
+            }
+            Err(LogError::Full) if self.checkpoints_at_end < CHECKPOINTS_AT_END => {
+                self.checkpoints_at_end += u32::from(self.is_ending);
+                health.continue_or_begin(Work::Room);
+                (self.batch, self.is_blocked) = (Some(batch), true);
+                LogOutcome::NeedsCheckpoint
+            }
+            Err(error) => {
+                // Nothing more is written, so nothing more is ever called durable. The peers are the recovery.
+                health.fail();
+                self.has_failed = true;
+                LogOutcome::Report(Report::LogFailed(error))
+            }
+        }
+    }
+
+    /// Records how long the write took.
+    pub fn finish(&mut self, now_ms: u64) {
+        self.shared.health.end_log_write(self.stopwatch, now_ms);
+    }
+}

@@ -1,0 +1,93 @@
+//! What the log writes and syncs in one go: all that was handed over while the sync before was under way.
+
+use crate::raft::core::Persist;
+use holdfast_storage::log::{HardState, LogEntry};
+use std::collections::VecDeque;
+
+#[derive(Default)]
+pub struct Batch {
+    /// Of the last that is in it; 0: it is empty.
+    pub number: u64,
+    pub hard_state: Option<HardState>,
+    pub entries: Vec<LogEntry>,
+    bytes: usize,
+}
+
+impl Batch {
+    /// As much of what waits as goes together: up to a conflict, or about so many bytes.
+    pub fn next(waiting: &mut VecDeque<Persist>, most: usize) -> Option<Self> {
+        let mut batch = Self::default();
+        while let Some(persist) = waiting.pop_front() {
+            if let Err(persist) = batch.join(persist, most) {
+                waiting.push_front(persist);
+                break;
+            }
+        }
+        (batch.number > 0).then_some(batch)
+    }
+
+    /// Joins what follows on without a conflict; otherwise gives it back.
+    fn join(&mut self, next: Persist, most: usize) -> Result<(), Persist> {
+        let follows = match (self.entries.last(), next.entries.first()) {
+            (Some(last), Some(first)) => first.index == last.index.next(),
+            _ => true,
+        };
+        let bytes: usize = next.entries.iter().map(|entry| entry.data.len()).sum();
+        if !follows || (self.bytes > 0 && self.bytes + bytes > most) {
+            return Err(next);
+        }
+        self.number = next.number;
+        self.hard_state = next.hard_state.or(self.hard_state);
+        self.entries.extend(next.entries);
+        self.bytes += bytes;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_storage::types::{LogIndex, Term};
+
+    fn persist(number: u64, term: Option<u64>, indexes: &[u64]) -> Persist {
+        let entry = |index: &u64| LogEntry {
+            index: LogIndex(*index),
+            term: Term(1),
+            kind: 0,
+            data: vec![0; 100].into(),
+        };
+        Persist {
+            number,
+            hard_state: term.map(|term| HardState {
+                term: Term(term),
+                ..HardState::default()
+            }),
+            entries: indexes.iter().map(entry).collect(),
+        }
+    }
+
+    #[test]
+    fn what_replaces_entries_waits_for_those_that_it_replaces() {
+        let mut waiting = VecDeque::from([
+            persist(1, Some(4), &[5, 6]),
+            persist(2, None, &[7]),
+            persist(3, Some(5), &[]),
+            persist(4, None, &[6, 7]),
+        ]);
+        let first = Batch::next(&mut waiting, 1000).unwrap();
+        assert_eq!((first.number, first.entries.len()), (3, 3));
+        assert_eq!(first.hard_state.unwrap().term, Term(5), "the newest");
+        let second = Batch::next(&mut waiting, 1000).unwrap();
+        assert_eq!((second.number, second.entries[0].index), (4, LogIndex(6)));
+        assert!(Batch::next(&mut waiting, 1000).is_none());
+    }
+
+    #[test]
+    fn a_batch_ends_at_its_length_and_is_never_empty() {
+        let mut waiting = (1..=5).map(|number| persist(number, None, &[number])).collect();
+        let numbers: Vec<u64> = std::iter::from_fn(|| Some(Batch::next(&mut waiting, 250)?.number)).collect();
+        assert_eq!(numbers, [2, 4, 5]);
+        waiting.push_back(persist(6, None, &[6]));
+        assert_eq!(Batch::next(&mut waiting, 1).unwrap().number, 6);
+    }
+}

@@ -1,0 +1,77 @@
+//! Inspects and repairs blocks and keys between two batches of the apply worker, when nothing else changes the store.
+
+use crate::node::{ReplyTo, Shared};
+use holdfast_storage::apply::Applier;
+use holdfast_storage::digest::Mismatch;
+use holdfast_storage::disk::Disk;
+use holdfast_storage::error::{StoreError, chain};
+use holdfast_storage::log::LogReader;
+use holdfast_storage::mend::{self, Mended, Since, State};
+use holdfast_storage::meta::Meta;
+use holdfast_storage::types::{Ino, LogIndex};
+
+/// A disk may retry one sector for many seconds. After this time the remaining blocks are left for a later request, so
+/// that entries can be applied in between.
+const INSPECT_MAX_MS: u64 = 5000;
+
+pub enum RepairWork {
+    /// Compares blocks on the disk with their checksums.
+    Inspect(Vec<(Ino, u64)>, ReplyTo<Vec<State>>),
+    /// Writes blocks that were right at this index, unless they have changed since. Without an index, a block is written
+    /// only if it matches its stored checksum.
+    Blocks(Option<LogIndex>, Vec<mend::Block>, ReplyTo<Vec<Mended>>),
+    Keys(LogIndex, Vec<mend::Key>, ReplyTo<Vec<Mended>>),
+    Digest(Mismatch, ReplyTo<()>),
+}
+
+pub(super) fn run<D: Disk, M: Meta>(
+    work: RepairWork,
+    applier: &mut Applier<D, M>,
+    log: &LogReader<D>,
+    shared: &Shared<D, M>,
+) -> Result<(), StoreError> {
+    let changes_since = |as_of| changes_between(log, as_of, shared.store.applied());
+    match work {
+        RepairWork::Inspect(blocks, mut caller) => {
+            let until_ms = shared.health.running_ms() + INSPECT_MAX_MS;
+            let mut states = Vec::with_capacity(blocks.len());
+            for (ino, number) in blocks {
+                if caller.is_gone() {
+                    return Ok(());
+                }
+                let is_late = !states.is_empty() && shared.health.running_ms() > until_ms;
+                states.push(if is_late {
+                    State::NotYet
+                } else {
+                    applier.look(ino, number)?
+                });
+            }
+            caller.send(states);
+        }
+        RepairWork::Blocks(as_of, blocks, mut caller) => {
+            caller.send(match as_of.map_or_else(|| Some(Since::anything()), changes_since) {
+                Some(since) => applier.mend_blocks(&blocks, &since)?,
+                None => vec![Mended::Changed; blocks.len()],
+            });
+        }
+        RepairWork::Keys(as_of, keys, mut caller) => {
+            caller.send(match changes_since(as_of) {
+                Some(since) => applier.mend_keys(&keys, &since)?,
+                None => vec![Mended::Changed; keys.len()],
+            });
+        }
+        RepairWork::Digest(mismatch, mut caller) => {
+            applier.correct_digest(mismatch)?;
+            caller.send(());
+        }
+    }
+    Ok(())
+}
+
+/// Returns `None` if too much has changed, or if the log no longer tells. That is no reason to stop applying.
+fn changes_between<D: Disk>(log: &LogReader<D>, as_of: LogIndex, applied: LogIndex) -> Option<Since> {
+    Since::read(log, as_of, applied).unwrap_or_else(|error| {
+        tracing::warn!(%as_of, error = chain(&error), "cannot read the later changes from the log; the repair is postponed");
+        None
+    })
+}

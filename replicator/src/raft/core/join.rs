@@ -1,0 +1,132 @@
+//! Makes one message of a peer's appends. raft-rs makes one of each proposal; a frame, its answer and the wake-ups for both
+//! cost as much for one entry as for a hundred.
+
+use crate::raft::wire::{PeerMessage, RaftMessage};
+use raft::eraftpb::{Message, MessageType};
+
+/// Entries in one message: what it carries is counted anew for each that joins it.
+const ENTRIES_MAX: usize = 128;
+
+/// A peer begins with a message when it has all of it, and heartbeats wait behind it.
+const BYTES_MAX: u64 = 256 << 10;
+
+/// Adds the entries to those of the last message to the same peer in `send`. Returns what has to go by itself.
+pub(super) fn join(send: &mut [(u64, PeerMessage)], mut message: Message) -> Option<Message> {
+    let before = send.iter_mut().rev().find(|(to, _)| *to == message.to);
+    let Some((_, PeerMessage::Raft(RaftMessage { message: before, .. }))) = before else {
+        return Some(message);
+    };
+    let end = before.entries.last().map(|entry| (entry.term, entry.index));
+    // A follower drops all of a message that begins before what it knows to be committed: entries that are sent again have one of
+    // their own.
+    let follows = before.msg_type == MessageType::MsgAppend
+        && message.msg_type == MessageType::MsgAppend
+        && before.term == message.term
+        && end == Some((message.log_term, message.index))
+        && message.commit <= before.index;
+    if !follows
+        || before.entries.len() + message.entries.len() > ENTRIES_MAX
+        || bytes(before) + bytes(&message) > BYTES_MAX
+    {
+        return Some(message);
+    }
+    before.entries.extend(message.take_entries().into_vec());
+    before.commit = message.commit;
+    None
+}
+
+fn bytes(message: &Message) -> u64 {
+    message.entries.iter().map(|entry| entry.data.len() as u64).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use raft::eraftpb::Entry;
+
+    /// What a leader sends: entries behind the last ones, or a commit alone.
+    fn append(to: u64, after: u64, commit: u64, sizes: &[usize]) -> Message {
+        let mut message = Message::default();
+        message.msg_type = MessageType::MsgAppend;
+        (message.to, message.term, message.log_term, message.index) = (to, 1, 1, after);
+        message.commit = commit;
+        let entry = |(index, len): (u64, &usize)| {
+            let mut entry = Entry::default();
+            (entry.term, entry.index, entry.data) = (1, index, vec![1; *len].into());
+            entry
+        };
+        message.entries = (after + 1..).zip(sizes).map(entry).collect::<Vec<_>>().into();
+        message
+    }
+
+    fn send(messages: Vec<Message>) -> Vec<Message> {
+        let mut send = Vec::new();
+        for message in messages {
+            if let Some(message) = join(&mut send, message) {
+                let to = message.to;
+                let raft = RaftMessage {
+                    message,
+                    sent_at_ms: 0,
+                    last_index: 0,
+                };
+                send.push((to, PeerMessage::Raft(raft)));
+            }
+        }
+        let message = |(_, sent)| match sent {
+            PeerMessage::Raft(raft) => raft.message,
+            _ => unreachable!("only these were sent"),
+        };
+        send.into_iter().map(message).collect()
+    }
+
+    #[test]
+    fn what_follows_is_one_message_to_each_peer() {
+        let to_both = |after| [append(2, after, 0, &[10]), append(3, after, 0, &[10])];
+        let sent = send((0..50).flat_map(to_both).collect());
+        assert_eq!(sent.len(), 2);
+        for message in sent {
+            assert_eq!((message.entries.len(), message.index, message.commit), (50, 0, 0));
+        }
+    }
+
+    #[test]
+    fn a_heartbeat_between_them_another_term_and_a_commit_keep_them_apart() {
+        let first = append(2, 5, 5, &[1]);
+        let mut heartbeat = append(2, 0, 0, &[]);
+        heartbeat.msg_type = MessageType::MsgHeartbeat;
+        assert_eq!(send(vec![first.clone(), heartbeat, append(2, 6, 5, &[1])]).len(), 3);
+        let mut later = append(2, 6, 5, &[1]);
+        later.term = 2;
+        assert_eq!(send(vec![first.clone(), later]).len(), 2);
+        // The first one was sent again, and a peer that has it would drop both.
+        assert_eq!(send(vec![first, append(2, 6, 6, &[1])]).len(), 2);
+    }
+
+    proptest! {
+        /// Whatever comes, gaps and repetitions too: a peer gets the same entries in the same order.
+        #[test]
+        fn a_peer_gets_the_same(steps in prop::collection::vec((2_u64..4, 0_u64..6, 0_u64..10, prop::collection::vec(0_usize..100_000, 0..4)), 0..40)) {
+            let mut next = [0; 4];
+            let mut messages = Vec::new();
+            for (to, jump, behind, sizes) in steps {
+                let after = next[to as usize] + jump / 5;
+                next[to as usize] = after + sizes.len() as u64;
+                messages.push(append(to, after, after.saturating_sub(behind), &sizes));
+            }
+            let all = |messages: &[Message], to: u64| -> Vec<Entry> {
+                let own = messages.iter().filter(|message| message.to == to);
+                own.flat_map(|message| message.entries.to_vec()).collect()
+            };
+            let sent = send(messages.clone());
+            for to in 2..4 {
+                prop_assert_eq!(all(&sent, to), all(&messages, to));
+            }
+            for message in &sent {
+                let entries = message.entries.iter().map(|entry| entry.index);
+                prop_assert!(entries.eq(message.index + 1..=message.index + message.entries.len() as u64), "a gap");
+                prop_assert!(bytes(message) <= BYTES_MAX || messages.contains(message), "too large");
+            }
+        }
+    }
+}

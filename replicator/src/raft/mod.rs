@@ -1,0 +1,9 @@
+//! Consensus: raft-rs with the rules that it lacks, the leader's lease, the in-memory log and the wire messages.
+//!
+//! Nothing here reads a clock or writes to a disk or a socket.
+
+pub mod core;
+pub mod lease;
+pub mod memory_log;
+pub mod unclean_start;
+pub mod wire;

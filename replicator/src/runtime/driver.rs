@@ -1,0 +1,180 @@
+//! The consensus thread: it feeds events to the node and carries out the node's actions. It decides nothing itself.
+
+use super::clock;
+use super::net::{self, Local, Outgoing};
+use super::threads::WorkQueues;
+use crate::error::ReplicaError;
+use crate::id::NodeId;
+use crate::node::view::View;
+use crate::node::worker::Report;
+use crate::node::{Action, Actions, Command, Event, Node, PeerEvent, Stopped};
+use holdfast_storage::disk::real::RealDisk;
+use holdfast_storage::meta::rocks::Rocks;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::JoinHandle;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+
+/// The most events that are fed before a round.
+const EVENTS_PER_ROUND: usize = 1024;
+const PEER_EVENTS_MAX: usize = 1024;
+
+pub(super) type RealStopped = Stopped<RealDisk, Rocks>;
+
+pub(crate) enum Control {
+    Command(Command),
+    Stop,
+}
+
+/// Everything that the consensus thread takes with it.
+pub(super) struct Setup {
+    pub(super) node: Node<RealDisk, Rocks>,
+    pub(super) tick: Duration,
+    pub(super) control: mpsc::UnboundedReceiver<Control>,
+    pub(super) reports: mpsc::UnboundedReceiver<Report>,
+    pub(super) workers: WorkQueues,
+    pub(super) view: watch::Sender<Arc<View>>,
+    /// Counts ticks for the watchdog.
+    pub(super) ticks: Arc<AtomicU64>,
+}
+
+struct Driver {
+    setup: Setup,
+    peer_events: mpsc::Receiver<(NodeId, PeerEvent)>,
+    links: BTreeMap<NodeId, Outgoing>,
+    /// The events that follow from actions.
+    follow_ups: VecDeque<Event>,
+    is_stopping: bool,
+}
+
+/// The thread has a tokio runtime of its own, because a shared one costs more and stalls for longer.
+pub(super) fn spawn(
+    setup: Setup,
+    local: Arc<Local>,
+    listener: std::net::TcpListener,
+) -> Result<JoinHandle<RealStopped>, ReplicaError> {
+    let failed = |error| ReplicaError::Thread("hf-loop", error);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(failed)?;
+    let listener = {
+        let _context = runtime.enter();
+        tokio::net::TcpListener::from_std(listener).map_err(failed)?
+    };
+    let run = move || async move {
+        let (to_node, peer_events) = mpsc::channel(PEER_EVENTS_MAX);
+        let connect = |peer: &net::Remote| Outgoing::start(peer.clone(), local.clone(), to_node.clone());
+        let links: BTreeMap<_, _> = local
+            .peers
+            .iter()
+            .map(|peer| (NodeId(peer.id), connect(peer)))
+            .collect();
+        let called = links.iter().map(|(id, link)| (id.0, link.called.clone())).collect();
+        tokio::task::spawn_local(net::listen(listener, local, called, to_node));
+        let driver = Driver {
+            setup,
+            peer_events,
+            links,
+            follow_ups: VecDeque::new(),
+            is_stopping: false,
+        };
+        // As a task of its own, waking the driver does not poll all the other tasks.
+        match tokio::task::spawn_local(driver.run()).await {
+            Ok(stopped) => stopped,
+            Err(error) => std::panic::resume_unwind(error.into_panic()),
+        }
+    };
+    let thread = std::thread::Builder::new().name("hf-loop".into());
+    thread
+        .spawn(move || tokio::task::LocalSet::new().block_on(&runtime, run()))
+        .map_err(failed)
+}
+
+impl Driver {
+    async fn run(mut self) -> RealStopped {
+        let mut ticks = tokio::time::interval(self.setup.tick);
+        // Ticks never come in bursts: a follower would answer a heartbeat and time out within a millisecond.
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        while !self.is_stopping {
+            let due_in_ms = self.setup.node.round_due_in_ms(clock::boottime_ms());
+            tokio::select! {
+                biased;
+                _ = ticks.tick() => {
+                    self.setup.ticks.fetch_add(1, Ordering::Relaxed);
+                    self.feed(Event::Tick { slew_ppm: clock::slewed_ppm() });
+                }
+                Some(report) = self.setup.reports.recv() => self.feed(Event::Worker(report)),
+                Some((peer, event)) = self.peer_events.recv() => self.feed(Event::Peer(peer, event)),
+                Some(control) = self.setup.control.recv() => self.on_control(control),
+                () = tokio::time::sleep(Duration::from_millis(due_in_ms.unwrap_or(0))), if due_in_ms.is_some() => {}
+            }
+            self.feed_ready_events();
+            self.feed(Event::ROUND);
+        }
+        let (actions, stopped) = self.setup.node.stop(clock::now());
+        self.carry_out(actions);
+        stopped
+    }
+
+    fn feed_ready_events(&mut self) {
+        for _ in 0..EVENTS_PER_ROUND {
+            if let Ok(report) = self.setup.reports.try_recv() {
+                self.feed(Event::Worker(report));
+            } else if let Ok((peer, event)) = self.peer_events.try_recv() {
+                self.feed(Event::Peer(peer, event));
+            } else if let Ok(control) = self.setup.control.try_recv() {
+                self.on_control(control);
+            } else {
+                return;
+            }
+        }
+    }
+
+    fn on_control(&mut self, control: Control) {
+        match control {
+            Control::Command(command) => self.feed(Event::Command(command)),
+            Control::Stop => self.is_stopping = true,
+        }
+    }
+
+    /// Steps the node with this event and with all that follow from it, each with a fresh reading of the clock.
+    fn feed(&mut self, event: Event) {
+        let mut next = Some(event);
+        while let Some(event) = next {
+            let actions = self.setup.node.step(clock::now(), event);
+            self.carry_out(actions);
+            next = self.follow_ups.pop_front();
+        }
+    }
+
+    fn carry_out(&mut self, actions: Actions) {
+        let workers = &self.setup.workers;
+        // A send fails only if the worker has ended after reporting why, or if its one pending request is enough.
+        for action in actions {
+            match action {
+                Action::Send(to, message) => drop(self.links.get(&to).map(|link| link.send(message))),
+                Action::Log(work) => drop(workers.log.send(work)),
+                Action::Apply(work) => drop(workers.apply.send(work)),
+                Action::RequestCheckpoint => drop(workers.checkpoint.try_send(())),
+                Action::Probe => drop(workers.probe.try_send(())),
+                Action::ReadKeys(wanted) => drop(workers.keys.send(wanted)),
+                Action::ReadEntries { wanted, peers } => {
+                    if peers
+                        .iter()
+                        .filter_map(|peer| self.links.get(peer))
+                        .any(Outgoing::is_busy)
+                    {
+                        let nothing = Report::EntriesRead(wanted, Ok(Vec::new()));
+                        self.follow_ups.push_back(Event::Worker(nothing));
+                    } else {
+                        drop(workers.entries.send(wanted));
+                    }
+                }
+                Action::Publish(view) => drop(self.setup.view.send_replace(view)),
+                Action::Continue(phase) => self.follow_ups.push_back(Event::Round(phase)),
+                Action::Observe(_) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,21 @@
+//! Runs a node in the daemon. This is the only module of the crate with a clock, sockets, channels or threads.
+
+mod atomic_file;
+mod channel;
+pub mod clock;
+mod driver;
+pub(crate) mod handle;
+pub mod net;
+pub(crate) mod own_store;
+pub(crate) mod start;
+mod store_id_file;
+mod threads;
+mod volume;
+pub mod watch;
+mod watchdog;
+
+use holdfast_storage::disk::real::RealDisk;
+use holdfast_storage::meta::rocks::Rocks;
+
+/// The shared state of a node that runs on the machine's disk.
+pub type RealShared = crate::node::Shared<RealDisk, Rocks>;

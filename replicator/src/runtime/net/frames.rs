@@ -1,0 +1,148 @@
+//! Reading and writing frames: u32 header length, u32 payload length, header, payload.
+
+use crate::raft::wire::{MAX_HEADER, MAX_PAYLOAD, frame_head};
+use bytes::{BufMut, Bytes, BytesMut};
+use holdfast_proto::stream::Frame;
+use prost::Message as _;
+use std::io;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+pub(super) fn invalid(why: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why.to_string())
+}
+
+/// Gathers frames to be written with one call and one flush.
+#[derive(Default)]
+pub(super) struct Batch {
+    small: BytesMut,
+    /// Since the others on this thread had their turn.
+    written: usize,
+}
+
+/// Pieces from this size on are written from where they are; smaller ones are gathered.
+const GATHER_BELOW: usize = 16 << 10;
+/// What is urgent passes what isn't gathered yet.
+const GATHER_MAX: usize = 256 << 10;
+/// The loop, for which every client waits, has its thread together with the connections. A socket that takes all that a node lacks would keep it from
+/// its turn for as long as it takes to encrypt that.
+const TURN: usize = 256 << 10;
+
+impl Batch {
+    pub(super) async fn put(
+        &mut self,
+        stream: &mut (impl AsyncWrite + Unpin),
+        frame: &Frame,
+        payload: &[Bytes],
+    ) -> io::Result<()> {
+        let len = payload.iter().map(Bytes::len).sum();
+        self.small.extend_from_slice(&frame_head(frame, len));
+        for piece in payload {
+            if piece.len() < GATHER_BELOW {
+                self.small.extend_from_slice(piece);
+            } else {
+                self.write(stream).await?;
+                self.write_in_turns(stream, piece).await?;
+            }
+        }
+        if self.small.len() >= GATHER_MAX {
+            self.write(stream).await?;
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self, stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+        if !self.small.is_empty() {
+            let mut small = std::mem::take(&mut self.small);
+            self.write_in_turns(stream, &small).await?;
+            small.clear();
+            self.small = small;
+        }
+        Ok(())
+    }
+
+    async fn write_in_turns(&mut self, stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+        for part in bytes.chunks(TURN) {
+            stream.write_all(part).await?;
+            self.written += part.len();
+            if self.written >= TURN {
+                self.written = 0;
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn flush(&mut self, stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+        self.write(stream).await?;
+        self.written = 0;
+        stream.flush().await
+    }
+}
+
+/// Memory for a frame is taken in such steps, doubled, as its bytes come: a length alone gets nobody more. A frame of the usual
+/// entries fits into the first.
+const STEP: usize = (1 << 20) + (128 << 10);
+
+/// The next frame; an end of the stream between frames is `UnexpectedEof` like any other.
+pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(Frame, Bytes)> {
+    read_within(stream, MAX_HEADER, MAX_PAYLOAD).await
+}
+
+/// As `read`, for frames that are known to be small.
+pub(super) async fn read_within(
+    stream: &mut (impl AsyncRead + Unpin),
+    header_max: usize,
+    payload_max: usize,
+) -> io::Result<(Frame, Bytes)> {
+    let (header, payload) = (
+        stream.read_u32_le().await? as usize,
+        stream.read_u32_le().await? as usize,
+    );
+    if header > header_max || payload > payload_max {
+        return Err(invalid(format!(
+            "a frame of {header} + {payload} bytes: the other side doesn't speak Holdfast's stream"
+        )));
+    }
+    let mut bytes = BytesMut::new();
+    while bytes.len() < header + payload {
+        let have = bytes.len();
+        let step = (header + payload).min((2 * have).max(STEP)) - have;
+        // Not filled with zeros first, which was 6 % of what a busy standby's loop did.
+        bytes.reserve(step);
+        let mut left = (&mut bytes).limit(step);
+        while left.has_remaining_mut() {
+            if stream.read_buf(&mut left).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+    }
+    let mut bytes = bytes.freeze();
+    let frame = Frame::decode(bytes.split_to(header)).map_err(invalid)?;
+    Ok((frame, bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+    use std::rc::Rc;
+
+    /// A socket that takes everything at once never makes its writer wait.
+    #[tokio::test(flavor = "current_thread")]
+    async fn whoever_writes_much_lets_the_others_have_their_turn() {
+        let (mut stream, _other_end) = tokio::io::duplex(64 << 20);
+        let turns = Rc::new(Cell::new(0));
+        let counted = turns.clone();
+        let local = tokio::task::LocalSet::new();
+        local.spawn_local(async move {
+            loop {
+                counted.set(counted.get() + 1);
+                tokio::task::yield_now().await;
+            }
+        });
+        let entries = vec![Bytes::from(vec![7; 1 << 20]); 8];
+        let write = async { Batch::default().put(&mut stream, &Frame::default(), &entries).await };
+        local.run_until(write).await.unwrap();
+        assert!(turns.get() >= 8 * (1 << 20) / TURN, "{} turns", turns.get());
+    }
+}

@@ -1,0 +1,145 @@
+//! Accepts peers' connections and reads what they send.
+
+use super::tls::node_name;
+use super::{Local, ToLoop, frames, greeting, in_words};
+use crate::id::NodeId;
+use crate::node::PeerEvent;
+use crate::raft::wire;
+use crate::runtime::clock::boottime_ms;
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::io;
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncRead, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
+use tokio_rustls::TlsAcceptor;
+
+/// Connections that are still greeting, from where the peers are; more are closed unheard.
+const GREETING_MAX: usize = 32;
+/// From anywhere else. They are refused with a sentence, so that somebody who set a wrong address learns of it, but can't keep the
+/// peers out.
+const STRANGERS_MAX: usize = 4;
+/// Read from the socket, and decrypted, at once. rustls by itself asks the socket for 4 KiB at a time.
+const READ_BYTES: usize = 256 << 10;
+
+/// Who is refused comes again twice a second, for days perhaps: the journal has it once an hour for each reason.
+#[derive(Default)]
+struct Told(HashMap<(IpAddr, String), u64>);
+
+const TOLD_EVERY_MS: u64 = 3_600_000;
+const TOLD_MAX: usize = 64;
+
+impl Told {
+    fn is_new(&mut self, from: IpAddr, why: &str, now_ms: u64) -> bool {
+        let refusal = (from, why.to_owned());
+        if self.0.get(&refusal).is_some_and(|at_ms| now_ms < at_ms + TOLD_EVERY_MS) {
+            return false;
+        }
+        if self.0.len() >= TOLD_MAX {
+            self.0.clear();
+        }
+        self.0.insert(refusal, now_ms);
+        true
+    }
+}
+
+/// `Outgoing::called` of each peer.
+type Callers = HashMap<u64, Rc<Notify>>;
+
+/// Serves until the loop is gone.
+pub(crate) async fn listen(listener: TcpListener, local: Arc<Local>, callers: Callers, to_loop: ToLoop) {
+    let places = |count| Arc::new(tokio::sync::Semaphore::new(count));
+    let (greeting, strangers) = (places(GREETING_MAX), places(STRANGERS_MAX));
+    let told = Rc::new(RefCell::new(Told::default()));
+    loop {
+        let (stream, address) = tokio::select! {
+            accepted = listener.accept() => match accepted {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    // Out of descriptors, most likely; trying again at once would only burn the processor.
+                    tracing::warn!(%error, "accepting a connection failed");
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                    continue;
+                }
+            },
+            () = to_loop.closed() => return,
+        };
+        let is_peers = local.reach.now().is_place(address.ip().to_canonical());
+        let places = if is_peers { &greeting } else { &strangers };
+        let Ok(place) = places.clone().try_acquire_owned() else {
+            continue;
+        };
+        let (acceptor, local, to_loop) = (
+            TlsAcceptor::from(local.reach.now().tls.server.clone()),
+            local.clone(),
+            to_loop.clone(),
+        );
+        let (told, callers) = (told.clone(), callers.clone());
+        tokio::task::spawn_local(async move {
+            if let Err(error) = serve(stream, acceptor, &local, &callers, to_loop, place).await
+                && told.borrow_mut().is_new(address.ip(), &in_words(&error), boottime_ms())
+            {
+                tracing::warn!(%address, error = in_words(&error), "a connection on the replication port was closed");
+            }
+        });
+    }
+}
+
+async fn serve(
+    stream: TcpStream,
+    acceptor: TlsAcceptor,
+    local: &Local,
+    callers: &Callers,
+    to_loop: ToLoop,
+    place: tokio::sync::OwnedSemaphorePermit,
+) -> io::Result<()> {
+    super::outgoing::tune(&stream)?;
+    let place_of_peer = stream.peer_addr()?.ip().to_canonical();
+    let greet = async {
+        let mut stream = acceptor.accept(BufReader::with_capacity(READ_BYTES, stream)).await?;
+        let certificates = stream.get_ref().1.peer_certificates();
+        let name = certificates.and_then(|all| all.first()).and_then(node_name);
+        let hello = greeting::accept(
+            &mut stream,
+            local,
+            Some(name.as_deref().unwrap_or("nobody")),
+            place_of_peer,
+        )
+        .await?;
+        io::Result::Ok((stream, hello))
+    };
+    let (stream, hello) = tokio::time::timeout(greeting::LONGEST, greet).await??;
+    drop(place);
+    let from = hello.id;
+    if to_loop.send((NodeId(from), super::handshake(hello))).await.is_err() {
+        return Ok(());
+    }
+    if let Some(called) = callers.get(&from) {
+        called.notify_one();
+    }
+    let mut reach = local.reach.clone();
+    tokio::select! {
+        ended = read_all(stream, from, to_loop) => ended,
+        () = reach.gone(from, place_of_peer) => Ok(()),
+    }
+}
+
+async fn read_all(stream: impl AsyncRead + Unpin, from: u64, to_loop: ToLoop) -> io::Result<()> {
+    let mut stream = BufReader::with_capacity(READ_BYTES, stream);
+    loop {
+        let (frame, payload) = match frames::read(&mut stream).await {
+            Ok(read) => read,
+            // The peer ends or restarts; the outgoing connection tells of it.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
+            Err(error) => return Err(error),
+        };
+        let message = wire::decode(frame, payload).map_err(frames::invalid)?;
+        if to_loop.send((NodeId(from), PeerEvent::Message(message))).await.is_err() {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! Starts and stops a replica in the daemon: its store, its node, the worker threads and the network.
+
+use super::clock::{self, boottime_ms};
+use super::driver::{self, RealStopped};
+use super::handle::Handle;
+use super::net::reach::{Reach, Reachable};
+use super::net::tls::Tls;
+use super::net::{self, Local};
+use super::threads::{self, Threads};
+use super::watch::Watch;
+use super::{RealShared, own_store, watchdog};
+use crate::error::ReplicaError;
+use crate::id::NodeId;
+use crate::node::store_ids::StoreIds;
+use crate::node::{Config, Limits, Node, Started, Stopped, election_timeout};
+use crate::raft::lease::Timing;
+use holdfast_storage::error::StoreError;
+use holdfast_storage::types::LogIndex;
+use rand::RngExt as _;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::thread::JoinHandle;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+
+/// The settings of one node, already validated.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// This is `net::PROTOCOL`, except in tests of other versions.
+    pub protocol: u32,
+    pub store: PathBuf,
+    /// The directory of the configuration, which is on a volume that is always mounted.
+    pub beside: PathBuf,
+    pub log_bytes: u64,
+    pub cluster_id: String,
+    pub node: String,
+    /// The Raft id, name and address of all three nodes.
+    pub nodes: Vec<(u64, String, SocketAddr)>,
+    /// The Raft ids of the nodes that were removed.
+    pub removed: Vec<u64>,
+    pub ca: PathBuf,
+    pub cert: PathBuf,
+    pub key: PathBuf,
+    pub tick: Duration,
+    pub heartbeat_ticks: u32,
+    pub election_ticks: u32,
+    pub lease: Duration,
+    pub grace: Duration,
+    pub forgetful_wait: Duration,
+    pub vip_wait: Duration,
+    /// How long the PBX's units may take to stop, one after the other.
+    pub units_stop: Duration,
+    pub needs_agent: bool,
+    /// True if there is a virtual IP to hold.
+    pub has_vip: bool,
+    /// A write that takes longer counts as stalled.
+    pub disk_stall: Duration,
+}
+
+impl Options {
+    fn own(&self) -> (NodeId, SocketAddr) {
+        let own = self.nodes.iter().find(|(_, name, _)| *name == self.node);
+        let (id, _, address) = own.expect("the configuration names this node");
+        (NodeId(*id), *address)
+    }
+
+    fn peers(&self) -> impl Iterator<Item = &(u64, String, SocketAddr)> {
+        self.nodes.iter().filter(|(_, name, _)| *name != self.node)
+    }
+
+    fn node_config(&self) -> Config {
+        let ms = |duration: Duration| duration.as_millis() as u64;
+        Config {
+            id: self.own().0,
+            names: self
+                .nodes
+                .iter()
+                .map(|(id, name, _)| (NodeId(*id), name.clone()))
+                .collect(),
+            tick_ms: ms(self.tick),
+            heartbeat_ticks: self.heartbeat_ticks,
+            election_ticks: self.election_ticks,
+            lease_ms: ms(self.lease),
+            grace_ms: ms(self.grace),
+            unclean_wait_ms: ms(self.forgetful_wait),
+            vip_wait_ms: ms(self.vip_wait),
+            units_stop_ms: ms(self.units_stop),
+            disk_stall_ms: ms(self.disk_stall),
+            needs_agent: self.needs_agent,
+            has_vip: self.has_vip,
+            seed: rand::rng().random(),
+            limits: Limits::default(),
+            observe: false,
+        }
+    }
+
+    /// Describes this node to the network layer.
+    fn local(&self, shared: &RealShared, joined: LogIndex, reach: Reachable) -> Local {
+        let (id, address) = self.own();
+        let remote = |(id, name, _): &(u64, String, _)| net::Remote {
+            name: name.clone(),
+            id: *id,
+        };
+        Local {
+            protocol: self.protocol,
+            cluster_id: self.cluster_id.clone(),
+            node: self.node.clone(),
+            id: id.0,
+            store_id: shared.store_id.clone(),
+            joined: joined.0,
+            lineage: shared.lineage.clone(),
+            timing: Timing {
+                lease_ms: self.lease.as_millis() as u64,
+                after_lease_ms: self.vip_wait.as_millis() as u64,
+            },
+            bind: address.ip(),
+            peers: self.peers().map(remote).collect(),
+            reach,
+        }
+    }
+}
+
+/// A running replica.
+pub struct Replica {
+    pub handle: Handle,
+    pub store_id: String,
+    /// Tells the network layer about new addresses and certificates.
+    pub reach: watch::Sender<Arc<Reach>>,
+    driver: JoinHandle<RealStopped>,
+    threads: Threads,
+    /// Dropping this ends the watchdog.
+    watchdog: SyncSender<()>,
+    store_lock: std::fs::File,
+}
+
+impl Replica {
+    pub fn start(options: &Options) -> Result<Self, ReplicaError> {
+        // Opening the store removes its clean-stop mark, so whatever can fail without it comes first.
+        let tls = Tls::load(&options.ca, &options.cert, &options.key)?;
+        let store_lock = own_store::lock(&options.store)?;
+        let listener = bind(options.own().1)?;
+        election_timeout::recorded_ms(&own_store::open_disk(options)?)?;
+        let opened = own_store::open(options)?;
+        tracing::info!(
+            last = %opened.recovered.last, checkpoint = %opened.checkpoint, clean = opened.clean, "the store is open"
+        );
+        if let Some(torn) = &opened.recovered.torn {
+            tracing::warn!(torn, "the end of the log was cut");
+        }
+        let store_ids = StoreIds::load(&options.store).map_err(|source| StoreError::Disk {
+            what: "reading",
+            path: "peers".into(),
+            source,
+        })?;
+        let joined = opened.identity.joined;
+        let Started {
+            node,
+            log,
+            apply,
+            checkpoint,
+            reader,
+        } = Node::start(
+            options.node_config(),
+            opened,
+            store_ids,
+            clock::now(),
+            clock::slewed_ppm(),
+        )?;
+        let shared = node.shared().clone();
+
+        let members = options.peers().filter(|(id, ..)| !options.removed.contains(id));
+        let places = members.map(|(id, _, address)| (*id, *address)).collect();
+        let (reach, reachable) = watch::channel(Arc::new(Reach { places, tls }));
+        let local = Arc::new(options.local(&shared, joined, Reachable(reachable)));
+
+        let (to_node, reports) = mpsc::unbounded_channel();
+        let (threads, workers) = Threads::start(log, apply, checkpoint, &reader, &to_node)?;
+        let ticks = Arc::new(AtomicU64::new(0));
+        let (watchdog, stopped) = sync_channel(0);
+        let watched = ticks.clone();
+        threads::spawn("hf-watchdog", move || watchdog::run(&watched, &stopped))?;
+        let (to_driver, control) = mpsc::unbounded_channel();
+        let (view, shown) = watch::channel(node.view().clone());
+        let setup = driver::Setup {
+            node,
+            tick: options.tick,
+            control,
+            reports,
+            workers,
+            view,
+            ticks,
+        };
+        Ok(Self {
+            driver: driver::spawn(setup, local, listener)?,
+            store_id: shared.store_id.clone(),
+            handle: Handle::new(to_driver, shared, Watch::new(shown)),
+            reach,
+            threads,
+            watchdog,
+            store_lock,
+        })
+    }
+
+    /// Returns false if the consensus thread has ended.
+    pub fn is_running(&self) -> bool {
+        !self.driver.is_finished()
+    }
+
+    /// Stops the node, syncs the log, and applies and checkpoints what is committed. It leaves the clean-stop mark unless
+    /// this node may still lack entries that it had confirmed.
+    pub fn stop(self) -> Result<(), ReplicaError> {
+        self.handle.stop();
+        // The ticks end now, and syncing what is left may take its time.
+        drop(self.watchdog);
+        let panicked = |_| ReplicaError::Thread("hf-loop", std::io::Error::other("it panicked"));
+        let outcome = match self.driver.join().map_err(panicked)? {
+            Stopped::Superseded => Ok(()),
+            Stopped::DiskFailed => Err(ReplicaError::DiskFailed),
+            Stopped::Draining(shutdown) => self.threads.join().and_then(|()| shutdown.finish(boottime_ms())),
+        };
+        drop(self.store_lock);
+        outcome
+    }
+}
+
+fn bind(address: SocketAddr) -> Result<std::net::TcpListener, ReplicaError> {
+    let failed = |source: std::io::Error| match source.kind() {
+        std::io::ErrorKind::AddrNotAvailable => ReplicaError::NotHere(address),
+        std::io::ErrorKind::AddrInUse => ReplicaError::Taken(address),
+        _ => ReplicaError::Net {
+            what: "listening for peers on",
+            address: address.to_string(),
+            source,
+        },
+    };
+    let domain = socket2::Domain::for_address(address);
+    let socket = socket2::Socket::new(domain, socket2::Type::STREAM, None).map_err(failed)?;
+    socket.set_reuse_address(true).map_err(failed)?;
+    socket.set_nonblocking(true).map_err(failed)?;
+    socket.bind(&address.into()).map_err(failed)?;
+    socket.listen(64).map_err(failed)?;
+    Ok(socket.into())
+}

@@ -1,0 +1,176 @@
+//! Committed entries on their way to the apply thread. They are kept together for a while: of many writes to one file, or to
+//! one key, the thread then makes few. Until they are applied, readers see them in the overlay.
+
+use holdfast_storage::apply::Committed;
+use holdfast_storage::effects;
+use holdfast_storage::types::LogIndex;
+
+/// Nothing is held back longer. A recording gets a write five times a second, and only what is here together is joined.
+const LONGEST_MS: u64 = 1000;
+/// If nothing came for so long, no company is to be expected.
+const QUIET_MS: u64 = 250;
+/// A new active node applies what is here before it serves: that must not take long.
+const BYTES: usize = 16 << 20;
+/// Nor may it be much of the log, which keeps all this.
+const SHARE_OF_LOG: u64 = 16;
+/// Such an entry gains nothing from company.
+const LARGE: usize = 64 << 10;
+
+pub struct ApplyBuffer {
+    entries: Vec<Committed>,
+    bytes: usize,
+    bytes_max: usize,
+    since_ms: u64,
+    newest_ms: u64,
+    urgent: bool,
+    /// The last entry that this node has missed, until that is here.
+    missed: Option<LogIndex>,
+}
+
+impl ApplyBuffer {
+    pub fn new(log_bytes: u64) -> Self {
+        let share = usize::try_from(log_bytes / SHARE_OF_LOG).unwrap_or(BYTES);
+        Self {
+            entries: Vec::new(),
+            bytes: 0,
+            bytes_max: share.min(BYTES),
+            since_ms: 0,
+            newest_ms: 0,
+            urgent: false,
+            missed: None,
+        }
+    }
+
+    /// This node is catching up. What it has missed has waited long enough: when the last of it has come, it is applied.
+    pub fn missed_up_to(&mut self, index: LogIndex) {
+        self.missed = Some(index);
+    }
+
+    pub fn push(&mut self, committed: Vec<Committed>, now_ms: u64) {
+        if self.entries.is_empty() {
+            self.since_ms = now_ms;
+        }
+        if !committed.is_empty() {
+            self.newest_ms = now_ms;
+        }
+        for entry in &committed {
+            self.bytes += entry.data.len();
+            self.urgent |= entry.data.len() >= LARGE || effects::is_check(&entry.data);
+            self.urgent |= self.missed.take_if(|missed| *missed <= entry.index).is_some();
+        }
+        if self.entries.is_empty() {
+            self.entries = committed;
+        } else {
+            self.entries.extend(committed);
+        }
+    }
+
+    /// What is to be applied now; all of it if somebody waits.
+    pub fn due(&mut self, now_ms: u64, awaited: bool) -> Option<Vec<Committed>> {
+        let now = awaited || self.urgent || self.bytes >= self.bytes_max || now_ms >= self.until_ms();
+        if self.entries.is_empty() || !now {
+            return None;
+        }
+        (self.bytes, self.urgent) = (0, false);
+        Some(std::mem::take(&mut self.entries))
+    }
+
+    /// How long what is here may stay, if anything is.
+    pub fn left_ms(&self, now_ms: u64) -> Option<u64> {
+        (!self.entries.is_empty()).then(|| self.until_ms().saturating_sub(now_ms))
+    }
+
+    fn until_ms(&self) -> u64 {
+        (self.since_ms + LONGEST_MS).min(self.newest_ms + QUIET_MS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use holdfast_storage::effects::{CheckPart, Effect, Entry};
+    use holdfast_storage::types::{Ino, Term};
+
+    fn entry(index: u64, effect: Effect) -> Committed {
+        let entry = Entry {
+            term: Term(1),
+            effects: vec![effect],
+        };
+        Committed {
+            index: LogIndex(index),
+            term: Term(1),
+            data: entry.encode(),
+        }
+    }
+
+    fn write(index: u64, len: usize) -> Committed {
+        let data = Bytes::from(vec![7; len]);
+        entry(
+            index,
+            Effect::Write {
+                ino: Ino(2),
+                offset: 0,
+                data,
+            },
+        )
+    }
+
+    fn indexes(due: Option<Vec<Committed>>) -> Vec<u64> {
+        due.unwrap_or_default().iter().map(|entry| entry.index.0).collect()
+    }
+
+    #[test]
+    fn small_writes_are_kept_while_more_come_and_nobody_waits() {
+        let mut unapplied = ApplyBuffer::new(u64::MAX);
+        assert_eq!(unapplied.left_ms(100), None);
+        unapplied.push(vec![write(1, 10)], 100);
+        unapplied.push(vec![write(2, 10), write(3, 10)], 200);
+        unapplied.push(Vec::new(), 300);
+        assert_eq!(unapplied.left_ms(300), Some(QUIET_MS - 100));
+        assert!(unapplied.due(199 + QUIET_MS, false).is_none());
+        assert_eq!(indexes(unapplied.due(200 + QUIET_MS, false)), [1, 2, 3]);
+        let times = (0..=LONGEST_MS).step_by(100);
+        let due = times.map(|ms| {
+            unapplied.push(vec![write(4, 10)], 2000 + ms);
+            unapplied.due(2000 + ms, false).is_some()
+        });
+        assert_eq!(due.collect::<Vec<_>>(), [[false; 10].as_slice(), &[true]].concat());
+        unapplied.push(vec![write(5, 10)], 5000);
+        assert_eq!(indexes(unapplied.due(5000, true)), [5]);
+        assert!(unapplied.due(9999, true).is_none());
+    }
+
+    #[test]
+    fn what_a_node_has_missed_is_applied_when_all_of_it_has_come() {
+        let mut unapplied = ApplyBuffer::new(u64::MAX);
+        unapplied.missed_up_to(LogIndex(1));
+        unapplied.missed_up_to(LogIndex(3));
+        unapplied.push(vec![write(1, 10), write(2, 10)], 100);
+        assert!(unapplied.due(100, false).is_none());
+        unapplied.push(vec![write(3, 10), write(4, 10)], 100);
+        assert_eq!(indexes(unapplied.due(100, false)), [1, 2, 3, 4]);
+        unapplied.push(vec![write(5, 10)], 100);
+        assert!(unapplied.due(100, false).is_none(), "it has caught up");
+    }
+
+    #[test]
+    fn much_data_and_checks_wait_for_nothing() {
+        let mut unapplied = ApplyBuffer::new(16 * (1 << 20));
+        unapplied.push(vec![write(1, 10), write(2, LARGE)], 100);
+        assert_eq!(indexes(unapplied.due(100, false)), [1, 2]);
+        let due = (1..=40).find_map(|index| {
+            unapplied.push(vec![write(index, 32 << 10)], 100);
+            unapplied.due(100, false)
+        });
+        assert_eq!(due.map(|due| due.len()), Some(32), "a sixteenth of the log");
+        let part = CheckPart::Meta {
+            from: Bytes::new(),
+            limit: 1,
+        };
+        unapplied.push(vec![write(100, 10), entry(101, Effect::Check { id: 1, part })], 100);
+        assert_eq!(indexes(unapplied.due(100, false)), [100, 101]);
+        unapplied.push(vec![write(102, 10)], 100);
+        assert!(unapplied.due(100, false).is_none(), "the hurry was for those before");
+    }
+}

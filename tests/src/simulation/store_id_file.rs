@@ -1,0 +1,28 @@
+//! The file in which a node keeps its peers' store ids. Saving it takes no time.
+
+use holdfast_replicator::node::store_ids::{Saver, StoreIds};
+use std::sync::{Arc, Mutex};
+
+#[derive(Clone, Default)]
+pub struct StoreIdFile {
+    text: Arc<Mutex<String>>,
+    revision: u64,
+}
+
+impl StoreIdFile {
+    pub fn load(&self) -> StoreIds {
+        let text = self.text.lock().expect("one thread").clone();
+        StoreIds::restore(&text, Box::new(self.clone())).expect("a node has written it")
+    }
+}
+
+impl Saver for StoreIdFile {
+    fn save(&mut self, revision: u64, text: &str) {
+        text.clone_into(&mut self.text.lock().expect("one thread"));
+        self.revision = revision;
+    }
+
+    fn saved(&self) -> u64 {
+        self.revision
+    }
+}
