@@ -2,8 +2,10 @@
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
+        "proto/configure.proto",
         "proto/control.proto",
         "proto/copy.proto",
+        "proto/diagnostics.proto",
         "proto/repair.proto",
         "proto/stream.proto",
     ];

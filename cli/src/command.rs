@@ -7,7 +7,8 @@ use clap::{Parser, Subcommand};
 
 use crate::local::Target;
 use crate::{
-    check, classes, export, health, import, init, node, operate, recover, scrub, serve, status, switchover, validate,
+    check, classes, configure, doctor, export, health, import, init, node, operate, recover, scrub, serve, status,
+    switchover, validate,
 };
 
 const HELP: &str = "\
@@ -83,6 +84,8 @@ Example:
     /// Validate the configuration, compare it between the nodes, or apply it to all of them
     #[command(subcommand, after_help = "Example:\n  holdfast config validate")]
     Config(Config),
+    /// Check this machine, its disk and its network, and say what to change
+    Doctor(doctor::Doctor),
     /// Import an existing directory: first while the PBX runs, then in a short final pass
     Import(import::Import),
     /// Extract the files of a stopped node's store into a plain directory, without the cluster
@@ -114,6 +117,20 @@ pub enum Config {
     /// Exit code: 0 no errors, 1 errors or, with --strict, warnings.
     #[command(after_help = "Example:\n  holdfast config validate --strict /etc/holdfast/holdfast.toml")]
     Validate(validate::Validate),
+    /// Show how the nodes' configurations differ, and what is edited but not in effect
+    ///
+    /// Exit code: 0 the shared settings are the same and in effect, 1 they are not, 2 a node could not be asked.
+    #[command(after_help = "Example:\n  holdfast config diff")]
+    Diff(configure::Diff),
+    /// Validate this node's configuration on all nodes, copy its shared sections to them and put it into effect
+    ///
+    /// The shared sections are [timers], [vip], [classes], [alerts], [[unit]] and the cluster's name. Each node keeps its
+    /// other settings and its comments. Nothing changes on any node if one refuses or cannot be reached.
+    ///
+    /// A unit whose commands change is restarted, and a removed unit is stopped. Both can interrupt calls. Changes to
+    /// probes, alerts and the web page restart nothing.
+    #[command(after_help = "Examples:\n  holdfast config apply --dry-run\n  holdfast config apply")]
+    Apply(configure::Apply),
 }
 
 impl Command {
@@ -134,6 +151,9 @@ impl Command {
             Self::Pbx(pbx) => pbx.run()?,
             Self::Maintenance(maintenance) => maintenance.run()?,
             Self::Clear(target) => operate::clear(&target)?,
+            Self::Config(Config::Diff(diff)) => return Ok(diff.run()?),
+            Self::Config(Config::Apply(apply)) => return Ok(apply.run()?),
+            Self::Doctor(doctor) => return Ok(doctor.run()?),
             Self::Generate(generate) => generate.run()?,
             Self::Config(Config::Validate(validate)) => return Ok(validate.run()?),
             // Rescuing data must not depend on a certificate that is still in force.
@@ -147,6 +167,7 @@ impl Command {
         match self {
             Self::Status(_) | Self::Check(_) | Self::Scrub(_) => 2,
             Self::Health(_) => health::UNKNOWN,
+            Self::Config(Config::Diff(_)) | Self::Doctor(_) => 2,
             _ => 1,
         }
     }

@@ -8,6 +8,8 @@ pub mod bar;
 pub mod check;
 pub mod classes;
 pub mod command;
+pub mod configure;
+pub mod doctor;
 pub mod error;
 pub mod export;
 #[cfg(any(test, fuzzing))]

@@ -1,14 +1,15 @@
 //! Changes a configuration file as an operator would: whatever else is in it, comments too, stays as it is.
 
-use std::fs::{File, Permissions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 
 use toml_edit::{DocumentMut, Item, TableLike, Value};
 
 use crate::document::Document;
 use crate::error::ConfigError;
+pub use crate::merge::with_shared;
+pub use crate::replacement::Replacement;
+use crate::replacement::{sync_directory, with_suffix, write_like};
 use crate::{Cluster, Config, check, defaults};
 
 /// The text of this file with these addresses, ports and removals.
@@ -79,18 +80,11 @@ pub fn for_node(text: &str, node: &str, file: &Path, paths: &Elsewhere) -> Resul
 /// Puts the text in the file's place at once, or leaves the file as it is. Owner and mode stay; a link stays one.
 pub fn replace(file: &Path, text: &str) -> io::Result<()> {
     let file = &std::fs::canonicalize(file)?;
-    let had = std::fs::metadata(file)?;
-    let mut new = file.as_os_str().to_owned();
-    new.push(".new");
-    let new = PathBuf::from(new);
+    let new = with_suffix(file, ".new");
     let write = || {
-        let mut out = File::create(&new)?;
-        out.set_permissions(Permissions::from_mode(had.mode() & 0o7777))?;
-        chown(&new, Some(had.uid()), Some(had.gid()))?;
-        out.write_all(text.as_bytes())?;
-        out.sync_all()?;
+        write_like(file, &new, text.as_bytes())?;
         std::fs::rename(&new, file)?;
-        File::open(file.parent().unwrap_or(Path::new("/")))?.sync_all()
+        sync_directory(file)
     };
     write().inspect_err(|_| drop(std::fs::remove_file(&new)))
 }
@@ -134,6 +128,8 @@ fn set(table: &mut dyn TableLike, key: &str, mut value: Value, default: Option<V
 
 #[cfg(test)]
 mod tests {
+    use std::path::PathBuf;
+
     use super::*;
 
     const TEXT: &str = r#"# As made by hand.

@@ -17,14 +17,17 @@ pub mod fuzzing;
 mod key;
 pub mod limits;
 mod lint;
+mod merge;
 pub mod monitoring;
 mod network;
 mod paths;
 mod quantity;
 mod raw;
 mod render;
+mod replacement;
 mod review;
 mod schema;
+pub mod settings;
 mod syntax;
 pub mod text;
 mod timers;
@@ -65,6 +68,11 @@ pub fn load(path: &Path) -> Result<Config, ConfigError> {
 /// must work for a user who can't read the key, and after the certificate has expired.
 pub fn load_without_keys(path: &Path) -> Result<Config, ConfigError> {
     check::config(&Document::read(path)?)
+}
+
+/// Like `load_without_keys`, with the sections `[web]` and `[alerts]` from the same reading of the file.
+pub fn load_with_monitoring(path: &Path) -> Result<(Config, monitoring::Monitoring), ConfigError> {
+    check::complete(&Document::read(path)?)
 }
 
 /// One node's configuration, checked.

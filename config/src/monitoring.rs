@@ -31,7 +31,7 @@ pub struct Monitoring {
 
 /// Reads `[web]` and `[alerts]` from the file that `config` came from. The files that they name are not opened.
 pub fn load(config: &Config) -> Result<Monitoring, ConfigError> {
-    crate::check::complete(&Document::read(&config.file)?).map(|(_, monitoring)| monitoring)
+    crate::load_with_monitoring(&config.file).map(|(_, monitoring)| monitoring)
 }
 
 pub(crate) fn check(document: &Document, web: RawWeb, alerts: RawAlerts, own: &Node) -> Monitoring {

@@ -9,7 +9,9 @@ mod check;
 mod classes;
 pub mod clock;
 mod clocks;
+mod configure;
 mod control;
+mod diagnostics;
 mod events;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
@@ -44,11 +46,14 @@ use agent::AgentService;
 use anyhow::Context as _;
 use control::ControlService;
 use holdfast_config::Config;
+use holdfast_proto::configure::coordinator_server::CoordinatorServer;
+use holdfast_proto::configure::participant_server::ParticipantServer;
 use holdfast_proto::control::agent_server::AgentServer;
 use holdfast_proto::control::control_server::ControlServer;
 use holdfast_proto::control::operator_server::OperatorServer;
 use holdfast_proto::control::places_server::PlacesServer;
 use holdfast_proto::copy::copy_server::CopyServer;
+use holdfast_proto::diagnostics::diagnostics_server::DiagnosticsServer;
 use holdfast_proto::repair::repair_server::RepairServer;
 use holdfast_replicator::clock::boottime_ms;
 use holdfast_replicator::copy::Receiver;
@@ -206,7 +211,14 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
         shared: shared.clone(),
         peers: peers.clone(),
     });
+    let participant = configure::ParticipantService::new(shared.clone());
+    let diagnostics = DiagnosticsServer::new(diagnostics::DiagnosticsService(shared.clone()));
     let local = Routes::new(control.clone())
+        .add_service(diagnostics.clone())
+        .add_service(CoordinatorServer::new(configure::CoordinatorService {
+            shared: shared.clone(),
+            local: participant.clone(),
+        }))
         .add_service(operator.clone())
         .add_service(AgentServer::new(AgentService(shared.clone())))
         .add_service(PlacesServer::new(MembershipService {
@@ -214,6 +226,8 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
             peers: peers.clone(),
         }));
     let remote = Routes::new(control)
+        .add_service(diagnostics)
+        .add_service(ParticipantServer::new(participant))
         .add_service(operator)
         .add_service(CopyServer::new(ResyncService::new(shared.clone(), repairer.clone())))
         .add_service(RepairServer::new(RepairService(repairer.clone())));

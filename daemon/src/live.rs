@@ -185,7 +185,7 @@ impl Live {
         }
     }
 
-    fn look(&self) {
+    pub(crate) fn look(&self) {
         self.look_at(&mut self.seen());
     }
 

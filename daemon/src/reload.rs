@@ -36,7 +36,6 @@ impl Reload {
 impl Shared {
     /// Makes vip-agent reload its units. The reload is over when the agent reports the returned revision in
     /// `UnitsConfig.config_revision`. Units whose commands changed are stopped before that, up to their stop timeouts.
-    #[allow(dead_code, reason = "`holdfast config apply` calls it")]
     pub(crate) fn request_reload(&self) -> u64 {
         // The clock keeps a restarted daemon from repeating a revision that the agent has already seen.
         let raise = |revision: &mut u64| *revision = unix_ms().max(*revision + 1);

@@ -12,6 +12,18 @@ pub mod stream {
     tonic::include_proto!("holdfast.stream");
 }
 
+/// Comparing and changing the configuration of all nodes (tonic).
+pub mod configure {
+    #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]
+    tonic::include_proto!("holdfast.configure");
+}
+
+/// What `holdfast doctor` asks of daemons (tonic).
+pub mod diagnostics {
+    #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]
+    tonic::include_proto!("holdfast.diagnostics");
+}
+
 /// Copying a whole store between nodes (tonic).
 pub mod copy {
     #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]

@@ -1,6 +1,7 @@
 //! The binary `holdfast`, as an operator calls it.
 
 mod daemon;
+mod doctor;
 mod init;
 mod questions;
 mod validate;

@@ -6,3 +6,4 @@ mod findings;
 mod folder;
 mod monitoring;
 mod rendered;
+mod sharing;

@@ -2,13 +2,19 @@
 
 use std::ffi::CStr;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::time::Duration;
 
 use holdfast_config::{Vip, same_network};
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketType, sockopt};
 
+use tokio::net::TcpSocket;
+
 use super::{Daemon, Machine};
+
+/// This allows for one lost SYN packet.
+const CONNECT_WITHIN: Duration = Duration::from_millis(2500);
 
 #[derive(Debug, Clone)]
 pub struct Interface {
@@ -90,6 +96,34 @@ fn try_bind(address: SocketAddr) -> Result<(), Errno> {
     let socket = rustix::net::socket(family, SocketType::STREAM, None)?;
     sockopt::set_socket_reuseaddr(&socket, true)?;
     rustix::net::bind(&socket, &address)
+}
+
+/// Opens a TCP connection from this node's static address, and closes it again.
+pub async fn connect(from: IpAddr, to: SocketAddr) -> io::Result<()> {
+    let socket = if from.is_ipv4() {
+        TcpSocket::new_v4()
+    } else {
+        TcpSocket::new_v6()
+    }?;
+    socket.bind(SocketAddr::new(from, 0))?;
+    match tokio::time::timeout(CONNECT_WITHIN, socket.connect(to)).await {
+        Ok(connected) => connected.map(drop),
+        Err(_) => Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            "no answer, so the packets are dropped",
+        )),
+    }
+}
+
+/// The MTU of the kernel's route between two addresses. Nothing is sent.
+pub fn route_mtu(from: IpAddr, to: IpAddr) -> io::Result<u32> {
+    let socket = UdpSocket::bind((from, 0))?;
+    socket.connect((to, holdfast_config::defaults::CONTROL_PORT))?;
+    Ok(if from.is_ipv4() {
+        sockopt::ip_mtu(&socket)
+    } else {
+        sockopt::ipv6_mtu(&socket)
+    }?)
 }
 
 /// The interface on which vip-agent would add the VIP.

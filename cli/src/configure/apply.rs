@@ -1,0 +1,177 @@
+//! `holdfast config apply`: validates a configuration on all nodes, distributes it and reports what took effect.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use holdfast_config::{settings, text};
+use holdfast_daemon::escape::printable;
+use holdfast_proto::configure::{ApplyAnswer, ApplyRequest, Change, NodeOutcome, Prepared};
+
+use super::{change_lines, connect};
+use crate::error::{Error, Result};
+use crate::local::{Target, block_on};
+use crate::output::{complain, print};
+
+/// The daemon waits up to ten minutes for units that must stop.
+const WITHIN: Duration = Duration::from_secs(12 * 60);
+
+#[derive(Args)]
+pub struct Apply {
+    /// A complete configuration to install instead of this node's edited file
+    file: Option<PathBuf>,
+    /// Validate on all nodes and show the changes, but change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Apply the configuration even if it has new warnings
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+impl Apply {
+    pub fn run(self) -> Result<ExitCode> {
+        let read = |path: PathBuf| {
+            text::read(&path).map_err(|source| Error::File {
+                what: "reading",
+                path,
+                source,
+            })
+        };
+        let request = ApplyRequest {
+            text: self.file.map(read).transpose()?,
+            dry_run: self.dry_run,
+            force: self.force,
+        };
+        let answer = block_on(async {
+            let (daemon, mut client) = connect(&self.target).await?;
+            daemon.answer(WITHIN, client.apply(request)).await
+        })?;
+        let problems = problems(&answer);
+        for node in &answer.nodes {
+            for finding in node.prepared.iter().flat_map(|prepared| &prepared.findings) {
+                complain(&format!("{}: {}", node.node, printable(finding)));
+            }
+        }
+        if answer.committed || problems.is_empty() {
+            print(&report(&answer))?;
+        }
+        problems.iter().for_each(|problem| complain(&printable(problem)));
+        Ok(if problems.is_empty() {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        })
+    }
+}
+
+/// What went wrong, followed by the state in which that leaves the nodes. Empty after a success.
+fn problems(answer: &ApplyAnswer) -> Vec<String> {
+    let mut problems = Vec::new();
+    for node in &answer.nodes {
+        let refusal = node.prepared.as_ref().map(|prepared| &prepared.refusal);
+        let reload = node.activated.as_ref().map(|activated| &activated.problem);
+        let reasons = [Some(&node.error), refusal, reload].into_iter().flatten();
+        problems.extend(
+            reasons
+                .filter(|why| !why.is_empty())
+                .map(|why| format!("{}: {why}", node.node)),
+        );
+    }
+    let uncertain = answer.nodes.iter().filter(|node| node.may_have_changed);
+    let uncertain: Vec<&str> = uncertain.map(|node| node.node.as_str()).collect();
+    if !uncertain.is_empty() {
+        problems.push(format!(
+            "The change was rolled back, but {} did not confirm that. Run `holdfast config diff` when it answers.",
+            uncertain.join(" and ")
+        ));
+    } else if !problems.is_empty() && answer.committed {
+        problems.push(
+            "All nodes have the new file, but it is not in effect everywhere. See `holdfast config diff`.".into(),
+        );
+    } else if !problems.is_empty() {
+        problems.push("Nothing was changed on any node.".into());
+    }
+    problems
+}
+
+fn report(answer: &ApplyAnswer) -> String {
+    // Nodes with the same changes share one paragraph.
+    let mut paragraphs: Vec<(Vec<&str>, String)> = Vec::new();
+    for node in &answer.nodes {
+        let body = changes(node, answer.committed);
+        match paragraphs.iter_mut().find(|(_, other)| *other == body) {
+            Some((names, _)) => names.push(&node.node),
+            None => paragraphs.push((vec![&node.node], body)),
+        }
+    }
+    let paragraphs = paragraphs
+        .iter()
+        .map(|(names, body)| format!("{}:\n{body}", names.join(", ")));
+    let mut text: String = paragraphs.collect();
+    if !answer.committed {
+        return text + "All nodes accept the configuration. Nothing was changed, because this was a dry run.\n";
+    }
+    let mut needs_restart = false;
+    for (node, activated) in answer
+        .nodes
+        .iter()
+        .filter_map(|node| Some((&node.node, node.activated.as_ref()?)))
+    {
+        if !activated.backup.is_empty() {
+            text += &format!("The previous file of {node} is {}.\n", printable(&activated.backup));
+        }
+        needs_restart |= activated.pending.iter().any(|change| change.needs_restart);
+    }
+    if needs_restart {
+        text += "To finish, run `systemctl restart holdfast vip-agent` on one node at a time, the active one last.\n\
+                 Restarting the active node interrupts calls. See \"Change the configuration\" in docs/operations.md.\n";
+    }
+    text
+}
+
+fn changes(node: &NodeOutcome, is_committed: bool) -> String {
+    let empty = Prepared::default();
+    let prepared = node.prepared.as_ref().unwrap_or(&empty);
+    let remaining = node
+        .activated
+        .as_ref()
+        .map_or(&prepared.changes, |activated| &activated.pending);
+    let is_among = |change: &Change, list: &[Change]| list.iter().any(|other| other.key == change.key);
+    let is_followed = |change: &&Change| matches!(settings::section(&change.key), "web" | "alerts");
+    let immediate = prepared.changes.iter().filter(|change| !change.needs_restart);
+    let (waiting, effective): (Vec<_>, Vec<_>) =
+        immediate.partition(|change| is_committed && is_among(change, remaining));
+    let undone = prepared
+        .edits
+        .iter()
+        .filter(|edit| !is_followed(edit) && !is_among(edit, &prepared.changes));
+    let groups = [
+        (
+            if is_committed {
+                "In effect now"
+            } else {
+                "Would take effect at once"
+            },
+            change_lines(effective.into_iter().chain(prepared.edits.iter().filter(is_followed))),
+        ),
+        ("Not in effect yet", change_lines(waiting)),
+        (
+            "Needs a restart",
+            change_lines(remaining.iter().filter(|change| change.needs_restart)),
+        ),
+        (
+            "Edits in the file that were never in effect are replaced",
+            change_lines(undone),
+        ),
+    ];
+    let groups = groups.iter().filter(|(_, lines)| !lines.is_empty());
+    let text: String = groups.map(|(title, lines)| format!("  {title}:\n{lines}")).collect();
+    if text.is_empty() {
+        "  Everything in the file is in effect.\n".to_owned()
+    } else {
+        text
+    }
+}

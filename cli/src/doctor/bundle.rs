@@ -1,0 +1,274 @@
+//! Writes the support bundle: a tar.gz file that only its owner can read. Everything in it passes through the redactor.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use holdfast_config::text;
+use holdfast_daemon::escape;
+use holdfast_daemon::preflight::find_program;
+use tempfile::NamedTempFile;
+use tokio::process::Command;
+
+use super::finding::Report;
+use super::node::Node;
+use super::program;
+use super::redact::Redactor;
+use crate::clock::Clock;
+use crate::error::{Error, Result};
+
+const DIRECTORY: &str = "holdfast-bundle";
+const JOURNAL_LINES: &str = "--lines=10000";
+const LOG_BYTES_MAX: u64 = 2 << 20;
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+
+pub(super) struct Bundle {
+    path: PathBuf,
+    /// It has mode 0600, and gets its name when it is complete.
+    file: NamedTempFile,
+}
+
+impl Bundle {
+    /// Refuses to replace anything but an empty file or an earlier archive.
+    pub(super) fn create(path: &Path) -> Result<Self> {
+        let is_archive = || {
+            let mut magic = [0; 2];
+            File::open(path)
+                .and_then(|mut file| file.read_exact(&mut magic))
+                .is_ok()
+                && magic == GZIP_MAGIC
+        };
+        if fs::symlink_metadata(path).is_ok_and(|found| !found.is_file() || (found.len() > 0 && !is_archive())) {
+            return Err(Error::Path {
+                path: path.to_owned(),
+                problem: "it exists and is not an earlier bundle; name a new file, such as support.tar.gz",
+            });
+        }
+        let path = std::path::absolute(path).map_err(|source| unwritten(path, source))?;
+        let file = NamedTempFile::new_in(path.parent().unwrap_or(Path::new("/")));
+        Ok(Self {
+            file: file.map_err(|source| unwritten(&path, source))?,
+            path,
+        })
+    }
+
+    pub(super) async fn write(self, node: &Node, report: &Report) -> Result<PathBuf> {
+        let mut contents = Contents::default();
+        contents.configuration(node);
+        contents.findings(report);
+        contents.cluster(node).await;
+        contents.logs(node).await;
+        contents.system().await;
+        let Self { path, file } = self;
+        let written = contents.archive(file.as_file()).and_then(|()| Ok(file.persist(&path)?));
+        written.map_err(|source| unwritten(&path, source))?;
+        Ok(path)
+    }
+}
+
+fn unwritten(path: &Path, source: io::Error) -> Error {
+    Error::File {
+        what: "writing the bundle",
+        path: path.to_owned(),
+        source,
+    }
+}
+
+#[derive(Default)]
+struct Contents {
+    redactor: Redactor,
+    files: Vec<(String, String)>,
+    /// What could not be collected, and why.
+    missing: Vec<String>,
+}
+
+impl Contents {
+    fn add(&mut self, name: &str, text: &str) {
+        let json = serde_json::from_str(text).ok().filter(|_| name.ends_with(".json"));
+        let text = match json {
+            Some(mut value) => {
+                self.redactor.json(&mut value);
+                format!("{value:#}\n")
+            }
+            None => self.redactor.text(text),
+        };
+        self.files.push((name.to_owned(), text));
+    }
+
+    /// This comes first, because the redactor learns the secrets from it.
+    fn configuration(&mut self, node: &Node) {
+        match text::read(&node.file) {
+            Ok(text) => {
+                let redacted = self.redactor.configuration(&text);
+                self.files.push(("holdfast.toml".to_owned(), redacted));
+            }
+            Err(error) => self
+                .missing
+                .push(format!("holdfast.toml: {}: {error}", escape::path(&node.file))),
+        }
+        let Some(review) = &node.review else { return };
+        // The logs may be older than the last change.
+        if let Ok(text) = text::read(&PathBuf::from(format!("{}.bak", node.file.display()))) {
+            self.redactor.configuration(&text);
+        }
+        let (web, webhook) = (
+            review.monitoring().web.as_ref(),
+            review.monitoring().alerts.webhook.as_ref(),
+        );
+        let files = [
+            review.draft().map(|draft| &draft.tls.key),
+            web.and_then(|web| Some(&web.tls.as_ref()?.key)),
+            web.and_then(|web| web.token_file.as_ref()),
+            web.and_then(|web| web.password_file.as_ref()),
+            webhook.and_then(|webhook| webhook.token_file.as_ref()),
+        ];
+        for text in files
+            .into_iter()
+            .flatten()
+            .filter(|file| file.is_file())
+            .filter_map(|file| text::read(file).ok())
+        {
+            text.lines().for_each(|line| self.redactor.learn(line));
+        }
+    }
+
+    /// A finding about the configuration may quote any value, so the bundle gets only its key and its line.
+    fn findings(&mut self, report: &Report) {
+        let mut report = report.clone();
+        for finding in &mut report.findings {
+            if let Some((key, _)) = finding
+                .summary
+                .split_once(": ")
+                .filter(|_| finding.check == "configuration")
+            {
+                finding.summary = format!("{key} has a problem, which `holdfast config validate` describes.");
+            }
+            // The text form wraps its lines, which could split a secret.
+            finding.summary = self.redactor.text(&finding.summary);
+        }
+        self.add("doctor.txt", &report.text());
+        self.add("doctor.json", &report.json().to_string());
+    }
+
+    async fn cluster(&mut self, node: &Node) {
+        let Ok(holdfast) = std::env::current_exe() else {
+            return self
+                .missing
+                .push("status and events: the path of this program is not known".to_owned());
+        };
+        // With the configuration, `events` can read the history of a stopped daemon from its store.
+        let uses_file =
+            node.is_daemon_stopped() && node.review.as_ref().is_some_and(|review| review.config().is_some());
+        let (flag, target) = if uses_file {
+            ("--config", &node.file)
+        } else {
+            ("--socket", &node.socket)
+        };
+        for name in ["status", "events"] {
+            self.capture(
+                &format!("{name}.json"),
+                Command::new(&holdfast).args([name, "--json", flag]).arg(target),
+            )
+            .await;
+        }
+    }
+
+    async fn logs(&mut self, node: &Node) {
+        let own = node.status.as_ref().ok().and_then(|status| {
+            let mut nodes = status.nodes.iter().filter_map(|view| view.status.as_ref());
+            nodes.find(|node| node.name == status.asked)
+        });
+        let daemon = UnixStream::connect(&node.socket).ok().filter(|_| own.is_some());
+        let daemon = daemon.and_then(|stream| rustix::net::sockopt::socket_peercred(&stream).ok());
+        let daemon = daemon.and_then(|peer| u64::try_from(peer.pid.as_raw_nonzero().get()).ok());
+        let agent = own.and_then(|own| own.agent.as_ref()).map(|agent| agent.pid);
+        for (service, pid) in [("holdfast", daemon), ("vip-agent", agent)] {
+            let name = format!("logs/{service}.log");
+            match pid.and_then(|pid| log_file(service, pid)) {
+                Some(text) => self.add(&name, &text),
+                None => {
+                    let arguments = [
+                        "--unit",
+                        service,
+                        JOURNAL_LINES,
+                        "--output=short-iso-precise",
+                        "--no-pager",
+                    ];
+                    self.capture_installed(&name, "journalctl", &arguments).await;
+                }
+            }
+        }
+    }
+
+    async fn system(&mut self) {
+        let kernel = rustix::system::uname();
+        let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
+        let system = release
+            .lines()
+            .find_map(|line| line.strip_prefix("PRETTY_NAME="))
+            .unwrap_or_default();
+        let (version, kernel) = (env!("CARGO_PKG_VERSION"), kernel.release().to_string_lossy());
+        self.add(
+            "system/versions.txt",
+            &format!("holdfast {version}\nLinux {kernel}\n{system}\n"),
+        );
+        self.capture_installed("system/addresses.txt", "ip", &["address", "show"])
+            .await;
+        self.capture_installed("system/routes.txt", "ip", &["route", "show", "table", "all"])
+            .await;
+    }
+
+    async fn capture_installed(&mut self, name: &str, program: &str, arguments: &[&str]) {
+        match find_program(program) {
+            Some(path) => self.capture(name, Command::new(path).args(arguments)).await,
+            None => self.missing.push(format!("{name}: {program} is not installed")),
+        }
+    }
+
+    /// `status` exits with other codes than 0 when it has the most to say, so only the output counts.
+    async fn capture(&mut self, name: &str, command: &mut Command) {
+        match program::run(command).await {
+            Ok(output) if !output.stdout.is_empty() => self.add(name, &String::from_utf8_lossy(&output.stdout)),
+            Ok(output) => self
+                .missing
+                .push(format!("{name}: {}", String::from_utf8_lossy(&output.stderr).trim())),
+            Err(why) => self.missing.push(format!("{name}: {why}")),
+        }
+    }
+
+    fn archive(mut self, file: &File) -> io::Result<()> {
+        if !self.missing.is_empty() {
+            self.add("missing.txt", &(self.missing.join("\n") + "\n"));
+        }
+        let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
+        for (name, text) in &self.files {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(text.len() as u64);
+            header.set_mode(0o600);
+            header.set_uid(rustix::process::geteuid().as_raw().into());
+            header.set_gid(rustix::process::getegid().as_raw().into());
+            header.set_mtime(Clock::read().now_unix_ms / 1000);
+            archive.append_data(&mut header, format!("{DIRECTORY}/{name}"), text.as_bytes())?;
+        }
+        archive.into_inner()?.finish()?.sync_all()
+    }
+}
+
+/// The end of a service's log, if it runs without systemd and its standard error is a file.
+fn log_file(service: &str, pid: u64) -> Option<String> {
+    let path = PathBuf::from(format!("/proc/{pid}/fd/2"));
+    let is_service = fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == service);
+    let length = fs::metadata(&path)
+        .ok()
+        .filter(|found| is_service && found.is_file())?
+        .len();
+    let (mut file, mut bytes) = (File::open(path).ok()?, Vec::new());
+    let start = file.seek(SeekFrom::Start(length.saturating_sub(LOG_BYTES_MAX))).ok()?;
+    file.take(LOG_BYTES_MAX).read_to_end(&mut bytes).ok()?;
+    let text = String::from_utf8_lossy(&bytes);
+    // The redactor would not recognize a secret in a line whose beginning is cut off.
+    Some(if start == 0 { &text } else { text.split_once('\n')?.1 }.to_owned())
+}

@@ -1,0 +1,108 @@
+//! The result of one check, and the report in its two forms.
+
+use holdfast_daemon::escape::printable;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::words::count;
+
+const COLUMNS: usize = 100;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Status {
+    Ok,
+    /// The check could not be made, or does not apply.
+    Skipped,
+    Warning,
+    Failed,
+}
+
+#[derive(Debug, Clone, Serialize)]
+pub(super) struct Finding {
+    /// The stable name of the check.
+    pub(super) check: &'static str,
+    pub(super) status: Status,
+    pub(super) summary: String,
+    /// What to change. Every warning and failure has it.
+    pub(super) advice: Option<String>,
+}
+
+/// Creates the findings of one check.
+#[derive(Clone, Copy)]
+pub(super) struct Check(pub(super) &'static str);
+
+impl Check {
+    pub(super) fn ok(self, summary: impl AsRef<str>) -> Finding {
+        self.finding(Status::Ok, summary, "")
+    }
+
+    pub(super) fn skipped(self, summary: impl AsRef<str>, advice: impl AsRef<str>) -> Finding {
+        self.finding(Status::Skipped, summary, advice)
+    }
+
+    pub(super) fn warning(self, summary: impl AsRef<str>, advice: impl AsRef<str>) -> Finding {
+        self.finding(Status::Warning, summary, advice)
+    }
+
+    pub(super) fn failed(self, summary: impl AsRef<str>, advice: impl AsRef<str>) -> Finding {
+        self.finding(Status::Failed, summary, advice)
+    }
+
+    pub(super) fn finding(self, status: Status, summary: impl AsRef<str>, advice: impl AsRef<str>) -> Finding {
+        Finding {
+            check: self.0,
+            status,
+            summary: printable(summary.as_ref()),
+            advice: Some(printable(advice.as_ref())).filter(|advice| !advice.is_empty()),
+        }
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Report {
+    /// This node's name, if there is a configuration.
+    pub(super) node: Option<String>,
+    pub(super) findings: Vec<Finding>,
+}
+
+impl Report {
+    pub(super) fn count(&self, status: Status) -> u64 {
+        self.findings.iter().filter(|finding| finding.status == status).count() as u64
+    }
+
+    pub(super) fn text(&self) -> String {
+        let mut text = String::new();
+        for finding in &self.findings {
+            let status = match finding.status {
+                Status::Ok => "ok",
+                Status::Skipped => "skipped",
+                Status::Warning => "WARNING",
+                Status::Failed => "FAILED",
+            };
+            let head = format!("{status:<8} {:<13} ", finding.check);
+            let indent = " ".repeat(head.len());
+            let options = textwrap::Options::new(COLUMNS)
+                .break_words(false)
+                .word_splitter(textwrap::WordSplitter::NoHyphenation)
+                .subsequent_indent(&indent);
+            text += &(textwrap::fill(&finding.summary, options.clone().initial_indent(&head)) + "\n");
+            if let Some(advice) = &finding.advice {
+                text += &(textwrap::fill(&format!("-> {advice}"), options.initial_indent(&indent)) + "\n");
+            }
+        }
+        let (failed, warnings) = (self.count(Status::Failed), self.count(Status::Warning));
+        let subject = self.node.as_deref().unwrap_or("This machine");
+        let verdict = match failed + warnings {
+            0 => "no problems".to_owned(),
+            _ => format!("{} and {}", count(failed, "failure"), count(warnings, "warning")),
+        };
+        text + &format!("\n{subject} has {verdict}.\n")
+    }
+
+    pub(super) fn json(&self) -> Value {
+        let statuses = self.findings.iter().map(|finding| finding.status);
+        let worst = statuses.filter(|status| *status != Status::Skipped).max();
+        json!({ "node": self.node, "status": worst.unwrap_or(Status::Ok), "findings": self.findings })
+    }
+}

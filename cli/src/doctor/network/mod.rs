@@ -1,0 +1,106 @@
+//! Checks the two ports in both directions, the path MTU, the peers' clocks and the interface of the VIP.
+
+mod listener;
+mod peer;
+
+use std::net::{Ipv4Addr, TcpListener};
+use std::time::Duration;
+
+use holdfast_config::{Config, defaults};
+use holdfast_daemon::preflight::network::{interfaces, is_local, vip_interface};
+
+use super::finding::{Check, Finding};
+use super::node::Node;
+use listener::Listener;
+use peer::Probe;
+
+pub(super) const PORTS: Check = Check("ports");
+pub(super) const VIP: Check = Check("vip");
+const MTU: Check = Check("path-mtu");
+
+pub(super) async fn check(node: &Node, wait: Duration) -> Vec<Finding> {
+    let Some(config) = node.config() else {
+        return without_configuration(node);
+    };
+    let own = &config.cluster.nodes[config.this];
+    if !is_local(own.address) {
+        let summary = format!(
+            "The network was not tested, because this machine does not have the address {}.",
+            own.address
+        );
+        return vec![PORTS.skipped(summary, format!("Run doctor on {}.", own.name))];
+    }
+    let listener = if node.is_daemon_stopped() {
+        Some(Listener::open(own).await)
+    } else {
+        None
+    };
+    let probe = |index: usize| {
+        let peer = &config.cluster.nodes[(config.this + index) % 3];
+        let probe = Probe {
+            config,
+            peer,
+            listener: listener.as_ref(),
+            has_certificates: node.is_valid("tls"),
+        };
+        async move {
+            if peer.removed {
+                Vec::new()
+            } else {
+                probe.run(wait).await
+            }
+        }
+    };
+    let (mut findings, more) = tokio::join!(probe(1), probe(2));
+    findings.extend(more);
+    findings.sort_by_key(|finding| std::cmp::Reverse(finding.check));
+    findings.extend(vip(config, node));
+    findings
+}
+
+fn without_configuration(node: &Node) -> Vec<Finding> {
+    let summary = "The connections to the other nodes, the path MTU and the VIP need a valid configuration.";
+    let mut findings = vec![PORTS.skipped(summary, "")];
+    if node.review.is_none() && node.is_daemon_stopped() {
+        for port in [defaults::REPLICATION_PORT, defaults::CONTROL_PORT] {
+            findings.push(match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)) {
+                Ok(_) => PORTS.ok(format!("The default port {port} is free.")),
+                Err(error) => PORTS.warning(
+                    format!("The default port {port} cannot be used: {error}."),
+                    "Stop the process that `ss -ltnp` names, or give `holdfast init` other ports.",
+                ),
+            });
+        }
+    }
+    findings
+}
+
+/// A missing interface is one of the configuration's findings.
+fn vip(config: &Config, node: &Node) -> Option<Finding> {
+    let Some(vip) = &config.vip else {
+        return Some(VIP.skipped("No VIP is configured.", ""));
+    };
+    let interfaces = interfaces().ok().filter(|_| node.is_valid("vip"))?;
+    let interface = vip_interface(vip, &interfaces).ok()?;
+    let (name, address) = (&interface.name, vip.address);
+    let holder = interfaces
+        .iter()
+        .find(|interface| interface.addresses.contains(&address));
+    Some(match holder {
+        _ if !interface.has_link => VIP.failed(
+            format!("The VIP's interface {name} is down or has no carrier."),
+            format!("Run `ip link set {name} up`, and check its cable and its switch port."),
+        ),
+        Some(holder) if node.is_daemon_stopped() => VIP.failed(
+            format!(
+                "The VIP {address} is on {}, although the daemon is not running.",
+                holder.name
+            ),
+            "Remove it from the static network configuration, and from Pacemaker or keepalived.",
+        ),
+        _ => VIP.ok(format!(
+            "The VIP {address}/{} belongs on {name}, whose link is up.",
+            vip.prefix
+        )),
+    })
+}

@@ -1,0 +1,151 @@
+//! Finds out how far this node is set up: whether it has a configuration, and whether its daemon runs.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Path, PathBuf};
+
+use holdfast_config::{Config, Review, Severity, defaults, settings};
+use holdfast_daemon::report::{self, assess};
+use holdfast_daemon::{escape, preflight};
+use holdfast_proto::control::{ClusterStatus, ClusterStatusRequest};
+use holdfast_proto::diagnostics::LocateRequest;
+use holdfast_proto::diagnostics::diagnostics_client::DiagnosticsClient;
+
+use super::finding::{Check, Finding, Status};
+use crate::error::{Error, Result};
+use crate::local::{ANSWER_WITHIN, Daemon, Target};
+
+const CONFIGURATION: Check = Check("configuration");
+const CLUSTER: Check = Check("cluster");
+
+pub(super) struct Node {
+    pub(super) file: PathBuf,
+    pub(super) socket: PathBuf,
+    /// `None` if there is no configuration yet.
+    pub(super) review: Option<Review>,
+    /// The findings that follow from the file alone. The others in `review` are about this machine.
+    file_findings: Vec<holdfast_config::Finding>,
+    pub(super) status: Result<ClusterStatus>,
+}
+
+impl Node {
+    /// Fails only if a configuration exists, or was named, and cannot be read.
+    pub(super) async fn find(target: &Target) -> Result<Self> {
+        let from_environment = std::env::var_os("HOLDFAST_SOCKET").filter(|socket| !socket.is_empty());
+        let socket = target.socket.clone().or(from_environment.map(PathBuf::from));
+        let socket = socket.filter(|_| target.config.is_none());
+        let named = match &socket {
+            Some(socket) => locate(socket).await,
+            None => target.config.clone(),
+        };
+        let file = named.clone().unwrap_or_else(|| defaults::CONFIG_FILE.into());
+        let is_absent = named.is_none() && matches!(file.try_exists(), Ok(false));
+        let mut review = (!is_absent).then(|| Review::of_file(&file)).transpose()?;
+        let file_findings = review.as_ref().map(Review::findings).unwrap_or_default();
+        review.iter_mut().for_each(preflight::check);
+        let configured = review
+            .as_ref()
+            .and_then(Review::draft)
+            .map(|draft| draft.socket.clone());
+        let socket = socket.or(configured).unwrap_or_else(|| defaults::SOCKET.into());
+        Ok(Self {
+            status: status(&socket).await,
+            file,
+            socket,
+            review,
+            file_findings,
+        })
+    }
+
+    /// The configuration, if it says reliably which node this is and where its store and its peers are.
+    pub(super) fn config(&self) -> Option<&Config> {
+        let review = self.review.as_ref()?;
+        review
+            .draft()
+            .filter(|_| ["node", "cluster", "store"].iter().all(|key| review.is_valid(key)))
+    }
+
+    pub(super) fn is_valid(&self, key: &str) -> bool {
+        self.review.as_ref().is_some_and(|review| review.is_valid(key))
+    }
+
+    pub(super) fn is_daemon_stopped(&self) -> bool {
+        matches!(self.status, Err(Error::NoDaemon { .. }))
+    }
+
+    pub(super) fn configuration_findings(&self) -> Vec<Finding> {
+        let file = escape::path(&self.file);
+        let Some(review) = &self.review else {
+            let advice =
+                "Create one with `holdfast init` (docs/install.md), then run doctor again to test the network.";
+            return vec![CONFIGURATION.skipped(format!("{file} does not exist yet."), advice)];
+        };
+        let finding = |found: holdfast_config::Finding| {
+            let is_hint = found.severity == Severity::Warning && self.file_findings.contains(&found);
+            let check = match settings::section(&found.key) {
+                _ if self.file_findings.contains(&found) => CONFIGURATION,
+                "store" => super::disk::STORE,
+                "vip" => super::network::VIP,
+                "cluster" => super::network::PORTS,
+                _ => CONFIGURATION,
+            };
+            check.finding(
+                if is_hint { Status::Warning } else { Status::Failed },
+                format!("{}: {}", found.key, found.message),
+                format!("Fix this on the machine, or change line {} of {file}.", found.line),
+            )
+        };
+        let mut findings: Vec<Finding> = review.findings().into_iter().map(finding).collect();
+        if findings.is_empty() {
+            findings.push(CONFIGURATION.ok(format!("{file} and its certificates are valid.")));
+        }
+        findings
+    }
+
+    pub(super) fn cluster_findings(&self) -> Vec<Finding> {
+        let status = match &self.status {
+            Ok(status) => status,
+            Err(_) if self.is_daemon_stopped() && self.review.is_none() => return Vec::new(),
+            Err(_) if self.is_daemon_stopped() => {
+                let summary = format!("No daemon answers at {}.", escape::path(&self.socket));
+                let advice =
+                    "Start it with `systemctl enable --now holdfast`. If it fails, see `journalctl -u holdfast`.";
+                return vec![CLUSTER.warning(summary, advice)];
+            }
+            Err(error) => return vec![CLUSTER.failed(error.to_string(), "See docs/troubleshooting.md.")],
+        };
+        let finding = |problem: report::Problem| {
+            let status = match problem.severity {
+                report::Severity::Info => return None,
+                report::Severity::Warning => Status::Warning,
+                report::Severity::Critical => Status::Failed,
+            };
+            let advice = format!("{} See `{}` in docs/troubleshooting.md.", problem.advice, problem.id);
+            Some(CLUSTER.finding(status, problem.summary, advice.trim_start()))
+        };
+        let mut findings: Vec<Finding> = assess(status).problems.into_iter().filter_map(finding).collect();
+        if findings.is_empty() {
+            findings.push(CLUSTER.ok(format!("The cluster is healthy, and {} is active.", status.active)));
+        }
+        findings
+    }
+}
+
+/// Asks a daemon which file it was started with.
+async fn locate(socket: &Path) -> Option<PathBuf> {
+    let daemon = Daemon::connect(socket.to_owned()).await.ok()?;
+    let mut client = DiagnosticsClient::new(daemon.channel());
+    let location = daemon
+        .answer(ANSWER_WITHIN, client.locate(LocateRequest {}))
+        .await
+        .ok()?;
+    Some(OsString::from_vec(location.config_file).into())
+}
+
+async fn status(socket: &Path) -> Result<ClusterStatus> {
+    let daemon = Daemon::connect(socket.to_owned()).await?;
+    let mut client = daemon.client();
+    daemon
+        .answer(ANSWER_WITHIN, client.get_cluster_status(ClusterStatusRequest {}))
+        .await
+}

@@ -1,0 +1,289 @@
+//! Removes secrets from what goes into a support bundle.
+//!
+//! The configuration keeps only the strings that are known to be harmless. In all other text, the values that were
+//! removed from the configuration are replaced, and so is everything that has the form of a secret.
+
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+
+use regex_lite::Regex;
+use toml::Value;
+
+const MARK: &str = "[redacted]";
+
+/// Keys whose strings are names, addresses or paths.
+const HARMLESS: [&str; 36] = [
+    "node",
+    "socket",
+    "cluster.name",
+    "cluster.id",
+    "cluster.nodes.name",
+    "cluster.nodes.address",
+    "tls.ca",
+    "tls.cert",
+    "tls.key",
+    "store.path",
+    "mount.path",
+    "vip.address",
+    "vip.interface",
+    "watchdog.device",
+    "web.listen",
+    "web.cert",
+    "web.key",
+    "web.token_file",
+    "web.password_file",
+    "alerts.min_severity",
+    "alerts.webhook_token_file",
+    "alerts.webhook_ca",
+    "unit.name",
+    "unit.systemd",
+    "unit.compose",
+    "unit.compose_project",
+    "unit.docker_socket",
+    "unit.non_critical",
+    "unit.ocf",
+    "unit.after",
+    "unit.compare",
+    "unit.health_tcp",
+    "unit.health_sip",
+    "store.log_mib",
+    "scrub.every_h",
+    "vip.valid_s",
+];
+const COMMANDS: [&str; 7] = [
+    "unit.start",
+    "unit.stop",
+    "unit.status",
+    "unit.kill",
+    "unit.revive",
+    "unit.health_command",
+    "alerts.command",
+];
+const SECRET_NAME: &str = r"(?i:pass|pwd|secret|token|api[_-]?key|access[_-]?key|private[_-]?key|credential|auth)";
+
+/// Each pattern with its replacement.
+static PATTERNS: LazyLock<Vec<(Regex, String)>> = LazyLock::new(|| {
+    let value = r#"(?:\\?"[^"\n]*"|'[^'\n]*'|[^\s"',;&]+)"#;
+    let patterns = [
+        r"(?s)()-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|$)".to_owned(),
+        r"()holdfast-join-\d+\.[\w-]+".to_owned(),
+        r"(://)[^\s/]+@".to_owned(),
+        r#"(://[^\s?"']+\?)[^\s"']+"#.to_owned(),
+        r"((?i:bearer|basic) +)[\w.~+/=-]{6,}".to_owned(),
+        format!(r#"({SECRET_NAME}[\w.-]*\\?"? *[=:] *){value}"#),
+        format!(r"(--[\w-]*{SECRET_NAME}[\w-]* +){value}"),
+        // An environment variable.
+        format!(r"(\b[A-Z][A-Z0-9_]{{2,}}=){value}"),
+    ];
+    let compile = |pattern: &str| Regex::new(pattern).expect("the patterns are valid");
+    let replacement = |pattern: &str| format!("${{1}}{MARK}{}", if pattern.ends_with('@') { "@" } else { "" });
+    patterns
+        .iter()
+        .map(|pattern| (compile(pattern), replacement(pattern)))
+        .collect()
+});
+static NAMES_SECRET: LazyLock<Regex> = LazyLock::new(|| Regex::new(SECRET_NAME).expect("the pattern is valid"));
+
+#[derive(Default)]
+pub(super) struct Redactor {
+    secrets: BTreeSet<String>,
+}
+
+impl Redactor {
+    /// Remembers a value to replace wherever it appears. A very short one would match almost anywhere.
+    pub(super) fn learn(&mut self, secret: &str) {
+        let secret = secret.trim_matches(|c: char| c.is_whitespace() || "\"'\u{feff}".contains(c));
+        if secret.len() >= 4 {
+            let escaped = [
+                secret.escape_debug().to_string(),
+                holdfast_daemon::escape::escape(secret),
+            ];
+            self.secrets.extend(escaped.into_iter().chain([secret.to_owned()]));
+        }
+    }
+
+    /// Returns a configuration without its comments and without the strings that may be secret, and learns those.
+    pub(super) fn configuration(&mut self, text: &str) -> String {
+        let Ok(table) = text.parse::<toml::Table>() else {
+            text.lines()
+                .filter_map(|line| line.split_once('='))
+                .for_each(|(_, value)| self.learn_words([value]));
+            return "# The file is not valid TOML. It is left out, because its secrets cannot be identified.\n"
+                .to_owned();
+        };
+        let mut root = Value::Table(table);
+        self.value("", &mut root);
+        let text = toml::to_string(&root).unwrap_or_default();
+        format!("# Comments, the arguments of commands, OCF parameters and the paths of URLs are removed.\n{text}")
+    }
+
+    fn value(&mut self, key: &str, value: &mut Value) {
+        let is_duration = |text: &str| key.ends_with("_ms") && humantime::parse_duration(text).is_ok();
+        match value {
+            Value::Table(table) => {
+                for (name, value) in table.iter_mut() {
+                    self.value(format!("{key}.{name}").trim_start_matches('.'), value);
+                }
+            }
+            Value::Array(words) if COMMANDS.contains(&key) && words.iter().all(Value::is_str) => self.command(words),
+            Value::Array(list) => list.iter_mut().for_each(|value| self.value(key, value)),
+            Value::String(text) if HARMLESS.contains(&key) || key.starts_with("classes.") || is_duration(text) => {
+                *text = scrub_patterns(text);
+            }
+            Value::String(url) if matches!(key, "alerts.webhook" | "unit.health_http") && url.contains("://") => {
+                *url = self.url(url, key == "alerts.webhook");
+            }
+            Value::String(_) => self.remove(key, value),
+            _ if key.starts_with("unit.parameters") || NAMES_SECRET.is_match(key) => self.remove(key, value),
+            _ => {}
+        }
+    }
+
+    fn remove(&mut self, key: &str, value: &mut Value) {
+        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        if NAMES_SECRET.is_match(key) {
+            self.learn(&text);
+        }
+        self.learn_words([text.as_str()]);
+        *value = MARK.into();
+    }
+
+    /// Keeps only the program.
+    fn command(&mut self, words: &mut [Value]) {
+        self.learn_words(words.iter().filter_map(Value::as_str));
+        for (index, word) in words.iter_mut().enumerate() {
+            let program = word.as_str().filter(|word| index == 0 && word.starts_with('/'));
+            *word = program
+                .and_then(|program| program.split_whitespace().next())
+                .unwrap_or(MARK)
+                .into();
+        }
+    }
+
+    /// Keeps only the scheme, the host and the port.
+    fn url(&mut self, url: &str, is_path_secret: bool) -> String {
+        let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
+        let (user, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let (host, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+        self.learn(user.rsplit(':').next().unwrap_or_default());
+        if is_path_secret {
+            self.learn(path);
+        }
+        self.learn_words(path.split(['/', '?', '#']));
+        // After an `@` in the path, what looks like the host may be part of the secret.
+        let host = if user.contains('/') { MARK } else { host };
+        format!("{scheme}://{host}/{MARK}")
+    }
+
+    /// Learns the words of a command or a script, except those that would also erase ordinary text from the logs.
+    fn learn_words<'a>(&mut self, texts: impl IntoIterator<Item = &'a str>) {
+        let words = texts
+            .into_iter()
+            .flat_map(|text| text.split(|c: char| c.is_whitespace() || "\"'`;&|<>()[],".contains(c)));
+        let mut follows_secret_name = false;
+        for word in words.filter(|word| !word.is_empty()) {
+            let is_ordinary = word.starts_with(['/', '$'])
+                || word.starts_with("--")
+                || word.len() < 6
+                || (word.len() <= 12 && word.chars().all(|c| c.is_ascii_lowercase()))
+                || word.chars().all(|c| c.is_ascii_digit() || ".:".contains(c));
+            match word.split_once('=') {
+                Some((name, value)) if NAMES_SECRET.is_match(name) || !name.contains(char::is_lowercase) => {
+                    if !value.starts_with(['/', '$']) {
+                        self.learn(value);
+                    }
+                }
+                Some((_, value)) if !value.trim_matches('=').is_empty() => self.learn_words(value.split('=')),
+                _ if !is_ordinary || (follows_secret_name && !word.starts_with(['/', '-'])) => self.learn(word),
+                _ => {}
+            }
+            let is_name =
+                NAMES_SECRET.is_match(word) && (!word.contains('=') || word.ends_with('=')) && !word.starts_with('/');
+            follows_secret_name = is_name || matches!(word, "-p" | "-a" | "-u" | "-w");
+        }
+    }
+
+    pub(super) fn text(&self, text: &str) -> String {
+        let mut secrets: Vec<&String> = self.secrets.iter().collect();
+        secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+        let known = secrets.into_iter().filter(|secret| text.contains(*secret));
+        known.fold(scrub_patterns(text), |text, secret| text.replace(secret, MARK))
+    }
+
+    /// Changes only the strings, so that the document keeps its structure.
+    pub(super) fn json(&self, value: &mut serde_json::Value) {
+        match value {
+            serde_json::Value::String(text) => *text = self.text(text),
+            serde_json::Value::Array(list) => list.iter_mut().for_each(|value| self.json(value)),
+            serde_json::Value::Object(fields) => fields.values_mut().for_each(|value| self.json(value)),
+            _ => {}
+        }
+    }
+}
+
+fn scrub_patterns(text: &str) -> String {
+    PATTERNS.iter().fold(text.to_owned(), |text, (pattern, replacement)| {
+        pattern.replace_all(&text, replacement).into_owned()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_harmless_keys_exist() {
+        let keys = holdfast_config::keys();
+        for key in HARMLESS.iter().chain(&COMMANDS) {
+            assert!(keys.iter().any(|known| known == key), "{key}");
+        }
+    }
+
+    #[test]
+    fn secrets_leave_the_configuration_and_the_logs() {
+        let mut redactor = Redactor::default();
+        let configuration = redactor.configuration(
+            r#"
+            node = "n1" # root's password is in-a-comment
+            misspelled = "Unknown-Key-1"
+            [alerts]
+            webhook = "https://chat.test/hooks/T0KEN-in-path"
+            [[unit]]
+            name = "pbx"
+            start = ["/bin/sh", "-c", "DB=envvalue exec pbx --password plainword start"]
+            stop = ["/usr/bin/redis-cli", "-a", "changeme", "shutdown"]
+            health_http = "http://admin:urlpass@127.0.0.1:80/?k=Query-Value"
+            parameters = { admin_password = 12345678 }
+            "#,
+        );
+        let secrets =
+            "in-a-comment Unknown-Key-1 T0KEN-in-path envvalue plainword changeme urlpass Query-Value 12345678";
+        for secret in secrets.split(' ') {
+            assert!(!configuration.contains(secret), "{secret} in {configuration}");
+            assert!(
+                secret == "in-a-comment" || !redactor.text(&format!("unit said {secret}.")).contains(secret),
+                "{secret}"
+            );
+        }
+        assert!(configuration.contains("/usr/bin/redis-cli") && configuration.contains("127.0.0.1:80"));
+        let ordinary = "unit pbx: start failed after a shutdown of n1 (10.0.0.131:7400), see /bin/sh";
+        assert_eq!(redactor.text(ordinary), ordinary);
+    }
+
+    #[test]
+    fn what_has_the_form_of_a_secret_is_removed_without_being_known() {
+        for line in [
+            "postgres://pbx:hunter2@db/pbx",
+            "GET https://a.test/x?sig=hunter2 failed",
+            "Authorization: Bearer hunter2",
+            r#"{"db_password": "a hunter2"}"#,
+            "pbx --api-key hunter2",
+            "LICENSE=hunter2",
+            "holdfast join holdfast-join-1.hunter2",
+            "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----",
+        ] {
+            let redacted = Redactor::default().text(line);
+            assert!(!redacted.contains("hunter2") && redacted.contains(MARK), "{redacted}");
+        }
+    }
+}

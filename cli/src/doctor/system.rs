@@ -1,0 +1,100 @@
+//! Checks the kernel, FUSE, cgroups and the clock.
+
+use std::fs::{self, OpenOptions};
+use std::io::ErrorKind;
+
+use rustix::thread::{CapabilitySet, capabilities};
+
+use super::finding::{Check, Finding};
+
+pub(super) const CLOCK: Check = Check("clock");
+
+pub(super) fn kernel() -> Finding {
+    judge_kernel(&rustix::system::uname().release().to_string_lossy())
+}
+
+fn judge_kernel(release: &str) -> Finding {
+    let check = Check("kernel");
+    let mut numbers = release
+        .split(|c: char| !c.is_ascii_digit())
+        .map(|number| number.parse::<u32>().unwrap_or(0));
+    match [(); 2].map(|()| numbers.next().unwrap_or(0)) {
+        version if version < [6, 8] => check.failed(
+            format!("Linux {release} is older than 6.8, which Holdfast requires."),
+            "Install a newer kernel and reboot. On Debian 12, run `apt install linux-image-6.12-amd64`.",
+        ),
+        version if version < [6, 18] => check.ok(format!(
+            "Linux {release} is supported. Before 6.18, fsync waits for replication, but sync and syncfs do not."
+        )),
+        _ => check.ok(format!("Linux {release} is supported.")),
+    }
+}
+
+pub(super) fn fuse() -> Finding {
+    let check = Check("fuse");
+    let is_root = rustix::process::geteuid().is_root();
+    let may_mount = capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_ADMIN));
+    match OpenOptions::new().read(true).write(true).open("/dev/fuse") {
+        Err(error) if error.kind() != ErrorKind::PermissionDenied || is_root => check.failed(
+            format!("/dev/fuse cannot be opened: {error}."),
+            "Run `modprobe fuse`. In a container, pass the device /dev/fuse to it.",
+        ),
+        _ if !is_root => check.skipped(
+            "Only root can test FUSE, the store and the path MTU.",
+            "Run doctor as root.",
+        ),
+        _ if !may_mount => check.failed(
+            "/dev/fuse exists, but this process lacks the capability to mount.",
+            "Give the container CAP_SYS_ADMIN.",
+        ),
+        _ => check.ok("/dev/fuse can be opened, and root may mount."),
+    }
+}
+
+pub(super) fn cgroups() -> Finding {
+    let check = Check("cgroups");
+    let mounts = fs::read("/proc/self/mountinfo").unwrap_or_default();
+    if String::from_utf8_lossy(&mounts).contains(" - cgroup2 ") {
+        return check.ok("cgroup v2 is mounted.");
+    }
+    check.warning(
+        "cgroup v2 is not mounted, so vip-agent cannot track and kill the processes of a unit.",
+        "Boot with the kernel option systemd.unified_cgroup_hierarchy=1.",
+    )
+}
+
+pub(super) fn clock() -> Finding {
+    // SAFETY: `timex` is plain data, for which all zeros is a valid value.
+    let mut state: libc::timex = unsafe { std::mem::zeroed() };
+    // SAFETY: the pointer is valid, and with `modes` zero the call only reads the clock's state.
+    match unsafe { libc::adjtimex(&raw mut state) } {
+        -1 => CLOCK.skipped(
+            "The kernel does not tell whether the clock is synchronized.",
+            "Check `timedatectl`.",
+        ),
+        libc::TIME_ERROR => CLOCK.warning(
+            "The clock is not synchronized. File times and certificate checks depend on it.",
+            "Install chrony, or run `timedatectl set-ntp true`.",
+        ),
+        _ => CLOCK.ok("The clock is synchronized."),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::finding::Status;
+    use super::*;
+
+    #[test]
+    fn versions_are_compared_as_numbers() {
+        let releases = [
+            "5.15.0-91-generic",
+            "6.1.0-18-amd64",
+            "6.8.0",
+            "6.12.9+bpo-amd64",
+            "7.0",
+        ];
+        let supported = releases.map(|release| judge_kernel(release).status == Status::Ok);
+        assert_eq!(supported, [false, false, true, true, true]);
+    }
+}

@@ -1,0 +1,99 @@
+//! Replaces a file in steps, so that several nodes can agree before any of them changes its file.
+
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
+use std::path::{Path, PathBuf};
+
+use crate::text;
+
+/// New contents for a file, and a copy of its old contents, both already on disk. Every later step is one rename.
+///
+/// Dropping a replacement that was not committed removes both copies.
+pub struct Replacement {
+    file: PathBuf,
+    original: Vec<u8>,
+    is_committed: bool,
+}
+
+impl Replacement {
+    /// `original` is what the caller read from `file`. The file keeps its owner and mode, and a link to it stays a link.
+    pub fn prepare(file: &Path, original: Vec<u8>, text: &str) -> io::Result<Self> {
+        let replacement = Self {
+            file: fs::canonicalize(file)?,
+            original,
+            is_committed: false,
+        };
+        write_like(
+            &replacement.file,
+            &replacement.sibling(".bak.staged"),
+            &replacement.original,
+        )?;
+        write_like(&replacement.file, &replacement.sibling(".staged"), text.as_bytes())?;
+        Ok(replacement)
+    }
+
+    /// Installs the new contents, unless the file has changed since it was read.
+    pub fn commit(&mut self) -> io::Result<()> {
+        if text::read_bytes(&self.file)? != self.original {
+            return Err(io::Error::other("the file was edited in the meantime"));
+        }
+        fs::rename(self.sibling(".staged"), &self.file)?;
+        self.is_committed = true;
+        sync_directory(&self.file)
+    }
+
+    /// Restores the old contents if the new ones were installed.
+    pub fn roll_back(self) -> io::Result<()> {
+        if self.is_committed {
+            fs::rename(self.sibling(".bak.staged"), &self.file)?;
+            sync_directory(&self.file)?;
+        }
+        Ok(())
+    }
+
+    /// Keeps the old contents as `FILE.bak` and returns that path. `None` if nothing was committed.
+    pub fn finish(self) -> io::Result<Option<PathBuf>> {
+        if !self.is_committed {
+            return Ok(None);
+        }
+        fs::rename(self.sibling(".bak.staged"), self.sibling(".bak"))?;
+        sync_directory(&self.file)?;
+        Ok(Some(self.sibling(".bak")))
+    }
+
+    fn sibling(&self, suffix: &str) -> PathBuf {
+        with_suffix(&self.file, suffix)
+    }
+}
+
+impl Drop for Replacement {
+    fn drop(&mut self) {
+        if !self.is_committed {
+            // A copy that cannot be removed is harmless, and the next replacement overwrites it.
+            let _ = fs::remove_file(self.sibling(".staged"));
+            let _ = fs::remove_file(self.sibling(".bak.staged"));
+        }
+    }
+}
+
+pub(crate) fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
+    let mut name = file.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+/// Writes and syncs a new file that has the owner and the mode of `model`.
+pub(crate) fn write_like(model: &Path, path: &Path, contents: &[u8]) -> io::Result<()> {
+    let model = fs::metadata(model)?;
+    let _ = fs::remove_file(path);
+    let mut out = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    fchown(&out, Some(model.uid()), Some(model.gid()))?;
+    out.set_permissions(Permissions::from_mode(model.mode() & 0o7777))?;
+    out.write_all(contents)?;
+    out.sync_all()
+}
+
+pub(crate) fn sync_directory(file: &Path) -> io::Result<()> {
+    File::open(file.parent().unwrap_or(Path::new("/")))?.sync_all()
+}

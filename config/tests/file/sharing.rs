@@ -1,0 +1,135 @@
+//! Copying the shared sections from one node's file into another's, and replacing a file in steps.
+
+use std::fs;
+use std::path::Path;
+
+use holdfast_config::edit::{Replacement, with_shared};
+use holdfast_config::{Review, settings};
+use proptest::prelude::*;
+
+use crate::folder::{Folder, GOOD};
+
+const FILE: &str = "/etc/holdfast/holdfast.toml";
+
+fn merged(target: &str, source: &str) -> String {
+    with_shared(Path::new(FILE), target, source).unwrap()
+}
+
+fn settings_of(text: &str) -> settings::Settings {
+    let review = Review::of_text(Path::new(FILE), text);
+    let errors: Vec<_> = review
+        .findings()
+        .into_iter()
+        .filter(|found| !found.key.starts_with("tls"))
+        .collect();
+    assert_eq!(errors, [], "{text}");
+    settings::of(review.draft().unwrap(), review.monitoring())
+}
+
+#[test]
+fn only_the_changed_values_change() {
+    let target = GOOD
+        .replace("node = \"n1\"", "node = \"n2\" # in the cellar")
+        .replace("tick_ms = 50", "# Slow switch.\ntick_ms = 50")
+        .replace("130/24\"", "130/24\"\ninterface = \"ens3\"")
+        .replace("5432\"", "5432\" # the database")
+        + "\n[store]\npath = \"/srv/n2\"\n# The end.\n";
+    assert_eq!(merged(&target, GOOD), target);
+    let source = GOOD
+        .replace("5432", "5433")
+        .replace("130/24\"", "130/24\"\ninterface = \"eth0\"");
+    assert_eq!(merged(&target, &source), target.replace("5432", "5433"));
+}
+
+/// Sections in several notations. `{n}` is a number that differs between the two files.
+const SECTIONS: [&[&str]; 6] = [
+    &[
+        "[timers]\n# tick\ntick_ms = 50\n# grace\ngrace_ms = {n}000\n",
+        "[timers]\ngrace_ms = \"{n}s\" # inline\n",
+    ],
+    &["# The VIP.\n[vip]\naddress = \"10.0.0.{n}/24\"\n"],
+    &[
+        "[classes]\n\"a/b\" = \"logs\"\n\"c{n}\" = \"prompts\"\n",
+        "[alerts]\nwebhook = \"https://a.test/{n}\"\n",
+    ],
+    &[
+        "# Unit a.\n[[unit]]\nname = \"a\"\nocf = \"x:y\"\n[unit.parameters]\np = {n}\n",
+        "[[unit]]\nname = \"a\"\nocf = \"x:y\"\n# Dotted.\nparameters.q = {n}\n",
+        "[[unit]]\nname = \"a\"\nstart = [\"/bin/sh\", \"-c\", \"\"\"\n# script {n}\ntrue\"\"\"]\n",
+    ],
+    &["# Unit b.\n[[unit]]\nname = \"b\"\n# Its service.\nsystemd = \"b{n}.service\"\n"],
+    &[
+        "# Own.\n[store]\npath = \"/srv/{n}\"\n",
+        "[web]\nlisten = \"127.0.0.1:800{n}\"\n",
+    ],
+];
+
+fn any_file() -> impl Strategy<Value = String> {
+    let sections = SECTIONS.map(|forms| prop::option::of(prop::sample::select(forms)));
+    let sections = sections.prop_map(Vec::from).prop_shuffle();
+    (sections, 1..3u8).prop_map(|(sections, n)| {
+        let head = GOOD.split("[timers]").next().unwrap();
+        let body: Vec<&str> = sections.into_iter().flatten().collect();
+        format!("{head}{}\n# The end.\n", body.join("\n").replace("{n}", &n.to_string()))
+    })
+}
+
+proptest! {
+    #[test]
+    fn shared_keys_come_from_the_source_and_all_else_stays(target in any_file(), source in any_file()) {
+        let text = merged(&target, &source);
+        let (before, wanted, after) = (settings_of(&target), settings_of(&source), settings_of(&text));
+        for key in before.keys().chain(wanted.keys()).chain(after.keys()) {
+            let expected = if settings::is_shared(key) { &wanted } else { &before };
+            prop_assert_eq!(after.get(key), expected.get(key), "{} in:\n{}", key, text);
+        }
+        let is_kept = |line: &&str| line.starts_with('#') && !line.contains("script") && !line.contains("Dotted");
+        for comment in target.lines().filter(is_kept) {
+            prop_assert_eq!(text.matches(comment).count(), 1, "{} in:\n{}", comment, text);
+        }
+        prop_assert_eq!(&merged(&text, &source), &text);
+    }
+}
+
+#[test]
+fn the_settings_cover_every_key_of_web_and_alerts_and_hide_the_webhook() {
+    let more = "[web]\nlisten = '127.0.0.1:1'\ncert = 'c'\nkey = 'k'\ntoken_file = 't'\npassword_file = 'p'\n\
+        [alerts]\ncommand = ['/bin/true']\nwebhook = 'https://a.test/hunter2'\nwebhook_token_file = 't'\nwebhook_ca = 'c'";
+    let settings = settings_of(&format!("{GOOD}{more}"));
+    for key in holdfast_config::keys() {
+        assert!(
+            settings.contains_key(&key) || !matches!(settings::section(&key), "web" | "alerts"),
+            "{key}"
+        );
+    }
+    assert!(!format!("{settings:?}").contains("hunter2"));
+}
+
+#[test]
+fn a_replacement_leaves_the_old_file_or_the_new_one_with_a_backup() {
+    let folder = Folder::good();
+    let file = folder.config();
+    let names = || fs::read_dir(folder.path("")).unwrap().count();
+    let before = names();
+    let prepare = || Replacement::prepare(&file, GOOD.into(), "new").unwrap();
+    drop(prepare());
+    let mut undone = prepare();
+    undone.commit().unwrap();
+    undone.roll_back().unwrap();
+    assert_eq!((fs::read_to_string(&file).unwrap().as_str(), names()), (GOOD, before));
+
+    let mut late = prepare();
+    folder.write("edited");
+    assert!(late.commit().is_err());
+    drop(late);
+    assert_eq!(fs::read_to_string(&file).unwrap(), "edited");
+
+    folder.write(GOOD);
+    let mut done = prepare();
+    done.commit().unwrap();
+    let backup = done.finish().unwrap().unwrap();
+    assert_eq!(
+        [&file, &backup].map(|path| fs::read_to_string(path).unwrap()),
+        ["new", GOOD]
+    );
+}

@@ -1,0 +1,82 @@
+//! Compares a configuration with the settings that this node's daemon and agent use.
+
+use std::sync::{Mutex, PoisonError};
+
+use holdfast_config::monitoring::Monitoring;
+use holdfast_config::settings::{self, Settings};
+use holdfast_config::{Config, Unit, units_fingerprint};
+use holdfast_proto::configure::Change;
+
+use crate::shared::Shared;
+
+/// The agent reports only a fingerprint of its units. This remembers the last list that matched it.
+#[derive(Default)]
+pub(super) struct InEffect {
+    units: Mutex<Vec<Unit>>,
+}
+
+impl InEffect {
+    /// The configuration that is in use, and whether its units are known. `candidate` helps to recognize the units.
+    pub(super) fn config(&self, shared: &Shared, candidate: &Config) -> (Config, bool) {
+        let mut config = shared.live.now().config.clone();
+        let Some(reported) = shared.units_config() else {
+            return (config, true);
+        };
+        let mut remembered = self.units.lock().unwrap_or_else(PoisonError::into_inner);
+        let lists = [&candidate.units, &*remembered, &config.units];
+        let matching = lists
+            .into_iter()
+            .find(|units| units_fingerprint(units) == reported.fingerprint)
+            .cloned();
+        let is_known = matching.is_some();
+        if let Some(units) = matching {
+            *remembered = units;
+        }
+        config.units.clone_from(&remembered);
+        (config, is_known)
+    }
+
+    /// What would have to change for `wanted` to be in effect. The daemon follows `[web]` and `[alerts]` in the file,
+    /// so they are never pending.
+    pub(super) fn pending(&self, shared: &Shared, wanted: &Config) -> Vec<Change> {
+        let (running, knows_units) = self.config(shared, wanted);
+        let flatten = |config| settings::of(config, &Monitoring::default());
+        let mut pending = changes(&flatten(&running), &flatten(wanted));
+        if !knows_units {
+            pending.retain(|change| settings::section(&change.key) != "unit");
+            pending.push(Change {
+                key: "unit".to_owned(),
+                from: "other settings".to_owned(),
+                to: "those in the file".to_owned(),
+                needs_restart: false,
+            });
+        }
+        // A daemon that started without a VIP and units does not wait for an agent. An older agent cannot reload.
+        let has_old_agent = shared
+            .inner()
+            .agent
+            .as_ref()
+            .is_some_and(|agent| agent.units_config.is_none());
+        let reloads_units = shared.needs_agent() && !has_old_agent;
+        let own = format!("cluster.nodes.{}.", shared.node().name);
+        for change in &mut pending {
+            change.needs_restart = match settings::section(&change.key) {
+                "unit" => !reloads_units,
+                "tls" => false,
+                "cluster" => change.key == "cluster.name" || change.key.starts_with(&own),
+                _ => true,
+            };
+        }
+        pending
+    }
+}
+
+pub(super) fn changes(from: &Settings, to: &Settings) -> Vec<Change> {
+    let change = |key: &String| Change {
+        key: key.clone(),
+        from: from.get(key).cloned().unwrap_or_default(),
+        to: to.get(key).cloned().unwrap_or_default(),
+        needs_restart: false,
+    };
+    settings::differing(from, to).map(change).collect()
+}

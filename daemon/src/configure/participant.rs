@@ -1,0 +1,279 @@
+//! One node's part in a change of the configuration.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use holdfast_config::edit::{self, Replacement};
+use holdfast_config::{Config, Finding, Review, Severity, render, settings, text};
+use holdfast_proto::configure::participant_server::Participant;
+use holdfast_proto::configure::{Activated, DiffRequest, Done, NodeSettings, PrepareRequest, Prepared, Transaction};
+use holdfast_replicator::clock::boottime_ms;
+use holdfast_storage::error::chain;
+use tonic::{Request, Response, Status};
+
+use super::in_effect::{InEffect, changes};
+use crate::peers::admit;
+use crate::shared::Shared;
+use crate::{escape, preflight};
+
+/// A transaction whose coordinator has gone ends after this time.
+const EXPIRES_AFTER: Duration = Duration::from_secs(60);
+/// The time that a reload has, in addition to stopping the units that it replaces.
+const RELOAD_WITHIN: Duration = Duration::from_secs(15);
+/// The longest wait for a reload. The reload itself continues afterwards.
+pub(super) const RELOAD_WAIT_MAX: Duration = Duration::from_secs(600);
+const POLL_EVERY: Duration = Duration::from_millis(50);
+
+#[derive(Clone)]
+pub(crate) struct ParticipantService {
+    shared: Arc<Shared>,
+    in_effect: Arc<InEffect>,
+    open: Arc<Mutex<Option<Open>>>,
+}
+
+struct Open {
+    id: u64,
+    /// `None` if the file stays as it is.
+    replacement: Option<Replacement>,
+}
+
+impl ParticipantService {
+    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+        Self {
+            shared,
+            in_effect: Arc::default(),
+            open: Arc::default(),
+        }
+    }
+
+    /// Runs a step on a thread that may wait for the disk.
+    async fn blocking<T: Send + 'static>(
+        &self,
+        step: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static,
+    ) -> Result<Response<T>, Status> {
+        let this = self.clone();
+        let done = tokio::task::spawn_blocking(move || step(&this)).await;
+        done.map_err(|panic| Status::internal(panic.to_string()))?
+            .map(Response::new)
+    }
+
+    fn open(&self) -> MutexGuard<'_, Option<Open>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn file_error(&self, attempt: &str, error: &std::io::Error) -> Status {
+        let file = escape::path(&self.shared.config.file);
+        Status::failed_precondition(format!("cannot {attempt} {file}: {error}"))
+    }
+
+    fn line(&self, finding: &Finding) -> String {
+        format!("{}:{finding}", escape::path(&self.shared.config.file))
+    }
+
+    fn describe_now(&self) -> NodeSettings {
+        let mut described = NodeSettings {
+            node: self.shared.node().name.clone(),
+            ..NodeSettings::default()
+        };
+        match holdfast_config::load_with_monitoring(&self.shared.config.file) {
+            Ok((config, monitoring)) => {
+                described.file = settings::of(&config, &monitoring).into_iter().collect();
+                described.pending = self.in_effect.pending(&self.shared, &config);
+            }
+            Err(error) => (described.error, described.invalid) = (chain(&error), true),
+        }
+        described
+    }
+
+    fn prepare_now(&self, request: &PrepareRequest) -> Result<Prepared, Status> {
+        let mut open = self.open();
+        if open.is_some() {
+            return Err(Status::aborted(
+                "another `holdfast config apply` is in progress; try again in a minute",
+            ));
+        }
+        let file = &self.shared.config.file;
+        let original = text::read_bytes(file).map_err(|error| self.file_error("read", &error))?;
+        let present = text::decode(&original);
+        let source = Review::of_text(file, &request.text);
+        let is_for_this_node = source
+            .draft()
+            .is_none_or(|source| source.this == self.shared.config.this);
+        let text = match is_for_this_node || !source.is_valid("node") {
+            true => request.text.clone(),
+            false => edit::with_shared(file, &present, &request.text)
+                .map_err(|error| Status::failed_precondition(chain(&error)))?,
+        };
+        let mut review = Review::of_text(file, &text);
+        preflight::check(&mut review);
+        let mut prepared = self.judge(&review, request.force);
+        if let Some(config) = review.config() {
+            let before = Review::of_text(file, &present);
+            if let Some(draft) = before.draft() {
+                // This lets `in_effect` recognize the agent's units before the file that has them is replaced.
+                self.in_effect.config(&self.shared, draft);
+                let after = settings::of(config, review.monitoring());
+                prepared.edits = changes(&settings::of(draft, before.monitoring()), &after);
+            }
+            prepared.changes = self.in_effect.pending(&self.shared, config);
+        }
+        if prepared.refusal.is_empty() {
+            let replacement = (text != present).then(|| Replacement::prepare(file, original, &text));
+            *open = Some(Open {
+                id: request.transaction,
+                replacement: replacement
+                    .transpose()
+                    .map_err(|error| self.file_error("write a copy of", &error))?,
+            });
+        }
+        Ok(prepared)
+    }
+
+    /// Refuses errors, and warnings that the configuration in effect does not have.
+    fn judge(&self, review: &Review, force: bool) -> Prepared {
+        let mut findings = review.findings();
+        let refusal = match review.config() {
+            None => "the new configuration has errors",
+            Some(config) if !is_same_member(config, &self.shared.config) => {
+                "the cluster's id, the nodes' names and their order, and this node's name cannot be changed"
+            }
+            Some(config) => {
+                let mut running =
+                    Review::of_text(&config.file, &render(&self.in_effect.config(&self.shared, config).0));
+                preflight::check(&mut running);
+                let known = running.findings();
+                findings.retain(|found| !known.iter().any(|known| known.message == found.message));
+                let has_warnings = findings.iter().any(|found| found.severity == Severity::Warning);
+                match has_warnings && !force {
+                    true => "the new configuration has new warnings; fix them, or accept them with --force",
+                    false => "",
+                }
+            }
+        };
+        Prepared {
+            findings: findings.iter().map(|finding| self.line(finding)).collect(),
+            refusal: refusal.to_owned(),
+            ..Prepared::default()
+        }
+    }
+
+    fn take(&self, id: u64) -> Option<Open> {
+        self.open().take_if(|open| open.id == id)
+    }
+
+    /// Ends a transaction and returns the path of the backup. A file that was staged but not committed is discarded.
+    fn finish(&self, id: u64) -> Result<String, Status> {
+        let replacement = self.take(id).and_then(|open| open.replacement);
+        let backup = replacement.map(Replacement::finish).transpose();
+        let backup = backup.map_err(|error| self.file_error("keep the backup of", &error))?;
+        Ok(backup.flatten().map(escape::path).unwrap_or_default())
+    }
+
+    /// Asks vip-agent to reload its units, and waits until it has.
+    async fn reload(&self) -> Result<(), String> {
+        let shared = &self.shared;
+        let within = (shared.units_stop_timeout() + RELOAD_WITHIN).min(RELOAD_WAIT_MAX);
+        let (revision, until_ms) = (shared.request_reload(), boottime_ms() + within.as_millis() as u64);
+        loop {
+            let agent = shared.inner().agent.as_ref().map(|agent| agent.units_config.clone());
+            match agent {
+                None => return Err("vip-agent is not running; it reads the new units when it starts".to_owned()),
+                Some(None) => return Ok(()),
+                Some(Some(units)) if units.config_revision < revision => {}
+                Some(Some(units)) if units.reload_error.is_empty() => return Ok(()),
+                Some(Some(units)) => return Err(format!("vip-agent refused the units: {}", units.reload_error)),
+            }
+            if boottime_ms() >= until_ms {
+                return Err("vip-agent has not finished reloading its units; see `holdfast status`".to_owned());
+            }
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+    }
+}
+
+fn is_same_member(one: &Config, other: &Config) -> bool {
+    let names = |config: &Config| {
+        config
+            .cluster
+            .nodes
+            .iter()
+            .map(|node| node.name.clone())
+            .collect::<Vec<_>>()
+    };
+    one.cluster.id == other.cluster.id && one.this == other.this && names(one) == names(other)
+}
+
+#[tonic::async_trait]
+impl Participant for ParticipantService {
+    async fn describe(&self, request: Request<DiffRequest>) -> Result<Response<NodeSettings>, Status> {
+        admit(&self.shared.live, &request)?;
+        self.blocking(|this| Ok(this.describe_now())).await
+    }
+
+    async fn prepare(&self, request: Request<PrepareRequest>) -> Result<Response<Prepared>, Status> {
+        admit(&self.shared.live, &request)?;
+        self.blocking(move |this| {
+            let prepared = this.prepare_now(request.get_ref())?;
+            let (this, id) = (this.clone(), request.get_ref().transaction);
+            tokio::spawn(async move {
+                tokio::time::sleep(EXPIRES_AFTER).await;
+                if let Err(status) = this.blocking(move |this| this.finish(id)).await {
+                    tracing::warn!(
+                        error = status.message(),
+                        "cannot end an interrupted `holdfast config apply`"
+                    );
+                }
+            });
+            Ok(prepared)
+        })
+        .await
+    }
+
+    async fn commit(&self, request: Request<Transaction>) -> Result<Response<Done>, Status> {
+        admit(&self.shared.live, &request)?;
+        self.blocking(move |this| {
+            let mut open = this.open();
+            let open = open.as_mut().filter(|open| open.id == request.get_ref().id);
+            let open = open.ok_or_else(|| Status::aborted("the change has expired, or the daemon was restarted"))?;
+            if let Some(replacement) = &mut open.replacement {
+                replacement
+                    .commit()
+                    .map_err(|error| this.file_error("replace", &error))?;
+                tracing::info!("`holdfast config apply` replaced the configuration file");
+            }
+            Ok(Done {})
+        })
+        .await
+    }
+
+    async fn abort(&self, request: Request<Transaction>) -> Result<Response<Done>, Status> {
+        admit(&self.shared.live, &request)?;
+        self.blocking(move |this| {
+            let open = this.take(request.get_ref().id);
+            let open = open.ok_or_else(|| Status::not_found("the change has expired, or the daemon was restarted"))?;
+            let restored = open.replacement.map_or(Ok(()), Replacement::roll_back);
+            restored
+                .map(|()| Done {})
+                .map_err(|error| this.file_error("restore", &error))
+        })
+        .await
+    }
+
+    async fn activate(&self, request: Request<Transaction>) -> Result<Response<Activated>, Status> {
+        admit(&self.shared.live, &request)?;
+        let id = request.get_ref().id;
+        let backup = self.blocking(move |this| this.finish(id)).await;
+        let reloaded = self.reload().await;
+        let described = self.blocking(|this| {
+            this.shared.live.look();
+            Ok(this.describe_now())
+        });
+        let described = described.await?.into_inner();
+        let waits_for_agent = described.pending.iter().any(|change| !change.needs_restart);
+        Ok(Response::new(Activated {
+            backup: backup?.into_inner(),
+            problem: reloaded.err().filter(|_| waits_for_agent).unwrap_or(described.error),
+            pending: described.pending,
+        }))
+    }
+}
