@@ -482,7 +482,7 @@ fn units_that_cannot_be() {
         (
             "health_command = \"/bin/true\"",
             "health_command",
-            ["got the string", "pg_isready"],
+            ["got the string", "its arguments"],
         ),
         ("after = [\"later\"]", "after", ["later", "earlier in this file"]),
         ("compare = [\"etc/pbx\"]", "compare", ["etc/pbx", "absolute"]),
