@@ -3,6 +3,7 @@
 mod daemon;
 mod doctor;
 mod init;
+mod manual;
 mod questions;
 mod validate;
 
