@@ -63,7 +63,7 @@ impl Shared {
         for (what, files) in unlogged {
             let (names, unfound) = crate::paths::of_files(self.handle.store(), &files, LOOKED_AT);
             for some in names.chunks(FILES_LOGGED) {
-                tracing::warn!(files = some.join(", "), "{what}");
+                tracing::warn!(files = %some.join(", "), "{what}");
             }
             if unfound > 0 {
                 tracing::warn!(files = unfound, "{what}; their names were not found");
@@ -87,15 +87,13 @@ impl Shared {
         }
         let changed = &dropped.changed;
         let made = changed.named.values();
-        let made: Vec<String> = made
-            .map(|name| format!("{:?}", String::from_utf8_lossy(name)))
-            .collect();
+        let made: Vec<String> = made.map(crate::escape::quoted).collect();
         let files = changed.files.iter().copied();
         let before: Vec<Ino> = files.filter(|ino| !changed.named.contains_key(ino)).collect();
         self.to_log("changes to these files were discarded", &before);
         for some in made.chunks(FILES_LOGGED).filter(|_| made.len() > FILES_NAMED) {
             tracing::warn!(
-                names = some.join(", "),
+                names = %some.join(", "),
                 "the creation of files with these names was discarded"
             );
         }

@@ -282,7 +282,7 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
             if let Some(dropped) = shared.handle.give_up_tail() {
                 tracing::warn!(
                     changes = dropped.changed.entries,
-                    files = shared.dropped_files(&dropped),
+                    files = %shared.dropped_files(&dropped),
                     "the resync discards the end of this node's log, which the other nodes may never have had"
                 );
                 shared.log_files();
