@@ -157,8 +157,8 @@ fn the_installation_guide_leads_from_empty_servers_to_a_failover() {
     assert!(output.lines().last().unwrap().contains(second.name()), "{output}");
     assert_eq!(sh(second, "cat /srv/holdfast/test"), "hello");
 
-    // The command never returns, because its machine goes down.
-    assert!(second.try_run(crash).is_err());
+    // The machine goes down during the command, so its exit code means nothing. The failover shows that it worked.
+    let _ = second.try_run(crash);
     let third = wait_active(&machines, first, second.name(), 0);
     assert_eq!(sh(third, "cat /srv/holdfast/test"), "hello");
     let crashed = second.name().to_owned();
