@@ -1,7 +1,7 @@
 //! The whole product in one thread under a virtual clock: a sample of seeds, and those that once found something. `make sim` runs
 //! more, and repeats one.
 
-use holdfast_tests::simulation::{Options, Outcome, run, shrink};
+use holdfast_tests::simulation::{Options, Outcome, SCENARIOS, run, run_scenario, shrink};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -70,6 +70,25 @@ fn every_promise_is_kept_in_a_sample_of_runs() {
 #[test]
 fn every_promise_is_kept_where_one_was_broken_once() {
     KNOWN.into_iter().for_each(|seed| must_be_kept(&outcome_of(seed)));
+}
+
+/// `holdfast-sim --scenarios` plays the same scenario for the same seed.
+#[test]
+fn every_scenario_comes_out_as_it_must() {
+    for (seed, scenario) in (0..4 * SCENARIOS.len() as u64).zip(SCENARIOS.iter().cycle()) {
+        let options = Options {
+            seed,
+            ..Options::default()
+        };
+        let outcome = run_scenario(&options, scenario);
+        assert_eq!(
+            outcome.broken,
+            None,
+            "{}\n{}: repeat it with `holdfast-sim --scenarios --seed {seed}`",
+            outcome.story.join("\n"),
+            scenario.name
+        );
+    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use clap::Parser;
 use holdfast_tests::clock::now;
-use holdfast_tests::simulation::{Figures, Options, Outcome, run, shrink};
+use holdfast_tests::simulation::{Figures, Options, Outcome, SCENARIOS, run, run_scenario, shrink};
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -28,6 +28,9 @@ struct Cli {
     /// The numbers of the faults to skip.
     #[arg(long, value_delimiter = ',')]
     skip: Vec<u32>,
+    /// Play the scripted scenarios in turn, one per seed, instead of random faults.
+    #[arg(long)]
+    scenarios: bool,
     /// Print every event.
     #[arg(long)]
     trace: bool,
@@ -49,6 +52,16 @@ fn main() -> ExitCode {
     }
 }
 
+impl Cli {
+    fn run(&self, options: &Options) -> Outcome {
+        if self.scenarios {
+            run_scenario(options, &SCENARIOS[options.seed as usize % SCENARIOS.len()])
+        } else {
+            run(options)
+        }
+    }
+}
+
 fn one(seed: u64, cli: &Cli) -> ExitCode {
     let options = Options {
         seed,
@@ -56,16 +69,16 @@ fn one(seed: u64, cli: &Cli) -> ExitCode {
         shown: cli.trace,
         ..Options::default()
     };
-    let outcome = run(&options);
+    let outcome = cli.run(&options);
     println!("seed {seed}: trace {}; {}", outcome.trace, outcome.figures);
     if outcome.broken.is_none() {
         return ExitCode::SUCCESS;
     }
-    tell(&outcome, &options.skip);
+    tell(&outcome, &options.skip, cli);
     ExitCode::FAILURE
 }
 
-fn tell(outcome: &Outcome, skip: &BTreeSet<u32>) {
+fn tell(outcome: &Outcome, skip: &BTreeSet<u32>, cli: &Cli) {
     let Some(broken) = &outcome.broken else { return };
     for line in &outcome.story {
         println!("{line}");
@@ -82,7 +95,8 @@ fn tell(outcome: &Outcome, skip: &BTreeSet<u32>) {
     } else {
         format!(" --skip {}", skip.join(","))
     };
-    println!("repeat it with: holdfast-sim --seed {}{skip}", outcome.seed);
+    let mode = if cli.scenarios { " --scenarios" } else { "" };
+    println!("repeat it with: holdfast-sim{mode} --seed {}{skip}", outcome.seed);
 }
 
 fn show_progress(done: u64, all: u64, took: Duration) {
@@ -107,7 +121,7 @@ fn many(cli: &Cli) -> ExitCode {
                     if seed >= cli.from + cli.seeds {
                         return;
                     }
-                    let outcome = run(&Options {
+                    let outcome = cli.run(&Options {
                         seed,
                         ..Options::default()
                     });
@@ -153,8 +167,12 @@ fn many(cli: &Cli) -> ExitCode {
             seed,
             ..Options::default()
         };
-        let (outcome, skip) = shrink(&options, outcome);
-        tell(&outcome, &skip);
+        let (outcome, skip) = if cli.scenarios {
+            (outcome, BTreeSet::new())
+        } else {
+            shrink(&options, outcome)
+        };
+        tell(&outcome, &skip, cli);
         return ExitCode::FAILURE;
     }
     let simulated = figures.simulated_us as f64 / 1e6;

@@ -27,6 +27,12 @@ impl Clock {
         }
     }
 
+    /// Makes the clock run faster or slower, as chrony does. Call this before the run begins.
+    pub fn slew(&mut self, ppm: i64) {
+        self.drift_ppm += ppm - self.slew_ppm;
+        self.slew_ppm = ppm;
+    }
+
     /// Returns what a daemon reads at this true time: its clocks, and their slew.
     pub fn read(&self, true_us: u64) -> (Now, i64) {
         let (wall, boot_ms) = (self.wall(true_us), self.at_ms(true_us));

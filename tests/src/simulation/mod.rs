@@ -28,6 +28,7 @@ mod random;
 mod receiver;
 mod replica;
 mod run;
+mod scenarios;
 mod sequences;
 mod shrink;
 mod store_id_file;
@@ -38,7 +39,8 @@ mod world;
 
 pub use figures::Figures;
 pub use promises::Broken;
-pub use run::{Outcome, run};
+pub use run::{Outcome, run, run_scenario};
+pub use scenarios::{SCENARIOS, Scenario};
 pub use shrink::shrink;
 pub use world::Options;
 

@@ -2,7 +2,9 @@
 
 use super::clock::SECOND;
 use super::figures::Figures;
+use super::plan::Plan;
 use super::promises::Broken;
+use super::scenarios::Scenario;
 use super::world::{Options, What, Whom, World};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -25,8 +27,30 @@ pub struct Outcome {
 }
 
 pub fn run(options: &Options) -> Outcome {
-    let mut world = World::new(options);
-    let ended = catch_unwind(AssertUnwindSafe(|| live(&mut world)));
+    let world = World::new(options, Plan::drawn(options.seed));
+    judge(options, world, |world| {
+        drop(world.run_until(world.plan.ends_us, |_| false))
+    })
+}
+
+/// Plays a scenario instead of random faults. A failed assertion in it counts as a broken promise.
+pub fn run_scenario(options: &Options, scenario: &Scenario) -> Outcome {
+    let no_faults = Plan {
+        faults: Vec::new(),
+        ends_us: 0,
+    };
+    let mut world = World::new(options, no_faults);
+    world.calm = true;
+    world.tell(scenario.name);
+    judge(options, world, scenario.play)
+}
+
+/// Runs the faults, and then requires a full recovery.
+fn judge(options: &Options, mut world: World, faults: fn(&mut World)) -> Outcome {
+    let ended = catch_unwind(AssertUnwindSafe(|| {
+        faults(&mut world);
+        recover(&mut world);
+    }));
     if let Err(why) = ended {
         let text = why
             .downcast_ref::<String>()
@@ -48,9 +72,7 @@ pub fn run(options: &Options) -> Outcome {
     }
 }
 
-fn live(world: &mut World) {
-    let ends_us = world.plan.ends_us;
-    world.run_until(ends_us, |_| false);
+fn recover(world: &mut World) {
     if world.judge.broken.is_some() {
         return;
     }

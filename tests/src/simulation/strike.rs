@@ -502,7 +502,7 @@ impl World {
         self.replace_disk(id);
     }
 
-    fn replace_disk(&mut self, id: u64) {
+    pub(super) fn replace_disk(&mut self, id: u64) {
         self.machines[id as usize - 1].lose_disk();
         self.judge.received.ended(&self.machines);
         self.tell(&format!("n{id} has a new disk"));

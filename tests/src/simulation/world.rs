@@ -103,7 +103,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(options: &Options) -> Self {
+    pub fn new(options: &Options, plan: Plan) -> Self {
         let seed = options.seed;
         let mut random = Random::of(seed, 2);
         // Small, so that logs wrap around within seconds, but a few of raft-rs's largest messages have room.
@@ -129,7 +129,7 @@ impl World {
                 ..Figures::default()
             },
             story: VecDeque::new(),
-            plan: Plan::drawn(seed),
+            plan,
             ended_us: 0,
             calm: false,
         };

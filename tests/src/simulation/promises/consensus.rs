@@ -12,6 +12,8 @@ pub struct Consensus {
     leaders: BTreeMap<u64, u64>,
     /// The terms that began with a leadership transfer.
     transferred: BTreeSet<u64>,
+    /// The votes that were granted, as voter, term and candidate.
+    votes: BTreeSet<(u64, u64, u64)>,
 }
 
 impl Consensus {
@@ -38,6 +40,10 @@ impl Consensus {
         Ok(())
     }
 
+    pub fn has_voted(&self, voter: u64, term: u64, candidate: u64) -> bool {
+        self.votes.contains(&(voter, term, candidate))
+    }
+
     pub fn sent(&mut self, sender: &Machine, message: &PeerMessage) -> Result<(), String> {
         let (PeerMessage::Raft(raft), Some(replica)) = (message, sender.replica()) else {
             return Ok(());
@@ -47,6 +53,9 @@ impl Consensus {
             kind if !travels(kind) => return Err(format!("n{} sends {kind:?}", sender.id)),
             MessageType::MsgTimeoutNow => drop(self.transferred.insert(message.term + 1)),
             MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse if !message.reject => {
+                if message.msg_type == MessageType::MsgRequestVoteResponse {
+                    self.votes.insert((sender.id, message.term, message.to));
+                }
                 let is_early = replica.ticks <= u64::from(sender.timers.election_ticks);
                 if is_early && !replica.started_new && !self.transferred.contains(&message.term) {
                     return Err(format!("n{} votes {} ticks after its start", sender.id, replica.ticks));

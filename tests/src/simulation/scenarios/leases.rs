@@ -1,0 +1,166 @@
+//! Scenarios about elections, leases and clocks.
+
+use super::script::{FAILOVER_US, FOR_GOOD, NODES};
+use crate::simulation::clock::SECOND;
+use crate::simulation::net::Weather;
+use crate::simulation::replica::Event;
+use crate::simulation::timers::VIP_WAIT_MS;
+use crate::simulation::world::World;
+use holdfast_config::Timers;
+use holdfast_replicator::node::role::Role;
+use holdfast_replicator::node::{Command, PeerEvent};
+use holdfast_replicator::raft::wire::{PeerMessage, RaftMessage};
+use raft::eraftpb::{Message, MessageType};
+
+/// No node fails, so no acknowledged write is lost.
+pub fn a_shaky_network(world: &mut World) {
+    for _ in 0..40 {
+        world.run_between(1000, SECOND);
+        let from = world.random.between(1, 4);
+        let (to, _) = world.others(from);
+        match world.random.between(0, 5) {
+            0 => world.cut_off(from),
+            1 => world.net.cut(from, to, FOR_GOOD),
+            2 => world.net.change(Weather::drawn(&mut world.random)),
+            _ => world.net.heal(),
+        }
+    }
+    world.net.heal();
+    world.expect_recovery();
+    world.expect_nothing_lost();
+}
+
+/// The standbys can commit without the active node's disk only as long as both of theirs work.
+pub fn a_disk_hangs_and_then_another(world: &mut World) {
+    let active = world.expect_recovery();
+    let go_on_alone = |world: &World, is_blocked| {
+        let now_ms = world.machines[active as usize - 1].clock.at_ms(world.now_us);
+        world.replica(active).core().go_on_alone(now_ms, is_blocked)
+    };
+    world.hang_disk(active, 10 * SECOND);
+    world.expect_within(SECOND, "the standbys commit alone", |world| go_on_alone(world, false));
+    let (standby, _) = world.others(active);
+    world.hang_disk(standby, 10 * SECOND);
+    world.run_for(5 * SECOND / 2);
+    assert!(!go_on_alone(world, false));
+    assert!(
+        !go_on_alone(world, true),
+        "writes in flight would wait for the other disk"
+    );
+}
+
+/// Cuts the active node off, and reconnects it when another one serves.
+fn depose_active(world: &mut World) {
+    world.run_between(1000, SECOND);
+    let Some(active) = world.active() else {
+        return world.run_for(3 * SECOND);
+    };
+    world.cut_off(active);
+    let is_replaced = |world: &World| world.active().is_some_and(|id| id != active);
+    world.run_until(world.now_us + 12 * SECOND, is_replaced);
+    world.net.heal();
+}
+
+fn set_election_timeout(world: &mut World, id: u64, times_default: u32) {
+    world.machines[id as usize - 1].timers.election_ticks = times_default * Timers::default().election_ticks;
+}
+
+/// chrony corrects a clock by running it up to a twelfth faster or slower. With long timers the error is large.
+pub fn clocks_are_being_slewed(world: &mut World) {
+    for id in NODES {
+        let ppm = world.random.one_of(&[0, 83_333, -83_333]);
+        world.machines[id as usize - 1].clock.slew(ppm);
+        set_election_timeout(world, id, 5);
+    }
+    world.expect_service(3 * FAILOVER_US);
+    for _ in 0..8 {
+        depose_active(world);
+    }
+}
+
+/// Each node restarts with another timeout while the active node's lease may still rely on its previous one.
+pub fn timers_change_node_by_node(world: &mut World) {
+    world.expect_recovery();
+    for _ in 0..10 {
+        let (standby, _) = world.others(world.active_or(1));
+        world.end(standby, false);
+        let times = world.random.one_of(&[1, 5]);
+        set_election_timeout(world, standby, times);
+        world.boot(standby);
+        depose_active(world);
+    }
+}
+
+/// A role may end while its node stays the leader. The next role waits until what the last one sequenced is applied.
+pub fn a_role_begins_again_in_its_term(world: &mut World) {
+    let id = world.expect_recovery();
+    let has_unapplied = |world: &World| world.replica(id).core().last() > world.replica(id).core().applied;
+    world.expect_within(SECOND, "entries wait to be applied", has_unapplied);
+    let (term, last) = (world.replica(id).role().term(), world.replica(id).core().last());
+    world.hang_disk(id, SECOND);
+    world.daemon(id, Command::MountEnded { term }.into());
+    let is_promoted = |world: &World| world.replica(id).role() == Role::Promoting { term };
+    world.expect_within(5 * SECOND, "the role begins again", is_promoted);
+    assert!(
+        world.replica(id).store.applied().0 >= last,
+        "it would plan without entry {last}"
+    );
+}
+
+/// A node votes for one candidate and restarts before another asks in the same term. In a random run, its silence after
+/// a start nearly always hides what a second vote would do.
+pub fn a_vote_outlives_its_process(world: &mut World) {
+    world.expect_recovery();
+    let voter = world.random.between(1, 4);
+    let (one, other) = world.others(voter);
+    world.cut_power(one);
+    world.cut_power(other);
+    let gets_vote = |world: &mut World, candidate: u64, term: u64| {
+        // This is longer than it stays loyal to a leader, or silent after a start.
+        world.run_for(FAILOVER_US);
+        let core = world.replica(voter).core();
+        let mut message = Message::default();
+        message.set_msg_type(MessageType::MsgRequestVote);
+        (message.from, message.to, message.term) = (candidate, voter, term);
+        (message.log_term, message.index) = (core.term(), core.last());
+        let request = PeerMessage::Raft(RaftMessage {
+            message,
+            sent_at_ms: 0,
+            last_index: 0,
+        });
+        world.daemon(voter, Event::peer(candidate, PeerEvent::Message(request)));
+        world.run_for(SECOND);
+        world.judge.consensus.has_voted(voter, term, candidate)
+    };
+    let term = world.replica(voter).core().term() + 1;
+    assert!(gets_vote(world, one, term));
+    // The stop is graceful, because after a crash the node would refuse for what it may have lost.
+    world.stop_replica(voter);
+    world.boot(voter);
+    assert!(!gets_vote(world, other, term), "a second vote in one term");
+    assert!(gets_vote(world, other, term + 1));
+}
+
+/// After a crash the old lease has expired by the election. A switchover ends it early, so the new active node waits
+/// for a whole lease as well, unless the old node's agent has confirmed that the address is released.
+pub fn the_wait_for_the_vip_depends_on_how_the_lease_ended(world: &mut World) {
+    let wait_after = |world: &mut World, depose: fn(&mut World, u64)| {
+        let old = world.expect_recovery();
+        world.run_for(3 * SECOND);
+        depose(world, old);
+        let is_replaced = |world: &World| world.active().is_some_and(|id| id != old);
+        world.expect_within(FAILOVER_US, "another node is active", is_replaced);
+        let new = world.active().expect("seen just now");
+        let wait_ms = world.replica(new).core().address_wait_ms(VIP_WAIT_MS);
+        world.restore_everything();
+        wait_ms
+    };
+    assert_eq!(wait_after(world, |world, old| world.cut_power(old)), VIP_WAIT_MS);
+    assert_eq!(wait_after(world, |world, old| world.switch_over(old, None)), 0);
+    let unconfirmed = wait_after(world, |world, old| {
+        world.kill_agent(old);
+        world.run_for(10_000);
+        world.switch_over(old, None);
+    });
+    assert_eq!(unconfirmed, Timers::default().lease().as_millis() as u64 + VIP_WAIT_MS);
+}

@@ -1,0 +1,40 @@
+//! Scripted runs. Each brings about one situation that chance would rarely produce, and asserts what must come of it.
+//! The promises are checked after each event as in any other run, and every scenario ends with a full recovery.
+
+mod crashes;
+mod leases;
+mod script;
+
+use super::world::World;
+
+pub struct Scenario {
+    pub name: &'static str,
+    pub(super) play: fn(&mut World),
+}
+
+macro_rules! scenarios {
+    ($($module:ident::$name:ident),* $(,)?) => {
+        &[$(Scenario { name: stringify!($name), play: $module::$name }),*]
+    };
+}
+
+pub const SCENARIOS: &[Scenario] = scenarios![
+    crashes::one_failure_at_a_time,
+    crashes::a_standby_crashes_and_then_the_active_node_is_cut_off,
+    crashes::a_standby_that_lost_entries_stops_gracefully,
+    crashes::one_link_keeps_a_restarted_standby_from_the_leader,
+    crashes::a_standby_loses_a_synced_write,
+    crashes::a_new_disk,
+    crashes::one_node_is_gone_for_good,
+    crashes::all_three_lose_power,
+    crashes::both_standbys_lose_power,
+    crashes::only_two_come_back,
+    crashes::the_third_node_never_stays,
+    leases::a_shaky_network,
+    leases::a_disk_hangs_and_then_another,
+    leases::clocks_are_being_slewed,
+    leases::timers_change_node_by_node,
+    leases::a_role_begins_again_in_its_term,
+    leases::a_vote_outlives_its_process,
+    leases::the_wait_for_the_vip_depends_on_how_the_lease_ended,
+];
