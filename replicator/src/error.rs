@@ -1,4 +1,4 @@
-//! What can go wrong between replicas; each says what was attempted.
+//! The replicator's errors. Each variant names what was attempted.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,11 +10,14 @@ pub enum ReplicaError {
     #[error("consensus")]
     Raft(#[from] raft::Error),
     #[error(
-        "listening for peers on {0}, which this machine hasn't: give it that address, or put `address` of this node in the configuration right. If another machine was put in this one's place (`holdfast node replace`): stop this one, or two will have one address"
+        "cannot listen for peers on {0}: this machine does not have that address. Add the address, or correct this \
+         node's `address` in the configuration. If another machine has replaced this one (`holdfast node replace`), \
+         stop this one, or both will use the same address"
     )]
     NotHere(SocketAddr),
     #[error(
-        "listening for peers on {0}: another process has that port, and `ss -ltnp` names it; end it, or change this node's `replication_port` in every node's configuration"
+        "cannot listen for peers on {0}: another process uses the port. Find it with `ss -ltnp` and stop it, or \
+         change this node's `replication_port` in every node's configuration"
     )]
     Taken(SocketAddr),
     #[error("{what} {address}")]
@@ -29,7 +32,7 @@ pub enum ReplicaError {
     #[error(transparent)]
     Frame(#[from] crate::raft::wire::BadFrame),
     #[error(
-        "this node's disk has failed, so nothing more is written to it; the next start recovers with the peers' help"
+        "this node's disk has failed, so nothing more is written to it; the node recovers from its peers at the next start"
     )]
     DiskFailed,
     #[error("starting the thread {0}")]

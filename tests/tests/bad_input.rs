@@ -202,7 +202,7 @@ fn a_store_whose_volume_is_not_mounted_is_missed() {
     standby.kill().unwrap();
     let disk = disks.of(standby.name());
     assert!(disk.unmount(), "the daemon has ended");
-    assert_refuses(&standby, &["had a volume of its own", "RequiresMountsFor="]);
+    assert_refuses(&standby, &["was on a separate volume", "RequiresMountsFor="]);
     disk.mount();
     standby.start().unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
@@ -458,7 +458,7 @@ fn a_torn_tail_of_the_log_is_cut() {
     file.write_all_at(&[!byte[0]], offset + 130).unwrap();
     file.sync_all().unwrap();
     victim.start().unwrap();
-    wait_logged(&victim, "holdfast", &["the end of the log was cut"]);
+    wait_logged(&victim, "holdfast", &["the end of the log was truncated"]);
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     let (acknowledged, error) = appender.finish();
     assert!(error.is_none(), "{error:?}");

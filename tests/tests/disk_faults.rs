@@ -64,19 +64,19 @@ fn an_active_node_gives_the_role_away_when_its_disk_stops_answering() {
     let disks = Disks::ext4([700; 3]);
     let lab = lab(disks.options());
     let began = now();
-    let (old, new, frozen) = assert_role_moves(&lab, |old| disks.of(old.name()).freeze(), "its disk doesn't answer");
+    let (old, new, frozen) = assert_role_moves(&lab, |old| disks.of(old.name()).freeze(), "its disk does not respond");
     assert!(began.elapsed() < seconds(20) + SLACK, "it took {:?}", began.elapsed());
     let view = lab.status().unwrap();
     assert!(
         view.to_string()
-            .contains(&format!("{} gave the role away: its disk doesn't answer", old.name())),
+            .contains(&format!("{} gave the role away: its disk does not respond", old.name())),
         "{view:#}"
     );
     // As a standby it delays nobody.
     assert_nobody_waits(&lab, &new, "stalled-standby");
     drop(frozen);
     assert_same(&lab);
-    wait_said(&lab, &old, "was in trouble until a moment ago");
+    wait_said(&lab, &old, "has only just recovered from a fault");
 }
 
 #[test]
@@ -169,7 +169,7 @@ fn an_active_node_that_cannot_read_its_disk_gives_the_role_away() {
     failed.expect_err("it can't be read there");
     let next = wait_other(&lab, &second);
     assert_eq!(content(&next.mnt().join("file")), vec![9; 3_000_000]);
-    wait_said(&lab, &second, "its disk can't be read");
+    wait_said(&lab, &second, "its disk cannot be read");
 }
 
 /// A PBX that waits for its disk when it is told to: nobody can stop it then, nor kill it. (A read through the page cache could be killed.)
@@ -199,7 +199,7 @@ fn an_active_node_whose_disk_answers_no_reader_gives_the_role_away() {
     let failed = waits.within(PATIENCE).expect("a read ends");
     failed.expect_err("the disk has said nothing");
     assert_eq!(content(&next.mnt().join("file")), vec![9; 3_000_000]);
-    wait_said(&lab, &second, "its disk doesn't answer readers");
+    wait_said(&lab, &second, "its disk does not respond to reads");
     assert_nobody_waits(&lab, &next, "mute-standby");
     drop(held);
     assert_same(&lab);

@@ -40,11 +40,16 @@ fn a_standby_with_a_smaller_disk_delays_nobody_and_goes_on_when_it_has_room() {
             "file {number} took {:?}",
             began.elapsed()
         );
-        if said_of(&lab, &small).unwrap().1.contains("applying waits for room") && number > 100 {
+        if said_of(&lab, &small)
+            .unwrap()
+            .1
+            .contains("not applied until there is free space")
+            && number > 100
+        {
             break;
         }
     }
-    wait_said(&lab, &small, "applying waits for room");
+    wait_said(&lab, &small, "not applied until there is free space");
     assert!(small.daemon("holdfast").is_some());
     assert_nobody_waits(&lab, &active, "full-standby");
     fs::remove_file(&ballast).unwrap();
@@ -76,7 +81,12 @@ fn a_standby_whose_disk_and_log_are_full_still_votes() {
             .unwrap()
             .unwrap_or_else(|error| panic!("write {number}: {error}\n{}", lab.log_tails(20)));
         // A log of 64 MiB and half of one more.
-        beyond += usize::from(said_of(&lab, &small).unwrap().1.contains("applying waits for room"));
+        beyond += usize::from(
+            said_of(&lab, &small)
+                .unwrap()
+                .1
+                .contains("not applied until there is free space"),
+        );
         if beyond > 40 {
             break;
         }

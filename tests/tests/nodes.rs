@@ -138,7 +138,7 @@ impl Old {
     }
 }
 
-const NOT_HEARD: &str = "in this node's configuration, and this comes from";
+const NOT_HEARD: &str = "in this node's configuration, but the connection comes from";
 
 fn not_heard(logged: &str) {
     assert!(logged.contains(NOT_HEARD), "{logged}");

@@ -105,7 +105,7 @@ fn two_releases_apart_is_refused_in_words_and_the_others_go_on() {
     );
     wait_logged(&active, "holdfast", &[&theirs, &own, &way]);
     // It hears the same from them.
-    wait_status(far, &["the other side refuses", &theirs, &own, &way]);
+    wait_status(far, &["the peer refused the connection", &theirs, &own, &way]);
     put(&active, "without-it");
     assert!(!log(far, "holdfast").contains("panicked"));
     restart_as(far, PROTOCOL);

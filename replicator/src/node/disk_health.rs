@@ -85,15 +85,18 @@ pub enum Fault {
 impl fmt::Display for Fault {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Stalled => write!(out, "its disk doesn't answer"),
-            Self::Mute => write!(out, "its disk doesn't answer readers"),
+            Self::Stalled => write!(out, "its disk does not respond"),
+            Self::Mute => write!(out, "its disk does not respond to reads"),
             Self::Slow(percent) => write!(
                 out,
-                "its disk is slow: single writes that took more than {SLOW:?} fill {percent} % of the time"
+                "its disk is slow: {percent} % of the time is spent in writes that take more than {SLOW:?} each"
             ),
-            Self::Unreadable(why) => write!(out, "its disk can't be read: {why}"),
-            Self::Full => write!(out, "its disk is full, and applying waits for room"),
-            Self::Mending => write!(out, "its disk was in trouble until a moment ago"),
+            Self::Unreadable(why) => write!(out, "its disk cannot be read: {why}"),
+            Self::Full => write!(
+                out,
+                "its disk is full; changes are not applied until there is free space"
+            ),
+            Self::Mending => write!(out, "its disk has only just recovered from a fault"),
         }
     }
 }

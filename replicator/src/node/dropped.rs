@@ -45,7 +45,7 @@ impl Drops {
         }
         let changed = changed_between(log, from, to, BYTES);
         let changes = changed.entries;
-        tracing::warn!(%from, %to, changes, files = changed.files.len(), "the end of this node's log gives way to the active node's");
+        tracing::warn!(%from, %to, changes, files = changed.files.len(), "discarding uncommitted entries at the end of this node's log; the active node's log replaces them");
         // A leader's first entry changes nothing.
         if changes == 0 {
             return;

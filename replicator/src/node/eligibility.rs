@@ -15,11 +15,13 @@ const AGENT_OBJECTS_MAX_MS: u64 = 5_000;
 /// A lease that doesn't run, or for too short a time each to hold the address by it: the others' answers come too late. By then a crowded
 /// link or a machine that stood still has come back.
 const LATE_MAX_MS: u64 = 10_000;
+// Nodes of other releases compare the values of `LATE`, `AGENT_OBJECTS`, `AGENT_OBJECTS_TOO` and `PLANNED` with the
+// reason in a handover message. Do not reword them.
 const LATE: &str = "its lease, or the virtual address, doesn't hold here: the others' answers come too late";
 const AGENT_OBJECTS: &str = "its PBX or its address doesn't come up";
 /// The role had come for that reason.
 const AGENT_OBJECTS_TOO: &str = "its PBX or its address doesn't come up either";
-const PBX_FAILED: &str = "the PBX failed there, and restarts did not help";
+const PBX_FAILED: &str = "the PBX failed on it, and restarts did not help";
 const DRAINED: &str = "it is drained";
 /// Twice what an active node lets gather. A slower disk may leave as much as the log holds, and all of it would have to be applied
 /// before anything is served.
@@ -30,7 +32,7 @@ const LAST_RESORT_AFTER_MS: u64 = 5_000;
 const LEAVE_AFTER_MS: u64 = 1_000;
 /// A role that came here from a slow disk doesn't go on for a slow disk before that.
 const SETTLE_MS: u64 = 300_000;
-/// The reason that is given for what an operator asked for.
+/// The reason for a switchover that an operator requested. Nodes of other releases compare this value.
 pub const PLANNED: &str = "planned";
 
 /// What there is to be seen of this node.
@@ -230,7 +232,9 @@ impl Eligibility {
             Role::None | Role::Promoting { .. } | Role::Lost { .. } if others.are_led && !sight.is_eligible() => {
                 Some(Leave::Transfer {
                     to: self.successor(others, sight.now_ms)?,
-                    why: self.unwell(sight).unwrap_or_else(|| "it could not serve".into()),
+                    why: self
+                        .unwell(sight)
+                        .unwrap_or_else(|| "it was not ready to be active".into()),
                 })
             }
             _ => None,
@@ -271,7 +275,7 @@ impl Eligibility {
         let disk = sight.disk.filter(|fault| **fault != Fault::Mending);
         let agent = self
             .agent_is_away(sight.now_ms)
-            .then(|| "vip-agent isn't there, so nobody holds the address".into());
+            .then(|| "its vip-agent is not connected, so no node holds the virtual IP".into());
         let objects = if sight.came_for(AGENT_OBJECTS) {
             AGENT_OBJECTS_TOO
         } else {

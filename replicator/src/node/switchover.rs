@@ -111,7 +111,7 @@ impl Switchover {
                 })
             }
             Step::Flushing if facts.now_ms >= self.since_ms + FLUSH_MAX_MS => {
-                Next::Stay("what was written last didn't get onto two disks in time")
+                Next::Stay("the latest writes did not become durable on two nodes in time")
             }
             Step::Flushing => Next::Wait,
             Step::Transferring => {

@@ -47,13 +47,13 @@ pub struct RaftMessage {
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum BadFrame {
-    #[error("a frame without a body that this version knows: are the nodes' versions too far apart?")]
+    #[error("received a frame of an unknown type; check whether the nodes' releases are too far apart")]
     Unknown,
-    #[error("a consensus message of unknown kind {0}")]
+    #[error("received a consensus message of unknown kind {0}")]
     Kind(u32),
-    #[error("a frame whose entries say {claimed} bytes of data but that carries {carried}")]
+    #[error("received a frame that declares {claimed} bytes of entry data but carries {carried}")]
     Length { claimed: u64, carried: u64 },
-    #[error("a frame out of place: {0}")]
+    #[error("received an unexpected frame: {0}")]
     Unexpected(&'static str),
 }
 
@@ -143,8 +143,8 @@ pub fn decode(frame: stream::Frame, payload: Bytes) -> Result<PeerMessage, BadFr
         Body::Handover(handover) => PeerMessage::Handover(handover),
         Body::CheckPart(part) => PeerMessage::CheckPart(part),
         Body::SyncNow(sync) => PeerMessage::SyncNow(sync),
-        Body::Hello(_) => return Err(BadFrame::Unexpected("a second greeting")),
-        Body::Refused(_) => return Err(BadFrame::Unexpected("a refusal after the greeting")),
+        Body::Hello(_) => return Err(BadFrame::Unexpected("a second handshake")),
+        Body::Refused(_) => return Err(BadFrame::Unexpected("a refusal after the handshake")),
     })
 }
 

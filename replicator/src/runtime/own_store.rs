@@ -24,8 +24,8 @@ pub(crate) fn open_disk(options: &Options) -> Result<RealDisk, ReplicaError> {
         let path = path.clone();
         move |source| StoreError::Disk { what, path, source }
     };
-    std::fs::create_dir_all(&options.store).map_err(wrap("making the store's folder"))?;
-    Ok(RealDisk::open(&options.store).map_err(wrap("opening the store's folder"))?)
+    std::fs::create_dir_all(&options.store).map_err(wrap("creating the store directory"))?;
+    Ok(RealDisk::open(&options.store).map_err(wrap("opening the store directory"))?)
 }
 
 /// Opens the store, formatting an empty folder, and refuses one that belongs elsewhere.
@@ -50,7 +50,7 @@ pub(crate) fn open(options: &Options) -> Result<Opened<RealDisk, Rocks>, Replica
             tracing::info!(
                 store = %options.store.display(),
                 log_mib = options.log_bytes >> 20,
-                "formatting a new store; the log is written once with zeros"
+                "formatting a new store; filling the log with zeros"
             );
             storage::format(&disk, &identity, options.log_bytes)?;
             identity
@@ -81,7 +81,7 @@ fn refuse_without_room(disk: &RealDisk, options: &Options) -> Result<(), Replica
         return Ok(());
     }
     let why = format!(
-        "{} MiB are free there, and a store with a log of {} MiB takes {} MiB at least: make room, or choose a smaller `store.log_mib`",
+        "only {} MiB are free, but a store with a log of {} MiB needs at least {} MiB; free some space, or choose a smaller `store.log_mib`",
         space.free >> 20,
         options.log_bytes >> 20,
         needed >> 20
@@ -115,7 +115,7 @@ fn refuse_foreign_files(store: &Path) -> Result<(), ReplicaError> {
         let name = entry.file_name().to_string_lossy().into_owned();
         if !OURS.contains(&name.as_str()) {
             let why = format!(
-                "{name} is in it, and it isn't a Holdfast store: `store.path` must name an empty folder or a store"
+                "the directory contains {name} and is not a Holdfast store; `store.path` must name an empty directory or a store"
             );
             return Err(StoreError::Identity {
                 path: store.display().to_string(),
@@ -142,8 +142,8 @@ fn refuse_remains(disk: &RealDisk, store: &Path) -> Result<(), ReplicaError> {
     }
     Err(StoreError::Identity {
         path: store.display().to_string(),
-        why: "a store is in it that has lost its identity. If it was being deleted: delete the rest, too. If nobody did that, the disk did: keep it, and \
-              see `A new replica` in the runbook"
+        why: "the store has lost its identity file. If you were deleting the store, delete the rest of it. Otherwise \
+              the disk is faulty: keep the files and see operations.md#resync-a-node"
             .into(),
     }
     .into())
@@ -166,7 +166,7 @@ pub(crate) fn lock(store: &Path) -> Result<File, ReplicaError> {
         .map_err(failed)?;
     flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|_| StoreError::Identity {
         path: path.display().to_string(),
-        why: "another holdfast process has this store open: stop it first".into(),
+        why: "another holdfast process has this store open; stop it first".into(),
     })?;
     Ok(file)
 }

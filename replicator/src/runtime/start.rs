@@ -148,7 +148,7 @@ impl Replica {
             last = %opened.recovered.last, checkpoint = %opened.checkpoint, clean = opened.clean, "the store is open"
         );
         if let Some(torn) = &opened.recovered.torn {
-            tracing::warn!(torn, "the end of the log was cut");
+            tracing::warn!(torn, "the end of the log was truncated");
         }
         let store_ids = StoreIds::load(&options.store).map_err(|source| StoreError::Disk {
             what: "reading",

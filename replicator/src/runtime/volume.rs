@@ -24,7 +24,7 @@ pub(crate) fn remember(store: &Path, beside: &Path) {
         Ok(())
     });
     if let Err(error) = noted {
-        tracing::warn!(%error, path = %mark.display(), "that the store has a volume of its own can't be noted, so it won't be missed when it isn't mounted");
+        tracing::warn!(%error, path = %mark.display(), "cannot record that the store is on a separate volume; a start without that volume mounted will not be detected");
     }
 }
 
@@ -41,8 +41,9 @@ pub(crate) fn refuse_unmounted(store: &Path, beside: &Path) -> Result<(), StoreE
     Err(StoreError::Identity {
         path: store.display().to_string(),
         why: format!(
-            "there is no store, and the folder lies on the same volume as {}, while this node's store had a volume of its own: mount that \
-             (and have it mounted before this starts: `RequiresMountsFor=` in the unit). If the store is to begin anew here, remove {}",
+            "there is no store here, and the directory is on the same volume as {}, but this node's store was on a \
+             separate volume. Mount that volume, and add `RequiresMountsFor=` to the unit so that it is mounted \
+             first. To create a new store here instead, remove {}",
             beside.display(),
             mark.display()
         ),
@@ -66,7 +67,7 @@ mod tests {
         let said = refuse_unmounted(&store, &beside)
             .expect_err("its volume isn't there")
             .to_string();
-        assert!(said.contains("mount that"), "{said}");
+        assert!(said.contains("Mount that volume"), "{said}");
         std::fs::write(beside.join(MARK), "/elsewhere\n").expect("writes");
         refuse_unmounted(&store, &beside).expect("that was another store");
     }

@@ -18,7 +18,7 @@ pub(crate) fn run(alive: &AtomicU64, stopped: &Receiver<()>) {
         seen = now;
         if still == 2 {
             tracing::error!(
-                "the replicator's loop hasn't turned for {WATCH_EVERY:?} twice; ending the process, the other nodes go on"
+                "the replication loop made no progress in two checks {WATCH_EVERY:?} apart; aborting the process; the other nodes continue"
             );
             holdfast_logging::flush();
             std::process::abort();

@@ -20,10 +20,10 @@ pub enum Failure {
     #[error("the active role was lost")]
     Lost,
     /// What is stored can't be read back as it was written, or not at all.
-    #[error("the local store can't be read")]
+    #[error("the local store cannot be read")]
     Unreadable,
     /// What is stored here isn't what was written. A peer may have it.
-    #[error("the local store holds damaged blocks")]
+    #[error("the local store has corrupt blocks")]
     Rotten,
 }
 

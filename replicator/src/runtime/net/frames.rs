@@ -100,7 +100,7 @@ pub(super) async fn read_within(
     );
     if header > header_max || payload > payload_max {
         return Err(invalid(format!(
-            "a frame of {header} + {payload} bytes: the other side doesn't speak Holdfast's stream"
+            "a frame of {header} + {payload} bytes is too large; the peer does not use Holdfast's replication protocol"
         )));
     }
     let mut bytes = BytesMut::new();

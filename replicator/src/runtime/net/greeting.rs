@@ -88,13 +88,13 @@ fn fault(local: &Local, hello: &Hello, certified: Option<&str>) -> Option<String
     }
     if hello.cluster_id != local.cluster_id {
         return Some(format!(
-            "it belongs to cluster {}, this node to {}",
+            "it belongs to cluster {}, but this node belongs to cluster {}",
             hello.cluster_id, local.cluster_id
         ));
     }
     if certified.is_some_and(|name| name != hello.node) {
         return Some(format!(
-            "it says that it is {}, its certificate is {}'s",
+            "it identifies itself as {}, but its certificate was issued to {}",
             hello.node,
             certified.unwrap_or_default()
         ));
@@ -105,7 +105,7 @@ fn fault(local: &Local, hello: &Hello, certified: Option<&str>) -> Option<String
         .any(|peer| peer.name == hello.node && peer.id == hello.id);
     if known && local.reach.place(hello.id).is_none() {
         return Some(format!(
-            "{} was removed from the cluster: `holdfast node replace {} --ca DIR` on another node takes one of that name in again",
+            "{} was removed from the cluster; to add a node of that name again, run `holdfast node replace {} --ca DIR` on another node",
             hello.node, hello.node
         ));
     }
@@ -135,9 +135,9 @@ async fn hello_of(stream: &mut (impl AsyncRead + Unpin), refused: impl FnOnce(&R
         Some(Body::Hello(hello)) => Ok(hello),
         Some(Body::Refused(told)) => {
             refused(&told);
-            Err(invalid(format!("the other side refuses: {}", told.why)))
+            Err(invalid(format!("the peer refused the connection: {}", told.why)))
         }
-        _ => Err(invalid("the other side doesn't begin with a greeting")),
+        _ => Err(invalid("the peer did not start with a handshake")),
     }
 }
 
@@ -152,7 +152,7 @@ fn elsewhere(local: &Local, hello: &Hello, from: IpAddr) -> Option<String> {
     let place = local.reach.place(hello.id)?.ip();
     (place != from.to_canonical()).then(|| {
         format!(
-            "{} is at {place} in this node's configuration, and this comes from {from}: `holdfast node move {} --addr {from}` if it is the right one",
+            "{} is at {place} in this node's configuration, but the connection comes from {from}; if the node has moved, run `holdfast node move {} --addr {from}`",
             hello.node, hello.node
         )
     })
@@ -203,7 +203,7 @@ pub(super) async fn open(
             peer,
             version,
             speaks,
-            "connected to a node of another release; both speak the older one's version of the stream"
+            "connected to a node of another release; both use the older replication protocol version"
         );
     }
     Ok(theirs)

@@ -29,7 +29,7 @@ use std::sync::Arc;
 fn in_words(error: &std::io::Error) -> String {
     match error.kind() {
         // rustls explains to programmers how that comes.
-        std::io::ErrorKind::UnexpectedEof => "the other side has closed the connection".into(),
+        std::io::ErrorKind::UnexpectedEof => "the peer closed the connection".into(),
         _ => {
             let text = error.to_string();
             text.split(" (os error").next().unwrap_or_default().to_owned()
