@@ -473,7 +473,7 @@ fn a_mount_that_somebody_ends_is_brought_up_again() {
     too.within(PATIENCE).unwrap().unwrap();
     assert!(lab.nodes().iter().any(|node| {
         node.log_tails(400)
-            .contains("was unmounted or aborted by something else")
+            .contains("was unmounted or aborted by another program")
     }));
     assert_same(&lab);
 }
@@ -516,7 +516,7 @@ fn catching_up_over_a_slow_link_costs_no_lease() {
         let written = write_synced(active.mnt().join(format!("large-{file}")), content);
         written.within(PATIENCE).unwrap().unwrap();
     }
-    let suspensions = || active.log_tails(1000).matches("suspended: no majority").count();
+    let suspensions = || active.log_tails(1000).matches("suspended: there is no quorum").count();
     let before = suspensions();
     lab.slow_down(40).unwrap();
     behind.start().unwrap();

@@ -470,7 +470,7 @@ fn differences_put_in_by_hand_are_named_and_mended() {
     wait_notice(&active, &because, true);
     let (output, said) = holdfast(&active, &["switchover", "--to", odd.name()]);
     assert!(
-        !output.status.success() && said.contains("doesn't hold the same as the two others"),
+        !output.status.success() && said.contains("has a divergent replica"),
         "{said}"
     );
     for _ in 0..3 {
