@@ -1,7 +1,7 @@
-//! The consensus core: raft-rs and the rules that it lacks, without I/O, clock or randomness of its own.
+//! The consensus core: raft-rs plus the rules that it lacks. It has no I/O, clock or randomness of its own.
 //!
-//! One owner steps it: the daemon's loop or the simulator. Events come in, `Output` comes out. The order
-//! "persist, then send" is kept here: what must follow a sync is held until `on_persisted` proves that it is done.
+//! A single owner, the node, feeds it events and takes its `Output`. The core enforces the order "persist, then send":
+//! it holds each message that must follow a sync until `on_persisted` proves that the sync is done.
 
 mod catch_up;
 mod delivery;
@@ -32,13 +32,15 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{RawNode, StateRole};
 use std::collections::{BTreeMap, VecDeque};
 
-/// A peer counts as here for so long after its last state.
+/// A peer counts as present for this long after its last state message.
 pub const HERE_MS: u64 = 1500;
-/// States are sent at least so often.
+/// The longest interval between two state messages.
 const STATE_EVERY_MS: u64 = 400;
-/// No cluster counts that far; beyond it raft-rs's arithmetic overflows. The log takes any up to there and the next few.
+/// The highest term accepted. No cluster gets this far, and raft-rs's arithmetic overflows beyond it. The log can store
+/// any term up to this one and a few more.
 const TERM_MAX: u64 = NUMBER_MAX / 2;
-/// Bytes of entries that are handed out and not applied, above which they are read back from the log when they are needed.
+/// When more bytes than this are unapplied, entries that were handed out leave memory and are read back from the log on
+/// demand.
 const UNAPPLIED_MAX: u64 = 64 << 20;
 
 #[derive(Clone, Debug)]
@@ -48,27 +50,28 @@ pub struct CoreConfig {
     pub election_ticks: u32,
     pub heartbeat_ticks: u32,
     pub lease_ms: u64,
-    /// What it promised to a leader before this start may hold so long: no vote and no campaign before. At least `election_ticks`.
+    /// A promise made to a leader before this start may last this many ticks, so the node neither votes nor campaigns
+    /// until then. It is at least `election_ticks`.
     pub silent_ticks: u32,
     pub forgetful_wait_ms: u64,
-    /// Of this start: for election timeouts, and to tell starts apart.
+    /// A value that is unique to this start. It seeds the election timeouts and tells starts apart.
     pub seed: u64,
     pub sizes: Sizes,
 }
 
-/// What recovery found.
+/// The state that recovery found on disk.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CoreStart {
     pub hard_state: HardState,
     pub last: LogIndex,
-    /// Redo starts behind it.
+    /// Redo starts after this index.
     pub checkpoint: LogIndex,
-    /// Known to be committed: all that was ever applied here.
+    /// An index that is known to be committed. It covers everything that was ever applied here.
     pub committed: LogIndex,
     pub clean: bool,
 }
 
-/// To be written and synced, in this order; then `Core::on_persisted`.
+/// Data that the owner must write and sync, in order, before it calls `Core::on_persisted`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Persist {
     pub number: u64,
@@ -93,17 +96,17 @@ impl Persisted {
 pub struct Output {
     pub send: Vec<(u64, PeerMessage)>,
     pub persist: Vec<Persist>,
-    /// Committed and durable here, in order.
+    /// The entries that are committed and durable on this node, in log order.
     pub committed: Vec<Committed>,
-    /// To be read off the loop, then `Core::fetched`.
+    /// Entries that the owner must read outside the loop and pass to `Core::fetched`.
     pub fetch: Vec<Wanted>,
-    /// Why what is committed can't be read, so that nothing comes any more.
+    /// The reason why committed entries cannot be read. No more entries are handed out after that.
     pub broken: Option<String>,
-    /// There is more: to be asked for at once, but not before others had their turn.
+    /// True if there is more output. The owner should ask again as soon as its other work has had a turn.
     pub more: bool,
 }
 
-/// A Ready whose messages wait for its sync, and for those before it.
+/// A `Ready` whose messages wait for its sync and for all earlier syncs.
 struct Held {
     number: u64,
     needs_sync: bool,
@@ -114,19 +117,20 @@ struct Held {
 pub struct Peer {
     pub state: Option<stream::NodeState>,
     pub heard_ms: u64,
-    /// This node's own connection to it is up: both directions work.
+    /// True if this node's own connection to the peer is up, so that both directions work.
     reached: bool,
-    /// Term and sending time of the last heartbeat of it that was taken.
+    /// The term and send time of the last heartbeat accepted from the peer.
     heartbeat: (u64, u64),
-    /// Term and index up to which it holds our entries in its log.
+    /// The term and the index up to which the peer has received this node's entries.
     received: (u64, u64),
     delivery: delivery::Delivery,
-    /// As it said last.
+    /// The timers that the peer reported last.
     timing: Timing,
     joined: u64,
-    /// It gave the role away in this term, and its agent confirmed that the address is released.
+    /// The peer's last handover: the term in which it gave up the role, and whether its agent released the VIP.
     pub handover: Option<stream::Handover>,
-    /// It was started without so many of the entries that it had confirmed to be on its disk, at this BOOTTIME.
+    /// How many entries the peer had confirmed as durable but lacked after a restart, and the BOOTTIME at which that
+    /// was detected.
     pub forgot: Option<(u64, u64)>,
 }
 
@@ -136,14 +140,15 @@ pub struct Core<O: OldEntries> {
     random: u64,
     lease: Lease,
     forgetful: Option<Forgetful>,
-    /// The durable logs alone decided, at this BOOTTIME: some received entries may be missing.
+    /// The BOOTTIME at which an election was decided by the durable logs alone. Some received entries may be missing.
     durable_alone_ms: Option<u64>,
-    /// All three decided, and more than one of them had crashed, at this BOOTTIME: what only their memories held is gone.
+    /// The BOOTTIME at which all three nodes held an election after more than one of them had crashed. Entries that
+    /// were only in their memory are lost.
     crashed_together_ms: Option<u64>,
-    /// Why this node may stand for election, as it last began to ask.
+    /// The permission under which this node last started to ask for votes.
     stands_by: Permission,
     held: VecDeque<Held>,
-    /// Nobody waits to hear that what the leader has sent was received: it is told when that is synced.
+    /// True if the leader needs no early `Received` message for the entries it sent. It is answered after the sync.
     synced_only: bool,
     unsaved: Option<HardState>,
     persisted_term: u64,
@@ -151,46 +156,46 @@ pub struct Core<O: OldEntries> {
     peers: BTreeMap<u64, Peer>,
     now_ms: u64,
     ticks: u64,
-    /// No vote and no campaign before this many ticks: a leader's lease may still run.
+    /// The node neither votes nor campaigns before this tick, because a leader's lease may still be valid.
     silent_until_tick: u64,
-    /// Parts in a million that this node's clocks are made to run faster.
+    /// How much the kernel speeds up this node's clocks, in parts per million.
     fast_ppm: u64,
-    /// Term and role for which the election timeout was drawn.
+    /// The term, role and leader for which the election timeout was drawn.
     drawn_for: (u64, StateRole, u64),
     timeout: usize,
     state_sent: (stream::NodeState, u64),
-    /// Index of the first entry of the term that this node leads.
+    /// The index of the first entry of the term that this node leads.
     own_first: Option<u64>,
-    /// What was committed at the last tick, and when it last was more than before.
+    /// The commit index at the last tick. `committed_at_ms` is the time at which it last advanced.
     committed_then: u64,
     committed_at_ms: u64,
-    /// Reading the log for a peer has failed there: whoever needs what is before it gets a copy.
+    /// The highest index at which reading the log for a peer failed. A peer that needs entries up to it is resynced.
     unreadable_at: u64,
     throttle: catch_up::Throttle,
-    /// Last index that a role of this reign left behind when it ended: the next one plans on what it did.
+    /// The last index when an active role of this leadership ended. The next role plans on top of those entries.
     left_at: u64,
     transfer: Option<Transfer>,
-    /// A term in which this node stood for election because the leader before asked it to.
+    /// A term in which this node campaigned because the previous leader asked it to.
     asked_to_lead: u64,
-    /// Facts that peers want to know and the core doesn't.
+    /// This field and the next three are reported to peers. The core does not compute them.
     pub eligible: bool,
     pub second_best: bool,
     pub store_free: u64,
     pub store_spare: u64,
-    /// Bytes that entries may take in the log beside what has to stay free for votes.
+    /// The bytes that entries may use in the log, excluding the space reserved for votes.
     pub log_room: u64,
-    /// Of entries that were taken in and aren't in `node.store()` yet.
+    /// The bytes of entries that were accepted but are not in `node.store()` yet.
     stepped_bytes: u64,
-    /// Entries were refused for want of it.
+    /// True if entries were refused because the log had no room.
     is_log_full: bool,
-    /// This node's active role waits for the lease to come back.
+    /// True while this node's active role waits for the lease to be renewed.
     pub suspended: bool,
-    /// A peer's store has a file system in it.
+    /// True if a peer's store contains a file system.
     pub data_elsewhere: bool,
-    /// Of this node's file system (`copy::history`); 0: none yet.
+    /// Identifies this node's file system (`copy::history`). It is zero if there is none yet.
     pub history: u64,
     pub applied: u64,
-    /// When a leader was last heard, or this node last led.
+    /// The time at which this node last heard a leader or was the leader.
     pub leader_heard_ms: u64,
     pub campaign_ms: u64,
 }
@@ -230,8 +235,8 @@ impl<O: OldEntries> Core<O> {
         };
         let node = RawNode::new(&raft_config, log, &slog::Logger::root(slog::Discard, slog::o!()))?;
         let forgetful = (!start.clean).then(|| Forgetful::new(config.forgetful_wait_ms));
-        // raft-rs forgets at a restart which leader it followed, whose lease may still run. A store that has
-        // never seen a term has followed nobody.
+        // At a restart raft-rs forgets which leader it followed, but that leader's lease may still be valid. A store
+        // that has never seen a term has not followed any leader.
         let silent_until_tick = if hard_state.term.0 == 0 {
             0
         } else {
@@ -283,7 +288,7 @@ impl<O: OldEntries> Core<O> {
         })
     }
 
-    /// One tick of CLOCK_BOOTTIME; after a stall there is one, not as many as were missed.
+    /// Advances by one tick of CLOCK_BOOTTIME. After a stall the owner delivers one tick, not all the missed ones.
     pub fn tick(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         self.ticks += 1;
@@ -309,21 +314,21 @@ impl<O: OldEntries> Core<O> {
                 }
             }
         } else {
-            // Time goes on for the promise to the last leader; otherwise it would keep this node from voting for ever.
+            // The promise to the last leader must still expire. Otherwise this node could never vote again.
             let elapsed = &mut self.node.raft.election_elapsed;
             *elapsed = (*elapsed + 1).min(self.config.election_ticks as usize);
         }
         self.after_step();
     }
 
-    /// The kernel makes this node's clocks run so many parts in a million faster than they should (slower: less than 0), to bring them to
-    /// the right time. It may be a twelfth; what a lease and a promise allow for is far less.
+    /// Records that the kernel slews this node's clocks by `ppm` parts per million; a negative value means slower. The
+    /// slew can reach one twelfth, which is far more than the drift that leases and promises allow for.
     pub fn clocks_run(&mut self, ppm: i64) {
         self.fast_ppm = ppm.max(0).cast_unsigned();
         self.lease.slow_ppm = (-ppm).max(0).cast_unsigned();
     }
 
-    /// A message of a peer, whose identity the connection has proved.
+    /// Handles a message from a peer whose identity the connection has verified.
     pub fn message(&mut self, from: u64, message: PeerMessage, now_ms: u64) {
         self.now_ms = now_ms;
         match message {
@@ -358,28 +363,28 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// Somebody waits for what the followers apply: they hear of each commit at once.
+    /// Sets whether followers are told of each commit at once. That is needed while a caller waits for them to apply.
     pub fn tell_commits(&mut self, at_once: bool) {
         self.node.skip_bcast_commit(!at_once);
     }
 
-    /// What a peer has said of its timers, and up to where its store was copied.
+    /// Records a peer's timers and the index at which its last resync ended, as reported in the handshake.
     pub fn greeted(&mut self, peer: u64, timing: Timing, joined: u64) {
         if let Some(known) = self.peers.get_mut(&peer) {
             (known.timing, known.joined) = (timing, joined);
         }
     }
 
-    /// This node's connection to a peer is up.
+    /// Records that this node's connection to a peer is up.
     pub fn reached(&mut self, peer: u64) {
         if let Some(known) = self.peers.get_mut(&peer) {
             known.reached = true;
-            // It has forgotten what this node said before; whether it lets this one stand for election hangs on that.
+            // The peer has forgotten this node's state, and needs it to decide whether this node may campaign.
             self.state_sent.1 = 0;
         }
     }
 
-    /// The connection to a peer is gone.
+    /// Records that the connection to a peer is lost.
     pub fn lost(&mut self, peer: u64) {
         if let Some(known) = self.peers.get_mut(&peer) {
             known.state = None;
@@ -422,7 +427,7 @@ impl<O: OldEntries> Core<O> {
             self.node.on_persist_ready(last);
         }
         if let Some(forgetful) = &mut self.forgetful {
-            // Only what is known to be the leader's counts: this log's end may be of a term that lost.
+            // Only entries known to be the leader's count, because the end of this log may be from a term that lost.
             let (term, durable) = (self.node.raft.term, self.node.raft.raft_log.persisted);
             forgetful.holds(term, durable.min(self.node.raft.raft_log.committed));
             for message in free
@@ -439,12 +444,13 @@ impl<O: OldEntries> Core<O> {
         free.into_iter().map(|message| self.outgoing(message)).collect()
     }
 
-    /// The active role ended here. If this node goes on leading, what the role has sequenced is applied before the next one.
+    /// Records that the active role has ended. If this node stays leader, everything that the role sequenced is applied
+    /// before the next role starts.
     pub fn role_ended(&mut self) {
         self.left_at = self.last();
     }
 
-    /// Entries up to here are in the store.
+    /// Records that the entries up to `index` are applied to the store.
     pub fn applied_to(&mut self, index: LogIndex) {
         self.applied = index.0;
         if index.0 > self.node.raft.raft_log.applied() {
@@ -454,7 +460,7 @@ impl<O: OldEntries> Core<O> {
         self.node.mut_store().release(index.0.min(durable), spread);
     }
 
-    /// Where applying stands still, entries don't stay in memory for it: it reads them from the log.
+    /// Frees unapplied entries when applying is stalled. The apply worker then reads them from the log.
     pub(super) fn release_unapplied(&mut self) {
         if self.node.store().bytes_after(self.applied) > UNAPPLIED_MAX {
             let (handed_out, spread) = (self.node.store().handed_out.min(self.durable()), self.spread());
@@ -462,8 +468,8 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// Appends an entry to the log if this node leads and has room. The index is Raft's own answer; nothing
-    /// is ever forwarded to another node.
+    /// Appends an entry to the log if this node leads and has room, and returns the index that Raft assigned. A
+    /// proposal is never forwarded to another node.
     pub fn propose(&mut self, data: Bytes) -> Option<LogIndex> {
         if !self.is_leader() || !self.may_propose(data.len()) {
             return None;
@@ -480,14 +486,15 @@ impl<O: OldEntries> Core<O> {
         (index == before + 1).then_some(LogIndex(index))
     }
 
-    /// Gives the leadership to a peer. The lease ends first and doesn't come back in this term: the peer's
-    /// forced election ignores what others promised us, whenever it takes place.
+    /// Transfers the leadership to a peer. The lease ends first and is not renewed in this term, because the peer's
+    /// forced election ignores the promises made to this node, whenever it takes place.
     pub fn transfer(&mut self, to: u64, handover: &stream::Handover) -> Vec<(u64, PeerMessage)> {
         if !self.is_leader() || self.transfer.is_some() {
             return Vec::new();
         }
         self.lease.end();
-        // Until then nobody is elected but by the peer's forced election, and who wins it knows (`address_wait_ms`).
+        // While this node is silent, only the peer's forced election can succeed, and its winner knows that it must
+        // wait (`address_wait_ms`).
         self.keep_silent();
         self.transfer = Some(Transfer { since_tick: self.ticks });
         self.node.transfer_leader(to);

@@ -1,32 +1,32 @@
-//! The right to answer: how long this node may be sure that no other one has been elected.
+//! The leader's lease: how long this node can be sure that no other node has been elected, and so may answer requests.
 //!
-//! A follower that took a heartbeat grants no vote and doesn't campaign for an election timeout from then
-//! on. So from the *sending* of a heartbeat that a majority answered, one tick less than that timeout, less
-//! the drift of clocks, is ours. raft-rs's own `in_lease` checks no clock and isn't used.
+//! A follower that accepts a heartbeat neither votes nor campaigns for one election timeout. The lease therefore starts
+//! when a heartbeat that a quorum answered was *sent*. It lasts for that timeout, minus one tick and the clock drift.
+//! raft-rs's own `in_lease` checks no clock and is not used.
 
 use std::collections::BTreeMap;
 
-/// What a node's configuration says of leases, in ms of its own clock; 0: not known. All three should say the same, but while an
-/// operator changes them they don't: then the shortest lease counts, and the longest wait.
+/// A node's configured lease times, in milliseconds of its own clock. Zero means unknown. The three nodes should agree,
+/// but they differ while an operator changes the values. Then the shortest lease and the longest wait apply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Timing {
-    /// What a leader may count on with this node's answer, and what this one counts on as a leader.
+    /// The longest lease that a leader may derive from this node's answer, and that this node takes as a leader.
     pub lease_ms: u64,
-    /// How long the address may outlast a lease of this node.
+    /// How long this node may keep the VIP after its lease has expired.
     pub after_lease_ms: u64,
 }
 
 #[derive(Debug)]
 pub(crate) struct Lease {
     length_ms: u64,
-    /// Term in which it is held; answers to other terms' heartbeats don't count.
+    /// The term of the lease. Answers to heartbeats of other terms do not count.
     term: u64,
-    /// Per peer: how long the latest heartbeat that it answered holds.
+    /// For each peer, the expiry time that follows from the latest heartbeat it answered.
     answered: BTreeMap<u64, u64>,
     until_ms: u64,
-    /// Parts in a million that this node's clock is made to run slower.
+    /// How much the kernel slows down this node's clock, in parts per million.
     pub(crate) slow_ppm: u64,
-    /// Given up before a transfer: nothing renews it in this term any more.
+    /// True once the lease was given up. Nothing renews it in this term.
     ended: bool,
 }
 
@@ -42,9 +42,9 @@ impl Lease {
         }
     }
 
-    /// A heartbeat of `term`, sent by this node at `sent_at_ms`, was answered. With three nodes one answer and
-    /// this node are a majority. An answer to what isn't sent yet is none: it would make the lease outlast its promise.
-    /// `promise_ms`: what the peer's own timers allow to count on; 0: it hasn't said.
+    /// Records the answer to a heartbeat of `term` that this node sent at `sent_at_ms`. With three nodes, one answer
+    /// and this node form a quorum. A send time in the future is ignored, because the lease would outlast the promise.
+    /// `promise_ms` is the longest lease that the peer's timers allow, or zero if it is unknown.
     pub(crate) fn answered(&mut self, term: u64, peer: u64, sent_at_ms: u64, promise_ms: u64, now_ms: u64) {
         if term != self.term || self.ended || sent_at_ms == 0 || sent_at_ms > now_ms {
             return;
@@ -56,7 +56,7 @@ impl Lease {
         self.until_ms = self.answered.values().copied().max().unwrap_or(0);
     }
 
-    /// This node leads a new term; nothing that was answered before counts in it.
+    /// Starts a new term as leader. Earlier answers do not count in it.
     pub(crate) fn begin(&mut self, term: u64) {
         *self = Self {
             term,
@@ -65,13 +65,13 @@ impl Lease {
         };
     }
 
-    /// This node gives the role away or was deposed. No earlier answer can bring it back.
+    /// Ends the lease because this node gives up the role or was deposed. No earlier answer can restore it.
     pub(crate) fn end(&mut self) {
         self.ended = true;
         self.until_ms = 0;
     }
 
-    /// CLOCK_BOOTTIME at which it runs out; 0 if none is held.
+    /// Returns the CLOCK_BOOTTIME at which the lease expires, or zero if there is no lease.
     pub(crate) fn until_ms(&self) -> u64 {
         self.until_ms
     }
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_counts_from_the_sending_of_the_newest_heartbeat_that_was_answered() {
+    fn the_lease_starts_when_the_newest_answered_heartbeat_was_sent() {
         let mut lease = Lease::new(900);
         lease.begin(3);
         lease.answered(3, 2, 1000, 0, 1500);
@@ -90,9 +90,9 @@ mod tests {
         assert_eq!(lease.until_ms(), 1900);
     }
 
-    /// Its timers are being changed, one node after the other.
+    /// This happens while the timers are changed on one node after another.
     #[test]
-    fn a_shorter_promise_makes_it_shorter() {
+    fn a_shorter_promise_shortens_the_lease() {
         let mut lease = Lease::new(900);
         lease.begin(3);
         lease.answered(3, 2, 1000, 400, 1500);
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn on_a_clock_that_is_made_slower_it_is_shorter() {
+    fn a_slowed_clock_shortens_the_lease() {
         let mut lease = Lease::new(900);
         lease.slow_ppm = 83_333;
         lease.begin(3);
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_to_what_is_not_sent_yet_gives_nothing() {
+    fn an_answer_with_a_future_send_time_is_ignored() {
         let mut lease = Lease::new(900);
         lease.begin(3);
         lease.answered(3, 2, 1501, 0, 1500);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_of_another_term_and_after_the_end_give_nothing() {
+    fn answers_from_another_term_or_after_the_end_are_ignored() {
         let mut lease = Lease::new(900);
         lease.begin(3);
         lease.answered(2, 2, 1000, 0, 1500);

@@ -8,24 +8,24 @@ use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 
-/// Entries on disk, for those that are no longer in memory.
+/// Reads entries from disk that are no longer in memory.
 pub trait OldEntries {
     fn first_index(&self) -> LogIndex;
-    /// False: older ones may yet be found, soon after a start.
+    /// Returns false shortly after a start, while older entries may still be found.
     fn is_whole(&self) -> bool {
         true
     }
     fn term(&self, index: LogIndex) -> Option<Term>;
-    /// `low..high`, at most about `max_bytes` but at least one.
+    /// Reads `low..high`, up to about `max_bytes` but at least one entry.
     fn read(&self, low: LogIndex, high: LogIndex, max_bytes: usize) -> Result<Vec<LogEntry>, Unread>;
 }
 
-/// Why entries couldn't be read.
+/// The reason why entries could not be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unread {
-    /// The log has let go of them meanwhile, or this process lacks something: no fault of the disk.
+    /// The entries were removed from the log, or this process lacks a resource. The disk is not at fault.
     NotNow(String),
-    /// They are damaged, or the disk refuses.
+    /// The entries are corrupt, or the disk returned an error.
     Failed(String),
 }
 
@@ -42,7 +42,7 @@ impl<D: holdfast_storage::disk::Disk> OldEntries for holdfast_storage::log::LogR
     fn read(&self, low: LogIndex, high: LogIndex, max_bytes: usize) -> Result<Vec<LogEntry>, Unread> {
         self.read(low, high, max_bytes).map_err(|error| {
             let is_fault = match &error {
-                // A conflict can cut what was there when it was asked for.
+                // A conflict can truncate entries that existed when they were requested.
                 LogError::Trimmed { .. } | LogError::Beyond { .. } => false,
                 LogError::Io { source, .. } => is_the_disks_fault(source),
                 _ => true,
@@ -85,42 +85,42 @@ pub fn from_raft(entry: &Entry) -> LogEntry {
     }
 }
 
-/// Bytes of a read that the loop waits for.
+/// The most bytes in a read that blocks the loop.
 const REDO_BYTES: usize = 1 << 20;
-/// Bytes of applied entries that no peer lacks, kept in memory. Few, for memory that is used again at once is still in the
-/// processor's cache.
+/// The bytes of applied entries that stay in memory although no peer lacks them. The value is small because memory that
+/// is reused at once is still in the CPU cache.
 const KEEP: usize = 512 << 10;
-/// How finely it is known how far behind a peer is, and for how much of the log.
+/// A peer's lag is measured with marks at this interval in bytes. `MARKS` limits how much of the log they cover.
 const MARK_EVERY: u64 = 256 << 10;
 const MARKS: usize = 1 << 16;
-/// An entry of which no more is known.
+/// The assumed size of an entry whose size is unknown.
 const GUESSED: u64 = 4096;
 
 pub struct MemoryLog<O> {
     old: O,
     hard_state: HardState,
     voters: Vec<u64>,
-    /// Consecutive; the first has index `first`.
+    /// Consecutive entries, starting at index `first`.
     entries: VecDeque<Entry>,
     first: u64,
-    /// Term of the entry before the first. Small entries take more room on disk than here, so the disk may have let go of it
-    /// already; raft-rs needs it for whoever goes on at `first`.
+    /// The term of the entry before `first`, which raft-rs needs for a peer that continues at `first`. Small entries
+    /// take more space on disk than in memory, so the disk may have dropped that entry already.
     before: Option<u64>,
     bytes: usize,
-    /// How many bytes of applied entries stay for peers that are a little behind.
+    /// The bytes of applied entries that stay in memory for peers that are slightly behind.
     kept_max: usize,
-    /// Of all entries since the start that weren't replaced, and what it was before some of them.
+    /// The total size of the entries appended since the start and not replaced. `marks` has earlier values by index.
     appended: Tally,
     marks: VecDeque<(u64, Tally)>,
-    /// What a peer that is far behind needs and isn't in memory; to be read off the loop.
+    /// Entries that a lagging peer needs and that must be read from disk outside the loop.
     wanted: RefCell<Vec<Wanted>>,
-    /// First indexes of what is wanted and being read: raft-rs asks anew at each proposal.
+    /// The first indexes of the reads in progress. raft-rs repeats its request at each proposal.
     reading: RefCell<BTreeSet<u64>>,
-    /// Read for a peer, until it has been sent.
+    /// Entries that were read for a peer and are not sent yet.
     fetched: RefCell<Vec<Entry>>,
-    /// Why committed entries that this node has yet to apply couldn't be read.
+    /// The reason why committed, unapplied entries could not be read.
     broken: RefCell<Option<String>>,
-    /// Last entry that raft-rs has given out as committed.
+    /// The last entry that raft-rs has handed out as committed.
     pub handed_out: u64,
 }
 
@@ -133,17 +133,17 @@ pub struct Wanted {
     pub context: GetEntriesContext,
 }
 
-/// How much of them, and when.
+/// The size and the delay of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Portion {
-    /// At most, but one entry at least.
+    /// The most bytes to read. At least one entry is always read.
     pub bytes: usize,
-    /// To be waited before.
+    /// How long to wait before the read.
     pub rest_ms: u64,
 }
 
 impl Portion {
-    /// Several messages, at once.
+    /// Enough for several messages, without a delay.
     pub const FULL: Self = Self {
         bytes: 4 << 20,
         rest_ms: 0,
@@ -151,13 +151,13 @@ impl Portion {
 }
 
 impl Wanted {
-    /// Runs off the loop.
+    /// Reads the entries. This runs outside the loop.
     pub fn read(&self, old: &impl OldEntries) -> Result<Vec<Entry>, Unread> {
         fetch(old, self.low, self.high, self.portion.bytes)
     }
 }
 
-/// As the log on disk has it; it isn't asked for what is before all.
+/// Returns an entry's term from the log on disk, or `None` for index 0.
 fn term_of(old: &impl OldEntries, index: u64) -> Option<u64> {
     (index > 0).then(|| old.term(LogIndex(index)))?.map(|term| term.0)
 }
@@ -166,16 +166,16 @@ fn size(entry: &Entry) -> usize {
     entry.data.len() + 64
 }
 
-/// What entries take.
+/// The space that entries take, in bytes.
 #[derive(Clone, Copy, Default)]
 struct Tally {
     log: u64,
-    /// On the disk once they are applied: one that writes a MiB of zeros is short.
+    /// The disk space after applying. It can exceed the size in the log: an entry that writes a MiB of zeros is short.
     files: u64,
 }
 
 impl Tally {
-    /// An entry that carries little but their number.
+    /// Entries up to this size are decoded, because they may hold only the length of a run of zeros.
     const SHORT: usize = 1 << 10;
 
     fn of(entry: &Entry) -> Self {
@@ -201,7 +201,7 @@ impl Tally {
     }
 }
 
-/// How many of these one message of so many bytes takes: at least one.
+/// Returns how many of the entries fit in a message of `max_bytes`. The first one always fits.
 fn fitting<'a>(entries: impl Iterator<Item = &'a Entry>, max_bytes: usize) -> usize {
     let mut bytes = 0;
     let fits = |entry: &&Entry| {
@@ -212,12 +212,13 @@ fn fitting<'a>(entries: impl Iterator<Item = &'a Entry>, max_bytes: usize) -> us
 }
 
 impl<O: OldEntries> MemoryLog<O> {
-    /// As `OldEntries::is_whole`.
+    /// See `OldEntries::is_whole`.
     pub fn is_whole(&self) -> bool {
         self.old.is_whole()
     }
 
-    /// A log whose last entry on disk is `last`, which keeps so many bytes of applied entries for peers that lack them.
+    /// Creates a log whose last entry on disk is `last`. It keeps `kept_max` bytes of applied entries for lagging
+    /// peers.
     pub fn new(old: O, hard_state: HardState, last: LogIndex, voters: Vec<u64>, kept_max: usize) -> Self {
         Self {
             before: term_of(&old, last.0),
@@ -242,7 +243,7 @@ impl<O: OldEntries> MemoryLog<O> {
         self.first + self.entries.len() as u64 - 1
     }
 
-    /// Takes over entries of a Ready, replacing what conflicts.
+    /// Appends the entries of a `Ready` and replaces those that conflict.
     pub fn append(&mut self, entries: &[Entry]) {
         let Some(head) = entries.first() else { return };
         assert!(
@@ -275,7 +276,7 @@ impl<O: OldEntries> MemoryLog<O> {
         }
     }
 
-    /// Entries up to `index` are on disk and applied, those up to `spread` on the peers that are here as well.
+    /// Frees memory. Entries up to `index` can be read back from disk, and the nearby peers have those up to `spread`.
     pub fn release(&mut self, index: u64, spread: u64) {
         let most = |first| if first <= spread { KEEP } else { self.kept_max.max(KEEP) };
         while self.first <= index && self.bytes > most(self.first) && !self.entries.is_empty() {
@@ -290,12 +291,12 @@ impl<O: OldEntries> MemoryLog<O> {
         self.bytes
     }
 
-    /// Of all entries since the start that weren't replaced.
+    /// Returns the bytes of all entries that were appended since the start and not replaced.
     pub fn appended_bytes(&self) -> u64 {
         self.appended.log
     }
 
-    /// Remembers where in the bytes an entry begins, `MARKS` times at most.
+    /// Records the byte position at which an entry starts. At most `MARKS` positions are kept.
     fn mark(&mut self, index: u64) {
         let is_far =
             |at: &Tally| self.appended.log >= at.log + MARK_EVERY || self.appended.files >= at.files + MARK_EVERY;
@@ -307,12 +308,12 @@ impl<O: OldEntries> MemoryLog<O> {
         }
     }
 
-    /// About how many bytes the entries behind `index` have. Those from before the start are guessed.
+    /// Returns the approximate size of the entries after `index`. Entries from before the start are estimated.
     pub fn bytes_after(&self, index: u64) -> u64 {
         self.after(index, |tally| tally.log)
     }
 
-    /// About how many bytes of entries from this one on would have to be read from the disk.
+    /// Returns about how many bytes of the entries from `index` on would have to be read from disk.
     pub fn bytes_released_from(&self, index: u64) -> u64 {
         if index >= self.first {
             return 0;
@@ -321,7 +322,7 @@ impl<O: OldEntries> MemoryLog<O> {
             .saturating_sub(self.bytes as u64)
     }
 
-    /// About how many they take when they are applied.
+    /// Returns about how much disk space the entries after `index` take once they are applied.
     pub fn files_after(&self, index: u64) -> u64 {
         self.after(index, |tally| tally.files)
     }
@@ -342,13 +343,13 @@ impl<O: OldEntries> MemoryLog<O> {
         self.wanted.take()
     }
 
-    /// What was read from `low` on, or nothing if it couldn't be; taken by `entries` before `end_fetched`.
+    /// Stores the entries read from `low` on, or none if the read failed. `entries` takes them before `end_fetched`.
     pub fn put_fetched(&mut self, low: u64, entries: Vec<Entry>) {
         self.reading.get_mut().remove(&low);
         self.fetched.replace(entries);
     }
 
-    /// The first of them that hasn't been taken.
+    /// Returns the index of the first fetched entry that is not taken yet.
     pub fn next_fetched(&self) -> Option<u64> {
         self.fetched.borrow().first().map(|entry| entry.index)
     }
@@ -357,7 +358,7 @@ impl<O: OldEntries> MemoryLog<O> {
         self.fetched.get_mut().clear();
     }
 
-    /// Nothing if they can't be read: raft-rs would end the process. Whoever asks finds out why by `broken`.
+    /// Reads from disk. A failure returns no entries, because raft-rs would panic on an error; `broken` has the reason.
     fn read(&self, low: u64, high: u64, max_bytes: usize) -> Vec<Entry> {
         let high = high.min(self.first);
         fetch(&self.old, low, high, max_bytes.min(REDO_BYTES)).unwrap_or_else(|unread| {
@@ -403,21 +404,21 @@ impl<O: OldEntries> Storage for MemoryLog<O> {
         }
         if low < self.first {
             if !context.can_async() {
-                // Before it stands for election raft-rs looks for changes of membership in what it has handed out and isn't applied yet. There never
-                // are any, and a disk that doesn't answer would hold up the vote.
+                // Before it campaigns, raft-rs scans the unapplied entries that it handed out for membership changes.
+                // There never are any, and a stalled disk would delay the election.
                 if low <= self.handed_out {
                     return Ok(Vec::new());
                 }
-                // After a start: redo behind the checkpoint.
+                // This is the redo of the entries after the checkpoint, following a start.
                 return Ok(self.read(low, high, max));
             }
             let mut fetched = self.fetched.borrow_mut();
             if fetched.first().is_some_and(|entry| entry.index == low) {
-                // The rest goes into the messages after this one: raft-rs asks as long as it may send.
+                // The rest goes into later messages. raft-rs keeps asking while it may send.
                 let count = fitting(fetched.iter().take_while(|entry| entry.index < high), max);
                 return Ok(fetched.drain(..count).collect());
             }
-            // Another peer that wants the same asks again with its next answer.
+            // Another peer that needs the same entries asks again with its next response.
             if self.reading.borrow_mut().insert(low) {
                 self.wanted.borrow_mut().push(Wanted {
                     low,
@@ -459,7 +460,7 @@ impl<O: OldEntries> Storage for MemoryLog<O> {
     }
 
     fn snapshot(&self, _request_index: u64, _to: u64) -> raft::Result<Snapshot> {
-        // A node that fell behind the retained log is refused with an explanation (see `Core::left_behind`).
+        // A node that is behind the retained log is resynced instead (see `Core::left_behind`).
         Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
     }
 }
@@ -489,7 +490,7 @@ mod tests {
         entry
     }
 
-    /// The disk's log was written over up to behind what memory holds.
+    /// The log on disk has been overwritten beyond the first entry in memory.
     #[test]
     fn the_term_before_the_first_entry_is_known() {
         let mut log = MemoryLog::new(Nothing, HardState::default(), LogIndex(0), vec![1, 2, 3], KEEP);
@@ -502,9 +503,9 @@ mod tests {
         assert!(log.term(log.first - 2).is_err());
     }
 
-    /// What was read in one go is more than a follower's log may have room for.
+    /// A single read may be larger than the room in a follower's log.
     #[test]
-    fn what_was_read_for_a_peer_goes_out_in_messages_of_the_size_asked_for() {
+    fn fetched_entries_are_split_into_messages_of_the_requested_size() {
         let mut log = MemoryLog::new(Nothing, HardState::default(), LogIndex(100), vec![1, 2, 3], KEEP);
         let read: Vec<Entry> = (11..=60)
             .map(|index| entry(index, if index == 30 { 5000 } else { 936 }))
@@ -519,9 +520,9 @@ mod tests {
         assert_eq!(low, 61, "none is left out");
     }
 
-    /// A disk that they fill would be full before anybody knows.
+    /// Otherwise, writes of zeros would fill the disk unnoticed.
     #[test]
-    fn zeros_take_what_they_write_and_not_what_they_are_in_the_log() {
+    fn zeros_count_with_their_applied_size() {
         let mut log = MemoryLog::new(Nothing, HardState::default(), LogIndex(0), vec![1, 2, 3], KEEP);
         let zeros = |index| {
             let write = effects::Effect::Write {
@@ -539,7 +540,7 @@ mod tests {
         }
         assert!(log.bytes_after(0) < 50 << 10);
         assert!(log.files_after(0) >= 50 << 20 && log.files_after(49) <= 2 << 20);
-        // Another leader's entries take their place.
+        // Another leader's entries replace them.
         log.append(&[entry(11, 100)]);
         assert!((10 << 20..11 << 20).contains(&log.files_after(0)));
         log.append(&[entry(1, 100)]);
@@ -547,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_peer_lacks_is_known_also_when_memory_has_let_it_go() {
+    fn the_lag_of_a_peer_is_known_after_entries_leave_memory() {
         let mut log = MemoryLog::new(Nothing, HardState::default(), LogIndex(0), vec![1, 2, 3], KEEP);
         for index in 1..=1000 {
             log.append(&[entry(index, 100_000)]);

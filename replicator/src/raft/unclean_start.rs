@@ -1,13 +1,15 @@
-//! A node that stopped without a clean-stop mark may have lost entries that it had confirmed as received.
-//! Until it surely has them again, its vote could elect a leader that lacks what was acknowledged: so it
-//! neither votes nor campaigns, until
-//! - it has persisted all that a current leader had sequenced when they first spoke, or
-//! - all three nodes take part, and the candidate's log is as long as any of theirs, or
-//! - the third stays away for longer than the configured time while another one is here, or is heard and still nobody is elected for
-//!   three times as long (it ends each time before it can be, or its disk hangs): then the durable logs alone decide, and status
-//!   says so.
+//! Election rules after an unclean shutdown.
+//!
+//! A node that stopped without a clean-stop mark may have lost entries that it had confirmed as received. Its vote
+//! could elect a leader that lacks acknowledged changes. It therefore neither votes nor campaigns until one of these
+//! conditions holds:
+//! - It has persisted everything that a current leader had sequenced at their first contact.
+//! - All three nodes take part, and the candidate's log is at least as up to date as each of theirs.
+//! - One peer is present and the other stays away for the configured time, or no leader is elected for three times as
+//!   long although a peer is heard (for example, the best candidate keeps crashing or its disk hangs). The durable logs
+//!   alone then decide, and the status reports that.
 
-/// Last entry of a log, in the order in which Raft compares logs.
+/// The last entry of a log. Positions are ordered in the way that Raft compares logs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     pub term: u64,
@@ -17,23 +19,24 @@ pub struct Position {
 #[derive(Debug)]
 pub struct Forgetful {
     wait_ms: u64,
-    /// Since when exactly one of the other two is here.
+    /// The time since which exactly one peer has been present.
     waiting_since_ms: Option<u64>,
-    /// Since when at least one of them is here, and nobody leads.
+    /// The time since which at least one peer has been present without a leader.
     leaderless_since_ms: Option<u64>,
-    /// Leader's term and its last index when it was first heard in that term.
+    /// The leader's term, and its last index when it was first heard in that term.
     cure: Option<(u64, u64)>,
-    /// In that term: up to here the leader's entries are durable here.
+    /// The index up to which that leader's entries are durable on this node.
     held: u64,
 }
 
-/// Why a forgetful node may take part after all.
+/// Whether, and why, a node may take part in an election after an unclean shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permission {
     No,
-    /// All three are here and this log is the longest.
+    /// All three nodes are present, and the candidate's log is the most up to date.
     All,
-    /// The third stayed away, or couldn't be elected; what only it or this node's memory held may be missing.
+    /// The third node stayed away or could not be elected. Entries that were only on that node or in this node's memory
+    /// may be missing.
     DurableAlone,
 }
 
@@ -48,7 +51,7 @@ impl Forgetful {
         }
     }
 
-    /// A leader of `term` spoke; its log ends at `last_index`.
+    /// Records a message from the leader of `term`, whose log ends at `last_index`.
     pub fn leader_spoke(&mut self, term: u64, last_index: u64) {
         self.leaderless_since_ms = None;
         if self.cure.is_none_or(|(known, _)| known != term) {
@@ -57,19 +60,19 @@ impl Forgetful {
         }
     }
 
-    /// Up to `index` this log is the one of the leader of `term`, and durable.
+    /// Records that this log is durable and matches that of the leader of `term` up to `index`.
     pub fn holds(&mut self, term: u64, index: u64) {
         if self.cure.is_some_and(|(of, _)| of == term) {
             self.held = self.held.max(index);
         }
     }
 
-    /// Whether everything that was missing is here again.
+    /// Returns true if this node has recovered every entry that it may have lost.
     pub fn is_cured(&self, term: u64) -> bool {
         self.cure.is_some_and(|(of, index)| of == term && self.held >= index)
     }
 
-    /// `others`: positions of the peers that are here.
+    /// Updates the timers. `others` is the number of peers that are present.
     pub fn observe(&mut self, now_ms: u64, others: usize) {
         match others {
             1 => {
@@ -84,7 +87,7 @@ impl Forgetful {
         }
     }
 
-    /// May a candidate with this log be elected with this node's help?
+    /// Decides whether this node may help to elect a candidate with this log.
     pub fn permits(&self, now_ms: u64, candidate: Position, own: Position, others: &[Position]) -> Permission {
         if others.len() >= 2 && candidate >= own && others.iter().all(|other| candidate >= *other) {
             return Permission::All;
@@ -107,14 +110,14 @@ mod tests {
     const LONGER: Position = Position { term: 2, index: 12 };
 
     #[test]
-    fn with_all_three_here_only_the_longest_log_may_win() {
+    fn with_all_three_present_only_the_longest_log_may_win() {
         let forgetful = Forgetful::new(10_000);
         assert_eq!(forgetful.permits(0, OWN, OWN, &[LONGER, OWN]), Permission::No);
         assert_eq!(forgetful.permits(0, LONGER, OWN, &[LONGER, OWN]), Permission::All);
     }
 
     #[test]
-    fn the_durable_logs_decide_only_after_the_wait_with_another_node_here() {
+    fn the_durable_logs_decide_only_after_waiting_with_one_peer_present() {
         let mut forgetful = Forgetful::new(10_000);
         forgetful.observe(0, 0);
         assert_eq!(forgetful.permits(60_000, OWN, OWN, &[]), Permission::No);
@@ -124,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_third_node_that_is_here_is_waited_for_anew() {
+    fn the_wait_restarts_when_the_third_node_appears() {
         let mut forgetful = Forgetful::new(10_000);
         forgetful.observe(0, 1);
         forgetful.observe(9_000, 2);
@@ -133,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_third_node_that_is_heard_and_never_elected_is_not_waited_for_for_ever() {
+    fn the_wait_for_a_third_node_that_is_never_elected_is_bounded() {
         let mut forgetful = Forgetful::new(10_000);
         for now_ms in (0..30_000).step_by(1000) {
             forgetful.observe(now_ms, 1 + (now_ms / 1000 % 2) as usize);
@@ -149,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_of_a_new_term_sets_a_new_mark() {
+    fn a_leader_of_a_new_term_sets_a_new_catch_up_target() {
         let mut forgetful = Forgetful::new(10_000);
         forgetful.leader_spoke(3, 100);
         forgetful.leader_spoke(3, 120);

@@ -1,10 +1,11 @@
-//! raft-rs's messages as our own wire types and back. Its protobuf parser never sees bytes from the network.
+//! Converts between raft-rs's messages and Holdfast's wire types. raft-rs's protobuf parser never sees bytes from the
+//! network.
 
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::stream::{self, EntryHeader};
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
-/// What travels between two nodes' cores.
+/// A message between the cores of two nodes.
 #[derive(Clone, Debug, PartialEq)]
 pub enum PeerMessage {
     Raft(RaftMessage),
@@ -16,8 +17,8 @@ pub enum PeerMessage {
 }
 
 impl PeerMessage {
-    /// Means the same, whatever entries of this node come before or after it. A follower that is asked for a sync is to have what the
-    /// sync is for; and commits are told behind the entries that they commit.
+    /// Returns true if the message may overtake entries, because its meaning does not depend on them. A sync request
+    /// must follow the entries that it covers, and a commit must follow the entries that it commits.
     pub fn may_pass(&self) -> bool {
         match self {
             Self::Raft(raft) => raft.message.msg_type != MessageType::MsgAppend,
@@ -26,7 +27,7 @@ impl PeerMessage {
         }
     }
 
-    /// Bytes on the wire, nearly.
+    /// Returns the approximate size on the wire, in bytes.
     pub fn size(&self) -> usize {
         let entries = match self {
             Self::Raft(raft) => raft.message.entries.as_slice(),
@@ -39,9 +40,9 @@ impl PeerMessage {
 #[derive(Clone, Debug, PartialEq)]
 pub struct RaftMessage {
     pub message: Message,
-    /// Heartbeats: the sender's CLOCK_BOOTTIME; answers: that of the heartbeat answered.
+    /// In a heartbeat, this is the sender's CLOCK_BOOTTIME. A response echoes the heartbeat's value.
     pub sent_at_ms: u64,
-    /// Last index of the sender's log.
+    /// The last index of the sender's log.
     pub last_index: u64,
 }
 
@@ -57,7 +58,8 @@ pub enum BadFrame {
     Unexpected(&'static str),
 }
 
-/// Snapshots are never sent (a node that fell behind the log is told so), proposals never forwarded.
+/// The wire numbers of the message types. Snapshots are never sent, because a node that is too far behind is resynced.
+/// Proposals are never forwarded.
 const KINDS: [(u32, MessageType); 11] = [
     (1, MessageType::MsgAppend),
     (2, MessageType::MsgAppendResponse),
@@ -72,13 +74,13 @@ const KINDS: [(u32, MessageType); 11] = [
     (11, MessageType::MsgUnreachable),
 ];
 
-/// Whether a message of this kind ever leaves a node.
+/// Returns true if messages of this kind are ever sent to a peer.
 pub fn travels(kind: MessageType) -> bool {
     KINDS.iter().any(|(_, known)| *known == kind)
         && !matches!(kind, MessageType::MsgUnreachable | MessageType::MsgTransferLeader)
 }
 
-/// Header and payload pieces of a frame's body.
+/// Encodes a message as a frame header and the pieces of its payload.
 pub fn encode(message: &PeerMessage) -> (stream::Frame, Vec<Bytes>) {
     use stream::frame::Body;
     let (body, payload) = match message {
@@ -192,11 +194,11 @@ fn decode_raft(header: stream::Raft, mut payload: Bytes) -> Result<RaftMessage, 
     })
 }
 
-/// Largest header and payload that a peer may send; a header names each entry, and they may be tiny.
+/// The largest header and payload that a peer may send. A header lists every entry, and entries may be tiny.
 pub const MAX_HEADER: usize = 4 << 20;
 pub const MAX_PAYLOAD: usize = 64 << 20;
 
-/// Both lengths and the header in one piece; the payload's pieces follow it on the stream.
+/// Encodes both lengths and the header into one buffer. The payload follows it on the stream.
 pub fn frame_head(frame: &stream::Frame, payload_len: usize) -> Bytes {
     use prost::Message as _;
     let header = frame.encoded_len();

@@ -1,26 +1,26 @@
-//! Old entries for a peer that catches up: how much is read at once, and when. While changes are committed without it, it stands back
-//! behind them. Otherwise nobody is there to notice, or all wait for that peer, and it gets them as fast as it takes them.
+//! Paces the reading of old entries for a peer that is catching up. While changes are committed without that peer, they
+//! take priority. Otherwise the cluster is idle or waits for the peer, which then gets entries at full speed.
 
 use super::{Core, HERE_MS};
 use crate::raft::memory_log::{OldEntries, Portion, Unread, Wanted};
 use raft::eraftpb::Entry;
 
-/// A leader that has committed nothing for so long isn't busy.
+/// A leader that has committed nothing for this long is idle.
 const BUSY_FOR_MS: u64 = 250;
-/// Bytes that are read at once beside changes: each of those may wait until the loop has encrypted and sent them.
+/// The size of a read while changes are committed. Each change may have to wait until that much is encrypted and sent.
 const PIECE: u64 = 128 << 10;
-/// By so much the peer may come nearer: half of a gigabit link.
+/// The rate at which the peer may gain on the leader: half of a gigabit link.
 const BYTES_PER_MS: u64 = 56 << 10;
-/// So much goes at nearly all of such a link: after a short absence it is over in 0.7 s.
+/// The first bytes use nearly all of a gigabit link, so catching up after a short absence takes at most 0.7 s.
 const BURST: u64 = 64 << 20;
 const BURST_BYTES_PER_MS: u64 = 96 << 10;
-/// What a slow disk has let it miss of that is made up for, up to so many bytes.
+/// The most unused allowance that is saved, for example while a slow disk delays the reads.
 const SAVED_MAX: u64 = 512 << 10;
-/// What is written meanwhile is granted on top, so many times: however fast that is, the peer gains on it.
+/// Newly written bytes are added to the allowance this many times, so that the peer gains at any write rate.
 const GAIN: u64 = 2;
-/// A peer that lacks no more than one read of what memory has let go of is about to go on from there.
+/// A peer that needs at most one more read from disk is about to be served from memory.
 const NEAR: u64 = Portion::FULL.bytes as u64;
-/// What was written before a peer came back earns it nothing.
+/// The allowance is reset after a pause of this length, so that writes from before a peer's return do not add to it.
 const ANEW_AFTER_MS: u64 = 1000;
 
 /// A token bucket of bytes, which one read may overdraw.
@@ -28,7 +28,7 @@ const ANEW_AFTER_MS: u64 = 1000;
 pub(super) struct Throttle {
     granted: u64,
     read: u64,
-    /// When it was last filled, and how many bytes had come into the log by then.
+    /// The time of the last refill, and the bytes that had been appended to the log by then.
     filled: (u64, u64),
 }
 
@@ -58,8 +58,9 @@ impl Throttle {
 }
 
 impl<O: OldEntries> Core<O> {
-    /// Every peer that memory is kept for holds the entries up to here; to a follower all others are the leader's care. Nothing is kept for
-    /// one that is far behind: memory would fill up meanwhile, then let go of an entry for each that comes, and so stay ahead of every read.
+    /// Returns the index up to which all nearby peers have the entries. A follower keeps nothing for its peers. A peer
+    /// that is far behind is ignored: memory would fill up, then drop one entry for each new one, and so stay ahead of
+    /// every read.
     pub(super) fn spread(&self) -> u64 {
         if !self.is_leader() {
             return u64::MAX;
@@ -75,37 +76,37 @@ impl<O: OldEntries> Core<O> {
             .unwrap_or(u64::MAX)
     }
 
-    /// A peer has said where its log ends, for the first time since its start or on this connection.
+    /// Called when a peer reports the end of its log for the first time since its start or on this connection.
     pub(super) fn came_back(&mut self) {
         if self.is_leader() {
             self.throttle = Throttle::default();
-            // Until it hears how far behind it is, it calls itself a standby.
+            // The peer reports itself as a standby until it learns how far behind it is.
             self.state_sent.1 = 0;
         }
     }
 
     pub(super) fn take_wanted(&mut self) -> Vec<Wanted> {
-        // A leader commits only with a peer that has an entry of its own term, so not with one that is far behind.
+        // A leader commits only with a peer that has an entry of its term, so never with one that is far behind.
         let is_busy = self.now_ms < self.committed_at_ms + BUSY_FOR_MS && !self.is_transferring();
         let mut all = self.node.mut_store().take_wanted();
         for wanted in &mut all {
             if is_busy {
                 wanted.portion = self.throttle.next(self.now_ms, self.node.store().appended_bytes());
             } else {
-                // Nor is it in debt for what it got while nobody noticed.
+                // What the peer received while the leader was idle does not count against it.
                 self.throttle = Throttle::default();
             }
         }
         all
     }
 
-    /// What `Output::fetch` asked for was read.
+    /// Takes the result of a read that `Output::fetch` requested.
     pub fn fetched(&mut self, wanted: Wanted, read: Result<Vec<Entry>, Unread>) {
         if matches!(read, Err(Unread::Failed(_))) {
             self.unreadable_at = self.unreadable_at.max(wanted.low);
         }
         let mut entries = read.unwrap_or_default();
-        // Another leader may have replaced them while they were read. If the last one is still in the log, all are.
+        // Another leader may have replaced the entries during the read. If the last one is still in the log, all are.
         let is_in_log = |entry: &Entry| self.node.raft.raft_log.match_term(entry.index, entry.term);
         if !entries.last().is_some_and(is_in_log) {
             entries.clear();
@@ -113,7 +114,7 @@ impl<O: OldEntries> Core<O> {
         let unread = entries.is_empty();
         self.throttle.read += entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
         self.node.mut_store().put_fetched(wanted.low, entries);
-        // What couldn't be read is asked for again with the peer's next answer, not at once and for ever.
+        // A failed read is retried at the peer's next response, which avoids a busy loop.
         if !unread {
             self.node.on_entries_fetched(wanted.context);
             self.send_rest_of_fetched();
@@ -121,7 +122,8 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// Where a proposal made raft-rs ask, it sends one message, and what else was read would be read again.
+    /// Sends the remaining fetched entries. If a proposal caused the read, raft-rs sends only one message, and the rest
+    /// would be read again.
     fn send_rest_of_fetched(&mut self) {
         let mut tried = None;
         while let Some(next) = self.node.store().next_fetched()

@@ -1,5 +1,5 @@
-//! Who may stand for election and who may be voted for: what raft-rs lacks about forgetful nodes, leases that may
-//! still run, and suspended roles.
+//! Decides who may campaign and who may get a vote. It adds rules that raft-rs lacks for unclean shutdowns, leases that
+//! may still be valid, and suspended roles.
 
 use super::{Core, HERE_MS, Peer};
 use crate::raft::memory_log::OldEntries;
@@ -8,7 +8,7 @@ use raft::eraftpb::{Message, MessageType};
 
 impl<O: OldEntries> Core<O> {
     pub(super) fn may_vote_for(&mut self, request: &Message) -> bool {
-        // Whoever gives its role away has ended its lease first.
+        // A node that hands over its role has ended its lease first.
         let forced = request.context.as_ref() == b"CampaignTransfer";
         if self.ticks < self.silent_until_tick && !forced {
             return false;
@@ -23,11 +23,11 @@ impl<O: OldEntries> Core<O> {
         self.may_elect(candidate)
     }
 
-    /// A vote is about to be given, or asked for: may what is elected lack something that was received?
+    /// Records, before a vote is given or requested, whether the winner may lack entries that were received.
     pub(super) fn note_what_decides(&mut self, permission: Permission) {
         let another_crashed = || {
             let mut states = self.peers.values().filter_map(|peer| peer.state);
-            // The active node itself, if it still is there, lacks nothing that it answered for.
+            // If the active node is still present, it has everything that it acknowledged.
             let is_suspended = |peer: &Peer| peer.state.is_some_and(|state| state.suspended);
             states.any(|state| state.forgetful) && !self.peers_here().any(is_suspended)
         };
@@ -46,8 +46,8 @@ impl<O: OldEntries> Core<O> {
         self.ticks >= self.silent_until_tick && !self.lets_another_stand() && self.may_elect(self.position())
     }
 
-    /// A node here has suspended its role and lacks nothing that this one has: if it wins again, its PBX goes on as
-    /// if nothing had been. It says so only during its grace, so nobody waits long for it.
+    /// Returns true if a present peer has a suspended role and all of this node's entries. If it wins again, its PBX
+    /// continues undisturbed. It reports the suspension only during its grace period, so the wait is short.
     fn lets_another_stand(&self) -> bool {
         let own = self.position();
         let first = |peer: &Peer| {
@@ -66,7 +66,7 @@ impl<O: OldEntries> Core<O> {
     }
 
     fn may_elect(&self, candidate: Position) -> bool {
-        // Two nodes with new disks would begin an empty file system beside the one that has the data.
+        // Two nodes with new disks would otherwise create an empty file system although the third node has the data.
         if (candidate.index == 0 && self.data_elsewhere) || self.is_stuck() {
             return false;
         }

@@ -1,4 +1,4 @@
-//! What others ask of the core.
+//! Read-only queries of the core.
 
 use super::{Core, Peer};
 use crate::raft::memory_log::OldEntries;
@@ -6,7 +6,7 @@ use holdfast_proto::stream::{Handover, NodeState};
 use holdfast_storage::types::LogIndex;
 use raft::{INVALID_ID, StateRole};
 
-/// What is on its way to a node that keeps up under load, and more.
+/// A peer that lacks more bytes than this is not up to date. It exceeds what is in flight to a healthy peer under load.
 const BEHIND_MAX: u64 = 16 << 20;
 
 impl<O: OldEntries> Core<O> {
@@ -22,11 +22,11 @@ impl<O: OldEntries> Core<O> {
     pub fn leader(&self) -> Option<u64> {
         Some(self.node.raft.leader_id).filter(|id| *id != INVALID_ID)
     }
-    /// The peer that isn't this one.
+    /// Returns the other peer.
     pub fn third(&self, peer: u64) -> Option<u64> {
         self.config.peers.iter().copied().find(|other| *other != peer)
     }
-    /// Last index in the log, in memory.
+    /// Returns the last index of the log, including entries that are only in memory.
     pub fn last(&self) -> u64 {
         self.node.raft.raft_log.last_index()
     }
@@ -45,15 +45,16 @@ impl<O: OldEntries> Core<O> {
     pub fn is_transferring(&self) -> bool {
         self.transfer.is_some()
     }
-    /// An election timeout has passed since the start: whom this node followed before has no lease any more.
+    /// Returns true once an election timeout has passed since the start, so that the previous leader's lease has
+    /// expired.
     pub fn has_settled(&self) -> bool {
         self.ticks > u64::from(self.config.silent_ticks)
     }
     pub fn is_forgetful(&self) -> bool {
         self.forgetful.is_some()
     }
-    /// What a clean-stop mark may say: the end of the log. None for a node that may still lack what it confirmed in a life before:
-    /// an end in order doesn't bring that back.
+    /// Returns the end of the log for the clean-stop mark. Returns `None` if the node may still lack entries that it
+    /// confirmed before an unclean shutdown, because a graceful stop does not restore them.
     pub fn clean_end(&self) -> Option<LogIndex> {
         (!self.is_forgetful()).then(|| LogIndex(self.last()))
     }
@@ -63,15 +64,15 @@ impl<O: OldEntries> Core<O> {
     pub fn crashed_together_ms(&self) -> Option<u64> {
         self.crashed_together_ms
     }
-    /// Bytes of entries in memory.
+    /// Returns the bytes of entries in memory.
     pub fn held_bytes(&self) -> usize {
         self.node.store().held_bytes()
     }
-    /// What is left of a store's free bytes after the entries behind the one that it had applied then.
+    /// Returns how much of a store's `free` bytes remains once the entries after `applied` are applied.
     pub fn room(&self, free: u64, applied: u64) -> u64 {
         free.saturating_sub(self.node.store().files_after(applied))
     }
-    /// Bytes of the log that this peer hasn't got yet, as far as this leader has heard.
+    /// Returns the bytes of the log that the peer lacks, as far as this leader knows.
     pub fn behind(&self, id: u64) -> u64 {
         let term = self.term();
         let matched = self.node.raft.prs().get(id).map_or(0, |progress| progress.matched);
@@ -81,11 +82,11 @@ impl<O: OldEntries> Core<O> {
         });
         self.node.store().bytes_after(matched.max(told))
     }
-    /// Bytes that this node has yet to apply; of entries from before its start they are guessed.
+    /// Returns the bytes that this node has yet to apply. Entries from before its start are estimated.
     pub fn unapplied(&self) -> u64 {
         self.node.store().files_after(self.applied)
     }
-    /// Peers that get the entry of this index next.
+    /// Returns the peers whose next entry has this index.
     pub fn who_needs(&self, next: u64) -> impl Iterator<Item = u64> {
         let needs = move |id: &&u64| {
             self.node
@@ -96,7 +97,7 @@ impl<O: OldEntries> Core<O> {
         };
         self.peers.keys().filter(needs).copied()
     }
-    /// It has nearly all, so that a transfer to it takes a moment.
+    /// Returns true if the peer has nearly all entries, so that a transfer to it is quick.
     pub fn is_up_to_date(&self, id: u64) -> bool {
         self.behind(id) <= BEHIND_MAX
     }
@@ -104,27 +105,27 @@ impl<O: OldEntries> Core<O> {
         self.peers.get(&id)
     }
 
-    /// Index up to which one more node holds this leader's entries, at least in memory.
+    /// Returns the index up to which a second node has this leader's entries, at least in memory.
     pub fn received(&self) -> u64 {
         let term = self.term();
         let progress = self.node.raft.prs();
         let of = |(id, peer): (&u64, &Peer)| {
             let received = if peer.received.0 == term { peer.received.1 } else { 0 };
-            // One that was asked to answer only when it has synced says no more than that.
+            // A peer that was asked to answer only after its sync sends no `Received` message.
             let synced = progress.get(*id).filter(|_| self.is_leader());
             received.max(synced.map_or(0, |progress| progress.matched))
         };
         self.peers.iter().map(of).max().unwrap_or(0).max(self.committed())
     }
 
-    /// This node leads, and an entry of its own term is committed and applied, and so is all that an earlier role in this
-    /// term sequenced: all that was ever acknowledged is visible here.
+    /// Returns true if this node leads and has applied an entry of its own term and everything that an earlier role in
+    /// this term sequenced. Every change that was ever acknowledged is then visible here.
     pub fn has_applied_own_term(&self) -> bool {
         let own_first = self.own_first.filter(|_| self.is_leader());
         own_first.is_some_and(|first| self.applied >= first.max(self.left_at))
     }
 
-    /// The peer that gave the leadership of this term away, and what it said of that.
+    /// Returns the peer that handed over the leadership for this term, and its handover message.
     pub fn given_by(&self) -> Option<(u64, &Handover)> {
         self.peers.iter().find_map(|(id, peer)| {
             let handover = peer.handover.as_ref()?;
@@ -132,9 +133,10 @@ impl<O: OldEntries> Core<O> {
         })
     }
 
-    /// How long after its election this leader waits before it adds the address. `after_lease_ms`: so long the address may outlast the
-    /// lease of whoever had it. An ordinary election comes after that lease has run out; who gives the leadership away ends it before,
-    /// but its vip-agent, if it didn't confirm, may not have heard of that.
+    /// Returns how long this leader must wait after its election before it adds the VIP. `after_lease_ms` is how long
+    /// the previous holder may keep the VIP after its lease. An ordinary election happens after that lease has expired.
+    /// A handover ends the lease early, but the old leader's vip-agent may not know that unless it confirmed the
+    /// release.
     pub fn address_wait_ms(&self, after_lease_ms: u64) -> u64 {
         let theirs = || self.peers.values().map(|peer| peer.timing);
         let after_ms = theirs().map(|timing| timing.after_lease_ms).max().unwrap_or(0);
@@ -148,13 +150,13 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// Term of the entry before the first one of the term that this node leads.
+    /// Returns the term of the entry just before the first entry of this leader's term.
     pub fn before_own_term(&self) -> u64 {
         let before = self.own_first.map_or(0, |first| first - 1);
         self.node.raft.raft_log.term(before).unwrap_or(0)
     }
 
-    /// This node gave its vote in the current term to another one.
+    /// Returns true if this node voted for another node in the current term.
     pub fn voted_for_other(&self) -> bool {
         self.node.raft.vote != INVALID_ID && self.node.raft.vote != self.config.id
     }
@@ -169,7 +171,8 @@ impl<O: OldEntries> Core<O> {
         self.node.raft.raft_log.term(index).ok().filter(|term| *term > 0)
     }
 
-    /// `out_of_reach`, for good: not while the log may yet begin earlier.
+    /// Returns the peers that are permanently `out_of_reach`. There are none while older log entries may still be
+    /// found.
     pub fn left_behind(&self) -> Vec<u64> {
         if self.node.store().is_whole() {
             self.out_of_reach()
@@ -178,8 +181,9 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// Peers whose next entry isn't in this leader's log, or can't be read there: they can't catch up by it. Theirs ends
-    /// before it begins, or with a tail that nobody took over, and all that this log holds is of later terms.
+    /// Returns the peers that cannot catch up from this leader's log, because their next entry is missing or
+    /// unreadable. Such a peer's log ends before this log starts, or ends with entries that no leader adopted while
+    /// this log has only later terms.
     pub(super) fn out_of_reach(&self) -> Vec<u64> {
         let first = self.first();
         let before = self.node.raft.raft_log.term(first.saturating_sub(1)).unwrap_or(0);

@@ -1,24 +1,24 @@
-//! Makes one message of a peer's appends. raft-rs makes one of each proposal; a frame, its answer and the wake-ups for both
-//! cost as much for one entry as for a hundred.
+//! Merges consecutive appends to a peer into one message. raft-rs creates a message for each proposal, but a frame, its
+//! response and their wake-ups cost as much for one entry as for a hundred.
 
 use crate::raft::wire::{PeerMessage, RaftMessage};
 use raft::eraftpb::{Message, MessageType};
 
-/// Entries in one message: what it carries is counted anew for each that joins it.
+/// The most entries in a merged message. The limit is needed because the size is recomputed at each merge.
 const ENTRIES_MAX: usize = 128;
 
-/// A peer begins with a message when it has all of it, and heartbeats wait behind it.
+/// The most bytes in a merged message. A peer processes only complete messages, and heartbeats wait behind them.
 const BYTES_MAX: u64 = 256 << 10;
 
-/// Adds the entries to those of the last message to the same peer in `send`. Returns what has to go by itself.
+/// Adds the entries to the last message for the same peer in `send`. Returns the message if it cannot be merged.
 pub(super) fn join(send: &mut [(u64, PeerMessage)], mut message: Message) -> Option<Message> {
     let before = send.iter_mut().rev().find(|(to, _)| *to == message.to);
     let Some((_, PeerMessage::Raft(RaftMessage { message: before, .. }))) = before else {
         return Some(message);
     };
     let end = before.entries.last().map(|entry| (entry.term, entry.index));
-    // A follower drops all of a message that begins before what it knows to be committed: entries that are sent again have one of
-    // their own.
+    // A follower drops a whole message that starts before its commit index, so retransmitted entries need a separate
+    // message.
     let follows = before.msg_type == MessageType::MsgAppend
         && message.msg_type == MessageType::MsgAppend
         && before.term == message.term
@@ -45,7 +45,7 @@ mod tests {
     use proptest::prelude::*;
     use raft::eraftpb::Entry;
 
-    /// What a leader sends: entries behind the last ones, or a commit alone.
+    /// Builds a leader's append message, which has either further entries or only a commit index.
     fn append(to: u64, after: u64, commit: u64, sizes: &[usize]) -> Message {
         let mut message = Message::default();
         message.msg_type = MessageType::MsgAppend;
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_is_one_message_to_each_peer() {
+    fn consecutive_appends_become_one_message_per_peer() {
         let to_both = |after| [append(2, after, 0, &[10]), append(3, after, 0, &[10])];
         let sent = send((0..50).flat_map(to_both).collect());
         assert_eq!(sent.len(), 2);
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_heartbeat_between_them_another_term_and_a_commit_keep_them_apart() {
+    fn a_heartbeat_a_new_term_or_a_commit_prevents_merging() {
         let first = append(2, 5, 5, &[1]);
         let mut heartbeat = append(2, 0, 0, &[]);
         heartbeat.msg_type = MessageType::MsgHeartbeat;
@@ -99,14 +99,14 @@ mod tests {
         let mut later = append(2, 6, 5, &[1]);
         later.term = 2;
         assert_eq!(send(vec![first.clone(), later]).len(), 2);
-        // The first one was sent again, and a peer that has it would drop both.
+        // The first message is a retransmission, and a peer that already has it would drop both.
         assert_eq!(send(vec![first, append(2, 6, 6, &[1])]).len(), 2);
     }
 
     proptest! {
-        /// Whatever comes, gaps and repetitions too: a peer gets the same entries in the same order.
+        /// A peer gets the same entries in the same order for any input, including gaps and repetitions.
         #[test]
-        fn a_peer_gets_the_same(steps in prop::collection::vec((2_u64..4, 0_u64..6, 0_u64..10, prop::collection::vec(0_usize..100_000, 0..4)), 0..40)) {
+        fn merging_preserves_the_entries_and_their_order(steps in prop::collection::vec((2_u64..4, 0_u64..6, 0_u64..10, prop::collection::vec(0_usize..100_000, 0..4)), 0..40)) {
             let mut next = [0; 4];
             let mut messages = Vec::new();
             for (to, jump, behind, sizes) in steps {

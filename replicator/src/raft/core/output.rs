@@ -1,4 +1,5 @@
-//! What comes of the events: what to send, what to write, what is committed; in the order "persist, then send".
+//! Produces the core's output: messages to send, data to write and committed entries. It keeps the order "persist, then
+//! send".
 
 use super::join::join;
 use super::{Core, Held, Output, Persist, STATE_EVERY_MS};
@@ -11,11 +12,12 @@ use holdfast_storage::types::{LogIndex, Term};
 use raft::Ready;
 use raft::eraftpb::{Message, MessageType};
 
-/// Bytes of committed entries: after a crash all behind the checkpoint are read from disk, and the clock must not wait for that.
+/// One call stops after handing out this many bytes of committed entries. After a crash, all entries after the
+/// checkpoint are read from disk, and ticks must not wait for that.
 const HAND_OUT: usize = 1 << 20;
 
 impl<O: OldEntries> Core<O> {
-    /// Takes what the events so far have led to. Call it after each batch of them, and as long as there is more.
+    /// Takes the output of the events so far. Call it after each batch of events, and again while `more` is set.
     pub fn output(&mut self) -> Output {
         let mut out = Output::default();
         let mut committed = 0;
@@ -94,11 +96,12 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// What a follower may say before its sync: that it has received, and that it has heard its leader.
+    /// Sends what a follower may report before its sync: that it has received entries, and that it has heard the
+    /// leader.
     fn acknowledge_early(&mut self, message: &Message, out: &mut Output, wait: &mut Vec<Message>) {
         match message.msg_type {
-            // The answer exists only if the prefix check passed and the entries are in the log in memory.
-            // Its term must be durable: after a crash a former leader's late words must not count for this one's.
+            // This response exists only if the prefix check passed and the entries are in the in-memory log. Its term
+            // must be durable, so that after a crash a former leader's late messages are not taken for this leader's.
             MessageType::MsgAppendResponse
                 if !message.reject && message.term <= self.persisted_term && !self.synced_only =>
             {
@@ -107,7 +110,7 @@ impl<O: OldEntries> Core<O> {
                     index: message.index,
                 };
                 match out.send.last_mut() {
-                    // The newer one says both.
+                    // The newer acknowledgement covers both.
                     Some((to, PeerMessage::Received(last))) if *to == message.to && last.term == received.term => {
                         last.index = last.index.max(received.index);
                     }
@@ -115,7 +118,7 @@ impl<O: OldEntries> Core<O> {
                 }
                 wait.push(message.clone());
             }
-            // Says nothing about entries. Its term must be durable, for a vote given again after a crash.
+            // This response confirms no entries. Its term must be durable, or the node could vote again after a crash.
             MessageType::MsgHeartbeatResponse if message.term <= self.persisted_term => {
                 let answer = self.outgoing(message.clone());
                 out.send.push(answer);
@@ -124,7 +127,7 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// Of several answers in a row that say up to where this node has the leader's entries, only the last.
+    /// Keeps only the last of each run of consecutive append acknowledgements.
     pub(super) fn last_of_each_row(messages: Vec<Message>) -> Vec<Message> {
         let accepts = |message: &Message| message.msg_type == MessageType::MsgAppendResponse && !message.reject;
         let mut kept: Vec<Message> = Vec::new();
@@ -187,7 +190,8 @@ impl<O: OldEntries> Core<O> {
             store_spare: self.store_spare,
         };
         let (sent, at) = &self.state_sent;
-        // What elections depend on goes out at once, and so does that there is room, or none; the rest with the next regular state.
+        // A change that affects elections is sent at once, and so is a change between full and not full. Everything
+        // else waits for the next periodic state message.
         let elects = |of: &stream::NodeState| {
             let fit = (of.eligible, of.second_best, of.store_free > 0);
             (of.forgetful, of.leader, of.suspended, fit)

@@ -1,11 +1,11 @@
-//! From where a leader goes on with a peer, where raft-rs would go on from what no longer holds.
+//! Corrects the leader's replication progress for a peer when raft-rs's record of it is out of date.
 
 use super::Core;
 use crate::raft::memory_log::OldEntries;
 
 impl<O: OldEntries> Core<O> {
-    /// A peer was started anew. raft-rs goes on from what it knew of it, but the end of its log may have been torn since,
-    /// though it was acknowledged.
+    /// Lowers the progress of a peer that has restarted. raft-rs would continue from what it knew, but the end of the
+    /// peer's log may have been torn although it was acknowledged.
     pub(super) fn go_on_from(&mut self, peer: u64, last: u64) {
         if !self.is_leader() {
             return;
@@ -16,15 +16,15 @@ impl<O: OldEntries> Core<O> {
             let lacks = progress.matched - last;
             progress.matched = last;
             progress.become_probe();
-            // Its log may begin anew behind a copy, and is shorter then than that of the store before.
+            // After a resync the peer's log starts again, and may be shorter than that of its previous store.
             if let Some(known) = self.peers.get_mut(&peer).filter(|known| last > known.joined) {
                 known.forgot = Some((lacks, self.now_ms));
             }
         }
     }
 
-    /// raft-rs would go on with entries that this leader's log no longer has, or that can't be read, though the peer has them and
-    /// more: it is a copy, or its confirmations were lost on the way.
+    /// Skips entries that this leader no longer has or cannot read, if the peer already has them. That happens after a
+    /// resync, or when the peer's acknowledgements were lost.
     pub(super) fn go_on_within_log(&mut self, peer: u64, last: u64) {
         if !self.is_leader() {
             return;

@@ -1,37 +1,39 @@
-//! What is taken in: no more than memory and the log have room for, so that nothing that this node says waits for room.
+//! Admission control for entries. The core accepts only what fits in memory and in the log, so that none of its
+//! messages has to wait for room.
 
 use super::Core;
 use crate::raft::memory_log::OldEntries;
 use raft::eraftpb::Entry;
 
-/// Most bytes that are sequenced and not committed.
+/// The most bytes that may be sequenced but not committed.
 const UNCOMMITTED_MAX: u64 = 64 << 20;
-/// Most bytes of applied entries that stay in memory for peers that are a little behind.
+/// The most bytes of applied entries that stay in memory for peers that are slightly behind.
 const KEPT_MAX: u64 = 24 << 20;
-/// Bytes that a follower holds for a disk that doesn't take them.
+/// The most bytes that a follower buffers for a stalled disk.
 const UNSAVED_MAX: u64 = 48 << 20;
-/// Answers that wait for the disk, beyond which a leader that asks again isn't heard.
+/// When this many responses wait for the disk, the leader's empty appends are ignored.
 const HELD_MAX: usize = 4096;
-/// Beyond so many steps that wait for it, half a day of them, a node does nothing that makes more: each takes a hundred bytes.
+/// When this many steps wait for the disk (about half a day's worth), the node stops creating more. Each takes about a
+/// hundred bytes.
 const STEPS_MAX: usize = 1 << 19;
 const MESSAGE_MAX: u64 = 1 << 20;
-/// What an entry takes in the log besides its data, at most.
+/// The largest overhead of an entry in the log.
 const ENTRY_BYTES: u64 = 64;
 
-/// Bytes of entries.
+/// Limits on entries, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
-    /// Not committed yet, in all.
+    /// The limit for all uncommitted entries together.
     pub uncommitted_max: u64,
-    /// In one message, if it has more than one.
+    /// The limit for a message that has more than one entry.
     pub message_max: u64,
-    /// Applied, and in memory still for a peer that lacks them: what is older is read back from the log.
+    /// The limit for applied entries that stay in memory for a lagging peer. Older ones are read back from the log.
     pub kept_max: u64,
 }
 
 impl Sizes {
-    /// For a log of this length: what isn't committed takes a quarter of it at most, so that another leader's entries find room;
-    /// and a log that holds nothing has room for any message.
+    /// Returns the limits for a log of this size. Uncommitted entries take at most a quarter of it, so that another
+    /// leader's entries fit. An empty log has room for any message.
     pub fn of_log(log_bytes: u64) -> Self {
         Self {
             uncommitted_max: UNCOMMITTED_MAX.min(log_bytes / 4),
@@ -42,9 +44,9 @@ impl Sizes {
 }
 
 impl<O: OldEntries> Core<O> {
-    /// Whether entries of a leader find room behind what is on its way to the log; counts them if they do.
+    /// Returns true, and reserves the space, if a leader's entries fit after those that are waiting to be written.
     pub(super) fn take_in(&mut self, entries: &[Entry]) -> bool {
-        // A leader asks with each heartbeat, and each answer waits for the disk.
+        // The leader probes with each heartbeat, and each response waits for the disk.
         if entries.is_empty() {
             return self.held.len() < HELD_MAX;
         }
@@ -52,12 +54,12 @@ impl<O: OldEntries> Core<O> {
         self.fits(lengths.sum(), UNSAVED_MAX)
     }
 
-    /// The same for an entry of this leader's own. What it may hold in memory is decided elsewhere.
+    /// Like `take_in`, for this leader's own entry. The sequencer limits its memory.
     pub(super) fn may_propose(&mut self, len: usize) -> bool {
         self.fits(len as u64 + ENTRY_BYTES, u64::MAX)
     }
 
-    /// Twice their length is asked for, since a segment may end half used.
+    /// Requires twice the entries' length, because a segment may end half used.
     fn fits(&mut self, bytes: u64, unsaved_max: u64) -> bool {
         let unsaved = self.node.store().bytes_after(self.durable()) + self.stepped_bytes;
         let fits_log = (unsaved + bytes).saturating_mul(2) <= self.log_room;
@@ -67,12 +69,12 @@ impl<O: OldEntries> Core<O> {
         fits
     }
 
-    /// The disk has taken nothing for so long that there would be no end to what waits for it.
+    /// Returns true if the disk has been stalled for so long that the backlog must stop growing.
     pub(super) fn is_stuck(&self) -> bool {
         self.held.len() >= STEPS_MAX
     }
 
-    /// Entries were refused for want of room in the log since this was asked last: a checkpoint makes some.
+    /// Returns true if entries were refused for lack of log space since the last call. A checkpoint frees space.
     pub fn take_log_full(&mut self) -> bool {
         std::mem::take(&mut self.is_log_full)
     }
@@ -91,7 +93,7 @@ mod tests {
                 message_max,
                 kept_max,
             } = Sizes::of_log(log);
-            // A segment is kept free, and what is checkpointed may share one.
+            // One segment is kept free, and checkpointed entries may occupy another.
             assert!(2 * message_max <= log - 2 * (log / 16), "{mib} MiB");
             assert!(message_max <= uncommitted_max && uncommitted_max.max(kept_max) <= log / 4);
         }

@@ -1,31 +1,31 @@
-//! Which of the others could serve in this node's place.
+//! Decides which peers could take over from this node.
 
 use super::{Core, HERE_MS, Peer};
 use crate::raft::memory_log::OldEntries;
 use holdfast_proto::stream::NodeState;
 use holdfast_storage::types::LogIndex;
 
-/// Why a node can't take the role over now.
+/// The reason why a node cannot take over now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unfit {
-    /// It is not heard, or this leader's entries do not arrive there.
+    /// The node is not heard, or this leader's entries do not reach it.
     NotReached,
-    /// Its replica is known not to hold what the two others hold.
+    /// Its replica is known to be divergent.
     Differs,
-    /// It says so itself.
+    /// It reports that it is not eligible.
     NotEligible,
     Forgetful,
-    /// This leader's log no longer has what it lacks: it gets a copy, from whoever is active.
+    /// This leader's log no longer has the entries that it lacks, so the active node must resync it.
     LeftBehind,
-    /// So many bytes of the log are on their way to it.
+    /// It lacks this many bytes of the log.
     Behind(u64),
 }
 
-/// Room on the disk of a node that has been silent for so long counts no more: it may have stopped by itself.
+/// The free space of a node that has been silent for this long is ignored, because the node may have stopped.
 const ROOM_MS: u64 = 10_000;
 
 impl<O: OldEntries> Core<O> {
-    /// `odd_one_out`: the node whose replica is known to differ.
+    /// Checks whether a peer can take over. `odd_one_out` is the node with a divergent replica.
     pub fn takes_over(&self, id: u64, now_ms: u64, odd_one_out: Option<u64>) -> Result<(), Unfit> {
         let state = self.peer(id).and_then(|peer| heard(peer, now_ms));
         match state.ok_or(Unfit::NotReached)? {
@@ -49,12 +49,12 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// Of those that could take over the one that is most up to date; the odd one out only if there is no other.
+    /// Returns the most up-to-date peer that can take over. A divergent replica is chosen only if there is no other.
     pub fn best_standby(&self, now_ms: u64, odd_one_out: Option<u64>) -> Option<u64> {
         self.best_of(now_ms, odd_one_out, |state| state.eligible)
     }
 
-    /// The same of those that are better than a node that can't serve at all.
+    /// Like `best_standby`, but accepts any peer that is better than a node that cannot serve at all.
     pub fn second_best(&self, now_ms: u64, odd_one_out: Option<u64>) -> Option<u64> {
         self.best_of(now_ms, odd_one_out, |state| state.second_best)
     }
@@ -68,7 +68,7 @@ impl<O: OldEntries> Core<O> {
         self.peers.iter().filter_map(fit).max().map(|(.., id)| id)
     }
 
-    /// Whether all peers are reached and say that they could serve.
+    /// Returns true if all peers are heard and report that they are eligible.
     pub fn are_all_eligible(&self, now_ms: u64) -> bool {
         let says = |id: &u64| self.peer(*id).and_then(|peer| heard(peer, now_ms));
         self.config
@@ -77,8 +77,9 @@ impl<O: OldEntries> Core<O> {
             .all(|id| says(id).is_some_and(|state| state.eligible))
     }
 
-    /// Both peers are here and have just synced what this node's disk hasn't: they do without it. `is_blocked`: nothing new has been taken in
-    /// for want of room; then they have synced all that there is.
+    /// Returns true if both peers are present and have recently synced entries that this node's disk has not, so that
+    /// they work without it. `is_blocked` means that nothing new was accepted for lack of room; it is then enough that
+    /// they have synced everything.
     pub fn go_on_alone(&self, now_ms: u64, is_blocked: bool) -> bool {
         let are_here = self.peers.values().all(|peer| heard(peer, now_ms).is_some());
         let is_all = is_blocked && self.committed() == self.last();
@@ -86,8 +87,8 @@ impl<O: OldEntries> Core<O> {
         are_here && is_recent && self.committed() > self.durable()
     }
 
-    /// Bytes that this node, with what is free here and the last entry applied, and the better standby can still take, besides what they
-    /// have yet to apply.
+    /// Returns the bytes that both this node and the standby with more space can still store, after their unapplied
+    /// entries. The first argument is this node's free space and last applied index.
     pub fn least_room(&self, (own, applied): (u64, LogIndex), free: impl Fn(&NodeState) -> u64) -> u64 {
         let here = |peer: &Peer| peer.state.filter(|_| peer.heard_ms + ROOM_MS > self.now_ms);
         let states = self.peers.values().filter_map(here);

@@ -1,4 +1,4 @@
-//! One step of raft-rs: what it isn't told, and what follows from what it made of the rest.
+//! Steps raft-rs: filters the messages that it gets, and updates the core from the result.
 
 use super::Core;
 use crate::raft::memory_log::OldEntries;
@@ -21,13 +21,13 @@ impl<O: OldEntries> Core<O> {
             MessageType::MsgTimeoutNow if self.forgetful.is_some() || !self.has_settled() => {
                 return;
             }
-            // As if it were lost on the way: the leader finds out, and sends it again when the disk takes something.
+            // The message is treated as lost. The leader notices and sends it again until the disk has made room.
             MessageType::MsgAppend if !self.take_in(&message.entries) => return,
-            // What was said of the entries before doesn't hold for these.
+            // `synced_only` applied to the earlier entries, not to these.
             MessageType::MsgAppend => self.synced_only = false,
             _ => {}
         }
-        // An unknown peer or a stale message is raft-rs's to ignore.
+        // raft-rs ignores an unknown peer or a stale message.
         let _ = self.node.step(message);
         self.after_step();
         if kind == MessageType::MsgTimeoutNow && self.term() > term {
@@ -42,7 +42,7 @@ impl<O: OldEntries> Core<O> {
                 if let Some(forgetful) = &mut self.forgetful {
                     forgetful.leader_spoke(term, last_index);
                 }
-                // raft-rs makes the same promise, but forgets it when any message of a higher term arrives.
+                // raft-rs makes the same promise, but forgets it when any message with a higher term arrives.
                 self.keep_silent();
                 if kind == MessageType::MsgHeartbeat
                     && let Some(peer) = self.peers.get_mut(&from)
@@ -58,7 +58,7 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// Keeps what depends on role and term in step with them.
+    /// Updates the state that depends on the role and the term.
     pub(super) fn after_step(&mut self) {
         let (term, role, leader) = (self.term(), self.role(), self.node.raft.leader_id);
         if self.drawn_for != (term, role, leader) {
@@ -70,18 +70,18 @@ impl<O: OldEntries> Core<O> {
                 self.lease.begin(term);
                 self.own_first = Some(self.last());
                 self.left_at = 0;
-                // The role was won by the rules for forgetful nodes: what this log holds is the truth now.
+                // The election followed the rules for an unclean shutdown, so this log is now authoritative.
                 self.forgetful = None;
             }
-            // Before, it has only asked whether anybody would vote for it.
+            // Until it became a candidate, the node had only asked for pre-votes.
             if role == StateRole::Candidate && self.forgetful.is_some() {
                 self.note_what_decides(self.stands_by);
             }
             if role != StateRole::Leader {
                 self.own_first = None;
                 self.transfer = None;
-                // For as long as a lease that ends early would have run: vip-agent may not hear of its end in time, and then goes by what
-                // it was told before.
+                // Stay silent for as long as the lease would have lasted. vip-agent may learn too late that it ended
+                // early, and then relies on the previous expiry time.
                 if self.lease.until_ms() > self.now_ms {
                     self.keep_silent();
                 }
@@ -93,14 +93,14 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// No vote and no campaign for an election timeout, in true time.
+    /// Prevents votes and campaigns for one election timeout, corrected for clock slew.
     pub(super) fn keep_silent(&mut self) {
         let ticks = u64::from(self.config.election_ticks);
         let ticks = ticks + (ticks * self.fast_ppm).div_ceil(1_000_000);
         self.silent_until_tick = self.silent_until_tick.max(self.ticks + ticks);
     }
 
-    /// A transfer that didn't come about leaves no lease behind, so this node stands for election again like any other.
+    /// Steps down after a transfer has timed out. The lease is gone, so this node must be elected again like any other.
     pub(super) fn give_up_failed_transfer(&mut self) {
         if self
             .transfer
@@ -112,7 +112,7 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// xorshift64*: reproducible from the seed.
+    /// Returns the next xorshift64* number, which is reproducible from the seed.
     fn draw(&mut self) -> u64 {
         self.random ^= self.random >> 12;
         self.random ^= self.random << 25;
@@ -121,7 +121,7 @@ impl<O: OldEntries> Core<O> {
     }
 }
 
-/// Ticks that election timeouts differ by at most.
+/// Returns the largest difference between election timeouts, in ticks.
 pub(super) fn spread(election_ticks: usize) -> usize {
     (election_ticks / 4).max(2)
 }
