@@ -1,19 +1,19 @@
-//! Committed entries on their way to the apply thread. They are kept together for a while: of many writes to one file, or to
-//! one key, the thread then makes few. Until they are applied, readers see them in the overlay.
+//! Batches committed entries for the apply worker, which can then merge many writes to one file or key into a few.
+//! Readers see the entries in the overlay until they are applied.
 
 use holdfast_storage::apply::Committed;
 use holdfast_storage::effects;
 use holdfast_storage::types::LogIndex;
 
-/// Nothing is held back longer. A recording gets a write five times a second, and only what is here together is joined.
+/// The longest delay. A recording is written five times a second, and only writes in the same batch are merged.
 const LONGEST_MS: u64 = 1000;
-/// If nothing came for so long, no company is to be expected.
+/// The batch is released after a pause of this length, because no more entries are expected.
 const QUIET_MS: u64 = 250;
-/// A new active node applies what is here before it serves: that must not take long.
+/// The largest batch. A new active node must apply it before it serves, and that must be quick.
 const BYTES: usize = 16 << 20;
-/// Nor may it be much of the log, which keeps all this.
+/// A batch is also limited to this fraction of the log, which has to retain it.
 const SHARE_OF_LOG: u64 = 16;
-/// Such an entry gains nothing from company.
+/// An entry of this size gains nothing from batching.
 const LARGE: usize = 64 << 10;
 
 pub struct ApplyBuffer {
@@ -23,7 +23,7 @@ pub struct ApplyBuffer {
     since_ms: u64,
     newest_ms: u64,
     urgent: bool,
-    /// The last entry that this node has missed, until that is here.
+    /// The last entry that this node missed, until that entry arrives.
     missed: Option<LogIndex>,
 }
 
@@ -41,7 +41,7 @@ impl ApplyBuffer {
         }
     }
 
-    /// This node is catching up. What it has missed has waited long enough: when the last of it has come, it is applied.
+    /// Records that this node is catching up. The missed entries are applied as soon as the last of them arrives.
     pub fn missed_up_to(&mut self, index: LogIndex) {
         self.missed = Some(index);
     }
@@ -65,7 +65,7 @@ impl ApplyBuffer {
         }
     }
 
-    /// What is to be applied now; all of it if somebody waits.
+    /// Takes the batch if it is due. It is always due if a caller waits for it.
     pub fn due(&mut self, now_ms: u64, awaited: bool) -> Option<Vec<Committed>> {
         let now = awaited || self.urgent || self.bytes >= self.bytes_max || now_ms >= self.until_ms();
         if self.entries.is_empty() || !now {
@@ -75,7 +75,7 @@ impl ApplyBuffer {
         Some(std::mem::take(&mut self.entries))
     }
 
-    /// How long what is here may stay, if anything is.
+    /// Returns the remaining delay, or `None` if the buffer is empty.
     pub fn left_ms(&self, now_ms: u64) -> Option<u64> {
         (!self.entries.is_empty()).then(|| self.until_ms().saturating_sub(now_ms))
     }
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn small_writes_are_kept_while_more_come_and_nobody_waits() {
+    fn small_writes_are_batched_while_more_arrive_and_no_caller_waits() {
         let mut unapplied = ApplyBuffer::new(u64::MAX);
         assert_eq!(unapplied.left_ms(100), None);
         unapplied.push(vec![write(1, 10)], 100);
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_has_missed_is_applied_when_all_of_it_has_come() {
+    fn missed_entries_are_applied_when_the_last_one_arrives() {
         let mut unapplied = ApplyBuffer::new(u64::MAX);
         unapplied.missed_up_to(LogIndex(1));
         unapplied.missed_up_to(LogIndex(3));
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn much_data_and_checks_wait_for_nothing() {
+    fn large_batches_and_checks_are_not_delayed() {
         let mut unapplied = ApplyBuffer::new(16 * (1 << 20));
         unapplied.push(vec![write(1, 10), write(2, LARGE)], 100);
         assert_eq!(indexes(unapplied.due(100, false)), [1, 2]);

@@ -1,27 +1,27 @@
-//! Answers an `fsync` without the loop where all that the file's changes left is on a majority's disks already. The loop writes here, the
-//! mount's threads read.
+//! Answers an `fsync` without the loop when all of the file's changes are already durable on a quorum. The loop updates
+//! the cache, and the mount's threads query it.
 
 use crate::write::epoch::RoleEpoch;
 use holdfast_storage::types::Ino;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 
-/// Files that share a slot wait for each other's last change, too.
+/// The number of slots. Files that share a slot also wait for each other's last change.
 const SLOTS: u64 = 4096;
 const NO_REIGN: u64 = u64::MAX;
 
 #[derive(Default)]
 struct Slot {
-    /// Last index that changed one of its files.
+    /// The last index that changed a file in this slot.
     changed: AtomicU64,
-    /// Of these, the one whose `fsync` was answered here last: the loop learns of it with the file's next change.
+    /// The file whose `fsync` was last answered from this slot. The loop learns of it at the file's next write.
     asked: AtomicU64,
 }
 
 pub struct FsyncCache {
-    /// Whose indices these are, if any.
+    /// The role epoch that the indexes belong to, or `NO_REIGN`.
     reign: AtomicU64,
     committed: AtomicU64,
-    /// Last index that changed any name.
+    /// The last index that changed any directory entry.
     names: AtomicU64,
     slots: Box<[Slot]>,
 }
@@ -42,7 +42,7 @@ impl FsyncCache {
         &self.slots[(ino.0 % SLOTS) as usize]
     }
 
-    /// Before whoever made the change is answered.
+    /// Records a change. Call it before the change is acknowledged.
     pub fn changed(&self, ino: Ino, index: u64) {
         self.slot(ino).changed.store(index, Ordering::Release);
     }
@@ -59,19 +59,19 @@ impl FsyncCache {
         self.committed.store(index, Ordering::Release);
     }
 
-    /// What must be committed for an `fsync` of the file.
+    /// Returns the index that must be committed for an `fsync` of the file.
     pub fn needs(&self, ino: Ino) -> u64 {
         self.slot(ino).changed.load(Ordering::Acquire).max(self.names())
     }
 
-    /// Whether an `fsync` of the file has nothing to wait for. No: ask the loop.
+    /// Returns true if an `fsync` of the file has nothing to wait for. Otherwise the caller must ask the loop.
     pub fn is_durable(&self, ino: Ino, reign: RoleEpoch) -> bool {
         if self.reign.load(Ordering::Acquire) != reign.number()
             || self.needs(ino) > self.committed.load(Ordering::Acquire)
         {
             return false;
         }
-        // The role may have ended meanwhile, and with it what was read.
+        // The role may have ended in the meantime, which invalidates the values just read.
         fence(Ordering::Acquire);
         let is_same = self.reign.load(Ordering::Relaxed) == reign.number();
         if is_same {
@@ -80,13 +80,13 @@ impl FsyncCache {
         is_same
     }
 
-    /// Whether an `fsync` of the file was answered here since this was last asked.
+    /// Returns true if an `fsync` of the file was answered from the cache since the last call.
     pub fn take_asked(&self, ino: Ino) -> bool {
         let asked = &self.slot(ino).asked;
         asked.load(Ordering::Relaxed) == ino.0 && asked.swap(0, Ordering::Relaxed) == ino.0
     }
 
-    /// The role is over: its indices may be given once more.
+    /// Clears the cache at the end of a role, because its indexes may be assigned again.
     pub fn end(&self) {
         self.reign.store(NO_REIGN, Ordering::Relaxed);
         fence(Ordering::Release);
@@ -97,7 +97,7 @@ impl FsyncCache {
         }
     }
 
-    /// What is read from now on is of this role.
+    /// Starts to answer for this role epoch.
     pub fn begin(&self, reign: RoleEpoch) {
         self.reign.store(reign.number(), Ordering::Release);
     }
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_committed_with_all_names_before_it_is_durable() {
+    fn a_file_is_durable_once_its_changes_and_all_name_changes_are_committed() {
         let (synced, reign) = begun();
         assert!(synced.is_durable(FILE, reign));
         synced.changed(FILE, 5);
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_role_left_says_nothing_of_the_next_one() {
+    fn the_state_of_one_role_does_not_carry_over_to_the_next() {
         let (synced, reign) = begun();
         synced.changed(FILE, 5);
         synced.committed(9);

@@ -1,39 +1,40 @@
-//! Guesses which changes an fsync will follow, so that their sync begins with them and the fsync finds it under way.
-//! All other changes are held by two machines when they are acknowledged, and synced a few milliseconds later
-//! together with what came meanwhile: many recordings' small writes share one.
+//! Predicts which changes an fsync will follow, so that their sync is already running when the fsync arrives. Other
+//! changes are synced in a group commit a few milliseconds later, so the small writes of many recordings share one
+//! sync.
 
 use holdfast_storage::types::Ino;
 use std::collections::HashMap;
 
-/// A file that was synced counts as one that is synced after each change until so many changes went without.
+/// After a file's fsync, another one is predicted until this many changes have passed without one.
 const PATIENCE: u32 = 32;
-/// Files remembered.
+/// The most files that are tracked.
 const FILES: usize = 4096;
-/// For files not seen before, what programs have done lately counts: a sync weighs as much as so many changes.
+/// Unknown files are predicted from recent activity, in which one fsync outweighs this many changes.
 const SYNC_WEIGHT: u32 = 4;
 const EAGER_MAX: u32 = 64;
 
-/// After so many syncs that each came after a single change, the next change is taken for one that is synced, too.
+/// After this many fsyncs that each followed a single change, the next change is expected to be synced individually.
 const SURE: u32 = 3;
 
 #[derive(Default)]
 struct Habit {
-    /// Since the last sync.
+    /// The number of changes since the last fsync.
     changes: u32,
-    /// Syncs in a row, up to the last one, that came after a single change.
+    /// The number of consecutive recent fsyncs that each followed a single change.
     alone: u32,
 }
 
 #[derive(Default)]
 pub struct FsyncPredictor {
-    /// Files that were synced.
+    /// The files that have been synced.
     synced: HashMap<Ino, Habit>,
     eager: u32,
     urgent: bool,
 }
 
 impl FsyncPredictor {
-    /// This file has changed. `begins`: it may be a new one; what a recorder adds to its files all the time says nothing of those.
+    /// Records a change to a file. `begins` means that the file may be new. A recorder's constant appends do not affect
+    /// the prediction for new files.
     pub fn changed(&mut self, ino: Ino, begins: bool) {
         let is_new = |urgency: &Self| begins && urgency.eager > 0;
         let expected = self.is_synced(ino).unwrap_or_else(|| is_new(self));
@@ -43,26 +44,26 @@ impl FsyncPredictor {
         self.urgent |= expected;
     }
 
-    /// A name in this directory has changed. Those who sync files don't sync all directories.
+    /// Records a change to a directory's entries. Programs that sync files do not sync every directory.
     pub fn changed_names(&mut self, dir: Ino) {
         self.urgent |= self.is_synced(dir).unwrap_or(false);
     }
 
-    /// Whether its changes are synced, if it was ever synced; counts one.
+    /// Counts a change and returns whether an fsync is expected, or `None` if the file was never synced.
     fn is_synced(&mut self, ino: Ino) -> Option<bool> {
         let habit = self.synced.get_mut(&ino)?;
         habit.changes += 1;
         Some(habit.changes <= PATIENCE)
     }
 
-    /// Whether the last change of this file will be synced by itself, as those before it were. Who made it may as well wait for the disks at once: that is one
-    /// answer of each standby instead of two.
+    /// Returns true if the file's last change will probably be synced individually, like the previous ones. Its caller
+    /// can then wait for the commit at once, which takes one response from each standby instead of two.
     pub fn is_one_by_one(&self, ino: Ino) -> bool {
         let habit = self.synced.get(&ino);
         habit.is_some_and(|habit| habit.changes == 1 && habit.alone >= SURE)
     }
 
-    /// Somebody waits for the sync of this file, or of all.
+    /// Records that a caller waits for an fsync of this file, or of all files.
     pub fn synced(&mut self, ino: Option<Ino>) {
         self.urgent = true;
         self.eager = (self.eager + SYNC_WEIGHT).min(EAGER_MAX);
@@ -71,9 +72,9 @@ impl FsyncPredictor {
         }
     }
 
-    /// Somebody asked for it and didn't have to wait.
+    /// Records an fsync of the file without requesting a sync.
     pub fn was_synced(&mut self, ino: Ino) {
-        // Most of them were closed for good. Those in use are back with their next sync.
+        // Most of these files are closed. Those still in use return with their next fsync.
         if self.synced.len() >= FILES {
             self.synced.clear();
         }
@@ -86,7 +87,7 @@ impl FsyncPredictor {
         habit.changes = 0;
     }
 
-    /// Somebody waits, whatever was guessed.
+    /// Requests an immediate sync, regardless of the prediction.
     pub fn now(&mut self) {
         self.urgent = true;
     }
@@ -95,7 +96,7 @@ impl FsyncPredictor {
         self.urgent
     }
 
-    /// Whether what was sequenced since the last time is to be synced at once.
+    /// Returns true if the changes sequenced since the last call should be synced at once.
     pub fn take(&mut self) -> bool {
         std::mem::take(&mut self.urgent)
     }
@@ -106,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_is_synced_after_each_change_is_synced_with_it_and_a_recording_is_not() {
+    fn an_fsync_is_predicted_for_a_database_but_not_for_a_recording() {
         let mut urgency = FsyncPredictor::default();
         let (database, recording) = (Ino(2), Ino(3));
         urgency.changed(database, true);
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn who_syncs_each_single_change_is_known_after_a_few_and_until_it_stops() {
+    fn an_fsync_after_every_change_is_detected_until_it_stops() {
         let mut urgency = FsyncPredictor::default();
         let change = |urgency: &mut FsyncPredictor| {
             urgency.changed(Ino(2), false);
@@ -175,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn names_hurry_only_where_the_directory_itself_is_synced() {
+    fn name_changes_are_urgent_only_in_a_synced_directory() {
         let mut urgency = FsyncPredictor::default();
         (2..10).for_each(|ino| urgency.synced(Some(Ino(ino))));
         let _ = urgency.take();
@@ -188,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn its_memory_is_bounded() {
+    fn the_number_of_tracked_files_is_bounded() {
         let mut urgency = FsyncPredictor::default();
         (0..100_000).for_each(|ino| urgency.synced(Some(Ino(ino))));
         assert!(urgency.synced.len() <= FILES);

@@ -1,4 +1,4 @@
-//! Whether this node may answer right now; read by every FUSE thread at every answer, written by the loop.
+//! Tells whether this node may answer requests now. The loop writes it, and FUSE threads read it before every reply.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -7,17 +7,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 pub struct Gate {
     lease_until_ms: AtomicU64,
     serving: AtomicBool,
-    /// One for each file that is closed and waits for its seal: a planned switch comes after them.
+    /// The number of closed files that wait to be sealed. A switchover waits for them.
     pub unsealed: Arc<AtomicUsize>,
 }
 
 impl Gate {
-    /// The lease runs and the role is held: both, at this moment.
+    /// Returns true if this node holds both the active role and a valid lease.
     pub fn may_answer(&self, now_ms: u64) -> bool {
         self.serving.load(Ordering::Acquire) && now_ms < self.lease_until_ms.load(Ordering::Acquire)
     }
 
-    /// CLOCK_BOOTTIME at which the lease runs out.
+    /// Returns the CLOCK_BOOTTIME at which the lease expires.
     pub fn lease_until_ms(&self) -> u64 {
         self.lease_until_ms.load(Ordering::Acquire)
     }

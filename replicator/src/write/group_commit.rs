@@ -1,11 +1,10 @@
-//! Holds back what the log thread is to write until somebody waits for it, or until enough has come together to be
-//! worth a sync. One hand-over wakes the log thread once and costs the disk one write.
+//! Delays log writes until a caller waits for them or enough have accumulated to justify a sync. Each batch costs one
+//! wake-up of the log worker and one disk write.
 
 use crate::raft::core::Persist;
 use holdfast_storage::log::HardState;
 
-/// Nothing is held back longer here, so no crash of all three nodes loses more than this of what two had received and
-/// nobody synced.
+/// The longest delay. It limits how much received but unsynced data the batching exposes to a crash of all three nodes.
 const LONGEST_MS: u64 = 5;
 const BYTES: usize = 1 << 20;
 
@@ -15,7 +14,7 @@ pub struct GroupCommit {
     bytes: usize,
     since_ms: u64,
     urgent: bool,
-    /// Term and vote as handed over last.
+    /// The term and vote that were pushed last.
     elected: (u64, u64),
 }
 
@@ -28,7 +27,7 @@ impl GroupCommit {
     }
 
     pub fn push(&mut self, persist: Persist, now_ms: u64) {
-        // A vote or a term that others wait for, or the first entry of a term, for which a promotion waits.
+        // Peers wait for a new vote or term, and a promotion waits for the first entry of a term.
         if let Some(state) = &persist.hard_state {
             self.urgent |= self.elected != (state.term.0, state.vote);
             self.elected = (state.term.0, state.vote);
@@ -41,12 +40,12 @@ impl GroupCommit {
         self.persists.push(persist);
     }
 
-    /// Somebody waits for what is here, and for nothing else.
+    /// Marks the current batch as urgent. Later writes are not affected.
     pub fn hurry(&mut self) {
         self.urgent |= !self.persists.is_empty();
     }
 
-    /// What is to be written now, in order.
+    /// Takes the batch, in order, if it is due.
     pub fn due(&mut self, now_ms: u64) -> Option<Vec<Persist>> {
         if self.persists.is_empty() || !(self.urgent || self.bytes >= BYTES || now_ms >= self.since_ms + LONGEST_MS) {
             return None;
@@ -55,13 +54,13 @@ impl GroupCommit {
         Some(std::mem::take(&mut self.persists))
     }
 
-    /// All of it, whoever waits.
+    /// Takes the batch even if it is not due.
     pub fn rest(&mut self) -> Vec<Persist> {
         self.bytes = 0;
         std::mem::take(&mut self.persists)
     }
 
-    /// How long what is here may stay, if anything is.
+    /// Returns the remaining delay, or `None` if the batch is empty.
     pub fn left_ms(&self, now_ms: u64) -> Option<u64> {
         (!self.persists.is_empty()).then(|| (self.since_ms + LONGEST_MS).saturating_sub(now_ms))
     }
@@ -91,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_waits_for_is_written_together_after_a_while() {
+    fn writes_without_a_waiter_are_batched() {
         let mut gather = GroupCommit::default();
         gather.push(entry(1, 10), 100);
         gather.push(entry(2, 10), 103);
@@ -102,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_has_all_of_it_written_and_only_that() {
+    fn hurry_releases_only_the_current_batch() {
         let mut gather = GroupCommit::default();
         gather.hurry();
         gather.push(entry(1, 10), 100);
@@ -115,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn votes_first_entries_and_much_data_wait_for_nothing() {
+    fn votes_first_entries_and_large_batches_are_not_delayed() {
         let mut gather = GroupCommit::default();
         gather.push(entry(1, 0), 100);
         assert_eq!(numbers(gather.due(100)), [1]);

@@ -1,12 +1,11 @@
-//! Holds the core's output back for a moment while nobody waits for what was sequenced: the peers, the own log and
-//! the apply thread hear of ten changes together. One write to a peer, and one wake-up there, cost little more for ten
-//! than for one.
+//! Delays the core's output briefly while no caller waits for the sequenced changes, so that the peers, the log and the
+//! apply worker get them in batches. A write to a peer and its wake-up cost little more for ten changes than for one.
 
-/// Far less than what may be acknowledged ahead of the peers anyway (`sequencer::ALONE_MAX`).
+/// The longest delay. It is far below how far acknowledgements may run ahead of the peers (`sequencer::ALONE_MAX`).
 const LONGEST_MS: u64 = 4;
 const BYTES: u64 = 128 << 10;
 
-/// What is sequenced and not yet handed out.
+/// Tracks the changes that are sequenced but not handed out yet.
 #[derive(Default)]
 pub struct Linger {
     bytes: u64,
@@ -21,12 +20,12 @@ impl Linger {
         self.bytes += bytes;
     }
 
-    /// Whether there is something that may stay.
+    /// Returns true if there are changes and they may be delayed further.
     pub fn may_stay(&self, now_ms: u64) -> bool {
         self.left_ms(now_ms).is_some_and(|left| left > 0) && self.bytes < BYTES
     }
 
-    /// How long what is here may stay, if anything is.
+    /// Returns the remaining delay, or `None` if there are no changes.
     pub fn left_ms(&self, now_ms: u64) -> Option<u64> {
         (self.bytes > 0).then(|| (self.since_ms + LONGEST_MS).saturating_sub(now_ms))
     }
@@ -41,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_holds_little_and_not_for_long() {
+    fn the_delay_is_bounded_in_bytes_and_time() {
         let mut linger = Linger::default();
         assert!(!linger.may_stay(100), "nothing is there");
         linger.push(10, 100);

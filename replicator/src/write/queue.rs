@@ -1,14 +1,14 @@
-//! Requests that wait to be admitted: in their order, but those of a class that goes last let the others pass.
+//! Requests that wait for admission. They keep their order, except that a low-priority class lets others overtake it.
 
 use crate::write::request::{Failure, Request};
 use std::collections::VecDeque;
 
-/// So long a request lets others pass; far below any request's deadline.
+/// How long a low-priority request lets others overtake it. This is far below any request's deadline.
 const PATIENCE_MS: u64 = 1000;
 
 #[derive(Default)]
 pub(crate) struct Queue {
-    /// With the time of their arrival.
+    /// Each request is stored with its arrival time.
     first: VecDeque<(u64, Request)>,
     last: VecDeque<(u64, Request)>,
 }
@@ -22,12 +22,12 @@ impl Queue {
         }
     }
 
-    /// The one that was popped last and couldn't be admitted: it is the next again.
+    /// Returns a popped request that could not be admitted to the front of the queue.
     pub(crate) fn put_back(&mut self, request: Request) {
         self.first.push_front((0, request));
     }
 
-    /// One that goes last passes those alone that came when its patience had ended.
+    /// Takes the next request. A low-priority one goes before only those that arrived at least `PATIENCE_MS` after it.
     pub(crate) fn pop(&mut self) -> Option<Request> {
         let last_is_next = match (self.first.front(), self.last.front()) {
             (Some((first, _)), Some((last, _))) => last.saturating_add(PATIENCE_MS) <= *first,
@@ -50,7 +50,7 @@ impl Queue {
         self.len() == 0
     }
 
-    /// Ends those whose deadline has come.
+    /// Fails the requests whose deadline has passed.
     pub(crate) fn expire(&mut self, now_ms: u64) {
         for queue in [&mut self.first, &mut self.last] {
             if queue.iter().any(|(_, request)| request.deadline_ms <= now_ms) {
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn logs_let_others_pass_for_a_while_and_not_for_ever() {
+    fn logs_are_overtaken_for_a_limited_time() {
         let mut queue = Queue::default();
         queue.push(request(1), true, 0);
         queue.push(request(2), false, 0);
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_stall_logs_pass_nobody_who_waited_as_long() {
+    fn after_a_stall_logs_do_not_overtake_requests_of_the_same_age() {
         let mut queue = Queue::default();
         queue.push(request(1), true, 0);
         (2..5).for_each(|other| queue.push(request(other), false, 10));
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_be_admitted_is_the_next_again() {
+    fn a_request_that_is_put_back_is_next() {
         let mut queue = Queue::default();
         queue.push(request(1), true, 0);
         let popped = queue.pop().unwrap();
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn each_ends_at_its_deadline_wherever_it_waits() {
+    fn requests_expire_in_both_queues() {
         let mut queue = Queue::default();
         queue.push(request(1), true, 0);
         queue.push(request(2), false, 0);

@@ -1,5 +1,5 @@
-//! Gives each change its place: plans it on what is sequenced so far, proposes it, shows it, and answers its
-//! caller when its condition holds. Owned by the loop; does no I/O.
+//! Orders the changes. The sequencer plans each change on top of the earlier ones, proposes it, makes it visible and
+//! answers the caller when its wait condition holds. The loop owns it, and it does no I/O.
 
 use crate::write::fsync_cache::FsyncCache;
 use crate::write::fsync_predictor::FsyncPredictor;
@@ -25,29 +25,30 @@ use holdfast_storage::view::{Seen, View};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Most memory for what is sequenced and not yet applied; then admission waits.
+/// The memory limit for changes that are sequenced but not applied. Above it, new requests wait.
 const PENDING_MAX: u64 = 64 << 20;
 
-/// How far what is acknowledged when it is sequenced may be ahead of what a second node has.
+/// How far changes that are acknowledged on sequencing may run ahead of a second node.
 const ALONE_MAX: Behind = Behind {
     bytes: 4 << 20,
     ms: 100,
 };
 
-/// What somebody removes is gone from the disks after a moment, and the standbys tell so after another. A program that makes room and then
-/// writes isn't to be told that there is none.
+/// How long a request waits for space after a removal. The disks free the space a moment later, and the standbys report
+/// it later still. A program that frees space and then writes should not get ENOSPC.
 const ROOM_WITHIN_MS: u64 = 2000;
-/// Seldom: what waits holds its directory, and whoever would remove something there waits for it.
+/// The shortest interval between such waits. They must be rare, because a waiting request locks its directory and so
+/// blocks removals in it.
 const FREED_AGAIN_MS: u64 = 20_000;
 
-/// What became of a request that was handed in.
+/// The result of submitting a request.
 pub enum Submitted {
     Done,
-    /// Its thread has to bring these keys into memory and hand it in again.
+    /// The caller must load these keys into memory and submit the request again.
     Fetch(Request, Vec<Key>),
 }
 
-/// The clocks of one turn of the loop.
+/// The clock readings for one iteration of the loop.
 #[derive(Clone, Copy)]
 pub struct Now {
     pub wall: Time,
@@ -55,41 +56,41 @@ pub struct Now {
     pub boot_ms: u64,
 }
 
-/// Appends to the log, or says that there is no room or no leadership now.
+/// Appends to the log. It returns `None` if there is no room or this node does not lead.
 pub trait Propose {
-    /// `data`: the entry that was made of the change.
+    /// `data` is the encoded entry for the operation `of`.
     fn propose(&mut self, of: &Op, data: bytes::Bytes) -> Option<LogIndex>;
 }
 
-/// Over the daemon's store, or over a simulated one.
+/// The sequencer is generic so that it runs on both the real and the simulated store.
 pub struct Sequencer<D: Disk = RealDisk, M: Meta = Rocks> {
     store: Arc<Store<D, M>>,
-    /// Not admitted yet.
+    /// The requests that are not admitted yet.
     queue: Queue,
-    /// There is no room for them, and there may be in a moment.
+    /// The requests that wait for disk space that may be freed shortly.
     roomless: VecDeque<Request>,
-    /// When something that makes room was sequenced, for which they wait.
+    /// The time at which the removal that they wait for was sequenced.
     freed_ms: u64,
-    /// Acknowledged and not received.
+    /// The changes that are acknowledged but not received by a second node.
     alone: Unwaited,
-    /// Acknowledged and not durable, where a class bounds that.
+    /// The changes that are acknowledged but not durable, for classes that limit them.
     undurable: Unwaited,
     received: Waiting,
     committed: Waiting,
-    /// Promised no more than `received`, and answered when committed, for an `fsync` is expected to follow.
+    /// Requests that need only be received, but are answered on commit because an `fsync` is expected to follow.
     expected: Waiting,
-    /// The last of them at the last tick.
+    /// The highest index in `expected` at the last tick.
     expected_then: u64,
     pub synced: Arc<FsyncCache>,
     newest: Time,
     pub urgency: FsyncPredictor,
-    /// Sequenced since the core's output was handed out.
+    /// The changes that were sequenced since the core's output was last handed out.
     pub linger: Linger,
-    /// No room for more on this node or on the better standby.
+    /// True when this node, or the standby with more space, has no room for more data.
     pub full: bool,
-    /// Nor for what may go on when it is full.
+    /// True when there is no room even for overwrites, which `full` alone still allows.
     pub spent: bool,
-    /// Changes acknowledged since the start of this role; the first of them ends a failover.
+    /// The number of changes acknowledged in this role. The first one marks the end of a failover.
     pub acknowledged: u64,
 }
 
@@ -125,7 +126,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         self.admit(request, core, term, now)
     }
 
-    /// Admits what waited, as far as there is room now.
+    /// Admits waiting requests while there is room.
     pub fn drain(&mut self, core: &mut impl Propose, term: Term, now: Now, fetch: &mut Vec<(Request, Vec<Key>)>) {
         if !self.full || now.boot_ms >= self.freed_ms + ROOM_WITHIN_MS {
             for request in std::mem::take(&mut self.roomless) {
@@ -177,7 +178,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         let encoded = entry.encode();
         let bytes = encoded.len() as u64;
         let Some(index) = core.propose(&request.op, encoded) else {
-            // Too much is uncommitted, or the leadership is just going; the role's end answers it then.
+            // Too much is uncommitted, or the leadership is ending. In that case `end` answers the request.
             self.queue.put_back(request);
             return Submitted::Done;
         };
@@ -192,7 +193,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         Submitted::Done
     }
 
-    /// What this change waits for: at least what was asked for, and what its class wants.
+    /// Returns what this change must wait for: at least what the caller and its class require.
     fn wait_of(
         &mut self,
         request: &Request,
@@ -210,14 +211,14 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         {
             wait = Wait::Committed;
         }
-        // Without a bound one writer could fill the links, and heartbeats and everybody's fsync would wait behind it.
+        // Without a limit, one writer could saturate the links and delay heartbeats and every fsync.
         if wait == Wait::Sequenced && !self.alone.admit(ALONE_MAX, index, bytes, now_ms) {
             wait = Wait::Received;
         }
         wait
     }
 
-    /// Remembers what a later fsync must wait for.
+    /// Records what a later fsync must wait for.
     fn note(&mut self, index: LogIndex, op: &Op, effects: &[Effect]) {
         if changes_names(op) {
             self.synced.changed_names(index.0);
@@ -248,8 +249,8 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
                 self.urgency.changed_names(*from);
                 self.urgency.changed_names(*to);
             }
-            // A new file is written before it is synced: a sync now would be in the way of the one that counts. And nobody
-            // waits for the rest.
+            // A new file is written before it is synced, so a sync now would only delay the one that matters. No caller
+            // waits for the other operations.
             Op::Create { .. } | Op::CreateUnnamed { .. } | Op::SetClass { .. } | Op::Seal { .. } | Op::Reap { .. } => {}
         }
     }
@@ -270,7 +271,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         }
     }
 
-    /// Answers when everything that the scope covers, as of now, is durable on a majority.
+    /// Answers when all current changes in the scope are durable on a quorum.
     pub fn sync(&mut self, scope: Scope, last: u64, deadline_ms: u64, answer: Answer) {
         let (index, file) = match scope {
             Scope::All => (last, None),
@@ -280,7 +281,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         self.committed.push(index, deadline_ms, answer);
     }
 
-    /// Whether the peers may hear a moment later of what was sequenced since they last did: nobody waits for them.
+    /// Returns true if sending the new changes to the peers may be delayed, because no caller waits for them.
     pub fn may_linger(&self, now_ms: u64) -> bool {
         self.linger.may_stay(now_ms)
             && self.received.is_empty()
@@ -290,15 +291,15 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             && !self.urgency.is_urgent()
     }
 
-    /// What the standbys are told when somebody waits for their disks. An answer less of each, and a wake-up for it here, is a sixth
-    /// of what a synced write costs the processors.
+    /// Builds the sync request for the standbys. `synced_only` saves one response from each and a wake-up here, which
+    /// is a sixth of the CPU cost of a synced write.
     pub fn sync_now(&self) -> stream::SyncNow {
         stream::SyncNow {
             synced_only: self.received.is_empty(),
         }
     }
 
-    /// Answers whose conditions hold. Only called while the lease runs.
+    /// Answers the requests whose conditions hold. Call it only while the lease is valid.
     pub fn progress(&mut self, received: u64, committed: u64) {
         self.synced.committed(committed);
         let answered =
@@ -308,9 +309,9 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         self.undurable.reached(LogIndex(committed));
     }
 
-    /// At each tick.
+    /// Fails the requests whose deadline has passed. Call it at each tick.
     pub fn expire(&mut self, now_ms: u64) {
-        // A disk that takes so long mustn't hold up whom nobody promised to wait for it.
+        // A slow disk must not delay requests that only need to be received.
         self.received.take_over(&mut self.expected, self.expected_then);
         self.expected_then = self.expected.last();
         self.received.expire(now_ms);
@@ -325,7 +326,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         }
     }
 
-    /// The role is over: nobody may believe that what waits was done, or that it wasn't.
+    /// Ends the role. Waiting requests fail with `Lost`, because their outcome is unknown.
     pub fn end(&mut self) {
         self.received.fail_all(Failure::Lost);
         self.committed.fail_all(Failure::Lost);
@@ -342,7 +343,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         self.store.overlay.forget_pending();
     }
 
-    /// Requests wait for room, which applying makes.
+    /// Returns true if requests wait for memory, which applying frees.
     pub fn is_full(&self) -> bool {
         !self.queue.is_empty()
     }
@@ -352,8 +353,8 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
     }
 }
 
-/// Times in files don't step back by less than two seconds (another node's clock after a failover); a larger step is followed. No two
-/// changes have the same time, so a file's ctime tells whether it has changed.
+/// Returns the timestamp for the next change. A clock step back of up to two seconds, as after a failover, is hidden; a
+/// larger one is followed. No two changes get the same time, so a file's ctime shows whether it has changed.
 fn after(newest: Time, wall: Time) -> Time {
     if wall > newest || newest.secs - wall.secs > 2 {
         wall
@@ -369,7 +370,7 @@ fn changes_names(op: &Op) -> bool {
     )
 }
 
-/// Whether its class goes last; what isn't known without asking the disk goes with the rest.
+/// Returns true if the operation's class has low priority. An inode that is not in memory gets normal priority.
 fn is_last(store: &impl View, op: &Op) -> bool {
     let ino = match op {
         Op::Create { parent, .. }
@@ -385,8 +386,9 @@ fn is_last(store: &impl View, op: &Op) -> bool {
     }
 }
 
-/// A database that can't write over what it has can't even be brought to its end, nor started again; and a page of a mapping
-/// that isn't taken is lost when the kernel needs the memory. Holes in what is written over are all that this can fill.
+/// Returns true for a write within the file's size, which is allowed on a full disk. A database that cannot overwrite
+/// its files can neither shut down nor start, and a refused page of a mapping is lost when the kernel reclaims it. Such
+/// a write takes new space only if it fills a hole.
 fn stays_within(store: &impl View, op: &Op) -> bool {
     let Op::Write { ino, offset, data, .. } = op else {
         return false;
@@ -395,7 +397,7 @@ fn stays_within(store: &impl View, op: &Op) -> bool {
         Seen::Value(value) => {
             Inode::decode(&value).is_ok_and(|inode| offset.saturating_add(data.len() as u64) <= inode.size)
         }
-        // The planner says what it is told to say: that it isn't there, or has to be read first.
+        // The planner handles these cases: it reports that the inode is missing or must be read first.
         Seen::Absent | Seen::NotInMemory => true,
     }
 }
@@ -409,7 +411,7 @@ fn makes_room(op: &Op) -> bool {
     }
 }
 
-/// Removing and shrinking must go on when the disk is full.
+/// Returns true if the operation needs disk space. Removing and shrinking must still work on a full disk.
 fn needs_space(op: &Op) -> bool {
     match op {
         Op::Create { .. } | Op::CreateUnnamed { .. } | Op::Link { .. } | Op::Write { .. } | Op::SetXattr { .. } => true,
@@ -431,7 +433,7 @@ mod tests {
     use holdfast_storage::plan;
     use holdfast_storage::types::Ino;
 
-    /// A log and its directory; everything else is of the default class.
+    /// A view in which `LOGS` has the class for logs and every other inode has the default class.
     struct Logs;
 
     const LOGS: Ino = Ino(7);
@@ -460,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_into_logs_is_admitted_last() {
+    fn changes_to_logs_are_admitted_last() {
         let of = |ino| {
             let write = Op::Write {
                 ino,

@@ -3,7 +3,7 @@
 use crate::write::request::Failure;
 use std::collections::BTreeMap;
 
-/// Called once, with what became of the request.
+/// A callback that is called once with the outcome of the request.
 pub(crate) type Answer = Box<dyn FnOnce(Result<(), Failure>) + Send>;
 
 struct Waiter {
@@ -11,7 +11,7 @@ struct Waiter {
     answer: Answer,
 }
 
-/// Ordered by the index waited for.
+/// Waiting requests, ordered by the index that they wait for.
 #[derive(Default)]
 pub(crate) struct Waiting {
     waiters: BTreeMap<(u64, u64), Waiter>,
@@ -24,7 +24,7 @@ impl Waiting {
         self.waiters.insert((index, self.next), Waiter { deadline_ms, answer });
     }
 
-    /// Answers all that waited for this index or an earlier one.
+    /// Answers the requests that wait for this index or an earlier one, and returns their number.
     pub(crate) fn reached(&mut self, index: u64) -> usize {
         let mut answered = 0;
         while let Some(first) = self.waiters.first_entry() {
@@ -37,12 +37,12 @@ impl Waiting {
         answered
     }
 
-    /// The highest index waited for; 0: none is.
+    /// Returns the highest index that a request waits for, or zero.
     pub(crate) fn last(&self) -> u64 {
         self.waiters.last_key_value().map_or(0, |((index, _), _)| *index)
     }
 
-    /// Those of `from` that wait for this index or an earlier one wait here from now on.
+    /// Moves the requests that wait for this index or an earlier one from `from` to this set.
     pub(crate) fn take_over(&mut self, from: &mut Self, index: u64) {
         let later = from.waiters.split_off(&(index + 1, 0));
         for ((index, _), waiter) in std::mem::replace(&mut from.waiters, later) {
@@ -50,7 +50,7 @@ impl Waiting {
         }
     }
 
-    /// Ends those whose deadline has come.
+    /// Fails the requests whose deadline has passed.
     pub(crate) fn expire(&mut self, now_ms: u64) {
         let late: Vec<_> = self
             .waiters

@@ -1,4 +1,4 @@
-//! What was acknowledged before it was received or durable: bounded, in amount and in time.
+//! Limits the size and age of changes that were acknowledged before they were received or durable.
 
 use holdfast_storage::class::Behind;
 use holdfast_storage::types::LogIndex;
@@ -10,7 +10,7 @@ struct Entry {
     since_ms: u64,
 }
 
-/// Acknowledged and not yet as safe as it is to be, in the order of the log.
+/// The changes that are acknowledged but not yet received or durable, in log order.
 #[derive(Default)]
 pub(crate) struct Unwaited {
     entries: VecDeque<Entry>,
@@ -18,8 +18,8 @@ pub(crate) struct Unwaited {
 }
 
 impl Unwaited {
-    /// Whether this change may be acknowledged at once; if not, it is to wait until it is safe itself, for then all
-    /// before it is.
+    /// Returns true if this change may be acknowledged at once. Otherwise it must wait until it is safe itself, which
+    /// implies that all earlier changes are safe.
     pub(crate) fn admit(&mut self, limit: Behind, index: LogIndex, bytes: u64, now_ms: u64) -> bool {
         let late = self
             .entries
@@ -37,7 +37,7 @@ impl Unwaited {
         true
     }
 
-    /// All up to this index is safe.
+    /// Records that all changes up to this index are safe.
     pub(crate) fn reached(&mut self, index: LogIndex) {
         while let Some(first) = self.entries.front().filter(|entry| entry.index <= index) {
             self.bytes -= first.bytes;
@@ -54,7 +54,7 @@ mod tests {
     const LIMIT: Behind = Behind { bytes: 1000, ms: 100 };
 
     #[test]
-    fn an_old_one_holds_up_the_next() {
+    fn an_overdue_change_blocks_the_next_one() {
         let mut unwaited = Unwaited::default();
         assert!(unwaited.admit(LIMIT, LogIndex(1), 1, 0));
         assert!(unwaited.admit(LIMIT, LogIndex(2), 1, 99));
@@ -65,7 +65,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn never_more_is_acknowledged_than_the_limit(
+        fn acknowledged_changes_never_exceed_the_limit(
             steps in proptest::collection::vec((1_u64..600, 0_u64..80, 0_u64..4), 1..200),
         ) {
             let mut unwaited = Unwaited::default();
