@@ -1,8 +1,7 @@
-//! How this node's disk does, as those see it who wait for it: the log thread, the apply thread, whoever reads.
+//! Tracks the health of this node's disk, as seen by the log worker, the apply worker and readers.
 //!
-//! A disk that stops answering, answers only slowly or can't be read doesn't keep a cluster of three from
-//! working: two others have all that is durable. But the active node's programs read from its disk and fill its memory,
-//! so it gives the role away.
+//! One stalled, slow or unreadable disk does not stop a cluster of three, because the two other nodes have all durable
+//! data. However, programs on the active node read from its disk and fill its memory, so that node hands over the role.
 
 use crate::raft::memory_log::is_the_disks_fault;
 use holdfast_storage::error::{StoreError, chain};
@@ -11,55 +10,57 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// A write that takes longer is slow.
+/// A write that takes at least this long is slow.
 const SLOW: Duration = Duration::from_millis(250);
-/// The disk is slow if slow writes filled so much of the last window.
+/// The disk is slow if slow writes took `SLOW_PERCENT` of the last window of this length.
 const WINDOW_MS: u64 = 10_000;
 const SLOW_PERCENT: u64 = 75;
-/// A tick and what it may be late.
+/// One tick plus its possible delay.
 const STALE_MS: u64 = 300;
-/// Applying has more to do in one piece: files are deleted, checks read. A read of the store may be several, and look again at what is just being
-/// written.
+/// Applying and reading get this multiple of the stall limit. One apply step may delete files or read data for a check.
+/// One store read may need several disk reads, and may retry data that is being written.
 const APPLY_TIMES: u64 = 3;
-/// What was removed lately is gone through, too: of ten million files that takes seconds.
+/// The extra time for a scan. It also visits recently removed keys, which takes seconds for ten million files.
 const SCAN_MS: u64 = 60_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Work {
     /// One write and sync of the log.
     Log,
-    /// A checkpoint, for which a log without room waits.
+    /// A checkpoint that a full log waits for.
     Room,
-    /// One batch of entries carried out.
+    /// Applying one batch of entries.
     Apply,
 }
 
-/// Reads under way whose time is seen; so many threads don't read at once.
+/// The most concurrent reads that are timed. Fewer threads than this read at once.
 const READS: usize = 32;
 
 #[derive(Debug, Default)]
 pub struct DiskHealth {
-    /// This process's own running time in ms, a tick at a time: a process that was stopped must not blame its disk.
+    /// The running time of this process in milliseconds, advanced at each tick. A paused process must not blame its
+    /// disk.
     running_ms: AtomicU64,
-    /// Moments at which the work under way began; 0: none is.
+    /// The start times of the work in progress. Zero means that there is none.
     log_began: AtomicU64,
     room_began: AtomicU64,
     apply_began: AtomicU64,
     reads_began: [AtomicU64; READS],
-    /// Time that slow writes took, ever; the same when the window began; and the share of the window before, in percent.
+    /// The total time spent in slow writes. The next fields are its value at the start of the window, that start, and
+    /// the percentage for the previous window.
     slow_ms: AtomicU64,
     slow_ms_then: AtomicU64,
     window_began: AtomicU64,
     slow_percent: AtomicU64,
-    /// Since when applying waits for room.
+    /// The time since which applying has waited for free space.
     full_since: AtomicU64,
-    /// A write, sync or checkpoint was refused: nothing on this disk may be called clean.
+    /// True once a write, sync or checkpoint has failed. The store must not be marked clean after that.
     failed: AtomicBool,
-    /// The first read that failed, and when.
+    /// The error and the time of the first failed read.
     unreadable: OnceLock<(String, u64)>,
 }
 
-/// What is wrong with the disk, and for how long it has been.
+/// A disk fault and its duration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskTrouble {
     pub for_ms: u64,
@@ -68,17 +69,17 @@ pub struct DiskTrouble {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// What was begun then isn't done yet.
+    /// A write, checkpoint or apply step is overdue.
     Stalled,
-    /// It writes, but a read that was begun then isn't done yet.
+    /// Writes complete, but a read is overdue.
     Mute,
-    /// Slow writes filled so many percent of the last ten seconds.
+    /// Slow writes took this percentage of the last ten seconds.
     Slow(u64),
-    /// What is committed can't be carried out for want of room. It goes on when there is some.
+    /// Committed entries cannot be applied until there is free space.
     Full,
-    /// A read failed. Holds until the daemon is started anew.
+    /// A read has failed. This fault lasts until the daemon restarts.
     Unreadable(String),
-    /// All is well again, for a short while.
+    /// The disk has recovered recently and is not trusted yet.
     Mending,
 }
 
@@ -117,7 +118,7 @@ impl DiskHealth {
         }
     }
 
-    /// The loop's clock, at every tick.
+    /// Advances the running time. The loop calls this at every tick.
     pub(crate) fn tick(&self, running_ms: u64) {
         self.running_ms.store(running_ms, Ordering::Relaxed);
         let window = running_ms - self.window_began.load(Ordering::Relaxed).min(running_ms);
@@ -155,12 +156,12 @@ impl DiskHealth {
         }
     }
 
-    /// Reads, and watches how long it takes.
+    /// Runs a read and tracks its duration.
     pub(crate) fn reading<T>(&self, read: impl FnOnce() -> T) -> T {
         self.reading_from(self.running_ms(), read)
     }
 
-    /// As `reading`, for what goes through much: its time begins later.
+    /// Like `reading`, but allows `SCAN_MS` more for a long scan.
     pub(crate) fn scanning<T>(&self, scan: impl FnOnce() -> T) -> T {
         self.reading_from(self.running_ms() + SCAN_MS, scan)
     }
@@ -183,7 +184,7 @@ impl DiskHealth {
         self.running_ms.load(Ordering::Relaxed).max(1)
     }
 
-    /// Also for work that shows that it gets on: its time begins anew.
+    /// Starts the timer of this work. Work that makes progress calls it again to restart the timer.
     pub(crate) fn begin(&self, work: Work) {
         self.began(work).store(self.running_ms(), Ordering::Relaxed);
     }
@@ -218,7 +219,7 @@ impl DiskHealth {
         self.failed.load(Ordering::SeqCst)
     }
 
-    /// Rot of single blocks isn't the disk's refusal: it is counted where it is found.
+    /// Records a failed read if the disk is at fault. Corrupt blocks are not counted here, but where they are detected.
     pub fn read_failed(&self, error: &StoreError) {
         let refused = match error {
             StoreError::Meta { .. } => true,
@@ -234,7 +235,7 @@ impl DiskHealth {
         let _the_first_says_enough = self.unreadable.set((why, self.running_ms()));
     }
 
-    /// When the oldest read was begun that ought to be done by now. Whoever waits for it can't be stopped.
+    /// Returns the start time of the oldest overdue read. A program that waits for it cannot be stopped.
     pub(crate) fn mute_since(&self, stall_ms: u64) -> Option<u64> {
         let now = self.running_ms();
         let began = self.reads_began.iter().map(|place| place.load(Ordering::Relaxed));
@@ -293,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn what_isnt_done_in_time_stalls_and_what_is_done_ends_that() {
+    fn overdue_work_is_a_stall_until_it_completes() {
         let health = DiskHealth::default();
         health.tick(1000);
         let read_limit = 1000 + STALL_MS * APPLY_TIMES;
@@ -315,7 +316,7 @@ mod tests {
         }
     }
 
-    /// Writes of these durations, one after the other, for a minute; the first moment at which the disk was called slow.
+    /// Runs writes of these durations in turn for a minute, and returns when the disk was first reported as slow.
     fn slow_at(durations: &[u64], rest: u64) -> Option<u64> {
         let health = DiskHealth::default();
         let mut now = 100;
@@ -338,7 +339,7 @@ mod tests {
     #[test]
     fn a_disk_is_slow_if_it_spends_its_time_in_slow_writes() {
         assert!(slow_at(&[900], 1).is_some_and(|at| at < 12_000));
-        // In the moment between two hangs there are many fast ones.
+        // Many fast writes happen between two stalls.
         assert!(slow_at(&[350, 1, 1, 1, 1, 1, 1], 1).is_some_and(|at| at < 12_000));
         assert_eq!(slow_at(&[200], 0), None, "a busy old disk");
         assert_eq!(slow_at(&[400], 600), None, "slow, but hardly used");
@@ -346,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_read_is_told_first_and_for_good() {
+    fn a_failed_read_takes_precedence_and_is_permanent() {
         let health = DiskHealth::default();
         health.tick(5);
         health.begin(Work::Apply);

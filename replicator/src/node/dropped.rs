@@ -1,5 +1,5 @@
-//! The end of a node's log that no majority has: a former active node's last entries, which are replaced when it follows another
-//! one. Nobody was told that they are safe; an operator should know what they were.
+//! Records discarded log tails. A former active node's last entries are replaced when it follows a new leader, if no
+//! quorum had them. They were never reported as durable, but an operator should know what they changed.
 
 use crate::node::last_changed::{Changed, changed_between};
 use holdfast_storage::disk::Disk;
@@ -7,19 +7,19 @@ use holdfast_storage::log::LogReader;
 use holdfast_storage::types::LogIndex;
 use std::sync::{Mutex, PoisonError};
 
-/// Of the log that are looked at: an active node that can't replicate has little room for more.
+/// The most bytes of the log to examine. An active node that cannot replicate accepts little more than this.
 const BYTES: usize = 8 << 20;
 
-/// Entries that were dropped since the daemon started.
+/// The entries that were discarded since the daemon started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dropped {
-    /// Of the last time.
+    /// The range that was discarded most recently.
     pub from: LogIndex,
     pub to: LogIndex,
-    /// Of all times.
+    /// The changes of all discarded ranges together.
     pub changed: Changed,
     pub at_unix_ms: u64,
-    /// Given up with a copy of another store: it isn't known whether the others had them.
+    /// True if the entries were discarded for a resync. It is then unknown whether the other nodes had them.
     pub for_a_copy: bool,
 }
 
@@ -31,13 +31,14 @@ impl Drops {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What the replica before this one had dropped.
+    /// Takes over the record of the replica that ran here before a resync.
     pub(crate) fn inherit(&self, dropped: Dropped) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.get_or_insert(dropped);
     }
 
-    /// Entries from this index on are about to be replaced. Reads the log: not for the loop.
+    /// Records that the entries starting at `from` are about to be replaced. It reads the log, so the loop must not
+    /// call it.
     pub(crate) fn note<D: Disk>(&self, log: &LogReader<D>, from: LogIndex, for_a_copy: bool, unix_ms: u64) {
         let to = log.last_index();
         if from > to {

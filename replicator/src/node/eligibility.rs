@@ -1,90 +1,90 @@
-//! Whether this node is fit to be active, and when it gives the role away because it isn't. Pure.
+//! Decides whether this node is fit to be active, and when it hands over the role because it is not. It does no I/O.
 
 use crate::node::AgentFacts;
 use crate::node::disk_health::{DiskTrouble, Fault};
 use crate::node::role::Role;
 
-/// A disk that was in trouble is trusted again after so long without.
+/// A disk is trusted again after this long without a fault.
 const MENDING_MS: u64 = 30_000;
-/// Between two attempts to give the role away.
+/// The interval between two attempts to hand over the role.
 const LEAVE_AGAIN_MS: u64 = 30_000;
-/// Without vip-agent nobody holds the address. One that is started anew is back within a second.
+/// How long vip-agent may be disconnected. Without it no node holds the VIP. A restarted agent is back within a second.
 const AGENT_AWAY_MAX_MS: u64 = 10_000;
-/// A PBX, or an address, that doesn't come up here may do so elsewhere.
+/// How long the agent may fail to start the PBX or add the VIP before another node gets to try.
 const AGENT_OBJECTS_MAX_MS: u64 = 5_000;
-/// A lease that doesn't run, or for too short a time each to hold the address by it: the others' answers come too late. By then a crowded
-/// link or a machine that stood still has come back.
+/// How long the peers' answers may be too late to keep the lease, or to keep it long enough to hold the VIP. A
+/// congested link or a paused machine has recovered by then.
 const LATE_MAX_MS: u64 = 10_000;
 // Nodes of other releases compare the values of `LATE`, `AGENT_OBJECTS`, `AGENT_OBJECTS_TOO` and `PLANNED` with the
 // reason in a handover message. Do not reword them.
 const LATE: &str = "its lease, or the virtual address, doesn't hold here: the others' answers come too late";
 const AGENT_OBJECTS: &str = "its PBX or its address doesn't come up";
-/// The role had come for that reason.
+/// The reason given if the role had already come to this node because of `AGENT_OBJECTS`.
 const AGENT_OBJECTS_TOO: &str = "its PBX or its address doesn't come up either";
 const PBX_FAILED: &str = "the PBX failed on it, and restarts did not help";
 const DRAINED: &str = "it is drained";
-/// Twice what an active node lets gather. A slower disk may leave as much as the log holds, and all of it would have to be applied
-/// before anything is served.
+/// The largest backlog of unapplied entries on an eligible node: twice what an active node allows. A slow disk may fall
+/// behind by the whole log, all of which must be applied before the node can serve.
 pub const UNAPPLIED_MAX: u64 = 128 << 20;
-/// A node whose daemon or agent is started anew is eligible again by then.
+/// How long a last-resort node waits for a better one. A restarted daemon or agent is eligible again by then.
 const LAST_RESORT_AFTER_MS: u64 = 5_000;
-/// By then the others' states say whether their disks are in the same trouble.
+/// How long a fault must last before a handover. By then the peers have reported whether their disks have it too.
 const LEAVE_AFTER_MS: u64 = 1_000;
-/// A role that came here from a slow disk doesn't go on for a slow disk before that.
+/// After a handover for a fault, a slow disk does not move the role again for this long.
 const SETTLE_MS: u64 = 300_000;
 /// The reason for a switchover that an operator requested. Nodes of other releases compare this value.
 pub const PLANNED: &str = "planned";
 
-/// What there is to be seen of this node.
+/// The observed state of this node.
 #[derive(Clone, Copy, Debug)]
 pub struct Sight<'a> {
     pub now_ms: u64,
     pub role: Role,
-    /// None: this node has no vip-agent and waits for none.
+    /// This is `None` if the node is configured without a vip-agent.
     pub agent: Option<&'a AgentFacts>,
     pub can_mount: bool,
     /// An operator has drained this node.
     pub drained: bool,
     pub halted: Option<&'a str>,
     pub disk: Option<&'a Fault>,
-    /// As far as this is known.
+    /// False if the disk is known to be full.
     pub has_room: bool,
-    /// Its replica is known not to hold what the two others hold.
+    /// True if this node's replica is known to be divergent.
     pub differs: bool,
-    /// Bytes of entries that it has yet to apply.
+    /// The bytes of entries that this node has yet to apply.
     pub unapplied: u64,
-    /// Why and when the node before gave the role to this one, if it did.
+    /// Why and when the previous node handed over the role, if it did.
     pub came: Option<(&'a str, u64)>,
-    /// It leads and has no lease.
+    /// True if this node leads but has no lease.
     pub lacks_lease: bool,
-    /// It is active without the address.
+    /// True if this node is active but does not hold the VIP.
     pub lacks_address: bool,
 }
 
-/// And of the others.
+/// The observed state of the peers.
 #[derive(Clone, Copy, Debug)]
 pub struct Others {
     pub best_standby: Option<u64>,
-    /// Who would do in place of a node that can't serve at all.
+    /// A peer that is good enough to replace a node that cannot serve at all.
     pub second_best: Option<u64>,
     pub are_all_eligible: bool,
-    /// Both have just synced what this node's disk hasn't.
+    /// True if both peers have recently synced entries that this node's disk has not.
     pub go_on_alone: bool,
-    /// This node leads them and isn't about to give that away.
+    /// True if this node leads and is not transferring the leadership.
     pub are_led: bool,
 }
 
-/// How the role is given away.
+/// How the role is handed over.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Leave {
-    /// In order, with the PBX stopped before.
+    /// A graceful switchover, which stops the PBX first.
     HandOver { why: String },
-    /// The leadership alone, for nothing is served yet.
+    /// A transfer of the leadership only, because nothing is being served.
     Transfer { to: u64, why: String },
 }
 
 impl Sight<'_> {
-    /// Nothing but its disk, in trouble or full, or what is on it, or a PBX that failed here before, may stand against it.
+    /// Returns true if the node could serve, disregarding its disk, its data and an earlier PBX failure.
     fn could_serve(&self) -> bool {
         let agrees = |agent: &AgentFacts| agent.connected && (agent.eligible || agent.last_resort);
         self.halted.is_none() && self.can_mount && !self.drained && self.agent.is_none_or(agrees)
@@ -99,7 +99,7 @@ impl Sight<'_> {
         self.could_serve() && self.is_at_its_best()
     }
 
-    /// Nobody is served by this node, and none will be as it is.
+    /// Returns true if this node serves no clients and cannot do so in its current state.
     pub fn is_useless(&self) -> bool {
         match self.role {
             Role::Active { .. } | Role::Suspended { .. } | Role::HandOver { .. } => {
@@ -110,29 +110,30 @@ impl Sight<'_> {
         }
     }
 
-    /// Only a full or slow disk, or what is on it, stands against it, if anything does.
+    /// Returns true if the node's only drawbacks, if any, are a full or slow disk or the data on it.
     pub fn is_second_best(&self) -> bool {
         let disk_answers = matches!(self.disk, None | Some(Fault::Full | Fault::Slow(_) | Fault::Mending));
         self.could_serve() && !self.is_last_resort() && disk_answers
     }
 
-    /// Only that its PBX failed here before stands against this node's agent.
+    /// Returns true if the agent is ineligible only because the PBX failed here before.
     fn is_last_resort(&self) -> bool {
         self.agent.is_some_and(|agent| !agent.eligible && agent.last_resort)
     }
 
-    /// The agents keep such a PBX from going round: each node on which it has failed stays ineligible.
+    /// The agents keep a failing PBX from moving in circles: each node on which it has failed stays ineligible.
     fn has_pbx_failed(&self) -> bool {
         self.agent.is_some_and(|agent| agent.pbx_failed)
     }
 
-    /// The PBX didn't come up there, for this reason the role came here, and it hasn't come up here either.
+    /// Returns true if the role came here for this reason and the PBX has not started here either.
     fn came_for(&self, reason: &str) -> bool {
         let came = self.came.is_some_and(|(why, _)| why == reason);
         came && self.agent.is_none_or(|agent| !agent.units_healthy)
     }
 
-    /// As slow everywhere, perhaps: the role doesn't go round for it.
+    /// Returns true if the role came here recently because of late answers. All nodes may be equally slow, so it does
+    /// not move again for that reason.
     fn came_for_lateness(&self) -> bool {
         let has_role = matches!(self.role, Role::Active { .. } | Role::Suspended { .. });
         let came = |(why, at_ms)| why == LATE && self.now_ms < at_ms + SETTLE_MS;
@@ -145,14 +146,14 @@ impl Sight<'_> {
     }
 }
 
-/// Since when a leader has had no lease or no address, and whether it was the lease at any time.
+/// Since when a leader has lacked the lease or the VIP, and whether it lacked the lease at any time since.
 #[derive(Clone, Copy, Debug)]
 struct Late {
     since_ms: u64,
     without_lease: bool,
 }
 
-/// What has to last before it counts.
+/// Timers for the conditions that must last for a while before they count.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Eligibility {
     disk_well_at_ms: u64,
@@ -161,9 +162,9 @@ pub struct Eligibility {
     unwell_since_ms: Option<u64>,
     useless_since_ms: Option<u64>,
     late: Option<Late>,
-    /// Elected, and no eligible node is there.
+    /// Since when this node has been the leader without an eligible standby.
     alone_since_ms: Option<u64>,
-    /// Not before does this node give the role away again by itself.
+    /// The earliest time of the next automatic handover.
     leave_again_ms: u64,
 }
 
@@ -172,7 +173,7 @@ fn lasts(since_ms: Option<u64>, so_long_ms: u64, now_ms: u64) -> bool {
 }
 
 impl Eligibility {
-    /// What counts as the disk's trouble, when this was `found`.
+    /// Returns the fault that was `found`, or `Fault::Mending` for a while after the last fault.
     pub fn disk(&mut self, found: Option<DiskTrouble>, now_ms: u64) -> Option<DiskTrouble> {
         if found.is_some() {
             self.disk_well_at_ms = now_ms + MENDING_MS;
@@ -186,20 +187,20 @@ impl Eligibility {
         found.or_else(mending)
     }
 
-    /// Whether this node, once elected, takes the role: also with a disk in trouble, other data than the others or much to apply, if
-    /// nobody better is there, and with a full disk, for what makes room is done through the mount; where its PBX failed, when nobody
-    /// better has come for a while.
+    /// Returns true if this node takes the role once it is elected. If there is no better node, it does so even with a
+    /// faulty disk, a divergent replica, a large backlog or a full disk, since space is freed through the mount. If its
+    /// PBX has failed before, it first waits a while for a better node.
     pub fn may_serve(&self, sight: &Sight<'_>, somebody_else_could: impl FnOnce() -> bool) -> bool {
         let waits = sight.is_last_resort() && !lasts(self.alone_since_ms, LAST_RESORT_AFTER_MS, sight.now_ms);
         sight.could_serve() && !waits && (sight.is_at_its_best() || !somebody_else_could())
     }
 
-    /// A planned switch didn't come about.
+    /// Postpones the next automatic handover, for example after a failed switchover.
     pub fn stays(&mut self, now_ms: u64) {
         self.leave_again_ms = now_ms + LEAVE_AGAIN_MS;
     }
 
-    /// At each tick: whether a leader that may not serve gives that to a standby that may. `is_leaving`: it does already.
+    /// Decides at each tick whether an unfit leader hands over to a standby. `is_leaving` means that it already does.
     pub fn leaves(&mut self, sight: &Sight<'_>, others: &Others, is_leaving: bool) -> Option<Leave> {
         self.look_at_agent(sight);
         let useless = sight.is_useless();
@@ -213,7 +214,7 @@ impl Eligibility {
         if !matches!(sight.role, Role::Active { .. }) {
             self.unwell_since_ms = None;
         }
-        // A hand-over in order would take a lease that stays, and nobody is served who could be spared by it.
+        // A graceful switchover needs a stable lease, and there are no clients whose service it could preserve.
         let comes_and_goes = self.late_for_long(sight).is_some_and(|late| late.without_lease);
         if others.are_led
             && !is_leaving
@@ -228,7 +229,7 @@ impl Eligibility {
                 self.stays(sight.now_ms);
                 Some(Leave::HandOver { why })
             }
-            // Also while a lost role is being cleared away: that may take as long as the disk.
+            // This also applies while a lost role is being fenced, which a stalled disk can delay indefinitely.
             Role::None | Role::Promoting { .. } | Role::Lost { .. } if others.are_led && !sight.is_eligible() => {
                 Some(Leave::Transfer {
                     to: self.successor(others, sight.now_ms)?,
@@ -241,7 +242,8 @@ impl Eligibility {
         }
     }
 
-    /// Who only has a full disk stays active later on, also when a better node is back: so not before this one had time to mend.
+    /// Chooses the next node. A second-best node stays active even after a better one returns, so it is chosen only
+    /// after this node has had time to recover.
     fn successor(&self, others: &Others, now_ms: u64) -> Option<u64> {
         let is_useless = lasts(self.useless_since_ms, AGENT_AWAY_MAX_MS, now_ms);
         others.best_standby.or(others.second_best.filter(|_| is_useless))
@@ -269,9 +271,9 @@ impl Eligibility {
         lasts(self.agent_objects_since_ms, AGENT_OBJECTS_MAX_MS, now_ms)
     }
 
-    /// Why this node can't do an active node's work, whatever its agent says.
+    /// Returns the reason why this node cannot do an active node's work.
     fn unwell(&self, sight: &Sight<'_>) -> Option<String> {
-        // What mends is no reason by itself.
+        // A recovering disk is the reason only if there is no other.
         let disk = sight.disk.filter(|fault| **fault != Fault::Mending);
         let agent = self
             .agent_is_away(sight.now_ms)
@@ -296,11 +298,11 @@ impl Eligibility {
             .or_else(mending)
     }
 
-    /// A disk in trouble would soon hold up every request; without an agent nothing is served, for there is no address; and a
-    /// PBX that doesn't run here, also after a restart, may run elsewhere.
+    /// Returns the reason if the active node should hand over now. A faulty disk would soon delay every request.
+    /// Without an agent there is no VIP. A PBX that fails here even after a restart may run elsewhere.
     fn leaves_unwell(&mut self, sight: &Sight<'_>, others: &Others, is_leaving: bool) -> Option<String> {
         let now = sight.now_ms;
-        // Wrong on all three: and each change stops whatever runs.
+        // If it has failed on all three nodes, another handover would only stop whatever still runs.
         let objects = self.agent_objects(now) && !sight.came_for(AGENT_OBJECTS_TOO);
         let agent_is_well = !self.agent_is_away(now) && !objects && !sight.has_pbx_failed();
         let disk_is_well = matches!(sight.disk, None | Some(Fault::Mending));
@@ -315,7 +317,7 @@ impl Eligibility {
         if too_early || is_leaving || self.successor(others, now).is_none() {
             return None;
         }
-        // What is under way has to get onto two disks without this one.
+        // The pending changes must become durable on two disks without this one.
         let needs_both = matches!(sight.disk, Some(Fault::Stalled | Fault::Slow(_)));
         if needs_both && !is_late && !others.are_all_eligible && !others.go_on_alone {
             return None;
@@ -359,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_much_to_apply_is_not_to_be_elected() {
+    fn a_node_with_a_large_backlog_is_not_eligible() {
         let well = agent();
         let is_eligible = |unapplied| {
             let sight = Sight {
@@ -371,9 +373,9 @@ mod tests {
         assert!(is_eligible(UNAPPLIED_MAX) && !is_eligible(UNAPPLIED_MAX + 1));
     }
 
-    /// Where no agent is configured, too: else whoever was elected would try to mount for ever.
+    /// This also holds without an agent. Otherwise the elected node would try to mount forever.
     #[test]
-    fn who_cannot_mount_gives_the_leadership_away() {
+    fn a_node_that_cannot_mount_transfers_the_leadership() {
         let well = agent();
         let seen = Sight {
             role: Role::Promoting { term: 3 },
@@ -399,7 +401,7 @@ mod tests {
         are_led: true,
     };
 
-    /// When the role is given away, if that is what is seen in each tick of a minute.
+    /// Returns when the role is handed over if this state is observed at every tick for a minute.
     fn leaves_at(seen: Sight<'_>, others: Others) -> Option<u64> {
         let mut fitness = Eligibility::default();
         let mut leaves = |now_ms| fitness.leaves(&Sight { now_ms, ..seen }, &others, false).is_some();
@@ -407,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_moves_the_role_when_it_has_lasted_and_somebody_can_take_it() {
+    fn a_lasting_fault_moves_the_role_if_a_standby_can_take_it() {
         let (well, away) = (agent(), AgentFacts::default());
         let objects = AgentFacts {
             gives_up: true,
@@ -454,7 +456,7 @@ mod tests {
         );
     }
 
-    /// Its heartbeats reach the others, so none of them stands for election.
+    /// Its heartbeats reach the peers, so neither of them campaigns.
     #[test]
     fn a_leader_whose_answers_come_too_late_gives_the_leadership_away() {
         let well = agent();
@@ -466,7 +468,7 @@ mod tests {
         };
         assert_eq!(leaves_at(late(Role::None, None), OTHERS), Some(10_000));
         assert_eq!(leaves_at(late(Role::Active { term: 3 }, None), OTHERS), Some(10_000));
-        // The lease runs, so there is time for a hand-over in order, also to one that is only better than nothing.
+        // The lease is valid, so there is time for a graceful switchover, even to a second-best node.
         let active = Sight {
             lacks_address: true,
             ..sight(&well, 0)
@@ -482,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn who_cant_serve_at_all_gives_way_to_who_can_in_part() {
+    fn a_node_that_cannot_serve_yields_to_a_second_best_node() {
         let (well, away) = (agent(), AgentFacts::default());
         let one_is_full = Others {
             best_standby: None,
@@ -576,7 +578,7 @@ mod tests {
     }
 
     #[test]
-    fn a_role_that_came_from_a_slow_disk_doesnt_go_on_for_one_at_once() {
+    fn a_slow_disk_does_not_move_the_role_twice_in_a_row() {
         let well = agent();
         let came = |why| Sight {
             disk: Some(&Fault::Slow(80)),
@@ -588,7 +590,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_without_a_role_that_isnt_eligible_gives_the_leadership_away_at_once() {
+    fn an_ineligible_leader_without_a_role_transfers_at_once() {
         let well = agent();
         let ill = AgentFacts {
             eligible: false,

@@ -1,26 +1,26 @@
-//! How far this node is behind the active one, since when, whether that becomes less, and when it will be nothing.
+//! Tracks how far this node is behind the active node, whether the lag shrinks, and when it will be gone.
 
-/// Nothing has come for so long: that is worth a word.
+/// A lack of progress for this long is reported.
 const STILL_MS: u64 = 5_000;
-/// Bytes that a busy moment may leave a node behind by.
+/// A lag of up to this many bytes is normal under load.
 const NEAR: u64 = 4 << 20;
 
-/// For people; all in bytes of the log and ms of CLOCK_BOOTTIME.
+/// The lag, for status reports. Sizes are bytes of the log, and times are milliseconds of CLOCK_BOOTTIME.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lag {
     pub bytes: u64,
-    /// None: it isn't behind.
+    /// The time at which the node fell behind, or `None` if it is not behind.
     pub since_ms: Option<u64>,
-    /// The most that it was behind since then, and when that was.
+    /// The peak of the lag, and its time.
     most: (u64, u64),
-    /// The least since that, and when it last became less.
+    /// The smallest lag since the peak, and the time at which the lag last shrank.
     least: (u64, u64),
-    /// The end of this node's log, and when it last moved.
+    /// The end of this node's log, and the time at which it last changed.
     came: (u64, u64),
 }
 
 impl Lag {
-    /// `last`: of this node's log.
+    /// Records the current lag. `last` is the last index of this node's log.
     pub(crate) fn look(&mut self, now_ms: u64, bytes: u64, last: u64) {
         if bytes == 0 {
             *self = Self::default();
@@ -39,17 +39,17 @@ impl Lag {
         } else if bytes < self.least.0 {
             self.least = (bytes, now_ms);
         } else if bytes > self.least.0.saturating_mul(2) {
-            // Much has been written meanwhile: it begins anew from there.
+            // Much has been written in the meantime, so the estimate restarts from here.
             (self.most, self.least.0) = ((bytes, now_ms), bytes);
         }
     }
 
-    /// The node is catching up.
+    /// Returns true if the lag is large enough to count as catching up.
     pub fn is_far(&self) -> bool {
         self.bytes > NEAR
     }
 
-    /// About how long until it is nothing; 0: nobody knows yet.
+    /// Estimates the time until the lag is gone. Returns zero if there is no estimate yet.
     pub fn left_ms(&self, now_ms: u64) -> u64 {
         let (most, since_ms) = self.most;
         let (came, took) = (most.saturating_sub(self.bytes), now_ms.saturating_sub(since_ms));
@@ -60,12 +60,12 @@ impl Lag {
         u64::try_from(left).unwrap_or(u64::MAX).max(1)
     }
 
-    /// How long it hasn't become less; 0: it does.
+    /// Returns for how long the lag has not shrunk, or zero if it shrank recently.
     pub fn still_ms(&self, now_ms: u64) -> u64 {
         self.long_since(self.least.1, now_ms)
     }
 
-    /// How long nothing has come; 0: something does.
+    /// Returns for how long no entries have arrived, or zero if some arrived recently.
     pub fn silent_ms(&self, now_ms: u64) -> u64 {
         self.long_since(self.came.1, now_ms)
     }
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_says_how_long_the_rest_takes() {
+    fn the_remaining_time_is_estimated() {
         let mut lag = Lag::default();
         assert_eq!((lag.left_ms(5), lag.still_ms(50_000)), (0, 0));
         lag.look(1000, 400, 5);
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn it_says_that_nothing_comes() {
+    fn a_lack_of_progress_is_reported() {
         let mut lag = Lag::default();
         lag.look(1000, 400, 5);
         lag.look(2000, 300, 6);
@@ -105,7 +105,7 @@ mod tests {
         assert_eq!((lag.still_ms(9000), lag.silent_ms(9000)), (7000, 7000));
         lag.look(9000, 300, 7);
         assert_eq!((lag.still_ms(9000), lag.silent_ms(9000)), (7000, 0));
-        // More is written than comes: that isn't less either.
+        // More is written than arrives, so the lag does not shrink either.
         for second in 10..20 {
             lag.look(second * 1000, 300 + second, 5);
         }

@@ -1,5 +1,5 @@
-//! Which files a part of a node's log changes: the last before it stopped, for after a crash of several nodes what was received of
-//! them and never synced may be missing; and those of a tail that is dropped.
+//! Finds the files that a range of the log changes. It is used for the last entries before a crash, because unsynced
+//! changes to those files may be missing if several nodes crashed, and for a log tail that is discarded.
 
 use crate::node::disk_health::DiskHealth;
 use bytes::Bytes;
@@ -12,29 +12,30 @@ use holdfast_storage::types::{Ino, LogIndex};
 use std::collections::{BTreeMap, HashSet};
 use std::sync::OnceLock;
 
-/// More than a busy PBX changes in a second: a recording is written five times in it.
+/// The most entries to examine. A busy PBX, which writes each recording five times a second, makes fewer in a second.
 const ENTRIES: u64 = 8192;
 const BYTES: usize = 64 << 20;
-/// So many entries, a MiB each at most, are read whole.
+/// The entries per read. Each is at most a MiB, so they all fit in `BYTES`.
 const STEP: u64 = 60;
 
-/// What entries of a log change.
+/// A summary of what some log entries change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changed {
-    /// Entries that change anything.
+    /// The number of entries that change anything.
     pub entries: u64,
-    /// Newest first, each once.
+    /// The changed files, newest first and without duplicates.
     pub files: Vec<Ino>,
-    /// Names that were given: if the entries are dropped, the inode's number may become another file's.
+    /// The names that the entries assigned. If the entries are discarded, the inode numbers may be reused for other
+    /// files.
     pub named: BTreeMap<Ino, Bytes>,
 }
 
-/// The files that were changed last before a crash. A start doesn't wait for them: whoever asks first reads the log.
+/// The files that were changed last before a crash. The log is read on first use, so that the start is not delayed.
 pub(crate) struct BeforeCrash<D: Disk> {
     log: LogReader<D>,
-    /// Where it ended; zero: it was no crash.
+    /// The end of the log at the crash, or zero after a graceful stop.
     last: LogIndex,
-    /// `Log::written` from which on new entries may lie where the last ones lay.
+    /// The value of `Log::written` from which new entries may overwrite those last entries.
     comes_round: u64,
     files: OnceLock<Vec<Ino>>,
 }
@@ -50,13 +51,13 @@ impl<D: Disk> BeforeCrash<D> {
     }
 
     pub(crate) fn files(&self) -> &[Ino] {
-        // A reader keeps the batch that it read last.
+        // The reader is cloned because it caches the batch that it read last.
         self.files
             .get_or_init(|| last_changed(&self.log.clone(), self.last).files)
     }
 
-    /// Entries from this index on are about to be written. If they may take the place of those that tell the files, by their index or
-    /// because the log comes round, those are read first, which may take longer than a write may.
+    /// Call this before entries from `index` on are written. If they may overwrite the last entries before the crash,
+    /// by index or because the log wraps around, those are read first. That may take longer than a write is allowed to.
     pub(crate) fn keep_from(&self, index: LogIndex, log: &Log<D>, health: &DiskHealth) {
         if self.files.get().is_none() && (index <= self.last || log.written() >= self.comes_round) {
             health.scanning(|| self.files());
@@ -68,7 +69,8 @@ pub fn last_changed<D: Disk>(log: &LogReader<D>, last: LogIndex) -> Changed {
     changed_between(log, LogIndex::ZERO, last, BYTES)
 }
 
-/// Of the last few thousand from `from` on. What can't be read is left out: it is said elsewhere.
+/// Summarizes up to the last `ENTRIES` entries in `from..=last`. Unreadable entries are skipped; they are reported
+/// elsewhere.
 pub(crate) fn changed_between<D: Disk>(log: &LogReader<D>, from: LogIndex, last: LogIndex, most: usize) -> Changed {
     let (mut found, mut seen, mut bytes) = (Changed::default(), HashSet::new(), 0);
     let first = log.first_index().max(from).0.max(last.0.saturating_sub(ENTRIES));
@@ -142,8 +144,8 @@ mod tests {
     }
 
     #[test]
-    fn what_was_changed_before_a_crash_is_known_after_another_leader_has_replaced_it() {
-        // So long that it doesn't come round.
+    fn files_changed_before_a_crash_are_known_after_their_entries_are_replaced() {
+        // The log is long enough not to wrap around.
         let mut log = log_of_two_writes(BYTES as u64 * 5 / 8);
         let crashed = BeforeCrash::new(&log, LogIndex(2));
         let stopped = BeforeCrash::new(&log, LogIndex::ZERO);
@@ -157,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn and_after_the_log_has_come_round() {
+    fn files_changed_before_a_crash_are_known_after_the_log_wraps_around() {
         let mut log = log_of_two_writes(512 << 10);
         let crashed = BeforeCrash::new(&log, LogIndex(2));
         for index in 3..1000 {

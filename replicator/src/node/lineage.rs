@@ -1,24 +1,25 @@
-//! Of which file system this node's store is a replica, from which ones that was made by forced recoveries, and whether another one goes
-//! on from it: then two nodes serve what came after, and this one must never lead again.
+//! Tracks which file system this node's store replicates, and from which ones that descends through forced recoveries.
+//! If another file system descends from this one, two nodes serve the successor and this node must never lead again.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Whoever has another file system tries to connect much more often.
+/// A dispute expires after this time. A peer with a different file system reconnects much more often.
 const DISPUTED_MS: u64 = 10_000;
 
 #[derive(Debug, Default)]
 pub struct Lineage {
-    /// `copy::history` of the store; 0: nothing was ever applied here.
+    /// The store's `copy::history`. It is zero if nothing was ever applied here.
     history: AtomicU64,
-    /// `copy::succeeds` of the store.
+    /// The store's `copy::succeeds`.
     succeeds: Vec<u64>,
-    /// Peers are told of those. Not while the recovered node waits for its first peer: a recovery that was a mistake must fence nobody.
+    /// True once peers are told of `succeeds`. They are not told while a recovered node waits for its first peer,
+    /// because a mistaken recovery must not fence any node.
     is_told: AtomicBool,
     outlived: OnceLock<String>,
-    /// Who had a file system while this store was empty.
+    /// The peer that had a file system while this store was empty.
     elsewhere: OnceLock<String>,
-    /// When another member of the cluster came with another file system, CLOCK_BOOTTIME.
+    /// The CLOCK_BOOTTIME at which a member last connected with a different file system.
     disputed_ms: AtomicU64,
 }
 
@@ -35,7 +36,7 @@ impl Lineage {
         self.history.load(Ordering::Relaxed)
     }
 
-    /// The first entry was applied.
+    /// Records the history once the first entry is applied.
     pub(crate) fn begins(&self, history: u64) {
         self.history.store(history, Ordering::Relaxed);
     }
@@ -52,7 +53,7 @@ impl Lineage {
         }
     }
 
-    /// A member of this cluster says from which file systems its own goes on.
+    /// Handles a member's report of the file systems from which its own descends.
     pub(crate) fn hear(&self, peer: &str, succeeds: &[u64]) {
         let own = self.history();
         if own != 0 && succeeds.contains(&own) {
@@ -68,7 +69,7 @@ impl Lineage {
         let _the_first_one_will_do = self.elsewhere.set(peer.to_owned());
     }
 
-    /// The node that has the file system, while this one has nothing of it.
+    /// Returns the node that has the file system, while this node's store is empty.
     pub fn elsewhere(&self) -> Option<&str> {
         self.elsewhere.get().map(String::as_str).filter(|_| self.history() == 0)
     }
@@ -84,13 +85,13 @@ impl Lineage {
         !is_other
     }
 
-    /// Another file system of this cluster is here.
+    /// Returns true if a member with a different file system connected recently.
     pub(crate) fn is_disputed(&self, now_ms: u64) -> bool {
         let last = self.disputed_ms.load(Ordering::Relaxed);
         last != 0 && now_ms <= last + DISPUTED_MS
     }
 
-    /// The node that goes on from what this one had.
+    /// Returns the node whose file system has superseded this node's.
     pub fn outlived(&self) -> Option<&str> {
         self.outlived.get().map(String::as_str)
     }
@@ -101,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_another_one_goes_on_from_is_outlived() {
+    fn a_file_system_is_superseded_only_by_its_descendant() {
         let old = Lineage::new(5, vec![3]);
         old.hear("n1", &[]);
         old.hear("n1", &[4, 6]);

@@ -1,19 +1,19 @@
-//! The active role's life on this node: promoting, active, suspended, lost, handed over. Pure.
+//! The pure state machine of the active role: promoting, active, suspended, lost and handing over.
 //!
-//! A role belongs to a term. It survives a change of the term only if this node won that term itself and
-//! nobody else's entry stands between: then no other node can have served meanwhile.
+//! A role belongs to a term. It survives a change of term only if this node won the new term and no other leader's
+//! entry lies in between. No other node can have served in that case.
 
-/// What the core knows, as far as the role depends on it.
+/// The part of the core's state that the role depends on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
     pub now_ms: u64,
     pub term: u64,
     pub leader: bool,
-    /// An entry of this leader's own term is committed and applied.
+    /// True if an entry of this leader's own term is committed and applied.
     pub own_term_applied: bool,
-    /// Another node leads, or this node has voted for another one in a later term than the role's.
+    /// True if another node leads, or this node voted for another node in a later term than the role's.
     pub other_elected: bool,
-    /// Term of the entry before this leader's first one.
+    /// The term of the entry before this leader's first entry.
     pub before_own_term: u64,
     pub lease_until_ms: u64,
     pub eligible: bool,
@@ -21,26 +21,27 @@ pub struct Facts {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
-    /// Nothing is held here.
+    /// This node has no role.
     #[default]
     None,
-    /// Elected; the file system is being mounted.
+    /// This node was elected and is mounting the file system.
     Promoting {
         term: u64,
     },
     Active {
         term: u64,
     },
-    /// The lease is gone and no higher term was seen: requests wait, the PBX goes on, until then.
+    /// The lease has expired, but no other node is known to be elected. Requests wait and the PBX keeps running until
+    /// `grace_until_ms`.
     Suspended {
         term: u64,
         grace_until_ms: u64,
     },
-    /// Over: the mount is being aborted and the PBX killed. `term` is the role's.
+    /// The role of `term` has ended. The mount is being aborted and the PBX killed.
     Lost {
         term: u64,
     },
-    /// Being given away as planned.
+    /// A switchover is in progress.
     HandOver {
         term: u64,
     },
@@ -58,12 +59,12 @@ impl Role {
         }
     }
 
-    /// Changes are planned and sequenced in this state.
+    /// Returns true if changes are planned and sequenced in this state.
     pub fn accepts(self) -> bool {
         matches!(self, Self::Active { .. } | Self::HandOver { .. })
     }
 
-    /// The role as it is after these facts.
+    /// Returns the next state of the role.
     pub fn step(self, facts: &Facts, grace_ms: u64) -> Self {
         let leased = facts.leader && facts.now_ms < facts.lease_until_ms;
         match self {
@@ -73,7 +74,7 @@ impl Role {
             Self::None => self,
             Self::Lost { .. } => self,
             _ if self.is_lost(facts) => Self::Lost { term: self.term() },
-            // The file system isn't up yet, so nothing has to be spared.
+            // The file system is not mounted yet, so a grace period would preserve nothing.
             Self::Promoting { term } if !leased => Self::Lost { term },
             Self::Promoting { .. } => self,
             Self::Active { term } if leased && facts.term == term => self,
@@ -114,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_comes_back_in_time_resumes_the_role() {
+    fn a_lease_that_is_renewed_in_time_resumes_the_role() {
         let role = Role::Active { term: 3 };
         let role = role.step(
             &Facts {
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_grace_ends_in_a_loss() {
+    fn the_role_is_lost_when_the_grace_period_expires() {
         let role = Role::Suspended {
             term: 3,
             grace_until_ms: 4000,
@@ -177,8 +178,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever happens, a role is never active without a running lease of its term's leader, and never
-        /// leaves `Lost` by itself.
+        /// A role is never active without a valid leader's lease, and `step` never leaves `Lost`.
         #[test]
         fn active_needs_a_lease(steps in prop::collection::vec((1u64..9, any::<bool>(), any::<bool>(), any::<bool>(), 0u64..9, 0u64..4000, any::<bool>()), 1..60)) {
             let mut role = Role::None;

@@ -1,6 +1,6 @@
-//! Which store each peer has. A peer that comes back with another one has lost what it had confirmed, so it must not count
-//! as the same member; it is ignored until its store is one that was copied from a leader, later than the one known, or the
-//! third node vouches for it.
+//! Tracks each peer's store id. A peer that returns with a different store has lost what it had confirmed, so it must
+//! not count as the same member. It is ignored until its store comes from a later resync than the known one, or the
+//! third node confirms it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,19 +32,19 @@ pub struct StoreIds {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Known {
     store: String,
-    /// Log index up to which it was copied; 0: it wasn't.
+    /// The log index at which the store's last resync ended, or zero if it was never resynced.
     joined: u64,
 }
 
-/// Of a store's id, as `NodeState::third_store` says it.
+/// Returns the fingerprint of a store id, as used in `NodeState::third_store`.
 pub fn print(store: &str) -> u64 {
     let hash = blake3::hash(store.as_bytes());
     u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("a hash is longer"))
 }
 
-/// In place of a store's id: the leader knows it, this node doesn't.
+/// Replaces a store id that the leader knows and this node does not.
 const DISPUTED: &str = "?";
-/// Before a print in place of a store's id: a leader has told of it, this node hasn't met it.
+/// Marks a fingerprint that stands in for a store id. A leader reported it, but this node has not seen the store.
 const TOLD: char = '#';
 
 impl Known {
@@ -78,7 +78,7 @@ impl StoreIds {
         })
     }
 
-    /// The error is the line that makes no sense.
+    /// Parses the saved text. The error is the malformed line.
     pub(crate) fn parse(text: &str) -> Result<BTreeMap<u64, Known>, &str> {
         let parse = |line| {
             let (id, known) = str::split_once(line, ' ')?;
@@ -94,7 +94,7 @@ impl StoreIds {
             .collect()
     }
 
-    /// Remembers a peer's store at first sight, and one that was copied later than the one known.
+    /// Records a peer's store on first contact or after a later resync. Returns true if it is the known store.
     pub fn accepts(&mut self, peer: u64, store_id: &str, joined: u64) -> bool {
         let shown = Known {
             store: store_id.to_owned(),
@@ -110,10 +110,10 @@ impl StoreIds {
         !self.is_strange(peer)
     }
 
-    /// This peer, which is heard itself, knows the third node with the store of which this is the print. If that is what the
-    /// third one has shown here, it is known with it from now on and returned: the store that this node knew has confirmed
-    /// nothing that the two count on, or this peer would know it, too. Not while this node leads: it may have counted on what
-    /// that store confirmed in its term, and gives the new one a copy.
+    /// Handles the fingerprint that the accepted peer `by` has for the third node's store. If it matches the store that
+    /// the third node reported here, that store becomes the known one and the third node is returned. The previous
+    /// store confirmed nothing that the two rely on, or `by` would know it too. A leader must not call this: it may
+    /// have relied on the previous store in its term, so it resyncs the new one.
     pub fn vouched(&mut self, by: u64, print: u64) -> Option<u64> {
         let is_older =
             |peer: &u64, shown: &Known| self.known.get(peer).is_some_and(|known| known.joined > shown.joined);
@@ -130,8 +130,8 @@ impl StoreIds {
         (!self.is_strange(peer)).then_some(peer)
     }
 
-    /// The leader knows the third node with the store of this print. If this node has never met that one, it knows it so from now on:
-    /// a disk that is new by the time they meet has forgotten what the leader has counted on.
+    /// Adopts the leader's fingerprint of the third node's store if this node has never seen that node. If its disk is
+    /// replaced before they meet, it has lost entries that the leader relied on.
     pub fn told(&mut self, third: u64, print: u64) {
         if print != 0 && !self.known.contains_key(&third) {
             let store = format!("{TOLD}{print}");
@@ -140,8 +140,9 @@ impl StoreIds {
         }
     }
 
-    /// The leader knows the third node with another store than this node, to which it has shown nothing else: this node came later. What the
-    /// store before had confirmed counts for the leader, so the new one must not vote with this node. Returns the third node.
+    /// Handles a leader that knows the third node with a different store than the only one that this node has seen. The
+    /// leader relies on what the earlier store confirmed, so the new one must not form a quorum with this node. Returns
+    /// the third node.
     pub fn disputed(&mut self, leader: u64, print: u64) -> Option<u64> {
         let differs = |(peer, known): &(&u64, &mut Known)| {
             **peer != leader && known.joined == 0 && known.store != DISPUTED && known.print() != print
@@ -156,14 +157,14 @@ impl StoreIds {
         Some(peer)
     }
 
-    /// Print of the store with which the node that is neither this one nor `to` is known for good; 0: with none.
+    /// Returns the fingerprint of the saved store id of the node that is neither this one nor `to`, or zero.
     pub fn vouches(&self, to: u64) -> u64 {
         let third = self.known.iter().find(|(peer, _)| **peer != to);
         let met = third.filter(|(peer, known)| self.is_written(**peer) && !known.store.starts_with(TOLD));
         met.map_or(0, |(_, known)| known.print())
     }
 
-    /// Print of the store with which each peer is known.
+    /// Returns the fingerprint of each peer's known store.
     pub fn prints(&self) -> BTreeMap<u64, u64> {
         let prints = self.known.iter().map(|(peer, known)| (*peer, known.print()));
         prints.collect()
@@ -186,13 +187,13 @@ impl StoreIds {
         self.saver.as_ref().is_none_or(|saver| saver.saved() >= since)
     }
 
-    /// Whether what it says may count. Not before its store is written down: else a crash here would leave the way open
-    /// for the store that it had before, whose confirmations are other ones.
+    /// Returns true if the peer's messages may count. Its store id must be saved first. Otherwise, after a crash this
+    /// node would again accept the previous store, which confirmed different entries.
     pub fn is_heard(&self, peer: u64) -> bool {
         !self.is_strange(peer) && self.is_written(peer)
     }
 
-    /// Whatever its store's id: it holds another file system.
+    /// Ignores a peer that has a different file system, whatever its store id.
     pub fn set_apart(&mut self, peer: u64) {
         self.apart.insert(peer);
     }
@@ -209,7 +210,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn only_a_later_copy_takes_the_place_of_a_store() {
+    fn only_a_later_resync_replaces_a_known_store() {
         let folder = tempfile::tempdir().unwrap();
         let load = || StoreIds::load(folder.path()).unwrap();
         let mut pins = load();
@@ -229,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_without_a_copy_are_read() {
+    fn lines_without_a_resync_index_are_parsed() {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("peers"), "2 aa\n").unwrap();
         let mut pins = StoreIds::load(folder.path()).unwrap();
@@ -244,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_heard_before_its_store_is_written_down() {
+    fn a_peer_is_ignored_until_its_store_id_is_saved() {
         let folder = tempfile::tempdir().unwrap();
         let mut pins = StoreIds::load(folder.path()).unwrap();
         assert!(pins.accepts(2, "aa", 0) && is_heard_soon(&pins, 2));
@@ -290,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_that_was_only_told_of_is_known_too() {
+    fn a_store_reported_by_the_leader_is_known_too() {
         let folder = tempfile::tempdir().unwrap();
         let load = || StoreIds::load(folder.path()).unwrap();
         let mut pins = load();

@@ -1,49 +1,49 @@
-//! A planned switch, step by step: the agent stops the PBX and releases the address, what is sequenced gets
-//! committed, the lease ends, the leadership goes over. Pure.
+//! The pure state machine of a switchover. The agent stops the PBX and releases the VIP, the sequenced changes are
+//! committed, the lease ends, and the leadership is transferred.
 
 use crate::node::AgentFacts;
 use holdfast_proto::stream;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// vip-agent stops the units in order and takes the address away.
+    /// vip-agent stops the units gracefully and removes the VIP.
     Releasing,
-    /// What the PBX has closed at its end gets its seals.
+    /// The files that the PBX closed while it stopped are sealed.
     Sealing,
-    /// No new requests; those under way get committed.
+    /// New requests are not accepted, and those in progress are committed.
     Flushing,
     Transferring,
 }
 
-/// What there is to be seen, as far as a switch depends on it.
+/// The state that a switchover depends on.
 #[derive(Clone, Copy, Debug)]
 pub struct Facts<'a> {
     pub now_ms: u64,
     pub agent: &'a AgentFacts,
-    /// Until then the node before this one may still have the address.
+    /// The previous active node may hold the VIP until this time.
     pub vip_not_before_ms: u64,
-    /// How long the PBX's units may take to stop, one after the other.
+    /// How long the PBX's units may take to stop, one after another.
     pub units_stop_ms: u64,
-    /// This node's disk doesn't answer readers.
+    /// True if this node's disk does not respond to reads.
     pub is_mute: bool,
-    /// No closed file waits for its seal.
+    /// True if no closed file waits to be sealed.
     pub is_sealed: bool,
-    /// All that is sequenced is committed.
+    /// True if all sequenced changes are committed.
     pub is_flushed: bool,
     pub leader: Option<u64>,
-    /// This node leads, and isn't giving that away any more.
+    /// True if this node leads and no transfer is in progress.
     pub still_leads: bool,
 }
 
-/// What is to be done.
+/// The action that the node must take next.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Next {
     Wait,
-    /// No new requests from here on.
+    /// Stop accepting requests.
     Flush,
-    /// The role ends here, and the leadership goes with this message.
+    /// End the role, and transfer the leadership with this message.
     Transfer(stream::Handover),
-    /// The role stays here, for this reason.
+    /// Keep the role, for this reason.
     Stay(&'static str),
     Ended {
         taken: bool,
@@ -52,39 +52,39 @@ pub enum Next {
 
 #[derive(Clone, Debug)]
 pub struct Switchover {
-    /// Of the role that is given away.
+    /// The term of the role that is handed over.
     term: u64,
     pub to: u64,
     pub step: Step,
     since_ms: u64,
     vip_released: bool,
-    /// Since when no agent is connected.
+    /// The time since which no agent has been connected.
     alone_since_ms: Option<u64>,
-    /// One was, after this began: it may come back.
+    /// True if an agent was connected during this switchover, so that it may return.
     agent_seen: bool,
     reason: String,
 }
 
-/// An agent that was started again says within this time how far it is: the PBX may be stopping, and needs its files for that.
+/// A restarted agent reports its progress within this time. The PBX may still be stopping and need its files.
 const AGENT_BACK_MS: u64 = 3000;
 
-/// Stopping the PBX may take as long as its units' own timeouts allow, and so much longer; this is the end of all patience.
+/// How long the switchover waits for the PBX beyond its units' own stop timeouts.
 const RELEASE_SLACK_MS: u64 = 30_000;
 
-/// A program that waits for a disk that doesn't answer readers can't be stopped, not even killed, before its file system is gone. So long the PBX is
-/// given all the same, for what of it doesn't wait.
+/// How long the PBX may take to stop if the disk does not respond to reads. A process that waits for such a disk cannot
+/// be killed until its file system is gone, but the other processes get this time to stop.
 const MUTE_MAX_MS: u64 = 10_000;
 
-/// Recordings are read once more for it, from memory as a rule. Those that are left stay without a seal.
+/// The time limit for sealing, which reads the recordings again, usually from memory. The rest stay unsealed.
 const SEAL_MAX_MS: u64 = 3000;
 
-/// What is under way must get onto two disks; if it can't, the PBX is better off where it was.
+/// The time limit for pending changes to become durable on two nodes. If they do not, the PBX is better off here.
 const FLUSH_MAX_MS: u64 = 10_000;
 
 const TRANSFER_MAX_MS: u64 = 10_000;
 
 impl Switchover {
-    /// `reason`: for those who ask later why the role moved.
+    /// Starts a switchover. `reason` is shown later to explain why the role moved.
     pub fn new(term: u64, to: u64, reason: String, now_ms: u64) -> Self {
         Self {
             term,
@@ -129,7 +129,7 @@ impl Switchover {
     fn release(&mut self, facts: &Facts<'_>) -> Next {
         let agent = facts.agent;
         let released = agent.connected && agent.released_term >= self.term;
-        // By then each unit was killed, too, and what is left can't be: staying would leave nobody served.
+        // By then every unit has been killed, and what remains cannot be. Keeping the role would serve no clients.
         let all_patience = facts.units_stop_ms.max(agent.units_stop_ms) + RELEASE_SLACK_MS;
         let patience = if facts.is_mute { MUTE_MAX_MS } else { all_patience };
         let is_stuck = facts.now_ms >= self.since_ms + patience;
@@ -141,7 +141,7 @@ impl Switchover {
         let back = if self.agent_seen { AGENT_BACK_MS } else { 0 };
         let is_alone = self.alone_since_ms.is_some_and(|since| facts.now_ms >= since + back);
         if released || is_alone || is_stuck {
-            // It has let go of what it hasn't got yet, while the one before it may still have it.
+            // A release does not count while the previous active node may still hold the VIP.
             self.vip_released = released && facts.now_ms >= facts.vip_not_before_ms;
             self.enter(Step::Sealing, facts);
             self.seal(facts)
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_closed_last_gets_its_seal_first_but_not_for_ever() {
+    fn closed_files_are_sealed_first_within_a_time_limit() {
         let gone = agent(true, 5);
         let unsealed = |now_ms| Facts {
             is_sealed: false,
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn the_address_counts_as_released_only_by_the_agents_word_for_this_role_and_after_the_wait() {
+    fn the_vip_counts_as_released_only_if_the_agent_confirms_this_role_after_the_wait() {
         assert_eq!(begun().step(&facts(&agent(true, 4), 2000)), Next::Wait);
         assert!(transferred(&mut begun(), &agent(true, 5), 2000).vip_released);
         assert!(!transferred(&mut begun(), &agent(true, 5), 2001).vip_released);
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_is_started_again_meanwhile_is_waited_for() {
+    fn the_switchover_waits_for_a_restarted_agent() {
         let (there, gone) = (agent(true, 4), agent(false, 0));
         let mut handover = begun();
         assert_eq!(handover.step(&facts(&there, 2000)), Next::Wait);
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pbx_that_waits_for_a_dead_disk_isnt_waited_for() {
+    fn the_switchover_does_not_wait_for_a_pbx_on_a_dead_disk() {
         let waits = agent(true, 4);
         let at = |now_ms| Facts {
             is_mute: true,
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pbx_that_cant_be_killed_doesnt_keep_the_role() {
+    fn a_pbx_that_cannot_be_killed_does_not_keep_the_role() {
         let waits = agent(true, 4);
         let mut handover = begun();
         assert_eq!(handover.step(&facts(&waits, 90_999)), Next::Wait);
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_that_arent_durable_leave_the_role_here() {
+    fn the_role_stays_if_writes_do_not_become_durable() {
         let gone = agent(true, 5);
         let mut handover = begun();
         let unflushed = |now_ms| Facts {
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transfer_ends_when_the_other_leads_or_this_node_still_does_or_the_time_is_over() {
+    fn a_transfer_ends_on_success_failure_or_timeout() {
         let gone = agent(true, 5);
         let ends = |facts: Facts<'_>| {
             let mut handover = begun();

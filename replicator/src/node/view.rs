@@ -1,4 +1,4 @@
-//! What the loop shows to everyone else: status, vip-agent's facts, the mount's owner. A plain snapshot.
+//! A snapshot of the node's state for the status, vip-agent and the owner of the mount.
 
 use crate::node::disk_health::DiskTrouble;
 use crate::node::lag::Lag;
@@ -11,12 +11,12 @@ use std::sync::Arc;
 pub struct View {
     pub at_ms: u64,
     pub role: Role,
-    /// Of that role, or the next one.
+    /// The epoch of the current role, or of the next one.
     pub reign: RoleEpoch,
     pub term: u64,
-    /// Raft id of the leader that this node follows or is.
+    /// The Raft id of the leader, which may be this node.
     pub leader: Option<u64>,
-    /// An election is on: no leader is known.
+    /// True during an election, while no leader is known.
     pub candidate: bool,
     pub sequenced: u64,
     pub durable: u64,
@@ -30,50 +30,52 @@ pub struct View {
     pub durable_alone_ms: Option<u64>,
     pub crashed_together_ms: Option<u64>,
     pub peers: BTreeMap<u64, PeerView>,
-    /// With which store each peer is known, as `StoreIds::prints`.
+    /// The fingerprint of each peer's known store; see `StoreIds::prints`.
     pub stores: BTreeMap<u64, u64>,
-    /// Followers: log bytes behind the leader, and since when.
+    /// On a follower, how far its log is behind the leader's.
     pub lag: Lag,
-    /// Peers that fell behind the retained log.
+    /// The peers that are behind the retained log.
     pub left_behind: Vec<u64>,
     pub halted: Option<String>,
-    /// Its disk has refused what it mustn't: it says nothing more to its peers.
+    /// True if this node has left the cluster after a fatal disk error. It sends nothing more to its peers.
     pub out: bool,
     pub disk: Option<DiskTrouble>,
     pub full: bool,
     pub failover: Option<Failover>,
     pub handover: Option<String>,
     pub waiting: usize,
-    /// Its disk is above its reserve, as far as this is known.
+    /// False if the free disk space is known to be below the reserve.
     pub has_room: bool,
-    /// Entries that this node has yet to apply.
+    /// How far applying is behind the log.
     pub unapplied: Lag,
-    /// Bytes that this node and the better standby can still take before changes are refused.
+    /// The bytes that this node and the standby with more space can still store before changes are refused.
     pub room: u64,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct PeerView {
     pub up: bool,
-    /// Why there is no connection, and since when (CLOCK_BOOTTIME).
+    /// Why there is no connection, and since when, in CLOCK_BOOTTIME.
     pub down: Option<(String, u64)>,
     pub heard_ms: u64,
-    /// This node leads, and its entries do not arrive at the peer.
+    /// Set if this node leads and its entries do not reach the peer.
     pub stall: Option<crate::raft::core::Stall>,
     pub last_index: u64,
     pub eligible: bool,
     pub forgetful: bool,
-    /// It was started without so many of the entries that it had confirmed to be on its disk, at this CLOCK_BOOTTIME.
+    /// How many entries the peer had confirmed as durable but lacked after a restart, and the CLOCK_BOOTTIME at which
+    /// that was detected.
     pub forgot: Option<(u64, u64)>,
-    /// Its store isn't the one that it had before.
+    /// True if the peer has a different store than before.
     pub strange: bool,
-    /// It holds another file system than this node.
+    /// True if the peer has a different file system than this node.
     pub other_history: bool,
-    /// The histories from which its own goes on.
+    /// The histories from which the peer's own descends through forced recoveries.
     pub succeeds: Arc<[u64]>,
 }
 
-/// Moments of this node's last promotion, CLOCK_BOOTTIME in ms; 0: not yet.
+/// The times of the steps of this node's last promotion, in milliseconds of CLOCK_BOOTTIME. Zero means that a step has
+/// not happened yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Failover {
     pub term: u64,
@@ -85,6 +87,6 @@ pub struct Failover {
     pub units_ms: u64,
     pub first_write_ms: u64,
     pub from: Option<u64>,
-    /// Why the former active node gave the role away, in its words; `planned` if it was told to.
+    /// The reason that the previous active node gave for its handover. It is `planned` if an operator requested it.
     pub given_away: Option<String>,
 }

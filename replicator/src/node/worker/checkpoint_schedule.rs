@@ -1,23 +1,23 @@
-//! When the next checkpoint is due. No clock and no I/O: the checkpoint thread and the simulation both ask here.
+//! Decides when the next checkpoint is due. It uses no clock and no I/O.
 
-/// More aren't left for one checkpoint to sync.
+/// A checkpoint is due when more files than this need a sync.
 const DIRTY_FILES: usize = 4096;
-/// A checkpoint is due at so many, however long the log is: a start after a crash redoes some 300 MiB in a second.
+/// A checkpoint is due at this many bytes to redo, whatever the log's size. Recovery redoes about 300 MiB a second.
 const REDO_BYTES: u64 = 128 << 20;
 
-/// What is seen at one look, in bytes of the log unless it says otherwise.
+/// The state at one poll. Sizes are bytes of the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Look {
     pub used: u64,
-    /// Applied and not checkpointed: what a checkpoint that begins now takes off the next redo.
+    /// The bytes that are applied but not checkpointed. A checkpoint that starts now removes them from the next redo.
     pub to_redo: u64,
     pub dirty_files: usize,
 }
 
-/// A checkpoint begins.
+/// The decision to start a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Due {
-    /// The log can't be kept for copies any longer.
+    /// True if the log can no longer be retained for resyncs.
     pub needs_room: bool,
 }
 
@@ -29,7 +29,7 @@ pub struct CheckpointSchedule {
 }
 
 impl CheckpointSchedule {
-    /// `quiet_looks`: between two checkpoints of a node that isn't busy.
+    /// `quiet_looks` is the number of polls between two checkpoints of an idle node.
     pub fn new(log_total: u64, quiet_looks: u32) -> Self {
         Self {
             log_total,
@@ -39,14 +39,14 @@ impl CheckpointSchedule {
         }
     }
 
-    /// Something waits for room in the log.
+    /// Records that a write waits for room in the log.
     pub fn starve(&mut self) {
         self.is_starved = true;
     }
 
     pub fn look(&mut self, look: Look) -> Option<Due> {
         self.looks += 1;
-        // So redo stays short, and so does the log that follows a copy; and room is made in time.
+        // These limits keep redo and the catch-up after a resync short, and free log space in time.
         let is_busy = look.to_redo > (self.log_total / 4).min(REDO_BYTES)
             || look.used > self.log_total / 10 * 9
             || look.dirty_files > DIRTY_FILES;
@@ -74,24 +74,24 @@ mod tests {
     }
 
     #[test]
-    fn what_a_checkpoint_in_the_midst_of_redo_left_out_counts_for_the_next() {
+    fn entries_left_by_a_checkpoint_during_redo_count_for_the_next_one() {
         let mut pace = CheckpointSchedule::new(100, 120);
         assert_eq!(due(&mut pace, 70, 25), None);
         assert_eq!(due(&mut pace, 70, 30), Some(false));
-        // Nothing has come into the log since.
+        // Nothing has been appended to the log since.
         assert_eq!(due(&mut pace, 40, 40), Some(false));
         assert_eq!(due(&mut pace, 0, 0), None);
     }
 
     #[test]
-    fn a_longer_log_makes_no_longer_redo() {
+    fn a_larger_log_does_not_lengthen_redo() {
         let mut pace = CheckpointSchedule::new(64 * REDO_BYTES, 120);
         assert_eq!(due(&mut pace, REDO_BYTES, REDO_BYTES), None);
         assert_eq!(due(&mut pace, REDO_BYTES + 1, REDO_BYTES + 1), Some(false));
     }
 
     #[test]
-    fn a_log_is_kept_for_a_copy_until_its_room_is_needed() {
+    fn the_log_is_retained_for_a_resync_until_its_space_is_needed() {
         let mut pace = CheckpointSchedule::new(100, 3);
         assert_eq!(due(&mut pace, 60, 60), Some(false));
         let quiet = [(); 3].map(|()| due(&mut pace, 60, 0));

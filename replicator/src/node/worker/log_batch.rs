@@ -1,4 +1,4 @@
-//! What the log writes and syncs in one go: all that was handed over while the sync before was under way.
+//! Combines everything that was submitted during the previous sync into one log write and sync.
 
 use crate::raft::core::Persist;
 use holdfast_storage::log::{HardState, LogEntry};
@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 #[derive(Default)]
 pub struct Batch {
-    /// Of the last that is in it; 0: it is empty.
+    /// The number of the last `Persist` in the batch, or zero if it is empty.
     pub number: u64,
     pub hard_state: Option<HardState>,
     pub entries: Vec<LogEntry>,
@@ -14,7 +14,7 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// As much of what waits as goes together: up to a conflict, or about so many bytes.
+    /// Takes the next batch from `waiting`. It ends at a conflict or at about `most` bytes.
     pub fn next(waiting: &mut VecDeque<Persist>, most: usize) -> Option<Self> {
         let mut batch = Self::default();
         while let Some(persist) = waiting.pop_front() {
@@ -26,7 +26,7 @@ impl Batch {
         (batch.number > 0).then_some(batch)
     }
 
-    /// Joins what follows on without a conflict; otherwise gives it back.
+    /// Adds `next` if it continues the batch and fits. Otherwise returns it.
     fn join(&mut self, next: Persist, most: usize) -> Result<(), Persist> {
         let follows = match (self.entries.last(), next.entries.first()) {
             (Some(last), Some(first)) => first.index == last.index.next(),
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn what_replaces_entries_waits_for_those_that_it_replaces() {
+    fn conflicting_entries_start_a_new_batch() {
         let mut waiting = VecDeque::from([
             persist(1, Some(4), &[5, 6]),
             persist(2, None, &[7]),
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_ends_at_its_length_and_is_never_empty() {
+    fn a_batch_respects_the_size_limit_and_is_never_empty() {
         let mut waiting = (1..=5).map(|number| persist(number, None, &[number])).collect();
         let numbers: Vec<u64> = std::iter::from_fn(|| Some(Batch::next(&mut waiting, 250)?.number)).collect();
         assert_eq!(numbers, [2, 4, 5]);
