@@ -1,5 +1,5 @@
-//! What comes from a peer over the replication stream, for `fuzz/`: no panic, no answer that isn't a refusal or what was said,
-//! and what was decoded and is encoded again gives the same value. Not there in any other build.
+//! The targets in `fuzz/` for input from a peer. No input may cause a panic. It is either refused or decoded
+//! faithfully, and a decoded value survives encoding and decoding again. Only test and fuzz builds include this module.
 
 use crate::node::decode_result;
 use crate::node::store_ids::StoreIds;
@@ -16,10 +16,10 @@ use holdfast_storage::types::{LogIndex, Term};
 use prost::Message as _;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
-/// What one input is given to.
+/// A function that takes one fuzz input.
 pub type Target = fn(&[u8]);
 
-/// With the names that they have in `fuzz/`.
+/// The targets, with their names in `fuzz/`.
 pub const TARGETS: [(&str, Target); 5] = [
     ("consensus", consensus),
     ("greeting", greeting),
@@ -36,7 +36,7 @@ fn written(message: &PeerMessage) -> Vec<u8> {
     bytes
 }
 
-/// Frames until one is refused.
+/// Decodes frames until one is refused.
 pub fn stream(data: &[u8]) {
     let mut rest = data;
     while let Some((frame, payload)) = read(&mut rest) {
@@ -81,7 +81,7 @@ const KINDS: [MessageType; 9] = [
     MessageType::MsgRequestPreVoteResponse,
 ];
 
-/// Numbers off an input: small as one byte, any as nine; zeros at its end.
+/// Reads numbers from an input. A small number takes one byte and any other takes nine. After the end, all are zero.
 struct Input<'a>(&'a [u8]);
 
 impl Input<'_> {
@@ -102,7 +102,7 @@ impl Input<'_> {
     }
 }
 
-/// Messages that no healthy peer would send, between ticks: the consensus core bears them.
+/// Checks that the consensus core survives messages that no healthy peer would send, mixed with ticks.
 pub fn consensus(data: &[u8]) {
     let config = CoreConfig {
         id: 1,
@@ -209,7 +209,7 @@ fn raft(from: u64, input: &mut Input<'_>) -> RaftMessage {
     }
 }
 
-/// The file that says which stores the peers have.
+/// Fuzzes the file of the peers' store ids.
 pub fn peers(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Ok(known) = StoreIds::parse(text) {
@@ -217,12 +217,12 @@ pub fn peers(data: &[u8]) {
     }
 }
 
-/// A peer's certificate; rustls has found it to be of our CA by then.
+/// Fuzzes the parsing of a peer's certificate. In the product, rustls has verified it against the CA by then.
 pub fn subject(data: &[u8]) {
     let _ = node_name(&data.into());
 }
 
-/// Real encodings to begin with, each with the target that it is for.
+/// Returns valid encodings for the initial corpus, each with the name of its target.
 pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     let mut entry = Entry::default();
     (entry.term, entry.index, entry.data) = (3, 8, Bytes::from_static(b"data"));
@@ -273,7 +273,7 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     all.push(("greeting", hello()));
     all.push(("peers", b"2 0707070707070707 0\n3 aa 4711\n".to_vec()));
     all.push(("peers", b"2 aa\n".to_vec()));
-    // Becomes a candidate, then leader; follows; gets an entry, and a heartbeat that commits it.
+    // The node becomes a candidate, then leader, then follower. It gets an entry and a heartbeat that commits it.
     all.push((
         "consensus",
         vec![0, 0, 0, 15, 0, 5, 8, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 3],

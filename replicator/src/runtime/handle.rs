@@ -24,23 +24,23 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::mpsc;
 
-/// A read met blocks that don't fit their checksums; it goes on when somebody has tried to mend them.
+/// A read that found corrupt blocks. It continues after a repair has been attempted.
 pub struct Rotten {
     pub ino: Ino,
     pub offset: u64,
     pub len: usize,
-    /// Called in a thread that may block.
+    /// Continues the read. It is called in a thread that may block.
     pub then: Box<dyn FnOnce() + Send>,
 }
 
-/// Reads that wait for mending.
+/// The most reads that may wait for a repair.
 const ROTTEN_MAX: usize = 256;
 
 #[derive(Clone)]
 pub struct Handle {
     control: mpsc::UnboundedSender<Control>,
-    /// The role whose requests come through this handle. A thread that a slow disk held up may outlive its mount, and
-    /// what it asks for must not be done in a later role.
+    /// The role whose requests use this handle. A thread delayed by a slow disk may outlive its mount, and its requests
+    /// must not run in a later role.
     epoch: RoleEpoch,
     pub(crate) shared: Arc<RealShared>,
     pub(crate) view: Watch,
@@ -73,12 +73,12 @@ impl Handle {
         let _ = self.control.send(Control::Command(command));
     }
 
-    /// Counts files that are closed and wait for their seal.
+    /// Returns the counter of closed files that wait to be sealed.
     pub fn unsealed(&self) -> &Arc<AtomicUsize> {
         &self.shared.gate.unsealed
     }
 
-    /// Hands in a change. Never blocks: the kernel bounds how many are under way.
+    /// Submits a change. It never blocks; the kernel limits how many are in progress.
     pub fn submit(&self, request: Request) {
         let sent = self
             .control
@@ -88,7 +88,7 @@ impl Handle {
         }
     }
 
-    /// `done` when all that the scope covers, as of now, is durable on a majority.
+    /// Calls `done` when all current changes in the scope are durable on a quorum.
     pub fn sync(&self, scope: Scope, deadline_ms: u64, done: Done<()>) {
         if self.shared.is_synced(scope, self.epoch, boottime_ms()) {
             return done(Ok(()));
@@ -101,7 +101,7 @@ impl Handle {
         });
     }
 
-    /// `done` at once if the lease runs; else when it runs again.
+    /// Calls `done` at once if the lease is valid, and otherwise when it is renewed.
     pub fn answer(&self, deadline_ms: u64, done: Done<()>) {
         if self.shared.gate.may_answer(boottime_ms()) {
             done(Ok(()));
@@ -114,27 +114,28 @@ impl Handle {
         }
     }
 
-    /// Reads the store, and lets the loop see how long that takes: a disk that doesn't answer readers isn't fit for an active node.
+    /// Runs a read of the store and tracks its duration. A node whose disk does not respond to reads must not stay
+    /// active.
     pub fn reading<T>(&self, read: impl FnOnce() -> T) -> T {
         self.shared.health.reading(read)
     }
 
-    /// As `reading`, for a read of much.
+    /// Like `reading`, for a long scan.
     pub fn scanning<T>(&self, scan: impl FnOnce() -> T) -> T {
         self.shared.health.scanning(scan)
     }
 
-    /// A read of the store failed: if that is the disk's fault, this node isn't fit to be active.
+    /// Reports a failed read of the store. If the disk is at fault, this node is not fit to be active.
     pub fn read_failed(&self, error: &StoreError) {
         self.shared.health.read_failed(error);
     }
 
-    /// The only replica that was left, waiting for the first of its new peers.
+    /// Returns true after a forced recovery, while the only surviving replica waits for its first new peer.
     pub fn is_recovering(&self) -> bool {
         self.shared.is_recovering()
     }
 
-    /// A majority works again.
+    /// Ends a forced recovery once there is a quorum again.
     pub fn end_recovery(&self) -> Result<(), StoreError> {
         recover::end(self.shared.store.data.disk())?;
         self.shared.recovering.store(false, Ordering::Relaxed);
@@ -145,12 +146,12 @@ impl Handle {
         &self.shared.lineage
     }
 
-    /// For good: the next start must know it without hearing anybody.
+    /// Records on disk that this replica is superseded, so that the next start knows it without contacting a peer.
     pub fn note_outlived(&self, by: &str) -> Result<(), StoreError> {
         recover::outlive(self.shared.store.data.disk(), by)
     }
 
-    /// As `note_outlived`: two that come back with empty stores must not begin anew beside the one that has the data.
+    /// Records on disk which node has the data, so that two nodes with empty stores do not create a new file system.
     pub fn note_elsewhere(&self, at: &str) -> Result<(), StoreError> {
         recover::note_elsewhere(self.shared.store.data.disk(), at)
     }
@@ -159,12 +160,12 @@ impl Handle {
         &self.shared.store
     }
 
-    /// Entries at the end of this node's log that no majority had, and that are gone.
+    /// Returns the entries that were discarded from the end of this node's log because no quorum had them.
     pub fn dropped(&self) -> Option<Dropped> {
         self.shared.drops.all()
     }
 
-    /// What the log has behind what this node knows to be committed: it is given up when the store is copied from another.
+    /// Records the entries after this node's commit index as discarded, because a resync will replace the store.
     pub fn give_up_tail(&self) -> Option<Dropped> {
         let committed = self.view.latest().committed;
         self.shared
@@ -173,22 +174,23 @@ impl Handle {
         self.shared.drops.all()
     }
 
-    /// What the replica that ran here before its store was copied had dropped.
+    /// Takes over the record of discarded entries from the replica that ran here before a resync.
     pub fn inherit_dropped(&self, dropped: Dropped) {
         self.shared.drops.inherit(dropped);
     }
 
-    /// After an unclean stop: the inodes that were changed last before it, newest first, as this node's log has it. Right after the start it may read that.
+    /// Returns the inodes that were changed last before an unclean shutdown, newest first. The first call may read the
+    /// log.
     pub fn last_changed(&self) -> &[Ino] {
         self.shared.before_crash.files()
     }
 
-    /// Where this node's log ended when it started.
+    /// Returns the end of this node's log at its start.
     pub fn last_before(&self) -> LogIndex {
         self.shared.last_before
     }
 
-    /// Length of the log on disk, in bytes.
+    /// Returns the size of the log on disk, in bytes.
     pub fn log_bytes(&self) -> u64 {
         self.shared.log_bytes
     }
@@ -197,27 +199,27 @@ impl Handle {
         &self.shared.gate
     }
 
-    /// The loop's latest snapshot; changes at every tick.
+    /// Returns a watch on the node's latest snapshot, which changes at every tick.
     pub fn view(&self) -> Watch {
         self.view.clone()
     }
 
-    /// The file system of this role, which is of this term, is up.
+    /// Reports that the file system of this role and term is mounted.
     pub fn mounted(&self, epoch: RoleEpoch, term: u64) {
         self.send(Command::Mounted { epoch, term });
     }
 
-    /// The node that doesn't hold what the two others do, as far as the active node knows; it may be this one.
+    /// Reports which node has a divergent replica, as far as the active node knows. It may be this node.
     pub fn odd_one_out(&self, id: Option<u64>) {
         self.send(Command::Divergent(id.map(NodeId)));
     }
 
-    /// Somebody has unmounted or aborted the file system of the role of this term.
+    /// Reports that another program unmounted or aborted the file system of this term's role.
     pub fn mount_ended(&self, term: u64) {
         self.send(Command::MountEnded { term });
     }
 
-    /// Nothing uses the lost role of this term any more.
+    /// Reports that nothing uses the lost role of this term any more.
     pub fn fenced(&self, term: u64) {
         self.send(Command::Fenced { term });
     }
@@ -296,15 +298,15 @@ impl Handle {
         self.repair(None, |done| RepairWork::Digest(mismatch, done)).await
     }
 
-    /// From now on reads that meet rot wait for whoever takes them from this channel.
+    /// Returns a channel of reads that found corruption. From now on, such reads wait for the receiver to repair it.
     pub fn mend_reads(&self) -> mpsc::Receiver<Rotten> {
         let (rotten, reads) = mpsc::channel(ROTTEN_MAX);
-        // A second caller would get a channel on which nothing comes; there is none.
+        // There is only one caller. A second one would get a channel that stays empty.
         let _ = self.repairer.set(rotten);
         reads
     }
 
-    /// Gives it back if nobody mends, or too many wait already.
+    /// Queues a read for repair. Returns it if there is no repairer or the queue is full.
     pub fn mend_read(&self, rotten: Rotten) -> Result<(), Rotten> {
         let Some(menders) = self.repairer.get() else {
             return Err(rotten);
@@ -314,7 +316,7 @@ impl Handle {
         })
     }
 
-    /// Ends the loop; everything handed in is synced then.
+    /// Stops the loop, which syncs everything that was submitted.
     pub fn stop(&self) {
         let _ = self.control.send(Control::Stop);
     }

@@ -1,4 +1,4 @@
-//! This node's own store: opened, made where there is none, or refused.
+//! Opens this node's store, creates it if there is none, or refuses an unsuitable directory.
 
 use crate::error::ReplicaError;
 use crate::runtime::start::Options;
@@ -28,7 +28,7 @@ pub(crate) fn open_disk(options: &Options) -> Result<RealDisk, ReplicaError> {
     Ok(RealDisk::open(&options.store).map_err(wrap("opening the store directory"))?)
 }
 
-/// Opens the store, formatting an empty folder, and refuses one that belongs elsewhere.
+/// Opens the store. It formats an empty directory, and refuses a store of another node or cluster.
 pub(crate) fn open(options: &Options) -> Result<Opened<RealDisk, Rocks>, ReplicaError> {
     let disk = open_disk(options)?;
     let identity = match Identity::read(&disk)? {
@@ -39,7 +39,7 @@ pub(crate) fn open(options: &Options) -> Result<Opened<RealDisk, Rocks>, Replica
             volume::refuse_unmounted(&options.store, &options.beside)?;
             refuse_unfit(&disk, &options.store)?;
             refuse_without_room(&disk, options)?;
-            // Before the identity: a store that has one has metadata, and where they are gone none are made.
+            // The metadata is created before the identity, so that a store with an identity always has metadata.
             drop(Rocks::create(&options.store.join("meta"))?);
             let identity = Identity {
                 cluster: options.cluster_id.clone(),
@@ -60,18 +60,19 @@ pub(crate) fn open(options: &Options) -> Result<Opened<RealDisk, Rocks>, Replica
     volume::remember(&options.store, &options.beside);
     let meta = options.store.join("meta");
     if !meta.exists() {
-        // A release before this one made it after the identity; where it was lost, the checkpoint refuses an empty one.
+        // An earlier release created the metadata after the identity. If the metadata was lost instead, the checkpoint
+        // rejects the empty database.
         drop(Rocks::create(&meta)?);
     }
     let meta = Rocks::open(&meta)?;
-    // One of a release that left it open to all.
+    // An earlier release left the directory accessible to all users.
     Rocks::close_to_others(&options.store.join("meta"))?;
     Ok(storage::open_with_log(disk, meta, identity, options.log_bytes)?)
 }
 
-/// The log is written with zeros to its end; without room for it, and as much again, nothing could be done afterwards either.
+/// Requires twice the log's size in free space. The log is preallocated with zeros, and the files need room too.
 fn refuse_without_room(disk: &RealDisk, options: &Options) -> Result<(), ReplicaError> {
-    // What an interrupted formatting left is used again.
+    // The space that an interrupted format allocated is reused.
     let has_begun = options.store.join("log").exists();
     let Some(space) = disk.space().ok().filter(|_| !has_begun) else {
         return Ok(());
@@ -93,7 +94,8 @@ fn refuse_without_room(disk: &RealDisk, options: &Options) -> Result<(), Replica
     .into())
 }
 
-/// A folder that is no store and isn't empty was probably named by mistake. What an interrupted formatting left is made anew.
+/// Refuses a directory with foreign files, which was probably named by mistake. Files from an interrupted format are
+/// allowed and are created again.
 fn refuse_foreign_files(store: &Path) -> Result<(), ReplicaError> {
     const OURS: [&str; 9] = [
         "data",
@@ -127,7 +129,8 @@ fn refuse_foreign_files(store: &Path) -> Result<(), ReplicaError> {
     Ok(())
 }
 
-/// What is left of a store whose identity is gone: by a deletion that was broken off, or by the disk's fault. A new one among that would have its names.
+/// Refuses the remains of a store that lost its identity through an interrupted deletion or a disk fault. A new store
+/// created there would inherit the old names.
 fn refuse_remains(disk: &RealDisk, store: &Path) -> Result<(), ReplicaError> {
     let mut was_used = was_used(disk).map_err(StoreError::from)?;
     let meta = store.join("meta");
@@ -149,7 +152,7 @@ fn refuse_remains(disk: &RealDisk, store: &Path) -> Result<(), ReplicaError> {
     .into())
 }
 
-/// Two daemons on one store would destroy it.
+/// Locks the store, because two daemons would destroy it.
 pub(crate) fn lock(store: &Path) -> Result<File, ReplicaError> {
     let path = store.join("lock");
     let failed = |source| StoreError::Disk {

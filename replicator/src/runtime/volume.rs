@@ -1,19 +1,19 @@
-//! Whether the volume that this node's store lay on is there. Where it isn't mounted, the folder under it is empty, and a new store
-//! in it would have a vote: two such nodes begin another, empty file system, and the PBX works with that.
+//! Detects that the store's volume is not mounted. The mount point is then empty, and a new store in it would have a
+//! vote. Two such nodes would create a new, empty file system, and the PBX would use it.
 
 use holdfast_storage::error::StoreError;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-/// Beside the configuration, which isn't on that volume: says which store isn't on the configuration's own one.
+/// The marker file that names a store on a separate volume. It is next to the configuration, outside that volume.
 const MARK: &str = "store-volume";
 
 fn is_apart(store: &Path, beside: &Path) -> io::Result<bool> {
     Ok(store.metadata()?.dev() != beside.metadata()?.dev())
 }
 
-/// Of a store that is open.
+/// Records whether an open store is on a separate volume.
 pub(crate) fn remember(store: &Path, beside: &Path) {
     let mark = beside.join(MARK);
     let text = format!("{}\n", store.display());
@@ -32,7 +32,7 @@ fn is_noted(store: &Path, mark: &Path) -> bool {
     std::fs::read_to_string(mark).is_ok_and(|text| Path::new(text.trim_end()) == store)
 }
 
-/// Before a store is made in this folder.
+/// Refuses to create a store in this directory if its volume is not mounted.
 pub(crate) fn refuse_unmounted(store: &Path, beside: &Path) -> Result<(), StoreError> {
     let mark = beside.join(MARK);
     if !is_noted(store, &mark) || is_apart(store, beside).unwrap_or(false) {
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_store_that_had_a_volume_of_its_own_is_missed() {
+    fn a_missing_volume_is_detected_only_if_the_store_had_its_own() {
         let folder = tempfile::tempdir().expect("a folder");
         let (store, beside) = (folder.path().join("store"), folder.path().join("etc"));
         for path in [&store, &beside] {

@@ -1,14 +1,14 @@
-//! Ends the process if the loop stands still.
+//! Aborts the process if the loop hangs.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-/// Looks at the loop this often; it turns at every tick.
+/// The interval between checks. The loop advances at every tick.
 const WATCH_EVERY: Duration = Duration::from_secs(5);
 
-/// A loop that stands still holds every request without a deadline: better dead, for the peers go on. Only this
-/// process's own running time counts, so a machine that was stopped as a whole isn't killed for it.
+/// Watches the loop. A hung loop blocks every request past its deadline, so it is better to abort and let the peers
+/// continue. Checks are counted instead of time, so a pause of the whole machine does not abort the process.
 pub(crate) fn run(alive: &AtomicU64, stopped: &Receiver<()>) {
     let mut seen = u64::MAX;
     let mut still = 0;

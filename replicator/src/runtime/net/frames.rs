@@ -11,20 +11,20 @@ pub(super) fn invalid(why: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.to_string())
 }
 
-/// Gathers frames to be written with one call and one flush.
+/// Buffers frames so that they are written with one call and one flush.
 #[derive(Default)]
 pub(super) struct Batch {
     small: BytesMut,
-    /// Since the others on this thread had their turn.
+    /// The bytes written since this task last yielded.
     written: usize,
 }
 
-/// Pieces from this size on are written from where they are; smaller ones are gathered.
+/// Pieces of at least this size are written without copying. Smaller ones are buffered.
 const GATHER_BELOW: usize = 16 << 10;
-/// What is urgent passes what isn't gathered yet.
+/// The limit of the buffer. Urgent messages can overtake only what is not buffered yet.
 const GATHER_MAX: usize = 256 << 10;
-/// The loop, for which every client waits, has its thread together with the connections. A socket that takes all that a node lacks would keep it from
-/// its turn for as long as it takes to encrypt that.
+/// The writer yields after this many bytes. The connections share a thread with the loop, for which every client waits.
+/// A socket that accepts a peer's whole backlog would otherwise block the loop while it is encrypted.
 const TURN: usize = 256 << 10;
 
 impl Batch {
@@ -79,16 +79,16 @@ impl Batch {
     }
 }
 
-/// Memory for a frame is taken in such steps, doubled, as its bytes come: a length alone gets nobody more. A frame of the usual
-/// entries fits into the first.
+/// A frame's buffer starts at this size and doubles as bytes arrive, so a declared length alone allocates no more. A
+/// typical frame fits in the first step.
 const STEP: usize = (1 << 20) + (128 << 10);
 
-/// The next frame; an end of the stream between frames is `UnexpectedEof` like any other.
+/// Reads the next frame. An end of the stream is `UnexpectedEof`, even between frames.
 pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(Frame, Bytes)> {
     read_within(stream, MAX_HEADER, MAX_PAYLOAD).await
 }
 
-/// As `read`, for frames that are known to be small.
+/// Like `read`, for frames that are known to be small.
 pub(super) async fn read_within(
     stream: &mut (impl AsyncRead + Unpin),
     header_max: usize,
@@ -107,7 +107,7 @@ pub(super) async fn read_within(
     while bytes.len() < header + payload {
         let have = bytes.len();
         let step = (header + payload).min((2 * have).max(STEP)) - have;
-        // Not filled with zeros first, which was 6 % of what a busy standby's loop did.
+        // The buffer is not zeroed first, because that took 6 % of a busy standby's loop time.
         bytes.reserve(step);
         let mut left = (&mut bytes).limit(step);
         while left.has_remaining_mut() {
@@ -129,7 +129,7 @@ mod tests {
 
     /// A socket that takes everything at once never makes its writer wait.
     #[tokio::test(flavor = "current_thread")]
-    async fn whoever_writes_much_lets_the_others_have_their_turn() {
+    async fn a_busy_writer_yields_to_other_tasks() {
         let (mut stream, _other_end) = tokio::io::duplex(64 << 20);
         let turns = Rc::new(Cell::new(0));
         let counted = turns.clone();

@@ -1,4 +1,4 @@
-//! Doors of this module for `crate::fuzzing`: the bytes are all there, so nothing waits.
+//! This module's entry points for `crate::fuzzing`. All input is in memory, so nothing waits.
 
 use super::reach::{Reach, Reachable};
 use super::tls::Tls;
@@ -21,14 +21,14 @@ fn done<T>(future: impl Future<Output = T>) -> T {
     }
 }
 
-/// None: it was refused.
+/// Reads a frame. Returns `None` if it was refused.
 pub(crate) fn read(from: &mut &[u8]) -> Option<(Frame, Bytes)> {
     done(frames::read(from)).ok()
 }
 
 fn reach() -> Reachable {
     let places = [1, 2, 3].map(|peer| (peer, SocketAddr::new(HERE, 7400))).into();
-    // Nothing changes any more.
+    // The settings never change.
     let (_, reach) = watch::channel(Arc::new(Reach {
         places,
         tls: Tls::of_nobody(),
@@ -53,7 +53,7 @@ fn local() -> Local {
     }
 }
 
-/// The first bytes of a connection: who is taken is one of the peers, of this cluster.
+/// Fuzzes the handshake. Only a peer of this cluster may be accepted.
 pub fn greeting(data: &[u8]) {
     let local = local();
     let mut stream = tokio::io::join(data, Vec::new());
@@ -67,7 +67,7 @@ pub fn greeting(data: &[u8]) {
     assert_eq!(done(rules::open(&mut stream, &local, "n2")).is_ok(), answered.is_ok());
 }
 
-/// As n2 begins.
+/// Returns the handshake that n2 sends.
 pub(crate) fn hello() -> Vec<u8> {
     let local = Local {
         node: "n2".into(),

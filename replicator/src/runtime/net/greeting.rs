@@ -1,4 +1,4 @@
-//! The first frames of a connection: who is there, and whether it belongs here.
+//! The handshake, which identifies the peer and checks that it belongs to this cluster.
 
 use super::Local;
 use super::frames::{self, Batch, invalid};
@@ -9,9 +9,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Bytes of a greeting's header; it has no payload.
+/// The largest handshake header, in bytes. A handshake has no payload.
 const HELLO_MAX: usize = 16 << 10;
-/// A greeting that takes longer is given up.
+/// The time limit for a handshake.
 pub(super) const LONGEST: Duration = Duration::from_secs(2);
 
 fn hello(local: &Local) -> Frame {
@@ -34,7 +34,7 @@ fn hello(local: &Local) -> Frame {
     }
 }
 
-/// A node, the version of the stream that it speaks, and that of its software, for people.
+/// A node's name, protocol version and release. The release is used only in messages.
 #[derive(Clone, Copy, Debug)]
 pub struct Speaker<'a> {
     pub node: &'a str,
@@ -81,7 +81,7 @@ fn both<'a>(local: &'a Local, hello: &'a Hello) -> Result<u32, String> {
     agreed(own, theirs)
 }
 
-/// Why a greeting from this node isn't acceptable; `certified` is the name in its certificate.
+/// Returns the reason to refuse a handshake, if any. `certified` is the name in the peer's certificate.
 fn fault(local: &Local, hello: &Hello, certified: Option<&str>) -> Option<String> {
     if let Err(why) = both(local, hello) {
         return Some(why);
@@ -117,7 +117,8 @@ fn fault(local: &Local, hello: &Hello, certified: Option<&str>) -> Option<String
     })
 }
 
-/// Of a member, from its place: a machine that was given up, or a copy of one, must neither stop this node nor hold anything up.
+/// Returns the reason to refuse a different file system. Call it only for a member at its configured address: a retired
+/// machine, or a clone of one, must neither stop nor delay this node.
 fn another_history(local: &Local, hello: &Hello) -> Option<String> {
     let is_same = local
         .lineage
@@ -129,7 +130,7 @@ fn another_history(local: &Local, hello: &Hello) -> Option<String> {
     })
 }
 
-/// `refused`: hears what comes instead.
+/// Reads the peer's handshake. `refused` is called if a refusal arrives instead.
 async fn hello_of(stream: &mut (impl AsyncRead + Unpin), refused: impl FnOnce(&Refused)) -> io::Result<Hello> {
     match frames::read_within(stream, HELLO_MAX, 0).await?.0.body {
         Some(Body::Hello(hello)) => Ok(hello),
@@ -147,7 +148,8 @@ async fn send(stream: &mut (impl AsyncWrite + Unpin), frame: &Frame) -> io::Resu
     batch.flush(stream).await
 }
 
-/// A machine that was replaced, or has moved, may still run somewhere with that name's certificate.
+/// Returns the reason to refuse a peer at the wrong address. A replaced or moved machine may still run elsewhere with
+/// that name's certificate.
 fn elsewhere(local: &Local, hello: &Hello, from: IpAddr) -> Option<String> {
     let place = local.reach.place(hello.id)?.ip();
     (place != from.to_canonical()).then(|| {
@@ -158,7 +160,7 @@ fn elsewhere(local: &Local, hello: &Hello, from: IpAddr) -> Option<String> {
     })
 }
 
-/// The accepting side: answers a good greeting, refuses a bad one in words.
+/// Runs the accepting side. It answers a valid handshake, and refuses an invalid one with a reason.
 pub(super) async fn accept(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     local: &Local,
@@ -183,14 +185,14 @@ pub(super) async fn accept(
     Ok(theirs)
 }
 
-/// The opening side.
+/// Runs the connecting side.
 pub(super) async fn open(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     local: &Local,
     expected: &str,
 ) -> io::Result<Hello> {
     send(stream, &hello(local)).await?;
-    // Its certificate has been looked at.
+    // TLS has already verified the peer's certificate.
     let theirs = hello_of(stream, |refused| local.lineage.hear(expected, &refused.succeeds)).await?;
     if let Some(why) = fault(local, &theirs, Some(expected)).or_else(|| another_history(local, &theirs)) {
         return Err(invalid(why));

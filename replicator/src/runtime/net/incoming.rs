@@ -18,15 +18,16 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio_rustls::TlsAcceptor;
 
-/// Connections that are still greeting, from where the peers are; more are closed unheard.
+/// The most concurrent handshakes from the peers' addresses. Further connections are closed at once.
 const GREETING_MAX: usize = 32;
-/// From anywhere else. They are refused with a sentence, so that somebody who set a wrong address learns of it, but can't keep the
-/// peers out.
+/// The most concurrent handshakes from other addresses. They are refused with a reason, so that an operator notices a
+/// wrong address, but they cannot lock out the peers.
 const STRANGERS_MAX: usize = 4;
-/// Read from the socket, and decrypted, at once. rustls by itself asks the socket for 4 KiB at a time.
+/// The bytes that are read and decrypted at once. By default rustls reads only 4 KiB at a time.
 const READ_BYTES: usize = 256 << 10;
 
-/// Who is refused comes again twice a second, for days perhaps: the journal has it once an hour for each reason.
+/// Limits the log to one message an hour for each address and reason. A refused node retries twice a second, possibly
+/// for days.
 #[derive(Default)]
 struct Told(HashMap<(IpAddr, String), u64>);
 
@@ -47,10 +48,10 @@ impl Told {
     }
 }
 
-/// `Outgoing::called` of each peer.
+/// The `Outgoing::called` signal of each peer.
 type Callers = HashMap<u64, Rc<Notify>>;
 
-/// Serves until the loop is gone.
+/// Accepts connections for as long as the loop runs.
 pub(crate) async fn listen(listener: TcpListener, local: Arc<Local>, callers: Callers, to_loop: ToLoop) {
     let places = |count| Arc::new(tokio::sync::Semaphore::new(count));
     let (greeting, strangers) = (places(GREETING_MAX), places(STRANGERS_MAX));
@@ -60,7 +61,7 @@ pub(crate) async fn listen(listener: TcpListener, local: Arc<Local>, callers: Ca
             accepted = listener.accept() => match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    // Out of descriptors, most likely; trying again at once would only burn the processor.
+                    // The process is probably out of file descriptors. An immediate retry would only waste CPU time.
                     tracing::warn!(%error, "accepting a connection failed");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     continue;
@@ -133,7 +134,7 @@ async fn read_all(stream: impl AsyncRead + Unpin, from: u64, to_loop: ToLoop) ->
     loop {
         let (frame, payload) = match frames::read(&mut stream).await {
             Ok(read) => read,
-            // The peer ends or restarts; the outgoing connection tells of it.
+            // The peer is stopping or restarting. The outgoing connection reports that.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
             Err(error) => return Err(error),
         };

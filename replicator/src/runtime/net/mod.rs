@@ -1,6 +1,6 @@
-//! The replication stream: mutual TLS 1.3 between the static addresses, one connection a direction, frames of
-//! a prost header and the entries' raw bytes. A node writes on the connections that it opened and reads on
-//! those that it accepted.
+//! The replication stream. It uses mutual TLS 1.3 between the static addresses, with one connection for each direction.
+//! A frame is a prost header followed by the entries' raw bytes. A node writes to the connections that it opened and
+//! reads from those that it accepted.
 
 mod frames;
 #[cfg(any(test, fuzzing))]
@@ -25,10 +25,10 @@ use reach::Reachable;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// In an operator's words, for status and the log.
+/// Describes an error for an operator, in the status and the log.
 fn in_words(error: &std::io::Error) -> String {
     match error.kind() {
-        // rustls explains to programmers how that comes.
+        // The message from rustls is written for programmers.
         std::io::ErrorKind::UnexpectedEof => "the peer closed the connection".into(),
         _ => {
             let text = error.to_string();
@@ -37,17 +37,17 @@ fn in_words(error: &std::io::Error) -> String {
     }
 }
 
-/// What both sides of a connection must agree about.
+/// This node's side of the handshake.
 #[derive(Clone, Debug)]
 pub struct Local {
-    /// `PROTOCOL`, but for tests of other versions.
+    /// This is `PROTOCOL`, except in tests of other versions.
     pub protocol: u32,
     pub cluster_id: String,
     pub node: String,
     pub id: u64,
-    /// Of this store's formatting, as hexadecimal digits.
+    /// The id that the store got when it was formatted, in hexadecimal.
     pub store_id: String,
-    /// As in the store's identity: log index of the end of the copy that it came from; 0: none.
+    /// The log index at which the store's last resync ended, or zero. It comes from the store's identity.
     pub joined: u64,
     pub lineage: Arc<Lineage>,
     pub timing: Timing,
@@ -77,6 +77,6 @@ fn handshake(hello: Hello) -> PeerEvent {
     })
 }
 
-/// Version of the frames that this software speaks. With a peer of the version before or after, one release apart, it speaks
-/// the lower of both; docs/adr/0016-versions.md says what a new one may change.
+/// The replication protocol version of this release. With a peer that is one version apart, both use the lower one.
+/// docs/adr/0016-versions.md describes what a new version may change.
 pub const PROTOCOL: u32 = 2;

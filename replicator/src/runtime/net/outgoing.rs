@@ -1,8 +1,8 @@
-//! The connection to one peer: opened again and again, fed from two bounded queues. What doesn't fit is dropped,
-//! as a network would; Raft sends again what matters.
+//! The connection to one peer. It reconnects automatically and is fed from two bounded queues. A message that does not
+//! fit is dropped, as a network would drop it, and Raft retransmits what matters.
 //!
-//! Heartbeats, votes and all else that is small and doesn't follow entries pass those that wait: a node that catches up over a slow
-//! link has tens of MiB on their way to it, behind which no lease would outlast an answer.
+//! Heartbeats, votes and other small messages that do not depend on entries overtake the queued ones. A node that
+//! catches up over a slow link has tens of MiB queued, and the lease would expire while a heartbeat waited behind them.
 
 use super::frames::Batch;
 use super::reach::Reachable;
@@ -27,25 +27,25 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_millis(500);
-/// Sent and unacknowledged data older than this closes the connection.
+/// The connection is closed when sent data stays unacknowledged for this long.
 const SILENT_MAX: Duration = Duration::from_secs(3);
-/// A connection on which nothing came for so long is tried, and again, until that time is over.
+/// The idle time before a keepalive probe, and the interval between probes.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
-/// Bytes of messages that wait for the socket.
+/// The most bytes of messages that may wait for the socket.
 const QUEUE_BYTES: usize = 48 << 20;
 const QUEUE_MESSAGES: usize = 8192;
-/// Encrypted before the socket gets it: large writes wake the peer less often.
+/// The bytes that are encrypted before a write to the socket. Large writes wake the peer less often.
 const WRITE_BYTES: usize = 256 << 10;
-/// Half of it sent wakes whoever writes.
+/// The most unsent bytes in the kernel. The writer is woken when half of them are sent.
 const UNSENT_MAX: libc::c_int = 512 << 10;
 
-/// The loop's end of it.
+/// The loop's end of the connection.
 pub(crate) struct Outgoing {
     queue: mpsc::Sender<PeerMessage>,
     urgent: mpsc::Sender<PeerMessage>,
     bytes: Rc<Cell<usize>>,
     up: Rc<Cell<bool>>,
-    /// The peer has called, so it is there again.
+    /// Signals that the peer has connected to this node, so it is reachable again.
     pub(crate) called: Rc<Notify>,
 }
 
@@ -78,12 +78,12 @@ impl Outgoing {
         }
     }
 
-    /// So much waits already that more would be dropped soon.
+    /// Returns true if the queue is so full that further messages would soon be dropped.
     pub(crate) fn is_busy(&self) -> bool {
         self.up.get() && self.bytes.get() > QUEUE_BYTES / 2
     }
 
-    /// False: dropped.
+    /// Queues a message. Returns false if it was dropped.
     pub(crate) fn send(&self, message: PeerMessage) -> bool {
         if !self.up.get() {
             return false;
@@ -103,20 +103,20 @@ impl Outgoing {
     }
 }
 
-/// No waiting for more to send, and an end for connections into silence.
+/// Disables Nagle's algorithm and sets the timeouts that detect a dead peer.
 pub(super) fn tune(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = socket2::SockRef::from(stream);
-    // The other end of a connection only listens: without probes it would wait for a machine that lost its power for ever.
+    // The accepting end only reads. Without probes it would wait forever for a machine that lost power.
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(PROBE_EVERY).with_interval(PROBE_EVERY))?;
     socket.set_tcp_user_timeout(Some(SILENT_MAX))?;
     keep_unsent_short(stream)
 }
 
-/// What the kernel has taken and not sent can't be passed any more; what is on its way isn't limited.
+/// Limits the unsent data in the kernel, because urgent messages cannot overtake it. Data in flight is not limited.
 fn keep_unsent_short(stream: &TcpStream) -> io::Result<()> {
     let bytes: libc::c_int = UNSENT_MAX;
-    // SAFETY: the descriptor is open as long as `stream` is borrowed, and the kernel reads an int of the length that it is told.
+    // SAFETY: The descriptor stays open while `stream` is borrowed, and the kernel reads one int of the given length.
     let failed = unsafe {
         libc::setsockopt(
             stream.as_raw_fd(),
@@ -133,7 +133,8 @@ fn keep_unsent_short(stream: &TcpStream) -> io::Result<()> {
     }
 }
 
-/// Between two tries. A peer that calls ends it, but not at once: two that refuse each other would do nothing else.
+/// Waits between two attempts. An incoming connection from the peer shortens the wait, but not to zero, or two nodes
+/// that refuse each other would spin.
 async fn rest(pause: Duration, called: &Notify) {
     tokio::time::sleep(RETRY_FIRST).await;
     let _ = tokio::time::timeout(pause.saturating_sub(RETRY_FIRST), called.notified()).await;
@@ -150,7 +151,7 @@ struct Link {
     up: Rc<Cell<bool>>,
     called: Rc<Notify>,
     batch: Batch,
-    /// Of the messages sent to it, the latest.
+    /// The highest term of the messages sent to the peer.
     term: u64,
 }
 
@@ -181,7 +182,7 @@ impl Link {
                 Ok(Err(error)) => in_words(&error),
                 Err(_) => format!("no answer within {} s", greeting::LONGEST.as_secs()),
             };
-            // What was meant for the connection that broke is stale.
+            // Messages that were queued for the broken connection are stale.
             while self.next().is_some() {}
             self.batch = Batch::default();
             self.bytes.set(0);
@@ -194,7 +195,7 @@ impl Link {
                 return;
             }
             pause = tokio::select! {
-                // It is there at once where it has moved to.
+                // A peer that has moved is tried at its new address at once.
                 () = self.reach.moved(self.remote.id, place) => RETRY_FIRST,
                 () = rest(pause, &self.called) => (pause * 2).min(RETRY_MAX),
             };
@@ -210,7 +211,7 @@ impl Link {
         } else {
             TcpSocket::new_v6()
         }?;
-        // The static address, so that the VIP's coming and going never touches the stream.
+        // Bind to the static address, so that adding or removing the VIP never affects the stream.
         socket.bind((self.local.bind, 0).into())?;
         let stream = socket.connect(place).await?;
         tune(&stream)?;
@@ -226,7 +227,7 @@ impl Link {
         Ok(stream)
     }
 
-    /// Until the connection breaks (an error) or the loop hangs up.
+    /// Sends messages until the connection breaks, which is an error, or the loop closes the queue.
     async fn serve(&mut self, stream: TlsStream<TcpStream>, place: Option<SocketAddr>) -> io::Result<()> {
         let (mut read, mut write) = tokio::io::split(stream);
         let mut nothing = [0; 1];
@@ -237,7 +238,7 @@ impl Link {
                 () = reach.moved(self.remote.id, place) => {
                     return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "its address was changed"));
                 }
-                // The peer never writes here: this resolves when it is gone.
+                // The peer never writes to this connection, so the read completes when the peer is gone.
                 ended = read.read(&mut nothing) => {
                     ended?;
                     return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the peer closed the connection"));
@@ -261,12 +262,13 @@ impl Link {
             .ok()
     }
 
-    /// Entries of a term that is over. The peer has heard of a later one and refuses them, or else they count as lost on the way.
+    /// Returns true for entries of a past term. The peer would refuse them if it knows the later term, and otherwise
+    /// they count as lost.
     fn is_stale(&mut self, message: &PeerMessage) -> bool {
         let PeerMessage::Raft(raft) = message else { return false };
         let message = &raft.message;
         match message.msg_type {
-            // Of a term that nobody has begun.
+            // A pre-vote carries a term that has not started.
             MessageType::MsgRequestPreVote | MessageType::MsgRequestPreVoteResponse => false,
             MessageType::MsgAppend => message.term < self.term,
             _ => {
@@ -276,7 +278,7 @@ impl Link {
         }
     }
 
-    /// Writes all that is queued, then flushes once.
+    /// Writes all queued messages, then flushes once.
     async fn write(&mut self, stream: &mut (impl AsyncWrite + Unpin), first: PeerMessage) -> io::Result<()> {
         let mut next = Some(first);
         while let Some(message) = next {

@@ -1,4 +1,4 @@
-//! What may change while a replica runs: where its peers are, and by which certificates the nodes know each other.
+//! The settings that can change while a node runs: the peers' addresses and the certificates.
 
 use super::tls::Tls;
 use std::collections::BTreeMap;
@@ -8,19 +8,20 @@ use tokio::sync::watch;
 
 #[derive(Clone, Debug)]
 pub struct Reach {
-    /// Where each peer accepts connections, by its number. A peer that isn't there was removed: it is neither called nor heard.
+    /// Each peer's listening address, by node number. A missing peer was removed, and no connection to or from it is
+    /// made.
     pub places: BTreeMap<u64, SocketAddr>,
     pub tls: Tls,
 }
 
 impl Reach {
-    /// Whether a peer is at that address.
+    /// Returns true if a peer has this address.
     pub(crate) fn is_place(&self, address: IpAddr) -> bool {
         self.places.values().any(|place| place.ip() == address)
     }
 }
 
-/// As it is now, and when it changes.
+/// A watch on the current settings.
 #[derive(Clone, Debug)]
 pub(crate) struct Reachable(pub(crate) watch::Receiver<Arc<Reach>>);
 
@@ -33,13 +34,13 @@ impl Reachable {
         self.0.borrow().places.get(&peer).copied()
     }
 
-    /// The peer is somewhere else than `place`. Never, when nobody can change it any more.
+    /// Waits until the peer's address differs from `place`. It never completes once the sender is gone.
     pub(crate) async fn moved(&mut self, peer: u64, place: Option<SocketAddr>) {
         let elsewhere = |reach: &Arc<Reach>| reach.places.get(&peer).copied() != place;
         self.until(elsewhere).await;
     }
 
-    /// The peer was removed, or is another machine than the one that calls from there.
+    /// Waits until the peer is removed or its address is no longer `from`.
     pub(crate) async fn gone(&mut self, peer: u64, from: IpAddr) {
         let is_elsewhere = |reach: &Arc<Reach>| reach.places.get(&peer).is_none_or(|place| place.ip() != from);
         self.until(is_elsewhere).await;

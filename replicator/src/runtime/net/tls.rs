@@ -1,4 +1,4 @@
-//! Mutual TLS 1.3 from the cluster's own CA: who isn't one of the three nodes doesn't get as far as a frame.
+//! Mutual TLS 1.3 with the cluster's own CA. A client without a certificate from that CA cannot send a frame.
 
 use crate::error::ReplicaError;
 use holdfast_config::text::read_pem;
@@ -16,7 +16,7 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// From PEM files: the CA's certificate, this node's certificate and its key.
+    /// Loads the CA's certificate and this node's certificate and key from PEM files.
     pub fn load(ca: &Path, cert: &Path, key: &Path) -> Result<Self, ReplicaError> {
         let failed =
             |what: &Path, error: &dyn std::fmt::Display| ReplicaError::Tls(format!("{}: {error}", what.display()));
@@ -60,7 +60,7 @@ impl Tls {
 
 #[cfg(any(test, fuzzing))]
 impl Tls {
-    /// For what is given no connection.
+    /// Returns a placeholder for code that never makes a connection.
     pub(super) fn of_nobody() -> Self {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let versions = &[&rustls::version::TLS13];
@@ -85,7 +85,7 @@ impl Tls {
     }
 }
 
-/// The node's name in a certificate that the CA has signed: its only DNS name.
+/// Returns the node's name, which is the only DNS name in a certificate that the CA has signed.
 pub fn node_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
     let names = parsed.subject_alternative_name().ok()??;
