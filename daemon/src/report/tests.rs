@@ -157,6 +157,7 @@ fn a_pulled_cable_is_one_problem_on_every_node() {
     for asked in NAMES {
         let mut scene = Scene::asked_on(asked);
         scene.unplug("n3");
+        scene.agent("n3").notices = vec![alarm(VIP_LINK_DOWN, "")];
         scene.link("n1", "n3").stalled_ms = 30_000;
         let problem = match asked {
             "n3" => scene.gives(Health::Critical, &[NO_QUORUM]),
