@@ -42,6 +42,9 @@ impl Netlink {
         for sample in samples(vip, self.prefix) {
             let command = format!("`ip route get {sample} from {vip}`");
             match self.look_up(sample, Some(vip)).await? {
+                Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
+                    problem = Some(format!("{command} ends in a blackhole route or rule"));
+                }
                 Err(error) => problem = Some(format!("{command} fails: {error}")),
                 // The sample is an address of this node.
                 Ok(route) if route.header.kind != RouteType::Unicast => {}
