@@ -107,6 +107,10 @@ fn a_changed_probe_takes_effect_on_all_nodes_without_restarting_the_pbx() {
     );
     assert_says(config(&third, &["diff"]), 0, &["in effect"]);
 
+    let events = editor.exec_within(&["holdfast", "events"], PATIENCE).unwrap();
+    let events = String::from_utf8_lossy(&events.stdout);
+    assert_eq!(events.matches("`holdfast config apply`").count(), 1, "{events}");
+
     edit(&third, "grace_ms = 3000", "grace_ms = \"4s\"");
     assert_says(
         config(&third, &["apply"]),

@@ -10,6 +10,8 @@ use holdfast_daemon::{escape, preflight};
 use holdfast_proto::control::{ClusterStatus, ClusterStatusRequest};
 use holdfast_proto::diagnostics::LocateRequest;
 use holdfast_proto::diagnostics::diagnostics_client::DiagnosticsClient;
+use rustix::fs::Access;
+use rustix::io::Errno;
 
 use super::finding::{Check, Finding, Status};
 use crate::error::{Error, Result};
@@ -25,6 +27,8 @@ pub(super) struct Node {
     pub(super) review: Option<Review>,
     /// The findings that follow from the file alone. The others in `review` are about this machine.
     file_findings: Vec<holdfast_config::Finding>,
+    /// This user may not open the socket, so a daemon may be running although it gave no status.
+    is_socket_forbidden: bool,
     pub(super) status: Result<ClusterStatus>,
 }
 
@@ -50,6 +54,7 @@ impl Node {
         let socket = socket.or(configured).unwrap_or_else(|| defaults::SOCKET.into());
         Ok(Self {
             status: status(&socket).await,
+            is_socket_forbidden: rustix::fs::access(&socket, Access::WRITE_OK) == Err(Errno::ACCESS),
             file,
             socket,
             review,
@@ -70,7 +75,7 @@ impl Node {
     }
 
     pub(super) fn is_daemon_stopped(&self) -> bool {
-        matches!(self.status, Err(Error::NoDaemon { .. }))
+        matches!(self.status, Err(Error::NoDaemon { .. })) && !self.is_socket_forbidden
     }
 
     pub(super) fn configuration_findings(&self) -> Vec<Finding> {
@@ -105,6 +110,9 @@ impl Node {
     pub(super) fn cluster_findings(&self) -> Vec<Finding> {
         let status = match &self.status {
             Ok(status) => status,
+            Err(_) if self.is_socket_forbidden => {
+                return vec![CLUSTER.skipped("This user may not ask the daemon.", "Run doctor as root.")];
+            }
             Err(_) if self.is_daemon_stopped() && self.review.is_none() => return Vec::new(),
             Err(_) if self.is_daemon_stopped() => {
                 let summary = format!("No daemon answers at {}.", escape::path(&self.socket));

@@ -1,4 +1,6 @@
 //! Compares the nodes' configurations, and changes them on all nodes or on none.
+//!
+//! `access` admits only root to this service, because the files contain commands whose arguments may be secret.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +15,6 @@ use holdfast_proto::configure::{
 };
 use rand::RngExt as _;
 use tonic::transport::Channel;
-use tonic::transport::server::UdsConnectInfo;
 use tonic::{Code, Request, Response, Status};
 
 use super::participant::{ParticipantService, RELOAD_WAIT_MAX};
@@ -57,18 +58,6 @@ async fn answer<T>(within: Duration, call: impl Future<Output = Result<Response<
         }
         Ok(Err(status)) => Err(words::refusal(&status)),
         Err(_) => Err(format!("it did not answer within {} s", within.as_secs())),
-    }
-}
-
-/// The files contain commands that run as root, and their arguments may be secret.
-fn require_root<T>(request: &Request<T>) -> Result<(), Status> {
-    let caller = request
-        .extensions()
-        .get::<UdsConnectInfo>()
-        .and_then(|info| info.peer_cred);
-    match caller.is_some_and(|caller| caller.uid() == 0) {
-        true => Ok(()),
-        false => Err(Status::permission_denied("this command needs root; run it with sudo")),
     }
 }
 
@@ -167,8 +156,7 @@ async fn apply(mut parts: Vec<Part>, request: PrepareRequest, dry_run: bool) -> 
 
 #[tonic::async_trait]
 impl Coordinator for CoordinatorService {
-    async fn diff(&self, request: Request<DiffRequest>) -> Result<Response<DiffAnswer>, Status> {
-        require_root(&request)?;
+    async fn diff(&self, _: Request<DiffRequest>) -> Result<Response<DiffAnswer>, Status> {
         let describe = |(node, member): (String, Member)| async move {
             let described = call!(&member, describe(DiffRequest {}), STEP_WITHIN).await;
             described.unwrap_or_else(|error| NodeSettings {
@@ -182,7 +170,6 @@ impl Coordinator for CoordinatorService {
     }
 
     async fn apply(&self, request: Request<ApplyRequest>) -> Result<Response<ApplyAnswer>, Status> {
-        require_root(&request)?;
         let ApplyRequest { text, dry_run, force } = request.into_inner();
         let text = match text {
             Some(text) => text,

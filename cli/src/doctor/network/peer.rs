@@ -221,10 +221,7 @@ impl Probe<'_> {
                 ),
             ),
             None => PORTS.skipped(
-                format!(
-                    "{route}: not tested, because the daemon of {} cannot be asked to connect.",
-                    peer.name
-                ),
+                format!("{route}: not tested; that needs the daemon of {}.", peer.name),
                 "",
             ),
         }
