@@ -6,12 +6,14 @@ use super::disk::FaultyDisk;
 use super::model::Files;
 use super::promises::{Rot, Shadow};
 use super::random::Random;
-use super::receiver::Receiver;
 use super::replica::Replica;
+use super::resync::Receiving;
 use super::store_id_file::StoreIdFile;
 use super::timers;
 use holdfast_config::Timers;
 use holdfast_replicator::error::ReplicaError;
+use holdfast_replicator::integrity::Damage;
+use holdfast_replicator::resync::OfferWatch;
 use holdfast_storage::copy;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::identity::Identity;
@@ -19,11 +21,13 @@ use holdfast_storage::log::Geometry;
 use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::open;
 use holdfast_storage::types::{Ino, LogIndex};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 pub enum Daemon {
     Replica(Box<Replica>),
-    Receiver(Box<Receiver>),
+    Receiver(Box<Receiving>),
 }
 
 impl Daemon {
@@ -78,7 +82,8 @@ pub struct Machine {
     pub sequenced: Option<Files>,
     /// Of this role: index, term, and the inodes that it touched, or names.
     pub role_ops: Vec<(u64, u64, Vec<Ino>, bool)>,
-    pub offers: u32,
+    pub offers: OfferWatch,
+    pub damage: Rc<RefCell<Damage>>,
 }
 
 impl Machine {
@@ -112,7 +117,8 @@ impl Machine {
             shadow: Shadow::default(),
             sequenced: None,
             role_ops: Vec::new(),
-            offers: 0,
+            offers: OfferWatch::default(),
+            damage: Rc::default(),
         }
     }
 
@@ -120,7 +126,7 @@ impl Machine {
         self.daemon.as_ref()?.replica()
     }
 
-    pub fn receiver_mut(&mut self) -> Option<&mut Receiver> {
+    pub fn receiver_mut(&mut self) -> Option<&mut Receiving> {
         match self.daemon.as_mut()? {
             Daemon::Replica(_) => None,
             Daemon::Receiver(receiver) => Some(receiver),
@@ -140,7 +146,13 @@ impl Machine {
         };
         self.daemon = Some(if copy::is_copying(&self.disk)? {
             self.stored.clear();
-            Daemon::Receiver(Box::new(Receiver::open(&self.disk, &self.meta, false)?))
+            Daemon::Receiver(Box::new(Receiving::open(
+                self.id,
+                &self.disk,
+                &self.meta,
+                self.geometry.total_bytes(),
+                false,
+            )?))
         } else {
             let config = timers::node_config(self.id, &self.timers, random.next());
             let (disk, store_ids) = ((&self.disk, &self.meta), self.store_ids.load());
@@ -189,7 +201,7 @@ impl Machine {
         self.daemon = None;
         self.start += 1;
         self.rot.process_ended();
-        (self.sequenced, self.offers) = (None, 0);
+        (self.sequenced, self.offers, self.damage) = Default::default();
         self.role_ops.clear();
         self.daemon_frozen_us = 0;
         if power {

@@ -12,6 +12,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 const SERVES_WITHIN_US: u64 = 40 * SECOND;
 /// ... and all three are alike within this.
 const WELL_WITHIN_US: u64 = 120 * SECOND;
+/// So many scrubs, each followed by its repairs, must leave no corrupt block.
+const SCRUBS: u32 = 5;
 
 #[derive(Clone, Debug)]
 pub struct Outcome {
@@ -98,6 +100,13 @@ fn recover(world: &mut World) {
         return world.judge.blame(world.now_us, "it recovers", why);
     }
     world.figures.well_after_us = world.now_us - began;
+    for _ in 0..SCRUBS {
+        if world.scrub().is_ok() {
+            break;
+        }
+        world.run_until(world.now_us + 2 * SECOND, |_| false);
+        world.run_until(world.now_us + WELL_WITHIN_US, |world| world.is_well().is_ok());
+    }
     world.judge_the_end();
 }
 

@@ -489,7 +489,7 @@ impl World {
         let mut machines = self.machines.iter();
         // Only then can the blocks of one be compared with those of the other.
         let are_still = self.clients.are_done() && machines.all(|machine| machine.id == id || is_still(machine));
-        are_still && self.mend().is_ok()
+        are_still && self.scrub().is_ok()
     }
 
     /// Its disk is lost, if no other node's store is in doubt.

@@ -4,12 +4,12 @@ use super::client::Clients;
 use super::clock::{Clock, SECOND};
 use super::figures::Figures;
 use super::machine::{Daemon, Machine};
-use super::mending::Given;
 use super::model::Files;
 use super::net::Net;
 use super::plan::{Fault, Plan};
 use super::promises::Judge;
 use super::random::Random;
+use super::repair::Task;
 use super::replica::{Event, Turn, Work};
 use super::timers;
 use super::trace::Trace;
@@ -55,7 +55,8 @@ pub enum What {
     DiskIsMended(u64, bool),
     /// A damaged block is met; what another machine gives for it is here after so many microseconds.
     LookAt(Ino, u64, u64),
-    Mend(Given),
+    /// A procedure of the repair continues.
+    Poll(Task),
     /// In order; started anew after so many microseconds.
     Stop(u64, u64),
     /// The same, when its role has gone or this time has come.
@@ -266,8 +267,8 @@ impl World {
             What::Sealed => self.count_unsealed(id, 0),
             What::LookAtMet => self.look_at_met(id),
             What::CopyStep => self.copy_step(id),
-            What::LookAt(ino, number, takes_us) => self.look_at(id, (ino, number), takes_us),
-            What::Mend(given) => self.mend_one(id, &given),
+            What::LookAt(ino, number, takes_us) => drop(self.repair(id, vec![(ino, number)], takes_us)),
+            What::Poll(task) => self.poll(id, task),
             _ => {}
         }
     }

@@ -49,7 +49,7 @@ impl World {
             let (applied, forgetful) = (replica.store.applied().0, replica.core().is_forgetful());
             if applied != last || forgetful || !replica.is_redone() {
                 let active = self.machines[active as usize - 1].replica();
-                let needs = active.is_some_and(|replica| replica.needs_copy(id));
+                let needs = active.is_some_and(|replica| replica.node.view().needs_copy(id));
                 let first = active.map_or(0, |replica| replica.core().first());
                 return Err(format!(
                     "n{id} has applied {applied} of {last}, its log ends at {}, forgetful {forgetful}; the active node's begins at {first}, needs a copy {needs}",
@@ -64,7 +64,7 @@ impl World {
         let now_us = self.now_us;
         let (order, received) = (self.judge.durable.at_the_end(), self.judge.received.at_the_end());
         self.measure_logs();
-        let mended = self.mend();
+        let mended = self.scrub();
         let agree = replicas_agree::at_the_end(&self.machines);
         let judge: &mut Judge = &mut self.judge;
         judge.judge(now_us, "what is durable stays", order);

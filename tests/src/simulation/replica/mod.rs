@@ -2,11 +2,9 @@
 //!
 //! This module decides only when things happen: how long a write takes, how late a tick is, where a crash falls.
 
-mod copies;
 mod event;
 mod workers;
 
-pub use copies::Ending;
 pub use event::{Event, Sequenced, Turn};
 pub use workers::{Work, Workers};
 
@@ -15,8 +13,8 @@ use super::{Store, timers};
 use holdfast_replicator::error::ReplicaError;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::store_ids::StoreIds;
-use holdfast_replicator::node::worker::{RepairWork, Report};
-use holdfast_replicator::node::{self, Action, Actions, Command, Config, Handshake, Observation, ReplyTo, Stopped};
+use holdfast_replicator::node::worker::Report;
+use holdfast_replicator::node::{self, Action, Actions, Config, Handshake, Observation, Stopped};
 use holdfast_replicator::raft::core::Core;
 use holdfast_replicator::raft::lease::Timing;
 use holdfast_replicator::write::sequencer::Now;
@@ -199,20 +197,5 @@ impl Replica {
         self.workers.drain(turn)?;
         shutdown.finish(turn.now.boot_ms).map_err(|error| chain(&error))?;
         Ok(self.shared.is_intact_after_stop(self.node.view()))
-    }
-
-    /// Passes work to the apply worker, and lets it finish its queue at once.
-    pub fn repair_now<T: Send + 'static>(
-        &mut self,
-        work: impl FnOnce(ReplyTo<T>) -> RepairWork,
-        turn: &mut Turn<'_>,
-    ) -> Option<T> {
-        let (sender, result) = std::sync::mpsc::channel();
-        let work = work(Box::new(move |value| drop(sender.send(value))));
-        self.happen(Command::Repair { work, ordered_in: None }.into(), turn);
-        for report in self.workers.apply_all(turn) {
-            self.feed(node::Event::Worker(report), turn);
-        }
-        result.try_recv().ok()
     }
 }

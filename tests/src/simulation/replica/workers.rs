@@ -125,7 +125,7 @@ impl Workers {
     }
 
     /// Runs the apply worker until it is idle or out of space.
-    pub fn apply_all(&mut self, turn: &mut Turn<'_>) -> Vec<Report> {
+    fn apply_all(&mut self, turn: &mut Turn<'_>) -> Vec<Report> {
         let mut reports = Vec::new();
         while self.apply().step(&mut |report| reports.push(report)) == ApplyProgress::Worked {}
         note_results(&reports, turn);

@@ -1,0 +1,323 @@
+//! Carries the requests of the product's resync receiver to the product's source, with delays, cuts and crashes.
+
+use super::clock::SECOND;
+use super::disk::FaultyDisk;
+use super::machine::Daemon;
+use super::promises::Rot;
+use super::repair::{REPAIR_US, Slot};
+use super::replica::Replica;
+use super::world::{What, Whom, World};
+use holdfast_proto::control::NodeStatus;
+use holdfast_proto::copy::{BeginRequest, Begun};
+use holdfast_replicator::NodeId;
+use holdfast_replicator::integrity::BlockId;
+use holdfast_replicator::resync::{
+    self, Action, BlockAnswers, BlockStep, EndStep, Ending, Event, PieceAnswers, Receiver, ResyncError, Session, Source,
+};
+use holdfast_storage::copy::{self, Joint, Target};
+use holdfast_storage::data::sums::DAMAGED;
+use holdfast_storage::error::StoreError;
+use holdfast_storage::identity::Identity;
+use holdfast_storage::meta::sim::SimMeta;
+use holdfast_storage::types::{Ino, LogIndex, Term};
+use std::collections::BTreeSet;
+
+/// A daemon that receives a resync.
+pub struct Receiving {
+    target: Target<FaultyDisk, SimMeta>,
+    identity: Identity,
+    receiver: Receiver<FaultyDisk>,
+    /// The request that is on its way.
+    action: Action,
+    connection: Option<Connection>,
+    /// The files that have corrupt blocks after the resync: the source sent them so, or they were corrupted here.
+    pub damaged: BTreeSet<Ino>,
+}
+
+/// The source's end of a connection, which is lost with either process.
+struct Connection {
+    source: u64,
+    start: u64,
+    session: Session,
+    reader: copy::Source<FaultyDisk, SimMeta>,
+    pieces: PieceAnswers,
+    blocks: Option<BlockAnswers>,
+    repair: Option<(Vec<BlockId>, Slot<bool>)>,
+    ending: Option<Ending>,
+}
+
+impl Receiving {
+    pub fn open(id: u64, disk: &FaultyDisk, meta: &SimMeta, reserve: u64, sound: bool) -> Result<Self, StoreError> {
+        let identity = Identity::read(disk)?.expect("it is formatted");
+        let mut receiver = Receiver::new(NodeId(id), disk.clone(), reserve);
+        receiver.peers = (1..=3).filter(|peer| *peer != id).map(NodeId).collect();
+        Ok(Self {
+            target: Target::begin(disk.clone(), meta.clone(), &identity, sound, &mut |_, _| {})?,
+            identity,
+            receiver,
+            action: Action::Wait(0),
+            connection: None,
+            damaged: BTreeSet::new(),
+        })
+    }
+}
+
+impl Replica {
+    pub fn as_source(&self, now_ms: u64) -> Source<'_, FaultyDisk, SimMeta> {
+        let shared = &self.shared;
+        Source {
+            view: self.node.view(),
+            gate: &shared.gate,
+            lineage: &shared.lineage,
+            kept: &shared.kept,
+            store: &shared.store,
+            log: &shared.log,
+            is_recovering: shared.is_recovering(),
+            last_before: shared.last_before,
+            now_ms,
+        }
+    }
+}
+
+fn reported(error: impl ToString) -> ResyncError {
+    ResyncError::Reported(error.to_string())
+}
+
+impl World {
+    /// The peer's replica with the time on its clock, if a request from `id` gets an answer now.
+    pub(super) fn reach(&self, id: u64, peer: u64) -> Option<(&Replica, u64)> {
+        let machine = &self.machines[peer as usize - 1];
+        let answers = peer != id && machine.daemon_frozen_us <= self.now_us && self.net.reaches(id, peer, self.now_us);
+        Some((machine.replica().filter(|_| answers)?, machine.clock.at_ms(self.now_us)))
+    }
+
+    /// The fields of a peer's status that concern a resync of `id`.
+    fn status(&self, id: u64, peer: u64) -> Option<NodeStatus> {
+        let (replica, now_ms) = self.reach(id, peer)?;
+        let source = replica.as_source(now_ms);
+        Some(NodeStatus {
+            name: peer.to_string(),
+            leader: source.view.leader.map(|leader| leader.to_string()).unwrap_or_default(),
+            needs_copy: source.needs_resync(NodeId(id)).then_some(id).into_iter().collect(),
+            ..NodeStatus::default()
+        })
+    }
+
+    pub(super) fn look_for_copy(&mut self, id: u64) {
+        let start = self.machines[id as usize - 1].start;
+        self.schedule(SECOND, Whom::Daemon(id, start), What::LookForCopy);
+        let offers = |peer: &u64| (self.status(id, *peer)).is_some_and(|status| resync::is_offer(&status, NodeId(id)));
+        let offers = (1..=3).filter(offers).map(NodeId).collect();
+        let machine = &mut self.machines[id as usize - 1];
+        let Some(Daemon::Replica(own)) = &machine.daemon else {
+            return;
+        };
+        let (view, shared) = (own.node.view().clone(), own.shared.clone());
+        let given_up = resync::given_up(&shared.store_id, &shared.log, LogIndex(view.sequenced), Term(view.term));
+        let request = resync::begin_request(&given_up, false);
+        let history = copy::history(&shared.store.meta).unwrap_or(0);
+        let asked = machine.offers.look(&view, &shared.lineage, offers);
+        let agrees = |peer: NodeId| {
+            let begun = self.connect_to_source(id, peer.0, &request);
+            begun.is_ok_and(|(_, begun)| resync::accepts(history, &begun).is_ok())
+        };
+        if asked.into_iter().any(agrees) {
+            self.begin_receiving(id);
+        }
+    }
+
+    fn connect_to_source(
+        &self,
+        id: u64,
+        peer: u64,
+        request: &BeginRequest,
+    ) -> Result<(Connection, Begun), ResyncError> {
+        let (replica, now_ms) = self.reach(id, peer).ok_or_else(|| reported("no answer"))?;
+        let session = replica.as_source(now_ms).begin(NodeId(id), request, false)?;
+        // Pieces of a few keys make a small store take many requests.
+        let reader = copy::Source::with_pieces_of(replica.store.clone(), 1 + self.now_us as usize % 60);
+        let begun = resync::begun(&reader, &session).map_err(reported)?;
+        let connection = Connection {
+            source: peer,
+            start: self.machines[peer as usize - 1].start,
+            session,
+            reader,
+            pieces: PieceAnswers::default(),
+            blocks: None,
+            repair: None,
+            ending: None,
+        };
+        Ok((connection, begun))
+    }
+
+    fn begin_receiving(&mut self, id: u64) {
+        self.tell(&format!("n{id} stops to be resynced"));
+        let sound = self.stop_replica(id);
+        let machine = &mut self.machines[id as usize - 1];
+        machine.start += 1;
+        let start = machine.start;
+        match Receiving::open(id, &machine.disk, &machine.meta, machine.geometry.total_bytes(), sound) {
+            Ok(receiving) => {
+                machine.stored.clear();
+                machine.whole = false;
+                machine.daemon = Some(Daemon::Receiver(Box::new(receiving)));
+                self.judge.received.ended(&self.machines);
+                self.schedule(1000, Whom::Daemon(id, start), What::CopyStep);
+            }
+            Err(error) => self.resync_failed(id, &error),
+        }
+    }
+
+    /// The receiver's disk has failed. Its process ends, and the next start continues.
+    fn resync_failed(&mut self, id: u64, error: &StoreError) {
+        self.tell(&format!("n{id}: the resync fails: {error}"));
+        let power = self.machines[id as usize - 1].disk.is_dead() && self.fate.chance(500);
+        self.end(id, power);
+        self.schedule(500_000, Whom::World, What::Start(id));
+    }
+
+    /// Delivers the request that is on its way and, if the source has answered, lets the receiver take its next step.
+    pub(super) fn copy_step(&mut self, id: u64) {
+        let machine = &mut self.machines[id as usize - 1];
+        if !self.calm && self.fate.chance(10) {
+            machine.disk.dies_after(self.fate.between(0, 10));
+        }
+        let whom = Whom::Daemon(id, machine.start);
+        let Some(receiving) = machine.receiver_mut() else {
+            return;
+        };
+        let mut action = std::mem::replace(&mut receiving.action, Action::Wait(0));
+        let mut connection = receiving.connection.take();
+        let event = self.deliver(id, &mut action, &mut connection);
+        let source = connection.as_ref().map_or(id, |connection| connection.source);
+        let Some(receiving) = self.machines[id as usize - 1].receiver_mut() else {
+            return;
+        };
+        receiving.connection = connection;
+        if let Some(event) = event.unwrap_or_else(|error| Some(Event::Failed(error))) {
+            if let Event::Blocks(Some(answer)) = &event
+                && answer.sums.as_chunks().0.contains(&DAMAGED)
+            {
+                receiving.damaged.insert(Ino(answer.ino));
+            }
+            action = match receiving.receiver.step(&mut receiving.target, event) {
+                Ok(Action::Finish(joint)) => return self.finish_resync(id, source, joint),
+                Ok(action) => action,
+                Err(error) => return self.resync_failed(id, &error),
+            };
+            receiving.receiver.take_progress();
+        }
+        let pause_us = match action {
+            Action::Wait(ms) => 1000 * ms,
+            Action::End(_) => 10_000,
+            _ => self.random.between(300, 4000) * self.net.slows_copies(source, id),
+        };
+        receiving.action = action;
+        self.schedule(pause_us, whom, What::CopyStep);
+    }
+
+    /// Returns `None` while the source is still working on the request.
+    fn deliver(
+        &mut self,
+        id: u64,
+        action: &mut Action,
+        connection: &mut Option<Connection>,
+    ) -> Result<Option<Event>, ResyncError> {
+        match action {
+            Action::Wait(_) => return Ok(Some(Event::Ready)),
+            Action::Begin(peer, request) => {
+                let (opened, begun) = self.connect_to_source(id, peer.0, request)?;
+                *connection = Some(opened);
+                return Ok(Some(Event::Begun(begun)));
+            }
+            _ => {}
+        }
+        let open = connection.as_mut().expect("a pass has begun");
+        let is_same_process = self.machines[open.source as usize - 1].start == open.start;
+        let reached = self.reach(id, open.source).filter(|_| is_same_process);
+        let (replica, now_ms) = reached.ok_or_else(|| reported("the connection broke"))?;
+        let event = match action {
+            Action::End(_) => {
+                let new = || Ending::new(NodeId(open.source), open.session.clone());
+                let ending = open.ending.get_or_insert_with(new);
+                return match ending.step(&replica.as_source(now_ms))? {
+                    EndStep::Done(joint) => Ok(Some(Event::Ended(resync::ended(joint)))),
+                    EndStep::Wait => Ok(None),
+                    EndStep::Mark => {
+                        let (index, _) = self.sequence_check(open.source, resync::end_mark()).map_err(reported)?;
+                        ending.marked(index, now_ms);
+                        Ok(None)
+                    }
+                };
+            }
+            _ => {
+                replica.shared.kept.go_on(id, &open.session.basis, now_ms);
+                match action {
+                    Action::NextPiece(_) => open.pieces.next(&open.reader).map(|piece| Some(Event::Piece(piece))),
+                    Action::Keys(request) => resync::keys(&open.reader, request).map(|keys| Some(Event::Keys(keys))),
+                    Action::Blocks(request) => {
+                        open.blocks = Some(BlockAnswers::new(std::mem::take(&mut request.ranges))?);
+                        *action = Action::NextBlocks;
+                        Ok(None)
+                    }
+                    _ => self.next_blocks(open),
+                }
+            }
+        };
+        event.map_err(reported)
+    }
+
+    fn next_blocks(&mut self, open: &mut Connection) -> Result<Option<Event>, StoreError> {
+        let blocks = open.blocks.as_mut().expect("blocks were requested");
+        if let Some((corrupt, result)) = &open.repair {
+            let Some(are_intact) = result.take() else {
+                return Ok(None);
+            };
+            blocks.repaired(&open.reader, corrupt, are_intact);
+            open.repair = None;
+        }
+        Ok(match blocks.step(&open.reader, &open.session)? {
+            BlockStep::Send(answer) => Some(Event::Blocks(Some(answer))),
+            BlockStep::Done => Some(Event::Blocks(None)),
+            BlockStep::Repair(corrupt) => {
+                open.repair = Some((corrupt.clone(), self.repair(open.source, corrupt, REPAIR_US)));
+                None
+            }
+        })
+    }
+
+    fn finish_resync(&mut self, id: u64, source: u64, joint: Joint) {
+        let mut store = [0; 16];
+        store[..8].copy_from_slice(&self.fate.next().to_le_bytes());
+        let inherited = self.machines[source as usize - 1].rot.clone();
+        let machine = &mut self.machines[id as usize - 1];
+        let Some(Daemon::Receiver(receiving)) = machine.daemon.take() else {
+            return;
+        };
+        if !self.calm && self.fate.chance(200) {
+            machine.disk.dies_after(self.fate.between(0, 25));
+        }
+        machine.applied_before = 0;
+        let is_intact = receiving.target.counts.damaged == 0;
+        let finished = receiving.target.finish(&receiving.identity, store, joint);
+        if finished.is_ok() && is_intact {
+            machine.rot = Rot::default();
+        }
+        // After a failure too, because the store may be complete except for the removal of its mark.
+        machine.rot.spreads_from(&inherited);
+        if let Err(error) = finished {
+            return self.resync_failed(id, &error);
+        }
+        machine.disk.lives();
+        machine.whole = true;
+        self.figures.copies += 1;
+        receiving.damaged.into_iter().for_each(|ino| self.is_damaged(id, ino));
+        self.tell(&format!(
+            "n{id} is resynced, from {} to {}",
+            joint.checkpoint, joint.joined
+        ));
+        self.machines[id as usize - 1].forget_process_in_order();
+        self.ended(id);
+        self.schedule(50_000, Whom::World, What::Start(id));
+    }
+}
