@@ -40,16 +40,16 @@ async fn receive(shared: Arc<Shared>, mut reports: Streaming<AgentReport>, _here
     while let Ok(Ok(Some(report))) = tokio::time::timeout(REPORTS_WITHIN, reports.message()).await {
         shared.reload.hear(&report);
         {
-            let mut inner = shared.inner();
-            inner.agent = Some(report);
-            inner.agent_gone_since = None;
+            let mut state = shared.agent_state();
+            state.agent = Some(report);
+            state.agent_gone_since = None;
         }
         shared.tell_agent_facts();
     }
     {
-        let mut inner = shared.inner();
-        inner.agent = None;
-        inner.agent_gone_since = Some(unix_ms());
+        let mut state = shared.agent_state();
+        state.agent = None;
+        state.agent_gone_since = Some(unix_ms());
     }
     tracing::warn!("vip-agent has disconnected");
     shared.tell_agent_facts();
@@ -117,8 +117,8 @@ fn lease_facts(shared: &Shared, view: &View) -> LeaseFacts {
 
 /// Counts the peers that answer and whose role and agent's report match.
 fn count_peers(shared: &Shared, matches: impl Fn(control::Role, &AgentReport) -> bool) -> usize {
-    let inner = shared.inner();
-    let answering = inner.peers.iter().filter(|(name, _)| !inner.silent.contains_key(*name));
+    let state = shared.peer_state();
+    let answering = state.peers.iter().filter(|(name, _)| !state.silent.contains_key(*name));
     answering
         .filter(|(_, heard)| {
             heard

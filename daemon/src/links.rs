@@ -10,13 +10,13 @@ const HEARD_MS: u64 = 3_000;
 
 pub(crate) fn of(shared: &Shared, view: &View, now_ms: u64) -> Vec<Link> {
     let current = shared.live.now();
-    let inner = shared.inner();
+    let state = shared.peer_state();
     let peers = (1..).zip(&current.config.cluster.nodes);
     let peers = peers.filter(|(_, peer)| !peer.removed && peer.name != shared.node().name);
     let link = |(id, peer): (u64, &holdfast_config::Node)| {
         let stream = view.peers.get(&id);
         let (error, since_ms) = stream.and_then(|it| it.down.clone()).unwrap_or((String::new(), now_ms));
-        let answered_ms = inner.peers.get(&peer.name).map(|heard| heard.at_ms);
+        let answered_ms = state.peers.get(&peer.name).map(|heard| heard.at_ms);
         let heard_ms = stream.map(|it| it.heard_ms).filter(|at| *at > 0).max(answered_ms);
         let stall = stream.and_then(|it| it.stall);
         Link {
@@ -28,7 +28,7 @@ pub(crate) fn of(shared: &Shared, view: &View, now_ms: u64) -> Vec<Link> {
             }),
             control: Some(Connection {
                 port: peer.control_port.into(),
-                error: inner.silent.get(&peer.name).cloned().unwrap_or_default(),
+                error: state.silent.get(&peer.name).cloned().unwrap_or_default(),
                 for_ms: 0,
             }),
             silent_ms: heard_ms.map(|at| now_ms.saturating_sub(at)),
@@ -38,7 +38,7 @@ pub(crate) fn of(shared: &Shared, view: &View, now_ms: u64) -> Vec<Link> {
         }
     };
     let mut links: Vec<Link> = peers.map(link).collect();
-    drop(inner);
+    drop(state);
     add_durations(shared, &mut links, now_ms);
     links
 }

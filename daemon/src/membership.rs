@@ -28,10 +28,10 @@ impl Shared {
         let (view, lineage) = (self.view(), self.handle.lineage());
         let others = (1..).map(NodeId).zip(&self.config.cluster.nodes);
         let peers = others.filter(|(id, _)| *id != self.id()).map(|(id, node)| {
-            let inner = self.inner();
+            let state = self.peer_state();
             let peer = Peer {
-                status: inner.peers.get(&node.name).map(|heard| heard.status.clone()),
-                is_silent: inner.silent.contains_key(&node.name),
+                status: state.peers.get(&node.name).map(|heard| heard.status.clone()),
+                is_silent: state.silent.contains_key(&node.name),
                 is_connected: view.peers.get(&id.0).is_some_and(|peer| peer.up),
             };
             (id, peer)

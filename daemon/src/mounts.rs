@@ -74,7 +74,7 @@ pub(crate) async fn follow(shared: Arc<Shared>) {
 /// Ends a mount to which the path no longer leads. On the active node that ends the role, because the PBX would otherwise
 /// fail to open files, or write to a file system that is not replicated.
 async fn check_reach(shared: &Shared) {
-    let Some((kind, mount)) = shared.inner().mount.clone() else {
+    let Some((kind, mount)) = shared.mount_state().mount.clone() else {
         return;
     };
     let reach = if mount.is_alive() {
@@ -84,11 +84,11 @@ async fn check_reach(shared: &Shared) {
     };
     drop(mount);
     match reach {
-        Ok(Reach::Reached { foreign }) => shared.inner().foreign_mounts = foreign,
+        Ok(Reach::Reached { foreign }) => shared.mount_state().foreign_mounts = foreign,
         Ok(Reach::Lost) => {
-            shared.inner().foreign_mounts.clear();
+            shared.mount_state().foreign_mounts.clear();
             if matches!(kind, MountKind::Active(_)) {
-                shared.inner().mount_lost_ms = Some(boottime_ms());
+                shared.mount_state().mount_lost_ms = Some(boottime_ms());
             }
             shared.end_mount().await;
         }
@@ -100,7 +100,7 @@ async fn check_reach(shared: &Shared) {
 fn fenced(shared: &Shared, term: u64) -> bool {
     !shared.needs_agent()
         || shared
-            .inner()
+            .agent_state()
             .agent
             .as_ref()
             .is_some_and(|report| report.released_term >= term)
@@ -108,14 +108,14 @@ fn fenced(shared: &Shared, term: u64) -> bool {
 
 /// Of whichever role.
 fn has_active(shared: &Shared) -> bool {
-    let inner = shared.inner();
-    let mut mount = inner.mount.iter();
+    let state = shared.mount_state();
+    let mut mount = state.mount.iter();
     mount.any(|(is, mount)| matches!(is, MountKind::Active(_)) && mount.is_alive())
 }
 
 fn has(shared: &Shared, kind: MountKind) -> bool {
     shared
-        .inner()
+        .mount_state()
         .mount
         .as_ref()
         .is_some_and(|(is, mount)| *is == kind && mount.is_alive())
@@ -128,7 +128,7 @@ async fn ensure(shared: &Arc<Shared>, kind: MountKind) -> bool {
     }
     let begin = shared.clone();
     let begun = tokio::task::spawn_blocking(move || {
-        let old = begin.inner().mount.take();
+        let old = begin.mount_state().mount.take();
         if let Some((_, old)) = old {
             end(old);
         }
@@ -141,27 +141,27 @@ async fn ensure(shared: &Arc<Shared>, kind: MountKind) -> bool {
             return false;
         }
     };
-    let mut inner = shared.inner();
+    let mut state = shared.mount_state();
     let fault = match outcome {
         Ok(mounted) => {
-            inner.mount = Some((kind, Arc::new(mounted)));
+            state.mount = Some((kind, Arc::new(mounted)));
             None
         }
         Err(error) => {
             let error = holdfast_storage::error::chain(&error);
-            if inner.mount_fault.as_ref().is_none_or(|(known, _)| *known != error) {
+            if state.mount_fault.as_ref().is_none_or(|(known, _)| *known != error) {
                 tracing::error!(
                     error,
                     "mounting failed; this node cannot become active until it succeeds"
                 );
             }
-            let since = inner.mount_fault.as_ref().map_or_else(unix_ms, |(_, since)| *since);
+            let since = state.mount_fault.as_ref().map_or_else(unix_ms, |(_, since)| *since);
             Some((error, since))
         }
     };
     let mounted = fault.is_none();
-    inner.mount_fault = fault;
-    drop(inner);
+    state.mount_fault = fault;
+    drop(state);
     shared.tell_agent_facts();
     mounted
 }

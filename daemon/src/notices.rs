@@ -72,9 +72,9 @@ impl Notices<'_> {
             self.alarm(catalog::MOUNT_FAILED, format!("the mount failed: {why}"), advice)
                 .since_unix_ms = since;
         }
-        let inner = self.shared.inner();
-        let (lost_ms, foreign) = (inner.mount_lost_ms, inner.foreign_mounts.clone());
-        drop(inner);
+        let state = self.shared.mount_state();
+        let (lost_ms, foreign) = (state.mount_lost_ms, state.foreign_mounts.clone());
+        drop(state);
         if let Some(at) = lost_ms.and_then(|at_ms| self.recent(at_ms)) {
             let path = escape::path(&self.shared.config.mount.path);
             let what = format!("the mount was unmounted or covered while this node was active: {path}");

@@ -196,7 +196,7 @@ impl Peers {
     pub(crate) async fn refresh(&self, shared: &Arc<Shared>) {
         let mut asked = tokio::task::JoinSet::new();
         for Peer { name, control, .. } in self.all() {
-            if replicates(shared, &name) || !shared.inner().silent.contains_key(&name) {
+            if replicates(shared, &name) || !shared.peer_state().silent.contains_key(&name) {
                 let shared = shared.clone();
                 asked.spawn(async move { ask(&shared, &name, control).await });
             }
@@ -233,9 +233,9 @@ async fn ask(shared: &Arc<Shared>, peer: &str, mut client: ControlClient<Channel
             shared.hear_trust(peer, status.get_ref());
         }
     }
-    let mut inner = shared.inner();
+    let mut state = shared.peer_state();
     // Another question's answer may have come meanwhile; it is at least as new.
-    if inner.peers.get(peer).is_some_and(|heard| heard.at_ms > asked) {
+    if state.peers.get(peer).is_some_and(|heard| heard.at_ms > asked) {
         return;
     }
     let why = match answer {
@@ -245,12 +245,12 @@ async fn ask(shared: &Arc<Shared>, peer: &str, mut client: ControlClient<Channel
                 unix_ms: unix_ms(),
                 at_ms: boottime_ms(),
             };
-            inner.peers.insert(peer.to_owned(), heard);
-            inner.silent.remove(peer);
+            state.peers.insert(peer.to_owned(), heard);
+            state.silent.remove(peer);
             return;
         }
         Ok(Err(status)) => words::refusal(&status),
         Err(_) => format!("no answer within {} ms", WITHIN.as_millis()),
     };
-    inner.silent.insert(peer.to_owned(), why);
+    state.silent.insert(peer.to_owned(), why);
 }

@@ -21,15 +21,17 @@ pub(crate) fn node(shared: &Shared) -> NodeStatus {
     let view = shared.view();
     let now = boottime_ms();
     let space = shared.handle.store().space().unwrap_or_default();
-    let inner = shared.inner();
-    let mount = inner
+    let state = shared.mount_state();
+    let mount = state
         .mount
         .as_ref()
         .filter(|(_, mount)| mount.is_alive())
         .map(|(kind, _)| *kind);
-    let agent = inner.agent.clone();
-    let (mount_fault, agent_gone) = (inner.mount_fault.clone(), inner.agent_gone_since);
-    drop(inner);
+    let mount_fault = state.mount_fault.clone();
+    drop(state);
+    let reported = shared.agent_state();
+    let (agent, agent_gone) = (reported.agent.clone(), reported.agent_gone_since);
+    drop(reported);
     let offer = shared
         .offers_of_copies()
         .into_iter()
@@ -192,7 +194,7 @@ pub(crate) fn cluster(shared: &Shared) -> ClusterStatus {
 fn gather(shared: &Shared) -> ClusterStatus {
     let own = node(shared);
     let now = unix_ms();
-    let inner = shared.inner();
+    let state = shared.peer_state();
     let mut nodes = Vec::new();
     let current = shared.live.now();
     for (id, peer) in (1..).zip(&current.config.cluster.nodes) {
@@ -205,12 +207,12 @@ fn gather(shared: &Shared) -> ClusterStatus {
                 removed: false,
             }
         } else {
-            let known = inner.peers.get(&peer.name).cloned();
+            let known = state.peers.get(&peer.name).cloned();
             let heard = known.as_ref().map_or(0, |heard| heard.unix_ms);
             let fresh = known
                 .as_ref()
                 .is_some_and(|heard| heard.at_ms + FRESH_MS > boottime_ms());
-            let reachable = fresh && !inner.silent.contains_key(&peer.name);
+            let reachable = fresh && !state.silent.contains_key(&peer.name);
             let unheard = NodeStatus {
                 name: peer.name.clone(),
                 id,
@@ -228,7 +230,7 @@ fn gather(shared: &Shared) -> ClusterStatus {
         };
         nodes.push(view);
     }
-    drop(inner);
+    drop(state);
     let of = |view: &PeerView| view.status.clone().unwrap_or_default();
     let here = || nodes.iter().filter(|view| view.reachable).map(of);
     // A node that hasn't heard yet of a later leader may still call itself active; its lease has run out.

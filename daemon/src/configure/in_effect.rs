@@ -53,7 +53,7 @@ impl InEffect {
         }
         // A daemon that started without a VIP and units does not wait for an agent. An older agent cannot reload.
         let has_old_agent = shared
-            .inner()
+            .agent_state()
             .agent
             .as_ref()
             .is_some_and(|agent| agent.units_config.is_none());

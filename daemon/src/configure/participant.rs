@@ -175,7 +175,11 @@ impl ParticipantService {
         let within = (shared.units_stop_timeout() + RELOAD_WITHIN).min(RELOAD_WAIT_MAX);
         let (revision, until_ms) = (shared.request_reload(), boottime_ms() + within.as_millis() as u64);
         loop {
-            let agent = shared.inner().agent.as_ref().map(|agent| agent.units_config.clone());
+            let agent = shared
+                .agent_state()
+                .agent
+                .as_ref()
+                .map(|agent| agent.units_config.clone());
             match agent {
                 None => return Err("vip-agent is not running; it reads the new units when it starts".to_owned()),
                 Some(None) => return Ok(()),

@@ -121,14 +121,14 @@ impl Notices<'_> {
         let shared = self.shared;
         let current = shared.live.now();
         let (own, members, settings) = (&shared.node().name, current.members(), shared.settings());
-        let inner = shared.inner();
-        let answers = |(peer, _): &(&String, _)| !current.is_removed(peer) && !inner.silent.contains_key(*peer);
-        if let Some(what) = clocks::apart(inner.peers.iter().filter(answers)) {
+        let state = shared.peer_state();
+        let answers = |(peer, _): &(&String, _)| !current.is_removed(peer) && !state.silent.contains_key(*peer);
+        if let Some(what) = clocks::apart(state.peers.iter().filter(answers)) {
             let advice = "Fix the clock (`timedatectl`, `chronyc tracking`). Replication does not use it, but file times \
                           and call records would jump at a failover.";
             self.alarm(catalog::CLOCK_SKEW, what, advice);
         }
-        for (peer, heard) in inner.peers.iter().filter(|(peer, _)| !current.is_removed(peer)) {
+        for (peer, heard) in state.peers.iter().filter(|(peer, _)| !current.is_removed(peer)) {
             let differences = alike::differences(&settings, &heard.status.settings);
             if !differences.is_empty() {
                 let what = format!("{peer} has different settings than {own}: {}", differences.join("; "));

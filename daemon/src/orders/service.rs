@@ -72,8 +72,8 @@ impl OperatorService {
     /// A node of an older release would ignore the order when it became active.
     fn refuse_older_release(&self) -> Result<(), Status> {
         let members = self.shared.members();
-        let inner = self.shared.inner();
-        let mut peers = inner.peers.iter().filter(|(name, _)| members.contains(name));
+        let state = self.shared.peer_state();
+        let mut peers = state.peers.iter().filter(|(name, _)| members.contains(name));
         // A node that is being resynced reports no orders either.
         match peers.find(|(_, heard)| heard.status.orders.is_none() && heard.status.copy.is_none()) {
             Some((name, _)) => Err(Status::failed_precondition(format!(
