@@ -92,7 +92,8 @@ bench: setup
 test: setup
 	@scripts/test.sh
 
-test-all: setup
+test-all:
+	@scripts/setup.sh all
 	@scripts/test.sh all
 
 package: setup

@@ -6,6 +6,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "proto/control.proto",
         "proto/copy.proto",
         "proto/diagnostics.proto",
+        "proto/events.proto",
         "proto/repair.proto",
         "proto/stream.proto",
     ];

@@ -12,7 +12,7 @@ packages=(
     # to build the package, and to test it
     debhelper lintian
     # to run the tests and the lints
-    jq shellcheck mypy
+    curl jq shellcheck mypy
     # to run three nodes on one machine, and the demo's PBX stand-in
     iproute2 iputils-ping fuse3 procps util-linux postgresql
     # the demo's calls: the Kamailio profile, and the router in front of it
@@ -25,6 +25,11 @@ packages=(
     # what Docker and the OCF resource agents need; the tests unpack those two without installing them
     libdevmapper1.02.1 libseccomp2 gawk
 )
+# `setup.sh all` adds the browser for `make test-all`. Ubuntu has it only as a snap, so that test is skipped there.
+# The tests unpack Prometheus without installing it, so no service starts.
+if [[ ${1:-} == all ]] && grep --quiet --line-regexp 'ID=debian' /etc/os-release; then
+    packages+=(chromium fonts-dejavu-core)
+fi
 oldest_rust=1.88
 
 missing_packages() {

@@ -49,6 +49,8 @@ Example:
     Status(status::Status),
     /// Print the cluster's health in one line, with Nagios exit codes
     Health(health::Health),
+    /// Show the cluster's history: failovers, problems, restarts of units, repairs and commands
+    Events(crate::events::Events),
     /// Compare the three replicas while they are in use, or verify the store of a stopped node
     Check(check::Check),
     /// Verify this node's data and repair corruption from a peer; a slower scrub runs daily
@@ -140,6 +142,7 @@ impl Command {
             Self::Serve { config } => serve::run(holdfast_config::load(&config)?)?,
             Self::Status(status) => return Ok(status.run()?),
             Self::Health(health) => return Ok(health.run()?),
+            Self::Events(events) => events.run()?,
             Self::Check(check) => return check.run(),
             Self::Recover(recover) => recover.run()?,
             Self::Scrub(scrub) => return Ok(scrub.run()?),

@@ -11,6 +11,7 @@ pub mod command;
 pub mod configure;
 pub mod doctor;
 pub mod error;
+pub mod events;
 pub mod export;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]

@@ -23,6 +23,7 @@ const LOOK_FOR_GROUP_EVERY: Duration = Duration::from_secs(5);
 const READ_ONLY: &[&str] = &[
     "/holdfast.control.Control/GetNodeStatus",
     "/holdfast.control.Control/GetClusterStatus",
+    "/holdfast.events.Events/Read",
 ];
 
 /// Puts the check of the caller in front of all local services.
@@ -38,8 +39,10 @@ async fn authorize(request: Request, next: Next) -> Response {
     if is_allowed(uid, request.uri().path()) {
         return next.run(request).await;
     }
-    Status::permission_denied("this command needs root; members of the group holdfast may only read the status")
-        .into_http()
+    Status::permission_denied(
+        "this command needs root; members of the group holdfast may only read the status and the events",
+    )
+    .into_http()
 }
 
 fn is_allowed(uid: Option<u32>, method: &str) -> bool {

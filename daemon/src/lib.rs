@@ -2,6 +2,7 @@
 
 mod access;
 mod agent;
+mod alerts;
 mod alike;
 mod background;
 mod changed_files;
@@ -12,7 +13,7 @@ mod clocks;
 mod configure;
 mod control;
 mod diagnostics;
-mod events;
+pub mod events;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -22,6 +23,7 @@ mod links;
 mod listen;
 mod live;
 mod membership;
+mod monitor;
 mod mounts;
 mod notices;
 mod notify;
@@ -38,6 +40,7 @@ mod shared;
 mod software;
 mod status;
 mod stop;
+mod web;
 pub mod words;
 
 pub use holdfast_logging::escape;
@@ -66,6 +69,7 @@ use holdfast_storage::RealStore;
 use holdfast_storage::error::StoreError;
 use live::Live;
 use membership::MembershipService;
+use monitor::Monitor;
 use repair::{RepairService, Repairer};
 use resync::{Outcome, ResyncService};
 use shared::Shared;
@@ -110,6 +114,7 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
     // Whether the store's checksums surely fit its files.
     let mut copy = Receiver::is_needed(&options(&config, protocol))?.then_some(false);
     let live = Arc::new(Live::new(config)?);
+    let monitor = Monitor::start(live.clone())?;
     // From the first copy on: before, systemd waits for the start.
     let mut between = None;
     let mut dropped = None;
@@ -127,10 +132,11 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
         if let Some(sound) = copy.take() {
             drop(between.take());
             let stop = listened(&mut stop)?;
-            let outcome = runtime.block_on(resync::receive(live.clone(), options, sound, stop));
+            let outcome = runtime.block_on(resync::receive(monitor.clone(), options, sound, stop));
             runtime.shutdown_timeout(LEAVE);
             if matches!(outcome?, Outcome::Stopped) {
                 notify::send("STOPPING=1");
+                monitor.stop();
                 tracing::info!("stopped; the resync continues at the next start");
                 return Ok(());
             }
@@ -143,7 +149,7 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
             replica.handle.inherit_dropped(dropped);
         }
         let store = Arc::downgrade(replica.handle.store());
-        let shared = Arc::new(Shared::new(config, live.clone(), replica.handle.clone(), protocol)?);
+        let shared = Arc::new(Shared::new(config, monitor.clone(), replica.handle.clone(), protocol)?);
         let ended = runtime.block_on(serve(shared.clone(), &replica, &listened(&mut stop)?));
         if matches!(ended, Ok(Ended::NeedsResync)) {
             between = Some(notify::Alive::tell());
@@ -153,6 +159,7 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
         runtime.shutdown_timeout(LEAVE);
         end(replica)?;
         if matches!(ended?, Ended::Stopped) {
+            monitor.stop();
             tracing::info!("stopped; everything is on disk");
             return Ok(());
         }
@@ -231,14 +238,15 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
         .add_service(operator)
         .add_service(CopyServer::new(ResyncService::new(shared.clone(), repairer.clone())))
         .add_service(RepairServer::new(RepairService(repairer.clone())));
-    let servers = listen::start(shared.live.clone(), local, remote).await?;
+    let servers = listen::start(&shared.monitor, local, remote).await?;
     peers.watch(&shared);
     let following = [
         tokio::spawn(repair::follow(repairer.clone())),
         tokio::spawn(repair::follow_scrub(repairer.clone())),
         tokio::spawn(integrity::watch_digests(repairer)),
         tokio::spawn(integrity::keep_trust(shared.clone())),
-        tokio::spawn(events::follow(shared.clone())),
+        tokio::spawn(events::notice_log::follow(shared.clone())),
+        tokio::spawn(events::roles::follow(shared.clone())),
         tokio::spawn(status::track(shared.clone())),
         tokio::spawn(last_heard::follow(shared.clone())),
         tokio::spawn(shared.live.clone().follow()),

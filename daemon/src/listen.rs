@@ -1,7 +1,9 @@
 //! Opens the two doors of control: the Unix socket for this machine, the control port for the peers.
 
 use super::access;
+use super::events;
 use super::live::Live;
+use super::monitor::Monitor;
 use anyhow::Context as _;
 use holdfast_config::{Config, defaults};
 use std::io;
@@ -42,7 +44,15 @@ impl Servers {
     }
 }
 
-pub(crate) async fn start(live: Arc<Live>, local_doors: Routes, remote_doors: Routes) -> anyhow::Result<Servers> {
+pub(crate) async fn start(
+    monitor: &Arc<Monitor>,
+    local_doors: Routes,
+    remote_doors: Routes,
+) -> anyhow::Result<Servers> {
+    let live = monitor.live.clone();
+    let history = events::service::server(monitor);
+    let local_doors = events::commands::recorded(local_doors.add_service(history.clone()), monitor);
+    let remote_doors = remote_doors.add_service(history);
     let now = live.now();
     let socket = now.config.socket.clone();
     let local = unix(&socket).with_context(|| format!("opening the control socket {}", socket.display()))?;

@@ -174,6 +174,7 @@ impl Notices<'_> {
 
     /// Gives each notice the start time with which it was first reported.
     fn finish(mut self) -> Vec<Notice> {
+        self.found.extend(self.shared.monitor.notices());
         let key = |notice: &Notice| format!("{}/{}", notice.id, notice.subject);
         let now = unix_ms();
         let start = |notice: &Notice| Some(notice.since_unix_ms).filter(|at| *at > 0).unwrap_or(now);

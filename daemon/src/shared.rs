@@ -11,6 +11,7 @@ pub(crate) use peers::Heard;
 use crate::changed_files::ChangedFiles;
 use crate::integrity::Integrity;
 use crate::live::Live;
+use crate::monitor::Monitor;
 use crate::orders::OrderBook;
 use crate::repair::Scrubber;
 use crate::resync;
@@ -26,6 +27,7 @@ pub(crate) struct Shared {
     /// As it was at the start; see `live` for what changes.
     pub(crate) config: Arc<Config>,
     pub(crate) live: Arc<Live>,
+    pub(crate) monitor: Arc<Monitor>,
     pub(crate) handle: Handle,
     /// The version of the stream that this daemon speaks.
     pub(crate) protocol: u32,
@@ -43,13 +45,19 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) fn new(config: Arc<Config>, live: Arc<Live>, handle: Handle, protocol: u32) -> Result<Self, StoreError> {
+    pub(crate) fn new(
+        config: Arc<Config>,
+        monitor: Arc<Monitor>,
+        handle: Handle,
+        protocol: u32,
+    ) -> Result<Self, StoreError> {
         Ok(Self {
             integrity: Integrity::open(&handle, NodeId(config.this as u64 + 1))?,
             orders: OrderBook::open(config.store.path.clone()),
             reload: crate::reload::Reload::default(),
             config,
-            live,
+            live: monitor.live.clone(),
+            monitor,
             handle,
             protocol,
             started_ms: unix_ms(),

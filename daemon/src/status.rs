@@ -11,7 +11,6 @@ use holdfast_replicator::roles;
 use holdfast_replicator::view::{self, View};
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::task::JoinError;
 
 /// A peer's answer older than this doesn't count as reachable.
@@ -62,10 +61,7 @@ pub(crate) fn node(shared: &Shared) -> NodeStatus {
         mounted: mount.is_some(),
         writable: matches!(mount, Some(MountKind::Active(_))) && shared.handle.gate().may_answer(now),
         mount_path: shared.config.mount.path.display().to_string(),
-        last_failover: view
-            .failover
-            .as_ref()
-            .map(|failover| failover_of(shared, failover, now)),
+        last_failover: view.failover.as_ref().map(|failover| failover_of(shared, failover)),
         notices: notices::of(shared, &view, agent.as_ref(), mount_fault, agent_gone, now),
         // Who follows nobody doesn't know what it lacks.
         could_take_over: cannot_because.is_empty() && role == Role::Standby,
@@ -113,7 +109,9 @@ pub(crate) fn role(view: &View) -> Role {
     }
 }
 
-fn failover_of(shared: &Shared, moments: &view::Failover, now: u64) -> Failover {
+pub(crate) fn failover_of(shared: &Shared, moments: &view::Failover) -> Failover {
+    let roles = &shared.monitor.roles;
+    let moments = &roles.complete(moments);
     let began = if moments.began_ms == 0 || moments.began_ms > moments.lease_ms {
         moments.lease_ms
     } else {
@@ -128,7 +126,7 @@ fn failover_of(shared: &Shared, moments: &view::Failover, now: u64) -> Failover 
     };
     let from = moments.from.map(|id| shared.name_of(id)).unwrap_or_default();
     Failover {
-        began_unix_ms: unix_ms().saturating_sub(now.saturating_sub(began)),
+        began_unix_ms: roles.steady(unix_ms().saturating_sub(boottime_ms().saturating_sub(began))),
         detected_ms: if moments.detected_ms < began {
             0
         } else {
@@ -167,11 +165,11 @@ pub(crate) async fn current(shared: &Arc<Shared>) -> Result<ClusterStatus, JoinE
     tokio::task::spawn_blocking(move || cluster(&shared)).await
 }
 
-/// Looks at the cluster once a second, so that a problem's start time does not depend on when somebody asks.
+/// Feeds events, alerts and the web server. This also makes a problem's start time independent of when somebody asks.
 pub(crate) async fn track(shared: Arc<Shared>) {
-    while current(&shared).await.is_ok() {
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
+    let shared = &shared;
+    let status = move || async move { current(shared).await.ok() };
+    shared.monitor.clone().sample(status).await;
 }
 
 /// All three nodes as this one knows them. This may block on the disk.

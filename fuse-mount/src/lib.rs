@@ -34,6 +34,7 @@ mod serve;
 mod session;
 mod standby;
 mod table;
+pub mod traffic;
 mod translate;
 mod unwritten;
 mod xattr;

@@ -12,12 +12,14 @@ use crate::orphans::Orphans;
 use crate::punched::Punched;
 use crate::reads::{Asked, Nobody, Reads};
 use crate::seal::{Seals, is_to_be_sealed};
+use crate::traffic::{self, TimedWrite};
 use bytes::Bytes;
 use fuser::{
     Errno, FileAttr, FileHandle, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
     ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr,
 };
 use holdfast_replicator::api::{Failure, Request, Scope, Wait};
+use holdfast_replicator::clock::boottime;
 use holdfast_storage::class::Close;
 use holdfast_storage::op::{Op, Reply};
 use holdfast_storage::record::Inode;
@@ -168,7 +170,10 @@ impl<B: Backend> Desk<B> {
                 let again = move || then.read_by(deadline_ms, also, (ino, offset, len), false);
                 desk.backend.mend(ino, offset, len, Box::new(again));
             } else if let Some(reply) = also.take() {
-                desk.answer(deadline_ms, reply, data, |data, reply| reply.data(&data));
+                desk.answer(deadline_ms, reply, data, |data, reply| {
+                    traffic::count_read(data.len());
+                    reply.data(&data);
+                });
             }
         });
     }
@@ -293,7 +298,7 @@ impl<B: Backend> Desk<B> {
     /// change wasn't heard. `believed`: where it wants the bytes.
     pub(crate) fn append(
         self: &Arc<Self>,
-        reply: ReplyWrite,
+        reply: TimedWrite,
         wait: Wait,
         (ino, believed): (Ino, u64),
         data: Bytes,
@@ -377,15 +382,20 @@ impl<B: Backend> Desk<B> {
     pub(crate) fn sync(&self, deadline_ms: u64, reply: ReplyEmpty, ino: Ino) {
         if self.opens.has_lost(ino) {
             self.forgive(ino);
+            traffic::FSYNCS.finish(boottime(), false);
             return reply.errno(Errno::EIO);
         }
         self.when_committed(Scope::File(ino), deadline_ms, reply);
     }
 
     pub(crate) fn when_committed(&self, scope: Scope, deadline_ms: u64, reply: ReplyEmpty) {
-        let done = move |synced: Result<(), Failure>| match synced {
-            Ok(()) => reply.ok(),
-            Err(failure) => reply.refuse(failure),
+        let began = boottime();
+        let done = move |synced: Result<(), Failure>| {
+            traffic::FSYNCS.finish(began, synced.is_ok());
+            match synced {
+                Ok(()) => reply.ok(),
+                Err(failure) => reply.refuse(failure),
+            }
         };
         self.backend.sync(scope, deadline_ms, Box::new(done));
     }

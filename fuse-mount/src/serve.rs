@@ -7,6 +7,7 @@ use crate::directory::{self, Room};
 use crate::errno;
 use crate::opening::{Access, Handle, Opening, Way, closes_by_itself};
 use crate::request::{Desk, Refuse, inode, written};
+use crate::traffic::TimedWrite;
 use crate::translate::{bytes, caller, create, fallocate_how, ino, rename_how, seek, set_xattr_how, sized, uid};
 use crate::xattr;
 use bytes::Bytes;
@@ -443,6 +444,7 @@ impl<B: Backend> Filesystem for Active<B> {
         _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        let reply = TimedWrite::begin(reply);
         let clear_setid = write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
         let is_back = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let ino = ino(number);
@@ -467,7 +469,7 @@ impl<B: Backend> Filesystem for Active<B> {
             data,
             clear_setid,
         };
-        let give = |_: &Desk<B>, outcome, reply: ReplyWrite| reply.written(written(&outcome));
+        let give = |_: &Desk<B>, outcome, reply: TimedWrite| reply.written(written(&outcome));
         if is_back {
             self.desk.write_back(wait, reply, op, ino, give);
         } else if Handle::of(fh).way == Way::Cached {

@@ -7,7 +7,8 @@ use crate::backend::Backend;
 use crate::linux::{self, Version};
 use crate::reads::{Asked, GiveUp};
 use crate::request::{Desk, Refuse};
-use fuser::{Errno, ReplyWrite};
+use crate::traffic::TimedWrite;
+use fuser::Errno;
 use holdfast_replicator::api::{Failure, Wait};
 use holdfast_storage::op::{Op, Reply};
 use holdfast_storage::types::{BLOCK, Ino};
@@ -60,13 +61,13 @@ impl<B: Backend> Desk<B> {
     pub(crate) fn write(
         self: &Arc<Self>,
         wait: Wait,
-        reply: ReplyWrite,
+        reply: TimedWrite,
         op: Op,
         (ino, pages): (Ino, Range<u64>),
-        give: impl FnOnce(&Self, Reply, ReplyWrite) + Send + 'static,
+        give: impl FnOnce(&Self, Reply, TimedWrite) + Send + 'static,
     ) {
         let desk = Arc::clone(self);
-        let failed = move |now: &Self, failure, doubt, reply: ReplyWrite| {
+        let failed = move |now: &Self, failure, doubt, reply: TimedWrite| {
             if failure == Failure::Deadline {
                 now.doubt(doubt);
             }

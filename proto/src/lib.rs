@@ -35,3 +35,9 @@ pub mod repair {
     #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]
     tonic::include_proto!("holdfast.repair");
 }
+
+/// The event history that commands and peers read (tonic).
+pub mod events {
+    #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]
+    tonic::include_proto!("holdfast.events");
+}

@@ -26,6 +26,7 @@ mod lab;
 mod log_rot;
 mod many;
 mod mending;
+mod monitoring;
 mod nodes;
 mod ocf;
 mod package;

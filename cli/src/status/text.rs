@@ -149,7 +149,10 @@ fn last_failover(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
             .filter_map(|(phase, ms)| Some((ms?, phase))),
     );
     passed.sort_by_key(|(ms, _)| *ms);
-    let describe = |(ms, phase)| format!("{} {}", phase_for_people(phase), words::seconds(ms));
+    let describe = |(ms, phase)| match phase {
+        "detected" if failover.reason.starts_with("planned") => format!("PBX stopped {}", words::seconds(ms)),
+        _ => format!("{} {}", phase_for_people(phase), words::seconds(ms)),
+    };
     let passed = Vec::from_iter(passed.into_iter().map(describe)).join(", ");
     page.gap();
     page.line("", &title);

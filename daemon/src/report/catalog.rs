@@ -100,6 +100,10 @@ problem_ids! {
     CERTIFICATE_EXPIRING = "certificate-expiring",
     LOG_LINES_DROPPED = "log-lines-dropped",
 
+    // Monitoring.
+    ALERT_FAILED = "alert-failed",
+    WEB_UNAVAILABLE = "web-unavailable",
+
     // States that an operator has set.
     PBX_STOPPED = "pbx-stopped",
     MAINTENANCE_ON = "maintenance-on",

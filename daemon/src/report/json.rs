@@ -1,6 +1,6 @@
 //! Status for programs. Keys are only ever added; a number that isn't known is null.
 
-use holdfast_proto::control::{ClusterStatus, Failover, Notice, UnitStatus};
+use holdfast_proto::control::{ClusterStatus, Connection, Failover, Link, Notice, UnitStatus};
 use serde_json::{Value, json};
 
 use super::Problem;
@@ -12,6 +12,7 @@ pub fn json(status: &ClusterStatus) -> Value {
     let assessment = super::assess(status);
     json!({
         "health": assessment.health,
+        "headline": super::headline(status, &assessment),
         "problems": assessment.problems.iter().map(problem).collect::<Vec<_>>(),
         "cluster": status.cluster,
         "cluster_id": status.cluster_id,
@@ -128,6 +129,7 @@ fn node(node: &Node<'_>) -> Value {
         "cannot_because": cannot_because(node),
         "software_differences": status.software_differences,
         "notices": node.notices().map(notice).collect::<Vec<_>>(),
+        "links": status.links.iter().filter(|_| node.reachable).map(link).collect::<Vec<_>>(),
         "log_lines_dropped": status.log_lines_dropped,
         "last_failover": node.failover().map(|seen| failover(node.name, seen)),
         "uptime_ms": status.uptime_ms,
@@ -151,6 +153,17 @@ fn cannot_because(node: &Node<'_>) -> Vec<String> {
     }
 }
 
+fn link(link: &Link) -> Value {
+    let error =
+        |connection: &Option<Connection>| connection.clone().map(|it| it.error).filter(|error| !error.is_empty());
+    json!({
+        "peer": link.peer,
+        "replication_error": error(&link.replication),
+        "control_error": error(&link.control),
+        "stalled_ms": link.stalled_ms,
+    })
+}
+
 fn unit(unit: &UnitStatus) -> Value {
     json!({ "name": unit.name, "state": unit.state, "detail": unit.detail, "since_unix_ms": unit.since_unix_ms, "critical": !unit.non_critical })
 }
@@ -165,7 +178,8 @@ fn notice(notice: &Notice) -> Value {
     })
 }
 
-fn failover(to: &str, failover: &Failover) -> Value {
+/// Returns `last_failover`, which failover events carry too.
+pub(crate) fn failover(to: &str, failover: &Failover) -> Value {
     let mut document = json!({
         "to": to,
         "from": (!failover.from.is_empty()).then_some(&failover.from),

@@ -3,6 +3,7 @@
 use super::control::ReceiverControl;
 use super::progress::Shown;
 use crate::live::{Current, Live};
+use crate::monitor::Monitor;
 use crate::peers::{Peers, channel};
 use crate::repair::forget_scrub;
 use crate::stop::Stop;
@@ -10,8 +11,9 @@ use crate::{STOP_WITHIN, listen, notify, words};
 use anyhow::Context as _;
 use holdfast_config::Config;
 use holdfast_fuse_mount::Mounted;
+use holdfast_proto::control::ClusterStatusRequest;
 use holdfast_proto::control::agent_server::AgentServer;
-use holdfast_proto::control::control_server::ControlServer;
+use holdfast_proto::control::control_server::{Control as _, ControlServer};
 use holdfast_proto::control::places_server::PlacesServer;
 use holdfast_proto::copy::copy_client::CopyClient;
 use holdfast_proto::copy::{BeginRequest, Begun, BlocksAnswer, Piece};
@@ -36,7 +38,13 @@ pub(crate) enum Outcome {
 }
 
 /// Runs until the store is complete or the operator stops the daemon. For `sound`, see `copy::Receiver::open`.
-pub(crate) async fn receive(live: Arc<Live>, options: Options, sound: bool, stop: Stop) -> anyhow::Result<Outcome> {
+pub(crate) async fn receive(
+    monitor: Arc<Monitor>,
+    options: Options,
+    sound: bool,
+    stop: Stop,
+) -> anyhow::Result<Outcome> {
+    let live = monitor.live.clone();
     let config = Arc::new(live.now().config.clone());
     let progress = Arc::new(Shown::new());
     let peers = Arc::new(Peers::open(live.clone())?);
@@ -47,12 +55,22 @@ pub(crate) async fn receive(live: Arc<Live>, options: Options, sound: bool, stop
         progress: progress.clone(),
         started_ms: unix_ms(),
     };
+    let sampled = control.clone();
+    tokio::spawn(monitor.clone().sample(move || {
+        let control = sampled.clone();
+        async move {
+            let status = control
+                .get_cluster_status(tonic::Request::new(ClusterStatusRequest {}))
+                .await;
+            status.ok().map(tonic::Response::into_inner)
+        }
+    }));
     let remote = Routes::new(ControlServer::new(control.clone()));
     let local = remote
         .clone()
         .add_service(AgentServer::new(control.clone()))
         .add_service(PlacesServer::new(control));
-    let servers = listen::start(live.clone(), local, remote).await?;
+    let servers = listen::start(&monitor, local, remote).await?;
     tokio::spawn(live.clone().follow());
     tokio::spawn(peers.follow());
     let mount = standby_mount(&config, &progress);

@@ -1,0 +1,143 @@
+//! Decides when each pending alert is sent, retried and dropped.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use crate::events::journal::Entry;
+
+/// Alerts are sent one after another, to keep their order, unless the receiver takes longer than this.
+const PATIENCE_MS: u64 = 1000;
+const UNDER_WAY_MAX: usize = 8;
+const RETRY_FIRST_MS: u64 = 1000;
+const RETRY_MAX_MS: u64 = 300_000;
+/// A provisional event is sent after this time anyway, because the node that would revise it may have died.
+const REVISION_WITHIN_MS: u64 = 7000;
+
+struct Attempts {
+    first_seen_ms: u64,
+    failed: u64,
+    retry_at_ms: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Schedule {
+    attempts: HashMap<String, Attempts>,
+    /// The start of each attempt that has not finished.
+    under_way: HashMap<String, u64>,
+    had_quorum: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Step {
+    pub(super) send: Option<Arc<Entry>>,
+    pub(super) give_up: Vec<Arc<Entry>>,
+}
+
+impl Schedule {
+    /// `pending` is ordered by age. A node without a quorum stops trying but gives nothing up, because the fault may be its
+    /// own network.
+    pub(super) fn step(&mut self, now_ms: u64, pending: &[Arc<Entry>], attempts_max: u64, has_quorum: bool) -> Step {
+        if !std::mem::replace(&mut self.had_quorum, has_quorum) && has_quorum {
+            self.retry_now();
+        }
+        let ids: HashSet<&String> = pending.iter().map(|entry| &entry.id).collect();
+        self.attempts.retain(|id, _| ids.contains(id));
+        let mut step = Step::default();
+        let mut due = Vec::new();
+        for entry in pending.iter().filter(|entry| !self.under_way.contains_key(&entry.id)) {
+            let attempts = self.attempts.entry(entry.id.clone()).or_insert(Attempts {
+                first_seen_ms: now_ms,
+                failed: 0,
+                retry_at_ms: 0,
+            });
+            let is_final = !entry.record.provisional || now_ms >= attempts.first_seen_ms + REVISION_WITHIN_MS;
+            if attempts.failed >= attempts_max {
+                step.give_up.extend(has_quorum.then(|| entry.clone()));
+            } else if is_final && now_ms >= attempts.retry_at_ms {
+                due.push((attempts.failed, entry));
+            }
+        }
+        let is_patient = self.under_way.values().any(|began_ms| now_ms < began_ms + PATIENCE_MS);
+        if !is_patient && self.under_way.len() < UNDER_WAY_MAX {
+            // Retries do not hold up an alert that has not been tried yet.
+            step.send = due
+                .iter()
+                .min_by_key(|(failed, _)| *failed > 0)
+                .map(|(_, entry)| Arc::clone(entry));
+            self.under_way
+                .extend(step.send.iter().map(|entry| (entry.id.clone(), now_ms)));
+        }
+        step
+    }
+
+    pub(super) fn finished(&mut self, now_ms: u64, id: &str, is_delivered: bool) {
+        self.under_way.remove(id);
+        if let Some(attempts) = self.attempts.get_mut(id).filter(|_| !is_delivered) {
+            attempts.retry_at_ms = now_ms + (RETRY_FIRST_MS << attempts.failed.min(16)).min(RETRY_MAX_MS);
+            attempts.failed += 1;
+        }
+    }
+
+    /// Starts all attempts afresh, because what made them fail may have changed.
+    pub(super) fn retry_now(&mut self) {
+        for attempts in self.attempts.values_mut() {
+            (attempts.failed, attempts.retry_at_ms) = (0, 0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_proto::events::Record;
+
+    use super::*;
+    use crate::events::journal::Journal;
+    use crate::events::journal::tests::record;
+
+    fn pending(count: u64, provisional: bool) -> Vec<Arc<Entry>> {
+        let record = |at: u64| Record {
+            provisional,
+            ..record(&at.to_string(), at, "")
+        };
+        Journal::new().merge((0..count).map(record).collect(), 0)
+    }
+
+    /// Lets every attempt fail at once. Returns the times of the attempts and whether the alert was given up.
+    fn fail_all(schedule: &mut Schedule, has_quorum: bool) -> (Vec<u64>, bool) {
+        let (pending, mut times) = (pending(1, false), Vec::new());
+        for now_ms in (0..60_000).step_by(250) {
+            let step = schedule.step(now_ms, &pending, 4, has_quorum);
+            if !step.give_up.is_empty() {
+                return (times, true);
+            }
+            if let Some(entry) = step.send {
+                times.push(now_ms);
+                schedule.finished(now_ms, &entry.id, false);
+            }
+        }
+        (times, false)
+    }
+
+    #[test]
+    fn retries_are_bounded_and_only_a_quorum_gives_an_alert_up() {
+        let mut schedule = Schedule::default();
+        assert_eq!(fail_all(&mut schedule, false), (vec![0, 1000, 3000, 7000], false));
+        assert_eq!(fail_all(&mut schedule, true), (vec![0, 1000, 3000, 7000], true));
+    }
+
+    #[test]
+    fn a_slow_receiver_gets_further_alerts_in_order_up_to_a_limit() {
+        let (mut schedule, pending) = (Schedule::default(), pending(20, false));
+        let times = (0..60_000).step_by(250);
+        let sent = times.filter_map(|now_ms| Some((now_ms, schedule.step(now_ms, &pending, 4, true).send?.unix_ms)));
+        let expected = (0..UNDER_WAY_MAX as u64).map(|number| (number * PATIENCE_MS, number));
+        assert_eq!(Vec::from_iter(sent), Vec::from_iter(expected));
+    }
+
+    #[test]
+    fn a_provisional_event_waits_for_its_revision_but_not_for_ever() {
+        let (mut schedule, pending) = (Schedule::default(), pending(1, true));
+        assert!(schedule.step(0, &pending, 4, true).send.is_none());
+        assert!(schedule.step(REVISION_WITHIN_MS, &pending, 4, true).send.is_some());
+    }
+}

@@ -1,0 +1,168 @@
+//! The webhook and the alert command.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{IpAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+use std::thread;
+
+use holdfast_tests::clock::pause;
+use holdfast_tests::lab::{Lab, LabOptions};
+use serde_json::Value;
+
+use super::{TOKEN, add_settings, get, holdfast, metric, wait_event, wait_until, write_secret};
+use crate::common::{lab, log, ready, seconds, wait_logged, wait_other, wait_status};
+
+const SECRET_PATH: &str = "/hook/secret-path";
+
+#[derive(Debug, Clone)]
+struct Delivery {
+    from: IpAddr,
+    head: String,
+    event: Value,
+}
+
+/// A webhook receiver on the lab's client machine.
+struct Receiver(Arc<Mutex<Vec<Delivery>>>);
+
+impl Receiver {
+    /// `answer` gets the deliveries so far, including the current one. It returns a status code, or `None` to hang.
+    fn start(lab: &Lab, settings: &str, answer: impl Fn(&[Delivery]) -> Option<u16> + Send + 'static) -> Self {
+        let address = lab.id().address("client");
+        let listener = lab.client_netns().run(|| Ok(TcpListener::bind((address, 0))?)).unwrap();
+        let url = format!("http://{}{SECRET_PATH}", listener.local_addr().unwrap());
+        let deliveries = Arc::new(Mutex::new(Vec::new()));
+        let shared = Arc::clone(&deliveries);
+        thread::spawn(move || {
+            let mut hanging = Vec::new();
+            for mut stream in listener.incoming().flatten() {
+                let Some(delivery) = read(&stream) else { continue };
+                let mut all = shared.lock().unwrap();
+                all.push(delivery);
+                match answer(&all) {
+                    Some(code) => drop(write!(stream, "HTTP/1.1 {code} X\r\ncontent-length: 0\r\n\r\n")),
+                    None => hanging.push(stream),
+                }
+            }
+        });
+        for node in lab.nodes() {
+            write_secret(&node.dir().join("hook.token"), TOKEN);
+            let settings = settings.replace("{lab}", lab.dir().to_str().unwrap());
+            add_settings(
+                node,
+                &format!("[alerts]\nwebhook = '{url}'\nwebhook_token_file = 'hook.token'\n{settings}"),
+            );
+        }
+        for node in lab.nodes() {
+            wait_logged(node, "holdfast", &["applied the changes to [web] and [alerts]"]);
+        }
+        Self(deliveries)
+    }
+
+    fn of_kind(&self, kind: &str) -> Vec<Delivery> {
+        let mut all = self.0.lock().unwrap().clone();
+        all.retain(|delivery| delivery.event["kind"] == kind);
+        all
+    }
+}
+
+fn read(stream: &TcpStream) -> Option<Delivery> {
+    let (mut reader, mut head) = (BufReader::new(stream), String::new());
+    while reader.read_line(&mut head).ok()? > 2 {}
+    let length = head.lines().find_map(|line| line.strip_prefix("content-length: "))?;
+    let mut body = vec![0; length.parse().ok()?];
+    reader.read_exact(&mut body).ok()?;
+    Some(Delivery {
+        from: stream.peer_addr().ok()?.ip(),
+        head,
+        event: serde_json::from_slice(&body).ok()?,
+    })
+}
+
+#[test]
+fn a_failover_is_sent_once_by_one_node_to_the_webhook_and_the_command() {
+    let lab = lab(LabOptions::default());
+    let old = ready(&lab);
+    let command = r#"command = ["/bin/sh", "-c", "{ printf '%s ' $HOLDFAST_EVENT_KIND; cat; } >> {lab}/alerts"]"#;
+    let receiver = Receiver::start(&lab, command, |_| Some(204));
+    holdfast(&old, &["clear"]);
+    old.kill().unwrap();
+    let new = wait_other(&lab, &old);
+    wait_until("the alert for the dead node", || {
+        !receiver.of_kind("problem-raised").is_empty()
+    });
+    old.start().unwrap();
+    wait_until("the end of the problem", || {
+        !receiver.of_kind("problem-cleared").is_empty()
+    });
+
+    let [Delivery { from, head, event }] = &receiver.of_kind("failover")[..] else {
+        panic!("{:#?}", receiver.0)
+    };
+    assert_eq!(*from, lab.id().address(new.name()));
+    assert!(
+        event["sent_by"] == new.name() && event["failover"]["from"] == old.name(),
+        "{event}"
+    );
+    assert!(event["failover"]["vip_ms"].is_u64(), "{event}");
+    assert!(head.starts_with(&format!("POST {SECRET_PATH} ")) && head.contains(&format!("Bearer {TOKEN}")));
+    assert_eq!(wait_event(&old, "failover", |_| true)["id"], event["id"]);
+    assert!(
+        receiver.of_kind("command").is_empty(),
+        "info is below the default severity"
+    );
+
+    let run = fs::read_to_string(lab.dir().join("alerts")).unwrap();
+    let [input] = run
+        .lines()
+        .filter_map(|line| line.strip_prefix("failover "))
+        .collect::<Vec<_>>()[..]
+    else {
+        panic!("{run}")
+    };
+    assert_eq!(serde_json::from_str::<Value>(input).unwrap()["id"], event["id"]);
+}
+
+#[test]
+fn an_alert_outlives_its_sender_and_retries_are_bounded() {
+    let lab = lab(LabOptions::default());
+    let old = ready(&lab);
+    let old_address = lab.id().address(old.name());
+    let settings = "min_severity = 'info'\nattempts = 2\ntimeout_ms = 60000\ncommand = ['/bin/sleep', '100']";
+    let answer = move |all: &[Delivery]| (all.last()?.from != old_address).then_some(500);
+    let receiver = Receiver::start(&lab, settings, answer);
+
+    // Neither the webhook nor the command answers, and the second alert is sent all the same.
+    holdfast(&old, &["maintenance", "off"]);
+    holdfast(&old, &["clear"]);
+    wait_until("both alerts", || receiver.of_kind("command").len() == 2);
+    let id = receiver.of_kind("command")[0].event["id"].clone();
+    old.kill().unwrap();
+    let new = wait_other(&lab, &old);
+
+    wait_logged(&new, "holdfast", &["dropped an alert", id.as_str().unwrap()]);
+    pause(seconds(3));
+    let attempts = receiver
+        .of_kind("command")
+        .into_iter()
+        .filter(|delivery| delivery.event["id"] == id);
+    let senders: Vec<Value> = attempts.map(|delivery| delivery.event["sent_by"].clone()).collect();
+    assert_eq!(senders, [old.name(), new.name(), new.name()]);
+    wait_status(&new, &["alert-failed"]);
+    let metrics = get(&new, "/metrics").1;
+    assert!(
+        metric(
+            &metrics,
+            "holdfast_alerts_dropped_total{cluster=\"lab\",target=\"webhook\"}"
+        ) >= 1.0
+    );
+    let status = holdfast(&new, &["status", "--json"]);
+    for output in [
+        log(&new, "holdfast"),
+        status,
+        holdfast(&new, &["events", "--json"]),
+        metrics,
+    ] {
+        assert!(!output.contains(SECRET_PATH) && !output.contains(TOKEN), "{output}");
+    }
+}
