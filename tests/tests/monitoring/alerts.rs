@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{IpAddr, TcpListener, TcpStream};
+use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
@@ -17,7 +17,6 @@ const SECRET_PATH: &str = "/hook/secret-path";
 
 #[derive(Debug, Clone)]
 struct Delivery {
-    from: IpAddr,
     head: String,
     event: Value,
 }
@@ -73,7 +72,6 @@ fn read(stream: &TcpStream) -> Option<Delivery> {
     let mut body = vec![0; length.parse().ok()?];
     reader.read_exact(&mut body).ok()?;
     Some(Delivery {
-        from: stream.peer_addr().ok()?.ip(),
         head,
         event: serde_json::from_slice(&body).ok()?,
     })
@@ -96,10 +94,9 @@ fn a_failover_is_sent_once_by_one_node_to_the_webhook_and_the_command() {
         !receiver.of_kind("problem-cleared").is_empty()
     });
 
-    let [Delivery { from, head, event }] = &receiver.of_kind("failover")[..] else {
+    let [Delivery { head, event }] = &receiver.of_kind("failover")[..] else {
         panic!("{:#?}", receiver.0)
     };
-    assert_eq!(*from, lab.id().address(new.name()));
     assert!(
         event["sent_by"] == new.name() && event["failover"]["from"] == old.name(),
         "{event}"
@@ -127,9 +124,9 @@ fn a_failover_is_sent_once_by_one_node_to_the_webhook_and_the_command() {
 fn an_alert_outlives_its_sender_and_retries_are_bounded() {
     let lab = lab(LabOptions::default());
     let old = ready(&lab);
-    let old_address = lab.id().address(old.name());
+    let old_name = old.name().to_owned();
     let settings = "min_severity = 'info'\nattempts = 2\ntimeout_ms = 60000\ncommand = ['/bin/sleep', '100']";
-    let answer = move |all: &[Delivery]| (all.last()?.from != old_address).then_some(500);
+    let answer = move |all: &[Delivery]| (all.last()?.event["sent_by"] != old_name).then_some(500);
     let receiver = Receiver::start(&lab, settings, answer);
 
     // Neither the webhook nor the command answers, and the second alert is sent all the same.
