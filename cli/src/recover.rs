@@ -79,7 +79,7 @@ impl Recover {
         record(&config, json!({"recovery": "done", "last_index": last.0}))?;
         print(&format!(
             "done: the cluster continues from this replica at log entry {last}; recorded in {}\n{}",
-            escape::path(&store.join(RECORD)),
+            escape::path(store.join(RECORD)),
             next_steps(&config)
         ))?;
         Ok(())

@@ -44,7 +44,7 @@ pub fn with_shared(file: &Path, text: &str, source: &str) -> Result<String, Conf
         );
     }
     if differs("unit") {
-        merge.units(root, tables(source.get("unit").cloned()));
+        merge.units(root, &tables(source.get("unit").cloned()));
     }
     target.set_trailing(merge.trailing + &merge.orphans);
     let merged = target.to_string();
@@ -101,13 +101,13 @@ impl Merge<'_> {
     }
 
     /// Units are matched by name, so that each keeps its comments when others are added, removed or reordered.
-    fn units(&mut self, root: &mut Table, source: Vec<Table>) {
+    fn units(&mut self, root: &mut Table, source: &[Table]) {
         let name = |unit: &Table| unit.get("name").and_then(Item::as_str).map(str::to_owned);
         let mut old = tables(root.remove("unit"));
         let keeps_order = old.iter().map(name).eq(source.iter().map(name));
         let mut position = old.first().and_then(Table::position);
         let mut units = ArrayOfTables::new();
-        for wanted in &source {
+        for wanted in source {
             let mut unit = match old.iter().position(|unit| name(unit) == name(wanted)) {
                 Some(index) => old.remove(index),
                 None => self.copy(wanted),

@@ -189,7 +189,7 @@ impl Mounted {
             }
             Ok(_) => {}
             Err(error) => {
-                warn!(path = %self.path.display(), %error, "the aborted mount may remain; remove it with `umount -l`")
+                warn!(path = %self.path.display(), %error, "the aborted mount may remain; remove it with `umount -l`");
             }
         }
     }

@@ -52,7 +52,7 @@ pub fn init(default_filter: &str) -> io::Result<FlushOnDrop> {
 
 /// Returns the number of lines that this process has dropped.
 pub fn dropped_lines() -> u64 {
-    QUEUE.get().map_or(0, |queue| queue.dropped())
+    QUEUE.get().map_or(0, |queue| queue.dropped_total())
 }
 
 /// Waits up to half a second for the queued lines to be written. Call it before aborting the process.

@@ -45,7 +45,7 @@ impl Queue {
         drop(self.changed.wait_timeout_while(self.lock(), limit, is_busy));
     }
 
-    pub(crate) fn dropped(&self) -> u64 {
+    pub(crate) fn dropped_total(&self) -> u64 {
         self.lock().dropped_total
     }
 
@@ -122,7 +122,7 @@ mod tests {
             }
         }
         assert!(next == LINES && dropped > 0, "{next} lines, {dropped} dropped");
-        assert_eq!(queue.dropped(), dropped);
+        assert_eq!(queue.dropped_total(), dropped);
         (&*queue).write_all(b"afterwards\n").unwrap();
         assert_eq!(lines.next().unwrap(), "afterwards");
     }

@@ -183,11 +183,11 @@ fn nothing_changes_anywhere_if_one_node_refuses_fails_or_is_down() {
                 .status()
                 .unwrap()
                 .success()
-        )
+        );
     };
     chattr("+i");
     let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        refuses("old-probe", "new-probe", &["cannot replace"])
+        refuses("old-probe", "new-probe", &["cannot replace"]);
     }));
     chattr("-i");
     outcome.unwrap();

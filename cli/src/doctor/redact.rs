@@ -189,7 +189,8 @@ impl Redactor {
                 || word.chars().all(|c| c.is_ascii_digit() || ".:".contains(c));
             match word.split_once('=') {
                 Some((name, value)) if NAMES_SECRET.is_match(name) || !name.contains(char::is_lowercase) => {
-                    if !value.starts_with(['/', '$']) {
+                    let is_path_or_variable = value.starts_with(['/', '$']);
+                    if !is_path_or_variable {
                         self.learn(value);
                     }
                 }

@@ -65,7 +65,7 @@ impl Pass<'_> {
         if !is_here && !EVERYWHERE.iter().any(|place| leads.starts_with(place)) {
             let what = format!(
                 "points to {}, which is outside the import and must exist on the other nodes too",
-                escape::path(&target)
+                escape::path(target)
             );
             self.report.note(link, &what);
         }
@@ -229,7 +229,7 @@ impl Pass<'_> {
                     let is_own = own.iter().any(|begin| name.as_encoded_bytes().starts_with(begin));
                     if name != "security.selinux" && !is_own {
                         self.report
-                            .note(from, &format!("its attribute {} is not imported", escape::path(&name)));
+                            .note(from, &format!("its attribute {} is not imported", escape::path(name)));
                     }
                 }
                 Some(all)

@@ -256,7 +256,8 @@ fn a_unit_that_is_not_critical_only_degrades() {
 
 #[test]
 fn whatever_stops_the_service_is_critical_and_reported_once() {
-    let cases: [(fn(&mut Scene), &str); 8] = [
+    type Fault = fn(&mut Scene);
+    let cases: [(Fault, &str); 8] = [
         (|it| it.node("n1").writable = false, MOUNT_FAILED),
         (|it| it.node("n1").agent = None, AGENT_DISCONNECTED),
         (|it| it.agent("n1").vip_held = false, VIP_NOT_HELD),

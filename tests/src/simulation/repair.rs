@@ -77,8 +77,10 @@ struct PortState {
     view: Option<Arc<View>>,
     now_ms: u64,
     /// What the procedure wants done before it is polled again.
-    jobs: Vec<Box<dyn FnOnce(&mut World) + Send>>,
+    jobs: Vec<Job>,
 }
+
+type Job = Box<dyn FnOnce(&mut World) + Send>;
 
 impl Port {
     fn state(&self) -> MutexGuard<'_, PortState> {

@@ -79,8 +79,8 @@ impl Replica {
     }
 }
 
-fn reported(error: impl ToString) -> ResyncError {
-    ResyncError::Reported(error.to_string())
+fn reported(error: impl std::fmt::Display) -> ResyncError {
+    ResyncError::Reported(format!("{error}"))
 }
 
 impl World {

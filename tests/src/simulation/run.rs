@@ -31,7 +31,7 @@ pub struct Outcome {
 pub fn run(options: &Options) -> Outcome {
     let world = World::new(options, Plan::drawn(options.seed));
     judge(options, world, |world| {
-        drop(world.run_until(world.plan.ends_us, |_| false))
+        world.run_until(world.plan.ends_us, |_| false);
     })
 }
 

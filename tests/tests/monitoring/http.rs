@@ -119,7 +119,7 @@ fn another_address_serves_only_with_tls_and_a_secret() {
     assert_eq!(fetch("/", &token), 401);
 
     reconfigure(node, |table| {
-        table["web"].as_table_mut().unwrap().retain(|key, _| key == "listen")
+        table["web"].as_table_mut().unwrap().retain(|key, _| key == "listen");
     });
     wait_until("the refusal", || {
         log(node, "holdfast").contains("requires TLS and a token or password")
@@ -178,7 +178,7 @@ fn clients_that_stall_or_flood_change_nothing() {
                     .netns()
                     .enter_thread()
                     .map(|()| flood(request.as_bytes(), &is_over))
-                    .unwrap()
+                    .unwrap();
             });
         }
         let answers: Vec<u16> = (0..20).map(|_| get(&active, "/active").0).collect();
