@@ -118,7 +118,17 @@ pub enum Config {
     ///
     /// Exit code: 0 no errors, 1 errors or, with --strict, warnings.
     #[command(after_help = "Example:\n  holdfast config validate --strict /etc/holdfast/holdfast.toml")]
-    Validate(validate::Validate),
+    Validate {
+        /// The file to check
+        #[arg(default_value = holdfast_config::defaults::CONFIG_FILE)]
+        file: PathBuf,
+        /// The same as FILE
+        #[arg(long, value_name = "FILE", conflicts_with = "file")]
+        config: Option<PathBuf>,
+        /// Exit with 1 on warnings too
+        #[arg(long)]
+        strict: bool,
+    },
     /// Show how the nodes' configurations differ, and what is edited but not in effect
     ///
     /// Exit code: 0 the shared settings are the same and in effect, 1 they are not, 2 a node could not be asked.
@@ -158,7 +168,10 @@ impl Command {
             Self::Config(Config::Apply(apply)) => return Ok(apply.run()?),
             Self::Doctor(doctor) => return Ok(doctor.run()?),
             Self::Generate(generate) => generate.run()?,
-            Self::Config(Config::Validate(validate)) => return Ok(validate.run()?),
+            Self::Config(Config::Validate { file, config, strict }) => {
+                let is_accepted = validate::report(&config.unwrap_or(file), strict)?;
+                return Ok(ExitCode::from(u8::from(!is_accepted)));
+            }
             // Rescuing data must not depend on a certificate that is still in force.
             Self::Export { config, out } => export::run(&holdfast_config::load_without_keys(&config)?, &out)?,
         }

@@ -1,43 +1,14 @@
 //! `holdfast config validate`: reports every error in a file, and warns about what cannot work on this machine.
 
-use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::path::Path;
 
-use clap::Args;
 use holdfast_config::tls_files::first_end;
-use holdfast_config::{Config, Review, Severity, defaults};
+use holdfast_config::{Config, Review, Severity};
 use holdfast_daemon::{escape, preflight};
 
 use crate::error::Result;
 use crate::output;
 use crate::words::count;
-
-#[derive(Args)]
-pub struct Validate {
-    /// The file to check [default: /etc/holdfast/holdfast.toml]
-    file: Option<PathBuf>,
-    /// The same as FILE
-    #[arg(long, value_name = "FILE", conflicts_with = "file")]
-    config: Option<PathBuf>,
-    /// Exit with 1 on warnings too
-    #[arg(long)]
-    strict: bool,
-}
-
-impl Validate {
-    pub fn run(self) -> Result<ExitCode> {
-        let file = self
-            .file
-            .or(self.config)
-            .unwrap_or_else(|| defaults::CONFIG_FILE.into());
-        let is_accepted = report(&file, self.strict)?;
-        Ok(if is_accepted {
-            ExitCode::SUCCESS
-        } else {
-            ExitCode::FAILURE
-        })
-    }
-}
 
 /// Validates a file and returns its first error, if it has one.
 pub fn run(file: &Path) -> Result<()> {
@@ -46,7 +17,7 @@ pub fn run(file: &Path) -> Result<()> {
 }
 
 /// Prints the findings to standard error and the verdict last. Returns whether the file is accepted.
-fn report(file: &Path, is_strict: bool) -> Result<bool> {
+pub(crate) fn report(file: &Path, is_strict: bool) -> Result<bool> {
     let mut review = Review::of_file(file)?;
     preflight::check(&mut review);
     let name = escape::path(file);
