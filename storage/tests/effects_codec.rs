@@ -159,7 +159,10 @@ fn each_effect_has_the_bytes_that_it_had_on_the_first_day() {
 #[test]
 fn an_unknown_version_or_effect_says_so() {
     let error = Entry::decode(INDEX, &Bytes::from_static(&[9; 9])).expect_err("version 9");
-    assert_eq!(error.to_string(), "log entry 7: has version 9, this software reads 1");
+    assert_eq!(
+        error.to_string(),
+        "log entry 7: has version 9, but this release reads version 1"
+    );
     let error = Entry::decode(INDEX, &Bytes::from_static(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 99])).expect_err("effect 99");
     assert!(error.to_string().contains("unknown kind 99"), "{error}");
 }

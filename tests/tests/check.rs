@@ -205,11 +205,7 @@ fn under_the_heaviest_load_no_difference_is_seen() {
     }
     for node in lab.nodes() {
         let said = crate::common::log(node, "holdfast");
-        assert!(
-            !said.contains("the replicas don't hold the same"),
-            "{}",
-            node.log_tails(20)
-        );
+        assert!(!said.contains("the replicas differ"), "{}", node.log_tails(20));
     }
     let done = load.finish();
     eprintln!(

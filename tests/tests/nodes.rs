@@ -291,7 +291,7 @@ fn a_new_machine_counts_only_when_all_go_by_its_place() {
     assert_same(&lab);
 }
 
-/// Two machines are gone for good, as the runbook has it: the last one's history goes on, and new machines take their places.
+/// Two machines are gone for good, as the manual describes: the last one's history goes on, and new machines take their places.
 #[test]
 fn new_machines_take_the_places_of_all_but_the_last() {
     let lab = lab(LabOptions {
@@ -412,7 +412,7 @@ fn all_nodes_move_to_other_addresses_one_after_the_other() {
     back.unwrap();
 }
 
-/// As the runbook has it.
+/// This follows the manual.
 fn relocate(lab: &Lab, node: &Node, asked: &Node) {
     let (to, from) = (spare(lab, node), lab.id().address(node.name()).to_string());
     let said = done(call(asked, &["move", node.name(), "--addr", &to]));
@@ -545,7 +545,7 @@ fn certificates_are_exchanged_without_an_interruption() {
     .concat();
     done(called(&active, &init));
     let new_ca = format!("{out}/ca");
-    refused(call(&active, &["certify", "--ca", &new_ca]), "isn't accepted");
+    refused(call(&active, &["certify", "--ca", &new_ca]), "is not trusted by");
     let old_pem = fs::read_to_string(lab.dir().join("conf/ca/ca.pem")).unwrap();
     let new_pem = fs::read_to_string(new.join("ca/ca.pem")).unwrap();
     let trust = |text: &str| {

@@ -241,7 +241,7 @@ fn a_node_that_was_recovered_by_mistake_sends_nobody_away() {
     assert!(!text.contains(&spare), "{text}");
     assert!(status(&active).contains("active"), "{}", status(&active));
 
-    // Its file still says so when it comes back with an empty store, as the runbook has it.
+    // Its file still says so when it comes back with an empty store, as the manual describes.
     mistaken.kill().unwrap();
     fs::remove_dir_all(mistaken.dir().join("store")).unwrap();
     mistaken.start().unwrap();
