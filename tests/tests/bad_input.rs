@@ -164,7 +164,7 @@ fn a_file_system_that_can_t_hold_the_largest_file_is_refused() {
     fs::rename(&store, &aside).unwrap();
     let mkfs = ["mkfs.ext4", "-q", "-F", "-b", "1024"];
     let disk = Disk::make(folder.path().join("image"), store.clone(), 300, &mkfs);
-    assert_refuses(&standby, &["can't hold files of 16 TiB", "mkfs.ext4 -b 4096"]);
+    assert_refuses(&standby, &["cannot hold files of 16 TiB", "mkfs.ext4 -b 4096"]);
     assert!(disk.unmount(), "the daemon has ended");
     fs::remove_dir(&store).unwrap();
     fs::rename(&aside, &store).unwrap();

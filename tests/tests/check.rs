@@ -34,9 +34,10 @@ fn a_terminal_sees_how_far_it_is() {
     let output = active.exec_within(&in_a_terminal, PATIENCE).unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{said}");
-    let share = |line: &str| line.strip_prefix('[')?.split_whitespace().nth(1)?.parse().ok();
+    let share = |line: &str| line.split_once("] ")?.1.split_once('%')?.0.trim().parse().ok();
     let shares: Vec<u32> = said.split('\r').filter_map(share).collect();
-    assert!(shares.is_sorted() && shares.last() == Some(&100), "{said}");
+    // The bar is redrawn at a limited rate and removed at the end, so it need not show 100 %.
+    assert!(shares.is_sorted() && shares.last() > shares.first(), "{said}");
     assert!(shares[0] < 100 && said.contains(" left"), "{said}");
 }
 

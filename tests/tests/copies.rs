@@ -486,7 +486,7 @@ fn the_last_node_with_the_data_is_not_copied_over() {
     }
     lab.wait_active(PATIENCE).unwrap();
     active.start().unwrap();
-    wait_logged(&active, "holdfast", &["they were created at different times"]);
+    wait_logged(&active, "holdfast", &["created at another time"]);
     pause(seconds(4));
     assert!(!active.dir().join("store/copying").exists());
     active.kill().unwrap();

@@ -269,7 +269,7 @@ fn a_new_machine_counts_only_when_all_go_by_its_place() {
     });
     let said = done(said.unwrap());
     assert!(
-        said.contains(&format!("{}: it hasn't taken this over", third.name())),
+        said.contains(&format!("{}: it has not adopted the change yet", third.name())),
         "{said}"
     );
     give_address(&dead, &address);

@@ -344,7 +344,7 @@ fn a_copy_that_had_begun_goes_on_after_a_recovery() {
 
 /// How often any node has said that another one's file system isn't its own.
 fn refusals(lab: &Lab) -> usize {
-    let words = "were created at different times";
+    let words = "created at another time";
     let counts = lab
         .nodes()
         .iter()

@@ -222,6 +222,15 @@ fn the_command_reference_is_current() {
     assert!(is_current, "docs/cli.md is out of date; run `make docs`");
 }
 
+/// Splits a line at the spaces outside quotes.
+fn shell_words(line: &str) -> impl Iterator<Item = &str> {
+    line.split(['"', '\'']).enumerate().flat_map(|(index, part)| {
+        let is_quoted = index % 2 == 1;
+        part.split(move |c: char| !is_quoted && c.is_whitespace())
+            .filter(|word| !word.is_empty())
+    })
+}
+
 #[test]
 fn every_command_has_an_example_that_parses_and_every_argument_a_description() {
     let mut findings = Vec::new();
@@ -233,12 +242,9 @@ fn every_command_has_an_example_that_parses_and_every_argument_a_description() {
         }
         for line in examples.replace("\\\n", "").lines().map(str::trim) {
             // What follows a comment sign, a redirection or a pipe is for the shell.
-            let words = line
-                .split_whitespace()
-                .take_while(|word| !word.starts_with(['#', '>', '<', '|', '&']));
+            let words = shell_words(line).take_while(|word| !word.starts_with(['#', '>', '<', '|', '&']));
             if line.starts_with("holdfast ")
-                && let Err(error) =
-                    holdfast::command::Arguments::try_parse_from(words.map(|word| word.trim_matches(['"', '\''])))
+                && let Err(error) = holdfast::command::Arguments::try_parse_from(words)
                 && error.use_stderr()
             {
                 findings.push(format!("{name}: the example `{line}` fails: {error}"));

@@ -124,7 +124,10 @@ impl Problem {
 
     /// Returns a key that is unique within an assessment and stays the same for as long as the problem lasts.
     pub fn key(&self) -> String {
-        format!("{}/{}/{}", self.id, self.node.as_deref().unwrap_or(""), self.subject)
+        // There is one link problem of each kind. Its node changes as more of the failing connections are noticed.
+        let is_link = [super::catalog::CONTROL_LINK_DOWN, super::catalog::REPLICATION_LINK_DOWN].contains(&&*self.id);
+        let node = self.node.as_deref().filter(|_| !is_link);
+        format!("{}/{}/{}", self.id, node.unwrap_or(""), self.subject)
     }
 }
 

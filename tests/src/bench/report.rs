@@ -105,7 +105,10 @@ mod tests {
         let mut report = Report::default();
         report.add(HOLDFAST, Figure::less("pgbench -i -s 10", "s", 8.0));
         report.add(LOCAL, Figure::less("pgbench -i -s 10", "s", 2.0));
-        report.add(HOLDFAST, Figure::less("p99 beside a check to p99 without", "×", 2.5));
+        report.add(
+            HOLDFAST,
+            Figure::less("p99 during a check, relative to p99 without", "×", 2.5),
+        );
         let table = report.table();
         assert!(table.contains("| 0.4 × local disk (measured 0.25 ×) |"), "{table}");
         assert!(table.contains("| 2.50 | – | at most 2 |"), "{table}");
