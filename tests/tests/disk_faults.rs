@@ -69,7 +69,7 @@ fn an_active_node_gives_the_role_away_when_its_disk_stops_answering() {
     let view = lab.status().unwrap();
     assert!(
         view.to_string()
-            .contains(&format!("{} gave the role away: its disk does not respond", old.name())),
+            .contains(&format!("{} handed over: its disk does not respond", old.name())),
         "{view:#}"
     );
     // As a standby it delays nobody.
