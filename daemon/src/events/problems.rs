@@ -27,7 +27,7 @@ pub(crate) struct Observation<'a> {
 }
 
 struct Seen {
-    /// The problem has been present without a gap since this time.
+    /// The problem has been present without a gap, and without an open event, since this time.
     since_ms: u64,
     last_ms: u64,
 }
@@ -56,7 +56,7 @@ impl Tracker {
     }
 
     /// Returns the events that bring the `open` problems of the history up to date with the last observation.
-    pub(crate) fn reconcile(&self, observation: &Observation<'_>, open: &[Event]) -> Vec<Draft> {
+    pub(crate) fn reconcile(&mut self, observation: &Observation<'_>, open: &[Event]) -> Vec<Draft> {
         let mut by_key: BTreeMap<&str, Vec<&Event>> = BTreeMap::new();
         for event in open {
             let key = event.details.get("key").and_then(Value::as_str);
@@ -65,9 +65,14 @@ impl Tracker {
         let mut drafts = Vec::new();
         for problem in observation.problems {
             let key = problem.key();
-            let lasted_ms = self.seen.get(&key).map_or(0, |seen| observation.now_ms - seen.since_ms);
+            let Some(seen) = self.seen.get_mut(&key) else { continue };
             let mut known = by_key.get(key.as_str()).into_iter().flatten();
-            if lasted_ms >= RAISE_AFTER_MS && known.all(|event| event.severity < problem.severity) {
+            if known.any(|event| event.severity >= problem.severity) {
+                // When a partition heals, the other side may clear the problem a moment before this node sees it end.
+                seen.since_ms = observation.now_ms;
+            }
+            let lasted_ms = observation.now_ms - seen.since_ms;
+            if lasted_ms >= RAISE_AFTER_MS {
                 drafts.push(raised(observation, problem, lasted_ms));
             }
         }
@@ -186,6 +191,16 @@ mod tests {
         let mut next = Tracker::default();
         assert!(run(&mut next, &journal, 9, &full, &[]).is_empty());
         assert_eq!(run(&mut next, &journal, 9, &[], &[]), [kind::PROBLEM_CLEARED]);
+    }
+
+    #[test]
+    fn a_problem_that_another_node_has_cleared_is_raised_again_only_if_it_lasts() {
+        let (mut tracker, journal, full) = (Tracker::default(), Journal::new(), [problem(Severity::Warning)]);
+        assert_eq!(run(&mut tracker, &journal, 9, &full, &[]), [kind::PROBLEM_RAISED]);
+        let mut other = Tracker::default();
+        assert_eq!(run(&mut other, &journal, 1, &[], &[]), [kind::PROBLEM_CLEARED]);
+        assert!(run(&mut tracker, &journal, 1, &full, &[]).is_empty());
+        assert_eq!(run(&mut tracker, &journal, 2, &full, &[]), [kind::PROBLEM_RAISED]);
     }
 
     #[test]
