@@ -30,7 +30,11 @@ pub fn run(lab: &Lab, count: usize, progress: &dyn Fn(&str)) -> Result<Finding> 
     progress(&format!("{count} calls have audio. {}", Fault::Crash.describe(&active)));
     lab.node(&active).kill()?;
     let next = lab.wait_active_other_than(&active, FAILOVER_LIMIT)?;
-    site.make_new_call(&site.add_lines("spare", 1)?[0])?;
+    // The lost calls still send audio to their old ports. The new media server does not know them and may give one of
+    // those ports to the new call, which is then silent. Another call gets other ports.
+    let spares = site.add_lines("spare", 3)?;
+    let redial = |outcome: Result<_>, line| outcome.or_else(|_| site.make_new_call(line));
+    spares[1..].iter().fold(site.make_new_call(&spares[0]), redial)?;
     progress(&format!("{next} takes new calls. Listening for the earlier ones."));
     let audible = count_audible(&calls);
     let unknown = hang_up_all(&calls)
