@@ -8,19 +8,20 @@ use std::process::Command;
 
 use bytes::Bytes;
 use holdfast_storage::apply::{Applier, Committed, Redo};
+use holdfast_storage::data;
 use holdfast_storage::disk::aligned::AlignedBuf;
 use holdfast_storage::disk::real::RealDisk;
-use holdfast_storage::effects::{Effect, Entry};
-use holdfast_storage::identity::Identity;
-use holdfast_storage::key;
+use holdfast_storage::log::effects::{Effect, Entry};
 use holdfast_storage::log::{HardState, LogEntry};
+use holdfast_storage::meta::key;
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::meta::{Change, Meta as _};
-use holdfast_storage::op::{Caller, Op, Reply, SetAttr, SetTime, SetXattr};
 use holdfast_storage::open::{self, Opened};
+use holdfast_storage::plan::op::{Caller, Op, Reply, SetAttr, SetTime, SetXattr};
 use holdfast_storage::plan::{self, Planned};
+use holdfast_storage::store::checkpoint;
+use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{BLOCK, Ino, LogIndex, Term, Time};
-use holdfast_storage::{checkpoint, data};
 
 const TERM: Term = Term(2);
 const NOW: Time = Time {

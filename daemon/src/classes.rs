@@ -7,7 +7,7 @@ use holdfast_config::Config;
 use holdfast_fuse_mount::ClassRule;
 use holdfast_proto::control::{Classes, ConfiguredClass, GivenClass};
 use holdfast_storage::RealStore;
-use holdfast_storage::class::Class;
+use holdfast_storage::meta::class::Class;
 use holdfast_storage::store::ReadError;
 use holdfast_storage::types::{Ino, Time};
 use std::os::unix::ffi::OsStrExt;

@@ -3,7 +3,7 @@
 use crate::escape::escape;
 use bytes::Bytes;
 use holdfast_storage::RealStore;
-use holdfast_storage::op::Refusal;
+use holdfast_storage::plan::op::Refusal;
 use holdfast_storage::store::ReadError;
 use holdfast_storage::types::Ino;
 use std::collections::{BTreeMap, BTreeSet};

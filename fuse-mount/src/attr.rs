@@ -2,9 +2,9 @@
 
 use fuser::{FileAttr, FileType, Generation, INodeNo, TimeOrNow};
 use holdfast_replicator::api::Failure;
-use holdfast_storage::class::Class;
-use holdfast_storage::op::{Refusal, SetTime};
-use holdfast_storage::record::Inode;
+use holdfast_storage::meta::class::Class;
+use holdfast_storage::meta::record::Inode;
+use holdfast_storage::plan::op::{Refusal, SetTime};
 use holdfast_storage::types::{BLOCK, Ino, Time};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

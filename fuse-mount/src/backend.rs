@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use holdfast_replicator::api::{Done, Failure, Request, Scope};
 use holdfast_storage::disk::Space;
-use holdfast_storage::record::{Child, Inode, Xattrs};
+use holdfast_storage::meta::record::{Child, Inode, Xattrs};
 use holdfast_storage::types::Ino;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;

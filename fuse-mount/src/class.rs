@@ -6,9 +6,9 @@
 use crate::backend::Backend;
 use bytes::Bytes;
 use holdfast_replicator::api::Failure;
-use holdfast_storage::class::Class;
-use holdfast_storage::op::{Op, Refusal};
-use holdfast_storage::record::Inode;
+use holdfast_storage::meta::class::Class;
+use holdfast_storage::meta::record::Inode;
+use holdfast_storage::plan::op::{Op, Refusal};
 use holdfast_storage::types::Ino;
 
 /// A directory that gets a class when it is made.

@@ -7,7 +7,7 @@
 
 use crate::kernel::Kernel;
 use bytes::Bytes;
-use holdfast_storage::op::Op;
+use holdfast_storage::plan::op::Op;
 use holdfast_storage::types::Ino;
 use std::ffi::OsStr;
 use std::io;

@@ -5,7 +5,7 @@
 
 use fuser::Errno;
 use holdfast_replicator::api::Failure;
-use holdfast_storage::op::Refusal;
+use holdfast_storage::plan::op::Refusal;
 
 /// Answer of a standby's mount to every name but its notice's.
 pub(crate) const NOT_ACTIVE_HERE: Errno = Errno::EAGAIN;

@@ -5,7 +5,7 @@
 
 use crate::linux::{self, Version};
 use fuser::{FileHandle, FopenFlags};
-use holdfast_storage::class::{Class, Close};
+use holdfast_storage::meta::class::{Class, Close};
 
 /// Of Linux. Since then a write around the cache takes away what was read into it meanwhile, too: without, the cache could
 /// keep a last page that ends in zeros where the file goes on. Nothing in FUSE's protocol tells.

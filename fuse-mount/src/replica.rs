@@ -7,7 +7,7 @@ use holdfast_replicator::{Handle, Rotten};
 use holdfast_storage::RealStore;
 use holdfast_storage::disk::Space;
 use holdfast_storage::error::{StoreError, chain};
-use holdfast_storage::record::{Child, Inode, Xattrs};
+use holdfast_storage::meta::record::{Child, Inode, Xattrs};
 use holdfast_storage::store::ReadError;
 use holdfast_storage::types::Ino;
 use rustix::time::{ClockId, clock_gettime};

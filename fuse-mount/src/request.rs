@@ -20,9 +20,9 @@ use fuser::{
 };
 use holdfast_replicator::api::{Failure, Request, Scope, Wait};
 use holdfast_replicator::clock::boottime;
-use holdfast_storage::class::Close;
-use holdfast_storage::op::{Op, Reply};
-use holdfast_storage::record::Inode;
+use holdfast_storage::meta::class::Close;
+use holdfast_storage::meta::record::Inode;
+use holdfast_storage::plan::op::{Op, Reply};
 use holdfast_storage::types::Ino;
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -7,9 +7,9 @@
 use crate::backend::Backend;
 use crate::opens::Opens;
 use holdfast_replicator::api::{Failure, Request, Wait};
-use holdfast_storage::class::Close;
-use holdfast_storage::op::{Op, Reply};
-use holdfast_storage::record::Inode;
+use holdfast_storage::meta::class::Close;
+use holdfast_storage::meta::record::Inode;
+use holdfast_storage::plan::op::{Op, Reply};
 use holdfast_storage::types::{Ino, Time};
 use std::collections::{HashSet, VecDeque};
 use std::io;

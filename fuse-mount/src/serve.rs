@@ -19,8 +19,8 @@ use fuser::{
     WriteFlags,
 };
 use holdfast_replicator::api::{Failure, Scope, Wait};
-use holdfast_storage::class::Class;
-use holdfast_storage::op::{Fallocate, Op, Refusal, SetAttr};
+use holdfast_storage::meta::class::Class;
+use holdfast_storage::plan::op::{Fallocate, Op, Refusal, SetAttr};
 use holdfast_storage::types::{BLOCK, Ino, MAX_NAME, MAX_WRITE};
 use std::ffi::OsStr;
 use std::io;

@@ -5,7 +5,7 @@ use crate::errno;
 use bytes::Bytes;
 use fuser::{INodeNo, RenameFlags, ReplyXattr, Request};
 use holdfast_replicator::api::Failure;
-use holdfast_storage::op::{Caller, Fallocate, Op, Refusal, Rename, SetXattr};
+use holdfast_storage::plan::op::{Caller, Fallocate, Op, Refusal, Rename, SetXattr};
 use holdfast_storage::types::Ino;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

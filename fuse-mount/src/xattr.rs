@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 use holdfast_replicator::api::Failure;
-use holdfast_storage::op::Refusal;
+use holdfast_storage::meta::record::Xattrs;
 use holdfast_storage::plan::acl;
-use holdfast_storage::record::Xattrs;
+use holdfast_storage::plan::op::Refusal;
 
 pub(crate) fn supported(name: &[u8]) -> Result<(), Failure> {
     let spaces = [&b"user."[..], b"trusted.", b"security."];

@@ -5,8 +5,8 @@ use crate::raft::memory_log::OldEntries;
 use crate::raft::wire::PeerMessage;
 use crate::runtime::handle::Handle;
 use crate::{NodeId, node::Recipient};
-use holdfast_storage::check::Part;
-use holdfast_storage::effects::CheckPart;
+use holdfast_storage::integrity::check::Part;
+use holdfast_storage::log::effects::CheckPart;
 use tokio::sync::mpsc;
 
 impl<O: OldEntries> Core<O> {
@@ -47,7 +47,7 @@ pub mod paths {
     pub use crate::node::last_changed::last_changed;
     pub use crate::node::{disk_health, dropped, lag, lineage};
     pub use crate::raft::{core, lease, memory_log, unclean_start as forgetful, wire};
-    pub use crate::runtime::{clock, net};
+    pub use crate::runtime::{clock, net, resync as copy};
     pub use crate::write::{linger, request as api, sequencer};
 
     pub mod batch {

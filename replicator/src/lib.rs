@@ -12,7 +12,6 @@
 
 #[doc(hidden)]
 pub mod compat;
-pub mod copy;
 pub mod error;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]

@@ -1,41 +1,42 @@
-//! The local, crash-safe store of one replica: planner, overlay, log, metadata, data, checkpoint, recovery.
+//! The local, crash-safe store of one replica. It knows nothing about the network, Raft or FUSE.
 //!
-//! Nothing here knows of a network or of FUSE. `docs/architecture.md` has the picture.
+//! Each module uses only those listed before it:
+//!
+//! - [`types`], [`zeros`] and [`error`]: what all others share;
+//! - [`disk`]: the real and the simulated disk;
+//! - [`meta`]: the metadata database with its keys, records and digest;
+//! - [`data`]: the data files and their checksums;
+//! - [`log`]: the log on disk and the effects that its entries hold;
+//! - [`overlay`]: changes that are sequenced and not yet applied;
+//! - [`plan`]: the planner, which turns an operation into effects;
+//! - [`store`]: reads, checkpoints and the identity of the store;
+//! - [`integrity`]: checks, scrubs and the description of repairs;
+//! - [`apply`]: the only code that changes a running store;
+//! - [`resync`]: both ends of a resync;
+//! - [`open`]: formatting, opening and forced recovery.
 
 pub mod apply;
-pub mod check;
-pub mod checkpoint;
-pub mod class;
-pub mod copy;
+#[doc(hidden)]
+pub mod compat;
 pub mod data;
-pub mod digest;
 pub mod disk;
-pub mod effects;
 pub mod error;
-pub mod fit;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
-pub mod identity;
-pub mod key;
+pub mod integrity;
 pub mod log;
-pub mod mend;
 pub mod meta;
-pub mod op;
 pub mod open;
 pub mod overlay;
 pub mod plan;
-pub mod record;
-pub mod recover;
-pub mod scrub;
-pub mod state_file;
+pub mod resync;
 pub mod store;
-mod stretch;
 pub mod types;
-pub mod unverified;
-pub mod verify;
-pub mod view;
 pub mod zeros;
+
+#[doc(hidden)]
+pub use compat::paths::*;
 
 /// The store as the daemon runs it.
 pub type RealStore = store::Store<disk::real::RealDisk, meta::rocks::Rocks>;

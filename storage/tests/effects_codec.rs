@@ -1,7 +1,7 @@
 //! Log entries: what is written is read back, garbage is refused, and the bytes of today stay readable.
 
 use bytes::Bytes;
-use holdfast_storage::effects::{CheckPart, Effect, Entry};
+use holdfast_storage::log::effects::{CheckPart, Effect, Entry};
 use holdfast_storage::types::{Ino, LogIndex, MAX_OFFSET, MAX_WRITE, Term};
 use holdfast_storage::zeros;
 use proptest::collection::vec;

@@ -3,11 +3,11 @@
 use crate::model::fs::Model;
 use crate::model::replica::Replica;
 use crate::model::{at, ops};
-use holdfast_storage::effects::Effect;
-use holdfast_storage::key;
-use holdfast_storage::op::{Op, Reply};
+use holdfast_storage::log::effects::Effect;
+use holdfast_storage::meta::key;
+use holdfast_storage::meta::record::{ClassRoot, Dirent, FIRST_COOKIE, Inode, Xattrs};
+use holdfast_storage::plan::op::{Op, Reply};
 use holdfast_storage::plan::{Planned, plan};
-use holdfast_storage::record::{ClassRoot, Dirent, FIRST_COOKIE, Inode, Xattrs};
 use holdfast_storage::types::Ino;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};

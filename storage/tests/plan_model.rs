@@ -3,7 +3,7 @@
 use crate::model::fs::{Answer, Model};
 use crate::model::replica::Replica;
 use crate::model::{Facts, at, ops};
-use holdfast_storage::op::{Op, Refusal, Reply};
+use holdfast_storage::plan::op::{Op, Refusal, Reply};
 use holdfast_storage::plan::{Planned, plan};
 use proptest::prelude::*;
 

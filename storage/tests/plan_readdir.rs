@@ -3,7 +3,7 @@
 use crate::model::at;
 use crate::model::ops;
 use crate::model::replica::Replica;
-use holdfast_storage::op::Op;
+use holdfast_storage::plan::op::Op;
 use holdfast_storage::plan::{Planned, plan};
 use holdfast_storage::types::Ino;
 use proptest::prelude::*;

@@ -3,11 +3,11 @@
 use crate::model::at;
 use crate::model::replica::Replica;
 use bytes::Bytes;
-use holdfast_storage::effects::Effect;
-use holdfast_storage::key;
-use holdfast_storage::op::{Caller, Fallocate, Op, Refusal, Rename, Reply, SetAttr};
+use holdfast_storage::log::effects::Effect;
+use holdfast_storage::meta::key;
+use holdfast_storage::meta::record::{Dirent, Inode};
+use holdfast_storage::plan::op::{Caller, Fallocate, Op, Refusal, Rename, Reply, SetAttr};
 use holdfast_storage::plan::{MAX_LINKS, Planned, plan};
-use holdfast_storage::record::{Dirent, Inode};
 use holdfast_storage::types::{Ino, MAX_FILE, MAX_WRITE};
 
 const USER: Caller = Caller {

@@ -1,9 +1,9 @@
 //! Records of the metadata: what is written is read back, garbage is refused, and the bytes of today stay readable.
 
 use bytes::Bytes;
-use holdfast_storage::class::Class;
-use holdfast_storage::key;
-use holdfast_storage::record::{Child, ClassRoot, Dirent, Inode, Xattrs};
+use holdfast_storage::meta::class::Class;
+use holdfast_storage::meta::key;
+use holdfast_storage::meta::record::{Child, ClassRoot, Dirent, Inode, Xattrs};
 use holdfast_storage::types::{Ino, Time};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;

@@ -6,17 +6,17 @@ mod fixtures;
 
 use crate::node::{Node, identity};
 use bytes::Bytes;
-use holdfast_storage::class::Class;
 use holdfast_storage::data;
-use holdfast_storage::digest;
 use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::disk::{Disk, DiskFile, OpenHow};
-use holdfast_storage::identity::{FORMAT, Identity};
+use holdfast_storage::meta::class::Class;
+use holdfast_storage::meta::digest;
+use holdfast_storage::meta::record::Inode;
 use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::meta::{Change, Meta};
-use holdfast_storage::op::{Caller, Op, Reply, SetXattr};
 use holdfast_storage::open;
-use holdfast_storage::record::Inode;
+use holdfast_storage::plan::op::{Caller, Op, Reply, SetXattr};
+use holdfast_storage::store::identity::{FORMAT, Identity};
 use holdfast_storage::types::{Ino, Time};
 use std::collections::BTreeMap;
 
@@ -219,7 +219,7 @@ fn a_store_of_the_format_before_becomes_one_of_this() {
     };
     meta.scan(b"i", b"i", &mut each).expect("reads");
     let root = |meta: &SimMeta| {
-        meta.get(&holdfast_storage::key::inode(Ino::ROOT))
+        meta.get(&holdfast_storage::meta::key::inode(Ino::ROOT))
             .expect("reads")
             .expect("there")
     };

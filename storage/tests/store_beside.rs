@@ -4,9 +4,9 @@
 use crate::model::ops;
 use crate::node::Node;
 use crate::node::script::{Life, Step, borders, steps};
-use holdfast_storage::checkpoint;
 use holdfast_storage::disk::sim::{SimDisk, SimFile};
 use holdfast_storage::disk::{Disk, DiskFile, OpenHow, Space};
+use holdfast_storage::store::checkpoint;
 use proptest::prelude::*;
 use std::io;
 use std::sync::{Arc, Mutex};

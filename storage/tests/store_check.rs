@@ -3,14 +3,14 @@
 use crate::model::at;
 use crate::node::Node;
 use bytes::Bytes;
-use holdfast_storage::check::{Found, Part};
 use holdfast_storage::data::sums::DAMAGED;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::disk::sim::SimDisk;
-use holdfast_storage::effects::{CheckPart, Effect};
-use holdfast_storage::key;
-use holdfast_storage::op::Op;
+use holdfast_storage::integrity::check::{Found, Part};
+use holdfast_storage::log::effects::{CheckPart, Effect};
+use holdfast_storage::meta::key;
+use holdfast_storage::plan::op::Op;
 use holdfast_storage::types::{BLOCK, Ino};
 use std::os::unix::fs::FileExt as _;
 
@@ -116,8 +116,8 @@ fn a_few_keys_are_answered_one_by_one() {
         let part = node.apply(usize::MAX).expect("applies").pop().expect("an answer");
         part.found.expect("found")
     };
-    let few = ask(holdfast_storage::check::LISTED);
+    let few = ask(holdfast_storage::integrity::check::LISTED);
     assert_eq!(few.keys.len() as u64, few.count);
     assert!(few.keys.iter().any(|(of, _)| *of == key::inode(FILE)));
-    assert!(ask(holdfast_storage::check::LISTED + 1).keys.is_empty());
+    assert!(ask(holdfast_storage::integrity::check::LISTED + 1).keys.is_empty());
 }

@@ -4,16 +4,16 @@
 use crate::model::ops;
 use crate::node::script::{Life, Step, borders, steps};
 use crate::node::{Node, identity, look};
-use holdfast_storage::checkpoint;
-use holdfast_storage::copy::{self, Joint, Source, Target};
 use holdfast_storage::data::sums::DAMAGED;
 use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::disk::{Disk, DiskFile, OpenHow};
 use holdfast_storage::error::StoreError;
-use holdfast_storage::identity::Identity;
-use holdfast_storage::mend::Since;
+use holdfast_storage::integrity::repair::Since;
 use holdfast_storage::meta::sim::SimMeta;
-use holdfast_storage::op::Op;
+use holdfast_storage::plan::op::Op;
+use holdfast_storage::resync::{self, Joint, Source, Target};
+use holdfast_storage::store::checkpoint;
+use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{LogIndex, Term};
 use proptest::prelude::*;
 
@@ -91,7 +91,7 @@ struct Fate {
 fn copy_all(alive: &mut Alive<'_, '_>, target: Node<SimDisk>, fate: &Fate) -> Node<SimDisk> {
     let Node { disk, meta, log, .. } = target;
     drop(log);
-    let mut had = copy::history(&meta).expect("reads");
+    let mut had = resync::history(&meta).expect("reads");
     let (mut breaks, mut crashes) = (fate.breaks.iter(), fate.crashes.iter());
     for attempt in 0.. {
         disk.fail_after(crashes.next().copied().unwrap_or(1 << 60));
@@ -105,9 +105,9 @@ fn copy_all(alive: &mut Alive<'_, '_>, target: Node<SimDisk>, fate: &Fate) -> No
             Err(_) => {
                 disk.crash(fate.seed + attempt);
                 meta.crash(fate.seed / 3 + attempt);
-                if !copy::is_copying(&disk).expect("reads") {
+                if !resync::is_copying(&disk).expect("reads") {
                     // It crashed before it was marked, so it is what it was, or after all was done.
-                    had = copy::history(&meta).expect("reads");
+                    had = resync::history(&meta).expect("reads");
                     let identity = Identity::read(&disk).expect("reads").expect("is formatted");
                     if identity.joined != LogIndex::ZERO {
                         disk.fail_after(1 << 60);
@@ -279,7 +279,7 @@ fn a_copy_whose_sync_failed_copies_again_what_never_got_to_the_disk() {
         disk.fail_sync_after(syncs);
         let mut failed = 0;
         let identity = loop {
-            let had = copy::history(&meta).expect("reads");
+            let had = resync::history(&meta).expect("reads");
             match try_copy(&mut alive, &disk, &meta, (&fate, false, had), &mut [].iter()) {
                 Ok(identity) => break identity,
                 Err(error) => assert!(failed < 1, "{error}"),
@@ -287,7 +287,7 @@ fn a_copy_whose_sync_failed_copies_again_what_never_got_to_the_disk() {
             failed += 1;
             // The mark's end alone wasn't synced: the daemon opens it as the copy that it is.
             let now = Identity::read(&disk).expect("reads").expect("is formatted");
-            if !copy::is_copying(&disk).expect("reads") && now.joined != LogIndex::ZERO {
+            if !resync::is_copying(&disk).expect("reads") && now.joined != LogIndex::ZERO {
                 disk.sync_all().expect("as at each start");
                 break now;
             }

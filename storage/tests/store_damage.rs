@@ -3,18 +3,18 @@
 use crate::model::{at, ops};
 use crate::node::script::{Life, Step, borders, steps};
 use crate::node::{Node, SMALL, identity};
-use holdfast_storage::check::{self as checks, Found, Part};
 use holdfast_storage::data::{self, sums};
 use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::disk::{Disk, DiskFile, OpenHow};
-use holdfast_storage::effects::{CheckPart, Effect};
 use holdfast_storage::error::{StoreError, chain};
-use holdfast_storage::identity::Identity;
+use holdfast_storage::integrity::check::{self as checks, Found, Part};
 use holdfast_storage::log::LogError;
+use holdfast_storage::log::effects::{CheckPart, Effect};
 use holdfast_storage::meta::sim::SimMeta;
-use holdfast_storage::op::{Caller, Op, SetAttr};
 use holdfast_storage::open;
+use holdfast_storage::plan::op::{Caller, Op, SetAttr};
 use holdfast_storage::store::ReadError;
+use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{BLOCK, Ino};
 use proptest::prelude::*;
 
@@ -225,7 +225,7 @@ fn rot_is_not_laundered_by_changes_to_a_part_of_the_block() {
             ino: FILE,
             offset: BLOCK + 10,
             len: 20,
-            how: holdfast_storage::op::Fallocate::Punch,
+            how: holdfast_storage::plan::op::Fallocate::Punch,
             clear_setid: false,
         },
     ];
@@ -524,6 +524,6 @@ proptest! {
         settle(&mut life.node);
         prop_assert_eq!(parts(&mut life.node), parts(&mut other));
         prop_assert_eq!(digest(&mut life.node), digest(&mut other));
-        prop_assert_eq!(holdfast_storage::digest::verify(&other.meta).expect("reads"), None);
+        prop_assert_eq!(holdfast_storage::meta::digest::verify(&other.meta).expect("reads"), None);
     }
 }

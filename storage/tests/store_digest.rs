@@ -4,13 +4,13 @@ use crate::model::{at, ops};
 use crate::node::Node;
 use crate::node::script::{Life, Step, borders};
 use bytes::Bytes;
-use holdfast_storage::checkpoint;
 use holdfast_storage::data::sums;
-use holdfast_storage::digest;
 use holdfast_storage::disk::sim::SimDisk;
-use holdfast_storage::effects::{CheckPart, Effect};
-use holdfast_storage::key;
+use holdfast_storage::log::effects::{CheckPart, Effect};
+use holdfast_storage::meta::digest;
+use holdfast_storage::meta::key;
 use holdfast_storage::meta::{Change, Meta};
+use holdfast_storage::store::checkpoint;
 use holdfast_storage::types::{Ino, LogIndex};
 use proptest::prelude::*;
 

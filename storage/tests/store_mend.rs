@@ -4,19 +4,19 @@ use crate::model::{at, ops};
 use crate::node::Node;
 use crate::node::script::{Life, Step, steps};
 use bytes::Bytes;
-use holdfast_storage::check::Found;
-use holdfast_storage::checkpoint;
 use holdfast_storage::data;
 use holdfast_storage::data::sums::{self, Sum};
-use holdfast_storage::digest;
 use holdfast_storage::disk::aligned::AlignedBuf;
 use holdfast_storage::disk::sim::SimDisk;
-use holdfast_storage::effects::{CheckPart, Effect};
-use holdfast_storage::key;
-use holdfast_storage::mend::{self, Block, Key, Mended, Since, State};
+use holdfast_storage::integrity::check::Found;
+use holdfast_storage::integrity::repair::{self, Block, Key, Mended, Since, State};
+use holdfast_storage::integrity::scrub;
+use holdfast_storage::log::effects::{CheckPart, Effect};
+use holdfast_storage::meta::digest;
+use holdfast_storage::meta::key;
 use holdfast_storage::meta::{Change, Meta};
-use holdfast_storage::op::{Caller, Fallocate, Op, SetAttr};
-use holdfast_storage::scrub;
+use holdfast_storage::plan::op::{Caller, Fallocate, Op, SetAttr};
+use holdfast_storage::store::checkpoint;
 use holdfast_storage::types::{BLOCK, Ino, LogIndex};
 use proptest::prelude::*;
 
@@ -88,7 +88,7 @@ fn mend_all(sound: &Replica, other: &mut Replica, index: LogIndex, is: &Found, w
 
 /// A peer that hasn't got it any more gives something that doesn't fit.
 fn block(sound: &Replica, number: u64, is: Sum) -> Block {
-    let data = mend::block(&sound.store, FILE, number, is).expect("reads");
+    let data = repair::block(&sound.store, FILE, number, is).expect("reads");
     let data = if is == sums::HOLE { None } else { data };
     Block {
         ino: FILE,
@@ -361,7 +361,8 @@ fn what_is_gone_since_stays_gone() {
         caller,
     };
     sound.propose(at(3), &unlink).expect("unlinks");
-    let effects = holdfast_storage::effects::Entry::decode(LogIndex::ZERO, &sound.waiting[0].data).expect("decodes");
+    let effects =
+        holdfast_storage::log::effects::Entry::decode(LogIndex::ZERO, &sound.waiting[0].data).expect("decodes");
     other.sequence(effects.effects);
     settle(&mut sound);
     settle(&mut other);

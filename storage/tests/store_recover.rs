@@ -3,13 +3,13 @@
 use crate::model::ops;
 use crate::node::script::{Life, Step, steps};
 use crate::node::{Node, identity};
-use holdfast_storage::copy;
-use holdfast_storage::digest;
 use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::error::chain;
-use holdfast_storage::identity::Identity;
+use holdfast_storage::meta::digest;
 use holdfast_storage::open;
-use holdfast_storage::recover;
+use holdfast_storage::open::recover;
+use holdfast_storage::resync;
+use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::LogIndex;
 use proptest::prelude::*;
 
@@ -44,7 +44,7 @@ fn recovered(all: &[Step], calls: u64, seed: u64) -> u64 {
     life.run(all).expect("nothing fails here");
     life.node.append().expect("appends");
     let last = life.node.logged();
-    let before = copy::history(&life.node.meta).expect("reads");
+    let before = resync::history(&life.node.meta).expect("reads");
     disk.crash(seed);
     life.node.meta.crash(seed / 7);
     life.node = Node::open(disk.clone(), life.node.meta.clone()).expect("opens");
@@ -75,9 +75,9 @@ fn recovered(all: &[Step], calls: u64, seed: u64) -> u64 {
     assert!(node.clean);
     assert_eq!(node.log.reader().first_index(), node.logged().next());
     assert_eq!(node.store.applied(), node.logged());
-    let now = copy::history(&node.meta).expect("reads");
+    let now = resync::history(&node.meta).expect("reads");
     assert!(now != before && now != 0);
-    let succeeds = copy::succeeds(&node.meta).expect("reads");
+    let succeeds = resync::succeeds(&node.meta).expect("reads");
     assert!(succeeds == [before] || (before == 0 && succeeds.is_empty()));
     assert_eq!(digest::verify(&node.meta).expect("reads"), None);
     life.models.truncate(node.logged().0 as usize + 1);

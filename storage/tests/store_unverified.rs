@@ -5,7 +5,7 @@ use crate::node::Node;
 use holdfast_storage::data;
 use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::error::StoreError;
-use holdfast_storage::op::Op;
+use holdfast_storage::plan::op::Op;
 use holdfast_storage::store::ReadError;
 use holdfast_storage::types::{BLOCK, Ino};
 

@@ -4,11 +4,11 @@ use crate::model::ops;
 use crate::node::script::{Life, Step};
 use bytes::Bytes;
 use holdfast_storage::disk::sim::SimDisk;
-use holdfast_storage::key;
+use holdfast_storage::integrity::verify::{self, Report};
+use holdfast_storage::meta::key;
+use holdfast_storage::meta::record::{Dirent, Inode};
 use holdfast_storage::meta::{Change, Meta};
-use holdfast_storage::record::{Dirent, Inode};
 use holdfast_storage::types::Ino;
-use holdfast_storage::verify::{self, Report};
 use proptest::prelude::*;
 
 #[derive(Default)]

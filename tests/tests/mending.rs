@@ -11,10 +11,10 @@ use crate::common::{
 };
 use bytes::Bytes;
 use holdfast_storage::data::{self, sums};
-use holdfast_storage::key;
+use holdfast_storage::meta::key;
+use holdfast_storage::meta::record::{Inode, Xattrs};
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::meta::{Change, Meta};
-use holdfast_storage::record::{Inode, Xattrs};
 use holdfast_storage::types::{BLOCK, Ino};
 use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::{CheckVerdict, Lab, LabOptions, Node, cluster_status};

@@ -1,7 +1,7 @@
 //! What `holdfast classes` prints.
 
 use holdfast_proto::control::{Classes, GivenClass};
-use holdfast_storage::class::{Class, Close, Profile, Wait};
+use holdfast_storage::meta::class::{Class, Close, Profile, Wait};
 use serde_json::json;
 use std::fmt::Write;
 

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use holdfast_storage::RealStore;
 use holdfast_storage::error::chain;
-use holdfast_storage::record::{Child, Inode, Xattrs};
+use holdfast_storage::meta::record::{Child, Inode, Xattrs};
 use holdfast_storage::store::ReadError;
 use holdfast_storage::types::{BLOCK, Ino, Time};
 use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use holdfast_replicator::NodeId;
 use holdfast_replicator::integrity::compare::{Answers, blocks, digests, is_repaired, keys};
 use holdfast_replicator::integrity::{Distrust, IntegrityError};
-use holdfast_storage::check::Found;
 use holdfast_storage::data::sums::{DAMAGED, HOLE, Sum};
+use holdfast_storage::integrity::check::Found;
 use holdfast_storage::types::Ino;
 
 /// Answers as the replicator has understood them: of each node a byte a block and a byte a key, each behind their number.

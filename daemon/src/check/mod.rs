@@ -13,8 +13,8 @@ use holdfast_proto::control::{
 };
 use holdfast_replicator::integrity::IntegrityError;
 use holdfast_replicator::integrity::check::{self, Observer, Progress, Report, Scope, Summary};
-use holdfast_storage::check::{Listed, files};
 use holdfast_storage::error::chain;
+use holdfast_storage::integrity::check::{Listed, files};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

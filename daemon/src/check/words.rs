@@ -5,8 +5,8 @@ use crate::shared::Shared;
 use holdfast_replicator::NodeId;
 use holdfast_replicator::integrity::IntegrityError;
 use holdfast_replicator::integrity::check::{Outcome, Subject};
-use holdfast_storage::identity::hex;
-use holdfast_storage::key;
+use holdfast_storage::meta::key;
+use holdfast_storage::store::identity::hex;
 use holdfast_storage::types::{BLOCK, Ino};
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use holdfast_config::Config;
 use holdfast_storage::disk::real::RealDisk;
-use holdfast_storage::identity::Identity;
+use holdfast_storage::store::identity::Identity;
 use rustix::fs::{StatVfsMountFlags, statfs, statvfs};
 
 use super::Machine;
@@ -109,7 +109,7 @@ impl Machine<'_> {
 /// Names the file system of a directory, or says why a store cannot be created on it.
 pub fn store_file_system(directory: &Path) -> Result<&'static str, String> {
     let found = statfs(directory).map_err(|error| format!("cannot examine {directory:?}: {error}"))?;
-    let got = match (holdfast_storage::fit::unsuitable_kind(found.f_type), found.f_type) {
+    let got = match (holdfast_storage::disk::fit::unsuitable_kind(found.f_type), found.f_type) {
         (Some(name), _) => name,
         (None, EXT4) if found.f_bsize < 4096 => "ext4 with smaller blocks (use `mkfs.ext4 -b 4096`)",
         (None, EXT4) => return Ok("ext4"),

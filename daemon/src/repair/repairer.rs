@@ -13,12 +13,12 @@ use holdfast_replicator::integrity::{
     self, BlockId, Distrust, Environment, Heard, IntegrityError, RepairOrder, Repaired, Write,
 };
 use holdfast_replicator::view::View;
-use holdfast_storage::check::Part;
 use holdfast_storage::data::sums::Sum;
-use holdfast_storage::digest;
-use holdfast_storage::effects::CheckPart;
 use holdfast_storage::error::{StoreError, chain};
-use holdfast_storage::mend::{Mended, State};
+use holdfast_storage::integrity::check::Part;
+use holdfast_storage::integrity::repair::{Mended, State};
+use holdfast_storage::log::effects::CheckPart;
+use holdfast_storage::meta::digest;
 use holdfast_storage::types::LogIndex;
 use std::sync::Arc;
 use std::time::Duration;

@@ -8,8 +8,9 @@ use holdfast_proto::repair::{
     BlockAnswer, BlockRequest, ExamineAnswer, ExamineRequest, MendAnswer, MendRequest, ValueAnswer, ValueRequest,
 };
 use holdfast_replicator::integrity::{carry_out, examine};
+use holdfast_storage::RealStore;
 use holdfast_storage::error::{StoreError, chain};
-use holdfast_storage::{RealStore, mend};
+use holdfast_storage::integrity::repair;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
@@ -35,7 +36,7 @@ impl Repair for RepairService {
         asking(self.0.shared(), &request, None)?;
         let BlockRequest { ino, number, sum } = request.into_inner();
         let ((ino, number), sum) = (wire::block(ino, number)?, wire::sum(&sum)?);
-        let found = self.read(move |store| mend::block(store, ino, number, sum)).await?;
+        let found = self.read(move |store| repair::block(store, ino, number, sum)).await?;
         Ok(Response::new(BlockAnswer {
             found: found.is_some(),
             data: found.unwrap_or_default(),
@@ -46,7 +47,7 @@ impl Repair for RepairService {
         asking(self.0.shared(), &request, None)?;
         let ValueRequest { key, hash } = request.into_inner();
         let hash = wire::sum(&hash)?;
-        let found = self.read(move |store| mend::value(store, &key, hash)).await?;
+        let found = self.read(move |store| repair::value(store, &key, hash)).await?;
         Ok(Response::new(ValueAnswer {
             found: found.is_some(),
             value: found.unwrap_or_default(),

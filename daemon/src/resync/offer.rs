@@ -4,8 +4,8 @@ use super::receive::begin;
 use crate::shared::Shared;
 use holdfast_replicator::NodeId;
 use holdfast_replicator::resync::{OfferWatch, ResyncError, accepts, begin_request, is_offer};
-use holdfast_storage::copy::history;
 use holdfast_storage::error::chain;
+use holdfast_storage::resync::history;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 

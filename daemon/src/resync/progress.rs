@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::report::catalog;
 use crate::words;
-use holdfast_storage::key;
+use holdfast_storage::meta::key;
 
 /// Nothing came for so long: status says so.
 const STALLED_MS: u64 = 5_000;

@@ -19,7 +19,8 @@ use holdfast_proto::copy::copy_client::CopyClient;
 use holdfast_proto::copy::{BeginRequest, Begun, BlocksAnswer, Piece};
 use holdfast_replicator::clock::unix_ms;
 use holdfast_replicator::resync::{Action, Event, Failure, Progress, Receiver, ResyncError};
-use holdfast_replicator::{NodeId, Options, copy};
+use holdfast_replicator::runtime::resync;
+use holdfast_replicator::{NodeId, Options};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle as Runtime;
@@ -37,7 +38,7 @@ pub(crate) enum Outcome {
     Stopped,
 }
 
-/// Runs until the store is complete or the operator stops the daemon. For `sound`, see `copy::Receiver::open`.
+/// Runs until the store is complete or the operator stops the daemon. For `sound`, see `resync::Receiver::open`.
 pub(crate) async fn receive(
     monitor: Arc<Monitor>,
     options: Options,
@@ -122,7 +123,7 @@ fn resync(
     runtime: &Runtime,
 ) -> anyhow::Result<Outcome> {
     let mut told = |read, files| shown.update(|progress| progress.preparing = Some((read, files)));
-    let mut store = copy::Receiver::open(options, sound, &mut told)?;
+    let mut store = resync::Receiver::open(options, sound, &mut told)?;
     shown.update(|progress| progress.preparing = None);
     let own = NodeId(live.now().config.this as u64 + 1);
     let mut receiver = Receiver::new(own, store.disk.clone(), options.log_bytes);

@@ -11,8 +11,8 @@ use super::{BlockId, Environment, IntegrityError, RepairOrder};
 use crate::NodeId;
 use bytes::Bytes;
 use futures::future::join_all;
-use holdfast_storage::check::{Found, LISTED, Listed};
-use holdfast_storage::effects::CheckPart;
+use holdfast_storage::integrity::check::{Found, LISTED, Listed};
+use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::types::{BLOCK, Ino, LogIndex, Term};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -33,7 +33,7 @@ pub struct Scope {
 /// Whoever has asked for the check.
 pub trait Observer: Sync {
     fn is_gone(&self) -> bool;
-    /// Runs `holdfast_storage::check::files` on the local store.
+    /// Runs `holdfast_storage::integrity::check::files` on the local store.
     fn list_files(&self, from: Bytes, most: usize) -> impl Future<Output = Result<Listed, IntegrityError>> + Send;
     fn progress(&self, progress: Progress) -> impl Future<Output = ()> + Send;
     fn difference(&self, report: Report) -> impl Future<Output = ()> + Send;

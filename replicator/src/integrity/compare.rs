@@ -3,8 +3,8 @@
 use super::{BlockId, Distrust, IntegrityError};
 use crate::NodeId;
 use bytes::Bytes;
-use holdfast_storage::check::Found;
 use holdfast_storage::data::sums::{DAMAGED, HOLE, Sum};
+use holdfast_storage::integrity::check::Found;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The answer of each node that gave one.

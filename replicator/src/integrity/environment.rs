@@ -4,11 +4,11 @@ use super::{BlockId, Distrust, IntegrityError, RepairOrder};
 use crate::NodeId;
 use crate::node::view::View;
 use bytes::Bytes;
-use holdfast_storage::check::Found;
 use holdfast_storage::data::sums::Sum;
-use holdfast_storage::effects::CheckPart;
 use holdfast_storage::error::StoreError;
-use holdfast_storage::mend::{self, Mended, State};
+use holdfast_storage::integrity::check::Found;
+use holdfast_storage::integrity::repair::{self, Mended, State};
+use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::types::{LogIndex, Term};
 use std::sync::Arc;
 
@@ -25,11 +25,11 @@ pub enum Heard {
 pub enum Write {
     /// Blocks that were never served, so any role may replace them. The index is the one at which the replicas were
     /// compared; without it, each block is known by the checksum that is stored here.
-    Corrupt(Option<LogIndex>, Vec<mend::Block>),
+    Corrupt(Option<LogIndex>, Vec<repair::Block>),
     /// Blocks that differ from the other replicas. Only a standby in this term replaces them.
-    Divergent(Term, LogIndex, Vec<mend::Block>),
+    Divergent(Term, LogIndex, Vec<repair::Block>),
     /// Keys that differ from the other replicas, under the same condition.
-    Keys(Term, LogIndex, Vec<mend::Key>),
+    Keys(Term, LogIndex, Vec<repair::Key>),
 }
 
 pub trait Environment: Sync {

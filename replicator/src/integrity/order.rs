@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use holdfast_storage::data::sums::{self, DAMAGED, HOLE, Sum};
 use holdfast_storage::error::StoreError;
-use holdfast_storage::mend::{self, Mended};
+use holdfast_storage::integrity::repair::{self, Mended};
 use holdfast_storage::types::{BLOCK, LogIndex, Term};
 use std::collections::BTreeMap;
 
@@ -195,8 +195,8 @@ pub(super) async fn fetch_block(
     peers: &[NodeId],
     (ino, number): BlockId,
     sum: Sum,
-) -> Option<mend::Block> {
-    let mut block = mend::Block {
+) -> Option<repair::Block> {
+    let mut block = repair::Block {
         ino,
         number,
         is: sum,
@@ -219,24 +219,24 @@ pub(super) async fn fetch_block(
     None
 }
 
-async fn fetch_fix(env: &impl Environment, fix: &BlockFix) -> Option<mend::Block> {
+async fn fetch_fix(env: &impl Environment, fix: &BlockFix) -> Option<repair::Block> {
     let block = fetch_block(env, &fix.holders, fix.block, fix.correct).await?;
     let by_one = fix.holders.len() < 2;
-    Some(mend::Block { by_one, ..block })
+    Some(repair::Block { by_one, ..block })
 }
 
-async fn fetch_key(env: &impl Environment, fix: &KeyFix) -> Option<mend::Key> {
+async fn fetch_key(env: &impl Environment, fix: &KeyFix) -> Option<repair::Key> {
     let key = fix.key.clone();
     let Some(hash) = fix.correct else {
-        return Some(mend::Key { key, value: None });
+        return Some(repair::Key { key, value: None });
     };
     for &peer in &fix.holders {
         if peer != env.id()
             && let Some(value) = env.fetch_value(peer, key.clone(), hash).await
-            && mend::hash_of(&value) == hash
+            && repair::hash_of(&value) == hash
         {
             let value = Some(value);
-            return Some(mend::Key { key, value });
+            return Some(repair::Key { key, value });
         }
     }
     None

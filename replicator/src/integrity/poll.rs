@@ -5,8 +5,8 @@ use super::{Environment, Heard, IntegrityError};
 use crate::NodeId;
 use crate::node::role::Role;
 use bytes::Bytes;
-use holdfast_storage::check::Found;
-use holdfast_storage::effects::CheckPart;
+use holdfast_storage::integrity::check::Found;
+use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::types::LogIndex;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -9,8 +9,8 @@ use super::{BATCH, BlockId, Environment, IntegrityError, Write, compare};
 use crate::NodeId;
 use crate::node::role::Role;
 use futures::future::join_all;
-use holdfast_storage::effects::CheckPart;
-use holdfast_storage::mend::{Mended, State};
+use holdfast_storage::integrity::repair::{Mended, State};
+use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::types::BLOCK;
 use std::collections::BTreeMap;
 

@@ -5,8 +5,8 @@
 
 use crate::NodeId;
 use holdfast_storage::disk::Disk;
+use holdfast_storage::disk::state_file::{self, Contents};
 use holdfast_storage::error::StoreError;
-use holdfast_storage::state_file::{self, Contents};
 use holdfast_storage::types::LogIndex;
 
 const FILE: &str = "trust";

@@ -1,6 +1,6 @@
 //! The ranges of all files in order, without their holes.
 
-use holdfast_storage::effects::CheckPart;
+use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::types::Ino;
 use std::collections::VecDeque;
 

@@ -4,8 +4,8 @@
 //! after a restart, while the leader's lease still follows the old one.
 
 use holdfast_storage::disk::Disk;
+use holdfast_storage::disk::state_file;
 use holdfast_storage::error::StoreError;
-use holdfast_storage::state_file;
 
 const FILE: &str = "promise-ms";
 /// No valid configuration has a longer election timeout.

@@ -11,9 +11,9 @@ use crate::write::epoch::RoleEpoch;
 use crate::write::request::{Done, Request, Scope};
 use bytes::Bytes;
 use holdfast_storage::apply::Committed;
-use holdfast_storage::check::Part;
-use holdfast_storage::effects::CheckPart;
-use holdfast_storage::op::Op;
+use holdfast_storage::integrity::check::Part;
+use holdfast_storage::log::effects::CheckPart;
+use holdfast_storage::plan::op::Op;
 use holdfast_storage::types::{LogIndex, Term};
 use std::sync::Arc;
 

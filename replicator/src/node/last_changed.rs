@@ -4,10 +4,10 @@
 use crate::node::disk_health::DiskHealth;
 use bytes::Bytes;
 use holdfast_storage::disk::Disk;
-use holdfast_storage::effects::{Effect, Entry};
-use holdfast_storage::key;
+use holdfast_storage::log::effects::{Effect, Entry};
 use holdfast_storage::log::{Log, LogReader};
-use holdfast_storage::record::Dirent;
+use holdfast_storage::meta::key;
+use holdfast_storage::meta::record::Dirent;
 use holdfast_storage::types::{Ino, LogIndex};
 use std::collections::{BTreeMap, HashSet};
 use std::sync::OnceLock;

@@ -8,10 +8,11 @@ use crate::raft::memory_log::OldEntries;
 use crate::write::epoch::RoleEpoch;
 use holdfast_storage::apply::Committed;
 use holdfast_storage::disk::Disk;
-use holdfast_storage::effects::{Effect, Entry};
+use holdfast_storage::log::effects::{Effect, Entry};
 use holdfast_storage::meta::Meta;
+use holdfast_storage::meta::key;
+use holdfast_storage::plan;
 use holdfast_storage::types::{Ino, LogIndex, Term};
-use holdfast_storage::{key, plan};
 
 impl<O: OldEntries> Core<O> {
     /// Collects the facts on which the next step of this node's role depends.

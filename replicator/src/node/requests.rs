@@ -13,9 +13,9 @@ use crate::write::waiters::Waiting;
 use bytes::Bytes;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::{StoreError, chain};
-use holdfast_storage::key::Key;
 use holdfast_storage::meta::Meta;
-use holdfast_storage::op::Op;
+use holdfast_storage::meta::key::Key;
+use holdfast_storage::plan::op::Op;
 use holdfast_storage::types::{LogIndex, Term};
 use std::collections::{BTreeMap, VecDeque};
 

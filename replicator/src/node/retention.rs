@@ -1,10 +1,10 @@
 //! Keeps the source's log from the checkpoint at which a resync began, until the receiver has fetched it.
 
-use holdfast_storage::copy::Joint;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::chain;
+use holdfast_storage::integrity::repair::Since;
 use holdfast_storage::log::LogReader;
-use holdfast_storage::mend::Since;
+use holdfast_storage::resync::Joint;
 use holdfast_storage::types::{LogIndex, Term};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -19,12 +19,13 @@ use crate::write::sequencer::{Now, Sequencer};
 use holdfast_storage::apply::Applier;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::StoreError;
-use holdfast_storage::identity::hex;
 use holdfast_storage::meta::Meta;
+use holdfast_storage::open::recover;
 use holdfast_storage::open::{self, Opened};
+use holdfast_storage::resync;
 use holdfast_storage::store::Store;
+use holdfast_storage::store::identity::hex;
 use holdfast_storage::types::LogIndex;
-use holdfast_storage::{copy, recover};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -152,7 +153,7 @@ fn share<D: Disk, M: Meta>(opened: &Opened<D, M>) -> Result<Shared<D, M>, StoreE
 /// Reads what the peers are told about this store, and what was known about it before the last stop.
 fn lineage<D: Disk, M: Meta>(store: &Store<D, M>, is_recovering: bool) -> Result<Lineage, StoreError> {
     let (meta, disk) = (&store.meta, store.data.disk());
-    let lineage = Lineage::new(copy::history(meta)?, copy::succeeds(meta)?);
+    let lineage = Lineage::new(resync::history(meta)?, resync::succeeds(meta)?);
     // This cannot wait for the first tick: an old node that connects before it keeps that connection and is never told.
     if !is_recovering {
         lineage.tell();

@@ -7,8 +7,9 @@ use crate::write::sequencer::Now;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::chain;
 use holdfast_storage::meta::Meta;
+use holdfast_storage::open;
+use holdfast_storage::store::checkpoint;
 use holdfast_storage::types::LogIndex;
-use holdfast_storage::{checkpoint, open};
 use std::sync::Arc;
 
 pub enum Stopped<D: Disk, M: Meta> {

@@ -1,6 +1,6 @@
 //! Raft's view of the log: recent entries in memory, older ones read back from disk.
 
-use holdfast_storage::effects;
+use holdfast_storage::log::effects;
 use holdfast_storage::log::{HardState, LogEntry, LogError};
 use holdfast_storage::types::{LogIndex, Term};
 use raft::eraftpb::{self, ConfState, Entry, EntryType, Snapshot};

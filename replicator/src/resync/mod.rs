@@ -1,5 +1,5 @@
 //! The decisions of a resync: when a node asks for one, who may be its source, what is compared and fetched, when a
-//! pass is repeated, and where the resync ends. The data itself is handled by `holdfast_storage::copy`.
+//! pass is repeated, and where the resync ends. The data itself is handled by `holdfast_storage::resync`.
 //!
 //! Nothing here has a clock, a channel or a socket. Requests and answers are the messages of `copy.proto`, which the
 //! daemon carries over gRPC and the simulator over its network.

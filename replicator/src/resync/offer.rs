@@ -6,7 +6,7 @@ use crate::node::lineage::Lineage;
 use crate::node::view::View;
 use holdfast_proto::control::{NodeStatus, Role};
 use holdfast_proto::copy::{BeginRequest, Begun};
-use holdfast_storage::copy::{GivenUp, may_copy_over};
+use holdfast_storage::resync::{GivenUp, may_copy_over};
 
 /// True if the peer with this status leads and reports that node `own` cannot catch up from the log.
 pub fn is_offer(status: &NodeStatus, own: NodeId) -> bool {

@@ -9,10 +9,10 @@ use holdfast_proto::copy::{
     self as proto, BeginRequest, Begun, BlocksAnswer, BlocksRequest, EndRequest, Ended, KeysAnswer, KeysRequest,
     PiecesRequest,
 };
-use holdfast_storage::copy::{Blocks, Joint, Origin, Piece, Target, Wanted, is_copied};
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::meta::Meta;
+use holdfast_storage::resync::{Blocks, Joint, Origin, Piece, Target, Wanted, is_copied};
 use holdfast_storage::types::{Ino, LogIndex, Term};
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -13,12 +13,12 @@ use crate::write::epoch::RoleEpoch;
 use crate::write::gate::Gate;
 use crate::write::request::{Done, Failure, Request, Scope};
 use holdfast_storage::RealStore;
-use holdfast_storage::check::Part;
-use holdfast_storage::digest::Mismatch;
-use holdfast_storage::effects::CheckPart;
 use holdfast_storage::error::StoreError;
-use holdfast_storage::mend::{self, Mended, State};
-use holdfast_storage::recover;
+use holdfast_storage::integrity::check::Part;
+use holdfast_storage::integrity::repair::{self, Mended, State};
+use holdfast_storage::log::effects::CheckPart;
+use holdfast_storage::meta::digest::Mismatch;
+use holdfast_storage::open::recover;
 use holdfast_storage::types::{Ino, LogIndex, Term};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -276,19 +276,19 @@ impl Handle {
     }
 
     /// Repairs corrupt blocks, as `RepairWork::Blocks` describes. Returns `None` if applying has stopped.
-    pub async fn mend_damaged(&self, as_of: Option<LogIndex>, blocks: Vec<mend::Block>) -> Option<Vec<Mended>> {
+    pub async fn mend_damaged(&self, as_of: Option<LogIndex>, blocks: Vec<repair::Block>) -> Option<Vec<Mended>> {
         self.repair(None, |done| RepairWork::Blocks(as_of, blocks, done)).await
     }
 
     /// Overwrites blocks in which this replica diverged at `as_of`, on the order of the leader of `term`. Returns `None`
     /// also if this node is no longer a standby in that term.
-    pub async fn mend_blocks(&self, term: u64, as_of: LogIndex, blocks: Vec<mend::Block>) -> Option<Vec<Mended>> {
+    pub async fn mend_blocks(&self, term: u64, as_of: LogIndex, blocks: Vec<repair::Block>) -> Option<Vec<Mended>> {
         let work = |done| RepairWork::Blocks(Some(as_of), blocks, done);
         self.repair(Some(Term(term)), work).await
     }
 
     /// Does for keys what `mend_blocks` does for blocks.
-    pub async fn mend_keys(&self, term: u64, as_of: LogIndex, keys: Vec<mend::Key>) -> Option<Vec<Mended>> {
+    pub async fn mend_keys(&self, term: u64, as_of: LogIndex, keys: Vec<repair::Key>) -> Option<Vec<Mended>> {
         let work = |done| RepairWork::Keys(as_of, keys, done);
         self.repair(Some(Term(term)), work).await
     }

@@ -7,6 +7,7 @@ mod driver;
 pub(crate) mod handle;
 pub mod net;
 pub(crate) mod own_store;
+pub mod resync;
 pub(crate) mod start;
 mod store_id_file;
 mod threads;

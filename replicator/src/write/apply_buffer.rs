@@ -2,7 +2,7 @@
 //! Readers see the entries in the overlay until they are applied.
 
 use holdfast_storage::apply::Committed;
-use holdfast_storage::effects;
+use holdfast_storage::log::effects;
 use holdfast_storage::types::LogIndex;
 
 /// The longest delay. A recording is written five times a second, and only writes in the same batch are merged.
@@ -89,7 +89,7 @@ impl ApplyBuffer {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use holdfast_storage::effects::{CheckPart, Effect, Entry};
+    use holdfast_storage::log::effects::{CheckPart, Effect, Entry};
     use holdfast_storage::types::{Ino, Term};
 
     fn entry(index: u64, effect: Effect) -> Committed {

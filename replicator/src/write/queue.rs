@@ -78,7 +78,7 @@ impl Queue {
 mod tests {
     use super::*;
     use crate::write::request::Wait;
-    use holdfast_storage::op::Op;
+    use holdfast_storage::plan::op::Op;
     use holdfast_storage::types::Ino;
 
     fn request(number: u64) -> Request {

@@ -1,8 +1,8 @@
 //! The file system's requests to the replicator. Nothing here blocks: each reply comes through a callback, at the
 //! deadline at the latest.
 
-pub use holdfast_storage::class::Wait;
-use holdfast_storage::op::{Op, Refusal, Reply};
+pub use holdfast_storage::meta::class::Wait;
+use holdfast_storage::plan::op::{Op, Refusal, Reply};
 use holdfast_storage::types::Ino;
 
 /// The reason why a request failed.

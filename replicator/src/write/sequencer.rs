@@ -9,19 +9,19 @@ use crate::write::request::{Failure, Request, Scope, Wait};
 use crate::write::waiters::{Answer, Waiting};
 use crate::write::write_behind::Unwaited;
 use holdfast_proto::stream;
-use holdfast_storage::class::{Behind, Class};
 use holdfast_storage::disk::Disk;
 use holdfast_storage::disk::real::RealDisk;
-use holdfast_storage::effects::{Effect, Entry};
-use holdfast_storage::key::Key;
+use holdfast_storage::log::effects::{Effect, Entry};
 use holdfast_storage::meta::Meta;
+use holdfast_storage::meta::class::{Behind, Class};
+use holdfast_storage::meta::key::Key;
+use holdfast_storage::meta::record::Inode;
 use holdfast_storage::meta::rocks::Rocks;
-use holdfast_storage::op::{Fallocate, Op, Refusal, Reply};
+use holdfast_storage::plan::op::{Fallocate, Op, Refusal, Reply};
+use holdfast_storage::plan::view::{Seen, View};
 use holdfast_storage::plan::{Planned, plan};
-use holdfast_storage::record::Inode;
 use holdfast_storage::store::Store;
 use holdfast_storage::types::{LogIndex, Term, Time};
-use holdfast_storage::view::{Seen, View};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -226,7 +226,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         for effect in effects {
             if let Effect::Put { key, .. } = effect
                 && key.first() != Some(&b'm')
-                && let Some(ino) = holdfast_storage::key::owner(key)
+                && let Some(ino) = holdfast_storage::meta::key::owner(key)
             {
                 self.synced.changed(ino, index.0);
             }
@@ -380,7 +380,7 @@ fn is_last(store: &impl View, op: &Op) -> bool {
         Op::Write { ino, .. } | Op::Fallocate { ino, .. } | Op::SetAttr { ino, .. } => *ino,
         _ => return false,
     };
-    match store.get(&holdfast_storage::key::inode(ino)) {
+    match store.get(&holdfast_storage::meta::key::inode(ino)) {
         Seen::Value(value) => Inode::decode(&value).is_ok_and(|inode| inode.class.profile().last),
         Seen::Absent | Seen::NotInMemory => false,
     }
@@ -393,7 +393,7 @@ fn stays_within(store: &impl View, op: &Op) -> bool {
     let Op::Write { ino, offset, data, .. } = op else {
         return false;
     };
-    match store.get(&holdfast_storage::key::inode(*ino)) {
+    match store.get(&holdfast_storage::meta::key::inode(*ino)) {
         Seen::Value(value) => {
             Inode::decode(&value).is_ok_and(|inode| offset.saturating_add(data.len() as u64) <= inode.size)
         }
@@ -441,11 +441,11 @@ mod tests {
     impl View for Logs {
         fn get(&self, key: &Key) -> Seen {
             let root = plan::root(Time::default()).into_iter().find_map(|effect| match effect {
-                Effect::Put { key, value } if key == holdfast_storage::key::inode(Ino::ROOT) => Some(value),
+                Effect::Put { key, value } if key == holdfast_storage::meta::key::inode(Ino::ROOT) => Some(value),
                 _ => None,
             });
             let mut inode = Inode::decode(&root.expect("the root's inode")).expect("it is whole");
-            if *key == holdfast_storage::key::inode(LOGS) {
+            if *key == holdfast_storage::meta::key::inode(LOGS) {
                 inode.class = Class::Logs;
             }
             Seen::Value(inode.encode())

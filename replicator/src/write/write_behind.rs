@@ -1,6 +1,6 @@
 //! Limits the size and age of changes that were acknowledged before they were received or durable.
 
-use holdfast_storage::class::Behind;
+use holdfast_storage::meta::class::Behind;
 use holdfast_storage::types::LogIndex;
 use std::collections::VecDeque;
 

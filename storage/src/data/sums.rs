@@ -1,9 +1,9 @@
 //! Checksums of 4 KiB blocks: the first 16 bytes of each block's blake3, 128 of them to a key.
 
 use super::wide;
-use crate::digest::Digest;
 use crate::error::StoreError;
-use crate::key;
+use crate::meta::digest::Digest;
+use crate::meta::key;
 use crate::meta::{Change, Meta};
 use crate::types::{BLOCK, Ino, MAX_OFFSET};
 use crate::zeros;

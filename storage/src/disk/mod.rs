@@ -5,9 +5,11 @@
 use std::io;
 
 pub mod aligned;
+pub mod fit;
 pub mod huge;
 pub mod real;
 pub mod sim;
+pub mod state_file;
 
 /// How a file is opened. Nothing is ever truncated by opening.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

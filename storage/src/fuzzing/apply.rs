@@ -2,11 +2,12 @@
 
 use super::records::{effects, inode};
 use super::{Input, SMALL, of_a_store};
-use crate::apply::{Applier, Committed, Redo, is_own};
-use crate::digest;
+use crate::apply::{Applier, Committed, Redo};
 use crate::disk::sim::SimDisk;
-use crate::effects::{self, Effect, Entry};
-use crate::key;
+use crate::log::effects::{self, Effect, Entry};
+use crate::meta::digest;
+use crate::meta::key;
+use crate::meta::key::is_own;
 use crate::meta::sim::SimMeta;
 use crate::open::{self, Opened};
 use crate::store::Store;

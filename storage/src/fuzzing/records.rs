@@ -1,13 +1,13 @@
 //! Values and keys of the metadata, and entries of the log.
 
-use crate::class::Class;
 use crate::data::sums::Group;
-use crate::digest;
-use crate::effects::{CheckPart, Effect, Entry, is_check};
-use crate::key;
+use crate::log::effects::{CheckPart, Effect, Entry, is_check};
 use crate::meta::Change;
+use crate::meta::class::Class;
+use crate::meta::digest;
+use crate::meta::key;
+use crate::meta::record::{Child, ClassRoot, Dirent, Inode, Xattrs};
 use crate::plan::acl::Acl;
-use crate::record::{Child, ClassRoot, Dirent, Inode, Xattrs};
 use crate::types::{Ino, LogIndex, Term, Time};
 use crate::zeros;
 use bytes::Bytes;

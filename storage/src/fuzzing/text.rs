@@ -1,13 +1,13 @@
 //! Small files in the store's folder: identity, checkpoint, marks.
 
 use super::put;
-use crate::checkpoint;
-use crate::copy::mark;
 use crate::disk::sim::SimDisk;
-use crate::identity::Identity;
 use crate::log::HardState;
 use crate::open;
-use crate::recover::{self, Rest};
+use crate::open::recover::{self, Rest};
+use crate::resync::mark;
+use crate::store::checkpoint;
+use crate::store::identity::Identity;
 use crate::types::{LogIndex, Term};
 
 /// As it is, and once more with a checksum that holds: what lies behind it must bear anything, too.
@@ -72,9 +72,12 @@ pub fn marks(data: &[u8]) {
     if let Some(rest) = rest {
         assert_eq!(Rest::decode(&rest.encode()), Some(rest));
     }
-    if let Ok(Some(last)) = open::read_clean(&disk) {
+    if let Ok(Some(last)) = crate::store::clean_stop::read_clean(&disk) {
         open::mark_clean(&disk, last).expect("the disk takes it");
-        assert_eq!(open::read_clean(&disk).expect("just written"), Some(last));
+        assert_eq!(
+            crate::store::clean_stop::read_clean(&disk).expect("just written"),
+            Some(last)
+        );
     }
 }
 

@@ -1,11 +1,11 @@
 //! Making a log: segments written full of zeros, so that no later write has to change the file system's own records.
 
-use super::error::LogError;
 use super::format::{self, Geometry, Hash};
 use super::grow;
 use super::segments::{DESCRIPTION, FOLDER, NEW_DESCRIPTION, free_path};
 use crate::disk::aligned::AlignedBuf;
 use crate::disk::{Disk, DiskFile, OpenHow};
+use crate::error::LogError;
 use std::io;
 
 /// Zeros are written in pieces of this size.

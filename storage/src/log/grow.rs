@@ -1,10 +1,10 @@
 //! A log made longer: segments of the same size are added to those that it has.
 
 use super::create::{describe, zero_segment, zeros};
-use super::error::LogError;
 use super::format::{Geometry, Hash};
 use super::segments::{DESCRIPTION, FOLDER, free_path};
 use crate::disk::Disk;
+use crate::error::LogError;
 
 /// Behind the name that a new segment will have, until the description counts it.
 const NEW: &str = ".new";

@@ -27,7 +27,7 @@
 
 mod ahead;
 mod create;
-mod error;
+pub mod effects;
 mod format;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
@@ -39,8 +39,8 @@ mod recover;
 mod segments;
 mod writer;
 
+pub use crate::error::LogError;
 pub use create::was_used;
-pub use error::LogError;
 pub use format::{Geometry, Hash};
 pub use reader::LogReader;
 pub(crate) use segments::DESCRIPTION;

@@ -2,13 +2,13 @@
 
 use super::LogEntry;
 use super::ahead::Ahead;
-use super::error::LogError;
 use super::format::{self, BadRecord, HEADER, Header, Record};
 use super::index::BatchRef;
 use super::older;
 use super::segments::{Shared, segment_path};
 use crate::disk::aligned::AlignedBuf;
 use crate::disk::{Disk, DiskFile};
+use crate::error::LogError;
 use crate::types::{LogIndex, Term};
 use bytes::Bytes;
 use std::sync::{Arc, Mutex, PoisonError};

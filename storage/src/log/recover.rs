@@ -1,7 +1,6 @@
 //! Opening a log: reads its segments, follows the chain, cuts a torn tail; goes past damage in what is checkpointed, refuses it elsewhere.
 
 use super::create::read_description;
-use super::error::LogError;
 use super::format::{self, BadRecord, Geometry, HEADER, Hash, Header, NoHeader, Record};
 use super::grow;
 use super::index::{BatchRef, Index};
@@ -10,6 +9,7 @@ use super::segments::{Files, Free, Held, Segment, segment_path};
 use super::{Extent, HardState, Recovered};
 use crate::disk::aligned::AlignedBuf;
 use crate::disk::{Disk, DiskFile};
+use crate::error::LogError;
 use crate::error::is_unreadable;
 use crate::types::{BLOCK, LogIndex, Term};
 use std::io;

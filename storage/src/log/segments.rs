@@ -1,10 +1,10 @@
 //! The files of the log: their names, and which of them are in use.
 
-use super::error::LogError;
 use super::format::{Geometry, Hash};
 use super::index::Index;
 use super::older::Unread;
 use crate::disk::{Disk, DiskFile, OpenHow};
+use crate::error::LogError;
 use crate::types::NUMBER_MAX;
 use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};

@@ -1,7 +1,6 @@
 //! Appending: one aligned buffer, one write and one sync a batch.
 
 use super::create;
-use super::error::LogError;
 use super::format::{self, Geometry, HARD_STATE, HEADER, Hash, Header};
 use super::grow;
 use super::index::{BatchRef, Index};
@@ -10,6 +9,7 @@ use super::segments::{FOLDER, Free, Segment, Shared, segment_path};
 use super::{Extent, HardState, LogEntry, LogReader, MAX_BATCH, Recovered, Synced};
 use crate::disk::aligned::AlignedBuf;
 use crate::disk::{Disk, DiskFile};
+use crate::error::LogError;
 use crate::types::{LogIndex, Term};
 use std::sync::Arc;
 

@@ -2,8 +2,13 @@
 //! stable only after a flush. `rocks` is the real one, `sim` its twin that reverts at a crash.
 
 use crate::error::StoreError;
+use crate::types::LogIndex;
 use bytes::Bytes;
 
+pub mod class;
+pub mod digest;
+pub mod key;
+pub mod record;
 pub mod rocks;
 pub mod sim;
 
@@ -25,4 +30,11 @@ pub trait Meta: Send + Sync + 'static {
     fn write(&self, changes: Vec<Change>) -> Result<(), StoreError>;
     /// Everything written so far is stable when it returns.
     fn flush(&self) -> Result<(), StoreError>;
+}
+
+/// The index of the last entry that the metadata database holds. It may be ahead of the checkpoint.
+pub(crate) fn stored_index(meta: &impl Meta) -> Result<LogIndex, StoreError> {
+    let value = meta.get(key::APPLIED)?;
+    let bytes = value.and_then(|value| value.as_ref().try_into().ok());
+    Ok(LogIndex(bytes.map_or(0, u64::from_le_bytes)))
 }

@@ -1,6 +1,6 @@
 //! One shard of keys: those pending, and a bounded memory of those known to be as in the store.
 
-use crate::key::Key;
+use crate::meta::key::Key;
 use crate::types::LogIndex;
 use bytes::Bytes;
 use std::collections::{BTreeMap, HashMap};

@@ -10,8 +10,8 @@ mod cuts;
 mod extents;
 mod keys;
 
-use crate::effects::Effect;
-use crate::key::{self, Key};
+use crate::log::effects::Effect;
+use crate::meta::key::{self, Key};
 use crate::types::{Ino, LogIndex};
 use bytes::Bytes;
 use cuts::Cuts;

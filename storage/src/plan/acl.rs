@@ -3,8 +3,8 @@
 
 use super::scratch::{Scratch, Stop};
 use super::xattr;
-use crate::op::{Caller, Refusal, Reply};
-use crate::record::{Inode, Xattrs};
+use crate::meta::record::{Inode, Xattrs};
+use crate::plan::op::{Caller, Refusal, Reply};
 use crate::types::Ino;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 

@@ -2,10 +2,10 @@
 
 use super::acl;
 use super::scratch::{Scratch, Stop};
-use crate::effects::Effect;
-use crate::key;
-use crate::op::{Refusal, Reply, SetAttr, SetTime};
-use crate::record::Inode;
+use crate::log::effects::Effect;
+use crate::meta::key;
+use crate::meta::record::Inode;
+use crate::plan::op::{Refusal, Reply, SetAttr, SetTime};
 use crate::types::{Ino, MAX_FILE, Time};
 
 pub(super) fn set(scratch: &mut Scratch<'_>, ino: Ino, set: &SetAttr) -> Result<Reply, Stop> {

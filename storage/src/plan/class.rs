@@ -1,10 +1,10 @@
 //! Classes and seals of inodes.
 
 use super::scratch::{Scratch, Stop};
-use crate::class::{Class, Close};
-use crate::key;
-use crate::op::{Refusal, Reply};
-use crate::record::{ClassRoot, Inode};
+use crate::meta::class::{Class, Close};
+use crate::meta::key;
+use crate::meta::record::{ClassRoot, Inode};
+use crate::plan::op::{Refusal, Reply};
 use crate::types::{Ino, Time};
 
 /// A new directory whose path the configuration names; everything else keeps what it has inherited.

@@ -2,9 +2,9 @@
 
 use super::attr::drop_setid;
 use super::scratch::{Scratch, Stop};
-use crate::effects::Effect;
-use crate::op::{Fallocate, Refusal, Reply};
-use crate::record::Inode;
+use crate::log::effects::Effect;
+use crate::meta::record::Inode;
+use crate::plan::op::{Fallocate, Refusal, Reply};
 use crate::types::{Ino, MAX_FILE, MAX_WRITE};
 use bytes::Bytes;
 

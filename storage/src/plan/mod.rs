@@ -9,17 +9,19 @@ mod attr;
 mod class;
 mod data;
 mod names;
+pub mod op;
 mod rename;
 mod scratch;
+pub mod view;
 mod xattr;
 
-use crate::class::Class;
-use crate::effects::Effect;
-use crate::key::{self, Key};
-use crate::op::{Op, Refusal, Reply};
-use crate::record::{FIRST_COOKIE, Inode};
+use crate::log::effects::Effect;
+use crate::meta::class::Class;
+use crate::meta::key::{self, Key};
+use crate::meta::record::{FIRST_COOKIE, Inode};
+use crate::plan::op::{Op, Refusal, Reply};
+use crate::plan::view::View;
 use crate::types::{Ino, Time};
-use crate::view::View;
 use bytes::Bytes;
 use scratch::{Scratch, Stop};
 

@@ -4,11 +4,11 @@ use super::acl;
 use super::class::{made, unmake};
 use super::scratch::{Scratch, Stop};
 use super::{DIRECTORY_SIZE, MAX_LINKS, MAX_TARGET};
-use crate::class::Class;
-use crate::effects::Effect;
-use crate::key;
-use crate::op::{Caller, Refusal, Reply};
-use crate::record::{Child, Dirent, FIRST_COOKIE, Inode};
+use crate::log::effects::Effect;
+use crate::meta::class::Class;
+use crate::meta::key;
+use crate::meta::record::{Child, Dirent, FIRST_COOKIE, Inode};
+use crate::plan::op::{Caller, Refusal, Reply};
 use crate::types::{Ino, MAX_NAME};
 use bytes::Bytes;
 

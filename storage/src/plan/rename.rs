@@ -6,9 +6,9 @@
 
 use super::names;
 use super::scratch::{Scratch, Stop};
-use crate::key;
-use crate::op::{Refusal, Rename, Reply};
-use crate::record::{Dirent, Inode};
+use crate::meta::key;
+use crate::meta::record::{Dirent, Inode};
+use crate::plan::op::{Refusal, Rename, Reply};
 use crate::types::Ino;
 use bytes::Bytes;
 use std::collections::BTreeSet;

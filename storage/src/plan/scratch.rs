@@ -1,12 +1,12 @@
 //! The changes of one operation while it is planned, layered over the view, so that two changes of one record compose.
 
-use crate::class::Class;
-use crate::effects::Effect;
-use crate::key::{self, Key};
-use crate::op::Refusal;
-use crate::record::{BadRecord, Dirent, Inode, Xattrs};
+use crate::log::effects::Effect;
+use crate::meta::class::Class;
+use crate::meta::key::{self, Key};
+use crate::meta::record::{BadRecord, Dirent, Inode, Xattrs};
+use crate::plan::op::Refusal;
+use crate::plan::view::{Seen, View};
 use crate::types::{Ino, Time};
-use crate::view::{Seen, View};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 

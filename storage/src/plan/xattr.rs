@@ -2,9 +2,9 @@
 
 use super::acl;
 use super::scratch::{Scratch, Stop};
-use crate::key;
-use crate::op::{Caller, Refusal, Reply, SetXattr};
-use crate::record::{Inode, Xattrs};
+use crate::meta::key;
+use crate::meta::record::{Inode, Xattrs};
+use crate::plan::op::{Caller, Refusal, Reply, SetXattr};
 use crate::types::{Ino, MAX_NAME};
 use bytes::Bytes;
 

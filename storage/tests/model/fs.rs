@@ -2,8 +2,8 @@
 
 use super::sparse::Sparse;
 use super::{Facts, Tree};
-use holdfast_storage::class::{Class, Close};
-use holdfast_storage::op::{Caller, Fallocate, Op, Refusal, Rename, SetAttr, SetTime, SetXattr};
+use holdfast_storage::meta::class::{Class, Close};
+use holdfast_storage::plan::op::{Caller, Fallocate, Op, Refusal, Rename, SetAttr, SetTime, SetXattr};
 use holdfast_storage::types::{MAX_FILE, MAX_WRITE, Time};
 use std::collections::BTreeMap;
 

@@ -9,7 +9,7 @@ pub mod ops;
 pub mod replica;
 pub mod sparse;
 
-use holdfast_storage::class::Class;
+use holdfast_storage::meta::class::Class;
 use holdfast_storage::types::Time;
 use proptest::test_runner::{Config as ProptestConfig, FileFailurePersistence};
 use std::collections::BTreeMap;

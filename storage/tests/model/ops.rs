@@ -2,8 +2,8 @@
 
 use super::fs::Model;
 use bytes::Bytes;
-use holdfast_storage::class::Class;
-use holdfast_storage::op::{Caller, Fallocate, Op, Rename, SetAttr, SetTime, SetXattr};
+use holdfast_storage::meta::class::Class;
+use holdfast_storage::plan::op::{Caller, Fallocate, Op, Rename, SetAttr, SetTime, SetXattr};
 use holdfast_storage::types::{Ino, MAX_FILE, Time};
 use proptest::collection::vec;
 use proptest::option::weighted;

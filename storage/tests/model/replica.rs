@@ -3,12 +3,12 @@
 use super::sparse::Sparse;
 use super::{Facts, Tree};
 use bytes::Bytes;
-use holdfast_storage::effects::Effect;
-use holdfast_storage::key::{self, Key};
+use holdfast_storage::log::effects::Effect;
+use holdfast_storage::meta::key::{self, Key};
+use holdfast_storage::meta::record::{Child, Inode, Xattrs};
 use holdfast_storage::plan;
-use holdfast_storage::record::{Child, Inode, Xattrs};
+use holdfast_storage::plan::view::{Seen, View};
 use holdfast_storage::types::{Ino, Time};
-use holdfast_storage::view::{Seen, View};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

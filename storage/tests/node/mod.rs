@@ -8,18 +8,18 @@ pub mod look;
 pub mod script;
 
 use holdfast_storage::apply::{Applier, Committed};
-use holdfast_storage::check::Part;
-use holdfast_storage::checkpoint;
 use holdfast_storage::disk::Disk;
-use holdfast_storage::effects::{Effect, Entry};
 use holdfast_storage::error::StoreError;
-use holdfast_storage::identity::Identity;
+use holdfast_storage::integrity::check::Part;
+use holdfast_storage::log::effects::{Effect, Entry};
 use holdfast_storage::log::{Geometry, HardState, Log, LogEntry, LogError};
 use holdfast_storage::meta::sim::SimMeta;
-use holdfast_storage::op::{Caller, Op, Refusal, Reply};
 use holdfast_storage::open::{self, Opened};
+use holdfast_storage::plan::op::{Caller, Op, Refusal, Reply};
 use holdfast_storage::plan::{self, Planned};
 use holdfast_storage::store::Store;
+use holdfast_storage::store::checkpoint;
+use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{Ino, LogIndex, Term, Time};
 use std::sync::Arc;
 

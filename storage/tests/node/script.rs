@@ -6,7 +6,7 @@ use crate::model::{at, ops};
 use bytes::Bytes;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::StoreError;
-use holdfast_storage::op::{Caller, Fallocate, Op, SetAttr};
+use holdfast_storage::plan::op::{Caller, Fallocate, Op, SetAttr};
 use holdfast_storage::types::{BLOCK, Ino};
 use proptest::prelude::*;
 use std::fmt;

@@ -4,11 +4,11 @@ use super::model::{Change, Files};
 use super::random::Random;
 use bytes::Bytes;
 use holdfast_replicator::api::Scope;
-use holdfast_storage::class::Class;
-use holdfast_storage::effects::{CheckPart, Effect, Entry};
-use holdfast_storage::key;
-use holdfast_storage::op::{Caller, Fallocate, Op, Rename, SetAttr, SetXattr};
-use holdfast_storage::record::Dirent;
+use holdfast_storage::log::effects::{CheckPart, Effect, Entry};
+use holdfast_storage::meta::class::Class;
+use holdfast_storage::meta::key;
+use holdfast_storage::meta::record::Dirent;
+use holdfast_storage::plan::op::{Caller, Fallocate, Op, Rename, SetAttr, SetXattr};
 use holdfast_storage::types::Ino;
 
 const CALLER: Caller = Caller {

@@ -14,12 +14,12 @@ use holdfast_config::Timers;
 use holdfast_replicator::error::ReplicaError;
 use holdfast_replicator::integrity::Damage;
 use holdfast_replicator::resync::OfferWatch;
-use holdfast_storage::copy;
 use holdfast_storage::error::StoreError;
-use holdfast_storage::identity::Identity;
 use holdfast_storage::log::Geometry;
 use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::open;
+use holdfast_storage::resync;
+use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{Ino, LogIndex};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -144,7 +144,7 @@ impl Machine {
             Some(identity) => identity,
             None => self.format(random)?,
         };
-        self.daemon = Some(if copy::is_copying(&self.disk)? {
+        self.daemon = Some(if resync::is_copying(&self.disk)? {
             self.stored.clear();
             Daemon::Receiver(Box::new(Receiving::open(
                 self.id,

@@ -1,7 +1,7 @@
 //! The file system in memory, from what clients asked for and not from what the planner made of it: names, links, bytes, attributes.
 
 use bytes::Bytes;
-use holdfast_storage::class::{Class, Wait};
+use holdfast_storage::meta::class::{Class, Wait};
 use holdfast_storage::types::Ino;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -8,13 +8,13 @@ use holdfast_replicator::integrity::{self, BlockId, Distrust, Environment, Heard
 use holdfast_replicator::node::view::View;
 use holdfast_replicator::node::worker::RepairWork;
 use holdfast_replicator::node::{CheckError, Command, Recipient, ReplyTo};
-use holdfast_storage::check::Part;
 use holdfast_storage::data::sums::Sum;
 use holdfast_storage::disk::aligned::AlignedBuf;
-use holdfast_storage::effects::CheckPart;
 use holdfast_storage::error::StoreError;
-use holdfast_storage::mend::{self, Mended, State};
-use holdfast_storage::scrub;
+use holdfast_storage::integrity::check::Part;
+use holdfast_storage::integrity::repair::{self, Mended, State};
+use holdfast_storage::integrity::scrub;
+use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::types::{LogIndex, Term};
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -215,7 +215,7 @@ impl Environment for Port {
 
     async fn fetch_block(&self, peer: NodeId, (ino, number): BlockId, sum: Sum) -> Option<Bytes> {
         let id = self.id;
-        let read = move |world: &mut World| mend::block(&world.reach(id, peer.0)?.0.store, ino, number, sum).ok()?;
+        let read = move |world: &mut World| repair::block(&world.reach(id, peer.0)?.0.store, ino, number, sum).ok()?;
         let block = self.in_world(read).await?;
         self.pause(self.fetch_ms).await;
         Some(block)

@@ -5,8 +5,8 @@ use crate::node::Shared;
 use crate::node::disk_health::Work;
 use holdfast_storage::apply::{Applier, Committed};
 use holdfast_storage::disk::Disk;
-use holdfast_storage::effects;
 use holdfast_storage::error::StoreError;
+use holdfast_storage::log::effects;
 use holdfast_storage::log::{LogEntry, LogReader};
 use holdfast_storage::meta::Meta;
 use holdfast_storage::types::LogIndex;
@@ -208,7 +208,7 @@ pub(in crate::node) fn queued_bytes(entries: &[Committed]) -> u64 {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use holdfast_storage::effects::{Effect, Entry};
+    use holdfast_storage::log::effects::{Effect, Entry};
     use holdfast_storage::types::{Ino, MAX_WRITE, Term};
     use holdfast_storage::zeros;
 

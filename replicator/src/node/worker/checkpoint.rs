@@ -2,10 +2,10 @@
 
 use super::checkpoint_schedule::{CheckpointSchedule, Due, Look};
 use crate::node::{Limits, Shared};
-use holdfast_storage::checkpoint;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::meta::Meta;
+use holdfast_storage::store::checkpoint;
 use holdfast_storage::types::LogIndex;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -20,8 +20,8 @@ pub use repair::RepairWork;
 
 use crate::raft::core::Persisted;
 use crate::raft::memory_log::{Unread, Wanted};
-use holdfast_storage::check::Part;
 use holdfast_storage::error::StoreError;
+use holdfast_storage::integrity::check::Part;
 use holdfast_storage::log::LogError;
 use raft::eraftpb::Entry;
 

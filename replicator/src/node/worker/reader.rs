@@ -3,12 +3,12 @@
 use super::Report;
 use crate::node::Shared;
 use crate::raft::memory_log::{Unread, Wanted};
-use holdfast_storage::copy;
 use holdfast_storage::disk::{Disk, Space};
 use holdfast_storage::error::StoreError;
-use holdfast_storage::key::Key;
 use holdfast_storage::log::LogReader;
 use holdfast_storage::meta::Meta;
+use holdfast_storage::meta::key::Key;
+use holdfast_storage::resync;
 use holdfast_storage::types::LogIndex;
 use std::sync::Arc;
 
@@ -70,7 +70,7 @@ impl<D: Disk, M: Meta> Reader<D, M> {
         let applied = store.applied();
         let is_new = lineage.history() == 0 && applied > LogIndex::ZERO;
         // A failed read is not an empty store: it marks the disk as unreadable, and the next probe tries again.
-        let history = is_new.then(|| self.watched(|| copy::history(&store.meta)));
+        let history = is_new.then(|| self.watched(|| resync::history(&store.meta)));
         Probe {
             applied,
             space: self.shared.health.reading(|| store.space()).ok(),

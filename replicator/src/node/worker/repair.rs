@@ -2,12 +2,12 @@
 
 use crate::node::{ReplyTo, Shared};
 use holdfast_storage::apply::Applier;
-use holdfast_storage::digest::Mismatch;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::{StoreError, chain};
+use holdfast_storage::integrity::repair::{self, Mended, Since, State};
 use holdfast_storage::log::LogReader;
-use holdfast_storage::mend::{self, Mended, Since, State};
 use holdfast_storage::meta::Meta;
+use holdfast_storage::meta::digest::Mismatch;
 use holdfast_storage::types::{Ino, LogIndex};
 
 /// A disk may retry one sector for many seconds. After this time the remaining blocks are left for a later request, so
@@ -19,8 +19,8 @@ pub enum RepairWork {
     Inspect(Vec<(Ino, u64)>, ReplyTo<Vec<State>>),
     /// Writes blocks that were right at this index, unless they have changed since. Without an index, a block is written
     /// only if it matches its stored checksum.
-    Blocks(Option<LogIndex>, Vec<mend::Block>, ReplyTo<Vec<Mended>>),
-    Keys(LogIndex, Vec<mend::Key>, ReplyTo<Vec<Mended>>),
+    Blocks(Option<LogIndex>, Vec<repair::Block>, ReplyTo<Vec<Mended>>),
+    Keys(LogIndex, Vec<repair::Key>, ReplyTo<Vec<Mended>>),
     Digest(Mismatch, ReplyTo<()>),
 }
 

@@ -6,7 +6,7 @@
 
 use crate::simulation::model::{Change, Files};
 use bytes::Bytes;
-use holdfast_storage::op::Refusal;
+use holdfast_storage::plan::op::Refusal;
 use holdfast_storage::types::Ino;
 
 pub const PROMISE: &str = "answers are linearizable";

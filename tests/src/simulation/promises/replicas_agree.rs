@@ -2,7 +2,7 @@
 
 use crate::simulation::look;
 use crate::simulation::machine::Machine;
-use holdfast_storage::check::{Found, Part};
+use holdfast_storage::integrity::check::{Found, Part};
 use std::collections::BTreeMap;
 
 #[derive(Default)]

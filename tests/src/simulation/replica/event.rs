@@ -8,8 +8,8 @@ use holdfast_replicator::node::{self, Command, PeerEvent};
 use holdfast_replicator::raft::wire::{PeerMessage, RaftMessage};
 use holdfast_replicator::write::sequencer::Now;
 use holdfast_storage::apply::Committed;
-use holdfast_storage::check::Part;
-use holdfast_storage::op::Op;
+use holdfast_storage::integrity::check::Part;
+use holdfast_storage::plan::op::Op;
 use holdfast_storage::types::{LogIndex, Term};
 
 pub enum Event {

@@ -1,20 +1,20 @@
 //! One part of the state, hashed where the log says so: replicas that agree have the same hash, whatever
 //! traffic there is, because each computes it at the same entry.
 
-use crate::apply::is_own;
-use crate::copy::hash_pair;
 use crate::data::blocks;
 use crate::data::sums::{self, Sum};
-use crate::digest;
 use crate::disk::{Disk, huge};
-use crate::effects::CheckPart;
 use crate::error::StoreError;
-use crate::key;
-use crate::mend;
+use crate::integrity::repair;
+use crate::integrity::stretch::{Buffers, Stretch, read_ahead};
+use crate::log::effects::CheckPart;
 use crate::meta::Meta;
-use crate::record::Inode;
+use crate::meta::digest;
+use crate::meta::digest::hash_pair;
+use crate::meta::key;
+use crate::meta::key::is_own;
+use crate::meta::record::Inode;
 use crate::store::Store;
-use crate::stretch::{Buffers, Stretch, read_ahead};
 use crate::types::{BLOCK, Ino, LogIndex, MAX_OFFSET};
 use bytes::Bytes;
 
@@ -140,7 +140,7 @@ fn metadata<D: Disk, M: Meta>(store: &Store<D, M>, from: &[u8], limit: u32) -> R
         found.count += 1;
         hash_pair(&mut hash, key, value);
         if limit <= LISTED {
-            found.keys.push((Bytes::copy_from_slice(key), mend::hash_of(value)));
+            found.keys.push((Bytes::copy_from_slice(key), repair::hash_of(value)));
         }
         if let Some((_, size)) = file(key, value) {
             found.sizes = found.sizes.saturating_add(size);

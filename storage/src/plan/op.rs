@@ -1,6 +1,6 @@
 //! What an application asks for: the planner's input. Times and identities come with it, never from the machine.
 
-use crate::class::Class;
+use crate::meta::class::Class;
 use crate::types::{Ino, Time};
 use bytes::Bytes;
 
@@ -157,7 +157,7 @@ pub enum SetTime {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// The inode as it is after the operation (create, link, setattr).
-    Inode(Ino, crate::record::Inode),
+    Inode(Ino, crate::meta::record::Inode),
     Written(u32),
     /// `orphaned`: the inode lost its last name in this operation (unlink, rmdir, rename over it).
     Done {

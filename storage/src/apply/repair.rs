@@ -2,17 +2,17 @@
 //! stands on the disk, what is stored of it and what was applied are of one moment.
 
 use super::Applier;
-use crate::apply::is_own;
 use crate::data::sums;
-use crate::digest::Mismatch;
 use crate::disk::Disk;
 use crate::disk::aligned::AlignedBuf;
 use crate::error::{StoreError, chain};
-use crate::key;
-use crate::mend::{Block, Key, Mended, Since, State};
+use crate::integrity::repair::{Block, Key, Mended, Since, State};
+use crate::meta::digest::Mismatch;
+use crate::meta::key;
+use crate::meta::key::is_own;
+use crate::meta::record::Inode;
 use crate::meta::{Change, Meta};
 use crate::overlay::Settled;
-use crate::record::Inode;
 use crate::types::{BLOCK, Ino};
 use bytes::Bytes;
 use std::collections::BTreeSet;

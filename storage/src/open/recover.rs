@@ -2,19 +2,20 @@
 //! whoever has another history, the lost nodes' old stores too, is refused by it and by all that are copied from it.
 
 use crate::apply::{Applier, Committed, Redo};
-use crate::checkpoint;
-use crate::copy;
+use crate::disk::state_file;
 use crate::disk::{Disk, DiskFile, OpenHow};
-use crate::effects::{Effect, Entry};
 use crate::error::StoreError;
-use crate::identity::{Identity, hex, unhex};
-use crate::key;
+use crate::integrity::repair::{Key, Since};
+use crate::log::effects::{Effect, Entry};
 use crate::log::{HardState, Log, LogReader};
-use crate::mend::{Key, Since};
 use crate::meta::Meta;
+use crate::meta::key;
+use crate::meta::record::Inode;
 use crate::open::{self, Opened};
-use crate::record::Inode;
+use crate::resync;
 use crate::store::Store;
+use crate::store::checkpoint;
+use crate::store::identity::{Identity, hex, unhex};
 use crate::types::{LogIndex, Term, Time};
 use bytes::Bytes;
 use std::io::ErrorKind;
@@ -57,7 +58,7 @@ fn is_there<D: Disk>(disk: &D, path: &str) -> Result<bool, StoreError> {
 
 /// A majority works with it.
 pub fn end<D: Disk>(disk: &D) -> Result<(), StoreError> {
-    open::remove(disk, MARK)
+    state_file::remove(disk, MARK)
 }
 
 /// Another file system goes on from this one: this store must never again be part of a majority.
@@ -66,7 +67,7 @@ pub fn outlive<D: Disk>(disk: &D, by: &str) -> Result<(), StoreError> {
 }
 
 pub fn outlived<D: Disk>(disk: &D) -> Result<Option<String>, StoreError> {
-    Ok(crate::state_file::read_plain(disk, OUTLIVED)?.map(|by| by.trim_end().to_owned()))
+    Ok(state_file::read_plain(disk, OUTLIVED)?.map(|by| by.trim_end().to_owned()))
 }
 
 /// Another node has the file system, and this store nothing yet: it must not begin a new one, whoever is there at its next start.
@@ -75,7 +76,7 @@ pub fn note_elsewhere<D: Disk>(disk: &D, at: &str) -> Result<(), StoreError> {
 }
 
 pub fn elsewhere<D: Disk>(disk: &D) -> Result<Option<String>, StoreError> {
-    Ok(crate::state_file::read_plain(disk, ELSEWHERE)?.map(|at| at.trim_end().to_owned()))
+    Ok(state_file::read_plain(disk, ELSEWHERE)?.map(|at| at.trim_end().to_owned()))
 }
 
 /// Whether it can be that: not while a copy that it is isn't whole.
@@ -168,7 +169,7 @@ pub fn is_under_way<D: Disk>(disk: &D) -> Result<bool, StoreError> {
 }
 
 fn read_rest<D: Disk>(disk: &D) -> Result<Option<Rest>, StoreError> {
-    let Some(text) = crate::state_file::read_plain(disk, REST)? else {
+    let Some(text) = state_file::read_plain(disk, REST)? else {
         return Ok(None);
     };
     Rest::decode(&text).map(Some).ok_or_else(|| StoreError::Identity {
@@ -262,7 +263,7 @@ fn begin_history<D: Disk, M: Meta>(applier: &mut Applier<D, M>, epoch: u64) -> R
     let epoch = put(key::EPOCH, &epoch.to_le_bytes());
     let mut keys = Vec::new();
     if meta.get(&epoch.key)? != epoch.value {
-        let (mut succeeds, before) = (copy::succeeds(meta)?, copy::history(meta)?);
+        let (mut succeeds, before) = (resync::succeeds(meta)?, resync::history(meta)?);
         if before != 0 && !succeeds.contains(&before) {
             succeeds.push(before);
         }
@@ -299,13 +300,13 @@ fn steps<D: Disk, M: Meta>(
         ..identity.clone()
     };
     identity.write(disk)?;
-    open::remove(disk, PEERS)?;
+    state_file::remove(disk, PEERS)?;
     // The operator has decided: this is the one that counts.
-    open::remove(disk, OUTLIVED)?;
+    state_file::remove(disk, OUTLIVED)?;
     write(disk, MARK, "\n")?;
     open::mark_clean(disk, last)?;
-    open::remove(disk, BEGUN)?;
+    state_file::remove(disk, BEGUN)?;
     // Crash here: the same once more.
-    open::remove(disk, REST)?;
+    state_file::remove(disk, REST)?;
     Ok(last)
 }

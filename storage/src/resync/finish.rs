@@ -2,15 +2,14 @@
 
 use super::mark::{self, Voted};
 use super::target::Target;
-use crate::apply;
-use crate::checkpoint;
 use crate::disk::Disk;
 use crate::error::StoreError;
-use crate::identity::Identity;
-use crate::key;
 use crate::log::{HardState, Log};
+use crate::meta::key;
 use crate::meta::{Change, Meta};
-use crate::open;
+use crate::store::checkpoint;
+use crate::store::clean_stop;
+use crate::store::identity::Identity;
 use crate::types::{LogIndex, Term};
 use bytes::Bytes;
 
@@ -56,7 +55,7 @@ impl<D: Disk, M: Meta> Target<D, M> {
         }
         let applied = Bytes::copy_from_slice(&joint.checkpoint.0.to_le_bytes());
         self.meta
-            .write(vec![Change::Put(Bytes::from_static(apply::APPLIED), applied)])?;
+            .write(vec![Change::Put(Bytes::from_static(key::APPLIED), applied)])?;
         // All of it, not only what this process knows to have changed: the one before may have been killed after writing, and
         // what it wrote was taken for there.
         self.disk
@@ -71,7 +70,7 @@ impl<D: Disk, M: Meta> Target<D, M> {
             state,
         )?;
         checkpoint::publish(&self.disk, joint.checkpoint)?;
-        open::unmark_clean(&self.disk)?;
+        clean_stop::unmark_clean(&self.disk)?;
         let identity = Identity {
             store,
             // Peers take the later one of two stores of a node.

@@ -10,12 +10,25 @@
 //! | `p` root ino | `record::ClassRoot`: a directory that was given a class. All under the root's number, to be listed at once |
 //! | `b` ino group | checksums of 128 blocks of 4 KiB (`data::sums`); written by apply alone, never planned |
 //! | `m` name | the store's own values: `m` + `next-ino`, ... |
-//! | `z` name | what one replica alone keeps (`apply::APPLIED`); never planned, compared or copied |
+//! | `z` name | what one replica alone keeps ([`APPLIED`]); never planned, compared or copied |
 
 use crate::types::Ino;
 use bytes::{BufMut, Bytes, BytesMut};
 
 pub type Key = Bytes;
+
+/// The index of the last entry that this replica has applied. It is never planned or compared.
+pub const APPLIED: &[u8] = b"z applied";
+
+/// True if all replicas have this key in common, either because it was planned or because it follows from what was.
+pub fn is_replicated(key: &[u8]) -> bool {
+    key.first() != Some(&b'z')
+}
+
+/// True if this replica writes the key on its own, without a plan: a local key or a group of checksums.
+pub(crate) fn is_own(key: &[u8]) -> bool {
+    matches!(key.first(), Some(b'z' | b'b'))
+}
 
 /// First bytes of the keys that replicas have in common, in their order.
 pub const KINDS: &[u8] = b"bcdimopx";

@@ -8,19 +8,19 @@ use crate::runtime::clock::boottime_ms;
 use crate::runtime::handle::Handle;
 use crate::runtime::own_store;
 use crate::runtime::start::Options;
-use holdfast_storage::copy::{Joint, Target, is_copying};
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::StoreError;
-use holdfast_storage::identity::{Identity, hex};
-use holdfast_storage::mend::Since;
+use holdfast_storage::integrity::repair::Since;
 use holdfast_storage::meta::rocks::Rocks;
+use holdfast_storage::resync::{Joint, Target, is_copying};
+use holdfast_storage::store::identity::{Identity, hex};
 use holdfast_storage::types::{LogIndex, Term};
 use rand::RngExt as _;
 use std::sync::Arc;
 
 #[doc(hidden)]
 pub use crate::resync::{Basis, COMMITTED_WITHIN, Kept, Unleased, end_mark, given_up};
-pub use holdfast_storage::copy::GivenUp;
+pub use holdfast_storage::resync::GivenUp;
 
 impl Handle {
     /// After `Replica::stop`: true if the store's checksums certainly match its files, because redo has repeated

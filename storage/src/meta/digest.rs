@@ -3,10 +3,9 @@
 //!
 //! It says what was applied. Whether that is what the store still holds only reading it all can tell (`verify`).
 
-use crate::apply::stored_index;
-use crate::copy::is_copied;
 use crate::error::StoreError;
-use crate::meta::{Change, Meta};
+use crate::meta::key::is_replicated;
+use crate::meta::{Change, Meta, stored_index};
 use crate::types::LogIndex;
 use bytes::Bytes;
 
@@ -16,9 +15,17 @@ const KEY: &[u8] = b"z digest";
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Digest(u128);
 
+/// Adds a key and its value to a hash, each after its length.
+pub(crate) fn hash_pair(hash: &mut blake3::Hasher, key: &[u8], value: &[u8]) {
+    for bytes in [key, value] {
+        hash.update(&(bytes.len() as u64).to_le_bytes());
+        hash.update(bytes);
+    }
+}
+
 fn term(key: &[u8], value: &[u8]) -> u128 {
     let mut hash = blake3::Hasher::new();
-    crate::copy::hash_pair(&mut hash, key, value);
+    hash_pair(&mut hash, key, value);
     u128::from_le_bytes(hash.finalize().as_bytes()[..16].try_into().expect("a hash is longer"))
 }
 
@@ -97,7 +104,7 @@ fn read_all(meta: &impl Meta, rest: &mut dyn FnMut()) -> Result<(Digest, Option<
         if keys % KEYS_AT_ONCE == 0 {
             rest();
         }
-        if is_copied(key) {
+        if is_replicated(key) {
             all.add(key, value);
         } else if key == KEY {
             kept = decode(value).map(|(digest, _)| digest);

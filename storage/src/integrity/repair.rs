@@ -4,9 +4,9 @@
 use crate::data::sums::{self, Sum};
 use crate::disk::Disk;
 use crate::disk::aligned::AlignedBuf;
-use crate::effects::{Effect, Entry};
 use crate::error::StoreError;
 use crate::log::LogReader;
+use crate::log::effects::{Effect, Entry};
 use crate::meta::Meta;
 use crate::store::Store;
 use crate::types::{BLOCK, Ino, LogIndex};

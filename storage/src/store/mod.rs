@@ -1,18 +1,23 @@
 //! One replica's state as its readers see it: metadata and data on disk, with what is sequenced and not yet
 //! applied laid over them. Nothing here changes state; see `apply`.
 
+pub mod checkpoint;
+pub(crate) mod clean_stop;
+pub mod identity;
+pub mod unverified;
+
 use crate::data::{self, DataFiles, blocks, sums};
 use crate::disk::aligned::AlignedBuf;
 use crate::disk::{Disk, Space};
 use crate::error::StoreError;
-use crate::key::{self, Key};
 use crate::meta::Meta;
-use crate::op::Refusal;
+use crate::meta::key::{self, Key};
+use crate::meta::record::{Child, ClassRoot, Dirent, Inode, Xattrs};
 use crate::overlay::{Known, Overlay, Piece};
-use crate::record::{Child, ClassRoot, Dirent, Inode, Xattrs};
+use crate::plan::op::Refusal;
+use crate::plan::view::{Seen, View};
+use crate::store::unverified::Unverified;
 use crate::types::{BLOCK, Ino, LogIndex};
-use crate::unverified::Unverified;
-use crate::view::{Seen, View};
 use bytes::{Bytes, BytesMut};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,8 +33,8 @@ pub enum ReadError {
     Store(#[from] StoreError),
 }
 
-impl From<crate::record::BadRecord> for ReadError {
-    fn from(bad: crate::record::BadRecord) -> Self {
+impl From<crate::meta::record::BadRecord> for ReadError {
+    fn from(bad: crate::meta::record::BadRecord) -> Self {
         Self::Store(bad.into())
     }
 }

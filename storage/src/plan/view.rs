@@ -1,6 +1,6 @@
 //! What the planner may see: the metadata as it is after all that is sequenced so far.
 
-use crate::key::Key;
+use crate::meta::key::Key;
 use bytes::Bytes;
 
 /// One key of the view.

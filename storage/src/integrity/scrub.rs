@@ -5,11 +5,11 @@ use crate::data::sums::{self, GROUP, GROUP_MAX, Sum};
 use crate::disk::Disk;
 use crate::disk::aligned::AlignedBuf;
 use crate::error::StoreError;
-use crate::key;
+use crate::integrity::stretch::Stretch;
 use crate::meta::Meta;
-use crate::record::Inode;
+use crate::meta::key;
+use crate::meta::record::Inode;
 use crate::store::Store;
-use crate::stretch::Stretch;
 use crate::types::{BLOCK, Ino};
 use bytes::Bytes;
 

@@ -3,14 +3,14 @@
 use super::apply::with_a_file;
 use super::records::inode;
 use super::{Input, SMALL, of_a_store};
-use crate::copy::{BLOCKS_MAX, Blocks, Piece, Source, Target, Wanted, is_copied};
 use crate::data::sums;
 use crate::disk::sim::SimDisk;
 use crate::error::StoreError;
-use crate::key;
-use crate::mend::Since;
+use crate::integrity::repair::Since;
+use crate::meta::key;
 use crate::meta::sim::SimMeta;
 use crate::open;
+use crate::resync::{BLOCKS_MAX, Blocks, Piece, Source, Target, Wanted, is_copied};
 use crate::types::{BLOCK, Ino, MAX_FILE};
 use bytes::Bytes;
 

@@ -1,7 +1,9 @@
 //! What can go wrong in the local store; each says what was attempted.
 
-use crate::effects::BadEntry;
-use crate::record::BadRecord;
+mod log;
+
+pub use log::LogError;
+
 use crate::types::{Ino, LogIndex};
 use std::io;
 
@@ -47,7 +49,23 @@ pub enum StoreError {
     #[error("{path}: {why}")]
     Identity { path: String, why: String },
     #[error(transparent)]
-    Log(#[from] crate::log::LogError),
+    Log(#[from] LogError),
+}
+
+/// A value that doesn't have the layout that its key promises.
+#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[error("cannot decode a {what} record of {len} bytes")]
+pub struct BadRecord {
+    pub what: &'static str,
+    pub len: usize,
+}
+
+/// An entry's data that can't be read.
+#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[error("log entry {index}: {what}")]
+pub struct BadEntry {
+    pub index: LogIndex,
+    pub what: String,
 }
 
 impl StoreError {

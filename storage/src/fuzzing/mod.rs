@@ -2,20 +2,20 @@
 //! encoded again gives the same value. Not there in any other build.
 
 mod apply;
-mod copy;
 mod records;
+mod resync;
 mod text;
 
 use crate::disk::sim::SimDisk;
 use crate::disk::{Disk, DiskFile, OpenHow};
-use crate::identity::Identity;
 use crate::log::Geometry;
+use crate::store::identity::Identity;
 use crate::types::LogIndex;
 
 pub use crate::log::fuzzing::{batch as log_batch, log};
 pub use apply::apply;
-pub use copy::copy;
 pub use records::{entry, records};
+pub use resync::copy;
 pub use text::{checkpoint, identity, marks};
 
 /// What one input is given to.
@@ -107,7 +107,7 @@ impl<'a> Input<'a> {
 }
 
 #[cfg(test)]
-#[path = "../../fuzz/src/kept.rs"]
+#[path = "../../../fuzz/src/kept.rs"]
 mod kept;
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! Followers decide nothing. The layout of an entry's data (docs/formats.md, *Log entry*), little-endian:
 //! version u8, planning term u64, then effects, each a tag u8 and its fields.
 
+pub use crate::error::BadEntry;
 use crate::types::{BLOCK, Ino, LogIndex, MAX_OFFSET, MAX_WRITE, Term};
 use crate::zeros;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -52,14 +53,6 @@ pub enum CheckPart {
     Meta { from: Bytes, limit: u32 },
     /// Data of a file, read from disk.
     Data { ino: Ino, offset: u64, len: u64 },
-}
-
-/// An entry's data that can't be read.
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("log entry {index}: {what}")]
-pub struct BadEntry {
-    pub index: LogIndex,
-    pub what: String,
 }
 
 /// Data of a log entry: effects, and the term in which they were planned. Apply refuses a mismatch.

@@ -20,15 +20,17 @@ mod rebuild;
 mod source;
 mod target;
 
+pub use crate::meta::key::is_replicated as is_copied;
 pub use finish::Joint;
 pub use mark::{GivenUp, Origin, is_copying};
 pub use source::{Blocks, Source};
 pub use target::{Counts, Target, Wanted};
 
 use crate::error::StoreError;
-use crate::key;
 use crate::meta::Meta;
-use crate::record::Inode;
+use crate::meta::digest::hash_pair;
+use crate::meta::key;
+use crate::meta::record::Inode;
 use crate::types::Ino;
 use bytes::Bytes;
 use std::ops::ControlFlow;
@@ -76,18 +78,6 @@ pub fn succeeds(meta: &impl Meta) -> Result<Vec<u64>, StoreError> {
     let told = meta.get(&key::own(key::SUCCEEDS))?.unwrap_or_default();
     let number = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("eight bytes"));
     Ok(told.chunks_exact(8).map(number).collect())
-}
-
-pub(crate) fn hash_pair(hash: &mut blake3::Hasher, key: &[u8], value: &[u8]) {
-    for bytes in [key, value] {
-        hash.update(&(bytes.len() as u64).to_le_bytes());
-        hash.update(bytes);
-    }
-}
-
-/// Whether a key is part of what replicas have in common, or follows from it.
-pub fn is_copied(key: &[u8]) -> bool {
-    key.first() != Some(&b'z')
 }
 
 /// Each copied key from `from` on and before `to` (empty: to the end), until `each` breaks off; where it did.

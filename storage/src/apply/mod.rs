@@ -4,20 +4,21 @@
 //! Nothing is synced here. A crash at any line leaves data files ahead of the metadata; redo from the
 //! published checkpoint writes the same bytes again and ends in the same state.
 
-mod mend;
 mod redo;
+mod repair;
 mod runs;
 
+pub use crate::meta::key::APPLIED;
 pub use redo::Redo;
 
-use crate::check::{Part, Parts, Question};
 use crate::data::sums::{self, Working};
-use crate::digest::Digest;
 use crate::disk::Disk;
 use crate::disk::aligned::AlignedBuf;
-use crate::effects::{self, Effect, Entry};
 use crate::error::StoreError;
-use crate::key;
+use crate::integrity::check::{Part, Parts, Question};
+use crate::log::effects::{self, Effect, Entry};
+use crate::meta::digest::Digest;
+use crate::meta::key;
 use crate::meta::{Change, Meta};
 use crate::overlay::Settled;
 use crate::store::Store;
@@ -25,9 +26,6 @@ use crate::types::{BLOCK, Ino, LogIndex, Term};
 use bytes::{BufMut, Bytes, BytesMut};
 use runs::{Run, Runs};
 use std::sync::Arc;
-
-/// Keys of one replica alone; never planned, never compared.
-pub const APPLIED: &[u8] = b"z applied";
 
 /// An entry that is committed and durable in this node's own log.
 #[derive(Clone, Debug)]
@@ -348,18 +346,3 @@ impl<D: Disk, M: Meta> Applier<D, M> {
 }
 
 static ZEROS: [u8; BLOCK as usize] = [0; BLOCK as usize];
-
-/// The index that the metadata store holds; may be ahead of the checkpoint.
-pub(crate) fn stored_index(meta: &impl Meta) -> Result<LogIndex, StoreError> {
-    let value = meta.get(APPLIED)?;
-    Ok(LogIndex(
-        value
-            .and_then(|value| value.as_ref().try_into().ok())
-            .map_or(0, u64::from_le_bytes),
-    ))
-}
-
-/// Whether a key belongs to one replica alone.
-pub(crate) fn is_own(key: &[u8]) -> bool {
-    key.first() == Some(&b'z') || key.first() == Some(&key::sums(Ino(0), 0)[0])
-}

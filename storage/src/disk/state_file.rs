@@ -73,3 +73,14 @@ pub fn write_plain<D: Disk>(disk: &D, path: &str, text: &str) -> Result<(), Stor
     disk.sync_dir("")
         .map_err(StoreError::disk("syncing", "the store directory"))
 }
+
+/// Removes a file for good; there may be none.
+pub(crate) fn remove<D: Disk>(disk: &D, path: &str) -> Result<(), StoreError> {
+    match disk.remove(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        removed => removed.map_err(StoreError::disk("removing", path))?,
+    }
+    let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
+    disk.sync_dir(folder)
+        .map_err(StoreError::disk("syncing the directory of", path))
+}

@@ -3,9 +3,9 @@
 
 use crate::data::sums::GROUP;
 use crate::error::StoreError;
-use crate::key;
 use crate::meta::Meta;
-use crate::record::{Child, ClassRoot, Dirent, Inode, Xattrs};
+use crate::meta::key;
+use crate::meta::record::{Child, ClassRoot, Dirent, Inode, Xattrs};
 use crate::types::{BLOCK, Ino};
 use bytes::Bytes;
 use std::collections::HashMap;

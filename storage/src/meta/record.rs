@@ -1,16 +1,9 @@
 //! Values of the metadata store: fixed layouts, little-endian, each with a version byte first.
 
-use crate::class::Class;
+pub use crate::error::BadRecord;
+use crate::meta::class::Class;
 use crate::types::{Ino, Time};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-
-/// A value that doesn't have the layout that its key promises.
-#[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("cannot decode a {what} record of {len} bytes")]
-pub struct BadRecord {
-    pub what: &'static str,
-    pub len: usize,
-}
 
 fn bad(what: &'static str, value: &[u8]) -> BadRecord {
     BadRecord { what, len: value.len() }

@@ -112,7 +112,7 @@ pub(crate) fn write<D: Disk>(disk: &D, voted: &Voted) -> Result<(), StoreError> 
 }
 
 pub(super) fn remove<D: Disk>(disk: &D) -> Result<(), StoreError> {
-    crate::open::remove(disk, FILE)
+    crate::disk::state_file::remove(disk, FILE)
 }
 
 #[cfg(test)]

@@ -1,22 +1,23 @@
 //! Formatting, opening and recovering a replica's store.
 
-use crate::apply::{Redo, stored_index};
-use crate::checkpoint;
-use crate::copy;
-use crate::data::DataFiles;
-use crate::disk::{Disk, DiskFile, OpenHow};
-use crate::error::StoreError;
-use crate::identity::Identity;
-use crate::log::{self, Extent, Geometry, Log, Recovered};
-use crate::meta::Meta;
-use crate::recover;
-use crate::store::Store;
-use crate::types::LogIndex;
-use std::io::ErrorKind;
-use std::sync::Arc;
+pub mod recover;
 
-/// Says that the daemon stopped after syncing all it had; removed at the next start.
-const CLEAN: &str = "clean-stop";
+pub use crate::store::clean_stop::mark_clean;
+
+use crate::apply::Redo;
+use crate::data::DataFiles;
+use crate::disk::Disk;
+use crate::disk::state_file::remove;
+use crate::error::StoreError;
+use crate::log::{self, Extent, Geometry, Log, Recovered};
+use crate::meta::{Meta, stored_index};
+use crate::resync;
+use crate::store::Store;
+use crate::store::checkpoint;
+use crate::store::clean_stop::{read_clean, unmark_clean};
+use crate::store::identity::Identity;
+use crate::types::LogIndex;
+use std::sync::Arc;
 
 /// A store that is open, and what its log says. Nothing has been redone yet: entries behind `checkpoint`
 /// are applied again as the cluster confirms that they are committed.
@@ -129,7 +130,7 @@ pub fn open_to_read<D: Disk, M: Meta>(disk: D, meta: M, identity: Identity) -> R
 }
 
 fn open_to<D: Disk, M: Meta>(disk: D, meta: M, identity: Identity, extent: Extent) -> Result<Opened<D, M>, StoreError> {
-    if copy::is_copying(&disk)? {
+    if resync::is_copying(&disk)? {
         return Err(StoreError::Identity {
             path: "copying".into(),
             why: "a resync of this store is incomplete; start the daemon to continue it".into(),
@@ -185,55 +186,6 @@ fn open_to<D: Disk, M: Meta>(disk: D, meta: M, identity: Identity, extent: Exten
 pub fn as_it_lies<D: Disk, M: Meta>(disk: D, meta: M) -> Result<(Arc<Store<D, M>>, LogIndex), StoreError> {
     let stored = stored_index(&meta)?;
     Ok((Arc::new(Store::new(disk, meta, stored)), stored))
-}
-
-/// All that the log holds is synced and nothing more will be written: the next start may trust it.
-pub fn mark_clean<D: Disk>(disk: &D, last: LogIndex) -> Result<(), StoreError> {
-    let file = disk
-        .open(
-            CLEAN,
-            OpenHow {
-                create: true,
-                direct: false,
-            },
-        )
-        .map_err(StoreError::disk("making", CLEAN))?;
-    file.set_len(0).map_err(StoreError::disk("emptying", CLEAN))?;
-    file.write_at(format!("{last}\n").as_bytes(), 0)
-        .map_err(StoreError::disk("writing", CLEAN))?;
-    file.sync_data().map_err(StoreError::disk("syncing", CLEAN))?;
-    disk.sync_dir("")
-        .map_err(StoreError::disk("syncing", "the store directory"))
-}
-
-/// The end of the log at the clean stop, if there was one.
-pub(crate) fn read_clean<D: Disk>(disk: &D) -> Result<Option<LogIndex>, StoreError> {
-    let file = match disk.open(CLEAN, OpenHow::default()) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        file => file.map_err(StoreError::disk("opening", CLEAN))?,
-    };
-    let mut text = [0; 32];
-    let len = file.read_at(&mut text, 0).map_err(StoreError::disk("reading", CLEAN))?;
-    let last = std::str::from_utf8(&text[..len])
-        .ok()
-        .and_then(|text| text.trim_end().parse().ok());
-    Ok(last.map(LogIndex))
-}
-
-/// What it says of the end of the log doesn't count any more.
-pub(crate) fn unmark_clean<D: Disk>(disk: &D) -> Result<(), StoreError> {
-    remove(disk, CLEAN)
-}
-
-/// Removes a file for good; there may be none.
-pub(crate) fn remove<D: Disk>(disk: &D, path: &str) -> Result<(), StoreError> {
-    match disk.remove(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        removed => removed.map_err(StoreError::disk("removing", path))?,
-    }
-    let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
-    disk.sync_dir(folder)
-        .map_err(StoreError::disk("syncing the directory of", path))
 }
 
 /// The index that the metadata store has come to; everything up to it is surely committed.

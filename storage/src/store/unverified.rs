@@ -4,8 +4,8 @@
 //! on this list is the only trace of the mismatch, so it is on disk before the new checksums are.
 
 use crate::disk::Disk;
+use crate::disk::state_file::{self, Contents};
 use crate::error::StoreError;
-use crate::state_file::{self, Contents};
 use crate::types::Ino;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -78,7 +78,7 @@ impl Unverified {
 
     /// Empties the list. Call it when redo is over and this replica has been found equal to the others.
     pub fn clear<D: Disk>(&self, disk: &D) -> Result<(), StoreError> {
-        crate::open::remove(disk, FILE)?;
+        state_file::remove(disk, FILE)?;
         *self.list() = List::default();
         Ok(())
     }
