@@ -5,7 +5,7 @@
 //! - [`raft`]: the consensus core, the lease and the in-memory log;
 //! - [`write`]: the path of a change from its request to its acknowledgement;
 //! - [`node`]: the state machine of one node and its disk workers, which the daemon and the simulator both run;
-//! - [`membership`], [`resync`] and [`integrity`]: the decisions of membership changes, resyncs, checks and repairs;
+//! - [`membership`], [`integrity`] and [`resync`]: the decisions of membership changes, checks, repairs and resyncs;
 //! - [`runtime`]: the clock, the sockets and the threads that drive a node in the daemon.
 //!
 //! This crate knows nothing about FUSE or the virtual IP.

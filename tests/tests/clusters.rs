@@ -23,6 +23,7 @@ mod health;
 mod host_faults;
 mod import;
 mod lab;
+mod layers;
 mod log_rot;
 mod many;
 mod mending;

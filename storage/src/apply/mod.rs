@@ -18,7 +18,6 @@ use crate::error::StoreError;
 use crate::integrity::check::{Part, Parts, Question};
 use crate::log::effects::{self, Effect, Entry};
 use crate::meta::digest::Digest;
-use crate::meta::key;
 use crate::meta::{Change, Meta};
 use crate::overlay::Settled;
 use crate::store::Store;

@@ -50,7 +50,7 @@ pub enum LogError {
 }
 
 impl LogError {
-    pub(super) fn io(what: &'static str, path: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
+    pub(crate) fn io(what: &'static str, path: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::Io { what, path, source }
     }

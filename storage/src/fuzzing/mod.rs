@@ -39,7 +39,7 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     let mut all = text::seeds();
     all.extend(records::seeds());
     all.extend(apply::seeds());
-    all.extend(copy::seeds());
+    all.extend(resync::seeds());
     all.extend(crate::log::fuzzing::seeds());
     all
 }

@@ -17,7 +17,7 @@ use holdfast_replicator::resync::{
 use holdfast_storage::data::sums::DAMAGED;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::meta::sim::SimMeta;
-use holdfast_storage::resync::{self, Joint, Target};
+use holdfast_storage::resync::{self as store_resync, Joint, Target};
 use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{Ino, LogIndex, Term};
 use std::collections::BTreeSet;
@@ -39,7 +39,7 @@ struct Connection {
     source: u64,
     start: u64,
     session: Session,
-    reader: resync::Source<FaultyDisk, SimMeta>,
+    reader: store_resync::Source<FaultyDisk, SimMeta>,
     pieces: PieceAnswers,
     blocks: Option<BlockAnswers>,
     repair: Option<(Vec<BlockId>, Slot<bool>)>,
@@ -115,7 +115,7 @@ impl World {
         let (view, shared) = (own.node.view().clone(), own.shared.clone());
         let given_up = resync::given_up(&shared.store_id, &shared.log, LogIndex(view.sequenced), Term(view.term));
         let request = resync::begin_request(&given_up, false);
-        let history = resync::history(&shared.store.meta).unwrap_or(0);
+        let history = store_resync::history(&shared.store.meta).unwrap_or(0);
         let asked = machine.offers.look(&view, &shared.lineage, offers);
         let agrees = |peer: NodeId| {
             let begun = self.connect_to_source(id, peer.0, &request);
@@ -135,7 +135,7 @@ impl World {
         let (replica, now_ms) = self.reach(id, peer).ok_or_else(|| reported("no answer"))?;
         let session = replica.as_source(now_ms).begin(NodeId(id), request, false)?;
         // Pieces of a few keys make a small store take many requests.
-        let reader = resync::Source::with_pieces_of(replica.store.clone(), 1 + self.now_us as usize % 60);
+        let reader = store_resync::Source::with_pieces_of(replica.store.clone(), 1 + self.now_us as usize % 60);
         let begun = resync::begun(&reader, &session).map_err(reported)?;
         let connection = Connection {
             source: peer,
