@@ -87,7 +87,8 @@ digest: setup
 	@scripts/digest.sh --rounds $(or $(ROUNDS),10)
 
 bench: setup
-	@scripts/bench.sh $(if $(ONLY),--only $(ONLY)) $(if $(ROUNDS),--rounds $(ROUNDS))
+	@scripts/bench.sh $(if $(ONLY),--only $(ONLY)) $(if $(ROUNDS),--rounds $(ROUNDS)) \
+		$(if $(SVG),--svg $(SVG),$(if $(ONLY),,--svg docs/benchmarks.svg))
 
 test: setup
 	@scripts/test.sh

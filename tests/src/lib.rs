@@ -20,6 +20,8 @@ pub mod power;
 #[cfg(feature = "clusters")]
 pub mod process;
 #[cfg(feature = "clusters")]
+pub mod seccomp;
+#[cfg(feature = "clusters")]
 pub mod signals;
 pub mod simulation;
 #[cfg(feature = "clusters")]

@@ -9,6 +9,7 @@ use clap::Args;
 
 use super::figures::{Better, Figure};
 use super::run::{Load, prepared};
+use super::usage::cluster_seconds;
 use crate::lab::{Lab, LabOptions};
 
 const LOG_MIB: u64 = 256;
@@ -111,12 +112,12 @@ fn up(dir: PathBuf, binaries: Option<PathBuf>) -> Result<Lab> {
 fn measure(lab: &Lab, load: Load, length: Duration) -> Result<Measured> {
     let active = lab.wait_active(Duration::from_secs(30))?;
     let dir = prepared(load, &lab.node(&active).mnt(), true)?;
-    let before = processor_time(lab)?;
+    let before = cluster_seconds(lab)?;
     let figures = load.run(&dir, length)?;
     fs::remove_dir_all(&dir).with_context(|| format!("removing {}", dir.display()))?;
     // What was acknowledged is carried out.
     lab.wait_all_up_to_date(Duration::from_secs(60))?;
-    let spent = processor_time(lab)? - before;
+    let spent = cluster_seconds(lab)? - before;
     let figure = figures.into_iter().next().context("a workload returned no result")?;
     let times = match figure.better {
         Better::More => figure.value,
@@ -126,26 +127,6 @@ fn measure(lab: &Lab, load: Load, length: Duration) -> Result<Measured> {
         work: spent / times,
         figure,
     })
-}
-
-/// Of the daemons of all nodes so far, in ticks.
-fn processor_time(lab: &Lab) -> Result<f64> {
-    let mut ticks = 0.0;
-    for node in lab.nodes() {
-        let daemon = node.daemon("holdfast").context("a daemon is not running")?;
-        let path = format!("/proc/{}/stat", daemon.id.pid);
-        let stat = fs::read_to_string(&path).with_context(|| format!("reading {path}"))?;
-        // Behind the program's name, which may hold anything: the 14th and 15th word of all are user and system time.
-        let words = stat
-            .rsplit_once(')')
-            .context("no program's name")?
-            .1
-            .split_ascii_whitespace();
-        for word in words.skip(11).take(2) {
-            ticks += word.parse::<f64>().context("a number of ticks")?;
-        }
-    }
-    Ok(ticks)
 }
 
 /// Median, least and greatest.

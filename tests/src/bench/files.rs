@@ -17,7 +17,7 @@ use crate::clock::{Deadline, now, pause};
 pub const APPEND: usize = 4 << 10;
 pub const PAGE: usize = 8 << 10;
 const PAGES: u64 = 32 << 10;
-const STREAM_MIB: usize = 768;
+pub(super) const STREAM_MIB: usize = 768;
 const SMALL_FILES: usize = 1500;
 /// As PBX recorders do: 200 ms of a call at a time.
 const RECORDINGS: usize = 200;
@@ -28,9 +28,10 @@ const RECORDERS: usize = 4;
 pub const APPEND_ROW: &str = "4 KiB append + fdatasync";
 pub const OVERWRITE_ROW: &str = "8 KiB overwrite + fdatasync";
 pub const TOGETHER_ROW: &str = "4 KiB append + fdatasync, 16 clients";
+pub const RECORD_ROW: &str = "200 recordings, 3200-byte writes";
 pub const TOGETHER: usize = 16;
 
-fn noise(len: usize) -> Vec<u8> {
+pub(super) fn noise(len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
     rand::rng().fill(&mut bytes[..]);
     bytes
@@ -203,11 +204,7 @@ pub fn record(dir: &Path, length: Duration) -> Result<Vec<Figure>> {
         anyhow::Ok((all, began.elapsed()))
     })?;
     Ok(vec![
-        Figure::more(
-            "200 recordings, 3200-byte writes",
-            "MB/s",
-            megabytes(bytes.into_inner(), took),
-        ),
+        Figure::more(RECORD_ROW, "MB/s", megabytes(bytes.into_inner(), took)),
         Figure::less("200 recordings, p99 of a write", "µs", all.quantile(0.99)),
     ])
 }

@@ -4,12 +4,16 @@
 mod aside;
 pub mod builds;
 pub mod catch_up;
+pub mod chart;
 pub mod database;
 pub mod figures;
 pub mod files;
 pub mod floor;
 pub mod gluster;
+mod growth;
 pub mod many;
 pub mod report;
 pub mod run;
 mod targets;
+mod usage;
+mod variants;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use super::chart::Bar;
 use super::figures::{Better, Figure};
 use super::targets::{self, Target};
 
@@ -28,7 +29,7 @@ impl Report {
     }
 
     /// Of all rounds.
-    fn median(&self, row: &'static str, place: &'static str) -> Option<f64> {
+    pub(super) fn median(&self, row: &'static str, place: &'static str) -> Option<f64> {
         let mut sorted = self.values.get(&(row, place))?.clone();
         sorted.sort_by(f64::total_cmp);
         let (low, high) = ((sorted.len() - 1) / 2, sorted.len() / 2);
@@ -71,6 +72,19 @@ impl Report {
             let _ = writeln!(out, "| {row}, {unit} | {cells} | {times} | {target} |");
         }
         out
+    }
+
+    /// Returns the rows in which GlusterFS was measured too.
+    pub fn bars(&self) -> Vec<Bar> {
+        let bar = |figure: &Figure| {
+            let target = match targets::of(figure.row) {
+                Some(Target::Speedup(wanted, GLUSTER)) => Some(wanted),
+                _ => None,
+            };
+            let (name, speedup) = (figure.row, self.times_better(figure, GLUSTER)?);
+            Some(Bar { name, speedup, target })
+        };
+        self.rows.iter().filter_map(bar).collect()
     }
 
     pub fn json(&self) -> serde_json::Value {

@@ -1,7 +1,11 @@
 //! The target of each measured row. A report prints it beside the result; missing a target fails nothing.
 
-use super::files::{APPEND_ROW, OVERWRITE_ROW};
+use super::files::{APPEND_ROW, OVERWRITE_ROW, RECORD_ROW};
+use super::growth;
 use super::report::{GLUSTER, LOCAL};
+use super::run::AMPLIFICATION_ROW;
+use super::usage::{IDLE_ROW, MEMORY_ROWS};
+use super::variants::OLD_KERNEL_ROW;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Target {
@@ -23,7 +27,6 @@ pub(super) fn of(row: &str) -> Option<Target> {
         "stream: read, warm" => Speedup(1.0, GLUSTER),
         "4 KiB files: create + fsync" => Speedup(8.0, GLUSTER),
         "4 KiB files: unlink" => Speedup(15.0, GLUSTER),
-        "200 recordings, 3200-byte writes" => Speedup(7.0, GLUSTER),
         "pgbench -i -s 10" => Speedup(0.4, LOCAL),
         "pgbench, 1 client" | "pgbench, 8 clients" => Speedup(0.65, LOCAL),
         "catch-up on 64 MiB by a killed standby"
@@ -31,6 +34,13 @@ pub(super) fn of(row: &str) -> Option<Target> {
         | "catch-up on 64 MiB after a graceful stop, during recordings" => AtMost(1.5),
         "resync after 1 % of the store changed: data sent" => AtMost(5.0),
         "check rate relative to huge-page reads" => AtLeast(0.8),
+        RECORD_ROW | OLD_KERNEL_ROW => Speedup(7.0, GLUSTER),
+        AMPLIFICATION_ROW => AtMost(3.3),
+        IDLE_ROW => AtMost(1.0),
+        _ if row == MEMORY_ROWS[0] => AtMost(256.0),
+        _ if row == MEMORY_ROWS[1] => AtMost(128.0),
+        _ if row == MEMORY_ROWS[2] => AtMost(32.0),
+        _ if row.starts_with(growth::ROW_PREFIX) => AtMost(1.25),
         _ if row.starts_with("p99 during ") => AtMost(2.0),
         _ => return None,
     })

@@ -8,16 +8,16 @@ use anyhow::{Context, Result};
 use clap::{Parser, Subcommand, ValueEnum};
 use holdfast_tests::bench::builds::Builds;
 use holdfast_tests::bench::catch_up::CatchUp;
-use holdfast_tests::bench::floor;
 use holdfast_tests::bench::many::{HoldOpen, Many};
 use holdfast_tests::bench::report::Report;
 use holdfast_tests::bench::run::{Load, Settings, run};
+use holdfast_tests::bench::{chart, floor};
 use holdfast_tests::clock::pause;
 use holdfast_tests::lab::{mounts, take_down::take_down, temporary_folder};
 use holdfast_tests::signals::{self, clean_up_at_signals};
 
 /// Runs the same workloads on the local disk, on GlusterFS (if installed) and on Holdfast. Compare numbers only within one
-/// run. Needs root, PostgreSQL and more than 3 GiB in /var/tmp.
+/// run. Needs root, PostgreSQL and 8 GiB in /var/tmp, or 40 GiB for `growth`.
 #[derive(Parser)]
 #[command(
     name = "holdfast-bench",
@@ -42,6 +42,9 @@ struct Cli {
     /// Also write all results to this file.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
+    /// Also draw the comparison with GlusterFS into this SVG file.
+    #[arg(long, value_name = "FILE")]
+    svg: Option<PathBuf>,
 }
 
 #[derive(Subcommand)]
@@ -93,7 +96,15 @@ fn compare(cli: &Cli) -> Result<()> {
         length: Duration::from_secs(cli.seconds),
         with_gluster: !cli.without_gluster,
     };
-    measure(cli.json.as_deref(), |dir| run(dir, &settings))
+    measure(cli.json.as_deref(), |dir| {
+        let report = run(dir, &settings)?;
+        let bars = report.bars();
+        if let Some(file) = cli.svg.as_ref().filter(|_| !bars.is_empty()) {
+            std::fs::write(file, chart::svg(&bars)?).with_context(|| format!("writing {}", file.display()))?;
+            println!("the chart is in {}", file.display());
+        }
+        Ok(report)
+    })
 }
 
 fn measure(json: Option<&Path>, run: impl FnOnce(&Path) -> Result<Report>) -> Result<()> {
