@@ -22,8 +22,9 @@ pub(crate) fn ensure_control(number: u32) {
     }
 }
 
-/// Of what the kernel reads ahead of a program that reads in order. By itself it takes 128 KiB, and a request for so little is mostly its way.
-const READ_AHEAD_KIB: u32 = 1024;
+/// The kernel reads ahead 128 KiB by default; at that size the FUSE round trip dominates. With several requests of 1 MiB
+/// in flight, one thread verifies checksums while others wait for the disk.
+const READ_AHEAD_KIB: u32 = 4096;
 
 /// In a container this may not be to be written: then reading is slower.
 pub(crate) fn read_ahead(Entry { major, minor, .. }: &Entry) {

@@ -7,11 +7,15 @@ use crate::linux::{self, Version};
 use fuser::{FileHandle, FopenFlags};
 use holdfast_storage::meta::class::{Class, Close};
 
-/// Of Linux. Since then a write around the cache takes away what was read into it meanwhile, too: without, the cache could
-/// keep a last page that ends in zeros where the file goes on. Nothing in FUSE's protocol tells.
+/// From this Linux version on, a file whose writes bypass the cache can still be mapped.
+const MAY_BYPASS: Version = [6, 8, 0];
+/// From this version on, such a write also invalidates the pages that were read while it was in progress. Otherwise the
+/// cache could keep a last page that ends in zeros where the file goes on. The FUSE protocol does not announce this.
 const COHERENT: Version = [6, 18, 3];
-/// There the kernel takes the wrong place for that if the write is an append.
+/// These versions invalidate the wrong pages if the write is an append.
 const INCOHERENT: std::ops::Range<Version> = [7, 2, 0]..[7, 2, 6];
+/// Makes the mount treat the page cache as it must on an older kernel, for tests and benchmarks.
+const ASSUME: &str = "HOLDFAST_ASSUME_LINUX";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
@@ -25,19 +29,31 @@ pub(crate) enum Way {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Opening {
+    may_bypass: bool,
     is_coherent: bool,
 }
 
 impl Opening {
     /// On this machine's kernel.
     pub(crate) fn here() -> Self {
-        Self::on(linux::running())
+        let assumed = std::env::var(ASSUME).map(|release| linux::version(&release));
+        let (running, assumed) = (Self::on(linux::running()), Self::on(assumed.unwrap_or([u32::MAX; 3])));
+        Self {
+            may_bypass: running.may_bypass && assumed.may_bypass,
+            is_coherent: running.is_coherent && assumed.is_coherent,
+        }
     }
 
     fn on(version: Version) -> Self {
         Self {
+            may_bypass: version >= MAY_BYPASS,
             is_coherent: version >= COHERENT && !INCOHERENT.contains(&version),
         }
+    }
+
+    /// Returns true if the mount itself must invalidate the pages under a write through this handle.
+    pub(crate) fn must_invalidate(self, handle: Handle) -> bool {
+        handle.way == Way::Around && !self.is_coherent
     }
 
     /// What is best for this file; `class` is asked for only if it matters.
@@ -45,7 +61,7 @@ impl Opening {
         let only_written = flags & libc::O_ACCMODE == libc::O_WRONLY;
         if flags & libc::O_DIRECT != 0 {
             Way::Direct
-        } else if self.is_coherent && only_written && class().is_some_and(is_streamed) {
+        } else if self.may_bypass && only_written && class().is_some_and(is_streamed) {
             Way::Around
         } else {
             Way::Cached
@@ -57,7 +73,7 @@ impl Opening {
     pub(crate) fn flags(self, handle: Handle) -> FopenFlags {
         match handle.way {
             Way::Cached => FopenFlags::FOPEN_KEEP_CACHE,
-            Way::Direct if !self.is_coherent => FopenFlags::FOPEN_DIRECT_IO,
+            Way::Around | Way::Direct if !self.is_coherent => FopenFlags::FOPEN_DIRECT_IO,
             Way::Around | Way::Direct => FopenFlags::FOPEN_DIRECT_IO | FopenFlags::FOPEN_KEEP_CACHE,
         }
     }
@@ -146,17 +162,19 @@ mod tests {
         }
         assert_eq!(way(new, O_RDWR | O_APPEND, Class::Recordings), Way::Cached);
         assert_eq!(way(new, O_RDONLY, Class::Recordings), Way::Cached);
-        for old in [
-            "7.2",
-            "7.2.5",
-            "6.18.2",
-            "6.17.12-generic",
-            "6.8.0-51-generic",
-            "6.1.0-9-amd64",
-            "odd",
-        ] {
+        for old in ["6.7.12", "6.1.0-9-amd64", "odd"] {
             assert_eq!(way(old, O_WRONLY | O_APPEND, Class::Recordings), Way::Cached, "{old}");
         }
+        let must_invalidate = |release| {
+            let (access, way) = (Access::Write, way(release, O_WRONLY, Class::Recordings));
+            Opening::on(linux::version(release)).must_invalidate(Handle { access, way })
+        };
+        assert!(
+            ["7.2", "7.2.5", "6.18.2", "6.8.0-51-generic"]
+                .into_iter()
+                .all(must_invalidate)
+        );
+        assert!(!["7.2.6", "6.18.3", "6.1"].into_iter().any(must_invalidate));
         assert_eq!(way("6.1", O_RDWR | O_DIRECT, Class::Default), Way::Direct);
     }
 

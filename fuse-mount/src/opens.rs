@@ -25,6 +25,8 @@ struct Counts {
     cached: u32,
     around: u32,
     direct: u32,
+    /// True if the file has been opened for reading since it was last closed by all.
+    had_reader: bool,
     lost: Option<Lost>,
     /// The outcome of a change isn't known: the kernel may not know where the file ends.
     is_doubted: bool,
@@ -80,6 +82,7 @@ impl Counts {
 
     fn open(&mut self, Handle { access, way }: Handle) {
         *self.on(way) += 1;
+        self.had_reader |= access != Access::Write;
         self.writers += u32::from(access.writes());
         self.may_map += u32::from(access == Access::Both);
     }
@@ -138,6 +141,11 @@ impl Opens {
     /// Whether somebody may have stored something that the kernel hasn't written back yet. A mapping keeps its file open.
     pub(crate) fn may_be_mapped(&self, ino: Ino) -> bool {
         self.get(ino).may_map > 0
+    }
+
+    /// Returns true if a mapping may have brought pages into the cache while the file has been open.
+    pub(crate) fn had_reader(&self, ino: Ino) -> bool {
+        self.get(ino).had_reader
     }
 
     pub(crate) fn is_open(&self, ino: Ino) -> bool {

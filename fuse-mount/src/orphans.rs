@@ -80,11 +80,11 @@ impl Orphans {
     }
 }
 
-/// Whoever removes one file removes more: those that the kernel forgets with no longer a pause between are reaped one right after the other,
-/// so that they share the messages to the peers.
-const GATHER: Duration = Duration::from_millis(20);
+/// Files are often removed in bulk. Those that the kernel forgets within this time are reaped together, so that they share
+/// one wake-up of this thread and the messages to the peers.
+const GATHER: Duration = Duration::from_millis(10);
 /// So many go at once: what somebody waits for comes behind them.
-const AT_ONCE: usize = 64;
+const AT_ONCE: usize = 256;
 
 /// Reaps orphans that the kernel says it has forgotten, until the mount ends.
 pub(crate) fn serve<B: Backend>(
@@ -99,19 +99,19 @@ pub(crate) fn serve<B: Backend>(
     {
         desk.orphans.doubt();
     }
-    let mut looked_ms = 0;
+    let (mut looked_ms, mut has_backlog) = (0, false);
     loop {
         let mut all = match forgotten.recv_timeout(look_every) {
             Ok(ino) => vec![ino],
             Err(RecvTimeoutError::Timeout) => Vec::new(),
             Err(RecvTimeoutError::Disconnected) => return,
         };
-        while !all.is_empty()
-            && all.len() < AT_ONCE
-            && let Ok(ino) = forgotten.recv_timeout(GATHER)
-        {
-            all.push(ino);
+        if !all.is_empty() && !has_backlog {
+            #[expect(clippy::disallowed_methods, reason = "this batches work and waits for nothing")]
+            std::thread::sleep(GATHER);
         }
+        all.extend(forgotten.try_iter().take(AT_ONCE));
+        has_backlog = all.len() > AT_ONCE;
         let Some(desk) = desk.upgrade() else { return };
         let mut done = all.into_iter().try_for_each(|ino| reap_unless_held(ino, kernel, &desk));
         let now_ms = desk.backend.now_ms();

@@ -474,6 +474,16 @@ impl<B: Backend> Filesystem for Active<B> {
             self.desk.write_back(wait, reply, op, ino, give);
         } else if Handle::of(fh).way == Way::Cached {
             self.desk.write(wait, reply, op, (ino, pages), give);
+        } else if self.opening.must_invalidate(Handle::of(fh)) {
+            self.desk.change_when(wait, reply, op, move |desk, outcome, reply| {
+                // This is asked after the write is visible, so a reader that comes later gets the new bytes.
+                if desk.opens.had_reader(ino) {
+                    desk.doubts
+                        .forget_pages(ino, pages, move || reply.written(written(&outcome)));
+                } else {
+                    reply.written(written(&outcome));
+                }
+            });
         } else {
             self.desk.change_when(wait, reply, op, give);
         }
