@@ -196,7 +196,9 @@ pub(crate) fn redo(opened: &Opened<RealDisk, Rocks>) -> anyhow::Result<LogIndex>
     let known = recovered.hard_state.commit.max(open::stored(store)?).max(*checkpoint);
     let mut applier = Applier::new(store.clone(), *redo)?;
     while store.applied() < known {
-        let read = log.reader().read(store.applied().next(), known.next(), BATCH_BYTES)?;
+        let read = log
+            .reader()
+            .read_to_apply(store.applied().next(), known.next(), BATCH_BYTES)?;
         let entries = read.into_iter().map(|entry| Committed {
             index: entry.index,
             term: entry.term,

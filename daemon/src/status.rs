@@ -9,6 +9,7 @@ use holdfast_replicator::clock::{boottime_ms, unix_ms};
 use holdfast_replicator::fitness::PLANNED;
 use holdfast_replicator::roles;
 use holdfast_replicator::view::{self, View};
+use holdfast_storage::disk::io_uring_refusal;
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::task::JoinError;
@@ -71,6 +72,8 @@ pub(crate) fn node(shared: &Shared) -> NodeStatus {
         store_free_bytes: space.free,
         store_total_bytes: space.total,
         resident_bytes: resident_bytes(),
+        io_engine: io_uring_refusal().map_or("io_uring", |_| "plain").into(),
+        io_uring_refusal: io_uring_refusal().unwrap_or_default().into(),
         forgetful: view.forgetful,
         unix_ms: unix_ms(),
         needs_copy: (1..=shared.config.cluster.nodes.len() as u64)

@@ -4,12 +4,14 @@ mod model;
 mod node;
 
 mod data_sync;
+mod disk_queue;
 mod disk_seam;
 mod effects_codec;
 mod log_crash;
 mod log_damage;
 mod log_real;
 mod metadata;
+mod placement;
 mod plan_invariants;
 mod plan_memory;
 mod plan_model;

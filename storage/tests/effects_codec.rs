@@ -1,7 +1,7 @@
 //! Log entries: what is written is read back, garbage is refused, and the bytes of today stay readable.
 
 use bytes::Bytes;
-use holdfast_storage::log::effects::{CheckPart, Effect, Entry};
+use holdfast_storage::log::effects::{CheckPart, Effect, Entry, data_changes};
 use holdfast_storage::types::{Ino, LogIndex, MAX_OFFSET, MAX_WRITE, Term};
 use holdfast_storage::zeros;
 use proptest::collection::vec;
@@ -55,6 +55,25 @@ fn entry() -> impl Strategy<Value = Entry> {
 }
 
 proptest! {
+    #[test]
+    fn the_list_of_data_changes_agrees_with_the_effects(effects in vec(effect(), 0..8)) {
+        let effects: Vec<_> = effects.into_iter().filter(|effect| !matches!(effect, Effect::Check { .. })).collect();
+        let range = |effect: &Effect| match effect {
+            Effect::Write { ino, offset, data } => Some((*ino, *offset..offset + data.len() as u64)),
+            Effect::Zero { ino, offset, len } => Some((*ino, *offset..offset + len)),
+            Effect::Truncate { ino, size } => Some((*ino, *size..u64::MAX)),
+            Effect::Purge { ino } => Some((*ino, 0..u64::MAX)),
+            _ => None,
+        };
+        let expected: Vec<_> = effects.iter().filter_map(range).collect();
+        let entry = Entry { term: Term(1), effects };
+        let (encoded, mut shared) = (entry.encode(), entry.clone());
+        let listed = data_changes(&encoded).map(|change| (change.ino, change.range));
+        prop_assert_eq!(listed.collect::<Vec<_>>(), expected);
+        shared.share_data_with(&encoded);
+        prop_assert!(shared == entry);
+    }
+
     #[test]
     fn an_entry_is_read_back_as_it_was(entry in entry()) {
         prop_assert_eq!(Entry::decode(INDEX, &entry.encode()), Ok(entry));

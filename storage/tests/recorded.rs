@@ -231,7 +231,7 @@ fn a_store_of_the_format_before_becomes_one_of_this() {
         Ok(before),
         "the root has no class of its own"
     );
-    let text = identity_of(FORMAT - 1);
+    let text = identity_of(1);
     put(&disk, "identity", text.as_bytes(), text.len() as u64);
     let identity = Identity::read(&disk)
         .expect("the format before is read")
@@ -245,7 +245,7 @@ fn a_store_of_the_format_before_becomes_one_of_this() {
     node.append().expect("the disk takes it");
     node.apply(usize::MAX).expect("applies");
     assert_eq!(digest::verify(&node.meta).expect("readable"), None);
-    assert!(text_of(&disk).starts_with(&format!("holdfast store, format {FORMAT}\n")));
+    assert!(text_of(&disk).starts_with("holdfast store, format 2\n"));
     assert_eq!(Identity::read(&disk).expect("readable"), Some(identity));
 }
 
@@ -261,7 +261,7 @@ fn identity_of(format: u32) -> String {
     let (disk, _) = restored();
     let text = text_of(&disk);
     let (body, _) = text.rsplit_once("blake3 ").expect("a checksum");
-    let body = body.replacen(&format!("format {FORMAT}"), &format!("format {format}"), 1);
+    let body = body.replacen("format 2", &format!("format {format}"), 1);
     format!("{body}blake3 {}\n", blake3::hash(body.as_bytes()).to_hex())
 }
 
@@ -272,16 +272,13 @@ fn other_formats_are_refused_with_a_way() {
             FORMAT + 1,
             "install the release of Holdfast that wrote it, or a later one",
         ),
-        (FORMAT - 2, "no release supports that format"),
+        (0, "no release supports that format"),
     ] {
         let (disk, _) = restored();
         let text = identity_of(format);
         put(&disk, "identity", text.as_bytes(), text.len() as u64);
         let why = Identity::read(&disk).unwrap_err().to_string();
-        let formats = format!(
-            "has format {format}, but this release reads formats {} and {FORMAT}",
-            FORMAT - 1
-        );
+        let formats = format!("has format {format}, but this release reads formats 1 to {FORMAT}");
         assert!(why.contains(&formats) && why.contains(way), "{why}");
     }
 }

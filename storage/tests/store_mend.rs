@@ -6,7 +6,6 @@ use crate::node::script::{Life, Step, steps};
 use bytes::Bytes;
 use holdfast_storage::data;
 use holdfast_storage::data::sums::{self, Sum};
-use holdfast_storage::disk::aligned::AlignedBuf;
 use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::integrity::check::Found;
 use holdfast_storage::integrity::repair::{self, Block, Key, Mended, Since, State};
@@ -142,7 +141,7 @@ fn a_rotten_block_is_found_and_gets_its_bytes_back() {
     let mut suspects = Vec::new();
     let (mut from, mut bytes) = (Bytes::new(), 0);
     loop {
-        let step = scrub::step(&other.store, &from, &mut AlignedBuf::default()).expect("reads");
+        let step = scrub::step(&other.store, &from).expect("reads");
         suspects.extend(step.suspects);
         bytes += step.bytes;
         match step.next {
@@ -577,7 +576,7 @@ proptest! {
                 continue;
             }
             life.step(step).expect("nothing fails here");
-            let found = scrub::step(&life.node.store, b"", &mut AlignedBuf::default()).expect("reads");
+            let found = scrub::step(&life.node.store, b"").expect("reads");
             prop_assert_eq!(found.damaged, []);
             for (ino, number) in found.suspects {
                 prop_assert_eq!(life.node.applier.look(ino, number).expect("looks"), State::Sound);

@@ -39,6 +39,7 @@ mod recover;
 mod released_paths;
 mod reload;
 mod semantics;
+mod streams;
 mod supervision;
 mod systemd;
 mod torture;

@@ -9,7 +9,6 @@ use std::process::ExitCode;
 use anyhow::{Context as _, bail};
 use holdfast_storage::apply::Applier;
 use holdfast_storage::disk::Disk as _;
-use holdfast_storage::disk::aligned::AlignedBuf;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::integrity::scrub;
@@ -210,12 +209,11 @@ impl Look<'_> {
     }
 
     fn blocks(&mut self) -> Result<(), StoreError> {
-        let mut buffer = AlignedBuf::zeroed(0);
         let mut from = Some(bytes::Bytes::new());
         self.keys = 0;
         while let Some(at) = from {
             // Attributes that can't be read were told with the metadata.
-            let step = scrub::step(&self.opened.store, &at, &mut buffer)?;
+            let step = scrub::step(&self.opened.store, &at)?;
             self.keys += step.keys;
             self.bytes += step.bytes;
             self.show("data");

@@ -42,6 +42,7 @@ pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> Str
     readiness(&mut page, &cluster, clock);
     last_failover(&mut page, &cluster, clock);
     scrubs(&mut page, &cluster, clock);
+    io_engines(&mut page, &cluster);
     page.finish()
 }
 
@@ -184,6 +185,25 @@ fn scrubs(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     }
     for (node, progress) in scrubs {
         page.line("  ", &format!("{node}: {}", scrub(progress, clock)));
+    }
+}
+
+/// Shows how the nodes access their disks, in one line for all that do it in the same way.
+fn io_engines(page: &mut Page, cluster: &Cluster<'_>) {
+    let mut engines = std::collections::BTreeMap::<_, Vec<_>>::new();
+    for node in cluster.nodes.iter().filter(|node| node.reachable) {
+        let engine = match node.status.io_engine.as_str() {
+            "" => continue,
+            "plain" => format!("plain system calls (io_uring: {})", node.status.io_uring_refusal),
+            engine => engine.to_owned(),
+        };
+        engines.entry(engine).or_default().push(node.name);
+    }
+    if !engines.is_empty() {
+        page.gap();
+    }
+    for (engine, nodes) in engines {
+        page.line("", &format!("Disk I/O: {engine} on {}", words::list(&nodes)));
     }
 }
 

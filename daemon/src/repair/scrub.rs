@@ -8,7 +8,6 @@ use crate::shared::Shared;
 use bytes::Bytes;
 use holdfast_proto::control::{Scrub, ScrubEvent, ScrubResult};
 use holdfast_replicator::clock::{boottime_ms, unix_ms};
-use holdfast_storage::disk::aligned::AlignedBuf;
 use holdfast_storage::error::{StoreError, chain};
 use holdfast_storage::integrity::scrub::{self, Step};
 use holdfast_storage::meta::Meta as _;
@@ -212,7 +211,6 @@ async fn through(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
     let scrubber = &repairer.shared().scrubber;
     let store = repairer.shared().handle.store().clone();
     let rate = repairer.shared().config.scrub.rate;
-    let mut buffer = AlignedBuf::default();
     let mut saved_ms = boottime_ms();
     scrubber.state().keys_total = store.meta.count()?;
     let is_to_verify = scrubber.state().record.is_to_verify();
@@ -257,12 +255,8 @@ async fn through(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
         let from = bytes_of(&from).unwrap_or_default();
         let since = boottime_ms();
         let reading = store.clone();
-        let read = background::run("hf-scrub", move || {
-            let step = scrub::step(&reading, &from, &mut buffer);
-            (step, buffer)
-        });
-        let (step, given_back) = read.await.ok_or_else(no_thread)?;
-        buffer = given_back;
+        let read = background::run("hf-scrub", move || scrub::step(&reading, &from));
+        let step = read.await.ok_or_else(no_thread)?;
         let Step {
             next,
             keys,

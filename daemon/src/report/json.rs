@@ -85,6 +85,7 @@ fn node(node: &Node<'_>) -> Value {
         "lag_silent_ms": known(status.lag_silent_ms),
         "lease_left_ms": if node.reachable { status.lease_left_ms } else { 0 },
         "forgetful": status.forgetful,
+        "io_engine": (!status.io_engine.is_empty()).then_some(&status.io_engine),
     });
     let rest = json!({
         "vip": node.holds_vip(),

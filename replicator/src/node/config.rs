@@ -1,6 +1,7 @@
 //! The settings of one node, already validated.
 
 use crate::id::NodeId;
+use holdfast_storage::log::placement::Thresholds;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]
@@ -43,6 +44,8 @@ pub struct Limits {
     pub checkpoint_room_bytes: u64,
     /// The number of polls between two checkpoints of an idle node.
     pub idle_checkpoint_polls: u32,
+    /// Which writes go directly to their files.
+    pub placement: Thresholds,
 }
 
 impl Default for Limits {
@@ -52,6 +55,7 @@ impl Default for Limits {
             in_flight_bytes: 256 << 20,
             checkpoint_room_bytes: 16 << 20,
             idle_checkpoint_polls: 120,
+            placement: Thresholds::default(),
         }
     }
 }

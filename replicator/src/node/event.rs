@@ -69,7 +69,12 @@ pub struct Handshake {
     /// The histories that its own replaced in forced recoveries.
     pub succeeds: Vec<u64>,
     pub timing: Timing,
+    /// The feature level of its release.
+    pub features: u64,
 }
+
+/// The feature level of this release. Level 2 reads store format 3, whose log has placed blocks.
+pub const FEATURES: u64 = 2;
 
 /// A request from the rest of the daemon. Those with an epoch fail if that role has ended.
 pub enum Command {

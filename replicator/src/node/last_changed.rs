@@ -77,7 +77,7 @@ pub(crate) fn changed_between<D: Disk>(log: &LogReader<D>, from: LogIndex, last:
     let mut high = last.0 + 1;
     while high > first && bytes < most {
         let low = first.max(high.saturating_sub(STEP));
-        let Ok(entries) = log.read(LogIndex(low), LogIndex(high), most) else {
+        let Ok(entries) = log.read_outlines(LogIndex(low), LogIndex(high), most) else {
             break;
         };
         for entry in entries.iter().rev() {

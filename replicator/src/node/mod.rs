@@ -20,6 +20,7 @@ pub mod lag;
 pub mod last_changed;
 pub mod lineage;
 mod peers;
+mod placement;
 mod promotion;
 mod publish;
 mod recipient;
@@ -42,7 +43,7 @@ pub use checks::CheckError;
 #[cfg(any(test, fuzzing))]
 pub(crate) use checks::decode_result;
 pub use config::{Config, Limits};
-pub use event::{Action, Actions, Command, Event, Handshake, Observation, PeerEvent, Phase};
+pub use event::{Action, Actions, Command, Event, FEATURES, Handshake, Observation, PeerEvent, Phase};
 pub use recipient::{Recipient, ReplyTo};
 pub use shared::Shared;
 pub use start::Started;
@@ -54,6 +55,7 @@ use crate::raft::core::Core;
 use crate::raft::wire::PeerMessage;
 use crate::write::apply_buffer::ApplyBuffer;
 use crate::write::epoch::RoleEpoch;
+use crate::write::fanout::Fanout;
 use crate::write::group_commit::GroupCommit;
 use crate::write::sequencer::{Now, Sequencer};
 use holdfast_storage::disk::Disk;
@@ -69,6 +71,7 @@ pub struct Node<D: Disk, M: Meta> {
     shared: Arc<Shared<D, M>>,
     core: Core<LogReader<D>>,
     sequencer: Sequencer<D, M>,
+    fanout: Fanout,
     group_commit: GroupCommit,
     apply_buffer: ApplyBuffer,
     store_ids: store_ids::StoreIds,
@@ -108,6 +111,8 @@ pub struct Node<D: Disk, M: Meta> {
     withdrawn: bool,
 
     peers: BTreeMap<u64, PeerView>,
+    /// The peers whose release reads logs with placed blocks.
+    upgraded: BTreeSet<NodeId>,
     /// The peers that had an empty log at some time since this node started.
     seen_empty: BTreeSet<NodeId>,
     parked: requests::Parked,
@@ -185,7 +190,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
             if let PeerMessage::State(state) = &mut message {
                 state.third_store = self.store_ids.vouches(to);
             }
-            if !self.store_ids.is_strange(to) {
+            if !self.store_ids.is_strange(to)
+                && let Some(message) = self.fanout.push(NodeId(to), message)
+            {
                 self.actions.push(Action::Send(NodeId(to), message));
             }
         }

@@ -33,6 +33,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             self.core.data_elsewhere = true;
             self.shared.lineage.is_at(&self.name(peer));
         }
+        self.note_features(peer, handshake.features);
         self.core.greeted(peer.0, handshake.timing, joined);
         let is_known = self.store_ids.accepts(peer.0, &store_id, joined);
         if !is_known {

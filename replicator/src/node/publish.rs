@@ -1,6 +1,6 @@
 //! Builds the view, which is all that the rest of the daemon sees of the node.
 
-use super::view::View;
+use super::view::{PeerView, View};
 use super::{Action, Node};
 use crate::id::NodeId;
 use holdfast_storage::disk::Disk;
@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 /// Changes other than those of the role, the leader and the lease are published at this interval.
 const PUBLISH_EVERY_MS: u64 = 50;
+/// An idle node publishes less often, because each view wakes several tasks and vip-agent.
+const IDLE_PUBLISH_EVERY_MS: u64 = 400;
 
 impl<D: Disk, M: Meta> Node<D, M> {
     pub(super) fn publish(&mut self) {
@@ -22,10 +24,31 @@ impl<D: Disk, M: Meta> Node<D, M> {
             || shown.leader != self.known_leader()
             || shown.lease_until_ms != self.shared.gate.lease_until_ms()
             || shown.handover.is_some() != self.switchover.is_some()
-            || self.now.boot_ms >= shown.at_ms + PUBLISH_EVERY_MS
+            || self.now.boot_ms
+                >= shown.at_ms
+                    + if self.is_idle() {
+                        IDLE_PUBLISH_EVERY_MS
+                    } else {
+                        PUBLISH_EVERY_MS
+                    }
         {
             self.publish_now();
         }
+    }
+
+    /// Returns true if the published view shows a settled cluster and only time has passed since.
+    fn is_idle(&self) -> bool {
+        let (shown, core) = (&self.view, &self.core);
+        let is_settled = |(id, view): (&u64, &PeerView)| {
+            let state = core.peer(*id).and_then(|peer| peer.state);
+            let is_same =
+                state.is_some_and(|state| state.eligible && !state.forgetful && state.last_index == view.last_index);
+            is_same && view.up && view.eligible && !view.forgetful && self.peers.get(id).is_some_and(|now| now.up)
+        };
+        [shown.sequenced, shown.durable, shown.committed, shown.applied] == [core.last(); 4]
+            && shown.leader.is_some()
+            && shown.peers.iter().all(is_settled)
+            && !(shown.forgetful || self.sequencer.full || self.disk_trouble.is_some() || self.halted.is_some())
     }
 
     /// A withdrawn node does not listen, so it cannot know who leads.

@@ -4,6 +4,7 @@ use super::worker::{ApplyWork, LogWork, queued_bytes};
 use super::{Action, Node, Observation, Phase};
 use crate::id::NodeId;
 use crate::raft::wire::PeerMessage;
+use crate::write::fanout::Confirmed;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;
 use std::sync::atomic::{Ordering, fence};
@@ -19,6 +20,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
         let due = [
             self.has_more_output.then_some(0),
+            self.fanout.left_ms(now_ms),
             self.group_commit.left_ms(now_ms),
             self.apply_buffer.left_ms(now_ms),
             self.sequencer.linger.left_ms(now_ms),
@@ -49,6 +51,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 // What was sequenced just now goes out in the same round.
                 self.take_output();
                 self.flush_group_commit();
+                self.release_entries(self.switchover.is_some() || self.checks.are_running());
                 Some(Phase::Reply)
             }
             Phase::Reply => {
@@ -111,6 +114,21 @@ impl<D: Disk, M: Meta> Node<D, M> {
         if let Some(why) = output.broken {
             self.shared.health.fail();
             self.withdraw(why);
+        }
+    }
+
+    /// Sends the entries that are due to the standbys, or all of them if `at_once` is set.
+    pub(super) fn release_entries(&mut self, at_once: bool) {
+        let (core, actions) = (&self.core, &mut self.actions);
+        let confirmed = |peer: NodeId| {
+            let (received, durable) = core.confirmed_by(peer.0);
+            Confirmed { received, durable }
+        };
+        let send = |to, message| actions.push(Action::Send(to, message));
+        self.fanout
+            .release(self.now.boot_ms, at_once || !core.is_leader(), confirmed, send);
+        if !core.is_leader() {
+            self.fanout.reset();
         }
     }
 

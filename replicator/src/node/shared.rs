@@ -45,6 +45,8 @@ pub struct Shared<D: Disk, M: Meta> {
     pub(super) apply_queued: AtomicU64,
     /// True while the node wants a report after each applied batch.
     pub(super) apply_awaited: AtomicBool,
+    /// True while the log may write large appends directly to their files.
+    pub(super) may_place: AtomicBool,
 }
 
 impl<D: Disk, M: Meta> Shared<D, M> {

@@ -74,9 +74,12 @@ impl<D: Disk, M: Meta> Node<D, M> {
             ..View::default()
         };
         let reader = Reader::new(shared.clone());
+        let thresholds = config.limits.placement;
         let checkpoint = CheckpointWorker::new(shared.clone(), &config.limits);
         let node = Self {
             sequencer: Sequencer::new(opened.store.clone(), shared.fsync_cache.clone()),
+            fanout: Default::default(),
+            upgraded: BTreeSet::new(),
             group_commit: GroupCommit::new(&recovered.hard_state),
             apply_buffer: ApplyBuffer::new(shared.log_bytes),
             log_capacity: shared.log_bytes - opened.log.geometry().segment_bytes,
@@ -118,7 +121,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         Ok(Started {
             node,
             apply: ApplyWorker::new(shared.clone(), Applier::new(opened.store, opened.redo)?),
-            log: LogWorker::new(shared, opened.log),
+            log: LogWorker::new(shared, opened.log, thresholds),
             checkpoint,
             reader,
         })
@@ -147,6 +150,7 @@ fn share<D: Disk, M: Meta>(opened: &Opened<D, M>) -> Result<Shared<D, M>, StoreE
         log_used: AtomicU64::new(opened.log.used()),
         apply_queued: AtomicU64::new(0),
         apply_awaited: AtomicBool::new(false),
+        may_place: AtomicBool::new(false),
     })
 }
 

@@ -43,6 +43,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.end_role();
         self.note_applied();
         self.take_output();
+        self.release_entries(true);
         self.publish_now();
         self.actions
             .push(Action::Log(LogWork::Persist(self.group_commit.rest())));

@@ -10,6 +10,8 @@ use holdfast_storage::meta::Meta;
 
 /// The ticks between two log lines about an unreadable log.
 const LOG_EVERY_TICKS: u64 = 100;
+/// The ticks between two measurements of the free space while nothing is written.
+const IDLE_PROBE_TICKS: u64 = 10;
 
 impl<D: Disk, M: Meta> Node<D, M> {
     pub(super) fn tick(&mut self, slew_ppm: i64) {
@@ -27,9 +29,14 @@ impl<D: Disk, M: Meta> Node<D, M> {
             self.shared.lineage.tell();
         }
         self.core.history = self.shared.lineage.history();
-        // Far less than the reserve can be sequenced between two ticks.
-        self.actions.push(Action::Probe);
+        // Far less than the reserve can be sequenced between two ticks. On an idle node only other programs change the
+        // free space.
+        let is_idle = self.probe.applied.0 == self.core.last() && self.room >= self.shared.log_bytes;
+        if !is_idle || self.ticks.is_multiple_of(IDLE_PROBE_TICKS) {
+            self.actions.push(Action::Probe);
+        }
         self.update_room();
+        self.update_placement();
         self.update_disk_trouble();
         // A node that has just started cannot vote yet, so no leader could transfer the role to it.
         let sight = self.sight();

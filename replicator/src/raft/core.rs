@@ -7,7 +7,7 @@ mod catch_up;
 mod delivery;
 mod election;
 mod facts;
-mod join;
+pub(crate) mod join;
 mod output;
 mod progress;
 mod room;

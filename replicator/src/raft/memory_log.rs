@@ -18,6 +18,10 @@ pub trait OldEntries {
     fn term(&self, index: LogIndex) -> Option<Term>;
     /// Reads `low..high`, up to about `max_bytes` but at least one entry.
     fn read(&self, low: LogIndex, high: LogIndex, max_bytes: usize) -> Result<Vec<LogEntry>, Unread>;
+    /// Reads entries that this node will only apply. They may lack data that its files already have.
+    fn read_to_apply(&self, low: LogIndex, high: LogIndex, max_bytes: usize) -> Result<Vec<LogEntry>, Unread> {
+        self.read(low, high, max_bytes)
+    }
 }
 
 /// The reason why entries could not be read.
@@ -27,6 +31,8 @@ pub enum Unread {
     NotNow(String),
     /// The entries are corrupt, or the disk returned an error.
     Failed(String),
+    /// The data of the first entry was stored only in its file, which has changed since. The disk is not at fault.
+    Superseded,
 }
 
 impl<D: holdfast_storage::disk::Disk> OldEntries for holdfast_storage::log::LogReader<D> {
@@ -40,20 +46,23 @@ impl<D: holdfast_storage::disk::Disk> OldEntries for holdfast_storage::log::LogR
         self.term(index)
     }
     fn read(&self, low: LogIndex, high: LogIndex, max_bytes: usize) -> Result<Vec<LogEntry>, Unread> {
-        self.read(low, high, max_bytes).map_err(|error| {
-            let is_fault = match &error {
-                // A conflict can truncate entries that existed when they were requested.
-                LogError::Trimmed { .. } | LogError::Beyond { .. } => false,
-                LogError::Io { source, .. } => is_the_disks_fault(source),
-                _ => true,
-            };
-            let why = holdfast_storage::error::chain(&error);
-            if is_fault {
-                Unread::Failed(why)
-            } else {
-                Unread::NotNow(why)
-            }
-        })
+        self.read(low, high, max_bytes).map_err(Unread::from)
+    }
+    fn read_to_apply(&self, low: LogIndex, high: LogIndex, max_bytes: usize) -> Result<Vec<LogEntry>, Unread> {
+        self.read_to_apply(low, high, max_bytes).map_err(Unread::from)
+    }
+}
+
+impl From<LogError> for Unread {
+    fn from(error: LogError) -> Self {
+        let why = holdfast_storage::error::chain(&error);
+        match &error {
+            LogError::Superseded { .. } => Self::Superseded,
+            // A conflict can truncate entries that existed when they were requested.
+            LogError::Trimmed { .. } | LogError::Beyond { .. } => Self::NotNow(why),
+            LogError::Io { source, .. } if !is_the_disks_fault(source) => Self::NotNow(why),
+            _ => Self::Failed(why),
+        }
     }
 }
 
@@ -361,11 +370,18 @@ impl<O: OldEntries> MemoryLog<O> {
     /// Reads from disk. A failure returns no entries, because raft-rs would panic on an error; `broken` has the reason.
     fn read(&self, low: u64, high: u64, max_bytes: usize) -> Vec<Entry> {
         let high = high.min(self.first);
-        fetch(&self.old, low, high, max_bytes.min(REDO_BYTES)).unwrap_or_else(|unread| {
-            let (Unread::NotNow(why) | Unread::Failed(why)) = unread;
-            self.broken.borrow_mut().get_or_insert(why);
-            Vec::new()
-        })
+        let read = self
+            .old
+            .read_to_apply(LogIndex(low), LogIndex(high), max_bytes.min(REDO_BYTES));
+        read.map(|read| read.into_iter().map(to_raft).collect())
+            .unwrap_or_else(|unread| {
+                let why = match unread {
+                    Unread::NotNow(why) | Unread::Failed(why) => why,
+                    Unread::Superseded => "their data is no longer in its file".into(),
+                };
+                self.broken.borrow_mut().get_or_insert(why);
+                Vec::new()
+            })
     }
 
     pub fn broken(&self) -> Option<String> {

@@ -96,8 +96,17 @@ impl Driver {
         let mut ticks = tokio::time::interval(self.setup.tick);
         // Ticks never come in bursts: a follower would answer a heartbeat and time out within a millisecond.
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        // Setting a timer can cost a system call, so it is moved only to an earlier time. A round that is early is harmless.
+        let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
+        let mut timer_at_ms = None;
         while !self.is_stopping {
-            let due_in_ms = self.setup.node.round_due_in_ms(clock::boottime_ms());
+            let now_ms = clock::boottime_ms();
+            if let Some(due_in_ms) = self.setup.node.round_due_in_ms(now_ms)
+                && timer_at_ms.is_none_or(|at_ms| now_ms + due_in_ms < at_ms)
+            {
+                timer.set(tokio::time::sleep(Duration::from_millis(due_in_ms)));
+                timer_at_ms = Some(now_ms + due_in_ms);
+            }
             tokio::select! {
                 biased;
                 _ = ticks.tick() => {
@@ -107,7 +116,7 @@ impl Driver {
                 Some(report) = self.setup.reports.recv() => self.feed(Event::Worker(report)),
                 Some((peer, event)) = self.peer_events.recv() => self.feed(Event::Peer(peer, event)),
                 Some(control) = self.setup.control.recv() => self.on_control(control),
-                () = tokio::time::sleep(Duration::from_millis(due_in_ms.unwrap_or(0))), if due_in_ms.is_some() => {}
+                () = &mut timer, if timer_at_ms.is_some() => timer_at_ms = None,
             }
             self.feed_ready_events();
             self.feed(Event::ROUND);

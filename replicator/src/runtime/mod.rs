@@ -1,5 +1,6 @@
 //! Runs a node in the daemon. This is the only module of the crate with a clock, sockets, channels or threads.
 
+mod apply_pace;
 mod atomic_file;
 mod channel;
 pub mod clock;

@@ -1,5 +1,6 @@
 //! Runs each of the node's workers on a thread of its own.
 
+use super::apply_pace::ApplyPace;
 use super::clock::{self, boottime_ms};
 use crate::error::ReplicaError;
 use crate::node::worker::{
@@ -150,7 +151,8 @@ fn run_log(
 fn run_apply(mut worker: ApplyWorker<RealDisk, Rocks>, queue: &Receiver<ApplyWork>, reports: &Reports) {
     loop {
         queue.try_iter().for_each(|work| worker.push(work));
-        let next = match worker.step(&mut |report| drop(reports.send(report))) {
+        let mut pace = ApplyPace::new();
+        let next = match worker.step_paced(&mut |report| drop(reports.send(report)), &mut || pace.rest_if_due()) {
             ApplyProgress::Worked => continue,
             ApplyProgress::Idle => queue.recv().map_err(RecvTimeoutError::from),
             ApplyProgress::NoSpace => queue.recv_timeout(POLL_EVERY),

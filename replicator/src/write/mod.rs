@@ -2,6 +2,7 @@
 
 pub mod apply_buffer;
 pub mod epoch;
+pub mod fanout;
 pub mod fsync_cache;
 pub mod fsync_predictor;
 pub mod gate;

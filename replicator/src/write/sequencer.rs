@@ -174,8 +174,10 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             (request.done)(Ok(reply));
             return Submitted::Done;
         }
-        let entry = Entry { term, effects };
+        let mut entry = Entry { term, effects };
         let encoded = entry.encode();
+        // The overlay shares the encoded entry with the log and the peers, so the request's own buffer is freed now.
+        entry.share_data_with(&encoded);
         let bytes = encoded.len() as u64;
         let Some(index) = core.propose(&request.op, encoded) else {
             // Too much is uncommitted, or the leadership is ending. In that case `end` answers the request.

@@ -4,6 +4,7 @@
 //! Nothing is synced here. A crash at any line leaves data files ahead of the metadata; redo from the
 //! published checkpoint writes the same bytes again and ends in the same state.
 
+mod large;
 mod redo;
 mod repair;
 mod runs;
@@ -12,17 +13,19 @@ pub use crate::meta::key::APPLIED;
 pub use redo::Redo;
 
 use crate::data::sums::{self, Working};
+use crate::data::{LARGE, split_blocks};
 use crate::disk::Disk;
-use crate::disk::aligned::AlignedBuf;
 use crate::error::StoreError;
-use crate::integrity::check::{Part, Parts, Question};
+use crate::integrity::check::{self, Part, Question};
 use crate::log::effects::{self, Effect, Entry};
 use crate::meta::digest::Digest;
 use crate::meta::{Change, Meta};
 use crate::overlay::Settled;
 use crate::store::Store;
+use crate::store::checkpoint;
 use crate::types::{BLOCK, Ino, LogIndex, Term};
 use bytes::{BufMut, Bytes, BytesMut};
+use large::LargeWrites;
 use runs::{Run, Runs};
 use std::sync::Arc;
 
@@ -57,8 +60,8 @@ pub struct Applier<D: Disk, M: Meta> {
     pub answers: bool,
     digest: Digest,
     block: Vec<u8>,
-    large: AlignedBuf,
-    checks: Parts,
+    scratch: Vec<u8>,
+    large: LargeWrites,
 }
 
 impl<D: Disk, M: Meta> Applier<D, M> {
@@ -78,8 +81,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             answers: true,
             digest,
             block: vec![0; BLOCK as usize],
-            large: AlignedBuf::default(),
-            checks: Parts::default(),
+            scratch: Vec::new(),
+            large: LargeWrites::default(),
         })
     }
 
@@ -92,7 +95,23 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     }
 
     /// As `apply`, but each answer is given as soon as it is known.
-    pub fn apply_answering(&mut self, entries: &[Committed], mut answer: impl FnMut(Part)) -> Result<(), StoreError> {
+    pub fn apply_answering(&mut self, entries: &[Committed], answer: impl FnMut(Part)) -> Result<(), StoreError> {
+        self.apply_paced(entries, answer, &mut || {})
+    }
+
+    /// As `apply_answering`. It calls `pause` between small pieces of work, unless a reader waits for this batch.
+    pub fn apply_paced(
+        &mut self,
+        entries: &[Committed],
+        mut answer: impl FnMut(Part),
+        pause: &mut dyn FnMut(),
+    ) -> Result<(), StoreError> {
+        let store = self.store.clone();
+        let pause = &mut || {
+            if !store.is_batch_awaited() {
+                pause();
+            }
+        };
         let checks = entries.iter().filter(|entry| effects::is_check(&entry.data)).count();
         let mut too_late = checks.saturating_sub(CHECKS_MAX);
         let mut applied = self.store.applied();
@@ -105,11 +124,18 @@ impl<D: Disk, M: Meta> Applier<D, M> {
                     applied,
                 });
             }
+            pause();
+            // The log has no other copy of placed blocks, so redo must not need them once they are changed.
+            if self.store.placements.is_changed_by(entry.index, &entry.data) {
+                self.answer(&mut questions, &mut answer, pause)?;
+                self.commit(applied, pause)?;
+                checkpoint::run(&self.store)?;
+            }
             applied = entry.index;
             // A run counts as its first entry: none may lead from redo to where old blocks are verified.
             self.redo.meet(entry.index, entry.term);
             if entry.index == self.redo.until.next() {
-                self.write_runs()?;
+                self.write_runs(pause)?;
             }
             // Raft's own entry at the start of a term carries nothing.
             if entry.data.is_empty() {
@@ -118,7 +144,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             for effect in self.decode(entry)? {
                 let index = entry.index;
                 if !matches!(effect, Effect::Check { .. }) {
-                    self.answer(&mut questions, &mut answer)?;
+                    self.answer(&mut questions, &mut answer, pause)?;
                 }
                 self.settled.count(index, &effect);
                 let Effect::Check { id, part } = effect else {
@@ -135,15 +161,20 @@ impl<D: Disk, M: Meta> Applier<D, M> {
                 too_late = too_late.saturating_sub(1);
             }
         }
-        self.answer(&mut questions, &mut answer)?;
-        self.commit(applied)
+        self.answer(&mut questions, &mut answer, pause)?;
+        self.commit(applied, pause)
     }
 
     /// All that came before them is stored first; nothing that came after them has been looked at.
-    fn answer(&mut self, questions: &mut Vec<Question>, answer: &mut impl FnMut(Part)) -> Result<(), StoreError> {
+    fn answer(
+        &mut self,
+        questions: &mut Vec<Question>,
+        answer: &mut impl FnMut(Part),
+        pause: &mut dyn FnMut(),
+    ) -> Result<(), StoreError> {
         if let Some(last) = questions.last() {
-            self.commit(last.index)?;
-            self.checks.answer(&self.store, questions, answer);
+            self.commit(last.index, pause)?;
+            check::answer(&self.store, questions, answer);
             questions.clear();
         }
         Ok(())
@@ -162,13 +193,14 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     }
 
     /// Writes what has gathered in one batch, then lets readers see it there.
-    fn commit(&mut self, index: LogIndex) -> Result<(), StoreError> {
-        self.write_runs()?;
+    fn commit(&mut self, index: LogIndex, pause: &mut dyn FnMut()) -> Result<(), StoreError> {
+        self.write_runs(pause)?;
         // Once the new checksums are stored, a second redo no longer sees that these blocks did not match.
         self.store.unverified.save(self.store.data.disk())?;
         let mut changes = std::mem::take(&mut self.ranges);
         self.sums.flush(&mut changes, &mut self.digest);
         for (key, value) in &self.settled.keys {
+            pause();
             self.digest.replace(&self.store.meta, key, value.as_deref())?;
         }
         let keys = self.settled.keys.iter();
@@ -193,25 +225,21 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             Effect::Delete { key } => drop(self.settled.keys.insert(key, None)),
             Effect::Write { ino, offset, data } => {
                 self.settled.files.insert(ino);
-                if let Some(run) = self.runs.push(index, ino, offset, &data) {
-                    self.write_run(ino, &run)?;
-                }
-                if self.runs.are_many() {
-                    self.write_runs()?;
-                }
+                self.queue_write(index, ino, offset, &data)?;
             }
             Effect::Truncate { ino, size } => {
                 self.settled.files.insert(ino);
-                self.write_run_of(ino)?;
+                self.write_all_of(ino)?;
                 self.truncate(index, ino, size)?;
             }
             Effect::Zero { ino, offset, len } => {
                 self.settled.files.insert(ino);
-                self.write_run_of(ino)?;
+                self.write_all_of(ino)?;
                 self.zero(index, ino, offset, len)?;
             }
             Effect::Purge { ino } => {
                 self.runs.take(ino);
+                self.write_all_of(ino)?;
                 self.sums
                     .purge(&self.store.meta, ino, &mut self.ranges, &mut self.digest)?;
                 self.store.data.remove(ino)?;
@@ -221,8 +249,84 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         Ok(())
     }
 
-    fn write_runs(&mut self) -> Result<(), StoreError> {
+    /// Sends the whole blocks of a large write to the queue for large writes, unless the log has placed them already.
+    /// Everything else joins the runs. The two never hold the same block, so they may be written in any order.
+    fn queue_write(&mut self, index: LogIndex, ino: Ino, offset: u64, data: &Bytes) -> Result<(), StoreError> {
+        if self.large.overlaps(ino, &(offset..offset + data.len() as u64)) {
+            self.write_large()?;
+        }
+        let (head, whole, tail) = split_blocks(data, offset);
+        let placement = (!whole.is_empty()).then(|| self.store.placements.get(index)).flatten();
+        if whole.len() < LARGE && placement.is_none() {
+            return self.queue_small(index, ino, offset, data);
+        }
+        let whole_at = offset + head.len() as u64;
+        if !head.is_empty() {
+            self.queue_small(index, ino, offset, &data.slice_ref(head))?;
+        }
+        self.write_run_of(ino)?;
+        match placement {
+            Some(placement) => {
+                assert_eq!(
+                    (placement.ino, placement.offset),
+                    (ino, whole_at),
+                    "entry {index} is placed elsewhere"
+                );
+                self.sums
+                    .set_all(&self.store.meta, ino, whole_at / BLOCK, &placement.sums)?;
+                self.store.data.count_placed(ino, whole.len());
+            }
+            None => self.large.push(ino, whole_at, data.slice_ref(whole)),
+        }
+        if !tail.is_empty() {
+            self.queue_small(index, ino, whole_at + whole.len() as u64, &data.slice_ref(tail))?;
+        }
+        if self.large.is_full() {
+            self.write_large()?;
+        }
+        Ok(())
+    }
+
+    fn queue_small(&mut self, index: LogIndex, ino: Ino, offset: u64, data: &Bytes) -> Result<(), StoreError> {
+        if let Some(run) = self.runs.push(index, ino, offset, data) {
+            self.write_run(ino, &run)?;
+        }
+        if self.runs.are_many() {
+            self.write_runs(&mut || {})?;
+        }
+        Ok(())
+    }
+
+    fn write_large(&mut self) -> Result<(), StoreError> {
+        let writes = self.large.take();
+        if writes.is_empty() {
+            return Ok(());
+        }
+        let hash = || -> Vec<Vec<_>> {
+            writes
+                .iter()
+                .map(|(.., blocks)| sums::of_each(blocks).collect())
+                .collect()
+        };
+        let all_sums = self.store.data.write_large(&writes, hash)?;
+        for ((ino, offset, _), sums) in writes.iter().zip(all_sums) {
+            self.sums.set_all(&self.store.meta, *ino, offset / BLOCK, &sums)?;
+        }
+        Ok(())
+    }
+
+    /// Writes everything that is queued for a file.
+    fn write_all_of(&mut self, ino: Ino) -> Result<(), StoreError> {
+        if self.large.overlaps(ino, &(0..u64::MAX)) {
+            self.write_large()?;
+        }
+        self.write_run_of(ino)
+    }
+
+    fn write_runs(&mut self, pause: &mut dyn FnMut()) -> Result<(), StoreError> {
+        self.write_large()?;
         for (ino, run) in self.runs.take_all() {
+            pause();
             self.write_run(ino, &run)?;
         }
         Ok(())
@@ -237,16 +341,17 @@ impl<D: Disk, M: Meta> Applier<D, M> {
 
     /// A run counts as its first entry: during redo the blocks before it may be torn.
     fn write_run(&mut self, ino: Ino, run: &Run) -> Result<(), StoreError> {
-        self.write(run.index, ino, run.offset, run.data())
+        let mut scratch = std::mem::take(&mut self.scratch);
+        let written = self.write(run.index, ino, run.offset, run.assemble(&mut scratch));
+        self.scratch = scratch;
+        written
     }
 
     fn write(&mut self, index: LogIndex, ino: Ino, offset: u64, data: &[u8]) -> Result<(), StoreError> {
-        let first_whole = offset.div_ceil(BLOCK);
-        let (head, rest) = data.split_at(data.len().min((first_whole * BLOCK - offset) as usize));
-        let (whole, tail) = rest.split_at(rest.len() - rest.len() % BLOCK as usize);
-        for (block, sum) in (first_whole..).zip(sums::of_each(whole)) {
-            self.sums.set(&self.store.meta, ino, block, sum)?;
-        }
+        let (head, whole, tail) = split_blocks(data, offset);
+        let sums: Vec<_> = sums::of_each(whole).collect();
+        self.sums
+            .set_all(&self.store.meta, ino, offset.div_ceil(BLOCK), &sums)?;
         for (part, at) in [(head, offset), (tail, offset + (head.len() + whole.len()) as u64)] {
             if !part.is_empty() {
                 let sum = self.sum_with(index, ino, at / BLOCK, (at % BLOCK) as usize, part)?;
@@ -254,7 +359,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             }
         }
         // After the checks of the old blocks, which read what stands there now.
-        self.store.data.write(ino, data, offset, &mut self.large)
+        self.store.data.write_any(ino, data, offset)
     }
 
     /// Checksum of a block after `part` was laid over it; the old block is verified first, so that rot isn't laundered.

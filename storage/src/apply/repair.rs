@@ -13,6 +13,7 @@ use crate::meta::key::is_own;
 use crate::meta::record::Inode;
 use crate::meta::{Change, Meta};
 use crate::overlay::Settled;
+use crate::store::checkpoint;
 use crate::types::{BLOCK, Ino};
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -44,6 +45,9 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     /// What became of each. The bytes are on the disk before their checksum says so: after a crash between the two the block is
     /// what it was, damaged. An error is the metadata store's; what the data's disk refuses doesn't hold.
     pub fn mend_blocks(&mut self, blocks: &[Block], since: &Since) -> Result<Vec<Mended>, StoreError> {
+        self.release_placed(blocks.iter().map(|block| block.ino))?;
+        let placements = self.store.placements.clone();
+        let _paused = placements.pause();
         let mut outcomes = Vec::with_capacity(blocks.len());
         let mut files = BTreeSet::new();
         for block in blocks {
@@ -75,6 +79,20 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         Ok(outcomes)
     }
 
+    /// Publishes a checkpoint if one of these files has placed blocks, so that the log no longer needs those that are
+    /// applied.
+    fn release_placed(&self, mut files: impl Iterator<Item = Ino>) -> Result<(), StoreError> {
+        if !self.is_redoing() && files.any(|ino| self.has_placed(ino)) {
+            checkpoint::run(&self.store)?;
+        }
+        Ok(())
+    }
+
+    /// Returns true if the log needs blocks of this file, which may lie beyond its applied size.
+    fn has_placed(&self, ino: Ino) -> bool {
+        self.store.placements.range_of(ino).is_some()
+    }
+
     /// Writes the bytes where they surely belong.
     fn put(&mut self, block: &Block, since: &Since) -> Result<Mended, StoreError> {
         let (ino, number) = (block.ino, block.number);
@@ -98,6 +116,10 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         if number * BLOCK >= inode.size && block.is != sums::HOLE {
             return Ok(Mended::Changed);
         }
+        let placed = self.store.placements.range_of(ino);
+        if placed.as_ref().is_some_and(|placed| number * BLOCK >= placed.start) {
+            return Ok(Mended::Changed);
+        }
         let data = &self.store.data;
         let put = if block.is == sums::HOLE {
             data.punch(ino, number * BLOCK, BLOCK)
@@ -108,7 +130,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         };
         // The last block of a file is stored only up to the file's end.
         let put = put.and_then(|()| {
-            if inode.size / BLOCK == number {
+            if inode.size / BLOCK == number && placed.is_none() {
                 data.truncate(ino, inode.size)
             } else {
                 Ok(())
@@ -119,6 +141,9 @@ impl<D: Disk, M: Meta> Applier<D, M> {
 
     /// Stable when it returns: no entry of the log would do it again.
     pub fn mend_keys(&mut self, keys: &[Key], since: &Since) -> Result<Vec<Mended>, StoreError> {
+        self.release_placed(keys.iter().filter_map(|mend| key::owner(&mend.key)))?;
+        let placements = self.store.placements.clone();
+        let _paused = placements.pause();
         let mended = keys.iter().map(|mend| self.mend_key(mend, since));
         let mended: Vec<Mended> = mended.collect::<Result<_, _>>()?;
         if mended.contains(&Mended::Done) {
@@ -136,6 +161,9 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         }
         let mut changes = Vec::new();
         let ino = key::owner(&mend.key).filter(|_| mend.key.first() == Some(&b'i'));
+        if ino.is_some_and(|ino| self.has_placed(ino)) {
+            return Ok(Mended::Changed);
+        }
         // The data first: if their disk refuses, nothing is changed.
         match (&mend.value, ino) {
             (Some(value), ino) => {

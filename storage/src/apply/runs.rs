@@ -16,9 +16,10 @@ pub(super) struct Run {
     /// Of the first entry in it.
     pub(super) index: LogIndex,
     pub(super) offset: u64,
-    /// As it came, while nothing was joined to it.
+    len: usize,
+    /// The first write, and the later ones with their positions in the run. They are copied only once, by `assemble`.
     first: Bytes,
-    joined: Vec<u8>,
+    later: Vec<(usize, Bytes)>,
 }
 
 impl Run {
@@ -26,39 +27,45 @@ impl Run {
         Self {
             index,
             offset,
+            len: first.len(),
             first,
-            joined: Vec::new(),
+            later: Vec::new(),
         }
     }
 
-    pub(super) fn data(&self) -> &[u8] {
-        if self.joined.is_empty() {
-            &self.first
-        } else {
-            &self.joined
+    /// Returns the bytes of the run. `scratch` is memory that the caller reuses.
+    pub(super) fn assemble<'a>(&'a self, scratch: &'a mut Vec<u8>) -> &'a [u8] {
+        if self.later.is_empty() {
+            return &self.first;
         }
+        scratch.clear();
+        scratch.extend_from_slice(&self.first);
+        for (at, data) in &self.later {
+            let (over, beyond) = data.split_at((scratch.len() - at).min(data.len()));
+            scratch[*at..at + over.len()].copy_from_slice(over);
+            scratch.extend_from_slice(beyond);
+        }
+        scratch
     }
 
     fn len(&self) -> usize {
-        self.data().len()
+        self.len
     }
 
     /// Lays newer bytes over this run or at its end; false if they would leave a gap or make it too long.
-    fn join(&mut self, offset: u64, data: &[u8]) -> bool {
+    fn join(&mut self, offset: u64, data: &Bytes) -> bool {
         let Some(at) = offset.checked_sub(self.offset) else {
             return false;
         };
-        if at > self.len() as u64 || at as usize + data.len() > RUN_MAX {
+        if at > self.len as u64 || at as usize + data.len() > RUN_MAX {
             return false;
         }
         let at = at as usize;
-        if self.joined.is_empty() {
-            self.joined = Vec::with_capacity((2 * self.first.len()).max(at + data.len()));
-            self.joined.extend_from_slice(&self.first);
-        }
-        let over = (self.joined.len() - at).min(data.len());
-        self.joined[at..at + over].copy_from_slice(&data[..over]);
-        self.joined.extend_from_slice(&data[over..]);
+        // A database writes the last page of its log again with each commit.
+        self.later
+            .pop_if(|(before_at, before)| *before_at == at && before.len() <= data.len());
+        self.later.push((at, data.clone()));
+        self.len = self.len.max(at + data.len());
         true
     }
 }
@@ -118,7 +125,7 @@ mod tests {
             let mut plain = vec![0u8; 1000];
             let mut joined = vec![0u8; 1000];
             let mut runs = Runs::default();
-            let mut put = |run: Run| joined[run.offset as usize..][..run.len()].copy_from_slice(run.data());
+            let mut put = |run: Run| joined[run.offset as usize..][..run.len()].copy_from_slice(run.assemble(&mut Vec::new()));
             for (number, (at, len, fill)) in writes.iter().enumerate() {
                 plain[*at..at + len].fill(*fill);
                 runs.push(LogIndex(number as u64), Ino(7), *at as u64, &Bytes::from(vec![*fill; *len])).map(&mut put);

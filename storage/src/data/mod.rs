@@ -3,14 +3,18 @@
 //!
 //! Nothing here is synced until a checkpoint asks for it; redo from the log mends what a crash tore.
 
+mod handle;
 pub mod sums;
 mod wide;
 
 use crate::disk::aligned::AlignedBuf;
+use crate::disk::buffer::Buffer;
+use crate::disk::io::{self, Completed, DirectWrite, Io};
 use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::error::StoreError;
 use crate::types::{BLOCK, Ino};
 use crate::zeros;
+use handle::Handle;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,14 +25,17 @@ const FOLDERS: u64 = 256;
 const OPEN_SHARDS: u64 = 16;
 /// Open files kept in each shard.
 const OPEN_EACH: usize = 256;
-/// From this length on a write goes around the page cache.
-const LARGE: usize = 256 << 10;
+/// Reads and writes of at least this length bypass the page cache. The mount has its own cache and a standby serves
+/// nobody, so a second copy would only cost memory and time.
+pub(crate) const LARGE: usize = 256 << 10;
+/// The most large writes in flight.
+const WRITE_DEPTH: usize = 4;
 /// With more dirty files than this a checkpoint syncs the whole file system at once.
 const SYNC_ONE_BY_ONE: usize = 64;
 
 pub struct DataFiles<D: Disk> {
     disk: D,
-    open: Vec<Mutex<HashMap<Ino, Arc<D::File>>>>,
+    open: Vec<Mutex<HashMap<Ino, Arc<Handle<D::File>>>>>,
     dirty: Mutex<Dirty<D>>,
     /// A sync has failed: the kernel may have dropped what it couldn't write, and wouldn't say so again.
     failed: AtomicBool,
@@ -59,6 +66,16 @@ pub fn path(ino: Ino) -> String {
     format!("data/{:02x}/{:016x}", folder(ino), ino.0)
 }
 
+/// Returns the directory that holds an inode's data file.
+pub(crate) fn directory(ino: Ino) -> String {
+    format!("data/{:02x}", folder(ino))
+}
+
+/// Returns a function that turns the outcome of a request whose tag is an inode number into the store's error.
+pub(crate) fn checked<F>(what: &'static str) -> impl Fn(Completed<F>) -> Result<(), StoreError> {
+    move |(request, outcome)| outcome.map_err(|error| StoreError::disk(what, &path(Ino(request.tag)))(error))
+}
+
 impl<D: Disk> DataFiles<D> {
     pub fn format(disk: &D) -> Result<(), StoreError> {
         let make = |path: &str| disk.create_dir(path).map_err(StoreError::disk("making", path));
@@ -85,7 +102,7 @@ impl<D: Disk> DataFiles<D> {
         }
     }
 
-    fn shard(&self, ino: Ino) -> std::sync::MutexGuard<'_, HashMap<Ino, Arc<D::File>>> {
+    fn shard(&self, ino: Ino) -> std::sync::MutexGuard<'_, HashMap<Ino, Arc<Handle<D::File>>>> {
         self.open[(ino.0 % OPEN_SHARDS) as usize]
             .lock()
             .expect("no panic under the lock")
@@ -97,6 +114,10 @@ impl<D: Disk> DataFiles<D> {
 
     /// `None`: there is no file, so all reads as zeros.
     fn file(&self, ino: Ino, create: bool) -> Result<Option<Arc<D::File>>, StoreError> {
+        Ok(self.handle(ino, create)?.map(|handle| handle.cached.clone()))
+    }
+
+    fn handle(&self, ino: Ino, create: bool) -> Result<Option<Arc<Handle<D::File>>>, StoreError> {
         if let Some(file) = self.shard(ino).get(&ino) {
             return Ok(Some(file.clone()));
         }
@@ -126,7 +147,7 @@ impl<D: Disk> DataFiles<D> {
             }
             Err(error) => return Err(StoreError::disk("opening", &path)(error)),
         };
-        let file = Arc::new(file);
+        let file = Arc::new(Handle::new(file));
         let mut shard = self.shard(ino);
         if shard.len() >= OPEN_EACH {
             let any = shard.keys().next().copied();
@@ -167,52 +188,86 @@ impl<D: Disk> DataFiles<D> {
         Ok(())
     }
 
-    /// `scratch` is memory for large writes, kept by the caller for the next one.
-    pub fn write(&self, ino: Ino, data: &[u8], offset: u64, scratch: &mut AlignedBuf) -> Result<(), StoreError> {
-        let file = self.file(ino, true)?.expect("made if it wasn't there");
-        let (head, large, tail) = split(data, offset);
-        let (large_at, tail_at) = (offset + head.len() as u64, offset + (head.len() + large.len()) as u64);
-        let written = file
-            .write_at(head, offset)
-            .and_then(|()| self.write_large(ino, &file, large, large_at, scratch))
-            .and_then(|()| file.write_at(tail, tail_at));
-        written.map_err(|error| StoreError::disk("writing", &path(ino))(error))?;
-        self.changed(ino, file);
+    /// Does what `read` does, and bypasses the page cache for a large read of a file that is probably not in it.
+    pub(crate) fn read_blocks(&self, ino: Ino, buffer: &mut Buffer, offset: u64) -> Result<(), StoreError> {
+        let handle = if buffer.len() >= LARGE {
+            self.handle(ino, false)?
+        } else {
+            None
+        };
+        let Some(handle) = handle.filter(|handle| !handle.is_mostly_cached()) else {
+            return self.read(ino, buffer, offset);
+        };
+        let read = handle
+            .direct(&self.disk, ino)
+            .and_then(|file| file.read_at(buffer, offset));
+        let len = read.map_err(|error| StoreError::disk("reading", &path(ino))(error))?;
+        buffer[len..].fill(0);
         Ok(())
     }
 
-    fn write_large(
-        &self,
-        ino: Ino,
-        file: &D::File,
-        data: &[u8],
-        offset: u64,
-        scratch: &mut AlignedBuf,
-    ) -> std::io::Result<()> {
-        if data.is_empty() {
-            return Ok(());
+    /// Writes any bytes, by the way that suits their length.
+    pub fn write_any(&self, ino: Ino, data: &[u8], offset: u64) -> Result<(), StoreError> {
+        let (head, whole, tail) = split_blocks(data, offset);
+        if whole.len() < LARGE {
+            return self.write_cached(ino, data, offset);
         }
-        if zeros::are_all(data) {
-            match file.fill(offset, data.len() as u64) {
-                Err(error) if error.kind() == ErrorKind::Unsupported => {}
-                filled => return filled,
-            }
-        }
-        self.write_around_cache(ino, data, offset, scratch)
+        let whole_at = offset + head.len() as u64;
+        self.write_cached(ino, head, offset)?;
+        self.write_large(&[(ino, whole_at, whole)], || {})?;
+        self.write_cached(ino, tail, whole_at + whole.len() as u64)
     }
 
-    /// Nobody reads a large write again soon from here: on the active node it is in the mount's cache, and a standby
-    /// serves nobody. Filling pages of the page cache with it costs more than hashing it does.
-    fn write_around_cache(&self, ino: Ino, data: &[u8], offset: u64, scratch: &mut AlignedBuf) -> std::io::Result<()> {
-        scratch.grow(data.len());
-        scratch[..data.len()].copy_from_slice(data);
-        let how = OpenHow {
-            create: false,
-            direct: true,
-        };
-        self.disk
-            .open(&path(ino), how)?
-            .write_at(&scratch[..data.len()], offset)
+    fn write_cached(&self, ino: Ino, data: &[u8], offset: u64) -> Result<(), StoreError> {
+        let handle = self.handle(ino, true)?.expect("the file was created if it was missing");
+        let written = handle.cached.write_at(data, offset);
+        written.map_err(|error| StoreError::disk("writing", &path(ino))(error))?;
+        handle.count_cached(data.len());
+        self.changed(ino, handle.cached.clone());
+        Ok(())
+    }
+
+    /// Writes whole blocks past the page cache, and calls `meanwhile` while the disk works. Each write has an inode and
+    /// an offset, and they must not overlap.
+    pub(crate) fn write_large<T>(
+        &self,
+        writes: &[(Ino, u64, impl AsRef<[u8]>)],
+        meanwhile: impl FnOnce() -> T,
+    ) -> Result<T, StoreError> {
+        let (mut direct, mut changed) = (Vec::new(), Vec::new());
+        for (ino, offset, data) in writes {
+            let (ino, offset, data) = (*ino, *offset, data.as_ref());
+            let failed = |error| StoreError::disk("writing", &path(ino))(error);
+            let handle = self.handle(ino, true)?.expect("the file was created if it was missing");
+            changed.push((ino, handle.cached.clone()));
+            if zeros::are_all(data) {
+                match handle.cached.fill(offset, data.len() as u64) {
+                    Ok(()) => continue,
+                    Err(error) if error.kind() == ErrorKind::Unsupported => {}
+                    Err(error) => return Err(failed(error)),
+                }
+            }
+            let (file, tag) = (handle.direct(&self.disk, ino).map_err(failed)?, ino.0);
+            handle.count_direct(data.len());
+            direct.push(DirectWrite {
+                file,
+                offset,
+                data,
+                tag,
+            });
+        }
+        let mut running = self.disk.run(WRITE_DEPTH, io::pack(&direct));
+        let outcome = meanwhile();
+        running.try_for_each(checked("writing"))?;
+        changed.into_iter().for_each(|(ino, file)| self.changed(ino, file));
+        Ok(outcome)
+    }
+
+    /// Records that the log has written this many bytes of the file past the page cache.
+    pub(crate) fn count_placed(&self, ino: Ino, bytes: usize) {
+        if let Some(handle) = self.shard(ino).get(&ino) {
+            handle.count_direct(bytes);
+        }
     }
 
     /// Cuts the file at `len`; one that is shorter stays as it is, since what lies beyond its end reads as zeros.
@@ -309,11 +364,12 @@ impl<D: Disk> DataFiles<D> {
                 .sync_all()
                 .map_err(StoreError::disk("syncing", "the store's file system"));
         }
-        for (ino, file) in dirty.files {
-            if let Some(file) = file {
-                file.sync_data().map_err(StoreError::disk("syncing", &path(ino)))?;
-            }
-        }
+        let depth = dirty.files.len();
+        let syncs = dirty
+            .files
+            .into_iter()
+            .filter_map(|(ino, file)| Some(Io::sync(file?, ino.0)));
+        self.disk.run(depth, syncs).try_for_each(checked("syncing"))?;
         for folder in dirty.folders {
             let path = format!("data/{folder:02x}");
             self.disk.sync_dir(&path).map_err(StoreError::disk("syncing", &path))?;
@@ -354,14 +410,11 @@ impl<D: Disk> DataFiles<D> {
     }
 }
 
-/// What lies before the whole blocks of a write, those if they are many, and what lies behind them.
-fn split(data: &[u8], offset: u64) -> (&[u8], &[u8], &[u8]) {
+/// Splits a write into the bytes before its first whole block, its whole blocks, and the bytes after them.
+pub(crate) fn split_blocks(data: &[u8], offset: u64) -> (&[u8], &[u8], &[u8]) {
     let head = (offset.next_multiple_of(BLOCK) - offset).min(data.len() as u64) as usize;
     let (head, rest) = data.split_at(head);
     let (whole, tail) = rest.split_at(rest.len() - rest.len() % BLOCK as usize);
-    if whole.len() < LARGE {
-        return (data, &[], &[]);
-    }
     (head, whole, tail)
 }
 

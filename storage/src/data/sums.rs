@@ -132,6 +132,18 @@ pub fn next(meta: &impl Meta, ino: Ino, block: u64) -> Result<Option<u64>, Store
     Ok(found)
 }
 
+/// Returns the number of the block after the last one that is not a hole, as stored.
+pub(crate) fn end(meta: &impl Meta, ino: Ino) -> Result<u64, StoreError> {
+    let (first, mut end) = (key::sums(ino, 0), 0);
+    meta.scan(&first[..9], &first, &mut |key, value| {
+        if let Some(group) = key::tail_number(key).filter(|group| *group <= GROUP_MAX) {
+            end = group * GROUP + (value.len() / LEN) as u64;
+        }
+        true
+    })?;
+    Ok(end)
+}
+
 struct Kept {
     group: Group,
     /// As the metadata store has it, or will when what this batch deletes is gone.
@@ -175,6 +187,24 @@ impl Working {
     pub fn set(&mut self, meta: &impl Meta, ino: Ino, block: u64, sum: Sum) -> Result<(), StoreError> {
         self.group(meta, ino, block / GROUP)?.0[(block % GROUP) as usize] = sum;
         self.dirty.insert((ino, block / GROUP));
+        Ok(())
+    }
+
+    /// Sets the checksums of consecutive blocks.
+    pub(crate) fn set_all(
+        &mut self,
+        meta: &impl Meta,
+        ino: Ino,
+        mut block: u64,
+        mut sums: &[Sum],
+    ) -> Result<(), StoreError> {
+        while !sums.is_empty() {
+            let at = (block % GROUP) as usize;
+            let (now, later) = sums.split_at(sums.len().min(GROUP as usize - at));
+            self.group(meta, ino, block / GROUP)?.0[at..at + now.len()].copy_from_slice(now);
+            self.dirty.insert((ino, block / GROUP));
+            (block, sums) = (block + now.len() as u64, later);
+        }
         Ok(())
     }
 
@@ -245,6 +275,8 @@ impl Working {
             }
             if !key::tail_number(key).is_some_and(before) {
                 digest.remove(key, value);
+                // A range tombstone would slow down every later read of the database until it is compacted.
+                changes.push(Change::Delete(Bytes::copy_from_slice(key)));
             }
             true
         })?;
@@ -254,7 +286,6 @@ impl Working {
             self.groups.remove(&at);
             self.dirty.remove(&at);
         }
-        changes.push(Change::DeleteRange(first, end));
         self.deleted.entry(ino).or_default().push(groups);
         Ok(())
     }

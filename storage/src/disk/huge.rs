@@ -26,6 +26,10 @@ impl Default for HugePage {
 }
 
 impl HugePage {
+    pub fn as_slice(&self) -> &[u8] {
+        &self.map[self.begin..self.begin + BYTES]
+    }
+
     pub fn bytes(&mut self) -> &mut [u8] {
         &mut self.map[self.begin..self.begin + BYTES]
     }

@@ -3,11 +3,14 @@
 //! Errors are returned as they are, those of a sync too: after one, what the page cache says is no longer known
 //! to be on disk, and the caller ends the process.
 
+use super::io::{Completed, Io};
+use super::ring::Queue;
 use super::{Disk, DiskFile, OpenHow, Space};
 use rustix::fs::{AtFlags, FallocateFlags};
 use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice};
+use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -52,6 +55,14 @@ impl RealDisk {
 impl Disk for RealDisk {
     type File = RealFile;
     const MANY_AT_ONCE: bool = true;
+
+    fn run(
+        &self,
+        depth: usize,
+        requests: impl Iterator<Item = Io<RealFile>>,
+    ) -> impl Iterator<Item = Completed<RealFile>> {
+        Queue::start(depth, requests)
+    }
 
     fn open(&self, path: &str, how: OpenHow) -> io::Result<RealFile> {
         let flags = if how.direct { libc::O_DIRECT } else { 0 };
@@ -123,6 +134,12 @@ impl Disk for RealDisk {
             free_files: if no_limit { u64::MAX } else { stat.f_favail },
             files: if no_limit { u64::MAX } else { stat.f_files },
         })
+    }
+}
+
+impl AsRawFd for RealFile {
+    fn as_raw_fd(&self) -> RawFd {
+        self.file.as_raw_fd()
     }
 }
 

@@ -47,6 +47,10 @@ pub enum LogError {
     Trimmed { index: LogIndex, first: LogIndex },
     #[error("log: entry {index} does not exist yet; the last entry is {last}")]
     Beyond { index: LogIndex, last: LogIndex },
+    #[error("log: the data of entry {index} was stored only in its file, which has since changed or become corrupt")]
+    Superseded { index: LogIndex },
+    #[error("log: cannot remove the data of discarded entries")]
+    Reclaim(#[source] Box<super::StoreError>),
 }
 
 impl LogError {

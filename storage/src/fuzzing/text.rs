@@ -7,13 +7,13 @@ use crate::open;
 use crate::open::recover::{self, Rest};
 use crate::resync::mark;
 use crate::store::checkpoint;
-use crate::store::identity::Identity;
+use crate::store::identity::{FORMAT, Identity, WITHOUT_PLACEMENT};
 use crate::types::{LogIndex, Term};
 
 /// As it is, and once more with a checksum that holds: what lies behind it must bear anything, too.
 fn identity_text(text: &str) {
     if let Ok(read) = Identity::decode(text) {
-        assert_eq!(Identity::decode(&read.encode()), Ok(read));
+        assert_eq!(Identity::decode(&read.encode(FORMAT)), Ok(read));
     }
 }
 
@@ -102,8 +102,8 @@ pub(super) fn seeds() -> Vec<(&'static str, Vec<u8>)> {
         checkpoint::encoded(9, LogIndex(42)),
     ];
     vec![
-        ("identity", super::of_a_store().encode().into_bytes()),
-        ("identity", copied.encode().into_bytes()),
+        ("identity", super::of_a_store().encode(WITHOUT_PLACEMENT).into_bytes()),
+        ("identity", copied.encode(WITHOUT_PLACEMENT).into_bytes()),
         ("checkpoint", slots.concat()),
         ("marks", rest.encode().into_bytes()),
         ("marks", b"7 3\n".to_vec()),

@@ -6,7 +6,7 @@ use crate::data::sums::{self, Sum};
 use crate::disk::{Disk, huge};
 use crate::error::StoreError;
 use crate::integrity::repair;
-use crate::integrity::stretch::{Buffers, Stretch, read_ahead};
+use crate::integrity::stretch::{self, Stretch};
 use crate::log::effects::CheckPart;
 use crate::meta::Meta;
 use crate::meta::digest;
@@ -57,12 +57,6 @@ pub const NO_MORE: u64 = u64::MAX;
 /// Whatever is asked for, no more than this is read for one part.
 const DATA_MAX: u64 = 16 << 20;
 
-/// Answers questions that follow each other in the log with nothing in between.
-#[derive(Default)]
-pub(crate) struct Parts {
-    buffers: Option<Buffers>,
-}
-
 /// A question that a replica has come to.
 pub(crate) struct Question {
     pub(crate) id: u64,
@@ -70,52 +64,32 @@ pub(crate) struct Question {
     pub(crate) part: CheckPart,
 }
 
-impl Parts {
-    /// In their order, each as soon as it is known: who asks can ask for more while the disk reads the rest.
-    pub(crate) fn answer<D: Disk, M: Meta>(
-        &mut self,
-        store: &Store<D, M>,
-        questions: &[Question],
-        answer: &mut impl FnMut(Part),
-    ) {
-        let mut stretches = Vec::new();
-        let as_stored = |question: &Question| {
-            let before = stretches.len();
-            let found = match question.part {
-                CheckPart::Meta { ref from, limit } => metadata(store, from, limit),
-                CheckPart::Data { ino, offset, len } => data(store, ino, offset, len).inspect(|found| {
-                    stretches.extend(Stretch::all(ino, offset / BLOCK, &found.sums, huge::BYTES));
-                }),
-            };
-            (found, stretches.len() - before)
+/// Answers questions that follow each other in the log with nothing in between. Each is answered in order as soon as it
+/// is known, so that the asker can ask for more while the disk reads the rest.
+pub(crate) fn answer<D: Disk, M: Meta>(store: &Store<D, M>, questions: &[Question], answer: &mut impl FnMut(Part)) {
+    let mut stretches = Vec::new();
+    let as_stored = |question: &Question| {
+        let before = stretches.len();
+        let found = match question.part {
+            CheckPart::Meta { ref from, limit } => metadata(store, from, limit),
+            CheckPart::Data { ino, offset, len } => data(store, ino, offset, len).inspect(|found| {
+                stretches.extend(Stretch::all(ino, offset / BLOCK, &found.sums, huge::BYTES));
+            }),
         };
-        let as_stored: Vec<_> = questions.iter().map(as_stored).collect();
-        // A question of the digest comes every few seconds, and so the memory goes back soon after a check.
-        if let [
-            Question {
-                part: CheckPart::Meta { .. },
-                ..
-            },
-        ] = questions
-        {
-            self.buffers = None;
-        }
-        let buffers = (!stretches.is_empty()).then(|| self.buffers.get_or_insert_default());
-        std::thread::scope(|scope| {
-            let wrong = buffers.map(|buffers| read_ahead(scope, store, &stretches, buffers));
-            let mut wrong = wrong.into_iter().flatten();
-            for (&Question { id, index, ref part }, (mut found, count)) in questions.iter().zip(as_stored) {
-                if let (&CheckPart::Data { ino, offset, .. }, Ok(found)) = (part, &mut found) {
-                    for block in wrong.by_ref().take(count).flatten() {
-                        found.sums[(block - offset / BLOCK) as usize] = sums::DAMAGED;
-                        // Mended also if this check is to mend nothing.
-                        store.met_rotten(ino, block);
-                    }
-                    found.hash = blake3::hash(found.sums.as_flattened()).as_bytes().to_vec();
-                }
-                answer(Part { id, index, found });
+        (found, stretches.len() - before)
+    };
+    let as_stored: Vec<_> = questions.iter().map(as_stored).collect();
+    let mut wrong = stretch::verify(store, &stretches);
+    for (&Question { id, index, ref part }, (mut found, count)) in questions.iter().zip(as_stored) {
+        if let (&CheckPart::Data { ino, offset, .. }, Ok(found)) = (part, &mut found) {
+            for block in wrong.by_ref().take(count).flatten() {
+                found.sums[(block - offset / BLOCK) as usize] = sums::DAMAGED;
+                // Mended also if this check is to mend nothing.
+                store.met_rotten(ino, block);
             }
-        });
+            found.hash = blake3::hash(found.sums.as_flattened()).as_bytes().to_vec();
+        }
+        answer(Part { id, index, found });
     }
 }
 

@@ -84,7 +84,7 @@ impl Since {
             return Ok(None);
         }
         while at < applied {
-            let entries = log.read(at.next(), applied.next(), STEP_BYTES)?;
+            let entries = log.read_outlines(at.next(), applied.next(), STEP_BYTES)?;
             let Some(last) = entries.last().map(|entry| entry.index) else {
                 return Ok(None);
             };

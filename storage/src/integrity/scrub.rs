@@ -3,9 +3,8 @@
 
 use crate::data::sums::{self, GROUP, GROUP_MAX, Sum};
 use crate::disk::Disk;
-use crate::disk::aligned::AlignedBuf;
 use crate::error::StoreError;
-use crate::integrity::stretch::Stretch;
+use crate::integrity::stretch::{self, Stretch};
 use crate::meta::Meta;
 use crate::meta::key;
 use crate::meta::record::Inode;
@@ -33,7 +32,7 @@ pub struct Step {
 
 /// Some of the keys from `from` on, and the blocks whose checksums are among them. The metadata store verifies its own
 /// checksums as it reads; its error is this one's.
-pub fn step<D: Disk, M: Meta>(store: &Store<D, M>, from: &[u8], buffer: &mut AlignedBuf) -> Result<Step, StoreError> {
+pub fn step<D: Disk, M: Meta>(store: &Store<D, M>, from: &[u8]) -> Result<Step, StoreError> {
     let mut step = Step::default();
     let mut groups = Vec::new();
     store.meta.scan(b"", from, &mut |key, value| {
@@ -53,21 +52,21 @@ pub fn step<D: Disk, M: Meta>(store: &Store<D, M>, from: &[u8], buffer: &mut Ali
         }
         true
     })?;
-    buffer.grow((GROUP * BLOCK) as usize);
+    let mut stretches = Vec::new();
     for (ino, group, value) in groups {
         let stored = sums::Group::decode(&value).0;
-        let first = group * GROUP;
         let has_bytes = |sum: &&Sum| **sum != sums::HOLE && **sum != sums::DAMAGED;
         step.bytes += stored.iter().filter(has_bytes).count() as u64 * BLOCK;
-        let stretches = Stretch::all(ino, first, &stored[..], buffer.len());
-        for number in stretches.flat_map(|stretch| stretch.wrong(store, buffer)) {
-            let sum = stored[(number - first) as usize];
-            let found = if sum == sums::DAMAGED {
+        stretches.extend(Stretch::all(ino, group * GROUP, &stored[..], (GROUP * BLOCK) as usize));
+    }
+    for (stretch, wrong) in stretches.iter().zip(stretch::verify(store, &stretches)) {
+        for number in wrong {
+            let found = if stretch.sum_of(number) == sums::DAMAGED {
                 &mut step.damaged
             } else {
                 &mut step.suspects
             };
-            found.push((ino, number));
+            found.push((stretch.ino, number));
         }
     }
     Ok(step)

@@ -69,6 +69,7 @@ mod tests {
             segment,
             offset,
             len,
+            placed: 0,
         }
     }
 

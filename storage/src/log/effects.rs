@@ -74,13 +74,61 @@ pub fn is_check(data: &[u8]) -> bool {
     data.get(HEAD) == Some(&CHECK)
 }
 
-/// Bytes of files that an entry writes, which may be many more than it carries. 0 if it can't be read: applying it says why.
+/// Returns the bytes of files that an entry writes, which may be many more than it carries.
 pub fn written(data: &Bytes) -> usize {
-    let written = |effect: &Effect| match effect {
-        Effect::Write { data, .. } => data.len(),
-        _ => 0,
+    let is_write = |change: &DataChange<'_>| matches!(change.kind, ChangeKind::Write | ChangeKind::WriteZeros);
+    let writes = data_changes(data).filter(is_write);
+    writes.map(|write| (write.range.end - write.range.start) as usize).sum()
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChangeKind {
+    Write,
+    WriteZeros,
+    Punch,
+    /// A truncation or a purge. Its range has no end.
+    Cut,
+}
+
+/// What one effect does to the bytes of a file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DataChange<'a> {
+    pub kind: ChangeKind,
+    pub ino: Ino,
+    pub range: std::ops::Range<u64>,
+    /// The bytes of a `Write`.
+    pub data: &'a [u8],
+}
+
+/// Lists an entry's changes to file data without allocating. The list ends early if the entry is invalid; applying it
+/// reports why.
+pub fn data_changes(entry: &[u8]) -> impl Iterator<Item = DataChange<'_>> {
+    fn bytes<'a>(from: &mut &'a [u8]) -> Option<&'a [u8]> {
+        let len = from.try_get_u32_le().ok()? as usize;
+        from.split_off(..len)
+    }
+    let mut from = entry.get(HEAD..).unwrap_or_default();
+    let next = move || {
+        let tag = loop {
+            match from.try_get_u8().ok()? {
+                1 => bytes(&mut from).and_then(|_| bytes(&mut from))?,
+                2 => bytes(&mut from)?,
+                tag => break tag,
+            };
+        };
+        let ino = Ino(from.try_get_u64_le().ok()?);
+        let start = if tag == 6 { 0 } else { from.try_get_u64_le().ok()? };
+        let (kind, len, data) = match tag {
+            3 => bytes(&mut from).map(|data| (ChangeKind::Write, data.len() as u64, data))?,
+            4 | 6 => (ChangeKind::Cut, u64::MAX, &[][..]),
+            5 => (ChangeKind::Punch, from.try_get_u64_le().ok()?, &[][..]),
+            BLANK => (ChangeKind::WriteZeros, from.try_get_u32_le().ok()?.into(), &[][..]),
+            _ => return None,
+        };
+        let range = start..start.saturating_add(len);
+        Some(DataChange { kind, ino, range, data })
     };
-    Entry::decode(LogIndex::ZERO, data).map_or(0, |entry| entry.effects.iter().map(written).sum())
+    std::iter::from_fn(next).fuse()
 }
 
 /// Whether only the number of these bytes is carried. Fewer aren't worth a second form.
@@ -103,6 +151,21 @@ impl Entry {
             effect.encode(&mut out);
         }
         out.freeze()
+    }
+
+    /// Replaces the data of each write with the same bytes in `encoded`, which is what `encode` returned.
+    pub fn share_data_with(&mut self, encoded: &Bytes) {
+        let is_write = |change: &DataChange<'_>| matches!(change.kind, ChangeKind::Write | ChangeKind::WriteZeros);
+        let writes = self.effects.iter_mut().filter_map(|effect| match effect {
+            Effect::Write { data, .. } => Some(data),
+            _ => None,
+        });
+        for (data, change) in writes.zip(data_changes(encoded).filter(is_write)) {
+            *data = match change.kind {
+                ChangeKind::Write => encoded.slice_ref(change.data),
+                _ => zeros::of(data.len()),
+            };
+        }
     }
 
     /// Without copying: what the effects carry are slices of `data`.

@@ -52,6 +52,7 @@
 //! |---|---|---|
 //! | 1 | entry | kind u8, zeros 2, length u32, index u64, term u64, data |
 //! | 2 | hard state | zeros 7, term u64, vote u64, commit u64 |
+//! | 3 | entry with placed blocks | as for an entry, with the data that `placement::record` describes |
 //!
 //! The first record of each segment's first batch is a hard state, so that using a segment again never loses it;
 //! the last one of the log is the one that counts.
@@ -74,6 +75,7 @@ const CRC_AT: usize = HEADER - 4;
 const DESCRIPTION_CRC_AT: usize = DESCRIPTION - 4;
 const TAG_ENTRY: u8 = 1;
 const TAG_HARD_STATE: u8 = 2;
+const TAG_PLACED: u8 = 3;
 
 pub(super) fn hash(bytes: &[u8]) -> Hash {
     let mut short = Hash::default();
@@ -245,8 +247,8 @@ pub(super) fn entry_len(entry: &LogEntry) -> usize {
     ENTRY_HEAD + entry.data.len()
 }
 
-pub(super) fn put_entry(out: &mut impl BufMut, entry: &LogEntry) {
-    out.put_u8(TAG_ENTRY);
+pub(super) fn put_entry(out: &mut impl BufMut, entry: &LogEntry, is_placed: bool) {
+    out.put_u8(if is_placed { TAG_PLACED } else { TAG_ENTRY });
     out.put_u8(entry.kind);
     out.put_u16_le(0);
     out.put_u32_le(u32::try_from(entry.data.len()).expect("a batch is far below 4 GiB"));
@@ -270,6 +272,7 @@ pub(super) enum Record {
         term: Term,
         kind: u8,
         data: Range<usize>,
+        is_placed: bool,
     },
     HardState(HardState),
 }
@@ -295,7 +298,7 @@ pub(super) fn records(bytes: &[u8]) -> impl Iterator<Item = Result<Record, BadRe
 
 fn record_at(bytes: &[u8], at: usize) -> Option<(Record, usize)> {
     match bytes[at] {
-        TAG_ENTRY => {
+        tag @ (TAG_ENTRY | TAG_PLACED) => {
             let mut head = bytes.get(at..at + ENTRY_HEAD)?;
             head.advance(1);
             let kind = head.get_u8();
@@ -311,6 +314,7 @@ fn record_at(bytes: &[u8], at: usize) -> Option<(Record, usize)> {
                     term,
                     kind,
                     data,
+                    is_placed: tag == TAG_PLACED,
                 },
                 end,
             ))
@@ -387,10 +391,11 @@ mod tests {
         };
         let mut bytes = Vec::new();
         put_hard_state(&mut bytes, &state);
-        put_entry(&mut bytes, &entry);
+        put_entry(&mut bytes, &entry, false);
         let data = HARD_STATE + ENTRY_HEAD..HARD_STATE + ENTRY_HEAD + 5;
         let read: Vec<_> = records(&bytes).collect();
         let as_read = Record::Entry {
+            is_placed: false,
             index: LogIndex(4),
             term: Term(2),
             kind: 1,

@@ -40,16 +40,20 @@ pub fn batch(data: &[u8]) {
                 term,
                 kind,
                 data: place,
+                is_placed,
             }) => {
                 let from = data.get(HEADER..).unwrap_or(data);
                 let data = Bytes::copy_from_slice(&from[place]);
+                if let Some(record) = super::placement::record::Record::decode(&data) {
+                    assert!(record.placement.bytes() <= crate::types::MAX_WRITE as u64);
+                }
                 let entry = LogEntry {
                     index,
                     term,
                     kind,
                     data,
                 };
-                format::put_entry(&mut again, &entry);
+                format::put_entry(&mut again, &entry, is_placed);
             }
             Err(_) => break,
         }
@@ -177,7 +181,7 @@ fn put_batch(disk: &SimDisk, number: u64, chain: Hash, input: &mut Input<'_>) ->
                     kind: 0,
                     data: Bytes::copy_from_slice(input.piece()),
                 };
-                format::put_entry(&mut records, &entry);
+                format::put_entry(&mut records, &entry, false);
                 index = LogIndex(index.0.wrapping_add(1));
                 entries += 1;
             }
@@ -230,7 +234,7 @@ pub(crate) fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     };
     let mut records = Vec::new();
     format::put_hard_state(&mut records, &state);
-    format::put_entry(&mut records, &entry);
+    format::put_entry(&mut records, &entry, false);
     let header = Header {
         log_id: ID,
         segment: 3,

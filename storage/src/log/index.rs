@@ -13,9 +13,16 @@ pub(super) struct BatchRef {
     pub(super) offset: u32,
     /// With padding.
     pub(super) len: u32,
+    /// The bytes of its entries that are placed in data files.
+    pub(super) placed: u32,
 }
 
 impl BatchRef {
+    /// Returns the bytes that reading its entries takes.
+    pub(super) fn bytes(&self) -> u64 {
+        u64::from(self.len) + u64::from(self.placed)
+    }
+
     pub(super) fn end(&self) -> u64 {
         u64::from(self.offset) + u64::from(self.len)
     }
@@ -134,7 +141,7 @@ impl Index {
     pub(super) fn bytes_between(&self, after: LogIndex, up_to: LogIndex) -> u64 {
         let behind = |index| self.batches.partition_point(|batch| batch.last <= index);
         let batches = self.batches.range(behind(after)..behind(up_to.max(after)));
-        batches.map(|batch| u64::from(batch.len)).sum()
+        batches.map(BatchRef::bytes).sum()
     }
 
     /// The batch that holds an entry.
@@ -160,6 +167,7 @@ mod tests {
             segment,
             offset: 0,
             len: 4096,
+            placed: 0,
         }
     }
 

@@ -34,6 +34,7 @@ pub(crate) mod fuzzing;
 mod grow;
 mod index;
 mod older;
+pub mod placement;
 mod reader;
 mod recover;
 mod segments;

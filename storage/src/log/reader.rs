@@ -5,17 +5,22 @@ use super::ahead::Ahead;
 use super::format::{self, BadRecord, HEADER, Header, Record};
 use super::index::BatchRef;
 use super::older;
+use super::placement::{Placements, record};
 use super::segments::{Shared, segment_path};
+use crate::data;
 use crate::disk::aligned::AlignedBuf;
 use crate::disk::{Disk, DiskFile};
 use crate::error::LogError;
 use crate::types::{LogIndex, Term};
 use bytes::Bytes;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Sees what the writer has made stable. Each clone keeps the last batch that it read.
 pub struct LogReader<D: Disk> {
+    disk: D,
     shared: Arc<Shared<D::File>>,
+    placements: Arc<Placements>,
     recent: Mutex<Option<Batch>>,
 }
 
@@ -29,13 +34,15 @@ struct Batch {
 
 impl<D: Disk> Clone for LogReader<D> {
     fn clone(&self) -> Self {
-        Self::new(self.shared.clone())
+        Self::new(self.disk.clone(), self.shared.clone(), self.placements.clone())
     }
 }
 
 impl<D: Disk> LogReader<D> {
-    pub(super) fn new(shared: Arc<Shared<D::File>>) -> Self {
+    pub(super) fn new(disk: D, shared: Arc<Shared<D::File>>, placements: Arc<Placements>) -> Self {
         Self {
+            disk,
+            placements,
             shared,
             recent: Mutex::new(None),
         }
@@ -61,7 +68,7 @@ impl<D: Disk> LogReader<D> {
         self.shared.read().index.last()
     }
 
-    /// From memory: what the entries behind `after`, up to `up_to`, take on the disk. A batch counts with its last entry.
+    /// From memory: what the entries behind `after`, up to `up_to`, take on the disk, with their placed blocks. A batch counts with its last entry.
     pub fn bytes_between(&self, after: LogIndex, up_to: LogIndex) -> u64 {
         self.shared.read().index.bytes_between(after, up_to)
     }
@@ -74,6 +81,34 @@ impl<D: Disk> LogReader<D> {
     /// Entries `low..high` from the front: as many as fit into `max_bytes` of data, but at least one. Checksums are
     /// verified. The data shares the memory of its batch.
     pub fn read(&self, low: LogIndex, high: LogIndex, max_bytes: usize) -> Result<Vec<LogEntry>, LogError> {
+        self.read_with(low..high, max_bytes, |index, record| self.restore(index, record))
+    }
+
+    /// Does what `read` does, but a write with placed blocks appears as a write of zeros. It serves callers that need
+    /// to know only what changed. The entries must never be applied or sent to a peer.
+    pub fn read_outlines(&self, low: LogIndex, high: LogIndex, max_bytes: usize) -> Result<Vec<LogEntry>, LogError> {
+        self.read_with(low..high, max_bytes, |_, record| {
+            Ok(Bytes::copy_from_slice(record.outline))
+        })
+    }
+
+    /// Does what `read` does, but leaves out the placed blocks that applying would skip: they read as zeros. Redo thus
+    /// neither reads them nor fails on a corrupt one, which is repaired like any other. The entries must never be sent to
+    /// a peer.
+    pub fn read_to_apply(&self, low: LogIndex, high: LogIndex, max_bytes: usize) -> Result<Vec<LogEntry>, LogError> {
+        self.read_with(low..high, max_bytes, |index, record| {
+            let placement = self.placements.get(index).filter(|placed| **placed == record.placement);
+            let short = placement.and_then(|placed| record.with_blocks(&crate::zeros::of(placed.bytes() as usize)));
+            short.map_or_else(|| self.restore(index, record), Ok)
+        })
+    }
+
+    fn read_with(
+        &self,
+        Range { start: low, end: high }: Range<LogIndex>,
+        max_bytes: usize,
+        of_placed: impl Fn(LogIndex, &record::Record<'_>) -> Result<Bytes, LogError>,
+    ) -> Result<Vec<LogEntry>, LogError> {
         let mut entries = Vec::new();
         let mut bytes = 0;
         // Looked up at once: a conflict that replaces entries meanwhile leaves the old ones where they were.
@@ -86,7 +121,20 @@ impl<D: Disk> LogReader<D> {
             };
             let (from, to) = (batch.first.max(low), batch.last.min(LogIndex(high.0 - 1)));
             for entry in entries_of(&records, from, to) {
-                let entry = entry.map_err(|BadRecord { at }| damaged(batch, format!("bad record at byte {at}")))?;
+                let bad = |BadRecord { at }| damaged(batch, format!("bad record at byte {at}"));
+                let (mut entry, is_placed) = entry.map_err(bad)?;
+                if is_placed {
+                    let unreadable = || damaged(batch, format!("entry {} is unreadable", entry.index));
+                    let record = record::Record::decode(&entry.data).ok_or_else(unreadable)?;
+                    if !entries.is_empty() && bytes + record.placement.bytes() as usize > max_bytes {
+                        return Ok(entries);
+                    }
+                    entry.data = match of_placed(entry.index, &record) {
+                        // The next read starts at this entry and reports it.
+                        Err(_) if !entries.is_empty() => return Ok(entries),
+                        data => data?,
+                    };
+                }
                 if !entries.is_empty() && bytes + entry.data.len() > max_bytes {
                     return Ok(entries);
                 }
@@ -95,6 +143,13 @@ impl<D: Disk> LogReader<D> {
             }
         }
         Ok(entries)
+    }
+
+    fn restore(&self, index: LogIndex, record: &record::Record<'_>) -> Result<Bytes, LogError> {
+        let path = || data::path(record.placement.ino);
+        let restored = record.restore(&self.disk);
+        let restored = restored.map_err(|error| LogError::io("reading", path())(error))?;
+        restored.ok_or(LogError::Superseded { index })
     }
 
     #[expect(clippy::type_complexity, reason = "named nowhere else")]
@@ -117,7 +172,7 @@ impl<D: Disk> LogReader<D> {
             let Some(file) = held.file(batch.segment) else { break };
             at = batch.last.next();
             // Of the first batch perhaps only a part is asked for.
-            bytes += if found.is_empty() { 0 } else { batch.len as usize };
+            bytes += if found.is_empty() { 0 } else { batch.bytes() as usize };
             found.push((batch, file));
         }
         Ok(found)
@@ -181,7 +236,12 @@ fn damaged(batch: &BatchRef, what: String) -> LogError {
     }
 }
 
-fn entries_of(records: &Bytes, from: LogIndex, to: LogIndex) -> impl Iterator<Item = Result<LogEntry, BadRecord>> + '_ {
+/// Yields each entry, and whether its data is the record of a placement.
+fn entries_of(
+    records: &Bytes,
+    from: LogIndex,
+    to: LogIndex,
+) -> impl Iterator<Item = Result<(LogEntry, bool), BadRecord>> + '_ {
     format::records(records).filter_map(move |record| match record {
         Err(error) => Some(Err(error)),
         Ok(Record::Entry {
@@ -189,12 +249,19 @@ fn entries_of(records: &Bytes, from: LogIndex, to: LogIndex) -> impl Iterator<It
             term,
             kind,
             data,
-        }) if from <= index && index <= to => Some(Ok(LogEntry {
-            index,
-            term,
-            kind,
-            data: records.slice(data),
-        })),
+            is_placed,
+        }) if from <= index && index <= to => {
+            let data = records.slice(data);
+            Some(Ok((
+                LogEntry {
+                    index,
+                    term,
+                    kind,
+                    data,
+                },
+                is_placed,
+            )))
+        }
         Ok(_) => None,
     })
 }

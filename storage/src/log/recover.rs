@@ -5,6 +5,7 @@ use super::format::{self, BadRecord, Geometry, HEADER, Hash, Header, NoHeader, R
 use super::grow;
 use super::index::{BatchRef, Index};
 use super::older::{self, Unread};
+use super::placement::{Placement, record};
 use super::segments::{Files, Free, Held, Segment, segment_path};
 use super::{Extent, HardState, Recovered};
 use crate::disk::aligned::AlignedBuf;
@@ -12,6 +13,7 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::LogError;
 use crate::error::is_unreadable;
 use crate::types::{BLOCK, LogIndex, Term};
+use std::collections::BTreeMap;
 use std::io;
 
 /// Read at once; more for a longer batch.
@@ -33,6 +35,8 @@ pub(super) struct Opened<F> {
     pub(super) free: Vec<Free<F>>,
     pub(super) cursor: Cursor,
     pub(super) recovered: Recovered,
+    /// Those of the entries above the checkpoint.
+    pub(super) placements: BTreeMap<LogIndex, Placement>,
 }
 
 pub(super) fn open<D: Disk>(
@@ -62,6 +66,8 @@ pub(super) fn open<D: Disk>(
         hard_state,
         batch,
         chain,
+        placements,
+        ..
     } = replay;
     let passed = passed.map(|Passed { segments, why }| {
         // The writer takes the last one first, so the lowest number: the files of a log follow on each other.
@@ -103,6 +109,7 @@ pub(super) fn open<D: Disk>(
         free,
         cursor,
         recovered,
+        placements,
     })
 }
 
@@ -211,7 +218,10 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
     }
 
     fn scan(&mut self, trimmed: LogIndex) -> Result<Sound, LogError> {
-        let mut replay = Replay::default();
+        let mut replay = Replay {
+            checkpoint: trimmed,
+            ..Replay::default()
+        };
         let end = self.follow(&mut replay)?;
         self.refuse_batches_after(&end, replay.batch)?;
         replay.refuse_gaps(trimmed)?;
@@ -432,6 +442,9 @@ pub(super) struct Replay {
     /// Number of the last one; 0 before the first.
     pub(super) batch: u64,
     pub(super) chain: Hash,
+    /// The placements of the entries above `checkpoint`.
+    placements: BTreeMap<LogIndex, Placement>,
+    checkpoint: LogIndex,
 }
 
 #[derive(Clone, Copy)]
@@ -448,6 +461,8 @@ impl Default for Replay {
             hard_state: HardState::default(),
             batch: 0,
             chain: Hash::default(),
+            placements: BTreeMap::new(),
+            checkpoint: LogIndex(u64::MAX),
         }
     }
 }
@@ -468,14 +483,29 @@ impl Replay {
         }
         if header.entries > 0 {
             self.make_room(header)?;
+            self.placements.split_off(&header.first);
         }
-        let mut next = header.first;
+        let (mut next, mut placed) = (header.first, 0);
         for record in format::records(records) {
             match record.map_err(|BadRecord { at }| format!("the record at byte {at} of the batch is unreadable"))? {
                 Record::HardState(state) => self.hard_state = state,
-                Record::Entry { index, term, .. } => {
+                Record::Entry {
+                    index,
+                    term,
+                    data,
+                    is_placed,
+                    ..
+                } => {
                     if index != next || header.entries == 0 {
                         return Err(format!("expected entry {next}, got entry {index}"));
+                    }
+                    if is_placed {
+                        let record = record::Record::decode(&records[data]);
+                        let placement = record.ok_or_else(|| format!("entry {index} is unreadable"))?.placement;
+                        placed += placement.bytes();
+                        if index > self.checkpoint {
+                            self.placements.insert(index, placement);
+                        }
                     }
                     self.index.push_term(index, term);
                     next = index.next();
@@ -494,6 +524,7 @@ impl Replay {
                 segment: place.segment,
                 offset: place.offset,
                 len,
+                placed: u32::try_from(placed).unwrap_or(u32::MAX),
             });
         }
         self.batch = header.batch;

@@ -12,10 +12,6 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 pub(super) const FOLDER: &str = "log";
 pub(crate) const DESCRIPTION: &str = "log/format";
 pub(super) const NEW_DESCRIPTION: &str = "log/format.new";
-pub(super) const DIRECT: OpenHow = OpenHow {
-    create: false,
-    direct: true,
-};
 
 pub(super) fn segment_path(number: u64) -> String {
     format!("{FOLDER}/{number:016x}.seg")
@@ -165,7 +161,9 @@ impl<F: DiskFile> Files<F> {
 }
 
 fn open_segment<D: Disk>(disk: &D, path: &str, geometry: Geometry) -> Result<Arc<D::File>, LogError> {
-    let file = disk.open(path, DIRECT).map_err(LogError::io("opening", path))?;
+    let file = disk
+        .open(path, OpenHow::DIRECT)
+        .map_err(LogError::io("opening", path))?;
     let len = file.len().map_err(LogError::io("reading the length of", path))?;
     if len != geometry.segment_bytes {
         let what = format!("the file has {len} bytes instead of {}", geometry.segment_bytes);

@@ -4,20 +4,27 @@ use super::create;
 use super::format::{self, Geometry, HARD_STATE, HEADER, Hash, Header};
 use super::grow;
 use super::index::{BatchRef, Index};
+use super::placement::{Placed, Placements, Placer, Thresholds};
 use super::recover::{self, Cursor, Opened};
 use super::segments::{FOLDER, Free, Segment, Shared, segment_path};
 use super::{Extent, HardState, LogEntry, LogReader, MAX_BATCH, Recovered, Synced};
 use crate::disk::aligned::AlignedBuf;
 use crate::disk::{Disk, DiskFile};
-use crate::error::LogError;
+use crate::error::{LogError, StoreError};
 use crate::types::{LogIndex, Term};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
+
+type AllPlaced = BTreeMap<LogIndex, Placed>;
 
 /// The log's only writer. Readers follow what it has made stable.
 pub struct Log<D: Disk> {
     disk: D,
     geometry: Geometry,
     shared: Arc<Shared<D::File>>,
+    placements: Arc<Placements>,
+    placer: Placer<D>,
     free: Vec<Free<D::File>>,
     cursor: Cursor,
     hard_state: HardState,
@@ -53,11 +60,17 @@ impl<D: Disk> Log<D> {
             free,
             cursor,
             recovered,
+            placements,
         } = recover::open(&disk, log_id, trimmed, extent)?;
         let hard_state = recovered.hard_state;
         let shared = Arc::new(Shared::new(log_id, held));
         let buffer = AlignedBuf::default();
+        let placements = Arc::new(Placements::new(trimmed, placements));
+        let mut placer = Placer::new(disk.clone(), placements.clone());
+        placer.restart_after(recovered.last);
         let mut log = Self {
+            placements,
+            placer,
             disk,
             geometry,
             shared,
@@ -90,21 +103,45 @@ impl<D: Disk> Log<D> {
     ///
     /// `Full` leaves the log usable: trim, then append again. After an `Io` error nothing more is written.
     pub fn append(&mut self, hard_state: Option<HardState>, entries: &[LogEntry]) -> Result<Synced, LogError> {
+        self.append_placing(hard_state, entries, None)
+    }
+
+    /// Does what `append` does. With thresholds, it writes large appends directly to their data files.
+    pub fn append_placing(
+        &mut self,
+        hard_state: Option<HardState>,
+        entries: &[LogEntry],
+        thresholds: Option<Thresholds>,
+    ) -> Result<Synced, LogError> {
         if self.failed {
             return Err(LogError::Failed);
         }
         let target = hard_state.unwrap_or(self.hard_state);
         self.check_order(entries, target.commit)?;
-        let mut rest = entries;
+        let last = self.shared.read().index.last();
+        let mut replaced_from = entries.first().map(|entry| entry.index).filter(|first| *first <= last);
+        if let Some(first) = replaced_from {
+            self.placer.restart_after(LogIndex(first.0 - 1));
+        }
+        // The log's size still limits how far applying and checkpoints can fall behind.
+        let may_place = replaced_from.is_none() && self.placements.bytes() < self.geometry.total_bytes();
+        let placed = self.placer.place(entries, thresholds.filter(|_| may_place));
+        let placed = self.or_fail(placed)?;
+        let records = with_records(entries, &placed);
+        let mut rest = &records[..];
         while !rest.is_empty() || self.hard_state != target {
-            let (now, later) = rest.split_at(self.fitting(rest)?);
-            let state = if later.is_empty() {
-                target
-            } else {
-                held_back(target, self.hard_state, now)
+            let written = self.write_next(target, rest, &placed);
+            // The old entries stand until the batch that replaces them is durable, and so must their blocks.
+            let discard_from = match &written {
+                Ok(_) => replaced_from.take(),
+                Err(_) if self.failed || placed.is_empty() => None,
+                Err(_) => rest.first().map(|entry| entry.index),
             };
-            self.write_batch(state, now)?;
-            rest = later;
+            if let Some(first) = discard_from {
+                let discarded = self.placer.discard_from(first);
+                self.or_fail(discarded)?;
+            }
+            rest = &rest[written?..];
         }
         let held = self.shared.read();
         let index = held.index.last();
@@ -112,6 +149,31 @@ impl<D: Disk> Log<D> {
             index,
             term: held.index.term(index),
         })
+    }
+
+    /// Writes as many of the entries as fit into one batch, and returns their number.
+    fn write_next(&mut self, target: HardState, entries: &[LogEntry], placed: &AllPlaced) -> Result<usize, LogError> {
+        let (now, later) = entries.split_at(self.fitting(entries)?);
+        let state = if later.is_empty() {
+            target
+        } else {
+            held_back(target, self.hard_state, now)
+        };
+        self.write_batch(state, now, placed).map(|()| now.len())
+    }
+
+    fn or_fail<T>(&mut self, reclaimed: Result<T, StoreError>) -> Result<T, LogError> {
+        self.failed |= reclaimed.is_err();
+        reclaimed.map_err(|error| LogError::Reclaim(Box::new(error)))
+    }
+
+    pub fn placements(&self) -> &Arc<Placements> {
+        &self.placements
+    }
+
+    /// Places nothing until the checkpoint has reached `index`, because the data files may be ahead of the log up to it.
+    pub(crate) fn place_only_after(&mut self, index: LogIndex) {
+        self.placer.restart_after(index);
     }
 
     /// Makes it as long as that, in whole segments of the size that it has, up to 1,024 of them; never shorter. Takes as long as writing that
@@ -135,7 +197,7 @@ impl<D: Disk> Log<D> {
     }
 
     pub fn reader(&self) -> LogReader<D> {
-        LogReader::new(self.shared.clone())
+        LogReader::new(self.disk.clone(), self.shared.clone(), self.placements.clone())
     }
 
     pub fn hard_state(&self) -> HardState {
@@ -222,7 +284,7 @@ impl<D: Disk> Log<D> {
         Ok(entries.len())
     }
 
-    fn write_batch(&mut self, state: HardState, entries: &[LogEntry]) -> Result<(), LogError> {
+    fn write_batch(&mut self, state: HardState, entries: &[LogEntry], placed: &AllPlaced) -> Result<(), LogError> {
         let entries_len: usize = entries.iter().map(format::entry_len).sum();
         let needs_state = |log: &Self| log.cursor.offset == 0 || state != log.hard_state;
         let len_with = |with_state: bool| HEADER + if with_state { HARD_STATE } else { 0 } + entries_len;
@@ -232,7 +294,7 @@ impl<D: Disk> Log<D> {
         let with_state = needs_state(self);
         let len = len_with(with_state);
         let padded = format::padded(len as u64);
-        self.fill_records(with_state.then_some(&state), entries, len, padded as usize);
+        self.fill_records(with_state.then_some(&state), entries, placed, len..padded as usize);
         let chain = self.fill_header(entries, len);
         let (number, file) = self.newest();
         if let Err(source) = file.write_synced(&self.buffer[..padded as usize], self.cursor.offset) {
@@ -243,7 +305,7 @@ impl<D: Disk> Log<D> {
                 source,
             });
         }
-        self.show(entries, number, padded);
+        self.show(entries, placed, number, padded);
         self.hard_state = state;
         self.written += padded;
         self.cursor = Cursor {
@@ -254,14 +316,21 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    fn fill_records(&mut self, state: Option<&HardState>, entries: &[LogEntry], len: usize, padded: usize) {
+    fn fill_records(
+        &mut self,
+        state: Option<&HardState>,
+        entries: &[LogEntry],
+        placed: &AllPlaced,
+        padding: std::ops::Range<usize>,
+    ) {
+        let (len, padded) = (padding.start, padding.end);
         self.buffer.grow(padded);
         let mut out = &mut self.buffer[HEADER..len];
         if let Some(state) = state {
             format::put_hard_state(&mut out, state);
         }
         for entry in entries {
-            format::put_entry(&mut out, entry);
+            format::put_entry(&mut out, entry, placed.contains_key(&entry.index));
         }
         // An earlier, longer batch may have left its bytes here.
         self.buffer[len..padded].fill(0);
@@ -300,7 +369,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// What is stable now can be found.
-    fn show(&self, entries: &[LogEntry], segment: u64, len: u64) {
+    fn show(&self, entries: &[LogEntry], placed: &AllPlaced, segment: u64, len: u64) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return;
         };
@@ -314,7 +383,12 @@ impl<D: Disk> Log<D> {
         }
         let small = |number: u64| u32::try_from(number).expect("segments are at most 2 GiB");
         let (offset, len) = (small(self.cursor.offset), small(len));
+        let placed: u64 = placed
+            .range(first.index..=last.index)
+            .map(|(_, placed)| placed.bytes)
+            .sum();
         held.index.push(BatchRef {
+            placed: u32::try_from(placed).unwrap_or(u32::MAX),
             first: first.index,
             last: last.index,
             segment,
@@ -381,6 +455,15 @@ impl<D: Disk> Drop for Log<D> {
     fn drop(&mut self) {
         self.shared.write().unread = None;
     }
+}
+
+/// Returns the entries as the log stores them: those with placed blocks have their record as their data.
+fn with_records<'a>(entries: &'a [LogEntry], placed: &AllPlaced) -> Cow<'a, [LogEntry]> {
+    let mut records = Cow::Borrowed(entries);
+    for (index, placed) in placed {
+        records.to_mut()[(index.0 - entries[0].index.0) as usize].data = placed.record.clone();
+    }
+    records
 }
 
 /// The hard state for a batch that isn't the last of its append: it must not say that entries are committed

@@ -90,6 +90,8 @@ impl Meta for Rocks {
         let mut options = rocksdb::ReadOptions::default();
         // Who goes through everything needs each block once, and would drive out those that requests need.
         options.fill_cache(!prefix.is_empty());
+        // Without a bound the iterator would step over all deleted keys that follow the prefix.
+        options.set_iterate_range(rocksdb::PrefixRange(prefix));
         let mut iterator = self.db.raw_iterator_opt(options);
         iterator.seek(from);
         while let Some((key, value)) = iterator.item() {

@@ -9,13 +9,14 @@ use crate::data::DataFiles;
 use crate::disk::Disk;
 use crate::disk::state_file::remove;
 use crate::error::StoreError;
+use crate::log::placement::reclaim;
 use crate::log::{self, Extent, Geometry, Log, Recovered};
 use crate::meta::{Meta, stored_index};
 use crate::resync;
 use crate::store::Store;
 use crate::store::checkpoint;
 use crate::store::clean_stop::{read_clean, unmark_clean};
-use crate::store::identity::Identity;
+use crate::store::identity::{Identity, WITHOUT_PLACEMENT};
 use crate::types::LogIndex;
 use std::sync::Arc;
 
@@ -82,7 +83,7 @@ pub fn open_with_log<D: Disk, M: Meta>(
     if opened.clean {
         grow(&mut opened.log, opened.store.data.disk(), log_bytes);
     }
-    opened.identity.upgrade(opened.store.data.disk())?;
+    Identity::upgrade_to(opened.store.data.disk(), WITHOUT_PLACEMENT)?;
     // So that a crash from here on is no clean stop.
     unmark_clean(opened.store.data.disk())?;
     Ok(opened)
@@ -143,7 +144,7 @@ fn open_to<D: Disk, M: Meta>(disk: D, meta: M, identity: Identity, extent: Exten
         });
     }
     let checkpoint = checkpoint::published(&disk)?;
-    let (log, recovered) = Log::open_to(disk.clone(), identity.store, checkpoint, extent)?;
+    let (mut log, recovered) = Log::open_to(disk.clone(), identity.store, checkpoint, extent)?;
     // The cut is final: whoever opens the log next would take it for the end that the mark speaks of.
     if recovered.torn.is_some() {
         unmark_clean(&disk)?;
@@ -161,7 +162,11 @@ fn open_to<D: Disk, M: Meta>(disk: D, meta: M, identity: Identity, extent: Exten
             ),
         });
     }
-    let store = Arc::new(Store::new(disk, meta, checkpoint));
+    let mut store = Store::new(disk, meta, checkpoint);
+    store.placements = log.placements().clone();
+    reclaim::after_start(&store.data, &store.meta, &store.placements)?;
+    log.place_only_after(identity.joined);
+    let store = Arc::new(store);
     // A copy holds what its source had applied meanwhile; the log that brings it in order may not be here yet.
     let redo = Redo {
         until: recovered.last.max(identity.joined),

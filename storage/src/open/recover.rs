@@ -97,7 +97,7 @@ pub fn check<D: Disk, M: Meta>(opened: &Opened<D, M>) -> Result<(), StoreError> 
 /// When the active node changed something last, by its clock, as far as this log knows.
 pub fn last_change<D: Disk>(log: &LogReader<D>, last: LogIndex) -> Option<Time> {
     let first = log.first_index().0.max(last.0.saturating_sub(LAST));
-    let entries = log.read(LogIndex(first), last.next(), usize::MAX).ok()?;
+    let entries = log.read_outlines(LogIndex(first), last.next(), usize::MAX).ok()?;
     let effects = entries
         .iter()
         .filter_map(|entry| Entry::decode(entry.index, &entry.data).ok())
@@ -216,7 +216,7 @@ pub fn force<D: Disk, M: Meta>(opened: Opened<D, M>, epoch: u64, store_id: [u8; 
     let last = recovered.last;
     let mut applier = Applier::new(store.clone(), redo)?;
     while store.applied() < last {
-        let read = log.reader().read(store.applied().next(), last.next(), BATCH)?;
+        let read = log.reader().read_to_apply(store.applied().next(), last.next(), BATCH)?;
         let entries = read.into_iter().map(|entry| Committed {
             index: entry.index,
             term: entry.term,

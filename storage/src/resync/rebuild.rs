@@ -2,14 +2,18 @@
 
 use crate::data::sums::{self, GROUP, Group};
 use crate::data::{self, DataFiles};
-use crate::disk::aligned::AlignedBuf;
+use crate::disk::io::Io;
 use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::error::StoreError;
 use crate::meta::{Change, Meta};
 use crate::types::{BLOCK, Ino};
+use crate::zeros;
 use bytes::Bytes;
+use std::sync::Arc;
 
 const GROUP_BYTES: u64 = GROUP * BLOCK;
+/// The most reads in flight.
+const DEPTH: usize = 4;
 
 /// `told`: how many of how many files have been read.
 pub(super) fn checksums<D: Disk, M: Meta>(
@@ -34,39 +38,34 @@ pub(super) fn checksums<D: Disk, M: Meta>(
             direct: true,
         };
         let file = disk.open(&path, how).map_err(StoreError::disk("opening", &path))?;
-        of_file(&file, ino, meta).map_err(|error| match error {
-            Failed::Reading(source) => StoreError::disk("reading", &path)(source),
-            Failed::Writing(error) => error,
-        })?;
+        of_file(disk, &Arc::new(file), ino, meta)?;
     }
     Ok(())
 }
 
-enum Failed {
-    Reading(std::io::Error),
-    Writing(StoreError),
-}
-
-fn of_file(file: &impl DiskFile, ino: Ino, meta: &impl Meta) -> Result<(), Failed> {
-    let mut buffer = AlignedBuf::zeroed(GROUP_BYTES as usize);
-    let mut at = 0;
-    // Over holes in one step: a sparse file may be far larger than any disk.
-    while let Some(data) = file.next_data(at).map_err(Failed::Reading)? {
+fn of_file<D: Disk>(disk: &D, file: &Arc<D::File>, ino: Ino, meta: &impl Meta) -> Result<(), StoreError> {
+    let (mut at, mut sought) = (0, Ok(()));
+    // Holes are skipped in one step, because a sparse file may be far larger than any disk.
+    let reads = std::iter::from_fn(|| {
+        let data = file.next_data(at).map_err(|error| sought = Err(error)).ok()??;
         let group = data / GROUP_BYTES;
-        let sums = of_group(file, group * GROUP_BYTES, &mut buffer);
-        meta.write(vec![sums.change(ino, group)]).map_err(Failed::Writing)?;
         at = (group + 1) * GROUP_BYTES;
+        Some(Io::read(file.clone(), group * GROUP_BYTES, GROUP_BYTES as usize, group))
+    });
+    for (mut read, outcome) in disk.run(DEPTH, reads.fuse()) {
+        let sums = of_group(&mut read, outcome.is_ok());
+        meta.write(vec![sums.change(ino, read.tag)])?;
     }
-    Ok(())
+    sought.map_err(StoreError::disk("reading", &data::path(ino)))
 }
 
-/// A block that can't be read differs from whatever the source has.
-fn of_group(file: &impl DiskFile, offset: u64, buffer: &mut [u8]) -> Group {
-    let whole = file.read_at(buffer, offset).map(|got| buffer[got..].fill(0)).is_ok();
+/// A block that cannot be read gets a checksum that differs from whatever the source has.
+fn of_group(read: &mut Io<impl DiskFile>, is_read: bool) -> Group {
     let mut sums = Group::empty();
-    for ((sum, block), at) in sums.0.iter_mut().zip(buffer.chunks_exact_mut(BLOCK as usize)).zip(0..) {
-        if !whole {
-            match file.read_at(block, offset + at * BLOCK) {
+    let blocks = sums.0.iter_mut().zip(read.buffer.chunks_exact_mut(BLOCK as usize));
+    for ((sum, block), at) in blocks.zip(0..) {
+        if !is_read {
+            match read.file.read_at(block, read.offset + at * BLOCK) {
                 Ok(got) => block[got..].fill(0),
                 Err(_) => {
                     *sum = sums::DAMAGED;
@@ -74,7 +73,7 @@ fn of_group(file: &impl DiskFile, offset: u64, buffer: &mut [u8]) -> Group {
                 }
             }
         }
-        if block.iter().any(|byte| *byte != 0) {
+        if !zeros::are_all(block) {
             *sum = sums::of(block);
         }
     }

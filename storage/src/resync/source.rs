@@ -4,6 +4,7 @@ use super::{PIECE_BYTES, PIECE_KEYS, Piece, hash_pair, history, succeeds, walk};
 use crate::data::sums::{self, Sum};
 use crate::disk::Disk;
 use crate::disk::aligned::AlignedBuf;
+use crate::disk::buffer::Buffer;
 use crate::error::StoreError;
 use crate::integrity::repair::Since;
 use crate::meta::Meta;
@@ -125,7 +126,7 @@ impl<D: Disk, M: Meta> Source<D, M> {
     /// have left here in part and isn't done again yet. That goes as it is, for the target does the same again.
     pub fn blocks(&self, ino: Ino, range: Range<u64>, torn: &Since) -> Result<Blocks, StoreError> {
         let len = (range.end - range.start) * BLOCK;
-        let mut buffer = AlignedBuf::zeroed(len as usize);
+        let mut buffer = Buffer::new(len as usize);
         for look in 1.. {
             let applied = self.store.applied();
             let mut sums = sums::read(&self.store.meta, ino, range.clone())?;
@@ -135,9 +136,9 @@ impl<D: Disk, M: Meta> Source<D, M> {
             let unreadable = self.read(ino, range.start, &sums, &mut buffer)?;
             let wrong = sums
                 .iter()
-                .zip(buffer.chunks_exact(BLOCK as usize))
+                .zip(sums::of_each(&buffer))
                 .enumerate()
-                .filter(|(at, (sum, block))| has_bytes(**sum) && (unreadable.contains(at) || sums::of(block) != **sum))
+                .filter(|(at, (sum, found))| has_bytes(**sum) && (unreadable.contains(at) || found != *sum))
                 .map(|(at, _)| at);
             let is_torn = |at: &usize| !unreadable.contains(at) && torn.has_block(ino, range.start + *at as u64);
             let (torn, wrong): (Vec<usize>, Vec<usize>) = wrong.partition(is_torn);
@@ -175,7 +176,7 @@ impl<D: Disk, M: Meta> Source<D, M> {
     }
 
     /// Fills the buffer, but for those blocks (counted from the first) that the disk can't give back: they must not hold up all others.
-    fn read(&self, ino: Ino, first: u64, sums: &[Sum], buffer: &mut AlignedBuf) -> Result<BTreeSet<usize>, StoreError> {
+    fn read(&self, ino: Ino, first: u64, sums: &[Sum], buffer: &mut [u8]) -> Result<BTreeSet<usize>, StoreError> {
         let data = &self.store.data;
         let mut unreadable = self.known(ino, first, sums);
         if unreadable.is_empty() {

@@ -6,9 +6,9 @@ use super::source::{Blocks, has_bytes};
 use super::{BLOCKS_MAX, PIECE_KEYS, Piece, hash_pair, history, rebuild, walk};
 use crate::data::DataFiles;
 use crate::data::sums::{self, GROUP, GROUP_MAX, Group};
-use crate::disk::aligned::AlignedBuf;
 use crate::disk::{Disk, Space};
 use crate::error::StoreError;
+use crate::log::placement::{Placements, reclaim};
 use crate::log::{Extent, Log};
 use crate::meta::digest;
 use crate::meta::key;
@@ -51,7 +51,6 @@ pub struct Target<D: Disk, M: Meta> {
     groups: BTreeMap<(Ino, u64), Group>,
     /// Files that lost all of a group and have no inode here: they were made and removed while they were copied.
     pub(super) emptied: BTreeSet<Ino>,
-    scratch: AlignedBuf,
     pub counts: Counts,
 }
 
@@ -89,6 +88,9 @@ impl<D: Disk, M: Meta> Target<D, M> {
         meta.write(vec![digest::forget()])?;
         if again || !sound {
             rebuild::checksums(&disk, &data, &meta, told)?;
+        } else {
+            // The log is given up, and with it the blocks that it placed for entries that were never applied.
+            reclaim::after_start(&data, &meta, &Placements::default())?;
         }
         Ok(Self {
             disk,
@@ -97,7 +99,6 @@ impl<D: Disk, M: Meta> Target<D, M> {
             voted,
             groups: BTreeMap::new(),
             emptied: BTreeSet::new(),
-            scratch: AlignedBuf::default(),
             counts: Counts::default(),
         })
     }
@@ -277,9 +278,7 @@ impl<D: Disk, M: Meta> Target<D, M> {
     }
 
     fn write(&mut self, ino: Ino, run: Option<(u64, Vec<u8>)>) -> Result<(), StoreError> {
-        run.map_or(Ok(()), |(block, bytes)| {
-            self.data.write(ino, &bytes, block * BLOCK, &mut self.scratch)
-        })
+        run.map_or(Ok(()), |(block, bytes)| self.data.write_any(ino, &bytes, block * BLOCK))
     }
 
     /// All blocks that a `take` wanted have been put.
@@ -295,9 +294,9 @@ fn beyond_all_files(key: &[u8]) -> Option<Ino> {
 }
 
 fn verify(blocks: &Blocks) -> Result<(), StoreError> {
-    let mut data = blocks.data.chunks_exact(BLOCK as usize);
+    let mut found = sums::of_each(&blocks.data);
     for (sum, block) in blocks.sums.iter().zip(blocks.first..) {
-        if has_bytes(*sum) && data.next().is_none_or(|bytes| sums::of(bytes) != *sum) {
+        if has_bytes(*sum) && found.next() != Some(*sum) {
             return Err(StoreError::Garbled {
                 ino: blocks.ino,
                 offset: block.saturating_mul(BLOCK),

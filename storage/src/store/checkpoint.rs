@@ -145,6 +145,10 @@ pub(crate) fn encoded(sequence: u64, index: LogIndex) -> [u8; LEN] {
 ///
 /// After an error the process must end: the page cache can't be trusted after a failed sync.
 pub fn run<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreError> {
+    let _turn = store
+        .checkpointing
+        .lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner);
     let index = store.applied();
     if index == store.checkpointed() {
         return Ok(index);
@@ -152,6 +156,8 @@ pub fn run<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreError
     store.data.sync()?;
     store.meta.flush()?;
     // Crash here: redo starts at the older checkpoint and does again what is already stable.
+    publish(store.data.disk(), index)?;
+    // Both slots get it. Placed blocks rely on redo never starting earlier, even if one slot becomes unreadable.
     publish(store.data.disk(), index)?;
     store.set_checkpointed(index);
     Ok(index)

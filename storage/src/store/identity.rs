@@ -9,7 +9,9 @@ use std::io::ErrorKind;
 const FILE: &str = "identity";
 const NEW: &str = "identity.new";
 /// Version of everything in the store's folder.
-pub const FORMAT: u32 = 2;
+pub const FORMAT: u32 = 3;
+/// The format of a store that has never had placed blocks, which the first release reads too.
+pub(crate) const WITHOUT_PLACEMENT: u32 = 2;
 /// The oldest format that can be opened. It must never exceed 2, the first released one (docs/adr/0016-versions.md).
 const OLDEST: u32 = 1;
 const HEAD: &str = "holdfast store, format ";
@@ -50,17 +52,17 @@ fn refusal(format: u32) -> String {
     } else {
         "no release supports that format; see \"Resync a node\" in docs/operations.md"
     };
-    format!("the store has format {format}, but this release reads formats {OLDEST} and {FORMAT}; {then}")
+    format!("the store has format {format}, but this release reads formats {OLDEST} to {FORMAT}; {then}")
 }
 
 impl Identity {
-    pub(crate) fn encode(&self) -> String {
+    pub(crate) fn encode(&self, format: u32) -> String {
         let joined = match self.joined {
             LogIndex::ZERO => String::new(),
             index => format!("joined {index}\n"),
         };
         let body = format!(
-            "{HEAD}{FORMAT}\ncluster {}\nnode {}\nstore {}\n{joined}",
+            "{HEAD}{format}\ncluster {}\nnode {}\nstore {}\n{joined}",
             self.cluster,
             self.node,
             hex(&self.store)
@@ -114,13 +116,13 @@ impl Identity {
         Self::decode(&text).map(Some).map_err(refused)
     }
 
-    /// A store of the format before is one of this format from here on: what is written to it next the release before can't read.
-    pub(crate) fn upgrade<D: Disk>(&self, disk: &D) -> Result<(), StoreError> {
+    /// Marks the store as having at least this format, before anything is written that older releases cannot read.
+    pub fn upgrade_to<D: Disk>(disk: &D, format: u32) -> Result<(), StoreError> {
         let found = Self::text(disk)?.and_then(|text| format_of(&text));
-        match found {
-            Some(older) if older < FORMAT => {
-                tracing::info!(from = older, to = FORMAT, "upgraded the store's format");
-                self.write(disk)
+        match (found, Self::read(disk)?) {
+            (Some(older), Some(identity)) if older < format => {
+                tracing::info!(from = older, to = format, "upgraded the store's format");
+                identity.write_as(disk, format)
             }
             _ => Ok(()),
         }
@@ -140,7 +142,12 @@ impl Identity {
     }
 
     /// The last step of formatting: by rename, so that a crash leaves a folder that counts as never formatted.
+    /// The log is empty whenever this is called, so it has no placed blocks.
     pub(crate) fn write<D: Disk>(&self, disk: &D) -> Result<(), StoreError> {
+        self.write_as(disk, WITHOUT_PLACEMENT)
+    }
+
+    fn write_as<D: Disk>(&self, disk: &D, format: u32) -> Result<(), StoreError> {
         let file = disk
             .open(
                 NEW,
@@ -151,7 +158,7 @@ impl Identity {
             )
             .map_err(StoreError::disk("making", NEW))?;
         file.set_len(0).map_err(StoreError::disk("emptying", NEW))?;
-        file.write_at(self.encode().as_bytes(), 0)
+        file.write_at(self.encode(format).as_bytes(), 0)
             .map_err(StoreError::disk("writing", NEW))?;
         file.sync_data().map_err(StoreError::disk("syncing", NEW))?;
         disk.rename(NEW, FILE).map_err(StoreError::disk("renaming", NEW))?;

@@ -7,9 +7,10 @@ pub mod identity;
 pub mod unverified;
 
 use crate::data::{self, DataFiles, blocks, sums};
-use crate::disk::aligned::AlignedBuf;
+use crate::disk::buffer::Buffer;
 use crate::disk::{Disk, Space};
 use crate::error::StoreError;
+use crate::log::placement::Placements;
 use crate::meta::Meta;
 use crate::meta::key::{self, Key};
 use crate::meta::record::{Child, ClassRoot, Dirent, Inode, Xattrs};
@@ -18,10 +19,10 @@ use crate::plan::op::Refusal;
 use crate::plan::view::{Seen, View};
 use crate::store::unverified::Unverified;
 use crate::types::{BLOCK, Ino, LogIndex};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 /// Why a read has no answer.
@@ -43,6 +44,10 @@ pub struct Store<D: Disk, M: Meta> {
     pub meta: M,
     pub data: DataFiles<D>,
     pub overlay: Overlay,
+    /// The blocks that the log has written directly to the data files.
+    pub placements: Arc<Placements>,
+    /// Held during a checkpoint, because apply may start one too.
+    checkpointing: Mutex<()>,
     applied: AtomicU64,
     checkpointed: AtomicU64,
     /// Blocks that somebody met as rotten and nobody has taken up yet.
@@ -51,6 +56,8 @@ pub struct Store<D: Disk, M: Meta> {
     /// Wakes readers that met a block which was just being applied.
     turn: Mutex<()>,
     batch_written: Condvar,
+    /// True if somebody has waited for the batch that is being applied.
+    is_batch_awaited: AtomicBool,
     /// How long a reader waits for a batch before it looks again; a simulation in one thread waits for nothing.
     pub look_every: Duration,
 }
@@ -89,12 +96,15 @@ impl<D: Disk, M: Meta> Store<D, M> {
             meta,
             data: DataFiles::new(disk),
             overlay: Overlay::default(),
+            placements: Arc::default(),
+            checkpointing: Mutex::default(),
             applied: AtomicU64::new(checkpointed.0),
             checkpointed: AtomicU64::new(checkpointed.0),
             rotten: Mutex::default(),
             unverified: Unverified::default(),
             turn: Mutex::new(()),
             batch_written: Condvar::new(),
+            is_batch_awaited: AtomicBool::new(false),
             look_every: LOOK_EVERY,
         }
     }
@@ -103,6 +113,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
         LogIndex(self.applied.load(Ordering::Acquire))
     }
     pub(crate) fn set_applied(&self, index: LogIndex) {
+        self.is_batch_awaited.store(false, Ordering::Relaxed);
         self.applied.store(index.0, Ordering::Release);
         drop(self.turn.lock());
         self.batch_written.notify_all();
@@ -111,6 +122,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
         LogIndex(self.checkpointed.load(Ordering::Acquire))
     }
     pub(crate) fn set_checkpointed(&self, index: LogIndex) {
+        self.placements.release(index);
         self.checkpointed.store(index.0, Ordering::Release);
     }
     /// Blocks that reads, applying and copying met as rotten since the last call.
@@ -290,7 +302,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
         }
         let range = blocks(offset, end - offset);
         let start = range.start * BLOCK;
-        let mut buffer = BytesMut::zeroed(((range.end - range.start) * BLOCK) as usize);
+        let mut buffer = Buffer::new(((range.end - range.start) * BLOCK) as usize);
         let pieces = self.read_verified(ino, range, &mut buffer, pieces)?;
         for piece in pieces {
             let at = (piece.from - start) as usize..(piece.to - start) as usize;
@@ -299,7 +311,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
                 None => buffer[at].fill(0),
             }
         }
-        Ok(buffer.freeze().slice((offset - start) as usize..(end - start) as usize))
+        Ok(Bytes::from_owner(buffer).slice((offset - start) as usize..(end - start) as usize))
     }
 
     /// Fills the buffer with whole blocks that match their stored checksums, and returns what is pending over them.
@@ -310,7 +322,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
         &self,
         ino: Ino,
         range: std::ops::Range<u64>,
-        buffer: &mut [u8],
+        buffer: &mut Buffer,
         mut pieces: Vec<Piece>,
     ) -> Result<Vec<Piece>, ReadError> {
         let first_applied = self.applied();
@@ -329,7 +341,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
         &self,
         ino: Ino,
         range: std::ops::Range<u64>,
-        buffer: &mut [u8],
+        buffer: &mut Buffer,
         pieces: &[Piece],
         from_disk: bool,
     ) -> Result<Option<(u64, sums::Sum)>, ReadError> {
@@ -341,14 +353,19 @@ impl<D: Disk, M: Meta> Store<D, M> {
         if let Some(number) = self.read_blocks(ino, buffer, range.start * BLOCK, from_disk)? {
             return Ok(Some((number, sums::DAMAGED)));
         }
-        let mut blocks = sums.iter().zip(buffer.chunks_exact_mut(BLOCK as usize)).zip(range);
-        Ok(blocks.find_map(|((sum, block), number)| {
+        let found: Vec<_> = sums::of_each(buffer).collect();
+        let mut blocks = sums
+            .iter()
+            .zip(found)
+            .zip(buffer.chunks_exact_mut(BLOCK as usize))
+            .zip(range);
+        Ok(blocks.find_map(|(((sum, found), block), number)| {
             if *sum == sums::HOLE {
                 // Only what is pending may stand here.
                 block.fill(0);
                 return None;
             }
-            let is_intact = *sum == sums::of(block) || (*sum != sums::DAMAGED && pending_in(pieces, number) == BLOCK);
+            let is_intact = *sum == found || (*sum != sums::DAMAGED && pending_in(pieces, number) == BLOCK);
             (!is_intact).then_some((number, *sum))
         }))
     }
@@ -364,7 +381,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
     ) -> Result<(), ReadError> {
         let offset = number * BLOCK;
         let pending = || self.overlay.pieces(ino, offset, offset + BLOCK);
-        let mut block = [0; BLOCK as usize];
+        let mut block = Buffer::new(BLOCK as usize);
         let mut quiet_looks = 0;
         while sum != sums::DAMAGED && *looks < LOOKS && quiet_looks < QUIET_LOOKS {
             *looks += 1;
@@ -391,14 +408,11 @@ impl<D: Disk, M: Meta> Store<D, M> {
     }
 
     /// Returns the first block that cannot be read. `from_disk` bypasses the page cache, whose copy may be the wrong one.
-    fn read_blocks(&self, ino: Ino, buffer: &mut [u8], from: u64, from_disk: bool) -> Result<Option<u64>, ReadError> {
+    fn read_blocks(&self, ino: Ino, buffer: &mut Buffer, from: u64, from_disk: bool) -> Result<Option<u64>, ReadError> {
         let read = if from_disk {
-            let mut aligned = AlignedBuf::zeroed(buffer.len());
-            let read = self.data.read_from_disk(ino, &mut aligned, from);
-            buffer.copy_from_slice(&aligned[..buffer.len()]);
-            read
+            self.data.read_from_disk(ino, buffer, from)
         } else {
-            self.data.read(ino, buffer, from)
+            self.data.read_blocks(ino, buffer, from)
         };
         match read {
             Err(error) if error.is_unreadable() => {
@@ -412,8 +426,13 @@ impl<D: Disk, M: Meta> Store<D, M> {
         }
     }
 
+    pub(crate) fn is_batch_awaited(&self) -> bool {
+        self.is_batch_awaited.load(Ordering::Relaxed)
+    }
+
     /// Until a batch is written after which more than this is applied, or for a while.
     pub(crate) fn wait_for_batch_after(&self, applied: LogIndex) {
+        self.is_batch_awaited.store(true, Ordering::Relaxed);
         let turn = self.turn.lock().expect("no panic under the lock");
         let _ = self
             .batch_written

@@ -9,7 +9,6 @@ use holdfast_replicator::node::view::View;
 use holdfast_replicator::node::worker::RepairWork;
 use holdfast_replicator::node::{CheckError, Command, Recipient, ReplyTo};
 use holdfast_storage::data::sums::Sum;
-use holdfast_storage::disk::aligned::AlignedBuf;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::integrity::check::Part;
 use holdfast_storage::integrity::repair::{self, Mended, State};
@@ -328,7 +327,7 @@ impl World {
             let Some(replica) = machine.replica() else { continue };
             let (mut corrupt, mut next) = (Vec::new(), Some(Bytes::new()));
             while let Some(from) = next {
-                let step = scrub::step(&replica.store, &from, &mut AlignedBuf::default());
+                let step = scrub::step(&replica.store, &from);
                 let step = step.map_err(|error| error.to_string())?;
                 corrupt.extend(step.suspects.into_iter().chain(step.damaged));
                 next = step.next;

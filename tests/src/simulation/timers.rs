@@ -3,6 +3,7 @@
 use holdfast_config::Timers;
 use holdfast_replicator::NodeId;
 use holdfast_replicator::node::{Config, Limits};
+use holdfast_storage::log::placement::Thresholds;
 
 pub const TICK_MS: u64 = 50;
 pub const DRIFT_PERMILLE: u64 = 10;
@@ -41,6 +42,11 @@ pub fn node_config(id: u64, timers: &Timers, seed: u64) -> Config {
             in_flight_bytes: 0,
             checkpoint_room_bytes: 256 << 10,
             idle_checkpoint_polls: 20,
+            // Every other seed places each whole block that the rules allow.
+            placement: Thresholds {
+                write_bytes: 0,
+                after_bytes: if seed.is_multiple_of(2) { 0 } else { 20_000 },
+            },
         },
         observe: true,
     }

@@ -75,10 +75,15 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
 
     /// Applies one batch or does one repair.
     pub fn step(&mut self, report: &mut dyn FnMut(Report)) -> ApplyProgress {
+        self.step_paced(report, &mut || {})
+    }
+
+    /// Does what `step` does, and calls `pause` between small pieces of work while nothing waits for the batch.
+    pub fn step_paced(&mut self, report: &mut dyn FnMut(Report), pause: &mut dyn FnMut()) -> ApplyProgress {
         if !self.has_work() {
             return ApplyProgress::Idle;
         }
-        self.try_step(report).unwrap_or_else(|error| {
+        self.try_step(report, pause).unwrap_or_else(|error| {
             self.has_failed = true;
             self.queue.clear();
             self.loaded.clear();
@@ -87,7 +92,11 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
         })
     }
 
-    fn try_step(&mut self, report: &mut dyn FnMut(Report)) -> Result<ApplyProgress, StoreError> {
+    fn try_step(
+        &mut self,
+        report: &mut dyn FnMut(Report),
+        pause: &mut dyn FnMut(),
+    ) -> Result<ApplyProgress, StoreError> {
         if self.loaded.is_empty() {
             match self.queue.pop_front() {
                 Some(ApplyWork::Entries(entries)) => self.load(entries),
@@ -99,7 +108,7 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
                 None => {}
             }
         }
-        if !self.loaded.is_empty() && !self.apply_batch(report)? {
+        if !self.loaded.is_empty() && !self.apply_batch(report, pause)? {
             return Ok(ApplyProgress::NoSpace);
         }
         if self.loaded.is_empty() {
@@ -139,7 +148,7 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
             return Ok(());
         }
         let committed = |LogEntry { index, term, data, .. }| Committed { index, term, data };
-        let read = self.log.read(applied.next(), last.next(), BATCH_BYTES)?;
+        let read = self.log.read_to_apply(applied.next(), last.next(), BATCH_BYTES)?;
         self.loaded = read.into_iter().map(committed).collect();
         // Checks far behind the end are not answered, because nobody waits for them any more.
         self.applier.answers = self.loaded.back().is_some_and(|entry| entry.index == last);
@@ -150,7 +159,7 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
     }
 
     /// Returns false if there is no room for even one entry.
-    fn apply_batch(&mut self, report: &mut dyn FnMut(Report)) -> Result<bool, StoreError> {
+    fn apply_batch(&mut self, report: &mut dyn FnMut(Report), pause: &mut dyn FnMut()) -> Result<bool, StoreError> {
         let Shared { store, health, .. } = &*self.shared;
         // A metadata store that runs out of space has to be reopened, so applying stops well before that. If the free
         // space cannot be read, the next write reports what is wrong.
@@ -166,7 +175,17 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
             health.begin(Work::Apply);
             report(Report::CheckResult(part));
         };
-        health.watch(Work::Apply, || self.applier.apply_answering(&entries[..count], answer))?;
+        let (shared, own_bytes, is_last) = (&self.shared, self.loaded_bytes, self.queue.is_empty());
+        let pause = &mut || {
+            // Entries that were read back from the log count as no bytes, and are always a backlog.
+            let has_backlog = !is_last || own_bytes == 0 || shared.apply_queued.load(Ordering::Relaxed) > own_bytes;
+            if !has_backlog && !shared.apply_awaited.load(Ordering::Relaxed) {
+                pause();
+            }
+        };
+        health.watch(Work::Apply, || {
+            self.applier.apply_paced(&entries[..count], answer, pause)
+        })?;
         self.loaded.drain(..count);
         // This pairs with the fence in the node's round: either this sees the flag, or the node sees the progress.
         fence(Ordering::SeqCst);

@@ -2,7 +2,7 @@
 
 use super::checkpoint_schedule::{CheckpointSchedule, Due, Look};
 use crate::node::{Limits, Shared};
-use holdfast_storage::disk::Disk;
+use holdfast_storage::disk::{Disk, buffer};
 use holdfast_storage::error::StoreError;
 use holdfast_storage::meta::Meta;
 use holdfast_storage::store::checkpoint;
@@ -40,6 +40,7 @@ impl<D: Disk, M: Meta> CheckpointWorker<D, M> {
 
     /// Returns the checkpoint that is due, if there is one.
     pub fn poll(&mut self) -> Option<Due> {
+        buffer::release_idle();
         let store = &self.shared.store;
         // A metadata store that runs out of space during a flush has to be reopened.
         if store.space().is_ok_and(|space| space.free < self.room_bytes) {

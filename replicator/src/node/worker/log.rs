@@ -7,8 +7,10 @@ use crate::node::disk_health::{Stopwatch, Work};
 use crate::raft::core::{Persist, Persisted};
 use crate::write::sequencer::Now;
 use holdfast_storage::disk::Disk;
+use holdfast_storage::log::placement::Thresholds;
 use holdfast_storage::log::{Log, LogError};
 use holdfast_storage::meta::Meta;
+use holdfast_storage::store::identity::{FORMAT, Identity};
 use holdfast_storage::types::LogIndex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -38,6 +40,9 @@ pub enum LogOutcome {
 pub struct LogWorker<D: Disk, M: Meta> {
     shared: Arc<Shared<D, M>>,
     log: Log<D>,
+    thresholds: Thresholds,
+    /// True once the store is marked with the format that has placed blocks.
+    is_upgraded: bool,
     waiting: VecDeque<Persist>,
     batch: Option<Batch>,
     stopwatch: Stopwatch,
@@ -48,8 +53,10 @@ pub struct LogWorker<D: Disk, M: Meta> {
 }
 
 impl<D: Disk, M: Meta> LogWorker<D, M> {
-    pub(in crate::node) fn new(shared: Arc<Shared<D, M>>, log: Log<D>) -> Self {
+    pub(in crate::node) fn new(shared: Arc<Shared<D, M>>, log: Log<D>, thresholds: Thresholds) -> Self {
         Self {
+            thresholds,
+            is_upgraded: false,
             shared,
             log,
             waiting: VecDeque::new(),
@@ -110,8 +117,9 @@ impl<D: Disk, M: Meta> LogWorker<D, M> {
     /// Writes and syncs the batch that `begin` has prepared.
     pub fn write(&mut self) -> LogOutcome {
         let batch = self.batch.take().expect("`begin` has prepared a batch");
+        let thresholds = self.may_place().then_some(self.thresholds);
         let health = &self.shared.health;
-        match self.log.append(batch.hard_state, &batch.entries) {
+        match self.log.append_placing(batch.hard_state, &batch.entries, thresholds) {
             Ok(synced) => {
                 health.end(Work::Room);
                 self.shared.log_used.store(self.log.used(), Ordering::Relaxed);
@@ -130,6 +138,15 @@ impl<D: Disk, M: Meta> LogWorker<D, M> {
                 LogOutcome::Report(Report::LogFailed(error))
             }
         }
+    }
+
+    fn may_place(&mut self) -> bool {
+        let is_allowed = self.shared.may_place.load(Ordering::Relaxed);
+        if is_allowed && !self.is_upgraded {
+            // After a failure all data goes through the log, whose own writes report a failing disk.
+            self.is_upgraded = Identity::upgrade_to(self.shared.store.data.disk(), FORMAT).is_ok();
+        }
+        is_allowed && self.is_upgraded
     }
 
     /// Records how long the write took.

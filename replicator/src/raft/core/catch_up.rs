@@ -102,7 +102,7 @@ impl<O: OldEntries> Core<O> {
 
     /// Takes the result of a read that `Output::fetch` requested.
     pub fn fetched(&mut self, wanted: Wanted, read: Result<Vec<Entry>, Unread>) {
-        if matches!(read, Err(Unread::Failed(_))) {
+        if matches!(read, Err(Unread::Failed(_) | Unread::Superseded)) {
             self.unreadable_at = self.unreadable_at.max(wanted.low);
         }
         let mut entries = read.unwrap_or_default();

@@ -107,15 +107,28 @@ impl<O: OldEntries> Core<O> {
 
     /// Returns the index up to which a second node has this leader's entries, at least in memory.
     pub fn received(&self) -> u64 {
-        let term = self.term();
-        let progress = self.node.raft.prs();
-        let of = |(id, peer): (&u64, &Peer)| {
-            let received = if peer.received.0 == term { peer.received.1 } else { 0 };
-            // A peer that was asked to answer only after its sync sends no `Received` message.
-            let synced = progress.get(*id).filter(|_| self.is_leader());
-            received.max(synced.map_or(0, |progress| progress.matched))
-        };
-        self.peers.iter().map(of).max().unwrap_or(0).max(self.committed())
+        let received = self.peers.keys().map(|id| self.confirmed_by(*id).0);
+        received.max().unwrap_or(0).max(self.committed())
+    }
+
+    /// Returns the indexes up to which a peer has received this leader's entries, and has synced them.
+    pub fn confirmed_by(&self, id: u64) -> (u64, u64) {
+        let peer = self.peers.get(&id).filter(|peer| peer.received.0 == self.term());
+        let progress = self.node.raft.prs().get(id).filter(|_| self.is_leader());
+        let synced = progress.map_or(0, |progress| progress.matched);
+        // A peer that was asked to answer only after its sync sends no `Received` message.
+        (peer.map_or(0, |peer| peer.received.1).max(synced), synced)
+    }
+
+    /// Returns the end of a peer's log as it last reported it, if the peer is present.
+    pub fn reported_end(&self, id: u64) -> Option<LogIndex> {
+        let is_here = |peer: &&Peer| peer.reached && peer.heard_ms + super::HERE_MS > self.now_ms;
+        Some(LogIndex(self.peers.get(&id).filter(is_here)?.state?.last_index))
+    }
+
+    /// Returns the approximate size of the entries after `index`.
+    pub fn bytes_after(&self, index: LogIndex) -> u64 {
+        self.node.store().bytes_after(index.0)
     }
 
     /// Returns true if this node leads and has applied an entry of its own term and everything that an earlier role in

@@ -16,23 +16,25 @@ pub(super) fn join(send: &mut [(u64, PeerMessage)], mut message: Message) -> Opt
     let Some((_, PeerMessage::Raft(RaftMessage { message: before, .. }))) = before else {
         return Some(message);
     };
-    let end = before.entries.last().map(|entry| (entry.term, entry.index));
     // A follower drops a whole message that starts before its commit index, so retransmitted entries need a separate
     // message.
+    let is_joined = message.commit <= before.index && extend(before, &mut message);
+    (!is_joined).then_some(message)
+}
+
+/// Moves the entries of `next` to the end of `before`, and returns false if they do not follow it or do not fit.
+pub(crate) fn extend(before: &mut Message, next: &mut Message) -> bool {
+    let end = before.entries.last().map(|entry| (entry.term, entry.index));
     let follows = before.msg_type == MessageType::MsgAppend
-        && message.msg_type == MessageType::MsgAppend
-        && before.term == message.term
-        && end == Some((message.log_term, message.index))
-        && message.commit <= before.index;
-    if !follows
-        || before.entries.len() + message.entries.len() > ENTRIES_MAX
-        || bytes(before) + bytes(&message) > BYTES_MAX
-    {
-        return Some(message);
+        && next.msg_type == MessageType::MsgAppend
+        && before.term == next.term
+        && end == Some((next.log_term, next.index));
+    if !follows || before.entries.len() + next.entries.len() > ENTRIES_MAX || bytes(before) + bytes(next) > BYTES_MAX {
+        return false;
     }
-    before.entries.extend(message.take_entries().into_vec());
-    before.commit = message.commit;
-    None
+    before.entries.extend(next.take_entries().into_vec());
+    before.commit = next.commit;
+    true
 }
 
 fn bytes(message: &Message) -> u64 {

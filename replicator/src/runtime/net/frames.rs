@@ -94,10 +94,8 @@ pub(super) async fn read_within(
     header_max: usize,
     payload_max: usize,
 ) -> io::Result<(Frame, Bytes)> {
-    let (header, payload) = (
-        stream.read_u32_le().await? as usize,
-        stream.read_u32_le().await? as usize,
-    );
+    let lengths = stream.read_u64_le().await?;
+    let (header, payload) = (lengths as u32 as usize, (lengths >> 32) as usize);
     if header > header_max || payload > payload_max {
         return Err(invalid(format!(
             "a frame of {header} + {payload} bytes is too large; the peer does not use Holdfast's replication protocol"

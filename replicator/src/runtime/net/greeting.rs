@@ -27,7 +27,7 @@ fn hello(local: &Local) -> Frame {
         lease_ms: local.timing.lease_ms,
         after_lease_ms: local.timing.after_lease_ms,
         version: env!("CARGO_PKG_VERSION").into(),
-        features: 1,
+        features: crate::node::FEATURES,
     };
     Frame {
         body: Some(Body::Hello(hello)),

@@ -129,8 +129,7 @@ async fn serve(
     }
 }
 
-async fn read_all(stream: impl AsyncRead + Unpin, from: u64, to_loop: ToLoop) -> io::Result<()> {
-    let mut stream = BufReader::with_capacity(READ_BYTES, stream);
+async fn read_all(mut stream: impl AsyncRead + Unpin, from: u64, to_loop: ToLoop) -> io::Result<()> {
     loop {
         let (frame, payload) = match frames::read(&mut stream).await {
             Ok(read) => read,

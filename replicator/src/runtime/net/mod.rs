@@ -70,6 +70,7 @@ fn handshake(hello: Hello) -> PeerEvent {
         joined: LogIndex(hello.joined),
         history: hello.history,
         succeeds: hello.succeeds,
+        features: hello.features,
         timing: Timing {
             lease_ms: hello.lease_ms,
             after_lease_ms: hello.after_lease_ms,

@@ -2,7 +2,8 @@
 
 use crate::simulation::model::Change;
 use holdfast_storage::apply::Committed;
-use holdfast_storage::types::Ino;
+use holdfast_storage::log::effects::{self, Effect};
+use holdfast_storage::types::{BLOCK, Ino};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub struct Entry {
@@ -18,6 +19,28 @@ pub struct OneOrder {
     pub truth: Vec<Entry>,
     /// What is proposed and not known to be committed, by index and term.
     proposed: BTreeMap<(u64, u64), Change>,
+}
+
+/// Hashes an entry without the whole blocks of its writes, because redo leaves out those that the log has placed. Other
+/// promises compare the bytes of the files.
+fn fingerprint(entry: &Committed) -> blake3::Hash {
+    let Ok(mut decoded) = effects::Entry::decode(entry.index, &entry.data) else {
+        return blake3::hash(&entry.data);
+    };
+    for effect in &mut decoded.effects {
+        if let Effect::Write { offset, data, .. } = effect {
+            let (start, end) = (
+                offset.next_multiple_of(BLOCK),
+                (*offset + data.len() as u64) / BLOCK * BLOCK,
+            );
+            if start < end {
+                let mut bytes = data.to_vec();
+                bytes[(start - *offset) as usize..(end - *offset) as usize].fill(0);
+                *data = bytes.into();
+            }
+        }
+    }
+    blake3::hash(&decoded.encode())
 }
 
 impl OneOrder {
@@ -48,7 +71,7 @@ impl OneOrder {
 
     /// True: it is the next one.
     pub fn committed(&mut self, node: u64, entry: &Committed) -> Result<bool, String> {
-        let (index, term, hash) = (entry.index.0, entry.term.0, blake3::hash(&entry.data));
+        let (index, term, hash) = (entry.index.0, entry.term.0, fingerprint(entry));
         if index == self.last() + 1 {
             let change = self.proposed.get(&(index, term)).cloned();
             self.proposed = self.proposed.split_off(&(index + 1, 0));

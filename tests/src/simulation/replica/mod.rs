@@ -114,6 +114,7 @@ impl Replica {
 
     pub fn handshake(&self) -> Handshake {
         Handshake {
+            features: node::FEATURES,
             store_id: self.shared.store_id.clone(),
             joined: self.identity.joined,
             history: self.shared.lineage.history(),

@@ -109,7 +109,7 @@ impl Workers {
                 }
                 None => turn.later.push(Self::first_poll()),
             },
-            Work::Checkpoint(due) => reports = self.run_checkpoint(due, store.data.disk(), turn),
+            Work::Checkpoint(due) => reports = self.run_checkpoint(due, store, turn),
             Work::Trim(index) => {
                 self.log.push(LogWork::Trim(index));
                 turn.later.push(Self::first_poll());
@@ -146,10 +146,12 @@ impl Workers {
     }
 
     /// Half of the checkpoints have a step of the apply worker between two of their calls to the disk.
-    fn run_checkpoint(&mut self, due: Due, disk: &FaultyDisk, turn: &mut Turn<'_>) -> Vec<Report> {
+    fn run_checkpoint(&mut self, due: Due, store: &Store, turn: &mut Turn<'_>) -> Vec<Report> {
         self.is_checkpointing = false;
         let during = Arc::new(Mutex::new(Vec::new()));
-        if turn.random.chance(500) {
+        let disk = store.data.disk();
+        // With placed blocks the apply worker may wait for this checkpoint, which one thread cannot model.
+        if turn.random.chance(500) && store.placements.bytes() == 0 {
             let (apply, reports) = (self.apply.clone(), during.clone());
             let step = move || {
                 let mut report = |report| reports.lock().expect("one thread").push(report);

@@ -1,0 +1,254 @@
+//! Batches the leader's entries on their way to the standbys. A transmission costs a wake-up and several system calls on
+//! both ends, whether it has one entry or a hundred.
+//!
+//! A caller waits for only one standby. The *preferred* one gets new entries as soon as it has answered for the previous
+//! ones, and sync requests at once. The other gets a transmission at most every [`INTERVAL_MS`], and becomes the
+//! preferred one if it is ahead all the same. Sparse changes therefore go to both without delay. To Raft, all of this is
+//! network latency.
+
+use crate::id::NodeId;
+use crate::raft::core::join;
+use crate::raft::wire::PeerMessage;
+use holdfast_proto::stream::SyncNow;
+use raft::eraftpb::MessageType;
+use std::collections::BTreeMap;
+
+/// The longest delay of an entry, and so the most that a stalled standby can add to a caller's wait.
+const INTERVAL_MS: u64 = 4;
+/// This many bytes gain nothing from further batching.
+const BYTES: usize = 128 << 10;
+/// The preferred standby stays so for this long, because the other one is still ahead just after a change.
+const KEEP_PREFERRED_MS: u64 = 100;
+
+/// How far a standby has confirmed the leader's log.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Confirmed {
+    pub received: u64,
+    pub durable: u64,
+}
+
+#[derive(Default)]
+struct Lane {
+    appends: Vec<PeerMessage>,
+    bytes: usize,
+    sync: Option<SyncNow>,
+    /// The last index among `appends`, and the last one sent whose receipt is awaited.
+    last: u64,
+    awaited: u64,
+    sent_ms: u64,
+}
+
+impl Lane {
+    fn is_empty(&self) -> bool {
+        self.appends.is_empty() && self.sync.is_none()
+    }
+
+    fn is_due(&self, now_ms: u64, is_preferred: bool, confirmed: Confirmed) -> bool {
+        let is_wanted = is_preferred && (self.sync.is_some() || confirmed.received >= self.awaited);
+        // Without appends this is a sync request for entries that have just gone out.
+        is_wanted || self.appends.is_empty() || self.bytes >= BYTES || now_ms >= self.sent_ms + INTERVAL_MS
+    }
+}
+
+#[derive(Default)]
+pub struct Fanout {
+    lanes: BTreeMap<NodeId, Lane>,
+    /// The preferred standby, and since when it is.
+    preferred: Option<(NodeId, u64)>,
+}
+
+impl Fanout {
+    /// Takes an append or a sync request. Any other message is returned, because it may overtake them.
+    pub fn push(&mut self, to: NodeId, message: PeerMessage) -> Option<PeerMessage> {
+        let size = message.size();
+        match message {
+            PeerMessage::SyncNow(sync) => self.lanes.entry(to).or_default().sync = Some(sync),
+            PeerMessage::Raft(mut raft) if raft.message.msg_type == MessageType::MsgAppend => {
+                let lane = self.lanes.entry(to).or_default();
+                lane.bytes += size;
+                if let Some(sync) = &mut lane.sync {
+                    sync.synced_only = false;
+                }
+                // A retransmission must stay separate: the standby drops a message that starts before its commit index.
+                let is_new = raft.message.index >= lane.last;
+                lane.last = lane.last.max(raft.message.index + raft.message.entries.len() as u64);
+                if let Some(PeerMessage::Raft(before)) = lane.appends.last_mut()
+                    && is_new
+                    && before.message.index >= lane.awaited
+                    && join::extend(&mut before.message, &mut raft.message)
+                {
+                    before.last_index = raft.last_index;
+                } else {
+                    lane.appends.push(PeerMessage::Raft(raft));
+                }
+            }
+            other => return Some(other),
+        }
+        None
+    }
+
+    /// Sends what is due, or everything if `at_once` is set.
+    pub fn release(
+        &mut self,
+        now_ms: u64,
+        at_once: bool,
+        confirmed: impl Fn(NodeId) -> Confirmed,
+        mut send: impl FnMut(NodeId, PeerMessage),
+    ) {
+        if self.lanes.values().all(Lane::is_empty) {
+            return;
+        }
+        let preferred = self.choose(now_ms, &confirmed);
+        // The preferred standby comes first, so that it does not wait while the other one's copy is encrypted.
+        for is_preferred in [true, false] {
+            for (id, lane) in self
+                .lanes
+                .iter_mut()
+                .filter(|(id, _)| (**id == preferred) == is_preferred)
+            {
+                if lane.is_empty() || !(at_once || lane.is_due(now_ms, is_preferred, confirmed(*id))) {
+                    continue;
+                }
+                if !lane.appends.is_empty() {
+                    (lane.sent_ms, lane.awaited, lane.bytes) = (now_ms, lane.last, 0);
+                }
+                lane.appends.drain(..).for_each(|append| send(*id, append));
+                if let Some(sync) = lane.sync.take() {
+                    // The answer may come only after the sync, and other entries must not wait for a disk.
+                    lane.awaited = 0;
+                    send(*id, PeerMessage::SyncNow(sync));
+                }
+            }
+        }
+    }
+
+    fn choose(&mut self, now_ms: u64, confirmed: impl Fn(NodeId) -> Confirmed) -> NodeId {
+        let mut standbys = self.lanes.keys().copied();
+        let (preferred, since_ms) = *self
+            .preferred
+            .get_or_insert_with(|| (standbys.next().expect("a lane has messages"), 0));
+        let own = confirmed(preferred);
+        let is_ahead = |other: Confirmed| other.received > own.received || other.durable > own.durable;
+        match standbys.find(|id| is_ahead(confirmed(*id))) {
+            Some(other) if now_ms >= since_ms + KEEP_PREFERRED_MS => self.preferred.insert((other, now_ms)).0,
+            _ => preferred,
+        }
+    }
+
+    /// Forgets the indexes of a leadership that has ended. Nothing may be held.
+    pub fn reset(&mut self) {
+        *self = Self::default();
+    }
+
+    /// Returns the remaining delay, or `None` if nothing is held.
+    pub fn left_ms(&self, now_ms: u64) -> Option<u64> {
+        let waiting = self.lanes.values().filter(|lane| !lane.is_empty());
+        waiting
+            .map(|lane| (lane.sent_ms + INTERVAL_MS).saturating_sub(now_ms))
+            .min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::wire::RaftMessage;
+    use raft::eraftpb::{Entry, Message};
+
+    #[derive(Default)]
+    struct Leader {
+        fanout: Fanout,
+        last: u64,
+        received: [u64; 4],
+    }
+
+    impl Leader {
+        fn write(&mut self, len: usize) {
+            self.last += 1;
+            for to in [2, 3] {
+                let (mut message, mut entry) = (Message::default(), Entry::default());
+                (entry.term, entry.index, entry.data) = (1, self.last, vec![1; len].into());
+                (message.msg_type, message.to, message.term) = (MessageType::MsgAppend, to, 1);
+                (message.log_term, message.index, message.commit) = (1, self.last - 1, self.last - 1);
+                message.entries = vec![entry].into();
+                let raft = RaftMessage {
+                    message,
+                    sent_at_ms: 0,
+                    last_index: self.last,
+                };
+                assert_eq!(self.fanout.push(NodeId(to), PeerMessage::Raft(raft)), None);
+            }
+        }
+
+        fn sync(&mut self) {
+            for to in [2, 3] {
+                self.fanout.push(NodeId(to), PeerMessage::SyncNow(SyncNow::default()));
+            }
+        }
+
+        /// Returns the recipient and the entries of each message. A sync request has none.
+        fn sent(&mut self, now_ms: u64) -> Vec<(u64, Vec<u64>)> {
+            let (mut sent, received) = (Vec::new(), self.received);
+            let confirmed = |id: NodeId| Confirmed {
+                received: received[id.0 as usize],
+                durable: 0,
+            };
+            self.fanout
+                .release(now_ms, false, confirmed, |to, message| match message {
+                    PeerMessage::Raft(raft) => {
+                        sent.push((to.0, raft.message.entries.iter().map(|e| e.index).collect()))
+                    }
+                    _ => sent.push((to.0, Vec::new())),
+                });
+            sent
+        }
+    }
+
+    #[test]
+    fn sparse_changes_and_large_ones_go_to_both_standbys_at_once() {
+        let mut leader = Leader::default();
+        leader.write(10);
+        assert_eq!(leader.sent(1000), [(2, vec![1]), (3, vec![1])]);
+        leader.sync();
+        assert_eq!(leader.sent(1000), [(2, vec![]), (3, vec![])]);
+        leader.write(BYTES);
+        assert_eq!(leader.sent(1000), [(2, vec![2]), (3, vec![2])]);
+        assert_eq!(leader.fanout.left_ms(1000), None);
+    }
+
+    #[test]
+    fn dense_changes_follow_the_answers_of_one_standby_and_reach_the_other_in_batches() {
+        let mut leader = Leader::default();
+        leader.write(10);
+        leader.sent(1000);
+        leader.write(10);
+        leader.write(10);
+        assert_eq!(leader.sent(1001), []);
+        leader.received = [1; 4];
+        assert_eq!(leader.sent(1001), [(2, vec![2, 3])]);
+        leader.write(10);
+        leader.sync();
+        assert_eq!(
+            leader.sent(1002),
+            [(2, vec![4]), (2, vec![])],
+            "a sync waits for no answer"
+        );
+        assert_eq!(leader.fanout.left_ms(1002), Some(INTERVAL_MS - 2));
+        assert_eq!(leader.sent(1000 + INTERVAL_MS), [(3, vec![2, 3, 4]), (3, vec![])]);
+    }
+
+    #[test]
+    fn the_other_standby_is_preferred_once_it_is_ahead() {
+        let mut leader = Leader::default();
+        leader.write(10);
+        leader.sent(1000);
+        leader.received[3] = 1;
+        leader.write(10);
+        assert_eq!(leader.sent(1001), [(3, vec![2])]);
+        assert_eq!(
+            leader.sent(1000 + INTERVAL_MS),
+            [(2, vec![2])],
+            "a silent standby still gets everything"
+        );
+    }
+}

@@ -1,0 +1,68 @@
+//! Removes placed blocks that no entry refers to. They always lie at the end of their data file.
+//!
+//! The state file `placed` lists every file that may have such blocks. A file is listed before blocks are placed in it,
+//! so that a start after a crash knows where to look.
+
+use super::{Placement, Placements};
+use crate::data::{self, DataFiles, sums};
+use crate::disk::state_file::{self, Contents};
+use crate::disk::{Disk, DiskFile, OpenHow};
+use crate::error::StoreError;
+use crate::meta::Meta;
+use crate::types::{BLOCK, Ino};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+
+const FILE: &str = "placed";
+
+pub(super) fn write_list(disk: &impl Disk, files: &BTreeSet<Ino>) -> Result<(), StoreError> {
+    let text: String = files.iter().map(|ino| format!("{ino}\n")).collect();
+    state_file::write(disk, FILE, &text)
+}
+
+/// Removes the blocks that a crash left without a record. `placements` are those that the log has.
+pub(crate) fn after_start<D: Disk>(
+    files: &DataFiles<D>,
+    meta: &impl Meta,
+    placements: &Placements,
+) -> Result<(), StoreError> {
+    let listed: Option<Vec<Ino>> = match state_file::read(files.disk(), FILE)? {
+        Contents::Absent => return Ok(()),
+        Contents::Corrupt => None,
+        Contents::Text(text) => text.lines().map(|line| line.parse().ok().map(Ino)).collect(),
+    };
+    let listed = listed.map_or_else(|| files.list(), Ok)?;
+    for ino in listed {
+        // Other bytes beyond the last checksum belong to entries above the checkpoint, and redo writes them again.
+        let end = (sums::end(meta, ino)? * BLOCK).max(placements.range_of(ino).map_or(0, |placed| placed.end));
+        truncate(files.disk(), ino, end)?;
+    }
+    Ok(())
+}
+
+/// Removes the blocks of entries that are discarded.
+pub(super) fn discard<'a>(disk: &impl Disk, placements: impl Iterator<Item = &'a Placement>) -> Result<(), StoreError> {
+    let mut starts = BTreeMap::new();
+    for placement in placements {
+        starts.entry(placement.ino).or_insert(placement.offset);
+    }
+    starts
+        .into_iter()
+        .try_for_each(|(ino, start)| truncate(disk, ino, start))
+}
+
+/// The change is durable on return. Otherwise a crash could bring the blocks back among later data.
+pub(super) fn truncate(disk: &impl Disk, ino: Ino, len: u64) -> Result<(), StoreError> {
+    let path = data::path(ino);
+    let truncated = disk.open(&path, OpenHow::default()).and_then(|file| {
+        if file.len()? > len {
+            file.set_len(len)?;
+            file.sync_data()?;
+        }
+        Ok(())
+    });
+    match truncated {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        truncated => truncated.map_err(StoreError::disk("removing uncommitted data from", &path)),
+    }
+}

@@ -1,0 +1,115 @@
+//! Large files: they are written once on each node, with and without io_uring, and survive what small ones survive.
+
+use crate::common::{PATIENCE, assert_same, content, lab, ready, stop, wait_logged, wait_status};
+use holdfast_tests::clock::wait_for;
+use holdfast_tests::lab::{Lab, LabOptions, Node};
+use holdfast_tests::seccomp::without_io_uring;
+use std::io::Write;
+use std::os::unix::fs::FileExt;
+
+const MIB: usize = 1 << 20;
+
+fn bytes(len: usize) -> Vec<u8> {
+    let mut bytes = vec![0; len];
+    blake3::Hasher::new().finalize_xof().fill(&mut bytes);
+    bytes
+}
+
+/// Starts a lab and waits until every node has upgraded its store for placed blocks.
+fn placing_lab() -> (Lab, Node) {
+    let lab = lab(LabOptions {
+        log_mib: 128,
+        ..LabOptions::default()
+    });
+    let active = ready(&lab);
+    wait_for("store format 3 on all nodes", PATIENCE, || {
+        std::fs::File::create(active.mnt().join("poke"))?.sync_all()?;
+        let is_upgraded =
+            |node: &Node| content(&node.dir().join("store/identity")).starts_with(b"holdfast store, format 3");
+        Ok(lab.nodes().iter().all(is_upgraded).then_some(()))
+    })
+    .unwrap();
+    (lab, active)
+}
+
+fn written(node: &Node) -> usize {
+    let io = std::fs::read_to_string(format!("/proc/{}/io", node.daemon("holdfast").unwrap().id.pid)).unwrap();
+    io.lines()
+        .find_map(|line| line.strip_prefix("write_bytes: "))
+        .unwrap()
+        .parse()
+        .unwrap()
+}
+
+fn a_stream_is_written_once_and_survives_a_crash(engine: &str) {
+    let (lab, active) = placing_lab();
+    wait_status(&active, &[engine]);
+    let (data, before) = (bytes(48 * MIB + 77), written(&active));
+    let mut file = std::fs::File::create(active.mnt().join("stream")).unwrap();
+    file.write_all(&data).and_then(|()| file.sync_all()).unwrap();
+    drop(file);
+    assert_same(&lab);
+    let on_disk = written(&active) - before;
+    assert!(
+        (data.len()..data.len() * 3 / 2).contains(&on_disk),
+        "{on_disk} bytes were written"
+    );
+    lab.nodes().iter().for_each(|node| node.kill().unwrap());
+    lab.nodes().iter().for_each(|node| drop(node.start().unwrap()));
+    assert!(content(&ready(&lab).mnt().join("stream")) == data);
+    assert_same(&lab);
+}
+
+#[test]
+fn a_stream_is_written_once_with_the_default_engine() {
+    let engine = match holdfast_storage::disk::io_uring_refusal() {
+        None => "Disk I/O: io_uring",
+        Some(_) => "Disk I/O: plain system calls",
+    };
+    a_stream_is_written_once_and_survives_a_crash(engine);
+}
+
+#[test]
+fn a_stream_is_written_once_where_io_uring_is_forbidden() {
+    let run = || {
+        a_stream_is_written_once_and_survives_a_crash("Disk I/O: plain system calls");
+        Ok(())
+    };
+    without_io_uring(run).unwrap();
+}
+
+#[test]
+fn a_standby_that_missed_a_stream_catches_up_although_the_file_was_changed() {
+    let (lab, active) = placing_lab();
+    let away = lab.others(active.name())[0];
+    let mut data = bytes(40 * MIB);
+    let mut file = std::fs::File::create(active.mnt().join("stream")).unwrap();
+    file.write_all(&data[..10 * MIB]).unwrap();
+    // The others notice the silence only after a while, and go on placing blocks until then.
+    away.pause().unwrap();
+    file.write_all(&data[10 * MIB..]).unwrap();
+    for at in (0..data.len()).step_by(MIB) {
+        data[at] ^= 1;
+        file.write_all_at(&data[at..=at], at as u64).unwrap();
+    }
+    file.sync_all().unwrap();
+    drop(file);
+    away.kill().unwrap();
+    // A check waits until everything is applied. It fails here, because a node is missing.
+    lab.exec(active.name(), &["holdfast", "check"]).unwrap();
+    away.start().unwrap();
+    assert_same(&lab);
+    assert!(content(&active.mnt().join("stream")) == data);
+}
+
+#[test]
+fn a_stream_goes_through_the_log_while_a_standby_is_away() {
+    let (lab, active) = placing_lab();
+    let away = lab.others(active.name())[0];
+    stop(away);
+    wait_logged(&active, "holdfast", &["not connected", away.name()]);
+    std::fs::write(active.mnt().join("stream"), bytes(24 * MIB)).unwrap();
+    assert!(!active.dir().join("store/placed").exists());
+    away.start().unwrap();
+    assert_same(&lab);
+}
