@@ -11,6 +11,7 @@
 //! - [`plan`]: the planner, which turns an operation into effects;
 //! - [`store`]: reads, checkpoints and the identity of the store;
 //! - [`integrity`]: checks, scrubs and the description of repairs;
+//! - [`snapshot`]: read-only views as of one log index;
 //! - [`apply`]: the only code that changes a running store;
 //! - [`resync`]: both ends of a resync;
 //! - [`open`]: formatting, opening and forced recovery.
@@ -31,6 +32,7 @@ pub mod open;
 pub mod overlay;
 pub mod plan;
 pub mod resync;
+pub mod snapshot;
 pub mod store;
 pub mod types;
 pub mod zeros;

@@ -28,5 +28,6 @@ mod store_digest;
 mod store_mend;
 mod store_readers;
 mod store_recover;
+mod store_snapshot;
 mod store_unverified;
 mod store_verify;

@@ -34,7 +34,7 @@ fn upward_imports(krate: &str, layers: &[&str]) -> Vec<String> {
 
 #[test]
 fn storage_has_no_import_cycles() {
-    let layers = "types zeros error disk meta data log overlay plan store integrity apply resync open compat";
+    let layers = "types zeros error disk meta data log overlay plan store integrity snapshot apply resync open compat";
     let layers: Vec<_> = layers.split(' ').collect();
     assert_eq!(upward_imports("storage", &layers), [""; 0]);
 }

@@ -8,6 +8,7 @@ mod large;
 mod redo;
 mod repair;
 mod runs;
+mod snapshot;
 
 pub use crate::meta::key::APPLIED;
 pub use redo::Redo;
@@ -21,6 +22,7 @@ use crate::log::effects::{self, Effect, Entry};
 use crate::meta::digest::Digest;
 use crate::meta::{Change, Meta};
 use crate::overlay::Settled;
+use crate::snapshot::Snapshots;
 use crate::store::Store;
 use crate::store::checkpoint;
 use crate::types::{BLOCK, Ino, LogIndex, Term};
@@ -62,6 +64,7 @@ pub struct Applier<D: Disk, M: Meta> {
     block: Vec<u8>,
     scratch: Vec<u8>,
     large: LargeWrites,
+    snapshots: Snapshots<D, M>,
 }
 
 impl<D: Disk, M: Meta> Applier<D, M> {
@@ -83,6 +86,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             block: vec![0; BLOCK as usize],
             scratch: Vec::new(),
             large: LargeWrites::default(),
+            snapshots: Snapshots::default(),
         })
     }
 
@@ -220,6 +224,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     }
 
     fn effect(&mut self, index: LogIndex, effect: Effect) -> Result<(), StoreError> {
+        self.snapshots.preserve(&effect);
         match effect {
             Effect::Put { key, value } => drop(self.settled.keys.insert(key, Some(value))),
             Effect::Delete { key } => drop(self.settled.keys.insert(key, None)),

@@ -96,6 +96,10 @@ pub trait Disk: Clone + Send + Sync + 'static {
     fn remove(&self, path: &str) -> Result<()>;
     /// Replaces `to` atomically.
     fn rename(&self, from: &str, to: &str) -> Result<()>;
+    /// Gives a file a second name. Fails with `Unsupported` on a disk without hard links.
+    fn link(&self, _from: &str, _to: &str) -> Result<()> {
+        Err(ErrorKind::Unsupported.into())
+    }
     /// Makes the folder if it isn't there, not its parents.
     fn create_dir(&self, path: &str) -> Result<()>;
     /// Names in a folder, in no order.

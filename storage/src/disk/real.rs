@@ -95,6 +95,10 @@ impl Disk for RealDisk {
         std::fs::rename(self.at(from), self.at(to))
     }
 
+    fn link(&self, from: &str, to: &str) -> io::Result<()> {
+        std::fs::hard_link(self.at(from), self.at(to))
+    }
+
     fn create_dir(&self, path: &str) -> io::Result<()> {
         let path = self.at(path);
         match std::fs::DirBuilder::new().mode(0o700).create(&path) {

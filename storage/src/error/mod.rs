@@ -36,6 +36,8 @@ pub enum StoreError {
     Garbled { ino: Ino, offset: u64 },
     #[error("inode {ino}, block at {offset}: the block changes too often to be read consistently")]
     InFlux { ino: Ino, offset: u64 },
+    #[error("the snapshot has ended: {why}")]
+    SnapshotEnded { why: String },
     #[error("the disk is full")]
     NoRoom,
     #[error(transparent)]

@@ -30,6 +30,13 @@ pub trait Meta: Send + Sync + 'static {
     fn write(&self, changes: Vec<Change>) -> Result<(), StoreError>;
     /// Everything written so far is stable when it returns.
     fn flush(&self) -> Result<(), StoreError>;
+    /// Returns a handle, for reading only, that keeps showing the present state. `None` if that is not supported.
+    fn frozen(&self) -> Option<Self>
+    where
+        Self: Sized,
+    {
+        None
+    }
 }
 
 /// The index of the last entry that the metadata database holds. It may be ahead of the checkpoint.

@@ -6,9 +6,12 @@ use bytes::Bytes;
 use std::fs::Permissions;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::Path;
+use std::sync::Arc;
 
 pub struct Rocks {
-    db: rocksdb::DB,
+    /// The state that a frozen handle shows. It borrows `db`, so it must be declared, and dropped, first.
+    as_of: Option<rocksdb::Snapshot<'static>>,
+    db: Arc<rocksdb::DB>,
     unlogged: rocksdb::WriteOptions,
 }
 
@@ -76,13 +79,21 @@ impl Rocks {
         })?;
         let mut unlogged = rocksdb::WriteOptions::default();
         unlogged.disable_wal(true);
-        Ok(Self { db, unlogged })
+        Ok(Self {
+            as_of: None,
+            db: Arc::new(db),
+            unlogged,
+        })
     }
 }
 
 impl Meta for Rocks {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let value = self.db.get_pinned(key).map_err(failed("reading a key of"))?;
+        let value = match &self.as_of {
+            None => self.db.get_pinned(key),
+            Some(as_of) => as_of.get_pinned(key),
+        };
+        let value = value.map_err(failed("reading a key of"))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
@@ -92,6 +103,9 @@ impl Meta for Rocks {
         options.fill_cache(!prefix.is_empty());
         // Without a bound the iterator would step over all deleted keys that follow the prefix.
         options.set_iterate_range(rocksdb::PrefixRange(prefix));
+        if let Some(as_of) = &self.as_of {
+            options.set_snapshot(as_of);
+        }
         let mut iterator = self.db.raw_iterator_opt(options);
         iterator.seek(from);
         while let Some((key, value)) = iterator.item() {
@@ -122,5 +136,16 @@ impl Meta for Rocks {
 
     fn flush(&self) -> Result<(), StoreError> {
         self.db.flush().map_err(failed("flushing"))
+    }
+
+    fn frozen(&self) -> Option<Self> {
+        // SAFETY: the reference is used only by `as_of`. The same value keeps the database alive, at a fixed address,
+        // and drops it after `as_of`.
+        let db: &'static rocksdb::DB = unsafe { &*Arc::as_ptr(&self.db) };
+        Some(Self {
+            as_of: Some(db.snapshot()),
+            db: Arc::clone(&self.db),
+            unlogged: rocksdb::WriteOptions::default(),
+        })
     }
 }

@@ -86,4 +86,10 @@ impl Meta for SimMeta {
         state.flushable = vec![state.now.clone()];
         Ok(())
     }
+
+    fn frozen(&self) -> Option<Self> {
+        let frozen = Self::new();
+        frozen.state().now = self.state().now.clone();
+        Some(frozen)
+    }
 }
