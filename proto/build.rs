@@ -8,6 +8,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "proto/diagnostics.proto",
         "proto/events.proto",
         "proto/repair.proto",
+        "proto/snapshot.proto",
         "proto/stream.proto",
     ];
     for file in files {

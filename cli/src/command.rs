@@ -90,6 +90,12 @@ Example:
     Doctor(doctor::Doctor),
     /// Import an existing directory: first while the PBX runs, then in a short final pass
     Import(import::Import),
+    /// Take read-only snapshots of the file system for backups, on any node, while the PBX runs
+    #[command(
+        subcommand,
+        after_help = "Example:\n  holdfast snapshot run -- tar -cf /backup/pbx.tar ."
+    )]
+    Snapshot(crate::snapshot::Snapshot),
     /// Extract the files of a stopped node's store into a plain directory, without the cluster
     #[command(after_help = "\
 Stop this node's daemon first. On the active node, that causes a switchover and interrupts calls.
@@ -158,6 +164,7 @@ impl Command {
             Self::Scrub(scrub) => return Ok(scrub.run()?),
             Self::Classes(classes) => classes.run()?,
             Self::Import(import) => return import.run(),
+            Self::Snapshot(snapshot) => return snapshot.run(),
             Self::Node(node) => node.run()?,
             Self::Join(join) => join.run()?,
             Self::Switchover(switchover) => switchover.run()?,
@@ -184,6 +191,7 @@ impl Command {
             Self::Status(_) | Self::Check(_) | Self::Scrub(_) => 2,
             Self::Health(_) => health::UNKNOWN,
             Self::Config(Config::Diff(_)) | Self::Doctor(_) => 2,
+            Self::Snapshot(crate::snapshot::Snapshot::Run(_)) => crate::snapshot::RUN_FAILED,
             _ => 1,
         }
     }

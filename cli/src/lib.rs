@@ -28,6 +28,7 @@ mod progress;
 pub mod recover;
 pub mod scrub;
 pub mod serve;
+pub mod snapshot;
 pub mod status;
 pub mod switchover;
 pub mod validate;

@@ -24,6 +24,7 @@ const READ_ONLY: &[&str] = &[
     "/holdfast.control.Control/GetNodeStatus",
     "/holdfast.control.Control/GetClusterStatus",
     "/holdfast.events.Events/Read",
+    "/holdfast.snapshot.Snapshots/List",
 ];
 
 /// Puts the check of the caller in front of all local services.

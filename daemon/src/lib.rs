@@ -37,6 +37,7 @@ mod repair;
 pub mod report;
 mod resync;
 mod shared;
+pub mod snapshot;
 mod software;
 mod status;
 mod stop;
@@ -227,6 +228,7 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
             local: participant.clone(),
         }))
         .add_service(operator.clone())
+        .add_service(snapshot::server(&shared, &peers))
         .add_service(AgentServer::new(AgentService(shared.clone())))
         .add_service(PlacesServer::new(MembershipService {
             shared: shared.clone(),
@@ -236,8 +238,10 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
         .add_service(diagnostics)
         .add_service(ParticipantServer::new(participant))
         .add_service(operator)
+        .add_service(snapshot::barrier_server(&shared))
         .add_service(CopyServer::new(ResyncService::new(shared.clone(), repairer.clone())))
         .add_service(RepairServer::new(RepairService(repairer.clone())));
+    snapshot::remove_leftovers(&shared).await;
     let servers = listen::start(&shared.monitor, local, remote).await?;
     peers.watch(&shared);
     let following = [
@@ -301,6 +305,11 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
     mounts.abort();
     following.iter().for_each(tokio::task::JoinHandle::abort);
     shared.end_mount().await;
+    let why = match ended {
+        Ended::Stopped => "the daemon was stopped",
+        Ended::NeedsResync => "this node began a resync",
+    };
+    shared.snapshots.close(why).await;
     servers.stop();
     Ok(ended)
 }

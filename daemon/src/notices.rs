@@ -6,6 +6,7 @@
 mod configuration;
 mod readiness;
 mod replica;
+mod snapshots;
 
 use holdfast_proto::control::{AgentReport, Notice};
 use holdfast_replicator::clock::unix_ms;
@@ -211,6 +212,7 @@ pub(crate) fn of(
     notices.role();
     notices.agent(agent, agent_gone);
     notices.replication();
+    notices.snapshots();
     notices.configuration();
     notices.dropped_log_lines(agent);
     notices.finish()

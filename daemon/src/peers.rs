@@ -9,6 +9,7 @@ use holdfast_proto::control::NodeStatusRequest;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::operator_client::OperatorClient;
 use holdfast_proto::repair::repair_client::RepairClient;
+use holdfast_proto::snapshot::barrier_client::BarrierClient;
 use holdfast_replicator::clock::{boottime_ms, unix_ms};
 use holdfast_replicator::net::tls::node_name;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -102,6 +103,7 @@ struct Peer {
     name: String,
     control: ControlClient<Channel>,
     operator: OperatorClient<Channel>,
+    barrier: BarrierClient<Channel>,
     repair: RepairClient<Channel>,
 }
 
@@ -116,6 +118,7 @@ fn clients(current: &Current) -> anyhow::Result<Vec<Peer>> {
             name: peer.name.clone(),
             control: ControlClient::new(channel.clone()),
             operator: OperatorClient::new(channel.clone()),
+            barrier: BarrierClient::new(channel.clone()),
             repair: RepairClient::new(channel),
         })
     };
@@ -138,6 +141,10 @@ impl Peers {
 
     pub(crate) fn client(&self, name: &str) -> Option<ControlClient<Channel>> {
         self.find(name).map(|peer| peer.control)
+    }
+
+    pub(crate) fn barrier_client(&self, name: &str) -> Option<BarrierClient<Channel>> {
+        self.find(name).map(|peer| peer.barrier)
     }
 
     pub(crate) fn repair_client(&self, name: &str) -> Option<RepairClient<Channel>> {

@@ -40,6 +40,7 @@ pub(crate) struct Shared {
     peers: Mutex<peers::PeerState>,
     pub(crate) changed_files: ChangedFiles,
     pub(crate) scrubber: Scrubber,
+    pub(crate) snapshots: crate::snapshot::Registry,
     pub(crate) integrity: Integrity,
     pub(crate) resync_refusal: resync::Refusal,
 }
@@ -67,6 +68,7 @@ impl Shared {
             peers: Mutex::default(),
             changed_files: ChangedFiles::default(),
             scrubber: Scrubber::default(),
+            snapshots: crate::snapshot::Registry::default(),
             resync_refusal: resync::Refusal::default(),
         })
     }

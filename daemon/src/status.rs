@@ -80,6 +80,8 @@ pub(crate) fn node(shared: &Shared) -> NodeStatus {
             .filter(|id| *id != shared.config.this as u64 + 1 && shared.handle.needs_copy(&view, *id))
             .collect(),
         copy: None,
+        // Before the orders: whoever no longer sees a snapshot must see the success that its command has recorded.
+        snapshots: shared.snapshots.list(),
         orders: Some(shared.orders.current()),
         software_differences: shared.software_differences(),
         members: Some(shared.live.now().members()),

@@ -32,6 +32,7 @@ mod request;
 mod seal;
 mod serve;
 mod session;
+pub mod snapshot;
 mod standby;
 mod table;
 pub mod traffic;

@@ -207,7 +207,16 @@ fn begin(
     flags: MountFlags,
     threads: usize,
 ) -> Result<(Mounted, Kernel), MountError> {
-    let path = point::prepare(path)?;
+    begin_on(point::prepare(path)?, files, flags, threads)
+}
+
+/// `path` is an existing directory, named without symbolic links.
+pub(crate) fn begin_on(
+    path: PathBuf,
+    files: impl Filesystem,
+    flags: MountFlags,
+    threads: usize,
+) -> Result<(Mounted, Kernel), MountError> {
     let device = open("/dev/fuse", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())
         .map_err(|source| MountError::Device { source: source.into() })?;
     mount_device(&device, &path, flags)?;

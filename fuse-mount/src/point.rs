@@ -77,7 +77,7 @@ fn resolve(path: &Path) -> Result<PathBuf, MountError> {
 }
 
 /// A crash leaves its mount behind, which answers everything with an error.
-fn remove_dead(path: &Path) -> Result<(), MountError> {
+pub(crate) fn remove_dead(path: &Path) -> Result<(), MountError> {
     while let Some(entry) = table::on(path)? {
         let used = |by: String| MountError::InUse {
             path: path.to_owned(),

@@ -24,6 +24,12 @@ pub mod diagnostics {
     tonic::include_proto!("holdfast.diagnostics");
 }
 
+/// Snapshots of the file system (tonic).
+pub mod snapshot {
+    #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]
+    tonic::include_proto!("holdfast.snapshot");
+}
+
 /// Copying a whole store between nodes (tonic).
 pub mod copy {
     #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]

@@ -4,6 +4,7 @@ use anstyle::{AnsiColor, Style};
 use holdfast_daemon::report::intended::is_intended;
 use holdfast_daemon::report::view::{Cluster, Node, phases};
 use holdfast_daemon::report::{self, Health, Problem, Severity};
+use holdfast_daemon::snapshot::{is_readable, last_successes};
 use holdfast_proto::control::{ClusterStatus, Scrub};
 
 use super::page::Page;
@@ -42,6 +43,7 @@ pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> Str
     readiness(&mut page, &cluster, clock);
     last_failover(&mut page, &cluster, clock);
     scrubs(&mut page, &cluster, clock);
+    snapshots(&mut page, &cluster, clock);
     io_engines(&mut page, &cluster);
     page.finish()
 }
@@ -205,6 +207,28 @@ fn io_engines(page: &mut Page, cluster: &Cluster<'_>) {
     for (engine, nodes) in engines {
         page.line("", &format!("Disk I/O: {engine} on {}", words::list(&nodes)));
     }
+}
+
+fn snapshots(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
+    let mut lines = Vec::new();
+    for node in cluster.nodes.iter().filter(|node| node.reachable) {
+        lines.extend(node.status.snapshots.iter().filter(|it| is_readable(it)).map(|it| {
+            let (taken, held) = (clock.at(it.created_unix_ms), words::bytes(it.held_bytes));
+            format!("{}: {}, taken at {taken}, holds {held}", node.name, it.name)
+        }));
+    }
+    for (name, success) in last_successes(cluster.status) {
+        lines.push(format!(
+            "{name} last succeeded on {} at {}",
+            success.node,
+            clock.at(success.unix_ms)
+        ));
+    }
+    if !lines.is_empty() {
+        page.gap();
+        page.styled("", "Snapshots", BOLD);
+    }
+    lines.iter().for_each(|line| page.line("  ", line));
 }
 
 fn scrub_result(found: u64, repaired: u64, metadata_differ: bool, unverified: u64) -> String {

@@ -11,6 +11,7 @@ use axum::response::Response;
 use holdfast_proto::configure::ApplyRequest;
 use holdfast_proto::control::change_request::Change;
 use holdfast_proto::control::{ChangeRequest, CheckRequest, OrderRequest, SwitchoverRequest};
+use holdfast_proto::snapshot::{CreateRequest, DeleteRequest};
 use holdfast_replicator::clock::unix_ms;
 use prost::Message as _;
 use tonic::service::Routes;
@@ -51,6 +52,18 @@ fn describer(path: &str) -> Option<Describe> {
             let request = ApplyRequest::decode(bytes).ok()?;
             let force = if request.force { " --force" } else { "" };
             (!request.dry_run).then(|| format!("config apply{force}"))
+        },
+        "/holdfast.snapshot.Snapshots/Create" => |bytes| {
+            let request = CreateRequest::decode(bytes).ok()?;
+            Some(match (request.temporary, request.name.as_str()) {
+                (true, "") => "snapshot run".into(),
+                (true, name) => format!("snapshot run --name {name}"),
+                (false, name) => format!("snapshot create {name}").trim_end().into(),
+            })
+        },
+        "/holdfast.snapshot.Snapshots/Delete" => |bytes| {
+            let request = DeleteRequest::decode(bytes).ok()?;
+            (request.id == 0).then(|| format!("snapshot delete {}", request.name))
         },
         _ => return None,
     })

@@ -8,6 +8,9 @@ pub const RESTART: &str = "restart";
 pub const CLEAR: &str = "clear";
 pub const DRAIN_PREFIX: &str = "drain/";
 
+/// These keys are no orders. They record when `holdfast snapshot run --once-per-cluster` last succeeded, and where.
+pub const SNAPSHOT_PREFIX: &str = "snapshot/";
+
 pub fn drain(node: &str) -> String {
     format!("{DRAIN_PREFIX}{node}")
 }

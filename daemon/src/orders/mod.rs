@@ -66,7 +66,7 @@ impl OrderBook {
             for (key, order) in own
                 .by_key
                 .iter()
-                .filter(|(key, order)| before.by_key.get(*key) != Some(order))
+                .filter(|(key, order)| before.by_key.get(*key) != Some(order) && !key.starts_with(SNAPSHOT_PREFIX))
             {
                 tracing::info!(order = key, on = order.on, given_on = order.node, "operator's order");
             }

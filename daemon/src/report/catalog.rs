@@ -60,6 +60,10 @@ problem_ids! {
     REPLICAS_DIFFER = "replicas-differ",
     SCRUB_FAILED = "scrub-failed",
 
+    // Snapshots.
+    SNAPSHOT_ENDED = "snapshot-ended",
+    BACKUP_FAILED = "backup-failed",
+
     // The VIP.
     AGENT_DISCONNECTED = "agent-disconnected",
     VIP_NOT_HELD = "vip-not-held",

@@ -1,6 +1,6 @@
 //! Status for programs. Keys are only ever added; a number that isn't known is null.
 
-use holdfast_proto::control::{ClusterStatus, Connection, Failover, Link, Notice, UnitStatus};
+use holdfast_proto::control::{ClusterStatus, Connection, Failover, Link, Notice, Snapshot, UnitStatus};
 use serde_json::{Value, json};
 
 use super::Problem;
@@ -23,6 +23,11 @@ pub fn json(status: &ClusterStatus) -> Value {
         "vip": (!status.vip.is_empty()).then_some(&status.vip),
         "vip_holders": cluster.vip_holders(),
         "intended": super::intended::json(&cluster),
+        "backups": crate::snapshot::last_successes(status).into_iter().map(|(name, success)| json!({
+            "name": name,
+            "node": success.node,
+            "succeeded_unix_ms": success.unix_ms,
+        })).collect::<Vec<_>>(),
         "nodes": cluster.nodes.iter().map(node).collect::<Vec<_>>(),
         "last_failover": cluster.last_failover().map(|(to, seen)| failover(to.name, seen)),
     })
@@ -140,10 +145,31 @@ fn node(node: &Node<'_>) -> Value {
         "resident_bytes": status.resident_bytes,
         "unix_ms": status.unix_ms,
     });
+    document["snapshots"] = status
+        .snapshots
+        .iter()
+        .filter(|_| node.reachable)
+        .map(snapshot)
+        .collect();
     if let (Value::Object(document), Value::Object(rest)) = (&mut document, rest) {
         document.extend(rest);
     }
     document
+}
+
+/// Returns one element of a node's `snapshots`, which `holdfast snapshot list --json` prints too.
+pub fn snapshot(snapshot: &Snapshot) -> Value {
+    let is_taken = snapshot.index > 0;
+    json!({
+        "name": snapshot.name,
+        "path": snapshot.path,
+        "state": crate::snapshot::state(snapshot),
+        "index": is_taken.then_some(snapshot.index),
+        "created_unix_ms": is_taken.then_some(snapshot.created_unix_ms),
+        "held_bytes": snapshot.held_bytes,
+        "temporary": snapshot.temporary,
+        "ended_because": (!snapshot.ended.is_empty()).then_some(&snapshot.ended),
+    })
 }
 
 fn cannot_because(node: &Node<'_>) -> Vec<String> {

@@ -18,6 +18,6 @@ pub mod view;
 
 pub use assess::{assess, daemon_unreachable, headline};
 pub(crate) use json::failover as failover_json;
-pub use json::{json, json_without_daemon, problem as problem_json};
+pub use json::{json, json_without_daemon, problem as problem_json, snapshot as snapshot_json};
 pub use problem::{Assessment, Health, Problem, Severity};
 pub(crate) use readiness::correct_readiness;

@@ -88,6 +88,7 @@ impl Collector for Scrape {
             health(out, &snapshot, &cluster)?;
             nodes(out, &cluster)?;
             maintenance(out, &cluster)?;
+            snapshots(out, &cluster)?;
             units(out, &cluster)?;
             last_failover(out, &cluster)?;
         }
@@ -309,6 +310,27 @@ fn maintenance(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
         "resync_received_bytes",
         "The data received by the current resync.",
         |node| Some(node.copy.as_ref()?.bytes as f64),
+    )
+}
+
+fn snapshots(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
+    out.per_node(cluster, "snapshots", "The node's readable snapshots.", |node| {
+        Some(
+            node.snapshots
+                .iter()
+                .filter(|it| crate::snapshot::is_readable(it))
+                .count() as f64,
+        )
+    })?;
+    let help = "Overwritten and deleted data that the node keeps for its snapshots.";
+    out.per_node(cluster, "snapshot_held_bytes", help, |node| {
+        Some(node.snapshots.iter().map(|it| it.held_bytes as f64).sum())
+    })?;
+    let successes = crate::snapshot::last_successes(cluster.status).into_iter();
+    out.gauge(
+        "backup_last_success_timestamp_seconds",
+        "When holdfast snapshot run --once-per-cluster last succeeded with this name.",
+        successes.map(|(name, success)| sample([("name", name)], seconds(success.unix_ms))),
     )
 }
 

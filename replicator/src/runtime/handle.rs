@@ -19,6 +19,7 @@ use holdfast_storage::integrity::repair::{self, Mended, State};
 use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::meta::digest::Mismatch;
 use holdfast_storage::open::recover;
+use holdfast_storage::snapshot::RealSnapshot;
 use holdfast_storage::types::{Ino, LogIndex, Term};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -296,6 +297,12 @@ impl Handle {
     /// Calls `Applier::correct_digest`. Returns `None` if applying has stopped.
     pub async fn correct_digest(&self, mismatch: Mismatch) -> Option<()> {
         self.repair(None, |done| RepairWork::Digest(mismatch, done)).await
+    }
+
+    /// Calls `Applier::snapshot` between two batches. Returns `None` during redo, or if applying has stopped.
+    pub async fn snapshot(&self, directory: String) -> Option<Arc<RealSnapshot>> {
+        let snapshot = self.repair(None, |done| RepairWork::Snapshot(directory, done)).await;
+        snapshot.flatten()?.downcast().ok()
     }
 
     /// Returns a channel of reads that found corruption. From now on, such reads wait for the receiver to repair it.

@@ -9,6 +9,8 @@ use holdfast_storage::log::LogReader;
 use holdfast_storage::meta::Meta;
 use holdfast_storage::meta::digest::Mismatch;
 use holdfast_storage::types::{Ino, LogIndex};
+use std::any::Any;
+use std::sync::Arc;
 
 /// A disk may retry one sector for many seconds. After this time the remaining blocks are left for a later request, so
 /// that entries can be applied in between.
@@ -22,6 +24,8 @@ pub enum RepairWork {
     Blocks(Option<LogIndex>, Vec<repair::Block>, ReplyTo<Vec<Mended>>),
     Keys(LogIndex, Vec<repair::Key>, ReplyTo<Vec<Mended>>),
     Digest(Mismatch, ReplyTo<()>),
+    /// Calls `Applier::snapshot` with this directory. The type of the snapshot depends on the driver's disk.
+    Snapshot(String, ReplyTo<Option<Arc<dyn Any + Send + Sync>>>),
 }
 
 pub(super) fn run<D: Disk, M: Meta>(
@@ -63,6 +67,9 @@ pub(super) fn run<D: Disk, M: Meta>(
         RepairWork::Digest(mismatch, mut caller) => {
             applier.correct_digest(mismatch)?;
             caller.send(());
+        }
+        RepairWork::Snapshot(directory, mut caller) => {
+            caller.send(applier.snapshot(directory).map(|snapshot| snapshot as _));
         }
     }
     Ok(())

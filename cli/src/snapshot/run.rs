@@ -1,0 +1,169 @@
+//! `holdfast snapshot run`: runs a command in a snapshot that lasts as long as this process.
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::Path;
+use std::process::{ExitCode, ExitStatus};
+
+use clap::Args;
+use holdfast_proto::snapshot::create_event::Event;
+use holdfast_proto::snapshot::{CreateEvent, CreateRequest, DeleteRequest, Ready};
+use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
+use tokio::process::{Child, Command};
+use tokio::signal::unix::{SignalKind, signal};
+use tonic::Streaming;
+
+use super::{Client, RUN_FAILED, complain};
+use crate::error::Result;
+use crate::escape;
+use crate::local::{Target, block_on};
+
+const CANNOT_EXECUTE: u8 = 126;
+const NOT_FOUND: u8 = 127;
+
+const HELP: &str = "\
+Examples:
+  holdfast snapshot run -- tar -cf /backup/pbx.tar .
+  holdfast snapshot run --name nightly --once-per-cluster -- rsync -aHAXS ./ backup:/srv/pbx/
+
+Exit codes:
+  125  no snapshot could be taken, or it ended early and the command still exited with 0
+  126  the command could not be started
+  127  the command was not found
+  Otherwise that of the command, or 128 plus the number of the signal that killed it.";
+
+#[derive(Args)]
+#[command(after_help = HELP)]
+pub struct Run {
+    /// The snapshot's name, which is the last part of its path [default: the time in UTC]
+    #[arg(long, value_parser = super::name)]
+    name: Option<String>,
+    /// Of the nodes that start this at the same time, run it on only one, a standby if possible. The others wait, take
+    /// over if it fails, and otherwise exit with 0. A success on another node in the last five minutes counts
+    #[arg(long, requires = "name")]
+    once_per_cluster: bool,
+    #[command(flatten)]
+    target: Target,
+    /// The command and its arguments. It is not passed to a shell
+    #[arg(required = true, trailing_var_arg = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+}
+
+impl Run {
+    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+        Ok(ExitCode::from(block_on(self.in_snapshot())?))
+    }
+
+    async fn in_snapshot(&self) -> Result<u8> {
+        let client = Client::connect(&self.target).await?;
+        let request = CreateRequest {
+            name: self.name.clone().unwrap_or_default(),
+            temporary: true,
+            once_per_cluster: self.once_per_cluster,
+        };
+        let mut events = client.create(request).await?;
+        let ready = loop {
+            match client.outcome(&mut events).await? {
+                Event::Ready(ready) => break ready,
+                Event::DoneBy(node) => {
+                    complain(&format!(
+                        "nothing to do here, because the command has just succeeded on {node}"
+                    ));
+                    return Ok(0);
+                }
+                Event::Waiting(_) | Event::Ended(_) => {}
+            }
+        };
+        let (code, ended) = match self.supervise(&ready, &mut events).await {
+            Ok(outcome) => outcome,
+            Err(error) => {
+                complain(&format!("cannot run {}: {error}", escape::path(&self.command[0])));
+                let is_missing = error.kind() == ErrorKind::NotFound;
+                (if is_missing { NOT_FOUND } else { CANNOT_EXECUTE }, false)
+            }
+        };
+        let snapshot = ready.snapshot.unwrap_or_default();
+        let request = DeleteRequest {
+            name: snapshot.name,
+            id: snapshot.id,
+            exit_code: Some(code.into()),
+        };
+        // Only the daemon's answer proves that the snapshot has lasted as long as the command.
+        match client.delete(request).await {
+            _ if ended => {}
+            Ok(answer) if answer.ended.is_empty() => return Ok(code),
+            Ok(answer) => report_end(&answer.ended),
+            Err(error) => report_end(&error.to_string()),
+        }
+        Ok(if code == 0 { RUN_FAILED } else { code })
+    }
+
+    fn spawn(&self, ready: &Ready) -> io::Result<Child> {
+        let snapshot = ready.snapshot.clone().unwrap_or_default();
+        let program = Path::new(&self.command[0]);
+        // `./backup.sh` is in the caller's directory, not in the snapshot.
+        let mut command = match program.as_os_str().as_encoded_bytes().contains(&b'/') {
+            true => Command::new(std::path::absolute(program)?),
+            false => Command::new(program),
+        };
+        command
+            .args(&self.command[1..])
+            .current_dir(&snapshot.path)
+            .env("PWD", &snapshot.path)
+            .env("HOLDFAST_SNAPSHOT", &snapshot.path)
+            .env("HOLDFAST_SNAPSHOT_INDEX", snapshot.index.to_string())
+            .env("HOLDFAST_CLUSTER", &ready.cluster)
+            .env("HOLDFAST_NODE", &ready.node);
+        // If this process is killed, the snapshot goes with it, and the command has nothing left to read.
+        // SAFETY: between fork and exec, the closure makes one system call and allocates nothing.
+        unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::TERM))?)) };
+        command.spawn()
+    }
+
+    /// Runs the command and passes signals on to it. Returns its exit code, and whether the snapshot ended meanwhile.
+    async fn supervise(&self, ready: &Ready, events: &mut Streaming<CreateEvent>) -> io::Result<(u8, bool)> {
+        let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let mut child = self.spawn(ready)?;
+        let mut ended = false;
+        loop {
+            let received = tokio::select! {
+                status = child.wait() => return Ok((exit_code(status?), ended)),
+                event = events.message(), if !ended => {
+                    ended = true;
+                    match event {
+                        Ok(Some(CreateEvent { event: Some(Event::Ended(why)) })) => report_end(&why),
+                        _ => report_end("the connection to the daemon was lost"),
+                    }
+                    continue;
+                }
+                _ = terminate.recv() => Signal::TERM,
+                _ = interrupt.recv() => Signal::INT,
+            };
+            // The terminal sends Ctrl-C to the command too, and many programs skip their cleanup at a second one.
+            if (received != Signal::INT || !is_in_foreground())
+                && let Some(pid) = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed()))
+            {
+                let _ = kill_process(pid, received);
+            }
+        }
+    }
+}
+
+fn is_in_foreground() -> bool {
+    use std::os::fd::AsRawFd as _;
+    // SAFETY: both calls take and return only numbers, and the descriptor is open during them.
+    File::open("/dev/tty").is_ok_and(|terminal| unsafe { libc::tcgetpgrp(terminal.as_raw_fd()) == libc::getpgrp() })
+}
+
+fn exit_code(status: ExitStatus) -> u8 {
+    let code = status.code().or(status.signal().map(|number| 128 + number));
+    code.and_then(|code| code.try_into().ok()).unwrap_or(RUN_FAILED)
+}
+
+fn report_end(why: &str) {
+    complain(&format!(
+        "the snapshot ended before the command did, because {why}. Treat the command's result as incomplete"
+    ));
+}

@@ -1,0 +1,217 @@
+//! This node's snapshots by name, and how other tasks reach the owner of each.
+
+use super::once::Failure;
+use holdfast_proto::control::Snapshot;
+use holdfast_replicator::clock::unix_ms;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::watch;
+use tonic::Status;
+
+/// Each snapshot makes its own copy of a block that is overwritten.
+const SNAPSHOTS_MAX: usize = 16;
+const NAME_BYTES_MAX: usize = 64;
+/// How long a daemon that stops waits for its snapshots to be removed. The next start removes what is left.
+const CLOSE_WITHIN: Duration = Duration::from_secs(10);
+
+/// A name is also that of a directory, and is shown in terminals.
+pub fn check_name(name: &str) -> Result<(), String> {
+    let is_valid = name.len() <= NAME_BYTES_MAX
+        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+    is_valid.then_some(()).ok_or_else(|| {
+        format!(
+            "expected a name of at most {NAME_BYTES_MAX} letters, digits, \".\", \"_\" and \"-\" that begins with a \
+             letter or a digit; got {name:?}"
+        )
+    })
+}
+
+/// Why the owner of a snapshot is to remove it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Stop {
+    /// The command that it was taken for has exited with this code.
+    Finished(u32),
+    Deleted,
+    Closed(&'static str),
+}
+
+pub(super) struct Entry {
+    pub(super) name: String,
+    pub(super) id: u64,
+    pub(super) state: watch::Sender<Snapshot>,
+    stop: watch::Sender<Option<Stop>>,
+    is_gone: watch::Sender<bool>,
+}
+
+impl Entry {
+    /// Only the first request counts.
+    pub(super) fn stop(&self, why: Stop) {
+        self.stop.send_modify(|stop| {
+            stop.get_or_insert(why);
+        });
+    }
+
+    pub(super) async fn stopped(&self) -> Stop {
+        let mut stop = self.stop.subscribe();
+        let stop = stop.wait_for(Option::is_some).await.ok().and_then(|why| why.clone());
+        stop.unwrap_or(Stop::Deleted)
+    }
+
+    pub(super) async fn gone(&self) {
+        let _ = self.is_gone.subscribe().wait_for(|is_gone| *is_gone).await;
+    }
+}
+
+#[derive(Default)]
+struct State {
+    entries: BTreeMap<String, Arc<Entry>>,
+    closed_because: Option<&'static str>,
+}
+
+#[derive(Default)]
+pub(crate) struct Registry {
+    state: Mutex<State>,
+    /// The last failure on this node of each job that runs once per cluster.
+    pub(super) failures: Mutex<BTreeMap<String, Failure>>,
+}
+
+impl Registry {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn list(&self) -> Vec<Snapshot> {
+        let state = self.state();
+        let entries = state.entries.values();
+        entries.map(|entry| entry.state.borrow().clone()).collect()
+    }
+
+    pub(super) fn find(&self, name: &str) -> Option<Arc<Entry>> {
+        self.state().entries.get(name).cloned()
+    }
+
+    /// Takes the name until the reservation is dropped. An empty name stands for the time in UTC.
+    pub(super) fn reserve(&self, name: &str, temporary: bool) -> Result<Reservation<'_>, Status> {
+        let mut state = self.state();
+        if let Some(why) = state.closed_because {
+            return Err(Status::unavailable(why));
+        }
+        let name = match name {
+            "" => unused_name(&state.entries, unix_ms()),
+            name => name.to_owned(),
+        };
+        check_name(&name).map_err(Status::invalid_argument)?;
+        if state.entries.contains_key(&name) {
+            return Err(Status::already_exists(format!(
+                "this node already has a snapshot named {name}; choose another name, or run `holdfast snapshot delete \
+                 {name}`"
+            )));
+        }
+        if state.entries.len() >= SNAPSHOTS_MAX {
+            return Err(Status::resource_exhausted(format!(
+                "this node already has {SNAPSHOTS_MAX} snapshots; delete one that `holdfast snapshot list` shows"
+            )));
+        }
+        let id = rand::random_range(1..=u64::MAX);
+        let entry = Arc::new(Entry {
+            state: watch::Sender::new(Snapshot {
+                name: name.clone(),
+                id,
+                temporary,
+                ..Snapshot::default()
+            }),
+            name: name.clone(),
+            id,
+            stop: watch::Sender::default(),
+            is_gone: watch::Sender::default(),
+        });
+        state.entries.insert(name, entry.clone());
+        Ok(Reservation { registry: self, entry })
+    }
+
+    /// Ends all snapshots, which releases the store, and refuses new ones.
+    pub(crate) async fn close(&self, why: &'static str) {
+        let entries: Vec<_> = {
+            let mut state = self.state();
+            state.closed_because = Some(why);
+            state.entries.values().cloned().collect()
+        };
+        entries.iter().for_each(|entry| entry.stop(Stop::Closed(why)));
+        let gone = futures::future::join_all(entries.iter().map(|entry| entry.gone()));
+        if tokio::time::timeout(CLOSE_WITHIN, gone).await.is_err() {
+            tracing::warn!("removing the snapshots takes too long; the next start removes what is left");
+        }
+    }
+}
+
+pub(super) struct Reservation<'a> {
+    registry: &'a Registry,
+    pub(super) entry: Arc<Entry>,
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        self.registry.state().entries.remove(&self.entry.name);
+        self.entry.is_gone.send_replace(true);
+    }
+}
+
+/// Returns a name such as `20260301T031500Z`, with a number appended if that is taken.
+fn unused_name(entries: &BTreeMap<String, Arc<Entry>>, now_unix_ms: u64) -> String {
+    let time = crate::events::time::rfc3339(now_unix_ms).replace(['-', ':'], "");
+    let first = format!("{}Z", time.split('.').next().unwrap_or_default());
+    let mut name = first.clone();
+    for number in 2.. {
+        if !entries.contains_key(&name) {
+            break;
+        }
+        name = format!("{first}-{number}");
+    }
+    name
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_cannot_leave_its_directory_or_control_a_terminal() {
+        for name in ["backup", "2026-03-01", "a.b_c", &"x".repeat(64)] {
+            assert_eq!(check_name(name), Ok(()));
+        }
+        for name in [
+            "",
+            ".",
+            "..",
+            "../x",
+            "a/b",
+            "-f",
+            "a b",
+            "a\n",
+            "\x1b[2J",
+            "é",
+            &"x".repeat(65),
+        ] {
+            assert!(check_name(name).is_err(), "{name:?}");
+        }
+    }
+
+    #[test]
+    fn a_name_is_taken_until_its_reservation_is_dropped() {
+        let registry = Registry::default();
+        let first = registry.reserve("a", false).ok();
+        assert!(first.is_some() && registry.reserve("a", true).is_err());
+        drop(first);
+        assert!(registry.reserve("a", true).is_ok());
+    }
+
+    #[test]
+    fn chosen_names_differ_and_their_number_is_limited() {
+        assert_eq!(unused_name(&BTreeMap::new(), 1_772_334_900_123), "20260301T031500Z");
+        let registry = Registry::default();
+        let held: Vec<_> = (0..20).filter_map(|_| registry.reserve("", false).ok()).collect();
+        assert_eq!((held.len(), registry.list().len()), (SNAPSHOTS_MAX, SNAPSHOTS_MAX));
+    }
+}

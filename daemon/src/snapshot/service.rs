@@ -1,0 +1,200 @@
+//! The `Snapshots` service, and the task that owns a snapshot from the request to its removal.
+
+use super::barrier;
+use super::once::{self, Turn};
+use super::registry::{Entry, Reservation, Stop, check_name};
+use super::view::{Preserved, View};
+use crate::peers::Peers;
+use crate::shared::Shared;
+use holdfast_proto::snapshot::create_event::Event;
+use holdfast_proto::snapshot::snapshots_server::{Snapshots, SnapshotsServer};
+use holdfast_proto::snapshot::{
+    CreateEvent, CreateRequest, DeleteAnswer, DeleteRequest, ListAnswer, ListRequest, Ready,
+};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+/// A caller that waits hears from the daemon at this interval.
+const SIGN_OF_LIFE_EVERY: Duration = Duration::from_secs(1);
+const CALLER_GONE: &str = "`holdfast snapshot` was killed";
+
+pub(crate) struct SnapshotService {
+    shared: Arc<Shared>,
+    peers: Arc<Peers>,
+}
+
+pub(crate) fn server(shared: &Arc<Shared>, peers: &Arc<Peers>) -> SnapshotsServer<SnapshotService> {
+    let (shared, peers) = (shared.clone(), peers.clone());
+    SnapshotsServer::new(SnapshotService { shared, peers })
+}
+
+#[tonic::async_trait]
+impl Snapshots for SnapshotService {
+    type CreateStream = ReceiverStream<Result<CreateEvent, Status>>;
+
+    async fn create(&self, request: Request<CreateRequest>) -> Result<Response<Self::CreateStream>, Status> {
+        let request = request.into_inner();
+        if request.once_per_cluster {
+            check_name(&request.name).map_err(Status::invalid_argument)?;
+        }
+        let (events, stream) = mpsc::channel(8);
+        let owner = Owner {
+            shared: self.shared.clone(),
+            peers: self.peers.clone(),
+            request,
+            events,
+            waiting: watch::Sender::default(),
+        };
+        tokio::spawn(async move {
+            if let Err(status) = owner.run().await {
+                let _ = owner.events.try_send(Err(status));
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(stream)))
+    }
+
+    async fn list(&self, _: Request<ListRequest>) -> Result<Response<ListAnswer>, Status> {
+        let snapshots = self.shared.snapshots.list();
+        Ok(Response::new(ListAnswer { snapshots }))
+    }
+
+    async fn delete(&self, request: Request<DeleteRequest>) -> Result<Response<DeleteAnswer>, Status> {
+        let DeleteRequest { name, id, exit_code } = request.into_inner();
+        let entry = self.shared.snapshots.find(&name);
+        let entry = entry.filter(|entry| id == 0 || id == entry.id).ok_or_else(|| {
+            let node = &self.shared.node().name;
+            Status::not_found(format!(
+                "{node} has no snapshot {name:?}; `holdfast snapshot list` shows those that it has"
+            ))
+        })?;
+        entry.stop(exit_code.map_or(Stop::Deleted, Stop::Finished));
+        entry.gone().await;
+        let ended = entry.state.borrow().ended.clone();
+        Ok(Response::new(DeleteAnswer { ended }))
+    }
+}
+
+struct Owner {
+    shared: Arc<Shared>,
+    peers: Arc<Peers>,
+    request: CreateRequest,
+    events: mpsc::Sender<Result<CreateEvent, Status>>,
+    waiting: watch::Sender<String>,
+}
+
+impl Owner {
+    /// It never waits, because a caller that has stopped reading must not keep a snapshot from ending.
+    fn send(&self, event: Event) {
+        let _ = self.events.try_send(Ok(CreateEvent { event: Some(event) }));
+    }
+
+    /// Keeps the caller informed during the work, and gives it up if the caller goes away.
+    async fn attend<T>(&self, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+        let inform = async {
+            loop {
+                tokio::time::sleep(SIGN_OF_LIFE_EVERY).await;
+                // The rest of the queue is for the events that must arrive.
+                if self.events.capacity() == self.events.max_capacity() {
+                    self.send(Event::Waiting(self.waiting.borrow().clone()));
+                }
+            }
+        };
+        tokio::select! {
+            done = work => done,
+            () = inform => unreachable!("the loop has no end"),
+            () = self.events.closed() => Err(Status::cancelled(CALLER_GONE)),
+        }
+    }
+
+    async fn run(&self) -> Result<(), Status> {
+        let (shared, request) = (&self.shared, &self.request);
+        if !request.once_per_cluster {
+            let reservation = shared.snapshots.reserve(&request.name, request.temporary)?;
+            return self.own(&reservation).await.map(drop);
+        }
+        let turn = once::wait_for_turn(shared, &self.peers, &request.name, &self.waiting);
+        let reservation = match self.attend(turn).await? {
+            Turn::Mine(reservation) => reservation,
+            Turn::DoneBy(node) => {
+                self.send(Event::DoneBy(node));
+                return Ok(());
+            }
+        };
+        let owned = self.own(&reservation).await;
+        let outcome = match &owned {
+            Ok(Ok(0)) => Ok(()),
+            Ok(Ok(code)) => Err(format!("its command exited with {code}")),
+            Ok(Err(why)) => Err(format!("its snapshot ended, because {why}")),
+            Err(status) => Err(status.message().to_owned()),
+        };
+        once::record(shared, &request.name, outcome);
+        owned.map(drop)
+    }
+
+    /// Creates, keeps and removes the snapshot. Returns the exit code of its command, or else why it ended.
+    async fn own(&self, reservation: &Reservation<'_>) -> Result<Result<u32, String>, Status> {
+        let entry = &*reservation.entry;
+        let preserved = Preserved::create(&self.shared, entry.id).await?;
+        let outcome = match self.create(entry).await {
+            Ok(view) => Ok(self.keep(entry, view).await),
+            Err(status) => Err(status),
+        };
+        preserved.remove().await;
+        if outcome.is_ok() && !self.request.temporary {
+            // A snapshot that has ended early stays listed, so that its user can learn why.
+            entry.stopped().await;
+        }
+        outcome
+    }
+
+    async fn create(&self, entry: &Entry) -> Result<View, Status> {
+        let snapshot = tokio::select! {
+            taken = self.attend(barrier::take(&self.shared, &self.peers, entry.id, &self.waiting)) => taken?,
+            stop = entry.stopped() => {
+                return Err(Status::aborted(format!("the snapshot was not created, because {}", describe(&stop))));
+            }
+        };
+        let view = View::mount(&self.shared, entry, snapshot).await?;
+        self.send(Event::Ready(Ready {
+            snapshot: Some(entry.state.borrow().clone()),
+            cluster: self.shared.config.cluster.name.clone(),
+            node: self.shared.node().name.clone(),
+        }));
+        Ok(view)
+    }
+
+    async fn keep(&self, entry: &Entry, view: View) -> Result<u32, String> {
+        let (outcome, is_wanted) = tokio::select! {
+            why = view.watch(&self.shared, entry) => (Err(why), false),
+            () = self.events.closed(), if self.request.temporary => (Err(CALLER_GONE.to_owned()), false),
+            stop = entry.stopped() => match (view.ended(), stop) {
+                (Some(why), _) => (Err(why), false),
+                (None, Stop::Finished(code)) => (Ok(code), true),
+                (None, stop) => (Err(describe(&stop).to_owned()), stop == Stop::Deleted),
+            },
+        };
+        match &outcome {
+            Err(why) if !is_wanted => {
+                tracing::warn!(name = entry.name, why, "a snapshot has ended");
+                entry.state.send_modify(|state| state.ended.clone_from(why));
+            }
+            _ => tracing::info!(name = entry.name, "deleting a snapshot"),
+        }
+        if let Err(why) = &outcome {
+            self.send(Event::Ended(why.clone()));
+        }
+        view.unmount().await;
+        entry.state.send_modify(|state| state.held_bytes = 0);
+        outcome
+    }
+}
+
+fn describe(stop: &Stop) -> &'static str {
+    match stop {
+        Stop::Finished(_) | Stop::Deleted => "it was deleted",
+        Stop::Closed(why) => why,
+    }
+}

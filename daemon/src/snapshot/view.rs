@@ -1,0 +1,201 @@
+//! A mounted snapshot, and the conditions under which it has to end. The live file system always comes first.
+
+use super::directories;
+use super::registry::Entry;
+use crate::shared::Shared;
+use crate::{escape, words};
+use holdfast_fuse_mount::{Mounted, Reach};
+use holdfast_replicator::Rotten;
+use holdfast_replicator::clock::{boottime_ms, unix_ms};
+use holdfast_replicator::roles::Role;
+use holdfast_storage::error::chain;
+use holdfast_storage::snapshot::{End, RealSnapshot};
+use holdfast_storage::types::LogIndex;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::spawn_blocking;
+use tonic::Status;
+
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Reading the table of mounts is slow on a machine with many containers.
+const REACH_EVERY_MS: u64 = 1000;
+/// A snapshot ends at least this far above the store's reserve, so that the PBX never finds the disk full.
+const MARGIN_BYTES_MIN: u64 = 64 << 20;
+/// Half of the unapplied changes at which the active node makes writes wait.
+const PENDING_BYTES_MAX: u64 = 32 << 20;
+/// A shorter delay of the apply thread is never a reason to end a snapshot.
+const DELAY_MS_MIN: u64 = 1000;
+
+/// The directory of a snapshot's preserved data. It must exist before the snapshot does.
+pub(super) struct Preserved(PathBuf);
+
+impl Preserved {
+    pub(super) async fn create(shared: &Arc<Shared>, id: u64) -> Result<Self, Status> {
+        let shared = shared.clone();
+        blocking(move || {
+            let space = shared.handle.store().space().map_err(|error| chain(&error))?;
+            let kept = kept_free(&shared);
+            if space.above(kept) == 0 {
+                return Err(format!(
+                    "the store's volume has {} and {} free, and a snapshot needs more than {} and spare inodes; free \
+                     some space, or use another node",
+                    words::bytes(space.free),
+                    words::count(space.free_files, "inode"),
+                    words::bytes(kept)
+                ));
+            }
+            directories::create_preserved(&shared.config, id).map(Self)
+        })
+        .await
+    }
+
+    pub(super) async fn remove(self) {
+        let _ = spawn_blocking(move || directories::remove_preserved(&self.0)).await;
+    }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, String> + Send + 'static) -> Result<T, Status> {
+    let done = spawn_blocking(work).await;
+    let done = done.map_err(|panic| Status::internal(panic.to_string()))?;
+    done.map_err(Status::failed_precondition)
+}
+
+fn kept_free(shared: &Shared) -> u64 {
+    let reserve = shared.handle.log_bytes();
+    reserve + (reserve / 4).max(MARGIN_BYTES_MIN)
+}
+
+pub(super) struct View {
+    snapshot: Arc<RealSnapshot>,
+    mount: Mounted,
+    path: PathBuf,
+}
+
+impl View {
+    /// Mounts the snapshot and publishes it in `entry`.
+    pub(super) async fn mount(shared: &Shared, entry: &Entry, snapshot: Arc<RealSnapshot>) -> Result<Self, Status> {
+        snapshot.keep_free(kept_free(shared));
+        let (config, handle, name) = (shared.config.clone(), shared.handle.clone(), entry.name.clone());
+        let repair = Box::new(move |ino, offset, len| {
+            let (done, repaired) = std::sync::mpsc::channel::<()>();
+            let then = Box::new(move || drop(done));
+            if handle.mend_read(Rotten { ino, offset, len, then }).is_ok() {
+                let _ = repaired.recv();
+            }
+        });
+        let view = blocking(move || {
+            let path = directories::create_mount_point(&config, &name)?;
+            let mount = holdfast_fuse_mount::snapshot::mount(&path, snapshot.clone(), repair);
+            let mount = mount.inspect_err(|_| directories::remove_mount_point(&path));
+            let mount = mount.map_err(|error| chain(&error))?;
+            Ok(Self { snapshot, mount, path })
+        });
+        let view = view.await?;
+        let index = view.snapshot.index().0;
+        entry.state.send_modify(|state| {
+            (state.index, state.created_unix_ms) = (index, unix_ms());
+            state.path = view.path.display().to_string();
+        });
+        tracing::info!(name = entry.name, index, "took a snapshot");
+        Ok(view)
+    }
+
+    /// Returns when the snapshot has ended, with the reason. The function may be cancelled.
+    pub(super) async fn watch(&self, shared: &Shared, entry: &Entry) -> String {
+        let (mut delay, mut next_reach_ms) = (Delay::default(), 0);
+        loop {
+            let snapshot = self.snapshot.clone();
+            let _ = spawn_blocking(move || snapshot.check_space()).await;
+            let now_ms = boottime_ms();
+            if now_ms >= next_reach_ms {
+                next_reach_ms = now_ms + REACH_EVERY_MS;
+                if !self.mount.is_alive() || matches!(self.mount.reach(), Ok(Reach::Lost)) {
+                    self.snapshot.end(End::Requested("another program unmounted it".into()));
+                }
+            }
+            let held_bytes = self.snapshot.held_bytes();
+            entry.state.send_modify(|state| state.held_bytes = held_bytes);
+            let held_by_all = shared.snapshots.list().iter().map(|it| it.held_bytes).sum();
+            if is_harmful(
+                shared,
+                delay.observe(now_ms, shared.handle.store().applied(), held_by_all),
+            ) {
+                let why = "copying the old content of a large file would have delayed the PBX or the replication";
+                self.snapshot.end(End::Requested(why.into()));
+            }
+            if let Some(why) = self.ended() {
+                return why;
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    pub(super) fn ended(&self) -> Option<String> {
+        self.snapshot.ended().map(|why| escape::printable(&why.to_string()))
+    }
+
+    /// Fails all readers, including those with open files, and removes the mount point.
+    pub(super) async fn unmount(self) {
+        self.snapshot.end(End::Requested("it was deleted".into()));
+        let unmount = move || {
+            drop(self.mount);
+            directories::remove_mount_point(&self.path);
+        };
+        let _ = spawn_blocking(unmount).await;
+    }
+}
+
+/// Measures how long one batch of the apply thread has been copying data for snapshots.
+#[derive(Default)]
+struct Delay {
+    applied: LogIndex,
+    held_bytes: u64,
+    since_ms: Option<u64>,
+}
+
+impl Delay {
+    /// Returns 0 unless the copying has gone on since the previous call.
+    fn observe(&mut self, now_ms: u64, applied: LogIndex, held_bytes: u64) -> u64 {
+        let has_copied = held_bytes > std::mem::replace(&mut self.held_bytes, held_bytes);
+        if applied != std::mem::replace(&mut self.applied, applied) {
+            self.since_ms = None;
+        } else if has_copied {
+            return now_ms - *self.since_ms.get_or_insert(now_ms);
+        }
+        0
+    }
+}
+
+fn is_harmful(shared: &Shared, delay_ms: u64) -> bool {
+    if delay_ms < DELAY_MS_MIN {
+        return false;
+    }
+    let view = shared.view();
+    // A node whose log is full of unapplied entries no longer counts for the quorum.
+    let fills_the_log = view.unapplied.bytes > shared.handle.log_bytes() / 4;
+    match view.role {
+        Role::None if view.leader != Some(shared.id().0) => fills_the_log,
+        Role::Active { .. } => {
+            // At three times this timer, the node would report a stalled disk and hand the role over.
+            let looks_stalled = Duration::from_millis(delay_ms) > 2 * shared.config.timers.disk_stall;
+            fills_the_log || looks_stalled || shared.handle.store().overlay.pending_bytes() > PENDING_BYTES_MAX
+        }
+        // A change of the active node waits for the apply thread.
+        _ => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_copying_within_one_batch_counts_as_a_delay() {
+        let mut delay = Delay::default();
+        let mut at = |now_ms, applied, held_bytes| delay.observe(now_ms, LogIndex(applied), held_bytes);
+        assert_eq!([at(0, 5, 0), at(5000, 5, 0)], [0, 0], "the node is idle");
+        assert_eq!([at(5100, 5, 10), at(5200, 5, 20), at(7000, 5, 30)], [0, 100, 1900]);
+        assert_eq!([at(7100, 6, 40), at(7200, 7, 50), at(7300, 7, 60)], [0, 0, 0]);
+    }
+}
