@@ -20,6 +20,8 @@ packages=(
     # what the tests put on the mount and under the store
     # (power cuts lay both file systems over each other on loop devices)
     attr acl e2fsprogs xfsprogs mount rsync fio python3 python3-lmdb logrotate nats-server
+    # the backup timer
+    restic
     # three booted machines, for the tests of systemd's units
     debootstrap systemd-container
     # what Docker and the OCF resource agents need; the tests unpack those two without installing them

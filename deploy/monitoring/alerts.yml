@@ -98,6 +98,15 @@ groups:
           summary: "Node {{ $labels.node }} has not finished a scrub for {{ $value | humanizeDuration }}."
           description: "Run `holdfast scrub` on that node, or raise `scrub.mib_s`."
 
+      - alert: HoldfastBackupOverdue
+        # Raise the limit if the backup runs less often than daily.
+        expr: time() - max by (cluster, name) (holdfast_backup_last_success_timestamp_seconds{name="backup"}) > 2 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} has had no backup for {{ $value | humanizeDuration }}."
+          description: "Read `journalctl -u holdfast-backup` and `systemctl list-timers` on each node."
+
       - alert: HoldfastCertificateExpiring
         expr: min by (cluster, node, certificate) (holdfast_certificate_expiry_timestamp_seconds) - time() < 30 * 86400
         labels: {severity: warning}

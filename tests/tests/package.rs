@@ -49,6 +49,13 @@ fn the_package_is_lintian_clean_and_complete() {
             "{file} is missing:\n{files}"
         );
     }
+    for file in [
+        "/systemd/system/holdfast-backup.timer",
+        "/systemd/system/holdfast-backup.service",
+        "/usr/libexec/holdfast/holdfast-backup",
+    ] {
+        assert!(files.contains(&format!("{file}\n")), "{file} is missing:\n{files}");
+    }
     assert!(!files.contains(".rs\n") && !files.contains("/tests/"), "{files}");
 }
 
