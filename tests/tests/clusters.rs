@@ -40,6 +40,7 @@ mod released_paths;
 mod reload;
 mod semantics;
 mod streams;
+mod snapshots;
 mod supervision;
 mod systemd;
 mod torture;

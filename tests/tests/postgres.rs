@@ -16,7 +16,7 @@ use rustix::process::Signal;
 const FAILOVERS: u64 = 3;
 
 /// PostgreSQL alone of the demo's units.
-fn unit() -> String {
+pub(crate) fn unit() -> String {
     let all = service::units(Path::new(env!("CARGO_BIN_EXE_holdfast-demo")), 1).unwrap();
     let mut table: toml::Table = all.parse().unwrap();
     let units = table["unit"].as_array_mut().unwrap();
@@ -24,7 +24,7 @@ fn unit() -> String {
     toml::to_string(&table).unwrap()
 }
 
-fn sql(place: &Place, limit: Duration, statement: &str) -> String {
+pub(crate) fn sql(place: &Place, limit: Duration, statement: &str) -> String {
     let answer = wait_for("PostgreSQL to answer", limit, || {
         run_ok(
             psql(place)?.args(["-v", "ON_ERROR_STOP=1", "-c", statement]),
@@ -58,7 +58,7 @@ fn verify_checksums(active: &Node) {
     active.signal_daemon("vip-agent", Signal::CONT).unwrap();
 }
 
-fn amcheck(lab: &Lab) {
+pub(crate) fn amcheck(lab: &Lab) {
     let mut command = lab
         .client_command(postgresql::programs().unwrap().join("pg_amcheck"))
         .unwrap();

@@ -1,0 +1,185 @@
+//! The shipped restic job, from a cluster under load to a restore into a new cluster.
+
+use std::fs;
+use std::path::Path;
+use std::process::Stdio;
+
+use super::{roles, sh, text, try_sh, without_agent};
+use crate::common::{PATIENCE, assert_same, lab, lab_for, ready, seconds, start};
+use crate::postgres::{amcheck, sql, unit};
+use holdfast_tests::clock::wait_for;
+use holdfast_tests::demo::client::{Client, Place};
+use holdfast_tests::demo::{postgresql, service, verify};
+use holdfast_tests::lab::{Lab, LabOptions, Node};
+use holdfast_tests::process::run_ok;
+
+const RECORDINGS: usize = 200;
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/backup/holdfast-backup");
+/// Prints the name and the size of each recording.
+const SIZES: &str = "find pbx/recordings -type f -printf '%p %s\\n'";
+
+/// The settings that /etc/holdfast/backup.env holds on a server, as a line of shell.
+fn settings(directory: &Path) -> String {
+    let directory = directory.display();
+    format!(
+        "export RESTIC_REPOSITORY={directory}/repository RESTIC_CACHE_DIR={directory}/cache RESTIC_PASSWORD=test \
+         HOLDFAST_BACKUP_KEEP='--keep-last 1';"
+    )
+}
+
+fn place(lab: &Lab) -> Place {
+    Place {
+        netns: lab.client_netns(),
+        vip: lab.vip(),
+    }
+}
+
+/// Does what the timers of the three nodes do.
+fn back_up_from_all(lab: &Lab, directory: &Path) {
+    let begin = |node: &Node| {
+        let (node, directory) = (node.clone(), directory.to_owned());
+        start(move || try_sh(&node, &directory, &format!("{} {SCRIPT}", settings(&directory))))
+    };
+    for job in lab.nodes().iter().map(begin).collect::<Vec<_>>() {
+        let output = job.within(seconds(200)).unwrap();
+        assert!(output.status.success(), "{}", text(&output.stderr));
+    }
+}
+
+fn tags(node: &Node, directory: &Path) -> Vec<String> {
+    let listed = sh(
+        node,
+        directory,
+        &format!("{} restic snapshots --json", settings(directory)),
+    );
+    let listed: Vec<serde_json::Value> = serde_json::from_str(&listed).unwrap();
+    listed.iter().map(|it| it["tags"][0].as_str().unwrap().into()).collect()
+}
+
+fn sizes(listing: &str) -> Vec<(&str, usize)> {
+    let lines = listing.lines().map(|line| line.rsplit_once(' ').unwrap());
+    lines.map(|(name, size)| (name, size.parse().unwrap())).collect()
+}
+
+#[test]
+fn a_backup_under_pgbench_and_200_recordings_restores_into_a_new_cluster() {
+    let work = tempfile::tempdir_in("/var/tmp").unwrap();
+    let (work, restic) = (work.path(), settings(work.path()));
+    let units = service::units(Path::new(env!("CARGO_BIN_EXE_holdfast-demo")), RECORDINGS as u32).unwrap();
+    let options = LabOptions {
+        units,
+        log_mib: 256,
+        ..LabOptions::default()
+    };
+    let old = lab_for(options, seconds(600));
+    let table = "CREATE TABLE demo (number bigint PRIMARY KEY, at timestamptz DEFAULT now())";
+    sql(&place(&old), seconds(120), table);
+    let active = ready(&old);
+    sh(&active, work, &format!("{restic} restic init"));
+    let pgbench = |arguments: &[&str]| {
+        let program = postgresql::programs().unwrap().join("pgbench");
+        let mut command = old.client_command(program).unwrap();
+        command.args(["-h", &old.vip().to_string(), "-U", "postgres"]);
+        command.args(arguments).arg("postgres");
+        command
+    };
+    run_ok(&mut pgbench(&["-i", "-s", "1"]), seconds(180)).unwrap();
+    let mut load = pgbench(&["-c", "4", "-T", "600"])
+        .stdout(Stdio::null())
+        .spawn()
+        .unwrap();
+    let client = Client::start(place(&old));
+    let history = |lab: &Lab| -> u64 {
+        let count = sql(&place(lab), seconds(120), "SELECT count(*) FROM pgbench_history");
+        count.trim().parse().unwrap()
+    };
+    let under_load = wait_for("the load", seconds(120), || {
+        let recordings = sh(&active, &active.mnt(), SIZES).lines().count();
+        Ok((recordings >= RECORDINGS && client.acks().len() >= 50 && history(&old) >= 200).then_some(()))
+    });
+    under_load.unwrap();
+
+    let (acks, transactions, recorded) = (client.acks(), history(&old), sh(&active, &active.mnt(), SIZES));
+    back_up_from_all(&old, work);
+    assert!(load.try_wait().unwrap().is_none(), "pgbench ended during the backup");
+    assert_eq!(ready(&old).name(), active.name());
+    load.kill().and_then(|()| load.wait()).unwrap();
+    client.stop();
+    assert_eq!(tags(&active, work), ["complete"]);
+    sh(&active, work, "holdfast pbx stop");
+    let restore = format!("{restic} restic restore latest --tag complete --target restored");
+    sh(&active, work, &restore);
+    // Recordings only grow, so each restored one must be the beginning of the live one.
+    let restored = work.join("restored/backup");
+    for (name, size) in sizes(&recorded) {
+        let (live, saved) = (fs::read(active.mnt().join(name)), fs::read(restored.join(name)));
+        let (live, saved) = (live.unwrap(), saved.unwrap());
+        assert!(saved.len() >= size && live.starts_with(&saved), "{name}");
+    }
+    drop(old);
+
+    let options = LabOptions {
+        units: unit(),
+        log_mib: 256,
+        ..LabOptions::default()
+    };
+    let new = lab_for(options, seconds(600));
+    sql(&place(&new), seconds(120), "SELECT 1");
+    let active = ready(&new);
+    sh(&active, &active.mnt(), "holdfast pbx stop; find . -mindepth 1 -delete");
+    sh(&active, &restored, "holdfast import . --final; holdfast pbx start");
+    assert!(history(&new) >= transactions);
+    let finding = verify::transactions(&place(&new), &acks);
+    assert!(finding.holds, "{}", finding.sentence);
+    let is_balanced = "SELECT (SELECT sum(abalance) FROM pgbench_accounts) = (SELECT sum(delta) FROM pgbench_history) \
+                       AND (SELECT sum(bbalance) FROM pgbench_branches) = (SELECT sum(delta) FROM pgbench_history)";
+    assert_eq!(sql(&place(&new), PATIENCE, is_balanced).trim(), "t");
+    amcheck(&new);
+    sh(
+        &active,
+        &active.mnt(),
+        &format!("diff -r pbx {}/pbx", restored.display()),
+    );
+    assert_same(&new);
+}
+
+#[test]
+fn one_file_can_be_restored_and_a_backup_whose_snapshot_ended_is_not_marked_complete() {
+    let work = tempfile::tempdir_in("/var/tmp").unwrap();
+    let (work, restic) = (work.path(), settings(work.path()));
+    let lab = lab(without_agent());
+    let (active, standby) = roles(&lab);
+    sh(&active, work, &format!("{restic} restic init"));
+    for content in ["first", "second"] {
+        sh(
+            &active,
+            &active.mnt(),
+            &format!("mkdir -p prompts; echo {content} >prompts/welcome"),
+        );
+        back_up_from_all(&lab, work);
+    }
+    assert_eq!(tags(&active, work), ["complete"], "only the last one is kept");
+
+    // This restic deletes the snapshot after it has read it, which is the latest moment for an early end.
+    let real = sh(&standby, work, "command -v restic");
+    let wrapper = format!(
+        "#!/bin/sh\n{} \"$@\" || exit\n[ $1 != backup ] || holdfast snapshot delete backup\n",
+        real.trim()
+    );
+    fs::write(work.join("restic"), wrapper).unwrap();
+    sh(&active, &active.mnt(), "echo third >prompts/welcome");
+    // Only the node that made the last backup begins a new round within five minutes.
+    let status = lab.status().unwrap();
+    let last = lab.node(status["backups"][0]["node"].as_str().unwrap());
+    let failed = try_sh(
+        last,
+        work,
+        &format!("chmod +x restic; {restic} PATH=$PWD:$PATH {SCRIPT}"),
+    );
+    assert!(!failed.status.success());
+    assert_eq!(tags(&active, work), ["complete", "incomplete"]);
+
+    let restore = "restic restore latest --tag complete --target restored --include /backup/prompts/welcome";
+    sh(&active, work, &format!("{restic} {restore}"));
+    assert_eq!(sh(&active, work, "cat restored/backup/prompts/welcome"), "second\n");
+}
