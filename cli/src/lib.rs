@@ -3,11 +3,11 @@
 //! The state of the cluster comes from the daemon, which is the crate `holdfast-daemon`.
 
 pub mod authority;
-#[doc(hidden)]
-pub mod bar;
 pub mod check;
 pub mod classes;
 pub mod command;
+#[doc(hidden)]
+pub mod compat;
 pub mod configure;
 pub mod doctor;
 pub mod error;
@@ -33,5 +33,7 @@ pub mod status;
 pub mod switchover;
 pub mod validate;
 
+#[doc(hidden)]
+pub use compat::bar;
 pub use holdfast_daemon::{clock, words};
 use holdfast_daemon::{escape, last_heard, orders, paths};

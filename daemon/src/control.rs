@@ -181,7 +181,7 @@ async fn switchover(
     };
     let from = shared.node().name.clone();
     let to = Some(to).filter(|to| !to.is_empty());
-    let mut handing_over = std::pin::pin!(shared.handle.hand_over(to));
+    let mut handing_over = std::pin::pin!(shared.handle.switch_over(to));
     // The first step is announced only when the switchover has begun, because the request may be refused.
     let has_begun = || shared.view().handover.is_some();
     let is_anothers = has_begun();
@@ -205,7 +205,7 @@ async fn switchover(
             let _ = events.send(step(format!("{active} has taken the active role"))).await;
             serving(&shared, &peers, active).await
         }
-        Err(why) => Err(Status::failed_precondition(why)),
+        Err(why) => Err(Status::failed_precondition(why.to_string())),
     };
     let _ = events.send(last).await;
 }

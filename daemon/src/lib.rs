@@ -332,14 +332,14 @@ async fn give_away(shared: &Shared) {
         }
         // It may have come back, or have gone where it was to go.
         if shared.is_active() {
-            shared.handle.hand_over(None).await.map(Some)
+            shared.handle.switch_over(None).await.map(Some)
         } else {
             Ok(None)
         }
     };
     match tokio::time::timeout(within, given).await {
         Ok(Ok(to)) => tracing::info!(to, "handed the active role over"),
-        Ok(Err(why)) => tracing::warn!(why, "stopping without a switchover"),
+        Ok(Err(why)) => tracing::warn!(why = why.to_string(), "stopping without a switchover"),
         Err(_) => tracing::warn!("the switchover did not finish in time; stopping without it"),
     }
 }

@@ -328,9 +328,7 @@ fn node(member: &Member) -> anyhow::Result<Node> {
 fn restore_membership(before: &Current) -> anyhow::Result<bool> {
     let file = &before.config.file;
     let found = holdfast_config::load_without_keys(file)?.cluster;
-    let names = |cluster: &Cluster| cluster.nodes.iter().map(|node| node.name.clone()).collect::<Vec<_>>();
-    let is_ours = found.id == before.cluster.id && names(&found) == names(&before.cluster);
-    if found.revision >= before.cluster.revision || !is_ours {
+    if found.revision >= before.cluster.revision || !is_same_cluster(&found, &before.cluster) {
         return Ok(false);
     }
     edit::replace(file, &edit::with_places(file, &before.cluster)?)?;
@@ -343,19 +341,22 @@ fn restore_membership(before: &Current) -> anyhow::Result<bool> {
     Ok(true)
 }
 
+/// True if both have the same id and the same node names in the same order.
+fn is_same_cluster(one: &Cluster, other: &Cluster) -> bool {
+    let names = |cluster: &Cluster| cluster.nodes.iter().map(|node| node.name.clone()).collect::<Vec<_>>();
+    one.id == other.id && names(one) == names(other)
+}
+
+/// True if both configure the same node of the same cluster. That cannot change while the daemon runs.
+pub(crate) fn is_same_member(one: &Config, other: &Config) -> bool {
+    one.this == other.this && is_same_cluster(&one.cluster, &other.cluster)
+}
+
 fn load(before: &Current) -> anyhow::Result<Current> {
     let found = holdfast_config::load(&before.config.file)?;
     let known = &before.config;
-    let names = |config: &Config| {
-        config
-            .cluster
-            .nodes
-            .iter()
-            .map(|node| node.name.clone())
-            .collect::<Vec<_>>()
-    };
     anyhow::ensure!(
-        names(&found) == names(known) && found.this == known.this && found.cluster.id == known.cluster.id,
+        is_same_member(&found, known),
         "{}: the names and order of the nodes and the cluster's id cannot change while the daemon runs",
         known.file.display()
     );

@@ -1,4 +1,4 @@
-//! A rolling upgrade: nodes one release apart work together in any role, those further apart refuse each other in words.
+//! Nodes whose protocol numbers differ by one work together in any role. Others refuse each other and explain why.
 
 use crate::common::{PATIENCE, assert_same, content, lab, log, ready, stop, wait_logged, wait_status, write_synced};
 use crate::copies::lose_store;
@@ -94,11 +94,7 @@ fn two_releases_apart_is_refused_in_words_and_the_others_go_on() {
     restart_as(far, theirs);
     let speaks = |node: &Node, version| format!("{} speaks version {version} of the stream", node.name());
     let (theirs, own) = (speaks(far, theirs), speaks(&active, PROTOCOL));
-    let way = format!(
-        "upgrade {} to a release that speaks version {}",
-        active.name(),
-        PROTOCOL + 1
-    );
+    let way = format!("install a released build on {}", far.name());
     wait_status(
         &active,
         &[&format!("cannot connect to {}", far.name()), &theirs, &own, &way],

@@ -113,8 +113,12 @@ impl Redactor {
         };
         let mut root = Value::Table(table);
         self.value("", &mut root);
-        let text = toml::to_string(&root).unwrap_or_default();
-        format!("# Comments, the arguments of commands, OCF parameters and the paths of URLs are removed.\n{text}")
+        match toml::to_string(&root) {
+            Ok(text) => format!(
+                "# Comments, the arguments of commands, OCF parameters and the paths of URLs are removed.\n{text}"
+            ),
+            Err(error) => format!("# The file is left out, because writing it without its secrets failed: {error}\n"),
+        }
     }
 
     fn value(&mut self, key: &str, value: &mut Value) {

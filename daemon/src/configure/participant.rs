@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use holdfast_config::edit::{self, Replacement};
-use holdfast_config::{Config, Finding, Review, Severity, render, settings, text};
+use holdfast_config::{Finding, Review, Severity, render, settings, text};
 use holdfast_proto::configure::participant_server::Participant;
 use holdfast_proto::configure::{Activated, DiffRequest, Done, NodeSettings, PrepareRequest, Prepared, Transaction};
 use holdfast_replicator::clock::boottime_ms;
@@ -134,7 +134,7 @@ impl ParticipantService {
         let mut findings = review.findings();
         let refusal = match review.config() {
             None => "the new configuration has errors",
-            Some(config) if !is_same_member(config, &self.shared.config) => {
+            Some(config) if !crate::live::is_same_member(config, &self.shared.config) => {
                 "the cluster's id, the nodes' names and their order, and this node's name cannot be changed"
             }
             Some(config) => {
@@ -193,18 +193,6 @@ impl ParticipantService {
             tokio::time::sleep(POLL_EVERY).await;
         }
     }
-}
-
-fn is_same_member(one: &Config, other: &Config) -> bool {
-    let names = |config: &Config| {
-        config
-            .cluster
-            .nodes
-            .iter()
-            .map(|node| node.name.clone())
-            .collect::<Vec<_>>()
-    };
-    one.cluster.id == other.cluster.id && one.this == other.this && names(one) == names(other)
 }
 
 #[tonic::async_trait]

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use holdfast_config::Config;
 use holdfast_storage::disk::real::RealDisk;
+use holdfast_storage::open::UNFORMATTED_ENTRIES;
 use holdfast_storage::store::identity::Identity;
 use rustix::fs::{StatVfsMountFlags, statfs, statvfs};
 
@@ -13,18 +14,6 @@ use super::Machine;
 use super::files::{can_be_directory, existing_ancestor, kind, resolve_parent};
 use crate::words;
 
-/// The names that a new store's directory may already contain.
-const STORE_ENTRIES: [&str; 9] = [
-    "data",
-    "log",
-    "meta",
-    "checkpoint.a",
-    "checkpoint.b",
-    "clean-stop",
-    "identity.new",
-    "lost+found",
-    "lock",
-];
 const EXT4: i64 = 0xef53;
 
 impl Machine<'_> {
@@ -69,7 +58,7 @@ impl Machine<'_> {
             return;
         }
         self.report("store.path", store_file_system(volume).map(drop));
-        if let Some(name) = entries(path).find(|name| !STORE_ENTRIES.contains(&name.as_str())) {
+        if let Some(name) = entries(path).find(|name| !UNFORMATTED_ENTRIES.contains(&name.as_str())) {
             let message =
                 format!("expected an empty directory or a Holdfast store; got {path:?}, which contains {name:?}");
             self.report("store.path", Err(message));

@@ -114,7 +114,7 @@ async fn answer<T>(
 }
 
 impl Environment for Repairer {
-    type Answers = mpsc::UnboundedReceiver<(u64, Part)>;
+    type Answers = mpsc::UnboundedReceiver<(NodeId, Part)>;
 
     fn id(&self) -> NodeId {
         self.shared.id()
@@ -145,13 +145,13 @@ impl Environment for Repairer {
     }
 
     async fn ask(&self, part: CheckPart) -> Result<(LogIndex, Self::Answers), IntegrityError> {
-        let (index, answers) = self.shared.handle.check(part).await.map_err(IntegrityError::Reported)?;
-        Ok((LogIndex(index), answers))
+        let asked = self.shared.handle.begin_check(part).await;
+        asked.map_err(|error| IntegrityError::Reported(error.to_string()))
     }
 
     async fn next_answer(&self, answers: &mut Self::Answers, within_ms: u64) -> Heard {
         match timeout(Duration::from_millis(within_ms), answers.recv()).await {
-            Ok(Some((node, part))) => Heard::Answer(NodeId(node), part.found),
+            Ok(Some((node, part))) => Heard::Answer(node, part.found),
             Ok(None) => Heard::Closed,
             Err(_) => Heard::Nothing,
         }

@@ -97,17 +97,6 @@ fn refuse_without_room(disk: &RealDisk, options: &Options) -> Result<(), Replica
 /// Refuses a directory with foreign files, which was probably named by mistake. Files from an interrupted format are
 /// allowed and are created again.
 fn refuse_foreign_files(store: &Path) -> Result<(), ReplicaError> {
-    const OURS: [&str; 9] = [
-        "data",
-        "log",
-        "meta",
-        "checkpoint.a",
-        "checkpoint.b",
-        "clean-stop",
-        "identity.new",
-        "lost+found",
-        "lock",
-    ];
     let entries = std::fs::read_dir(store).map_err(|source| StoreError::Disk {
         what: "listing",
         path: store.display().to_string(),
@@ -115,7 +104,7 @@ fn refuse_foreign_files(store: &Path) -> Result<(), ReplicaError> {
     })?;
     for entry in entries.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        if !OURS.contains(&name.as_str()) {
+        if !storage::UNFORMATTED_ENTRIES.contains(&name.as_str()) {
             let why = format!(
                 "the directory contains {name} and is not a Holdfast store; `store.path` must name an empty directory or a store"
             );

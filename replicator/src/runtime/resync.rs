@@ -82,8 +82,9 @@ impl Handle {
             match step {
                 EndStep::Done(joint) => return Ok(joint),
                 EndStep::Mark => {
-                    let (index, _answers) = self.check(end_mark()).await.map_err(ResyncError::Reported)?;
-                    ending.marked(LogIndex(index), boottime_ms());
+                    let marked = self.begin_check(end_mark()).await;
+                    let (index, _answers) = marked.map_err(|error| ResyncError::Reported(error.to_string()))?;
+                    ending.marked(index, boottime_ms());
                 }
                 EndStep::Wait => {
                     if tokio::time::timeout(COMMITTED_WITHIN, watch.changed()).await == Ok(false) {

@@ -20,6 +20,20 @@ use crate::store::identity::{Identity, WITHOUT_PLACEMENT};
 use crate::types::LogIndex;
 use std::sync::Arc;
 
+/// The names that a directory may contain before it is formatted: the file system's own, and what an interrupted format
+/// leaves.
+pub const UNFORMATTED_ENTRIES: [&str; 9] = [
+    "data",
+    "log",
+    "meta",
+    "checkpoint.a",
+    "checkpoint.b",
+    "clean-stop",
+    "identity.new",
+    "lost+found",
+    "lock",
+];
+
 /// A store that is open, and what its log says. Nothing has been redone yet: entries behind `checkpoint`
 /// are applied again as the cluster confirms that they are committed.
 pub struct Opened<D: Disk, M: Meta> {

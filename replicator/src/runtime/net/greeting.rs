@@ -1,7 +1,7 @@
 //! The handshake, which identifies the peer and checks that it belongs to this cluster.
 
-use super::Local;
 use super::frames::{self, Batch, invalid};
+use super::{Local, PROTOCOL};
 use crate::runtime::clock::boottime_ms;
 use holdfast_proto::stream::{Frame, Hello, Refused, frame::Body};
 use std::io;
@@ -42,15 +42,11 @@ pub struct Speaker<'a> {
     pub version: &'a str,
 }
 
-/// The version that both speak: the lower of two that are at most one release apart.
+/// Returns the version that both nodes use, which is the lower one. Every release announces [`PROTOCOL`]. A number that
+/// differs by one is accepted too, because released nodes accept it.
 pub fn agreed(own: Speaker<'_>, theirs: Speaker<'_>) -> Result<u32, String> {
-    let (lower, higher) = if own.protocol < theirs.protocol {
-        (own, theirs)
-    } else {
-        (theirs, own)
-    };
-    if higher.protocol - lower.protocol <= 1 {
-        return Ok(lower.protocol);
+    if own.protocol.abs_diff(theirs.protocol) <= 1 {
+        return Ok(own.protocol.min(theirs.protocol));
     }
     let says = |who: Speaker<'_>| {
         format!(
@@ -58,12 +54,12 @@ pub fn agreed(own: Speaker<'_>, theirs: Speaker<'_>) -> Result<u32, String> {
             who.node, who.protocol, who.version
         )
     };
+    let unreleased = std::cmp::max_by_key(own, theirs, |who| who.protocol.abs_diff(PROTOCOL));
     Err(format!(
-        "{}, {}, and nodes more than one version apart don't understand each other: upgrade {} to a release that speaks version {}, then to the next",
+        "{}, and {}. Every release speaks version {PROTOCOL}: install a released build on {}",
         says(theirs),
         says(own),
-        lower.node,
-        lower.protocol + 1
+        unreleased.node
     ))
 }
 
@@ -233,10 +229,10 @@ mod tests {
     #[test]
     fn others_are_refused_with_both_versions_and_a_way() {
         for (own, theirs, way) in [
-            (5, 7, "upgrade n1 to a release that speaks version 6"),
-            (5, 3, "upgrade n2 to a release that speaks version 4"),
-            (5, 0, "upgrade n2 to a release that speaks version 1"),
-            (5, u32::MAX, "upgrade n1 to a release that speaks version 6"),
+            (2, 4, "install a released build on n2"),
+            (4, 2, "install a released build on n1"),
+            (2, 0, "install a released build on n2"),
+            (2, u32::MAX, "install a released build on n2"),
         ] {
             let why = between(own, theirs).unwrap_err();
             for part in [

@@ -78,6 +78,6 @@ fn handshake(hello: Hello) -> PeerEvent {
     })
 }
 
-/// The replication protocol version of this release. With a peer that is one version apart, both use the lower one.
-/// docs/adr/0016-versions.md describes what a new version may change.
+/// The replication protocol version of every release. It must not change: a new kind of message raises the feature level
+/// in the handshake instead. See docs/adr/0016-versions.md.
 pub const PROTOCOL: u32 = 2;
