@@ -78,28 +78,10 @@ async fn send(shared: Arc<Shared>, facts: mpsc::Sender<Result<LeaseFacts, Status
 }
 
 fn lease_facts(shared: &Shared, view: &View) -> LeaseFacts {
-    let (role, grace_until_ms) = match view.role {
-        Role::None => (control::Role::Standby, 0),
-        Role::Promoting { .. } => (control::Role::Promoting, 0),
-        Role::Active { .. } => (control::Role::Active, 0),
-        Role::Suspended { grace_until_ms, .. } => (control::Role::Suspended, grace_until_ms),
-        Role::Lost { .. } => (control::Role::Lost, 0),
-        Role::HandOver { .. } => (control::Role::Handover, 0),
-    };
     let given = shared.orders.current();
     LeaseFacts {
         node: shared.node().name.clone(),
-        role: role.into(),
-        term: if view.role == Role::None {
-            view.term
-        } else {
-            view.role.term()
-        },
-        lease_until_ms: view.lease_until_ms,
-        vip_not_before_ms: view.vip_not_before_ms,
-        writable: matches!(view.role, Role::Active { .. } | Role::HandOver { .. }),
         active: shared.active().unwrap_or_default(),
-        grace_until_ms,
         mount_path: shared.config.mount.path.display().to_string(),
         pbx_stopped: orders::in_force(&given, orders::STOP).is_some(),
         maintenance: orders::in_force(&given, orders::MAINTENANCE).is_some(),
@@ -112,6 +94,7 @@ fn lease_facts(shared: &Shared, view: &View) -> LeaseFacts {
             role == control::Role::Active && agent.vip_held && !agent.gives_up
         }) > 0,
         vip_unanswered: count_peers(shared, |_, agent| agent.vip_unanswered) == 2,
+        ..view.lease_facts()
     }
 }
 

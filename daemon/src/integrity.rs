@@ -2,9 +2,9 @@
 
 use crate::repair::Repairer;
 use crate::shared::Shared;
-use holdfast_proto::control::{self as proto, NodeStatus};
+use holdfast_proto::control::NodeStatus;
 use holdfast_replicator::clock::unix_ms;
-use holdfast_replicator::integrity::{Damage, DigestWatch, Distrust, Finding, Trust, compare_digests};
+use holdfast_replicator::integrity::{Damage, DigestWatch, Trust, compare_digests};
 use holdfast_replicator::{Handle, NodeId};
 use holdfast_storage::error::{StoreError, chain};
 use holdfast_storage::types::LogIndex;
@@ -47,15 +47,6 @@ impl Integrity {
     pub(crate) fn trust(&self) -> Trust {
         *self.trust.borrow()
     }
-
-    /// The log indexes that go with `odd_one_out` and `unheard` in this node's status.
-    pub(crate) fn indexes(trust: &Trust) -> proto::TrustIndexes {
-        proto::TrustIndexes {
-            divergent: trust.divergent.as_of.0,
-            resynced: trust.resynced.as_of.0,
-            agreed: trust.agreed.0,
-        }
-    }
 }
 
 impl Shared {
@@ -89,26 +80,9 @@ impl Shared {
     }
 
     pub(crate) fn hear_trust(&self, from: NodeId, status: &NodeStatus) {
-        let (divergent, resynced) = (self.id_of(&status.odd_one_out), self.id_of(&status.unheard));
-        let finding = |node, as_of| Finding {
-            node,
-            as_of: LogIndex(as_of),
-        };
-        let history = self.handle.lineage().history();
-        let is_followed = self.view().leader == Some(from.0) && status.role() == proto::Role::Active;
-        match status.trust {
-            Some(indexes) if history != 0 && status.history == history => self.update_trust(|trust| {
-                trust.merge(&Trust {
-                    divergent: finding(divergent, indexes.divergent),
-                    resynced: finding(resynced, indexes.resynced),
-                    agreed: LogIndex(indexes.agreed),
-                });
-            }),
-            None if is_followed => self.update_trust(|trust| {
-                trust.follow_older_release(Distrust { divergent, resynced }, LogIndex(status.committed));
-            }),
-            _ => {}
-        }
+        let view = self.view();
+        let local = self.local(&view);
+        self.update_trust(|trust| local.hear_trust(trust, from, status));
     }
 
     /// Makes the current trust durable. Returns false after a failure, which is logged.
@@ -123,21 +97,9 @@ impl Shared {
     }
 
     fn write_trust(&self) -> Result<(), StoreError> {
-        // Nothing more is written to a disk that has failed.
-        if self.view().out {
-            return Ok(());
-        }
         let mut saved = lock(&self.integrity.saved);
-        let (trust, store) = (self.integrity.trust(), self.handle.store());
-        if !trust.is_stored_as(&saved) {
-            trust.save(store.data.disk(), self.handle.lineage().history())?;
-            *saved = trust;
-        }
-        if trust.has_agreed_after(self.handle.last_before()) && self.handle.is_redone() && !store.unverified.is_empty()
-        {
-            store.unverified.clear(store.data.disk())?;
-        }
-        Ok(())
+        let trust = self.integrity.trust();
+        trust.persist(&mut saved, self.handle.shared(), &self.view())
     }
 }
 

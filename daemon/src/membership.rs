@@ -3,7 +3,7 @@
 
 use crate::peers::{Control, Peers};
 use crate::shared::Shared;
-use crate::{status, words};
+use crate::words;
 use holdfast_proto::control::change_request::Change;
 use holdfast_proto::control::places_server::Places;
 use holdfast_proto::control::{
@@ -11,7 +11,7 @@ use holdfast_proto::control::{
 };
 use holdfast_replicator::NodeId;
 use holdfast_replicator::clock::boottime_ms;
-use holdfast_replicator::membership::{self, ChangeRefusal, Peer, Snapshot, Spread};
+use holdfast_replicator::membership::{self, ChangeRefusal, Snapshot, Spread};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
@@ -25,29 +25,11 @@ const SETTLED_AFTER: Duration = Duration::from_millis(500);
 
 impl Shared {
     pub(crate) fn membership(&self) -> Snapshot {
-        let (view, lineage) = (self.view(), self.handle.lineage());
-        let others = (1..).map(NodeId).zip(&self.config.cluster.nodes);
-        let peers = others.filter(|(id, _)| *id != self.id()).map(|(id, node)| {
-            let state = self.peer_state();
-            let peer = Peer {
-                status: state.peers.get(&node.name).map(|heard| heard.status.clone()),
-                is_silent: state.silent.contains_key(&node.name),
-                is_connected: view.peers.get(&id.0).is_some_and(|peer| peer.up),
-            };
-            (id, peer)
-        });
-        Snapshot {
-            id: self.id(),
-            members: self.live.now().members(),
-            history: lineage.history(),
-            is_data_elsewhere: lineage.elsewhere().is_some(),
-            is_recovering: self.handle.is_recovering(),
-            is_out: view.out,
-            is_forgetful: view.forgetful,
-            role: status::role(&view),
-            active: self.active().and_then(|name| self.id_of(&name)),
-            peers: peers.collect(),
-        }
+        self.local(&self.view()).membership(|node| {
+            let (name, state) = (self.name_of(node.0), self.peer_state());
+            let status = state.peers.get(&name).map(|heard| heard.status.clone());
+            (status, state.silent.contains_key(&name))
+        })
     }
 
     pub(crate) fn is_of_another_history(&self, status: &NodeStatus) -> bool {

@@ -17,7 +17,7 @@ use std::time::Duration;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Request, Status};
 
-const EVERY: Duration = Duration::from_secs(1);
+const EVERY: Duration = Duration::from_millis(holdfast_replicator::exchange::EVERY_MS);
 /// How long an operator's answer waits for the peers'.
 const AT_ONCE: Duration = Duration::from_millis(400);
 const WITHIN: Duration = Duration::from_millis(1500);

@@ -17,10 +17,13 @@ use crate::repair::Scrubber;
 use crate::resync;
 use holdfast_config::{Config, Node};
 use holdfast_replicator::clock::unix_ms;
+use holdfast_replicator::exchange::Local;
 use holdfast_replicator::roles::Role;
 use holdfast_replicator::view::View;
 use holdfast_replicator::{Handle, NodeId};
+use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::StoreError;
+use holdfast_storage::meta::rocks::Rocks;
 use std::sync::{Arc, Mutex};
 
 pub(crate) struct Shared {
@@ -119,16 +122,22 @@ impl Shared {
         self.handle.view().latest()
     }
 
+    /// Returns this node as the status exchange sees it.
+    pub(crate) fn local<'a>(&'a self, view: &'a View) -> Local<'a, RealDisk, Rocks> {
+        Local {
+            id: self.id(),
+            shared: self.handle.shared(),
+            view,
+            members: self.live.now().members(),
+        }
+    }
+
     pub(crate) fn is_active(&self) -> bool {
         matches!(self.view().role, Role::Active { .. })
     }
 
     /// Name of the node that serves, as far as this one knows.
     pub(crate) fn active(&self) -> Option<String> {
-        let view = self.view();
-        match view.role {
-            Role::Active { .. } | Role::HandOver { .. } => Some(self.node().name.clone()),
-            _ => view.leader.map(|id| self.name_of(id)),
-        }
+        self.view().active(self.id()).map(|id| self.name_of(id.0))
     }
 }

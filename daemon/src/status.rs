@@ -1,15 +1,12 @@
 //! This node's state in the words of the control protocol.
 
-use super::integrity::Integrity;
 use super::shared::{MountKind, Shared};
 use super::{links, notices, report};
 use holdfast_proto::control::{ClusterStatus, Failover, NodeStatus, PeerView, Role};
-use holdfast_replicator::NodeId;
 use holdfast_replicator::clock::{boottime_ms, unix_ms};
 use holdfast_replicator::fitness::PLANNED;
-use holdfast_replicator::roles;
-use holdfast_replicator::view::{self, View};
 use holdfast_storage::disk::io_uring_refusal;
+use holdfast_replicator::view;
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::task::JoinError;
@@ -37,20 +34,13 @@ pub(crate) fn node(shared: &Shared) -> NodeStatus {
         .into_iter()
         .next()
         .map(|id| shared.name_of(id));
-    let role = role(&view);
+    let role = view.reported_role();
     let cannot_because = notices::cannot_take_over(shared, &view, agent.as_ref(), mount_fault.as_ref(), offer);
     let trust = shared.integrity.trust();
-    let name = |node: Option<NodeId>| node.map(|node| shared.name_of(node.0)).unwrap_or_default();
     NodeStatus {
-        name: shared.node().name.clone(),
-        id: shared.config.this as u64 + 1,
-        role: role.into(),
         term: view.term,
-        leader: view.leader.map(|id| shared.name_of(id)).unwrap_or_default(),
         sequenced: view.sequenced,
         durable: view.durable,
-        committed: view.committed,
-        applied: view.applied,
         checkpointed: view.checkpointed,
         first_index: view.first,
         lag_bytes: view.lag.bytes,
@@ -74,43 +64,17 @@ pub(crate) fn node(shared: &Shared) -> NodeStatus {
         resident_bytes: resident_bytes(),
         io_engine: io_uring_refusal().map_or("io_uring", |_| "plain").into(),
         io_uring_refusal: io_uring_refusal().unwrap_or_default().into(),
-        forgetful: view.forgetful,
-        unix_ms: unix_ms(),
-        needs_copy: (1..=shared.config.cluster.nodes.len() as u64)
-            .filter(|id| *id != shared.config.this as u64 + 1 && shared.handle.needs_copy(&view, *id))
-            .collect(),
-        copy: None,
         // Before the orders: whoever no longer sees a snapshot must see the success that its command has recorded.
         snapshots: shared.snapshots.list(),
         orders: Some(shared.orders.current()),
         software_differences: shared.software_differences(),
-        members: Some(shared.live.now().members()),
         settings: shared.settings(),
-        odd_one_out: name(trust.divergent.node),
-        unheard: name(trust.resynced.node),
-        trust: Some(Integrity::indexes(&trust)),
-        recovering: shared.handle.is_recovering(),
-        history: shared.handle.lineage().history(),
         scrub: Some(shared.scrubber.message()),
         links: links::of(shared, &view, now),
         problem_since: HashMap::new(),
         log_lines_dropped: notices::log_lines_dropped(agent.as_ref()),
         agent,
-    }
-}
-
-pub(crate) fn role(view: &View) -> Role {
-    match view.role {
-        roles::Role::Promoting { .. } => Role::Promoting,
-        roles::Role::Active { .. } => Role::Active,
-        roles::Role::Suspended { .. } => Role::Suspended,
-        roles::Role::Lost { .. } => Role::Lost,
-        roles::Role::HandOver { .. } => Role::Handover,
-        roles::Role::None if view.halted.is_some() => Role::Halted,
-        roles::Role::None if view.at_ms == 0 => Role::Starting,
-        roles::Role::None if view.candidate => Role::Candidate,
-        roles::Role::None if view.forgetful || view.lag.is_far() => Role::CatchingUp,
-        roles::Role::None => Role::Standby,
+        ..shared.local(&view).status(&trust, now)
     }
 }
 

@@ -1,12 +1,15 @@
 //! Keeps the released paths, names and signatures working. New code must not use this module.
 
+use crate::integrity::Write;
 use crate::raft::core::Core;
 use crate::raft::memory_log::OldEntries;
 use crate::raft::wire::PeerMessage;
 use crate::runtime::handle::Handle;
 use crate::{NodeId, node::Recipient};
 use holdfast_storage::integrity::check::Part;
+use holdfast_storage::integrity::repair::{Block, Key, Mended};
 use holdfast_storage::log::effects::CheckPart;
+use holdfast_storage::types::{LogIndex, Term};
 use tokio::sync::mpsc;
 
 impl<O: OldEntries> Core<O> {
@@ -27,6 +30,21 @@ impl Handle {
         let (sender, receiver) = mpsc::unbounded_channel();
         let index = self.sequence_check(part, Box::new(PlainIds(sender))).await;
         Ok((index.map_err(|error| error.to_string())?.0, receiver))
+    }
+
+    /// Does what `write_repair` does with `Write::Corrupt`.
+    pub async fn mend_damaged(&self, as_of: Option<LogIndex>, blocks: Vec<Block>) -> Option<Vec<Mended>> {
+        self.write_repair(Write::Corrupt(as_of, blocks)).await
+    }
+
+    /// Does what `write_repair` does with `Write::Divergent`.
+    pub async fn mend_blocks(&self, term: u64, as_of: LogIndex, blocks: Vec<Block>) -> Option<Vec<Mended>> {
+        self.write_repair(Write::Divergent(Term(term), as_of, blocks)).await
+    }
+
+    /// Does what `write_repair` does with `Write::Keys`.
+    pub async fn mend_keys(&self, term: u64, as_of: LogIndex, keys: Vec<Key>) -> Option<Vec<Mended>> {
+        self.write_repair(Write::Keys(Term(term), as_of, keys)).await
     }
 }
 

@@ -6,6 +6,7 @@
 //! - [`write`]: the path of a change from its request to its acknowledgement;
 //! - [`node`]: the state machine of one node and its disk workers, which the daemon and the simulator both run;
 //! - [`membership`], [`integrity`] and [`resync`]: the decisions of membership changes, checks, repairs and resyncs;
+//! - [`exchange`]: what nodes learn from each other's status for those decisions;
 //! - [`runtime`]: the clock, the sockets and the threads that drive a node in the daemon.
 //!
 //! This crate knows nothing about FUSE or the virtual IP.
@@ -13,6 +14,7 @@
 #[doc(hidden)]
 pub mod compat;
 pub mod error;
+pub mod exchange;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;

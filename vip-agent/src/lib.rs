@@ -41,4 +41,5 @@ pub use clock::{BootMs, Now, UnixMs};
 pub use error::{Error, Result};
 pub use lease::{Facts, Orders, Role, Standing};
 pub use realtime::lock_memory;
+pub use report::role_report;
 pub use units::units_cgroup;

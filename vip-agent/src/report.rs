@@ -45,31 +45,39 @@ impl Reporter {
     }
 
     pub(crate) fn report(&self, core: &Core, now: Now) -> AgentReport {
-        let reasons = core.not_eligible_because(now);
         let inventory = self.inventory.borrow().clone();
         AgentReport {
-            vip_held: core.vip_held(),
-            released_term: core.released_term(),
             units: units(core, now.boot),
-            eligible: reasons.is_empty(),
-            not_eligible_because: reasons,
-            gives_up: core.gives_up(now),
-            last_resort: core.is_last_resort(now),
             phase: core.phase(now.boot),
             vip_since_unix_ms: millis(core.vip_since()),
-            units_healthy_unix_ms: millis(core.units_healthy_since()),
             vip: self.vip.clone(),
             interface: core.interface().unwrap_or_default().to_owned(),
             pid: self.pid,
             log_lines_dropped: holdfast_logging::dropped_lines(),
             notices: [notices(core), inventory.notices].concat(),
-            pbx_failed: core.pbx_failed(now),
             pbx_stable: core.pbx_stable(now.boot),
             restart_revision: core.restart_revision(),
             software: inventory.software,
             units_config: Some(self.units.clone()),
             vip_unanswered: core.vip_unanswered(),
+            ..role_report(core, now)
         }
+    }
+}
+
+/// Returns the parts of a report on which the active role depends.
+pub fn role_report(core: &Core, now: Now) -> AgentReport {
+    let reasons = core.not_eligible_because(now);
+    AgentReport {
+        vip_held: core.vip_held(),
+        released_term: core.released_term(),
+        eligible: reasons.is_empty(),
+        not_eligible_because: reasons,
+        gives_up: core.gives_up(now),
+        last_resort: core.is_last_resort(now),
+        units_healthy_unix_ms: millis(core.units_healthy_since()),
+        pbx_failed: core.pbx_failed(now),
+        ..AgentReport::default()
     }
 }
 

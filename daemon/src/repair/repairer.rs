@@ -165,12 +165,7 @@ impl Environment for Repairer {
     }
 
     async fn write(&self, write: Write) -> Option<Vec<Mended>> {
-        let handle = &self.shared.handle;
-        let outcomes = match write {
-            Write::Corrupt(as_of, blocks) => handle.mend_damaged(as_of, blocks).await,
-            Write::Divergent(term, as_of, blocks) => handle.mend_blocks(term.0, as_of, blocks).await,
-            Write::Keys(term, as_of, keys) => handle.mend_keys(term.0, as_of, keys).await,
-        }?;
+        let outcomes = self.shared.handle.write_repair(write).await?;
         let done = outcomes.iter().filter(|outcome| **outcome == Mended::Done);
         self.shared.monitor.repaired(done.count() as u64);
         Some(outcomes)

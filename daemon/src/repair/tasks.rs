@@ -2,20 +2,18 @@
 
 use super::Repairer;
 use super::repairer::READER_WAITS;
-use holdfast_replicator::clock::boottime_ms;
-use holdfast_replicator::integrity::{BATCH, Damage, Environment as _, UnverifiedRetry, request_examination};
+use holdfast_replicator::integrity::{Damage, Environment as _, watch_unverified};
 use holdfast_storage::types::BLOCK;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::Semaphore;
 
 /// The most reads whose blocks are repaired at the same time, and the most that wait for a repair.
 const READS_REPAIRED: usize = 8;
 const READS_WAITING: usize = 256;
-const UNVERIFIED_EVERY: Duration = Duration::from_secs(2);
 
 pub(crate) async fn follow(repairer: Arc<Repairer>) {
-    tokio::join!(reads(&repairer), rounds(&repairer), unverified(&repairer));
+    let unverified = watch_unverified(&*repairer, &repairer.shared().handle.store().unverified);
+    tokio::join!(reads(&repairer), rounds(&repairer), unverified);
 }
 
 async fn reads(repairer: &Arc<Repairer>) {
@@ -54,32 +52,5 @@ async fn rounds(repairer: &Repairer) {
         let blocks = shared.damage().begin_round(shared.handle.store().take_rotten());
         let repaired = repairer.repair(&blocks).await;
         shared.damage().end_round(&repaired);
-    }
-}
-
-async fn unverified(repairer: &Repairer) {
-    let applies = || UnverifiedRetry::applies(repairer.id(), repairer.view().role, repairer.distrust());
-    let unverified = &repairer.shared().handle.store().unverified;
-    let mut retry = UnverifiedRetry::default();
-    loop {
-        tokio::time::sleep(UNVERIFIED_EVERY).await;
-        if !retry.is_due(applies(), boottime_ms()) || unverified.is_empty() {
-            continue;
-        }
-        let blocks = unverified.blocks();
-        tracing::info!(
-            blocks = blocks.len(),
-            "this replica is divergent; comparing its unverified blocks with the other replicas"
-        );
-        for batch in blocks.chunks(BATCH) {
-            if !applies() {
-                break;
-            }
-            if let Err(why) = request_examination(repairer, batch, true).await {
-                tracing::warn!(%why, "comparing the unverified blocks failed; trying again later");
-                break;
-            }
-        }
-        retry.attempted(boottime_ms());
     }
 }

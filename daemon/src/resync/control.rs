@@ -13,10 +13,12 @@ use holdfast_proto::control::control_server::Control;
 use holdfast_proto::control::places_server::Places;
 use holdfast_proto::control::{
     AgentReport, ChangeAnswer, ChangeRequest, CheckEvent, CheckRequest, Classes, ClusterStatus, ClusterStatusRequest,
-    Configuration, ConfigurationRequest, LeaseFacts, ListClassesRequest, NodeStatus, NodeStatusRequest, PeerView, Role,
+    Configuration, ConfigurationRequest, LeaseFacts, ListClassesRequest, NodeStatus, NodeStatusRequest, PeerView,
     ScrubEvent, ScrubRequest, SwitchoverEvent, SwitchoverRequest,
 };
+use holdfast_replicator::NodeId;
 use holdfast_replicator::clock::unix_ms;
+use holdfast_replicator::exchange::status_during_resync;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_stream::wrappers::ReceiverStream;
@@ -36,11 +38,8 @@ pub(super) struct ReceiverControl {
 
 impl ReceiverControl {
     fn own(&self) -> NodeStatus {
-        let progress = self.progress.get();
+        let (id, progress) = (NodeId(self.config.this as u64 + 1), self.progress.get());
         NodeStatus {
-            name: self.config.cluster.nodes[self.config.this].name.clone(),
-            id: self.config.this as u64 + 1,
-            role: Role::CatchingUp.into(),
             leader: progress.source.clone(),
             mount_path: self.config.mount.path.display().to_string(),
             mounted: !progress.unmounted,
@@ -50,10 +49,8 @@ impl ReceiverControl {
             version: env!("CARGO_PKG_VERSION").into(),
             resident_bytes: resident_bytes(),
             unix_ms: unix_ms(),
-            copy: Some(progress.message()),
-            members: Some(self.live.now().members()),
             settings: alike::settings(&self.config),
-            ..NodeStatus::default()
+            ..status_during_resync(id, self.live.now().members(), progress.message())
         }
     }
 

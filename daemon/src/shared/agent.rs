@@ -75,28 +75,10 @@ impl Shared {
         let (drained, software_differs) = (self.is_drained(), !self.software_differences().is_empty());
         let mountable = self.mount_state().mount_fault.is_none();
         let state = self.agent_state();
-        let facts = match &state.agent {
-            None => AgentFacts {
-                connected: false,
-                eligible: mountable,
-                cannot_mount: !mountable,
-                drained,
-                ..AgentFacts::default()
-            },
-            Some(report) => AgentFacts {
-                connected: true,
-                eligible: report.eligible && mountable,
-                released_term: report.released_term,
-                vip_held: report.vip_held,
-                units_healthy: report.units_healthy_unix_ms > 0,
-                gives_up: report.gives_up,
-                last_resort: report.last_resort && mountable,
-                cannot_mount: !mountable,
-                pbx_failed: report.pbx_failed,
-                software_differs,
-                units_stop_ms: report.units_config.as_ref().map_or(0, |units| units.stop_timeout_ms),
-                drained,
-            },
+        let facts = AgentFacts {
+            software_differs: software_differs && state.agent.is_some(),
+            drained,
+            ..AgentFacts::of(state.agent.as_ref(), mountable)
         };
         drop(state);
         self.handle.agent(facts);

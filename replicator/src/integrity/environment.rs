@@ -3,6 +3,8 @@
 use super::{BlockId, Distrust, IntegrityError, RepairOrder};
 use crate::NodeId;
 use crate::node::view::View;
+use crate::node::worker::RepairWork;
+use crate::node::{Command, ReplyTo};
 use bytes::Bytes;
 use holdfast_storage::data::sums::Sum;
 use holdfast_storage::error::StoreError;
@@ -30,6 +32,18 @@ pub enum Write {
     Divergent(Term, LogIndex, Vec<repair::Block>),
     /// Keys that differ from the other replicas, under the same condition.
     Keys(Term, LogIndex, Vec<repair::Key>),
+}
+
+impl Write {
+    /// Returns the command with which the node carries this out. `done` is dropped if the node refuses.
+    pub fn into_command(self, done: ReplyTo<Vec<Mended>>) -> Command {
+        let (ordered_in, work) = match self {
+            Self::Corrupt(as_of, blocks) => (None, RepairWork::Blocks(as_of, blocks, done)),
+            Self::Divergent(term, as_of, blocks) => (Some(term), RepairWork::Blocks(Some(as_of), blocks, done)),
+            Self::Keys(term, as_of, keys) => (Some(term), RepairWork::Keys(as_of, keys, done)),
+        };
+        Command::Repair { work, ordered_in }
+    }
 }
 
 pub trait Environment: Sync {

@@ -5,14 +5,15 @@
 
 use super::order::{fetch_block, order_repairs, report_lost_write};
 use super::poll::Poll;
-use super::{BATCH, BlockId, Environment, IntegrityError, Write, compare};
-use crate::NodeId;
-use crate::node::role::Role;
+use super::{BATCH, BlockId, Environment, IntegrityError, UnverifiedRetry, Write, compare};
 use futures::future::join_all;
 use holdfast_storage::integrity::repair::{Mended, State};
 use holdfast_storage::log::effects::CheckPart;
+use holdfast_storage::store::unverified::Unverified;
 use holdfast_storage::types::BLOCK;
 use std::collections::BTreeMap;
+
+const UNVERIFIED_EVERY_MS: u64 = 2_000;
 
 /// What became of blocks that were suspected of corruption. Intact blocks do not appear.
 #[derive(Debug, Default)]
@@ -128,17 +129,40 @@ async fn repair_by_comparison(env: &impl Environment, blocks: &[BlockId], repair
     }
 }
 
+/// Has the blocks that redo could not verify compared and repaired whenever this replica is divergent. Never returns.
+pub async fn watch_unverified(env: &impl Environment, unverified: &Unverified) {
+    let applies = || UnverifiedRetry::applies(env.id(), env.view().role, env.distrust());
+    let mut retry = UnverifiedRetry::default();
+    loop {
+        env.pause(UNVERIFIED_EVERY_MS).await;
+        if !retry.is_due(applies(), env.now_ms()) || unverified.is_empty() {
+            continue;
+        }
+        let blocks = unverified.blocks();
+        tracing::info!(
+            blocks = blocks.len(),
+            "this replica is divergent; comparing its unverified blocks with the other replicas"
+        );
+        for batch in blocks.chunks(BATCH) {
+            if !applies() {
+                break;
+            }
+            if let Err(why) = request_examination(env, batch, true).await {
+                tracing::warn!(%why, "comparing the unverified blocks failed; trying again later");
+                break;
+            }
+        }
+        retry.attempted(env.now_ms());
+    }
+}
+
 /// Has the active node, which may be this one, run [`examine`].
 pub async fn request_examination(
     env: &impl Environment,
     blocks: &[BlockId],
     divergent_too: bool,
 ) -> Result<(), IntegrityError> {
-    let view = env.view();
-    let active = match view.role {
-        Role::Active { .. } | Role::HandOver { .. } => env.id(),
-        _ => view.leader.map(NodeId).ok_or(IntegrityError::NoActiveNode)?,
-    };
+    let active = env.view().active(env.id()).ok_or(IntegrityError::NoActiveNode)?;
     if active == env.id() {
         return examine(env, blocks, divergent_too).await;
     }

@@ -4,9 +4,12 @@
 //! Each finding carries the log index at which it was made, and the later one wins.
 
 use crate::NodeId;
+use crate::node::Shared;
+use crate::node::view::View;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::disk::state_file::{self, Contents};
 use holdfast_storage::error::StoreError;
+use holdfast_storage::meta::Meta;
 use holdfast_storage::types::LogIndex;
 
 const FILE: &str = "trust";
@@ -136,6 +139,29 @@ impl Trust {
         let (divergent, resynced) = (line(self.divergent), line(self.resynced));
         let text = format!("history {history}\ndivergent {divergent}\nresynced {resynced}\n");
         state_file::write(disk, FILE, &text)
+    }
+
+    /// Brings a running replica's store up to date: saves this unless `saved` is the same, and forgets the unverified
+    /// blocks once the replicas have been found equal.
+    pub fn persist<D: Disk, M: Meta>(
+        &self,
+        saved: &mut Self,
+        shared: &Shared<D, M>,
+        view: &View,
+    ) -> Result<(), StoreError> {
+        // Nothing more is written to a disk that has failed.
+        if view.out {
+            return Ok(());
+        }
+        let (disk, unverified) = (shared.store.data.disk(), &shared.store.unverified);
+        if !self.is_stored_as(saved) {
+            self.save(disk, shared.lineage.history())?;
+            *saved = *self;
+        }
+        if self.has_agreed_after(shared.last_before) && shared.is_redone() && !unverified.is_empty() {
+            unverified.clear(disk)?;
+        }
+        Ok(())
     }
 
     /// True if `save` would write the same for both.

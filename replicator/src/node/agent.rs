@@ -1,4 +1,8 @@
-//! What a node knows about its vip-agent.
+//! What a node and its vip-agent tell each other.
+
+use super::role::Role;
+use super::view::View;
+use holdfast_proto::control::{self as proto, AgentReport, LeaseFacts};
 
 /// The parts of vip-agent's report on which the active role depends.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,4 +27,52 @@ pub struct AgentFacts {
     pub drained: bool,
     /// The sum of the units' stop timeouts, which a reload may have raised since the daemon started. 0: not reported.
     pub units_stop_ms: u64,
+}
+
+impl AgentFacts {
+    /// `report` is `None` while the agent is not connected. The caller adds `software_differs` and `drained`.
+    pub fn of(report: Option<&AgentReport>, can_mount: bool) -> Self {
+        let Some(report) = report else {
+            return Self {
+                eligible: can_mount,
+                cannot_mount: !can_mount,
+                ..Self::default()
+            };
+        };
+        Self {
+            connected: true,
+            eligible: report.eligible && can_mount,
+            released_term: report.released_term,
+            vip_held: report.vip_held,
+            units_healthy: report.units_healthy_unix_ms > 0,
+            gives_up: report.gives_up,
+            last_resort: report.last_resort && can_mount,
+            cannot_mount: !can_mount,
+            pbx_failed: report.pbx_failed,
+            units_stop_ms: report.units_config.as_ref().map_or(0, |units| units.stop_timeout_ms),
+            ..Self::default()
+        }
+    }
+}
+
+impl View {
+    /// Returns what the agent must know about the role and the lease. The caller adds names and the operator's orders.
+    pub fn lease_facts(&self) -> LeaseFacts {
+        let (role, term) = match self.role {
+            Role::None => (proto::Role::Standby, self.term),
+            role => (self.reported_role(), role.term()),
+        };
+        LeaseFacts {
+            role: role.into(),
+            term,
+            lease_until_ms: self.lease_until_ms,
+            vip_not_before_ms: self.vip_not_before_ms,
+            writable: self.role.accepts(),
+            grace_until_ms: match self.role {
+                Role::Suspended { grace_until_ms, .. } => grace_until_ms,
+                _ => 0,
+            },
+            ..LeaseFacts::default()
+        }
+    }
 }

@@ -2,6 +2,7 @@
 
 use crate::id::NodeId;
 use holdfast_storage::log::placement::Thresholds;
+use crate::raft::lease::Timing;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]
@@ -61,6 +62,14 @@ impl Default for Limits {
 }
 
 impl Config {
+    /// Returns the timers that this node announces in its handshake.
+    pub fn timing(&self) -> Timing {
+        Timing {
+            lease_ms: self.lease_ms,
+            after_lease_ms: self.vip_wait_ms,
+        }
+    }
+
     pub(super) fn peers(&self) -> impl Iterator<Item = NodeId> {
         self.names.keys().copied().filter(|id| *id != self.id)
     }

@@ -59,6 +59,11 @@ impl<D: Disk, M: Meta> Shared<D, M> {
         self.recovering.load(Ordering::Relaxed)
     }
 
+    /// Returns true if everything up to `last_before` has been applied since this start.
+    pub fn is_redone(&self) -> bool {
+        self.store.applied() >= self.last_before
+    }
+
     /// Returns true if everything that a crash may have interrupted was applied again, so that the checksums match the
     /// files. `last` is the current end of the log; entries that were cut off were never applied.
     pub fn has_redone_crash(&self, last: LogIndex) -> bool {

@@ -1,9 +1,11 @@
 //! A snapshot of the node's state for the status, vip-agent and the owner of the mount.
 
+use crate::id::NodeId;
 use crate::node::disk_health::DiskTrouble;
 use crate::node::lag::Lag;
 use crate::node::role::Role;
 use crate::write::epoch::RoleEpoch;
+use holdfast_proto::control as proto;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -50,6 +52,29 @@ pub struct View {
     pub unapplied: Lag,
     /// The bytes that this node and the standby with more space can still store before changes are refused.
     pub room: u64,
+}
+
+impl View {
+    /// Returns the role as the control protocol reports it.
+    pub fn reported_role(&self) -> proto::Role {
+        match self.role {
+            Role::Promoting { .. } => proto::Role::Promoting,
+            Role::Active { .. } => proto::Role::Active,
+            Role::Suspended { .. } => proto::Role::Suspended,
+            Role::Lost { .. } => proto::Role::Lost,
+            Role::HandOver { .. } => proto::Role::Handover,
+            Role::None if self.halted.is_some() => proto::Role::Halted,
+            Role::None if self.at_ms == 0 => proto::Role::Starting,
+            Role::None if self.candidate => proto::Role::Candidate,
+            Role::None if self.forgetful || self.lag.is_far() => proto::Role::CatchingUp,
+            Role::None => proto::Role::Standby,
+        }
+    }
+
+    /// Returns the node that serves, as far as node `own`, whose view this is, knows.
+    pub fn active(&self, own: NodeId) -> Option<NodeId> {
+        self.role.accepts().then_some(own).or(self.leader.map(NodeId))
+    }
 }
 
 #[derive(Clone, Debug, Default)]

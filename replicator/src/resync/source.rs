@@ -1,6 +1,7 @@
 //! The source's decisions: whether it may serve a resync, where a pass begins, and where it ends.
 
 use super::{Basis, Kept, ResyncError};
+use crate::node::Shared;
 use crate::node::lineage::Lineage;
 use crate::node::view::{PeerView, View};
 use crate::raft::core::HERE_MS;
@@ -81,6 +82,28 @@ pub struct Source<'a, D: Disk, M: Meta> {
     /// Entries up to this one may have been applied before the node started.
     pub last_before: LogIndex,
     pub now_ms: u64,
+}
+
+impl<D: Disk, M: Meta> Shared<D, M> {
+    /// Returns this replica as the source of a resync. `view` is its latest one.
+    pub fn as_source<'a>(&'a self, view: &'a View, now_ms: u64) -> Source<'a, D, M> {
+        Source {
+            view,
+            gate: &self.gate,
+            lineage: &self.lineage,
+            kept: &self.kept,
+            store: &self.store,
+            log: &self.log,
+            is_recovering: self.is_recovering(),
+            last_before: self.last_before,
+            now_ms,
+        }
+    }
+
+    /// Returns what this replica would give up for a resync.
+    pub fn given_up(&self, view: &View) -> GivenUp {
+        given_up(&self.store_id, &self.log, LogIndex(view.sequenced), Term(view.term))
+    }
 }
 
 /// One pass of a resync on the source.

@@ -5,6 +5,7 @@ use super::driver::Control;
 use super::watch::Watch;
 use super::{RealShared, channel};
 use crate::id::NodeId;
+use crate::integrity::Write;
 use crate::node::dropped::Dropped;
 use crate::node::lineage::Lineage;
 use crate::node::worker::RepairWork;
@@ -15,12 +16,12 @@ use crate::write::request::{Done, Failure, Request, Scope};
 use holdfast_storage::RealStore;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::integrity::check::Part;
-use holdfast_storage::integrity::repair::{self, Mended, State};
+use holdfast_storage::integrity::repair::{Mended, State};
 use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::meta::digest::Mismatch;
 use holdfast_storage::open::recover;
 use holdfast_storage::snapshot::RealSnapshot;
-use holdfast_storage::types::{Ino, LogIndex, Term};
+use holdfast_storage::types::{Ino, LogIndex};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::mpsc;
@@ -259,44 +260,29 @@ impl Handle {
         index.await.unwrap_or(Err(CheckError::Stopping))
     }
 
-    /// Returns `None` if the work was dropped, because applying has stopped or because of `ordered_in`.
-    async fn repair<T: Send + 'static>(
-        &self,
-        ordered_in: Option<Term>,
-        work: impl FnOnce(ReplyTo<T>) -> RepairWork,
-    ) -> Option<T> {
+    /// Returns `None` if the work was dropped, because applying has stopped.
+    async fn repair<T: Send + 'static>(&self, work: impl FnOnce(ReplyTo<T>) -> RepairWork) -> Option<T> {
         let (done, outcome) = channel::one();
-        let work = work(done);
+        let (work, ordered_in) = (work(done), None);
         self.send(Command::Repair { work, ordered_in });
         outcome.await.ok()
     }
 
     /// Compares blocks on the disk with their checksums. Returns `None` if applying has stopped.
     pub async fn look(&self, blocks: Vec<(Ino, u64)>) -> Option<Vec<State>> {
-        self.repair(None, |done| RepairWork::Inspect(blocks, done)).await
+        self.repair(|done| RepairWork::Inspect(blocks, done)).await
     }
 
-    /// Repairs corrupt blocks, as `RepairWork::Blocks` describes. Returns `None` if applying has stopped.
-    pub async fn mend_damaged(&self, as_of: Option<LogIndex>, blocks: Vec<repair::Block>) -> Option<Vec<Mended>> {
-        self.repair(None, |done| RepairWork::Blocks(as_of, blocks, done)).await
-    }
-
-    /// Overwrites blocks in which this replica diverged at `as_of`, on the order of the leader of `term`. Returns `None`
-    /// also if this node is no longer a standby in that term.
-    pub async fn mend_blocks(&self, term: u64, as_of: LogIndex, blocks: Vec<repair::Block>) -> Option<Vec<Mended>> {
-        let work = |done| RepairWork::Blocks(Some(as_of), blocks, done);
-        self.repair(Some(Term(term)), work).await
-    }
-
-    /// Does for keys what `mend_blocks` does for blocks.
-    pub async fn mend_keys(&self, term: u64, as_of: LogIndex, keys: Vec<repair::Key>) -> Option<Vec<Mended>> {
-        let work = |done| RepairWork::Keys(as_of, keys, done);
-        self.repair(Some(Term(term)), work).await
+    /// Repairs blocks or keys. Returns `None` if applying has stopped or the node refuses the write.
+    pub async fn write_repair(&self, write: Write) -> Option<Vec<Mended>> {
+        let (done, outcome) = channel::one();
+        self.send(write.into_command(done));
+        outcome.await.ok()
     }
 
     /// Calls `Applier::correct_digest`. Returns `None` if applying has stopped.
     pub async fn correct_digest(&self, mismatch: Mismatch) -> Option<()> {
-        self.repair(None, |done| RepairWork::Digest(mismatch, done)).await
+        self.repair(|done| RepairWork::Digest(mismatch, done)).await
     }
 
     /// Calls `Applier::snapshot` between two batches. Returns `None` during redo, or if applying has stopped.

@@ -14,7 +14,6 @@ use holdfast_storage::integrity::repair::Since;
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::resync::{Joint, Target, is_copying};
 use holdfast_storage::store::identity::{Identity, hex};
-use holdfast_storage::types::{LogIndex, Term};
 use rand::RngExt as _;
 use std::sync::Arc;
 
@@ -31,32 +30,16 @@ impl Handle {
 
     /// True if all that may have been applied before this start was applied again.
     pub fn is_redone(&self) -> bool {
-        self.shared.store.applied() >= self.shared.last_before
+        self.shared.is_redone()
     }
 
     /// What this node would give up for a resync.
     pub fn given_up(&self) -> GivenUp {
-        let view = self.view.latest();
-        given_up(
-            &self.shared.store_id,
-            &self.shared.log,
-            LogIndex(view.sequenced),
-            Term(view.term),
-        )
+        self.shared.given_up(&self.view.latest())
     }
 
     fn source<'a>(&'a self, view: &'a View) -> Source<'a, RealDisk, Rocks> {
-        Source {
-            view,
-            gate: &self.shared.gate,
-            lineage: &self.shared.lineage,
-            kept: &self.shared.kept,
-            store: &self.shared.store,
-            log: &self.shared.log,
-            is_recovering: self.is_recovering(),
-            last_before: self.shared.last_before,
-            now_ms: boottime_ms(),
-        }
+        self.shared.as_source(view, boottime_ms())
     }
 
     /// Calls `decide` with this replica as it is now.

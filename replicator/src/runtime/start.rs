@@ -13,7 +13,6 @@ use crate::error::ReplicaError;
 use crate::id::NodeId;
 use crate::node::store_ids::StoreIds;
 use crate::node::{Config, Limits, Node, Started, Stopped, election_timeout};
-use crate::raft::lease::Timing;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::types::LogIndex;
 use rand::RngExt as _;
@@ -112,10 +111,7 @@ impl Options {
             store_id: shared.store_id.clone(),
             joined: joined.0,
             lineage: shared.lineage.clone(),
-            timing: Timing {
-                lease_ms: self.lease.as_millis() as u64,
-                after_lease_ms: self.vip_wait.as_millis() as u64,
-            },
+            timing: self.node_config().timing(),
             bind: address.ip(),
             peers: self.peers().map(remote).collect(),
             reach,

@@ -19,7 +19,8 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 
 impl<D: Disk, M: Meta> Applier<D, M> {
-    fn is_redoing(&self) -> bool {
+    /// True until the store has passed all that it may have held before this start, from a crash or a resync.
+    pub fn is_redoing(&self) -> bool {
         self.store.applied() < self.redo.until
     }
 

@@ -73,6 +73,11 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
         !self.loaded.is_empty() || !self.queue.is_empty()
     }
 
+    /// True while entries are applied that may have been applied before this start.
+    pub fn is_redoing(&self) -> bool {
+        self.applier.is_redoing()
+    }
+
     /// Applies one batch or does one repair.
     pub fn step(&mut self, report: &mut dyn FnMut(Report)) -> ApplyProgress {
         self.step_paced(report, &mut || {})

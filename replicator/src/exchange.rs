@@ -1,0 +1,131 @@
+//! The status exchange. Each node asks its peers for their status once a second, and so learns of membership changes,
+//! divergent replicas and offers of a resync. This module writes and reads the fields on which those decisions depend.
+//!
+//! Fields that are only shown to the operator belong in the daemon.
+
+use crate::NodeId;
+use crate::integrity::{Distrust, Finding, Trust};
+use crate::membership::{Peer, Snapshot};
+use crate::node::Shared;
+use crate::node::view::View;
+use holdfast_proto::control::{CopyProgress, Members, NodeStatus, Role, TrustIndexes};
+use holdfast_storage::disk::Disk;
+use holdfast_storage::meta::Meta;
+use holdfast_storage::types::LogIndex;
+
+/// The pause between two requests to one peer.
+pub const EVERY_MS: u64 = 1_000;
+
+/// A running node at one moment.
+pub struct Local<'a, D: Disk, M: Meta> {
+    pub id: NodeId,
+    pub shared: &'a Shared<D, M>,
+    pub view: &'a View,
+    /// The membership in this node's configuration file.
+    pub members: Members,
+}
+
+fn name_of(members: &Members, node: Option<NodeId>) -> String {
+    let mut nodes = (1..).map(NodeId).zip(&members.nodes);
+    let found = nodes.find(|(id, _)| Some(*id) == node);
+    found.map(|(_, member)| member.name.clone()).unwrap_or_default()
+}
+
+/// Returns the status of a node that is receiving a resync.
+pub fn status_during_resync(id: NodeId, members: Members, progress: CopyProgress) -> NodeStatus {
+    NodeStatus {
+        name: name_of(&members, Some(id)),
+        id: id.0,
+        role: Role::CatchingUp.into(),
+        copy: Some(progress),
+        members: Some(members),
+        ..NodeStatus::default()
+    }
+}
+
+impl<D: Disk, M: Meta> Local<'_, D, M> {
+    fn peers(&self) -> impl Iterator<Item = NodeId> {
+        let all = (1..=self.members.nodes.len() as u64).map(NodeId);
+        all.filter(|node| *node != self.id)
+    }
+
+    fn id_of(&self, name: &str) -> Option<NodeId> {
+        let mut nodes = (1..).map(NodeId).zip(&self.members.nodes);
+        nodes.find(|(_, member)| member.name == name).map(|(id, _)| id)
+    }
+
+    /// Returns what this node answers to a peer.
+    pub fn status(self, trust: &Trust, now_ms: u64) -> NodeStatus {
+        let (view, source) = (self.view, self.shared.as_source(self.view, now_ms));
+        let behind = self.peers().filter(|node| source.needs_resync(*node));
+        NodeStatus {
+            name: name_of(&self.members, Some(self.id)),
+            id: self.id.0,
+            role: view.reported_role().into(),
+            leader: name_of(&self.members, view.leader.map(NodeId)),
+            committed: view.committed,
+            applied: view.applied,
+            forgetful: view.forgetful,
+            needs_copy: behind.map(|node| node.0).collect(),
+            odd_one_out: name_of(&self.members, trust.divergent.node),
+            unheard: name_of(&self.members, trust.resynced.node),
+            trust: Some(TrustIndexes {
+                divergent: trust.divergent.as_of.0,
+                resynced: trust.resynced.as_of.0,
+                agreed: trust.agreed.0,
+            }),
+            recovering: self.shared.is_recovering(),
+            history: self.shared.lineage.history(),
+            members: Some(self.members),
+            ..NodeStatus::default()
+        }
+    }
+
+    /// Takes in what a peer's status reports about divergent and resynced replicas.
+    pub fn hear_trust(&self, trust: &mut Trust, from: NodeId, status: &NodeStatus) {
+        let (divergent, resynced) = (self.id_of(&status.odd_one_out), self.id_of(&status.unheard));
+        let finding = |node, as_of| Finding {
+            node,
+            as_of: LogIndex(as_of),
+        };
+        let history = self.shared.lineage.history();
+        let is_followed = self.view.leader == Some(from.0) && status.role() == Role::Active;
+        match status.trust {
+            Some(indexes) if history != 0 && status.history == history => trust.merge(&Trust {
+                divergent: finding(divergent, indexes.divergent),
+                resynced: finding(resynced, indexes.resynced),
+                agreed: LogIndex(indexes.agreed),
+            }),
+            None if is_followed => {
+                trust.follow_older_release(Distrust { divergent, resynced }, LogIndex(status.committed));
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns what the decisions about membership need. `heard` gives a peer's last status, and whether the last
+    /// request to it failed.
+    pub fn membership(self, heard: impl Fn(NodeId) -> (Option<NodeStatus>, bool)) -> Snapshot {
+        let (view, lineage) = (self.view, &self.shared.lineage);
+        let peer = |node: NodeId| {
+            let (status, is_silent) = heard(node);
+            Peer {
+                status,
+                is_silent,
+                is_connected: view.peers.get(&node.0).is_some_and(|peer| peer.up),
+            }
+        };
+        Snapshot {
+            id: self.id,
+            history: lineage.history(),
+            is_data_elsewhere: lineage.elsewhere().is_some(),
+            is_recovering: self.shared.is_recovering(),
+            is_out: view.out,
+            is_forgetful: view.forgetful,
+            role: view.reported_role(),
+            active: view.active(self.id),
+            peers: self.peers().map(|node| (node, peer(node))).collect(),
+            members: self.members,
+        }
+    }
+}
