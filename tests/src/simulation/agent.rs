@@ -167,17 +167,7 @@ impl Agent {
 
     /// What the daemon is to hear, if it has changed.
     pub fn report(&mut self, now_ms: u64) -> Option<AgentFacts> {
-        let report = AgentFacts {
-            connected: true,
-            eligible: self.core.not_eligible_because(at(now_ms)).is_empty(),
-            released_term: self.core.released_term(),
-            vip_held: self.core.vip_held(),
-            units_healthy: self.core.units_healthy_since().is_some(),
-            gives_up: self.core.gives_up(at(now_ms)),
-            last_resort: self.core.is_last_resort(at(now_ms)),
-            pbx_failed: self.core.pbx_failed(at(now_ms)),
-            ..AgentFacts::default()
-        };
+        let report = AgentFacts::of(Some(&vip_agent::role_report(&self.core, at(now_ms))), true);
         if self.report.as_ref() == Some(&report) {
             return None;
         }

@@ -4,7 +4,6 @@ use super::agent::{Agent, Around};
 use super::world::{What, Whom, World};
 use holdfast_replicator::AgentFacts;
 use holdfast_replicator::node::Command;
-use holdfast_replicator::node::role::Role;
 
 impl World {
     pub(super) fn start_agent(&mut self, id: u64) {
@@ -26,10 +25,7 @@ impl World {
         machine.agent_frozen_us = 0;
         let start = machine.start;
         // Without it this node isn't eligible; what it held it may still hold.
-        let gone = AgentFacts {
-            eligible: true,
-            ..AgentFacts::default()
-        };
+        let gone = AgentFacts::of(None, true);
         self.schedule(1000, Whom::Daemon(id, start), What::Daemon(Command::Agent(gone).into()));
     }
 
@@ -102,32 +98,7 @@ impl World {
         let (Some(replica), true) = (machine.replica(), machine.agent.is_some()) else {
             return;
         };
-        let view = replica.node.view();
-        let instant = |ms: u64| (ms > 0).then_some(vip_agent::BootMs(ms));
-        let (role, grace_until) = match view.role {
-            Role::None => (vip_agent::Role::Standby, 0),
-            Role::Promoting { .. } => (vip_agent::Role::Promoting, 0),
-            Role::Active { .. } => (vip_agent::Role::Active, 0),
-            Role::Suspended { grace_until_ms, .. } => (vip_agent::Role::Suspended, grace_until_ms),
-            Role::Lost { .. } => (vip_agent::Role::Lost, 0),
-            Role::HandOver { .. } => (vip_agent::Role::Handover, 0),
-        };
-        let facts = vip_agent::Facts {
-            role,
-            term: if view.role == Role::None {
-                view.term
-            } else {
-                view.role.term()
-            },
-            lease_until: instant(view.lease_until_ms),
-            vip_not_before: vip_agent::BootMs(view.vip_not_before_ms),
-            writable: view.role.accepts(),
-            active: String::new(),
-            grace_until: instant(grace_until),
-            heard: vip_agent::BootMs(0),
-            orders: vip_agent::Orders::default(),
-            stable_elsewhere: false,
-        };
+        let facts = vip_agent::Facts::new(&replica.node.view().lease_facts(), vip_agent::BootMs(0));
         let start = machine.agent_start;
         let arrives_us = self.now_us + self.random.between(50, 2000);
         let hears_us = &mut self.machines[id as usize - 1].agent_hears_us;

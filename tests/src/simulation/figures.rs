@@ -21,6 +21,12 @@ pub struct Figures {
     pub copies: u64,
     /// Damaged blocks that got their bytes back in the midst of everything.
     pub mended: u64,
+    /// How often the digest watch has raised or changed its alarm.
+    pub alarms: u64,
+    /// Divergent replicas that `holdfast check --repair` has repaired at the end of a run.
+    pub divergences_repaired: u64,
+    /// Changes of a node's address that were accepted.
+    pub moves: u64,
     /// Starts whose recovery was cut short by another crash.
     pub broken_starts: u64,
     /// Received by two and lost with both, as it may be.
@@ -46,6 +52,9 @@ impl Figures {
         self.roles += other.roles;
         self.copies += other.copies;
         self.mended += other.mended;
+        self.alarms += other.alarms;
+        self.divergences_repaired += other.divergences_repaired;
+        self.moves += other.moves;
         self.broken_starts += other.broken_starts;
         self.lost += other.lost;
         self.well_after_us = self.well_after_us.max(other.well_after_us);
@@ -66,7 +75,7 @@ impl fmt::Display for Figures {
             .collect();
         write!(
             out,
-            "acknowledged {} (durable {}, received {}, sequenced {}), reads {}, trees compared {}, parts compared {}, roles {}, copies {}, blocks mended at once {}, starts cut short {}, received and lost with all who had it {}, well again after at most {} s, faults {faults} ({})",
+            "acknowledged {} (durable {}, received {}, sequenced {}), reads {}, trees compared {}, parts compared {}, roles {}, copies {}, blocks mended at once {}, divergence alarms {}, divergent replicas repaired {}, nodes moved {}, starts cut short {}, received and lost with all who had it {}, well again after at most {} s, faults {faults} ({})",
             self.acknowledged(),
             self.durable,
             self.received,
@@ -77,6 +86,9 @@ impl fmt::Display for Figures {
             self.roles,
             self.copies,
             self.mended,
+            self.alarms,
+            self.divergences_repaired,
+            self.moves,
             self.broken_starts,
             self.lost,
             self.well_after_us / 1_000_000,

@@ -9,10 +9,12 @@ use super::random::Random;
 use super::replica::Replica;
 use super::resync::Receiving;
 use super::store_id_file::StoreIdFile;
-use super::timers;
+use super::{membership, timers};
 use holdfast_config::Timers;
+use holdfast_proto::control::{Members, NodeStatus};
+use holdfast_replicator::NodeId;
 use holdfast_replicator::error::ReplicaError;
-use holdfast_replicator::integrity::Damage;
+use holdfast_replicator::integrity::{Damage, DigestWatch, Trust};
 use holdfast_replicator::resync::OfferWatch;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::log::Geometry;
@@ -37,6 +39,27 @@ impl Daemon {
             Self::Receiver(_) => None,
         }
     }
+}
+
+/// What a daemon keeps in memory apart from its node. It is lost with the process.
+#[derive(Default)]
+pub struct Memory {
+    pub offers: OfferWatch,
+    pub damage: Rc<RefCell<Damage>>,
+    pub digests: DigestWatch,
+    pub is_verifying: bool,
+    pub trust: Trust,
+    /// The trust that the store has recorded.
+    pub saved_trust: Trust,
+    /// What it knows of each peer, in the order of the ids.
+    pub heard: [Heard; 3],
+}
+
+#[derive(Default)]
+pub struct Heard {
+    pub status: Option<NodeStatus>,
+    /// The last request for its status failed.
+    pub is_silent: bool,
 }
 
 pub struct Machine {
@@ -82,8 +105,15 @@ pub struct Machine {
     pub sequenced: Option<Files>,
     /// Of this role: index, term, and the inodes that it touched, or names.
     pub role_ops: Vec<(u64, u64, Vec<Ino>, bool)>,
-    pub offers: OfferWatch,
-    pub damage: Rc<RefCell<Damage>>,
+    pub memory: Memory,
+    /// The membership in its configuration file, which outlasts a new disk.
+    pub members: Members,
+    /// Its own address at its last start.
+    pub address: String,
+    /// Its metadata was changed outside the log, here or on the source of its resync.
+    pub is_tampered: bool,
+    /// Its replica may have differed from the others at some time in this run.
+    pub was_damaged: bool,
 }
 
 impl Machine {
@@ -117,8 +147,11 @@ impl Machine {
             shadow: Shadow::default(),
             sequenced: None,
             role_ops: Vec::new(),
-            offers: OfferWatch::default(),
-            damage: Rc::default(),
+            memory: Memory::default(),
+            members: membership::initial(),
+            address: String::new(),
+            is_tampered: false,
+            was_damaged: false,
         }
     }
 
@@ -133,6 +166,10 @@ impl Machine {
         }
     }
 
+    pub fn knows_it_is_divergent(&self) -> bool {
+        self.memory.trust.divergent.node == Some(NodeId(self.id))
+    }
+
     pub fn is_copying(&self) -> bool {
         matches!(self.daemon, Some(Daemon::Receiver(_)))
     }
@@ -140,6 +177,7 @@ impl Machine {
     /// What `holdfast serve` does with what it finds: formats, goes on with a copy, or recovers.
     pub fn boot(&mut self, now_us: u64, random: &mut Random) -> Result<(), ReplicaError> {
         self.start += 1;
+        self.address = self.address_of(self.id).to_owned();
         let identity = match Identity::read(&self.disk)? {
             Some(identity) => identity,
             None => self.format(random)?,
@@ -157,6 +195,7 @@ impl Machine {
             let config = timers::node_config(self.id, &self.timers, random.next());
             let (disk, store_ids) = ((&self.disk, &self.meta), self.store_ids.load());
             let replica = Replica::start(config, disk, identity, store_ids, self.clock.read(now_us))?;
+            self.memory.saved_trust = Trust::load(&self.disk, replica.shared.lineage.history(), NodeId(self.id))?;
             Daemon::Replica(Box::new(replica))
         });
         Ok(())
@@ -201,7 +240,7 @@ impl Machine {
         self.daemon = None;
         self.start += 1;
         self.rot.process_ended();
-        (self.sequenced, self.offers, self.damage) = Default::default();
+        (self.sequenced, self.memory) = Default::default();
         self.role_ops.clear();
         self.daemon_frozen_us = 0;
         if power {
@@ -230,6 +269,7 @@ impl Machine {
         self.meta = SimMeta::new();
         self.store_ids = StoreIdFile::default();
         self.rot = Rot::default();
+        self.is_tampered = false;
         self.applied_before = 0;
         self.stored.clear();
         self.whole = false;

@@ -66,6 +66,12 @@ pub enum Kind {
     MarksRefuse,
     /// A sync fails once. What it was for stays in the page cache, counts as written, and never gets to the disk.
     SyncFails,
+    /// One replica comes to differ from the others, and no checksum shows it.
+    Diverge,
+    /// An operator runs `holdfast check`, with or without `--repair`.
+    Check,
+    /// An operator moves a node to another address.
+    Move,
 }
 
 impl Kind {
@@ -171,6 +177,8 @@ impl Plan {
         break_pbx(seed, ends_us, &mut faults);
         add_sequences(seed, ends_us, &mut faults);
         fail_syncs(seed, ends_us, &mut faults);
+        diverge_and_check(seed, ends_us, &mut faults);
+        move_nodes(seed, ends_us, &mut faults);
         Self { faults, ends_us }
     }
 }
@@ -215,6 +223,23 @@ fn fail_syncs(seed: u64, ends_us: u64, faults: &mut Vec<Fault>) {
     if random.chance(300) {
         let kind = |random: &mut Random| random.one_of(&[Kind::MarksRefuse, Kind::SyncFails, Kind::SyncFails]);
         add(&mut random, 4, SECOND..ends_us, kind, faults);
+    }
+}
+
+fn diverge_and_check(seed: u64, ends_us: u64, faults: &mut Vec<Fault>) {
+    let mut random = Random::of(seed, 7);
+    if random.chance(250) {
+        add(&mut random, 4, 3 * SECOND..ends_us, |_| Kind::Diverge, faults);
+    }
+    if random.chance(300) {
+        add(&mut random, 3, 3 * SECOND..ends_us, |_| Kind::Check, faults);
+    }
+}
+
+fn move_nodes(seed: u64, ends_us: u64, faults: &mut Vec<Fault>) {
+    let mut random = Random::of(seed, 8);
+    if random.chance(250) {
+        add(&mut random, 8, 3 * SECOND..ends_us, |_| Kind::Move, faults);
     }
 }
 

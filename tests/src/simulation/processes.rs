@@ -53,6 +53,8 @@ impl World {
                     self.schedule(1, Whom::Daemon(id, start), What::Daemon(Event::Tick));
                     let (in_us, poll) = Workers::first_poll();
                     self.schedule(in_us, Whom::Daemon(id, start), What::Daemon(poll));
+                    self.schedule(SECOND / 10, Whom::Daemon(id, start), What::Exchange);
+                    self.watch_integrity(id);
                     self.schedule(SECOND, Whom::Daemon(id, start), What::LookForCopy);
                     self.schedule(SECOND, Whom::Daemon(id, start), What::LookAtMet);
                     // Not drawn: seeds keep their faults' outcomes where this makes no difference.
@@ -136,6 +138,12 @@ impl World {
         }
     }
 
+    /// Returns true if a request from `id` arrives at the peer's process and its answer returns.
+    pub(super) fn gets_through(&self, id: u64, peer: u64) -> bool {
+        let is_frozen = self.machines[peer as usize - 1].daemon_frozen_us > self.now_us;
+        peer != id && !is_frozen && self.net.reaches(id, peer, self.now_us) && self.finds(id, peer)
+    }
+
     /// Both ends learn which store the other one has.
     pub(super) fn connect(&mut self, from: u64, to: u64) {
         let (near, far) = (&self.machines[from as usize - 1], &self.machines[to as usize - 1]);
@@ -158,7 +166,7 @@ impl World {
             let (lineage, now_ms) = (&replica.shared.lineage, machine.clock.at_ms(self.now_us));
             lineage.admits(&format!("n{peer}"), theirs.history, &theirs.succeeds, now_ms)
         };
-        let is_open = !frozen && self.net.reaches(from, to, self.now_us);
+        let is_open = !frozen && self.gets_through(from, to) && self.finds(to, from);
         if !(is_open && admits(other, far, from, &hello) && admits(one, near, to, &answer)) {
             self.schedule(200_000, Whom::World, What::Connect(from, to));
             return;

@@ -3,23 +3,22 @@
 use super::clock::SECOND;
 use super::disk::FaultyDisk;
 use super::machine::Daemon;
+use super::procedure::{REPAIR_US, Slot};
 use super::promises::Rot;
-use super::repair::{REPAIR_US, Slot};
 use super::replica::Replica;
 use super::world::{What, Whom, World};
-use holdfast_proto::control::NodeStatus;
 use holdfast_proto::copy::{BeginRequest, Begun};
 use holdfast_replicator::NodeId;
 use holdfast_replicator::integrity::BlockId;
 use holdfast_replicator::resync::{
-    self, Action, BlockAnswers, BlockStep, EndStep, Ending, Event, PieceAnswers, Receiver, ResyncError, Session, Source,
+    self, Action, BlockAnswers, BlockStep, EndStep, Ending, Event, PieceAnswers, Receiver, ResyncError, Session,
 };
 use holdfast_storage::data::sums::DAMAGED;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::resync::{self as store_resync, Joint, Target};
 use holdfast_storage::store::identity::Identity;
-use holdfast_storage::types::{Ino, LogIndex, Term};
+use holdfast_storage::types::Ino;
 use std::collections::BTreeSet;
 
 /// A daemon that receives a resync.
@@ -62,23 +61,6 @@ impl Receiving {
     }
 }
 
-impl Replica {
-    pub fn as_source(&self, now_ms: u64) -> Source<'_, FaultyDisk, SimMeta> {
-        let shared = &self.shared;
-        Source {
-            view: self.node.view(),
-            gate: &shared.gate,
-            lineage: &shared.lineage,
-            kept: &shared.kept,
-            store: &shared.store,
-            log: &shared.log,
-            is_recovering: shared.is_recovering(),
-            last_before: shared.last_before,
-            now_ms,
-        }
-    }
-}
-
 fn reported(error: impl std::fmt::Display) -> ResyncError {
     ResyncError::Reported(format!("{error}"))
 }
@@ -87,37 +69,45 @@ impl World {
     /// The peer's replica with the time on its clock, if a request from `id` gets an answer now.
     pub(super) fn reach(&self, id: u64, peer: u64) -> Option<(&Replica, u64)> {
         let machine = &self.machines[peer as usize - 1];
-        let answers = peer != id && machine.daemon_frozen_us <= self.now_us && self.net.reaches(id, peer, self.now_us);
+        let answers = self.gets_through(id, peer) && self.finds(peer, id);
         Some((machine.replica().filter(|_| answers)?, machine.clock.at_ms(self.now_us)))
     }
 
-    /// The fields of a peer's status that concern a resync of `id`.
-    fn status(&self, id: u64, peer: u64) -> Option<NodeStatus> {
-        let (replica, now_ms) = self.reach(id, peer)?;
-        let source = replica.as_source(now_ms);
-        Some(NodeStatus {
-            name: peer.to_string(),
-            leader: source.view.leader.map(|leader| leader.to_string()).unwrap_or_default(),
-            needs_copy: source.needs_resync(NodeId(id)).then_some(id).into_iter().collect(),
-            ..NodeStatus::default()
-        })
+    /// A divergent replica serves no resync. Its refusal tells the operator to switch over.
+    pub(super) fn unblock_resync(&mut self) {
+        self.schedule(5 * SECOND, Whom::World, What::UnblockResync);
+        let active = self.active_or(1);
+        if self.machines[active as usize - 1].knows_it_is_divergent() && self.is_well().is_err() {
+            self.switch_over(active, None);
+        }
+    }
+
+    fn permits_resync(&self, source: u64, receiver: u64) -> Result<(), ResyncError> {
+        let known = self.machines[source as usize - 1].membership();
+        let known = known.ok_or_else(|| reported("no answer"))?;
+        known.permits_resync(NodeId(receiver)).map_err(reported)
     }
 
     pub(super) fn look_for_copy(&mut self, id: u64) {
         let start = self.machines[id as usize - 1].start;
         self.schedule(SECOND, Whom::Daemon(id, start), What::LookForCopy);
-        let offers = |peer: &u64| (self.status(id, *peer)).is_some_and(|status| resync::is_offer(&status, NodeId(id)));
-        let offers = (1..=3).filter(offers).map(NodeId).collect();
         let machine = &mut self.machines[id as usize - 1];
+        let is_offer = |status| resync::is_offer(status, NodeId(id));
+        let heard = (1..).map(NodeId).zip(&machine.memory.heard);
+        let offers = heard.filter(|(_, heard)| !heard.is_silent && heard.status.as_ref().is_some_and(is_offer));
+        let offers = offers.map(|(peer, _)| peer).collect();
         let Some(Daemon::Replica(own)) = &machine.daemon else {
             return;
         };
         let (view, shared) = (own.node.view().clone(), own.shared.clone());
-        let given_up = resync::given_up(&shared.store_id, &shared.log, LogIndex(view.sequenced), Term(view.term));
-        let request = resync::begin_request(&given_up, false);
+        let request = resync::begin_request(&shared.given_up(&view), false);
         let history = store_resync::history(&shared.store.meta).unwrap_or(0);
-        let asked = machine.offers.look(&view, &shared.lineage, offers);
+        let asked = machine.memory.offers.look(&view, &shared.lineage, offers);
         let agrees = |peer: NodeId| {
+            let known = self.machines[id as usize - 1].membership();
+            if known.is_some_and(|known| known.must_adopt_before_resync(peer)) {
+                return false;
+            }
             let begun = self.connect_to_source(id, peer.0, &request);
             begun.is_ok_and(|(_, begun)| resync::accepts(history, &begun).is_ok())
         };
@@ -133,7 +123,10 @@ impl World {
         request: &BeginRequest,
     ) -> Result<(Connection, Begun), ResyncError> {
         let (replica, now_ms) = self.reach(id, peer).ok_or_else(|| reported("no answer"))?;
-        let session = replica.as_source(now_ms).begin(NodeId(id), request, false)?;
+        self.permits_resync(peer, id)?;
+        let is_divergent = self.machines[peer as usize - 1].knows_it_is_divergent();
+        let source = replica.shared.as_source(replica.node.view(), now_ms);
+        let session = source.begin(NodeId(id), request, is_divergent)?;
         // Pieces of a few keys make a small store take many requests.
         let reader = store_resync::Source::with_pieces_of(replica.store.clone(), 1 + self.now_us as usize % 60);
         let begun = resync::begun(&reader, &session).map_err(reported)?;
@@ -238,10 +231,17 @@ impl World {
         let (replica, now_ms) = reached.ok_or_else(|| reported("the connection broke"))?;
         let event = match action {
             Action::End(_) => {
+                self.permits_resync(open.source, id)?;
                 let new = || Ending::new(NodeId(open.source), open.session.clone());
                 let ending = open.ending.get_or_insert_with(new);
-                return match ending.step(&replica.as_source(now_ms))? {
-                    EndStep::Done(joint) => Ok(Some(Event::Ended(resync::ended(joint)))),
+                return match ending.step(&replica.shared.as_source(replica.node.view(), now_ms))? {
+                    EndStep::Done(joint) => {
+                        if let Some(joint) = joint {
+                            self.update_trust(open.source, |trust| trust.note_resync(NodeId(id), joint.joined));
+                            self.save_trust(open.source);
+                        }
+                        Ok(Some(Event::Ended(resync::ended(joint))))
+                    }
                     EndStep::Wait => Ok(None),
                     EndStep::Mark => {
                         let (index, _) = self.sequence_check(open.source, resync::end_mark()).map_err(reported)?;
@@ -290,6 +290,7 @@ impl World {
         let mut store = [0; 16];
         store[..8].copy_from_slice(&self.fate.next().to_le_bytes());
         let inherited = self.machines[source as usize - 1].rot.clone();
+        let is_tampered = self.machines[source as usize - 1].is_tampered;
         let machine = &mut self.machines[id as usize - 1];
         let Some(Daemon::Receiver(receiving)) = machine.daemon.take() else {
             return;
@@ -305,6 +306,7 @@ impl World {
         }
         // After a failure too, because the store may be complete except for the removal of its mark.
         machine.rot.spreads_from(&inherited);
+        machine.is_tampered = is_tampered || (machine.is_tampered && finished.is_err());
         if let Err(error) = finished {
             return self.resync_failed(id, &error);
         }

@@ -3,7 +3,7 @@
 use super::clock::SECOND;
 use super::figures::Figures;
 use super::plan::Plan;
-use super::promises::Broken;
+use super::promises::{Broken, addresses_converge};
 use super::scenarios::Scenario;
 use super::world::{Options, What, Whom, World};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -79,9 +79,14 @@ fn recover(world: &mut World) {
         return;
     }
     world.calm_down();
+    let began = world.now_us;
+    world.run_until(began + SERVES_WITHIN_US, |world| {
+        world.addresses_have_converged().is_ok()
+    });
+    let converged = world.addresses_have_converged();
+    world.judge.judge(world.now_us, addresses_converge::PROMISE, converged);
     let acknowledged = |world: &World| world.figures.received + world.figures.durable;
     let before = acknowledged(world);
-    let began = world.now_us;
     let serves = world.run_until(began + SERVES_WITHIN_US, |world| acknowledged(world) > before + 20);
     if !serves {
         let why = world.is_well().err().unwrap_or_default();
@@ -107,6 +112,7 @@ fn recover(world: &mut World) {
         world.run_until(world.now_us + 2 * SECOND, |_| false);
         world.run_until(world.now_us + WELL_WITHIN_US, |world| world.is_well().is_ok());
     }
+    world.settle_divergence();
     world.judge_the_end();
 }
 
@@ -116,6 +122,8 @@ impl World {
         self.calm = true;
         self.tell("faults have stopped");
         self.net.heal();
+        self.clients.rest_until_us = 0;
+        self.schedule(5 * SECOND, Whom::World, What::UnblockResync);
         for id in 1..=3 {
             // Who stands still goes on when its time is over: what it is told later mustn't overtake what waits for it.
             let machine = &mut self.machines[id as usize - 1];

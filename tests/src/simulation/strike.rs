@@ -4,12 +4,14 @@ use super::agent::Agent;
 use super::client::STORM_MAX;
 use super::clock::SECOND;
 use super::disk;
+use super::divergence::Divergence;
 use super::machine::{Daemon, Machine};
 use super::net::Weather;
 use super::plan::{Fault, Kind};
 use super::random::Random;
 use super::replica::Turn;
 use super::world::{What, Whom, World};
+use holdfast_replicator::integrity::check::Scope;
 use holdfast_replicator::node::Command;
 use holdfast_replicator::roles::Role;
 use holdfast_storage::data;
@@ -45,7 +47,13 @@ impl World {
         // Whether these come to anything depends on the nodes.
         if !matches!(
             fault.kind,
-            Kind::NewDisk | Kind::Rot | Kind::RotUnderWrites | Kind::Misdirect | Kind::LogWriteLost | Kind::LogRots
+            Kind::NewDisk
+                | Kind::Rot
+                | Kind::RotUnderWrites
+                | Kind::Misdirect
+                | Kind::LogWriteLost
+                | Kind::LogRots
+                | Kind::Diverge
         ) {
             self.struck(fault.kind);
         }
@@ -145,6 +153,19 @@ impl World {
                     machine.agent.iter_mut().for_each(Agent::loses_unit);
                 }
             }
+            Kind::Diverge => {
+                if self.diverge(any, dice.one_of(&Divergence::ALL), &mut dice) {
+                    self.struck(Kind::Diverge);
+                }
+            }
+            Kind::Check => {
+                let scope = Scope {
+                    repair: dice.chance(700),
+                    ..Scope::default()
+                };
+                self.check(self.active_or(any), scope);
+            }
+            Kind::Move => self.try_to_move(dice.between(1, 4), any),
             Kind::NewDisk => self.new_disk(any, pause),
             Kind::Away => {
                 let long = dice.between(8, 20) * SECOND;
@@ -309,8 +330,10 @@ impl World {
     }
 
     /// No other machine's copy is in doubt.
-    fn others_are_sound(&self, id: u64) -> bool {
-        let sound = |machine: &Machine| machine.rot.is_empty() && machine.whole && !machine.disk.is_harmed();
+    pub(super) fn others_are_sound(&self, id: u64) -> bool {
+        let sound = |machine: &Machine| {
+            machine.rot.is_empty() && !machine.is_tampered && machine.whole && !machine.disk.is_harmed()
+        };
         self.machines.iter().all(|machine| machine.id == id || sound(machine))
     }
 
@@ -327,7 +350,7 @@ impl World {
     }
 
     /// A byte of a file that has some, where another machine surely has it.
-    fn to_be_damaged(&self, id: u64, dice: &mut Random) -> Option<(Ino, u64)> {
+    pub(super) fn to_be_damaged(&self, id: u64, dice: &mut Random) -> Option<(Ino, u64)> {
         let files = self.files_of(id);
         let inos: Vec<_> = files
             .files
@@ -504,6 +527,7 @@ impl World {
 
     pub(super) fn replace_disk(&mut self, id: u64) {
         self.machines[id as usize - 1].lose_disk();
+        self.judge.addresses = None;
         self.judge.received.ended(&self.machines);
         self.tell(&format!("n{id} has a new disk"));
     }

@@ -3,13 +3,13 @@
 use super::client::Clients;
 use super::clock::{Clock, SECOND};
 use super::figures::Figures;
-use super::machine::{Daemon, Machine};
+use super::machine::{Daemon, Machine, Memory};
 use super::model::Files;
 use super::net::Net;
 use super::plan::{Fault, Plan};
+use super::procedure::Task;
 use super::promises::Judge;
 use super::random::Random;
-use super::repair::Task;
 use super::replica::{Event, Turn, Work};
 use super::timers;
 use super::trace::Trace;
@@ -45,6 +45,15 @@ pub enum What {
     Connect(u64, u64),
     /// It notices that its connection to that start of the other end is gone.
     Broken(u64, u64, (u64, u64)),
+    /// A daemon asks its peers for their status.
+    Exchange,
+    SaveTrust,
+    /// A scrub has come to the metadata.
+    VerifyDigest,
+    /// The operator restarts a node that has adopted a new address.
+    FinishMove,
+    /// The operator looks whether a divergent active node blocks a resync.
+    UnblockResync,
     LookForCopy,
     LookAtMet,
     /// The recordings that were closed during a switchover are sealed.
@@ -55,7 +64,7 @@ pub enum What {
     DiskIsMended(u64, bool),
     /// A damaged block is met; what another machine gives for it is here after so many microseconds.
     LookAt(Ino, u64, u64),
-    /// A procedure of the repair continues.
+    /// A procedure of check or repair continues.
     Poll(Task),
     /// In order; started anew after so many microseconds.
     Stop(u64, u64),
@@ -208,6 +217,8 @@ impl World {
             What::StartAgent(id) => self.start_agent(id),
             What::Connect(from, to) => self.connect(from, to),
             What::Broken(from, to, link) => self.link_broke(from, to, link),
+            What::FinishMove => self.finish_move(),
+            What::UnblockResync => self.unblock_resync(),
             What::DiskIsMended(id, restart) => self.disk_is_mended(id, restart),
             What::Stop(id, pause) if !self.calm => self.stop(id, pause),
             What::StopOnceGiven(id, latest_us, pause) if !self.calm => self.stop_once_given(id, latest_us, pause),
@@ -232,12 +243,16 @@ impl World {
 
     // ---- daemons ------------------------------------------------------------------------------------
 
+    pub(super) fn memory(&mut self, id: u64) -> &mut Memory {
+        &mut self.machines[id as usize - 1].memory
+    }
+
     fn daemon_event(&mut self, id: u64, start: u64, what: What) {
         let machine = &self.machines[id as usize - 1];
         if machine.start != start || machine.daemon.is_none() {
             return;
         }
-        let disk = matches!(&what, What::Daemon(event) if event.needs_disk());
+        let disk = matches!(&what, What::Daemon(event) if event.needs_disk()) || matches!(what, What::SaveTrust);
         let until = if disk {
             machine.daemon_frozen_us.max(machine.disk_held_us)
         } else {
@@ -257,6 +272,9 @@ impl World {
                     self.compare_with_history(id);
                 }
             }
+            What::Exchange => self.exchange(id),
+            What::SaveTrust => self.save_trust(id),
+            What::VerifyDigest => self.verify_digest(id),
             What::LookForCopy => self.look_for_copy(id),
             What::ReadOlder => {
                 if let Some(replica) = self.machines[id as usize - 1].replica() {

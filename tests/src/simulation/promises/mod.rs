@@ -1,8 +1,10 @@
 //! What must hold whatever happens; one file a promise. The first that is broken ends the run.
 
+pub mod addresses_converge;
 pub mod answers_are_linearizable;
 mod consensus;
 mod copies_end;
+mod divergence_is_repaired;
 mod durable_stays;
 mod every_request_ends;
 mod files_have_their_history;
@@ -26,6 +28,7 @@ pub use replicas_agree::ReplicasAgree;
 pub use rot_is_not_served::Rot;
 
 use super::world::World;
+use holdfast_proto::control::Members;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Broken {
@@ -41,6 +44,8 @@ pub struct Judge {
     pub durable: DurableStays,
     pub received: ReceivedStays,
     pub agree: ReplicasAgree,
+    /// The membership after the last move. A node that loses its store may give up a move that it has not passed on.
+    pub addresses: Option<Members>,
     pub broken: Option<Broken>,
 }
 
@@ -66,6 +71,9 @@ impl World {
 
     /// After each event.
     pub(in crate::simulation) fn suspect(&mut self) {
+        for machine in &mut self.machines {
+            machine.was_damaged |= machine.is_tampered || machine.has_faulty_reads || !machine.rot.is_empty();
+        }
         let now_us = self.now_us;
         let writer = one_writer::check(&self.machines, now_us);
         self.judge.judge(now_us, "one writer", writer);

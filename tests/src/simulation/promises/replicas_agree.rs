@@ -18,7 +18,8 @@ impl ReplicasAgree {
         let Ok(found) = part.found else { return Ok(()) };
         // A digest counts the marks of damaged blocks.
         let is_digest = found.hash.len() != blake3::OUT_LEN;
-        if found.is_damaged() || machine.rot.is_in_doubt() || (is_digest && !machine.rot.is_empty()) {
+        let may_differ = machine.is_tampered || machine.rot.is_in_doubt();
+        if found.is_damaged() || may_differ || (is_digest && !machine.rot.is_empty()) {
             return Ok(());
         }
         let (node, known) = self
@@ -53,7 +54,10 @@ fn difference(one: &Found, other: &Found) -> String {
 /// All replicas have applied the same.
 pub fn at_the_end(machines: &[Machine]) -> Result<(), String> {
     let mut first = None;
-    for machine in machines.iter().filter(|machine| machine.rot.is_empty()) {
+    for machine in machines
+        .iter()
+        .filter(|machine| machine.rot.is_empty() && !machine.is_tampered)
+    {
         let Some(replica) = machine.replica() else { continue };
         let hash = look::hash(&replica.store)?;
         let (node, known) = *first.get_or_insert((machine.id, hash));

@@ -66,10 +66,7 @@ impl Replica {
         let (id, identity) = (config.id.0, opened.identity.clone());
         let redo = opened.checkpoint.0 + 1..=opened.redo.until.0;
         let started_new = opened.recovered.hard_state.term.0 == 0;
-        let timing = Timing {
-            lease_ms: config.lease_ms,
-            after_lease_ms: config.vip_wait_ms,
-        };
+        let timing = config.timing();
         let started = Node::start(config, opened, store_ids, now, slew_ppm)?;
         let shared = started.node.shared().clone();
         Ok(Self {
@@ -108,8 +105,7 @@ impl Replica {
 
     /// Returns true once the store has passed all that it may have held before this start, from a crash or a resync.
     pub fn is_redone(&self) -> bool {
-        let until = self.core().last().min(*self.redo.end());
-        self.store.applied().0 >= until.max(self.identity.joined.0)
+        !self.workers.apply().is_redoing()
     }
 
     pub fn handshake(&self) -> Handshake {

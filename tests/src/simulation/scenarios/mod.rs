@@ -1,7 +1,9 @@
 //! Scripted runs. Each brings about one situation that chance would rarely produce, and asserts what must come of it.
 //! The promises are checked after each event as in any other run, and every scenario ends with a full recovery.
 
+mod addresses;
 mod crashes;
+mod divergence;
 mod leases;
 mod script;
 
@@ -30,6 +32,13 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     crashes::both_standbys_lose_power,
     crashes::only_two_come_back,
     crashes::the_third_node_never_stays,
+    addresses::standbys_move_while_nodes_fail,
+    addresses::two_operators_move_a_node_at_once,
+    divergence::a_divergent_standby_is_passed_over,
+    divergence::the_active_node_diverges,
+    divergence::a_divergent_standby_serves_if_no_other_can,
+    divergence::the_finding_survives_a_power_failure,
+    divergence::a_resync_does_not_outvote_the_intact_replica,
     leases::a_shaky_network,
     leases::a_disk_hangs_and_then_another,
     leases::clocks_are_being_slewed,

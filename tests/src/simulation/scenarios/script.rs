@@ -14,7 +14,7 @@ pub const FAILOVER_US: u64 = 9 * SECOND;
 pub const UNCLEAN_WAIT_US: u64 = timers::FORGETFUL_WAIT_MS * 1000;
 
 impl World {
-    pub(super) fn replica(&self, id: u64) -> &Replica {
+    pub(in crate::simulation) fn replica(&self, id: u64) -> &Replica {
         self.machines[id as usize - 1].replica().expect("it runs")
     }
 
@@ -23,7 +23,7 @@ impl World {
     }
 
     /// Returns the node that is active and holds the lease.
-    pub(super) fn active(&self) -> Option<u64> {
+    pub(in crate::simulation) fn active(&self) -> Option<u64> {
         let mut machines = self.machines.iter();
         machines.find_map(|machine| {
             let replica = machine.replica()?;
@@ -38,7 +38,7 @@ impl World {
         (one, 6 - id - one)
     }
 
-    pub(super) fn run_for(&mut self, us: u64) {
+    pub(in crate::simulation) fn run_for(&mut self, us: u64) {
         self.run_until(self.now_us + us, |_| false);
     }
 

@@ -1,0 +1,107 @@
+//! Moves nodes to other addresses, as `holdfast node move` and the operator do. A node that looks for a peer at the wrong
+//! address does not reach it.
+
+use super::clock::SECOND;
+use super::machine::Machine;
+use super::world::{What, Whom, World};
+use holdfast_proto::control::change_request::Change;
+use holdfast_proto::control::{Member, Members, NodeStatus};
+use holdfast_replicator::NodeId;
+use holdfast_replicator::membership::{self, ChangeRefusal};
+
+/// Returns the membership in each configuration file when a run begins.
+pub fn initial() -> Members {
+    let member = |id: u64| Member {
+        name: format!("n{id}"),
+        address: format!("10.0.0.{id}"),
+        ..Member::default()
+    };
+    Members {
+        revision: 0,
+        nodes: (1..=3).map(member).collect(),
+    }
+}
+
+impl Machine {
+    /// Returns the address that this machine's configuration file gives for a node.
+    pub fn address_of(&self, id: u64) -> &str {
+        &self.members.nodes[id as usize - 1].address
+    }
+}
+
+impl World {
+    pub(super) fn finds(&self, id: u64, peer: u64) -> bool {
+        self.machines[id as usize - 1].address_of(peer) == self.machines[peer as usize - 1].address
+    }
+
+    /// Gives node `moved` an address that was never used, with a command on node `on`, whose replica must be running.
+    pub(super) fn move_node(&mut self, on: u64, moved: u64) -> Result<Members, ChangeRefusal> {
+        let known = self.machines[on as usize - 1].membership().expect("it runs");
+        let wanted = Member {
+            name: format!("n{moved}"),
+            address: format!("10.0.{}.{moved}", self.figures.moves + 1),
+            ..Member::default()
+        };
+        known.permits(&wanted.name, Change::Move, false)?;
+        let changed = membership::changed(&known.members, &wanted, Change::Move, known.newest_revision());
+        let changed = changed.expect("the node exists");
+        self.figures.moves += 1;
+        self.judge.addresses = Some(changed.clone());
+        self.write_members(on, changed.clone());
+        self.schedule(SECOND / 2, Whom::World, What::FinishMove);
+        Ok(changed)
+    }
+
+    /// A careful operator moves a node only when the previous move is complete, and on a node that has the data.
+    pub(super) fn try_to_move(&mut self, on: u64, moved: u64) {
+        let known = self.machines[on as usize - 1].membership();
+        if known.is_some_and(|known| known.history != 0) && self.addresses_have_converged().is_ok() {
+            self.ask_peers(on);
+            if let Err(why) = self.move_node(on, moved) {
+                self.tell(&format!("n{on} refuses to move n{moved}: {why}"));
+            }
+        }
+    }
+
+    /// The operator restarts each node whose file gives it another address. A node that is being resynced adopts
+    /// nothing, so it gets the active node's file.
+    pub(super) fn finish_move(&mut self) {
+        for id in 1..=3 {
+            let (machine, active) = (&self.machines[id as usize - 1], self.active_or(id));
+            let newer = &self.machines[active as usize - 1].members;
+            if machine.is_copying() && newer.revision > machine.members.revision {
+                self.write_members(id, newer.clone());
+            }
+            let machine = &self.machines[id as usize - 1];
+            if machine.daemon.is_some() && machine.address != machine.address_of(id) {
+                self.stop(id, 200_000);
+            }
+        }
+        if self.addresses_have_converged().is_err() {
+            self.schedule(SECOND / 2, Whom::World, What::FinishMove);
+        }
+    }
+
+    pub(super) fn hear_members(&mut self, id: u64, from: NodeId, status: &NodeStatus) {
+        let (Some(known), Some(theirs)) = (self.machines[id as usize - 1].membership(), &status.members) else {
+            return;
+        };
+        if let Some(why) = known.adoption(from, status) {
+            let adopted = membership::adopted(&known.members, known.id, theirs, why);
+            self.write_members(id, adopted.expect("all nodes have the same names"));
+        }
+    }
+
+    fn write_members(&mut self, id: u64, members: Members) {
+        let addresses: Vec<_> = members.nodes.iter().map(|node| &node.address).collect();
+        self.tell(&format!("n{id} has revision {}: {addresses:?}", members.revision));
+        self.machines[id as usize - 1].members = members;
+        for peer in 1..=3 {
+            for (from, to) in [(id, peer), (peer, id)] {
+                if let Some(link) = (*self.net.link(from, to)).filter(|_| !self.finds(id, peer)) {
+                    self.link_broke(from, to, link);
+                }
+            }
+        }
+    }
+}
