@@ -1,4 +1,4 @@
-//! Scenarios in which one replica differs from the others. The end of each run requires its detection and its repair.
+//! Scenarios in which one replica differs from the others.
 
 use super::script::{FAILOVER_US, FOR_GOOD, NODES};
 use crate::simulation::clock::SECOND;
@@ -45,10 +45,13 @@ fn check(world: &mut World, active: u64, repair: bool) -> (u64, u64) {
     (summary.differences, summary.repaired)
 }
 
-fn expect_successor(world: &mut World, old: u64) -> u64 {
-    let is_replaced = |world: &World| world.active().is_some_and(|id| id != old);
-    world.expect_within(2 * FAILOVER_US, "another node is active", is_replaced);
-    world.active().expect("seen just now")
+/// The promise `divergence_is_repaired` does the work. No client may overwrite the difference first.
+fn expect_repair(world: &mut World) {
+    world.clients.rest_until_us = FOR_GOOD;
+    world.restore_everything();
+    world.run_for(5 * SECOND);
+    world.settle_divergence();
+    assert_eq!(world.figures.divergences_repaired, 1);
 }
 
 /// Neither an operator nor a failover gives it the role while the other standby is fit.
@@ -61,11 +64,12 @@ pub fn a_divergent_standby_is_passed_over(world: &mut World) {
     assert_eq!(world.active(), Some(active), "a switchover to it is refused");
     for _ in 0..3 {
         world.cut_off(active);
-        active = expect_successor(world, active);
+        active = world.expect_successor(active);
         assert_ne!(active, divergent, "the other standby was fit");
         world.net.heal();
         world.run_for(3 * SECOND);
     }
+    expect_repair(world);
 }
 
 /// A repair must not change what the active node may have served.
@@ -73,6 +77,7 @@ pub fn the_active_node_diverges(world: &mut World) {
     let how = world.random.one_of(&Divergence::ALL);
     let (active, _) = diverge(world, how, |_, active| active);
     assert_eq!(check(world, active, true), (1, 0));
+    expect_repair(world);
 }
 
 /// Calls matter more than the difference.
@@ -81,7 +86,8 @@ pub fn a_divergent_standby_serves_if_no_other_can(world: &mut World) {
     world.kill_agent(6 - active - divergent);
     world.run_for(SECOND);
     world.cut_off(active);
-    assert_eq!(expect_successor(world, active), divergent);
+    assert_eq!(world.expect_successor(active), divergent);
+    expect_repair(world);
 }
 
 /// Each node knows the divergent replica from its own store, before any digests are compared again.
@@ -92,6 +98,7 @@ pub fn the_finding_survives_a_power_failure(world: &mut World) {
     NODES.into_iter().for_each(|id| world.cut_power(id));
     world.restore_everything();
     assert!(world.is_known_divergent(divergent), "a node has forgotten it");
+    expect_repair(world);
 }
 
 /// The active node diverges unnoticed and is the source of a resync. Two equal replicas then face the intact one.

@@ -4,6 +4,7 @@
 mod addresses;
 mod crashes;
 mod divergence;
+mod hazards;
 mod leases;
 mod script;
 
@@ -39,6 +40,12 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     divergence::a_divergent_standby_serves_if_no_other_can,
     divergence::the_finding_survives_a_power_failure,
     divergence::a_resync_does_not_outvote_the_intact_replica,
+    hazards::blocks_are_overwritten_during_their_repair,
+    hazards::the_disks_of_both_standbys_hang,
+    hazards::the_log_of_the_active_node_fails,
+    hazards::the_role_returns_within_the_grace_period,
+    hazards::the_agent_hangs_as_the_lease_expires,
+    hazards::the_pbx_fails_on_all_nodes,
     leases::a_shaky_network,
     leases::a_disk_hangs_and_then_another,
     leases::clocks_are_being_slewed,

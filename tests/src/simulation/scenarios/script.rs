@@ -81,6 +81,13 @@ impl World {
         self.active().expect("seen just now")
     }
 
+    /// Waits until another node than `old` is active, and returns it.
+    pub(super) fn expect_successor(&mut self, old: u64) -> u64 {
+        let is_replaced = |world: &Self| world.active().is_some_and(|id| id != old);
+        self.expect_within(2 * FAILOVER_US, "another node is active", is_replaced);
+        self.active().expect("seen just now")
+    }
+
     pub(super) fn cut_off(&mut self, id: u64) {
         self.isolate(id, FOR_GOOD);
     }
