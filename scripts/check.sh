@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Formatting, lints and type checks, and the dependency rules of deny.toml.
+# Formatting, lints and type checks, the dependency rules of deny.toml, and whether the patches in tests/ apply.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=/dev/null
@@ -32,6 +32,12 @@ echo "check: clippy"
 cargo clippy --release --locked --workspace --all-targets -- -D warnings
 echo "check: the lock file of the fuzz targets"
 cargo metadata --locked --format-version 1 --manifest-path fuzz/Cargo.toml >/dev/null
+
+echo "check: the patches in tests/ still apply"
+cat tests/mutations/*.patch | git apply --check
+for patch in tests/builds/*.patch; do
+    git apply --check "$patch"
+done
 
 echo "check: shellcheck"
 mapfile -t shell < <(scripts_of 'sh|bash' sh)

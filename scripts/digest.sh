@@ -7,13 +7,7 @@ cd "$(dirname "$0")/.."
 
 needs_root_and_fuse digest
 scripts/build.sh
-# Built from a copy and in a folder of their own, as mutations.sh does it.
-[[ -d $CARGO_TARGET_DIR-mutants ]] || cp --archive "$CARGO_TARGET_DIR" "$CARGO_TARGET_DIR-mutants"
-copy=$(mktemp --directory)
-trap 'git worktree remove --force "$copy/tree" 2>/dev/null || true; rm -rf "$copy"' EXIT
-git worktree add --quiet --detach "$copy/tree" HEAD
-git -C "$copy/tree" apply "$PWD/tests/builds/without_digest.patch"
 echo "digest: building the daemons without the digest"
-(cd "$copy/tree" && CARGO_TARGET_DIR=$CARGO_TARGET_DIR-mutants cargo build --release --locked --workspace --bins)
+scripts/patched-build.sh --bins <tests/builds/without_digest.patch
 echo
 "$CARGO_TARGET_DIR/release/holdfast-bench" builds --other "$CARGO_TARGET_DIR-mutants/release" --target 0.97 "$@"

@@ -1,47 +1,75 @@
 #!/usr/bin/env bash
-# Deliberate bugs: is the simulation strong enough to find each? tests/mutations.patch puts all of them into a copy of the tree as it is
-# committed, each behind a switch, so that one build does. Each runs until it breaks a promise, for SEEDS seeds at most.
-# Ends with a table; fails if one wasn't found.
-# Usage: mutations.sh [NAME ...]
+# Checks that the simulation finds each mutation. The patches in tests/mutations/ put all of them into one build, each
+# behind a switch. The run in tests/mutations/seeds.txt is tried first, then the scenarios and up to SEEDS random seeds.
+# Usage: mutations.sh [--record] [NAME...]
+#   --record    writes the run that found each mutation to tests/mutations/seeds.txt
+#   SIMULATOR   names a holdfast-sim that already has the mutations, so that nothing is built
 set -euo pipefail
 cd "$(dirname "$0")/.."
+# shellcheck source=/dev/null
 . scripts/env.sh
 
 seeds=${SEEDS:-3000}
-# A folder of its own, or what is built from the copy would be taken for what the tree here gives; begun with what is there, so that
-# RocksDB isn't compiled again.
-[[ -d $CARGO_TARGET_DIR-mutants ]] || cp --archive "$CARGO_TARGET_DIR" "$CARGO_TARGET_DIR-mutants"
-export CARGO_TARGET_DIR=$CARGO_TARGET_DIR-mutants
-patch=$PWD/tests/mutations.patch
+# Most mutations show within this many random seeds, and the scenarios get as many.
+few=$((seeds < 60 ? seeds : 60))
+patches=(tests/mutations/*.patch)
+known=tests/mutations/seeds.txt
+record=false
+if [[ ${1:-} == --record ]]; then
+    record=true
+    shift
+fi
 names=("$@")
-((${#names[@]})) || names=($(sed -n 's/^+.*bug("\([a-z_]*\)").*/\1/p' "$patch" | sort --unique))
+((${#names[@]})) || mapfile -t names < <(grep --no-filename --only-matching 'bug("[a-z0-9_]*")' "${patches[@]}" | cut -d'"' -f2 | sort --unique)
 for name in "${names[@]}"; do
-    grep --quiet "bug(\"$name\")" "$patch" || { echo "mutations: there is no $name in tests/mutations.patch" >&2; exit 1; }
+    grep --quiet --fixed-strings "bug(\"$name\")" "${patches[@]}" || { echo "mutations: no patch in tests/mutations/ has $name" >&2; exit 2; }
 done
-copy=$(mktemp --directory)
-trap 'git worktree remove --force "$copy/tree" 2>/dev/null || true; rm -rf "$copy"' EXIT
-git worktree add --quiet --detach "$copy/tree" HEAD
-git -C "$copy/tree" apply "$patch"
-echo "mutations: building the simulation with all mutations"
-# The simulation alone: nothing that needs the binaries.
-(cd "$copy/tree" && cargo build --quiet --release --locked --package holdfast-tests --no-default-features --bin holdfast-sim)
+if [[ -z ${SIMULATOR:-} ]]; then
+    echo "mutations: building the simulation with all mutations"
+    cat "${patches[@]}" | scripts/patched-build.sh --quiet --no-default-features --bin holdfast-sim
+    SIMULATOR=$CARGO_TARGET_DIR-mutants/release/holdfast-sim
+fi
 
-rows=()
+# Runs COUNT seeds from FIRST with a mutation. If one breaks a promise, this succeeds and sets `kind`, `seed` and `found`.
+# Usage: search NAME random|scenario FIRST COUNT
+search() {
+    kind=$2
+    mode=()
+    [[ $kind == random ]] || mode=(--scenarios)
+    found=$(HOLDFAST_BUG=$1 "$SIMULATOR" --mutant-friendly "${mode[@]}" --from "$3" --seeds "$4" | grep --max-count=1 '^found: seed') || true
+    [[ $found =~ ^found:\ seed\ ([0-9]+) ]] && seed=${BASH_REMATCH[1]}
+}
+
+search_known() {
+    local _name kind_known seed_known
+    read -r _name kind_known seed_known < <(grep "^$1 " "$known") && search "$1" "$kind_known" "$seed_known" 1
+}
+
+remember() {
+    local lines
+    lines=$(grep --invert-match "^$1 " "$known"; echo "$1 $kind $seed")
+    LC_ALL=C sort <<<"$lines" >"$known"
+}
+
 missed=0
+searched=0
 for name in "${names[@]}"; do
-    said=$(HOLDFAST_BUG=$name "$CARGO_TARGET_DIR/release/holdfast-sim" --mutant-friendly --seeds "$seeds" | tail -n 1) || true
-    if [[ $said != "found: seed"* ]]; then
-        missed=$((missed + 1))
-        said="NOT FOUND in $seeds seeds: $said"
-    # A seed that breaks a promise without the bug as well shows something else.
-    elif seed=${said#found: seed }; ! "$CARGO_TARGET_DIR/release/holdfast-sim" --mutant-friendly --seed "${seed%%,*}" >/dev/null; then
-        missed=$((missed + 1))
-        said="NOT FOUND: without it the seed fails, too: $said"
+    if ! search_known "$name"; then
+        searched=$((searched + 1))
+        search "$name" random 1 "$few" || search "$name" scenario 0 "$few" || search "$name" random $((few + 1)) $((seeds - few)) || true
     fi
-    echo "$name: $said" | cut -c1-250
-    rows+=("$(printf '%-28s %s' "$name" "$said")")
+    if [[ -z $found ]]; then
+        missed=$((missed + 1))
+        result="NOT FOUND in $seeds seeds"
+    elif ! HOLDFAST_BUG='' "$SIMULATOR" "${mode[@]}" --seed "$seed" >/dev/null; then
+        missed=$((missed + 1))
+        result="NOT FOUND: $kind seed $seed also fails without the mutation"
+    else
+        result="$kind ${found#found: }"
+        ! $record || remember "$name"
+    fi
+    printf '%-30s %.170s\n' "$name" "$result"
 done
-echo
-printf '%s\n' "${rows[@]}" | cut -c1-200
-echo "$((${#names[@]} - missed)) of ${#names[@]} mutations were found, each within $seeds seeds"
+$record || ((searched == 0)) || echo "$searched needed a search; 'scripts/mutations.sh --record' updates $known"
+echo "$((${#names[@]} - missed)) of ${#names[@]} mutations were found"
 ((missed == 0))

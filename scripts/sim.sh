@@ -5,7 +5,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/env.sh
 
-cargo build --release --locked --package holdfast-tests --bin holdfast-sim
+# Without --workspace the dependencies would get other features and be compiled again.
+cargo build --release --locked --workspace --bin holdfast-sim
 if [[ -n ${SEED:-} ]]; then
     exec "$CARGO_TARGET_DIR/release/holdfast-sim" --seed "$SEED" "$@"
 fi
