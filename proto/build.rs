@@ -7,6 +7,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "proto/copy.proto",
         "proto/diagnostics.proto",
         "proto/events.proto",
+        "proto/failover.proto",
         "proto/repair.proto",
         "proto/snapshot.proto",
         "proto/stream.proto",

@@ -60,6 +60,7 @@ Example:
     /// Move the active role to another node gracefully. This restarts the PBX and interrupts calls
     #[command(after_help = "Examples:\n  holdfast switchover\n  holdfast switchover n2")]
     Switchover(switchover::Switchover),
+    Drill(crate::drill::Drill),
     /// Stop, start or restart the PBX, from any node
     #[command(
         subcommand,
@@ -168,6 +169,7 @@ impl Command {
             Self::Node(node) => node.run()?,
             Self::Join(join) => join.run()?,
             Self::Switchover(switchover) => switchover.run()?,
+            Self::Drill(drill) => return drill.run(),
             Self::Pbx(pbx) => pbx.run()?,
             Self::Maintenance(maintenance) => maintenance.run()?,
             Self::Clear(target) => operate::clear(&target)?,

@@ -10,6 +10,7 @@ pub mod command;
 pub mod compat;
 pub mod configure;
 pub mod doctor;
+pub mod drill;
 pub mod error;
 pub mod events;
 pub mod export;

@@ -83,6 +83,8 @@ fn lease_facts(shared: &Shared, view: &View) -> LeaseFacts {
         node: shared.node().name.clone(),
         active: shared.active().unwrap_or_default(),
         mount_path: shared.config.mount.path.display().to_string(),
+        boot: view.boot,
+        pid: std::process::id(),
         pbx_stopped: orders::in_force(&given, orders::STOP).is_some(),
         maintenance: orders::in_force(&given, orders::MAINTENANCE).is_some(),
         stop_revision: orders::revision(&given, orders::STOP),

@@ -150,7 +150,7 @@ impl Control for ControlService {
 }
 
 /// Passes on what the active node says.
-fn forward<T: Send + 'static>(mut from: tonic::Streaming<T>, to: mpsc::Sender<Result<T, Status>>) {
+pub(crate) fn forward<T: Send + 'static>(mut from: tonic::Streaming<T>, to: mpsc::Sender<Result<T, Status>>) {
     tokio::spawn(async move {
         loop {
             let event = match from.message().await {

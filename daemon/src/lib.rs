@@ -13,7 +13,9 @@ mod clocks;
 mod configure;
 mod control;
 mod diagnostics;
+mod drill;
 pub mod events;
+mod exits;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -58,6 +60,8 @@ use holdfast_proto::control::operator_server::OperatorServer;
 use holdfast_proto::control::places_server::PlacesServer;
 use holdfast_proto::copy::copy_server::CopyServer;
 use holdfast_proto::diagnostics::diagnostics_server::DiagnosticsServer;
+use holdfast_proto::failover::drill_server::DrillServer;
+use holdfast_proto::failover::exits_server::ExitsServer;
 use holdfast_proto::repair::repair_server::RepairServer;
 use holdfast_replicator::clock::boottime_ms;
 use holdfast_replicator::net::PROTOCOL;
@@ -221,7 +225,12 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
     });
     let participant = configure::ParticipantService::new(shared.clone());
     let diagnostics = DiagnosticsServer::new(diagnostics::DiagnosticsService(shared.clone()));
+    let drill = DrillServer::new(drill::DrillService {
+        shared: shared.clone(),
+        peers: peers.clone(),
+    });
     let local = Routes::new(control.clone())
+        .add_service(drill.clone())
         .add_service(diagnostics.clone())
         .add_service(CoordinatorServer::new(configure::CoordinatorService {
             shared: shared.clone(),
@@ -235,6 +244,8 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
             peers: peers.clone(),
         }));
     let remote = Routes::new(control)
+        .add_service(drill)
+        .add_service(ExitsServer::new(exits::ExitService(shared.clone())))
         .add_service(diagnostics)
         .add_service(ParticipantServer::new(participant))
         .add_service(operator)

@@ -109,6 +109,7 @@ pub(crate) fn failover_of(shared: &Shared, moments: &view::Failover) -> Failover
         reason: match moments.given_away.as_deref() {
             Some(PLANNED) => format!("planned, from {from}"),
             Some(why) => format!("{from} handed over: {why}"),
+            None if moments.after_exit => "the daemon of the former active node exited".into(),
             None if moments.term == 1 => "first election".into(),
             None => "the former active node stopped answering".into(),
         },

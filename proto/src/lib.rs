@@ -30,6 +30,12 @@ pub mod snapshot {
     tonic::include_proto!("holdfast.snapshot");
 }
 
+/// The report of a crashed daemon, and the failover drill (tonic).
+pub mod failover {
+    #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]
+    tonic::include_proto!("holdfast.failover");
+}
+
 /// Copying a whole store between nodes (tonic).
 pub mod copy {
     #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]

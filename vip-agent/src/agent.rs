@@ -18,6 +18,7 @@ use tracing::{error, info, warn};
 
 use crate::clock::{self, BootMs};
 use crate::core::{AddressEvent, Core, Duty, Event, Policy, ReloadedUnit};
+use crate::daemon_exit::ExitReporter;
 use crate::error::{Error, Result};
 use crate::follow::Follower;
 use crate::netlink::{self, Change};
@@ -72,6 +73,7 @@ fn run_thread(config: &Config, shutdown: Shutdown, helpers: Helpers) -> Result<(
 
 /// The loop's connections to the tasks on the ordinary runtime.
 struct Helpers {
+    exits: ExitReporter,
     units: Units,
     reporter: Reporter,
     event_sender: mpsc::UnboundedSender<Event>,
@@ -112,6 +114,7 @@ impl Helpers {
         };
         tokio::spawn(reloader.run());
         Ok(Self {
+            exits: ExitReporter::new(config.clone()),
             units,
             reporter,
             event_sender,
@@ -134,6 +137,7 @@ struct Agent {
     /// The revision and the units of a reload that waits for old units to stop.
     reloading: Option<(u64, UnitSet)>,
     notify: Notify,
+    exits: ExitReporter,
     watchdog: Option<Watchdog>,
     /// The watchdog is no longer fed, so this machine is going to be reset.
     doomed: bool,
@@ -166,6 +170,7 @@ impl Agent {
             reloads: helpers.reloads,
             reloading: None,
             notify: Notify::from_environment(),
+            exits: helpers.exits,
             watchdog: config.watchdog.as_ref().map(Watchdog::new),
             doomed: false,
             told_alive: BootMs(0),
@@ -276,6 +281,9 @@ impl Agent {
     /// Reports to the daemon and to the log whatever changed, and shows systemd that the loop turns.
     fn tell(&mut self) {
         let now = clock::now();
+        if let Some(notice) = self.core.take_exit_notice(now.boot) {
+            self.exits.report(notice);
+        }
         let report = self.reporter.report(&self.core, now);
         if report.phase != self.phase {
             info!("{}", report.phase);

@@ -15,6 +15,7 @@ use tracing::{info, warn};
 
 use crate::clock;
 use crate::core::{AddressEvent, Event};
+use crate::daemon_exit::{Daemon, PeerProcess, exited};
 use crate::lease::Facts;
 
 const FIRST_WAIT: Duration = Duration::from_millis(50);
@@ -35,8 +36,9 @@ impl Follower {
     pub(crate) async fn run(self) {
         let mut wait = FIRST_WAIT;
         let mut logged = String::new();
+        let mut daemon = None;
         loop {
-            let why = match self.converse(&mut wait).await {
+            let why = match self.converse(&mut wait, &mut daemon).await {
                 Ok(()) => "the daemon closed the connection".to_owned(),
                 Err(error) => sentence(error.as_ref()),
             };
@@ -51,17 +53,27 @@ impl Follower {
                 );
                 logged = why;
             }
-            tokio::time::sleep(wait).await;
+            // The socket closes a moment before the process has ended.
+            if let Ok(boot) = tokio::time::timeout(wait, exited(daemon.as_ref())).await {
+                daemon = None;
+                let _ = self.events.send(Event::DaemonExited { boot });
+            }
             wait = (wait * 2).min(LONGEST_WAIT);
         }
     }
 
-    /// Returns when the connection ends.
-    async fn converse(&self, wait: &mut Duration) -> Result<(), AnyError> {
-        let path = self.socket.clone();
+    /// Returns when the connection ends. `daemon` becomes the process from which the last facts came.
+    async fn converse(&self, wait: &mut Duration, daemon: &mut Option<Daemon>) -> Result<(), AnyError> {
+        let stream = UnixStream::connect(&self.socket).await?;
+        let mut process = Some(PeerProcess::of(&stream));
+        // The channel gets this one connection, because another one could lead to another process.
+        let mut stream = Some(TokioIo::new(stream));
         let connector = tower::service_fn(move |_: Uri| {
-            let path = path.clone();
-            async move { UnixStream::connect(path).await.map(TokioIo::new) }
+            std::future::ready(
+                stream
+                    .take()
+                    .ok_or(std::io::Error::from(std::io::ErrorKind::NotConnected)),
+            )
         });
         // The name is only there because a URI needs one.
         let channel = Endpoint::from_static("http://daemon.local")
@@ -73,6 +85,9 @@ impl Follower {
         *wait = FIRST_WAIT;
         let mut peers = (false, false);
         while let Some(heard) = facts.message().await? {
+            if let Some(process) = process.take() {
+                *daemon = process.and_then(|process| process.into_daemon(&heard));
+            }
             let facts = Facts::new(&heard, clock::now().boot);
             if self.events.send(Event::Facts(facts)).is_err() {
                 break;

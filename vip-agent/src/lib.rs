@@ -16,6 +16,7 @@ mod announce;
 mod arguments;
 mod clock;
 pub mod core;
+mod daemon_exit;
 mod error;
 mod follow;
 #[cfg(any(test, fuzzing))]

@@ -12,6 +12,7 @@ use holdfast_proto::configure::ApplyRequest;
 use holdfast_proto::control::change_request::Change;
 use holdfast_proto::control::{ChangeRequest, CheckRequest, OrderRequest, SwitchoverRequest};
 use holdfast_proto::snapshot::{CreateRequest, DeleteRequest};
+use holdfast_proto::failover::DrillRequest;
 use holdfast_replicator::clock::unix_ms;
 use prost::Message as _;
 use tonic::service::Routes;
@@ -45,6 +46,7 @@ fn describer(path: &str) -> Option<Describe> {
                 .repair
                 .then(|| "check --repair".into())
         },
+        "/holdfast.failover.Drill/Run" => |bytes| (!DrillRequest::decode(bytes).ok()?.dry_run).then(|| "drill".into()),
         "/holdfast.control.Control/Scrub" => |_| Some("scrub".into()),
         "/holdfast.control.Operator/Give" => |bytes| Some(order(&OrderRequest::decode(bytes).ok()?)),
         "/holdfast.control.Places/Change" => |bytes| node_change(&ChangeRequest::decode(bytes).ok()?),

@@ -2,8 +2,9 @@
 
 use super::view::View;
 use super::worker::{ApplyWork, KeysWanted, LogWork, RepairWork, Report};
-use super::{AgentFacts, CheckError, ReplyTo, SwitchoverError};
+use super::{AgentFacts, CheckError, DrillError, ReplyTo, SwitchoverError};
 use crate::id::NodeId;
+use crate::raft::core::Leadership;
 use crate::raft::lease::Timing;
 use crate::raft::memory_log::Wanted;
 use crate::raft::wire::PeerMessage;
@@ -112,6 +113,13 @@ pub enum Command {
     Switchover {
         to: Option<String>,
         done: ReplyTo<Result<String, SwitchoverError>>,
+    },
+    /// A peer's vip-agent reports that the daemon that held this leadership has exited, and that the VIP is released.
+    PeerExited(NodeId, Leadership),
+    /// Isolates this active node until another one is elected. The result is the longest duration in milliseconds.
+    Drill {
+        dry_run: bool,
+        done: ReplyTo<Result<u64, DrillError>>,
     },
     /// Sequences an entry at which each replica hashes one part of its state.
     Check {

@@ -11,6 +11,7 @@ mod agent;
 mod checks;
 mod config;
 pub mod disk_health;
+mod drill;
 pub mod dropped;
 pub(crate) mod election_timeout;
 pub mod eligibility;
@@ -44,6 +45,7 @@ pub use checks::CheckError;
 pub(crate) use checks::decode_result;
 pub use config::{Config, Limits};
 pub use event::{Action, Actions, Command, Event, FEATURES, Handshake, Observation, PeerEvent, Phase};
+pub use drill::DrillError;
 pub use recipient::{Recipient, ReplyTo};
 pub use shared::Shared;
 pub use start::Started;
@@ -93,6 +95,8 @@ pub struct Node<D: Disk, M: Meta> {
     /// When another node was last heard as the leader. A failover to this node begins there.
     previous_leader_heard_ms: u64,
     switchover: Option<switchover_driver::Running>,
+    /// A drill drops all messages to and from the peers until then.
+    isolated_until_ms: u64,
     /// True once the root directory is in the store or in a committed entry.
     has_root: bool,
 
@@ -190,7 +194,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             if let PeerMessage::State(state) = &mut message {
                 state.third_store = self.store_ids.vouches(to);
             }
-            if !self.store_ids.is_strange(to)
+            if !self.store_ids.is_strange(to) && !self.is_isolated()
                 && let Some(message) = self.fanout.push(NodeId(to), message)
             {
                 self.actions.push(Action::Send(NodeId(to), message));

@@ -70,6 +70,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             _ => None,
         };
         if self.withdrawn
+            || self.drill_drops(&message)
             || state.is_some_and(|state| self.has_other_history(from, state))
             || !self.store_ids.is_heard(from.0)
         {

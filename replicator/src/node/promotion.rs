@@ -69,6 +69,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             lease_ms: now_ms,
             from: given.map(|(id, _)| id),
             given_away: given.map(|(_, handover)| handover.reason.clone()),
+            after_exit: self.core.succeeds_exited_leader(),
             ..Failover::default()
         });
         self.sequencer.end();

@@ -89,6 +89,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         });
         self.view = Arc::new(View {
             at_ms: self.now.boot_ms,
+            boot: self.config.seed,
             role: self.role,
             reign: self.epoch,
             term: core.term(),

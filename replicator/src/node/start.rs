@@ -61,7 +61,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
         };
         let mut core = Core::new(core_config, core_start, opened.log.reader(), now.boot_ms)?;
         core.data_elsewhere = shared.lineage.elsewhere().is_some();
+        core.grace_ms = config.grace_ms;
         let view = View {
+            boot: config.seed,
             term: recovered.hard_state.term.0,
             sequenced: recovered.last.0,
             durable: recovered.last.0,
@@ -99,6 +101,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             vip_not_before_ms: 0,
             previous_leader_heard_ms: 0,
             switchover: None,
+            isolated_until_ms: 0,
             agent: AgentFacts::default(),
             eligibility: Default::default(),
             divergent: None,

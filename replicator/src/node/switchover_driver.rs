@@ -151,6 +151,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             Next::Flush => {
                 self.switchover = Some(running);
                 self.shared.gate.set_serving(false);
+                // If everything is committed already, no event would come before the next tick.
+                self.step_switchover();
             }
             Next::Transfer(handover) => {
                 self.switchover = Some(running);

@@ -12,6 +12,8 @@ use std::sync::Arc;
 #[derive(Clone, Debug, Default)]
 pub struct View {
     pub at_ms: u64,
+    /// The random number of this start, by which the peers know it.
+    pub boot: u64,
     pub role: Role,
     /// The epoch of the current role, or of the next one.
     pub reign: RoleEpoch,
@@ -114,4 +116,6 @@ pub struct Failover {
     pub from: Option<u64>,
     /// The reason that the previous active node gave for its handover. It is `planned` if an operator requested it.
     pub given_away: Option<String>,
+    /// True if the previous active node's vip-agent reported that its daemon had exited.
+    pub after_exit: bool,
 }

@@ -8,6 +8,8 @@ mod delivery;
 mod election;
 mod facts;
 pub(crate) mod join;
+mod leader_exit;
+mod outage;
 mod output;
 mod progress;
 mod room;
@@ -16,6 +18,7 @@ mod standby;
 mod step;
 
 pub use delivery::Stall;
+pub use leader_exit::Leadership;
 pub use room::Sizes;
 pub use standby::Unfit;
 
@@ -127,6 +130,8 @@ pub struct Peer {
     /// The timers that the peer reported last.
     timing: Timing,
     joined: u64,
+    /// The last term that the peer is known to have led. It outlasts the connection.
+    led: Option<Leadership>,
     /// The peer's last handover: the term in which it gave up the role, and whether its agent released the VIP.
     pub handover: Option<stream::Handover>,
     /// How many entries the peer had confirmed as durable but lacked after a restart, and the BOOTTIME at which that
@@ -158,6 +163,14 @@ pub struct Core<O: OldEntries> {
     ticks: u64,
     /// The node neither votes nor campaigns before this tick, because a leader's lease may still be valid.
     silent_until_tick: u64,
+    /// The part of that silence that covers the promises of an earlier start. Nothing shortens it.
+    silent_after_start_tick: u64,
+    followed: Option<outage::Followed>,
+    /// The time of the last message from any peer.
+    contact_ms: u64,
+    /// The last term that this node has led since its start.
+    led_term: u64,
+    exited: Option<leader_exit::Exited>,
     /// How much the kernel speeds up this node's clocks, in parts per million.
     fast_ppm: u64,
     /// The term, role and leader for which the election timeout was drawn.
@@ -190,6 +203,8 @@ pub struct Core<O: OldEntries> {
     is_log_full: bool,
     /// True while this node's active role waits for the lease to be renewed.
     pub suspended: bool,
+    /// How long a suspended role lasts. After that there is no PBX that another election could disturb.
+    pub grace_ms: u64,
     /// True if a peer's store contains a file system.
     pub data_elsewhere: bool,
     /// Identifies this node's file system (`copy::history`). It is zero if there is none yet.
@@ -259,6 +274,11 @@ impl<O: OldEntries> Core<O> {
             now_ms,
             ticks: 0,
             silent_until_tick,
+            silent_after_start_tick: silent_until_tick,
+            followed: None,
+            contact_ms: now_ms,
+            led_term: 0,
+            exited: None,
             fast_ppm: 0,
             drawn_for: (u64::MAX, StateRole::Follower, 0),
             timeout: election,
@@ -279,6 +299,7 @@ impl<O: OldEntries> Core<O> {
             stepped_bytes: 0,
             is_log_full: false,
             suspended: false,
+            grace_ms: 0,
             data_elsewhere: false,
             history: 0,
             applied: start.checkpoint.0,
@@ -319,6 +340,7 @@ impl<O: OldEntries> Core<O> {
             *elapsed = (*elapsed + 1).min(self.config.election_ticks as usize);
         }
         self.after_step();
+        self.campaign_early();
     }
 
     /// Records that the kernel slews this node's clocks by `ppm` parts per million; a negative value means slower. The
@@ -331,6 +353,7 @@ impl<O: OldEntries> Core<O> {
     /// Handles a message from a peer whose identity the connection has verified.
     pub fn message(&mut self, from: u64, message: PeerMessage, now_ms: u64) {
         self.now_ms = now_ms;
+        self.note_contact();
         match message {
             PeerMessage::Raft(raft) if raft.message.from == from => self.raft_message(raft),
             PeerMessage::Raft(_) => {}
@@ -344,6 +367,11 @@ impl<O: OldEntries> Core<O> {
                     let again = peer.state.is_none_or(|known| known.boot != state.boot);
                     peer.state = Some(state);
                     peer.heard_ms = now_ms;
+                    if state.leader == from {
+                        // A leader's log ends with an entry of its own term.
+                        let (term, boot) = (state.last_term, state.boot);
+                        peer.led = peer.led.max(Some(Leadership { term, boot }));
+                    }
                     if again {
                         peer.received.1 = peer.received.1.min(state.last_index);
                         peer.delivery.confirmed = peer.delivery.confirmed.min(state.last_index);
@@ -373,6 +401,8 @@ impl<O: OldEntries> Core<O> {
         if let Some(known) = self.peers.get_mut(&peer) {
             (known.timing, known.joined) = (timing, joined);
         }
+        // The peer's answers on its previous connection may be lost.
+        self.on_new_connection();
     }
 
     /// Records that this node's connection to a peer is up.
@@ -382,6 +412,7 @@ impl<O: OldEntries> Core<O> {
             // The peer has forgotten this node's state, and needs it to decide whether this node may campaign.
             self.state_sent.1 = 0;
         }
+        self.on_new_connection();
     }
 
     /// Records that the connection to a peer is lost.

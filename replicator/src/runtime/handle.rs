@@ -9,7 +9,8 @@ use crate::integrity::Write;
 use crate::node::dropped::Dropped;
 use crate::node::lineage::Lineage;
 use crate::node::worker::RepairWork;
-use crate::node::{AgentFacts, CheckError, Command, ReplyTo, SwitchoverError};
+use crate::node::{AgentFacts, CheckError, Command, DrillError, ReplyTo, SwitchoverError};
+use crate::raft::core::Leadership;
 use crate::write::epoch::RoleEpoch;
 use crate::write::gate::Gate;
 use crate::write::request::{Done, Failure, Request, Scope};
@@ -235,6 +236,18 @@ impl Handle {
         let (done, outcome) = channel::one();
         self.send(Command::Switchover { to, done });
         outcome.await.unwrap_or(Err(SwitchoverError::Stopping))
+    }
+
+    /// Passes on the report of a peer's vip-agent that its daemon has exited.
+    pub fn peer_exited(&self, peer: NodeId, ended: Leadership) {
+        self.send(Command::PeerExited(peer, ended));
+    }
+
+    /// Isolates this active node until another one is elected, and returns the longest duration in milliseconds.
+    pub async fn drill(&self, dry_run: bool) -> Result<u64, DrillError> {
+        let (done, outcome) = channel::one();
+        self.send(Command::Drill { dry_run, done });
+        outcome.await.unwrap_or(Err(DrillError::Stopping))
     }
 
     /// Sequences a check of one part and returns its index. The result of each replica arrives on the channel.

@@ -426,6 +426,14 @@ impl Address {
         }
     }
 
+    /// Skips the probes after a suspension. No other node was active meanwhile, so only the holder before this role
+    /// could answer, and only shortly after the role began.
+    pub(super) fn resume(&mut self, now: BootMs, vip_not_before: BootMs) {
+        if now.since(vip_not_before) >= CONTESTED_MAX {
+            self.unanswered = QUESTIONS;
+        }
+    }
+
     fn stop_asking(&mut self) {
         (self.unanswered, self.asked_at, self.wanted_since) = (0, None, None);
     }

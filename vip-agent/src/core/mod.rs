@@ -9,6 +9,7 @@
 //!   the node is suspended, is stopped gracefully in a switchover, and is killed when there is no file system.
 
 mod address;
+mod daemon_exit;
 mod notices;
 mod orders;
 mod pbx;
@@ -39,6 +40,7 @@ use std::time::Duration;
 use holdfast_config::Config;
 
 pub use address::{Address, AddressEvent, Want};
+pub use daemon_exit::ExitNotice;
 pub use notices::Notice;
 pub(crate) use notices::id;
 pub use pbx::{Goal, Pbx, ReloadedUnit};
@@ -81,6 +83,10 @@ pub enum Event {
     Facts(Facts),
     /// The connection to the daemon ended: what it says next may come from a new process with a new mount.
     Disconnected,
+    /// The process from which the last facts came has provably exited. `boot` is the number of its start.
+    DaemonExited {
+        boot: u64,
+    },
     Address(AddressEvent),
     Unit {
         unit: usize,
@@ -155,6 +161,8 @@ pub struct Core {
     /// The PBX of such a role is being killed.
     killing_since: Option<BootMs>,
     shutdown: bool,
+    /// The peers have yet to be told of the daemon's exit.
+    exit_notice: Option<ExitNotice>,
     notices: Notices,
     last_step: BootMs,
     /// Until then the facts may be older than what waits to be read.
@@ -178,6 +186,7 @@ impl Core {
             ran_term: 0,
             killing_since: None,
             shutdown: false,
+            exit_notice: None,
             notices: Notices::default(),
             last_step: now.boot,
             blind_until: BootMs(0),
@@ -402,6 +411,7 @@ impl Core {
         match event {
             Event::Tick => {}
             Event::Facts(facts) => self.hear_facts(now, facts),
+            Event::DaemonExited { boot } => self.hear_daemon_exit(now, boot),
             Event::Disconnected => {
                 self.continuous = false;
                 self.pbx.excuse(now.boot);
@@ -443,6 +453,10 @@ impl Core {
                 if !self.same_session(&facts) {
                     self.stale = !self.pbx.all_stopped();
                     self.pbx.begin_role();
+                } else if let Some(address) = &mut self.address
+                    && self.facts.as_ref().is_some_and(|last| last.role == Role::Suspended)
+                {
+                    address.resume(now.boot, facts.vip_not_before);
                 }
                 self.session = Some(facts.term);
                 self.role_term = facts.term;
@@ -458,6 +472,8 @@ impl Core {
             }
         }
         self.continuous = true;
+        // A new daemon does not know how long the VIP's previous holder may keep it.
+        self.exit_notice = None;
         self.facts = Some(facts);
     }
 
@@ -504,6 +520,8 @@ impl Core {
             Standing::Holding | Standing::Handover if now < facts.vip_not_before => Want::Drop,
             Standing::Holding | Standing::Handover if !enough => Want::Lapse,
             Standing::Holding if facts.writable && !leaving => Want::Hold,
+            // The probes run during the mount instead of after it.
+            Standing::Holding if self.promoting() && !leaving => Want::Soon,
             // Not added here any more, but kept while the PBX says good-bye from it.
             Standing::Holding | Standing::Handover => Want::Keep,
             Standing::Waiting | Standing::Idle | Standing::Suspended | Standing::Lost => Want::Drop,

@@ -5,12 +5,16 @@ use super::{Core, HERE_MS, Peer};
 use crate::raft::memory_log::OldEntries;
 use crate::raft::unclean_start::{Permission, Position};
 use raft::eraftpb::{Message, MessageType};
+use raft::{CAMPAIGN_PRE_ELECTION, INVALID_ID, StateRole};
 
 impl<O: OldEntries> Core<O> {
     pub(super) fn may_vote_for(&mut self, request: &Message) -> bool {
         // A node that hands over its role has ended its lease first.
         let forced = request.context.as_ref() == b"CampaignTransfer";
-        if self.ticks < self.silent_until_tick && !forced {
+        if self.is_promised_only_to(request) {
+            // raft-rs ignores the request for as long as it knows a leader.
+            self.node.raft.leader_id = INVALID_ID;
+        } else if self.abstains() && !forced {
             return false;
         }
         let candidate = Position {
@@ -43,7 +47,26 @@ impl<O: OldEntries> Core<O> {
     }
 
     pub(super) fn may_campaign(&self) -> bool {
-        self.ticks >= self.silent_until_tick && !self.lets_another_stand() && self.may_elect(self.position())
+        !self.abstains() && !self.lets_another_stand() && self.may_elect(self.position())
+    }
+
+    fn abstains(&self) -> bool {
+        self.ticks < self.silent_until_tick || self.gives_head_start()
+    }
+
+    /// Asks for pre-votes without waiting for the election timeout, if this node knows that the term has no leader any
+    /// more. A pre-vote changes no term, and each peer still keeps its own promise.
+    pub(super) fn campaign_early(&mut self) {
+        let is_due = self.is_hurrying() || self.wants_to_resume();
+        if !is_due || self.role() == StateRole::Candidate || self.leader().is_some() || !self.may_campaign() {
+            return;
+        }
+        if self.role() == StateRole::Follower {
+            self.campaign_ms = self.now_ms;
+        }
+        self.stands_by = self.permits(self.position());
+        self.node.raft.campaign(CAMPAIGN_PRE_ELECTION);
+        self.after_step();
     }
 
     /// Returns true if a present peer has a suspended role and all of this node's entries. If it wins again, its PBX

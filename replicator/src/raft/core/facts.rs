@@ -157,6 +157,7 @@ impl<O: OldEntries> Core<O> {
         let (after_ms, lease_ms) = (after_ms.max(after_lease_ms), lease_ms.max(self.config.lease_ms));
         let given = self.given_by().map(|(_, handover)| handover);
         match given {
+            _ if self.succeeds_exited_leader() => 0,
             Some(handover) if handover.vip_released => 0,
             None if self.asked_to_lead != self.term() => after_ms,
             _ => lease_ms.saturating_add(after_ms),

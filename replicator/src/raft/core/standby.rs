@@ -35,6 +35,12 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
+    /// Returns true if a peer is present and would take part in an election, whether or not it may serve.
+    pub fn could_vote(&self, id: u64, now_ms: u64) -> bool {
+        let state = self.peer(id).and_then(|peer| heard(peer, now_ms));
+        state.is_some_and(|state| self.has_all(id, &state).is_ok())
+    }
+
     fn has_all(&self, id: u64, state: &NodeState) -> Result<(), Unfit> {
         if state.forgetful {
             Err(Unfit::Forgetful)

@@ -17,6 +17,11 @@ impl<O: OldEntries> Core<O> {
         match kind {
             _ if !self.is_sound(&message) => return,
             MessageType::MsgHeartbeat if self.is_stuck() => return,
+            // What was still on its way from a leader that has exited must not renew the promise to it.
+            MessageType::MsgAppend | MessageType::MsgHeartbeat if term == self.term() && self.has_leader_exited() => {
+                return;
+            }
+            MessageType::MsgRequestPreVote if self.outranks(&message) => return self.campaign_early(),
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote if !self.may_vote_for(&message) => return,
             MessageType::MsgTimeoutNow if self.forgetful.is_some() || !self.has_settled() => {
                 return;
@@ -39,6 +44,7 @@ impl<O: OldEntries> Core<O> {
         match kind {
             MessageType::MsgAppend | MessageType::MsgHeartbeat => {
                 self.leader_heard_ms = self.now_ms;
+                self.follow(from);
                 if let Some(forgetful) = &mut self.forgetful {
                     forgetful.leader_spoke(term, last_index);
                 }
@@ -68,6 +74,9 @@ impl<O: OldEntries> Core<O> {
                 + (self.draw() as usize) % (spread(self.config.election_ticks as usize) + 1);
             if role == StateRole::Leader && (was_role != StateRole::Leader || was_term != term) {
                 self.lease.begin(term);
+                self.led_term = term;
+                // The lease starts with the first heartbeat, which raft-rs would send only one interval later.
+                self.node.ping();
                 self.own_first = Some(self.last());
                 self.left_at = 0;
                 // The election followed the rules for an unclean shutdown, so this log is now authoritative.

@@ -133,8 +133,15 @@ async fn read_all(mut stream: impl AsyncRead + Unpin, from: u64, to_loop: ToLoop
     loop {
         let (frame, payload) = match frames::read(&mut stream).await {
             Ok(read) => read,
-            // The peer is stopping or restarting. The outgoing connection reports that.
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
+            // The peer is stopping or restarting, which the outgoing connection reports, or has replaced this connection.
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset
+                ) =>
+            {
+                return Ok(());
+            }
             Err(error) => return Err(error),
         };
         let message = wire::decode(frame, payload).map_err(frames::invalid)?;

@@ -2,11 +2,13 @@
 //! A frame is a prost header followed by the entries' raw bytes. A node writes to the connections that it opened and
 //! reads from those that it accepted.
 
+mod dial;
 mod frames;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
 mod greeting;
 mod incoming;
+mod neighbours;
 mod outgoing;
 pub mod reach;
 pub mod tls;

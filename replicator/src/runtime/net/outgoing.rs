@@ -3,25 +3,29 @@
 //!
 //! Heartbeats, votes and other small messages that do not depend on entries overtake the queued ones. A node that
 //! catches up over a slow link has tens of MiB queued, and the lease would expire while a heartbeat waited behind them.
+//!
+//! A connection that has stalled in an outage is replaced as soon as a new one can be opened, because TCP would resume
+//! only at its next retransmission, up to twice as late.
 
 use super::frames::Batch;
 use super::reach::Reachable;
-use super::{Local, Remote, ToLoop, greeting, in_words};
+use super::{Local, Remote, ToLoop, dial, greeting, in_words};
 use crate::id::NodeId;
 use crate::node::PeerEvent;
 use crate::raft::wire::{self, PeerMessage};
+use crate::runtime::clock::boottime_ms;
 use raft::eraftpb::MessageType;
 use rustls::pki_types::ServerName;
 use socket2::TcpKeepalive;
 use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
@@ -29,6 +33,10 @@ const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_millis(500);
 /// The connection is closed when sent data stays unacknowledged for this long.
 const SILENT_MAX: Duration = Duration::from_secs(3);
+/// A connection has stalled if sent data stays unacknowledged for this long. It is checked at the same interval.
+const STALLED_MS: u64 = 200;
+/// For this long after a connection has broken, the link looks eagerly for the return of the network.
+const EAGER_MS: u64 = 10_000;
 /// The idle time before a keepalive probe, and the interval between probes.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 /// The most bytes of messages that may wait for the socket.
@@ -56,15 +64,17 @@ impl Outgoing {
         let (bytes, up) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(false)));
         let called = Rc::new(Notify::new());
         let link = Link {
-            remote,
             reach: local.reach.clone(),
-            local,
-            to_loop,
+            dialer: Rc::new(Dialer {
+                remote,
+                local,
+                to_loop,
+                called: called.clone(),
+            }),
             messages,
             urgent_messages,
             bytes: bytes.clone(),
             up: up.clone(),
-            called: called.clone(),
             batch: Batch::default(),
             term: 0,
         };
@@ -140,16 +150,93 @@ async fn rest(pause: Duration, called: &Notify) {
     let _ = tokio::time::timeout(pause.saturating_sub(RETRY_FIRST), called.notified()).await;
 }
 
-struct Link {
+type Stream = TlsStream<TcpStream>;
+
+/// Opens the connections of a link, also while the link still writes to an earlier one.
+struct Dialer {
     remote: Remote,
-    reach: Reachable,
     local: Arc<Local>,
     to_loop: ToLoop,
+    called: Rc<Notify>,
+}
+
+impl Dialer {
+    /// Returns false if the loop has ended.
+    async fn tell(&self, event: PeerEvent) -> bool {
+        self.to_loop.send((NodeId(self.remote.id), event)).await.is_ok()
+    }
+
+    async fn connect(&self, place: Option<SocketAddr>, is_eager: bool) -> io::Result<Stream> {
+        let place = place.ok_or_else(|| io::Error::other("it was removed from the cluster"))?;
+        let stream = if is_eager {
+            dial::eagerly(self.local.bind, place).await
+        } else {
+            dial::once(self.local.bind, place).await
+        };
+        self.greet(stream?).await
+    }
+
+    async fn greet(&self, stream: TcpStream) -> io::Result<Stream> {
+        tune(&stream)?;
+        let name = ServerName::try_from(self.remote.name.clone()).map_err(super::frames::invalid)?;
+        let connector = TlsConnector::from(self.local.reach.now().tls.client.clone());
+        let mut stream = connector.connect(name, stream).await?;
+        stream.get_mut().1.set_buffer_limit(Some(WRITE_BYTES));
+        let hello = greeting::open(&mut stream, &self.local, &self.remote.name).await?;
+        self.tell(super::handshake(hello)).await;
+        Ok(stream)
+    }
+
+    /// Returns a new connection once `old` has stalled and the network works again.
+    async fn replacement(&self, old: BorrowedFd<'_>, place: SocketAddr) -> Stream {
+        let opened_ms = boottime_ms();
+        let is_stalled = || dial::unacknowledged_for(old) >= Some(Duration::from_millis(STALLED_MS));
+        let mut looks = 0;
+        loop {
+            // Both links look at the same moments, which saves wake-ups.
+            let next_look = Duration::from_millis(STALLED_MS - boottime_ms() % STALLED_MS);
+            let is_called = tokio::time::timeout(next_look, self.called.notified()).await.is_ok();
+            looks = if is_stalled() { looks + 1 } else { 0 };
+            // At one look, data may have been sent just now after a pause. A peer that reconnects confirms the outage.
+            if looks < if is_called { 1 } else { 2 } {
+                continue;
+            }
+            let began_ms = boottime_ms();
+            let dialed = tokio::select! {
+                dialed = dial::eagerly(self.local.bind, place) => dialed,
+                () = until(|| !is_stalled()) => continue,
+            };
+            // A new connection that stalls although the peer answers at once is no outage. The path may drop large
+            // packets, and replacing the connection again and again would hide that.
+            let was_outage = boottime_ms() >= began_ms + RETRY_FIRST.as_millis() as u64;
+            let is_new = began_ms < opened_ms + SILENT_MAX.as_millis() as u64;
+            if let Ok(stream) = dialed
+                && (was_outage || !is_new)
+                && is_stalled()
+                && let Ok(Ok(stream)) = tokio::time::timeout(greeting::LONGEST, self.greet(stream)).await
+            {
+                return stream;
+            }
+            if !was_outage {
+                until(|| !is_stalled()).await;
+            }
+        }
+    }
+}
+
+async fn until(is_so: impl Fn() -> bool) {
+    while !is_so() {
+        tokio::time::sleep(RETRY_FIRST).await;
+    }
+}
+
+struct Link {
+    dialer: Rc<Dialer>,
+    reach: Reachable,
     messages: mpsc::Receiver<PeerMessage>,
     urgent_messages: mpsc::Receiver<PeerMessage>,
     bytes: Rc<Cell<usize>>,
     up: Rc<Cell<bool>>,
-    called: Rc<Notify>,
     batch: Batch,
     /// The highest term of the messages sent to the peer.
     term: u64,
@@ -157,85 +244,78 @@ struct Link {
 
 impl Link {
     async fn run(mut self) {
-        let mut pause = RETRY_FIRST;
+        let (dialer, peer) = (self.dialer.clone(), self.dialer.remote.id);
+        let (mut pause, mut eager_until_ms) = (RETRY_FIRST, 0);
         loop {
-            let place = self.reach.place(self.remote.id);
-            let why = match tokio::time::timeout(greeting::LONGEST, self.connect(place)).await {
+            let place = self.reach.place(peer);
+            let is_eager = boottime_ms() < eager_until_ms;
+            let why = match tokio::time::timeout(greeting::LONGEST, dialer.connect(place, is_eager)).await {
                 Ok(Ok(stream)) => {
                     pause = RETRY_FIRST;
                     self.up.set(true);
-                    if self
-                        .to_loop
-                        .send((NodeId(self.remote.id), PeerEvent::Connected))
-                        .await
-                        .is_err()
-                    {
-                        return;
-                    }
-                    let ended = self.serve(stream, place).await;
+                    let ended = self.serve_and_replace(stream, place).await;
                     self.up.set(false);
+                    eager_until_ms = boottime_ms() + EAGER_MS;
                     match ended {
                         Ok(()) => return,
                         Err(error) => in_words(&error),
                     }
                 }
                 Ok(Err(error)) => in_words(&error),
-                Err(_) => format!("no answer within {} s", greeting::LONGEST.as_secs()),
+                Err(_) => {
+                    if is_eager {
+                        pause = RETRY_FIRST;
+                    }
+                    format!("no answer within {} s", greeting::LONGEST.as_secs())
+                }
             };
-            // Messages that were queued for the broken connection are stale.
-            while self.next().is_some() {}
-            self.batch = Batch::default();
-            self.bytes.set(0);
-            if self
-                .to_loop
-                .send((NodeId(self.remote.id), PeerEvent::Disconnected { why }))
-                .await
-                .is_err()
-            {
+            while self.urgent_messages.try_recv().is_ok() {}
+            self.discard_entries();
+            if !dialer.tell(PeerEvent::Disconnected { why }).await {
                 return;
             }
             pause = tokio::select! {
                 // A peer that has moved is tried at its new address at once.
-                () = self.reach.moved(self.remote.id, place) => RETRY_FIRST,
-                () = rest(pause, &self.called) => (pause * 2).min(RETRY_MAX),
+                () = self.reach.moved(peer, place) => RETRY_FIRST,
+                () = rest(pause, &dialer.called) => (pause * 2).min(RETRY_MAX),
             };
         }
     }
 
-    async fn connect(&self, place: Option<SocketAddr>) -> io::Result<TlsStream<TcpStream>> {
-        let Some(place) = place else {
-            return Err(io::Error::other("it was removed from the cluster"));
-        };
-        let socket = if place.is_ipv4() {
-            TcpSocket::new_v4()
-        } else {
-            TcpSocket::new_v6()
-        }?;
-        // Bind to the static address, so that adding or removing the VIP never affects the stream.
-        socket.bind((self.local.bind, 0).into())?;
-        let stream = socket.connect(place).await?;
-        tune(&stream)?;
-        let name = ServerName::try_from(self.remote.name.clone()).map_err(super::frames::invalid)?;
-        let connector = TlsConnector::from(self.reach.now().tls.client.clone());
-        let mut stream = connector.connect(name, stream).await?;
-        stream.get_mut().1.set_buffer_limit(Some(WRITE_BYTES));
-        let hello = greeting::open(&mut stream, &self.local, &self.remote.name).await?;
-        let _ = self
-            .to_loop
-            .send((NodeId(self.remote.id), super::handshake(hello)))
-            .await;
-        Ok(stream)
+    /// The peer would refuse the queued entries, because those before them were lost with the connection.
+    fn discard_entries(&mut self) {
+        while self.messages.try_recv().is_ok() {}
+        self.batch = Batch::default();
+        self.bytes.set(0);
+    }
+
+    /// Like `serve`, but continues on a new connection if this one has stalled in an outage.
+    async fn serve_and_replace(&mut self, mut stream: Stream, place: Option<SocketAddr>) -> io::Result<()> {
+        let dialer = self.dialer.clone();
+        while dialer.tell(PeerEvent::Connected).await {
+            let old = stream.get_ref().0.as_fd().try_clone_to_owned()?;
+            let address = stream.get_ref().0.peer_addr()?;
+            stream = tokio::select! {
+                biased;
+                ended = self.serve(stream, place) => return ended,
+                new = dialer.replacement(old.as_fd(), address) => new,
+            };
+            // The kernel must not deliver the stale messages later.
+            socket2::SockRef::from(&old).set_linger(Some(Duration::ZERO))?;
+            self.discard_entries();
+        }
+        Ok(())
     }
 
     /// Sends messages until the connection breaks, which is an error, or the loop closes the queue.
-    async fn serve(&mut self, stream: TlsStream<TcpStream>, place: Option<SocketAddr>) -> io::Result<()> {
+    async fn serve(&mut self, stream: Stream, place: Option<SocketAddr>) -> io::Result<()> {
         let (mut read, mut write) = tokio::io::split(stream);
         let mut nothing = [0; 1];
         let mut reach = self.reach.clone();
         loop {
             tokio::select! {
                 biased;
-                () = reach.moved(self.remote.id, place) => {
+                () = reach.moved(self.dialer.remote.id, place) => {
                     return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "its address was changed"));
                 }
                 // The peer never writes to this connection, so the read completes when the peer is gone.

@@ -1,0 +1,286 @@
+//! Runs `holdfast drill` on the active node: syncs a marker, isolates the node, and follows the failover.
+//!
+//! The daemon survives the isolation, so the drill needs no service manager and ends even if its caller is gone.
+
+use crate::control::forward;
+use crate::peers::{Peers, admit, channel};
+use crate::shared::Shared;
+use crate::{escape, orders, words};
+use holdfast_proto::control::{Failover, NodeStatus, NodeStatusRequest};
+use holdfast_proto::failover::drill_client::DrillClient;
+use holdfast_proto::failover::drill_server::Drill;
+use holdfast_proto::failover::{DrillEvent, DrillRequest, DrillResult, Marker, MarkerAnswer};
+use holdfast_replicator::clock::boottime_ms;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+use tonic::{Code, Request, Response, Status};
+
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const MARKER_WITHIN: Duration = Duration::from_secs(30);
+/// How long the new active node may take to mount and to add the VIP. The units have their own timeouts on top.
+const SERVING_WITHIN: Duration = Duration::from_secs(30);
+
+type Events = mpsc::Sender<Result<DrillEvent, Status>>;
+
+pub(crate) struct DrillService {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) peers: Arc<Peers>,
+}
+
+#[tonic::async_trait]
+impl Drill for DrillService {
+    type RunStream = ReceiverStream<Result<DrillEvent, Status>>;
+
+    async fn run(&self, request: Request<DrillRequest>) -> Result<Response<Self::RunStream>, Status> {
+        let shared = &self.shared;
+        admit(&shared.live, &request)?;
+        let mut request = request.into_inner();
+        let active = shared.active().ok_or_else(|| refusal("no node is active"))?;
+        if !request.active.is_empty() && request.active != active {
+            return Err(refusal(format!("the active node is now {active}")));
+        }
+        let (events, stream) = mpsc::channel(16);
+        if active == shared.node().name {
+            shared.handle.drill(true).await.map_err(refusal)?;
+            tokio::spawn(conduct(shared.clone(), self.peers.clone(), request.dry_run, events));
+        } else {
+            // A node that no longer takes itself for the active one refuses, instead of forwarding the call again.
+            request.active.clone_from(&active);
+            let answer = DrillClient::new(channel_to(shared, &active)?).run(request).await;
+            let answer = answer.map_err(|status| match status.code() {
+                Code::Unimplemented => refusal(format!("{active} runs a release without drills; upgrade it first")),
+                Code::FailedPrecondition => status,
+                _ => Status::unavailable(format!("asking {active}: {}", words::refusal(&status))),
+            });
+            forward(answer?.into_inner(), events);
+        }
+        Ok(Response::new(ReceiverStream::new(stream)))
+    }
+
+    async fn take_marker(&self, request: Request<Marker>) -> Result<Response<MarkerAnswer>, Status> {
+        admit(&self.shared.live, &request)?;
+        // A standby's mount has no files, which must not count as a loss.
+        if !self.shared.is_active() {
+            return Err(Status::failed_precondition("this node is not active"));
+        }
+        let intact = on_mount(&self.shared, request.into_inner(), take_marker).await;
+        Ok(Response::new(MarkerAnswer {
+            intact: intact.map_err(Status::internal)?,
+        }))
+    }
+}
+
+fn refusal(why: impl std::fmt::Display) -> Status {
+    Status::failed_precondition(format!("{why}; nothing was changed. See `holdfast status`"))
+}
+
+fn channel_to(shared: &Shared, name: &str) -> Result<Channel, Status> {
+    let current = shared.live.now();
+    let node = current.node(name);
+    let node = node.ok_or_else(|| Status::internal(format!("{name} is not in this node's configuration")))?;
+    channel(&current, node).map_err(|error| Status::internal(format!("{error:#}")))
+}
+
+async fn conduct(shared: Arc<Shared>, peers: Arc<Peers>, dry_run: bool, events: Events) {
+    let mut drill = Run {
+        result: DrillResult {
+            from: shared.node().name.clone(),
+            ..DrillResult::default()
+        },
+        marker: Marker { token: rand::random() },
+        shared,
+        peers,
+        events,
+    };
+    let ended = if dry_run { Ok(()) } else { drill.run().await };
+    let last = ended.map(|()| DrillEvent {
+        step: String::new(),
+        result: Some(drill.result),
+    });
+    let _ = drill.events.send(last).await;
+}
+
+struct Run {
+    shared: Arc<Shared>,
+    peers: Arc<Peers>,
+    events: Events,
+    marker: Marker,
+    result: DrillResult,
+}
+
+impl Run {
+    /// An error means that the drill did not begin. Once it has, its outcome is in `result`.
+    async fn run(&mut self) -> Result<(), Status> {
+        let (from, term) = (self.result.from.clone(), self.shared.view().term);
+        let isolated_ms = match self.begin().await {
+            Ok(isolated_ms) => isolated_ms,
+            Err(why) => {
+                let _ = on_mount(&self.shared, self.marker, take_marker).await;
+                return Err(refusal(why));
+            }
+        };
+        self.say(format!(
+            "{from} has synced a marker and is now cut off from the other nodes."
+        ));
+        if let Err(why) = self.follow(term, isolated_ms).await {
+            self.result.failure = why;
+        }
+        let survived = self.verify_marker().await;
+        self.result.marker_survived = survived.as_ref().ok().copied();
+        match survived {
+            Ok(false) => self.result.failure = "the synced marker is missing or has changed".into(),
+            Err(why) if self.result.failure.is_empty() => {
+                self.result.failure = format!("cannot read the marker: {why}")
+            }
+            Ok(true) | Err(_) => {}
+        }
+        Ok(())
+    }
+
+    async fn begin(&self) -> Result<u64, String> {
+        on_mount(&self.shared, self.marker, write_marker).await?;
+        self.shared.handle.drill(false).await.map_err(|why| why.to_string())
+    }
+
+    fn say(&self, step: String) {
+        // The drill goes on if nobody listens.
+        let _ = self.events.try_send(Ok(DrillEvent { step, result: None }));
+    }
+
+    /// Waits until a node that was elected after `term` has been through all phases. The first winner may pass the role
+    /// on, so this follows whichever node leads.
+    async fn follow(&mut self, term: u64, isolated_ms: u64) -> Result<(), String> {
+        let config = self.shared.live.now().config.clone();
+        let starts: Duration = config.units.iter().map(|unit| unit.start_timeout).sum();
+        let (began_ms, limit) = (boottime_ms(), SERVING_WITHIN + starts);
+        let expects_pbx = !config.units.is_empty() && !self.shared.orders.is_on(orders::STOP);
+        let mut missing = "no node was elected";
+        while boottime_ms() < began_ms + isolated_ms + limit.as_millis() as u64 {
+            tokio::time::sleep(LOOK_EVERY).await;
+            if self.shared.is_active() && boottime_ms() > began_ms + isolated_ms {
+                return Err(format!(
+                    "no other node took over, and {} is active again",
+                    self.result.from
+                ));
+            }
+            let Some(status) = self.successor_status().await else {
+                continue;
+            };
+            let Some(failover) = status.last_failover.filter(|_| status.writable && status.term > term) else {
+                missing = "the elected node did not mount the file system";
+                continue;
+            };
+            if self.result.to != status.name {
+                self.say(format!("{} has taken over.", status.name));
+                self.result.to = status.name;
+            }
+            let lacks = lacks(&failover, config.vip.is_some(), expects_pbx);
+            let units_ms = if expects_pbx { failover.units_ms } else { 0 };
+            self.result.failover = Some(Failover { units_ms, ..failover });
+            match lacks {
+                None => return Ok(()),
+                Some(what) if status.agent.is_some_and(|agent| agent.gives_up) => return Err(what.into()),
+                Some(what) => missing = what,
+            }
+        }
+        Err(format!("{missing} within {}", words::duration(limit.as_secs())))
+    }
+
+    async fn successor_status(&self) -> Option<NodeStatus> {
+        let leader = self.shared.active().filter(|name| *name != self.result.from)?;
+        let mut client = self.peers.client(&leader)?;
+        let answer = tokio::time::timeout(ANSWER_WITHIN, client.get_node_status(NodeStatusRequest {})).await;
+        Some(answer.ok()?.ok()?.into_inner())
+    }
+
+    async fn verify_marker(&self) -> Result<bool, String> {
+        if self.shared.is_active() {
+            return on_mount(&self.shared, self.marker, take_marker).await;
+        }
+        let active = self.shared.active().ok_or("no node is active")?;
+        let channel = channel_to(&self.shared, &active).map_err(|status| words::refusal(&status))?;
+        match tokio::time::timeout(MARKER_WITHIN, DrillClient::new(channel).take_marker(self.marker)).await {
+            Ok(Ok(answer)) => Ok(answer.into_inner().intact),
+            Ok(Err(status)) if status.code() == Code::Unimplemented => Err(format!(
+                "{active} runs a release without drills; remove {} there",
+                escape::path(&marker_path(&self.shared.config.mount.path, self.marker))
+            )),
+            Ok(Err(status)) => Err(format!("{active}: {}", words::refusal(&status))),
+            Err(_) => Err(format!("{active} does not answer")),
+        }
+    }
+}
+
+fn lacks(failover: &Failover, expects_vip: bool, expects_pbx: bool) -> Option<&'static str> {
+    if expects_vip && failover.vip_ms == 0 {
+        Some("the new active node did not add the VIP")
+    } else if expects_pbx && failover.units_ms == 0 {
+        Some("the PBX did not become healthy on the new active node")
+    } else {
+        None
+    }
+}
+
+fn marker_path(mount: &Path, marker: Marker) -> PathBuf {
+    mount.join(format!(".holdfast-drill-{:016x}", marker.token))
+}
+
+/// The marker goes through the mount, as the PBX's data does.
+async fn on_mount<T: Send + 'static>(
+    shared: &Shared,
+    marker: Marker,
+    work: fn(&Path, &[u8]) -> io::Result<T>,
+) -> Result<T, String> {
+    let path = marker_path(&shared.config.mount.path, marker);
+    let content = format!("This file belongs to failover drill {:016x}.\n", marker.token);
+    let shown = escape::path(&path);
+    let done = tokio::task::spawn_blocking(move || work(&path, content.as_bytes())).await;
+    let done = done.map_err(io::Error::other).and_then(|done| done);
+    done.map_err(|error| format!("{shown}: {error}"))
+}
+
+fn write_marker(path: &Path, content: &[u8]) -> io::Result<()> {
+    let mut file = File::create_new(path)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    sync_directory(path)
+}
+
+/// Returns true if the marker had this content. Its synced removal shows that the node accepts changes.
+fn take_marker(path: &Path, content: &[u8]) -> io::Result<bool> {
+    let found = match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        found => found?,
+    };
+    fs::remove_file(path)?;
+    sync_directory(path)?;
+    Ok(found == content)
+}
+
+fn sync_directory(of: &Path) -> io::Result<()> {
+    File::open(of.parent().unwrap_or(of))?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unchanged_marker_counts_as_intact() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = marker_path(directory.path(), Marker { token: 7 });
+        assert!(!take_marker(&path, b"one").unwrap());
+        for (written, is_intact) in [(b"one", true), (b"two", false)] {
+            write_marker(&path, written).unwrap();
+            assert_eq!(take_marker(&path, b"one").unwrap(), is_intact);
+            assert!(!path.exists());
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Proves that the daemon's process has exited, and tells the peers so on their control ports.
+//!
+//! A closed socket proves nothing, because a daemon that lives closes it too. Without a proof, or if the peers cannot be
+//! told, they wait for the lease to expire.
+
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use holdfast_config::text::read_pem;
+use holdfast_config::{Config, Node};
+use holdfast_proto::control::LeaseFacts;
+use holdfast_proto::failover::{self, exits_client::ExitsClient};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::net::UnixStream;
+use tokio::runtime::Handle;
+use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
+use tracing::{info, warn};
+
+use crate::core::ExitNotice;
+
+/// A notice that takes longer saves nothing, because the peers have elected a node by then.
+const TELL_WITHIN: Duration = Duration::from_secs(2);
+
+/// The process at the other end of the socket.
+pub(crate) struct PeerProcess {
+    pid: i32,
+    pidfd: AsyncFd<OwnedFd>,
+}
+
+impl PeerProcess {
+    /// Call this before the first request. An answer then shows that the process lived after the pidfd was opened, so
+    /// its pid was not reused. Returns `None` if the kernel has no pidfds or the process is in another pid namespace.
+    pub(crate) fn of(stream: &UnixStream) -> Option<Self> {
+        let pid = stream.peer_cred().ok()?.pid()?;
+        let pidfd = pidfd_open(Pid::from_raw(pid)?, PidfdFlags::empty()).ok()?;
+        // SAFETY: the `OwnedFd` keeps this one descriptor open for as long as the `AsyncFd` has it.
+        let pidfd = unsafe { AsyncFd::register_with_interest(pidfd, Interest::READABLE) }.ok()?;
+        Some(Self { pid, pidfd })
+    }
+
+    /// Returns the daemon if it is this process. It is not if a proxy forwards the socket. An older daemon does not say.
+    pub(crate) fn into_daemon(self, facts: &LeaseFacts) -> Option<Daemon> {
+        (i64::from(self.pid) == i64::from(facts.pid)).then_some(Daemon {
+            pidfd: self.pidfd,
+            boot: facts.boot,
+        })
+    }
+}
+
+/// The daemon whose facts were heard last.
+pub(crate) struct Daemon {
+    pidfd: AsyncFd<OwnedFd>,
+    boot: u64,
+}
+
+/// Waits until all threads of the daemon have ended, and returns the number of its start. It never completes if there is
+/// no daemon to watch.
+pub(crate) async fn exited(daemon: Option<&Daemon>) -> u64 {
+    while let Some(daemon) = daemon
+        && let Ok(mut ready) = daemon.pidfd.readable().await
+    {
+        // tokio may report readiness spuriously, so only the kernel's own answer counts.
+        let mut pidfd = [PollFd::new(daemon.pidfd.get_ref(), PollFlags::IN)];
+        if poll(&mut pidfd, Some(&Timespec::default())).is_ok() && pidfd[0].revents().contains(PollFlags::IN) {
+            return daemon.boot;
+        }
+        ready.clear_ready();
+    }
+    std::future::pending().await
+}
+
+/// Sends notices from the ordinary runtime, because the thread that renews the VIP opens no file.
+pub(crate) struct ExitReporter {
+    config: Arc<Config>,
+    runtime: Handle,
+}
+
+impl ExitReporter {
+    pub(crate) fn new(config: Arc<Config>) -> Self {
+        let runtime = Handle::current();
+        Self { config, runtime }
+    }
+
+    pub(crate) fn report(&self, notice: ExitNotice) {
+        warn!(
+            term = notice.term,
+            "the daemon has exited while this node was active; the VIP is released, and the peers are told to take over"
+        );
+        let (config, runtime) = (self.config.clone(), self.runtime.clone());
+        self.runtime.spawn_blocking(move || {
+            // Addresses and certificates change while the agent runs. A file that is being edited may be unreadable.
+            let config = holdfast_config::load_without_keys(&config.file).map_or(config, Arc::new);
+            let own = &config.cluster.nodes[config.this];
+            let peers = config.cluster.nodes.iter();
+            for peer in peers.filter(|peer| peer.name != own.name && !peer.removed) {
+                runtime.spawn(tell(peer.name.clone(), endpoint(&config, peer), notice));
+            }
+        });
+    }
+}
+
+fn endpoint(config: &Config, peer: &Node) -> anyhow::Result<Endpoint> {
+    let read = |path: &std::path::Path| read_pem(path).with_context(|| format!("reading {}", path.display()));
+    let tls = ClientTlsConfig::new()
+        .ca_certificate(Certificate::from_pem(read(&config.tls.ca)?))
+        .identity(Identity::from_pem(read(&config.tls.cert)?, read(&config.tls.key)?))
+        .domain_name(&peer.name);
+    Ok(Endpoint::from_shared(format!("https://{}", peer.control()))?
+        .tls_config(tls)?
+        .local_address(Some(config.cluster.nodes[config.this].address))
+        .tcp_nodelay(true))
+}
+
+async fn tell(peer: String, endpoint: anyhow::Result<Endpoint>, ExitNotice { boot, term }: ExitNotice) {
+    let call = async {
+        let mut client = ExitsClient::new(endpoint?.connect().await?);
+        client.report(failover::ExitNotice { boot, term }).await?;
+        anyhow::Ok(())
+    };
+    let told = tokio::time::timeout(TELL_WITHIN, call).await;
+    match told.context("no answer").and_then(|told| told) {
+        Ok(()) => info!(peer, "reported the daemon's exit"),
+        Err(error) => warn!(
+            peer,
+            error = format!("{error:#}"),
+            "cannot report the daemon's exit; the failover waits for the election timeout"
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn neither_a_closed_socket_nor_a_proxy_proves_an_exit() {
+        let (near, far) = UnixStream::pair().unwrap();
+        let daemon = |pid| {
+            let facts = LeaseFacts {
+                pid,
+                ..LeaseFacts::default()
+            };
+            PeerProcess::of(&near).unwrap().into_daemon(&facts)
+        };
+        let own = std::process::id();
+        assert!(daemon(0).is_none() && daemon(own + 1).is_none());
+        let daemon = daemon(own).unwrap();
+        drop(far);
+        let exit = tokio::time::timeout(Duration::from_millis(100), exited(Some(&daemon)));
+        assert!(exit.await.is_err());
+    }
+}
