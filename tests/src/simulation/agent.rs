@@ -175,6 +175,10 @@ impl Agent {
         Some(report)
     }
 
+    pub fn take_exit_notice(&mut self, now_ms: u64) -> Option<vip_agent::core::ExitNotice> {
+        self.core.take_exit_notice(BootMs(now_ms))
+    }
+
     /// Why its node isn't eligible, for people.
     pub fn objections(&self, now_ms: u64) -> String {
         let last_resort = self.core.is_last_resort(at(now_ms));

@@ -62,6 +62,7 @@ impl World {
             What::AgentTick => agent.happen(vip_agent::core::Event::Tick, &mut around),
             What::AgentHears(facts) => agent.hear(facts, &mut around),
             What::AgentCutOff => agent.happen(vip_agent::core::Event::Disconnected, &mut around),
+            What::AgentSeesExit(boot) => agent.happen(vip_agent::core::Event::DaemonExited { boot }, &mut around),
             What::AgentUnit(unit, job, verb) => agent.unit_done(unit, job, verb, &mut around),
             _ => {}
         }
@@ -69,6 +70,9 @@ impl World {
         machine.unit_runs = agent.runs_unit();
         let report = machine.daemon.is_some().then(|| agent.report(now_ms)).flatten();
         let daemon = machine.start;
+        if let Some(notice) = agent.take_exit_notice(now_ms) {
+            self.report_exit(id, notice);
+        }
         for (in_us, unit, job, verb) in later {
             self.schedule(in_us, Whom::Agent(id, start), What::AgentUnit(unit, job, verb));
         }
@@ -100,6 +104,7 @@ impl World {
         };
         let facts = vip_agent::Facts::new(&replica.node.view().lease_facts(), vip_agent::BootMs(0));
         let start = machine.agent_start;
+        self.machines[id as usize - 1].followed_boot = Some((start, view.boot));
         let arrives_us = self.now_us + self.random.between(50, 2000);
         let hears_us = &mut self.machines[id as usize - 1].agent_hears_us;
         *hears_us = arrives_us.max(*hears_us + 1);

@@ -80,6 +80,8 @@ pub struct Machine {
     /// When the last of what agent and daemon said to each other arrives: nothing overtakes that.
     pub agent_heard_us: u64,
     pub agent_hears_us: u64,
+    /// The start of the agent and the boot number of the daemon that spoke to it last.
+    pub followed_boot: Option<(u64, u64)>,
     /// The PBX's unit runs, whoever looks at it.
     pub unit_runs: bool,
     /// Until then it doesn't start.
@@ -133,6 +135,7 @@ impl Machine {
             agent_start: 0,
             agent_heard_us: 0,
             agent_hears_us: 0,
+            followed_boot: None,
             unit_runs: false,
             pbx_broken_until_us: 0,
             applied_before: 0,

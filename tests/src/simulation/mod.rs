@@ -15,6 +15,7 @@ mod clock;
 mod disk;
 mod divergence;
 mod exchange;
+mod exits;
 mod figures;
 mod harm;
 mod integrity;

@@ -120,6 +120,7 @@ impl World {
         }
         let agent_start = self.machines[id as usize - 1].agent_start;
         self.schedule(1000, Whom::Agent(id, agent_start), What::AgentCutOff);
+        self.prove_exit(id);
     }
 
     pub(super) fn send(&mut self, from: u64, to: u64, message: &PeerMessage) {

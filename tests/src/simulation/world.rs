@@ -35,6 +35,10 @@ pub enum What {
     AgentTick,
     AgentHears(vip_agent::Facts),
     AgentCutOff,
+    /// The daemon with this boot number has exited.
+    AgentSeesExit(u64),
+    /// From the agent of the first node to the daemon of the second.
+    ExitNotice(u64, u64, holdfast_replicator::raft::core::Leadership),
     AgentUnit(usize, u64, Verb),
     Client(u64),
     Late(u64),
@@ -215,6 +219,7 @@ impl World {
             What::Fault(fault) => self.strike(fault),
             What::Start(id) => self.start(id),
             What::StartAgent(id) => self.start_agent(id),
+            What::ExitNotice(from, to, ended) => self.deliver_exit_notice(from, to, ended),
             What::Connect(from, to) => self.connect(from, to),
             What::Broken(from, to, link) => self.link_broke(from, to, link),
             What::FinishMove => self.finish_move(),

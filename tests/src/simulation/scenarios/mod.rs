@@ -7,6 +7,7 @@ mod divergence;
 mod hazards;
 mod leases;
 mod script;
+mod takeover;
 
 use super::world::World;
 
@@ -53,4 +54,13 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     leases::a_role_begins_again_in_its_term,
     leases::a_vote_outlives_its_process,
     leases::the_wait_for_the_vip_depends_on_how_the_lease_ended,
+    takeover::a_crashed_daemon_is_replaced_at_once,
+    takeover::a_late_heartbeat_does_not_undo_the_notice,
+    takeover::a_stale_notice_ends_no_lease,
+    takeover::a_closed_socket_is_no_exit,
+    takeover::a_daemon_crashes_while_it_waits_for_the_vip,
+    takeover::a_short_outage_keeps_the_active_node,
+    takeover::a_promise_does_not_hold_against_its_leader,
+    takeover::a_drill_is_a_failover,
+    takeover::earlier_promises_hold_against_the_leader,
 ];
