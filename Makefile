@@ -1,4 +1,4 @@
-.PHONY: help setup build demo evening soak pjdfstest kernel crash power torture many bench test test-all check checks sim mutations fuzz properties catch-up digest package docs
+.PHONY: help setup build demo evening failover-report stalls soak pjdfstest kernel crash power torture many bench test test-all check checks sim mutations fuzz properties catch-up digest package docs
 
 help:
 	@echo "make demo        Carry 50 calls through failovers on this machine (root)"
@@ -12,6 +12,7 @@ help:
 	@echo "make test-all    Run every test (root)"
 	@echo "make soak        Run random faults for an hour, then all tests below (root)"
 	@echo "make evening     Crash a node under 1,000 recorded calls (root)"
+	@echo "make stalls      Check that saturated cores and stalls cause no failover (root)"
 	@echo "make sim         Simulate 1,000 clusters with faults"
 	@echo "make mutations   Check that the simulation finds each mutation"
 	@echo "make fuzz        Fuzz every decoder for a minute"
@@ -25,6 +26,7 @@ help:
 	@echo
 	@echo "Measurements:"
 	@echo "make bench       Compare speed with GlusterFS and the local disk (root)"
+	@echo "make failover-report  Measure failover times and the silence in calls (root)"
 	@echo "make catch-up    Measure catch-up and resync (root)"
 	@echo "make digest      Measure the cost of the replica digest (root)"
 	@echo "make many        Measure memory and failover with ten million files (root)"
@@ -43,6 +45,12 @@ demo: setup
 
 evening: setup
 	@scripts/demo.sh evening --minutes $(or $(MINUTES),4) $(if $(CALLS),--calls $(CALLS))
+
+failover-report: setup
+	@scripts/demo.sh failover-report $(if $(RUNS),--runs $(RUNS)) $(if $(ONLY),--only $(ONLY)) $(if $(CALLS),--calls $(CALLS))
+
+stalls: setup
+	@scripts/demo.sh stalls --minutes $(or $(MINUTES),10)
 
 soak: setup
 	@scripts/soak.sh

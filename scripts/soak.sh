@@ -8,6 +8,7 @@ cd "$(dirname "$0")/.."
 
 declare -A steps=(
     [faults]="scripts/demo.sh soak --minutes ${MINUTES:=60} ${SEED:+--seed $SEED}"
+    [stalls]="scripts/demo.sh stalls"
     [evening]="scripts/demo.sh evening"
     [pjdfstest]="scripts/pjdfstest.sh ${SUITE:-}"
     [kernel]="scripts/kernel.sh"
@@ -23,7 +24,7 @@ declare -A steps=(
     [fuzz]="env SEED= SECONDS_EACH=120 scripts/fuzz.sh"
     [properties]="scripts/properties.sh"
 )
-read -ra wanted <<<"${STEPS:-faults evening pjdfstest kernel torture crash power checks catch-up digest many sim mutations fuzz properties}"
+read -ra wanted <<<"${STEPS:-faults stalls evening pjdfstest kernel torture crash power checks catch-up digest many sim mutations fuzz properties}"
 for name in "${wanted[@]}"; do
     [[ -n ${steps[$name]:-} ]] || { echo "soak: there is no step $name; the steps are: ${!steps[*]}" >&2; exit 2; }
 done

@@ -8,7 +8,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use rustix::process::Signal;
 
 use crate::clock::{pause, wait_for};
-use crate::lab::Lab;
+use crate::lab::{Lab, net};
 use crate::process::run_ok;
 
 const SWITCH_LIMIT: Duration = Duration::from_secs(60);
@@ -24,6 +24,12 @@ pub enum Act {
     Cut(String),
     CutBetween(String, String),
     CutAll,
+    /// All nodes lose each other for about as long as an election takes.
+    Outage {
+        active: String,
+        is_silent: bool,
+        ms: u64,
+    },
     Switch(String),
 }
 
@@ -39,6 +45,7 @@ impl Act {
             Self::Cut(_) => "node cut off",
             Self::CutBetween(..) => "link between two nodes cut",
             Self::CutAll => "all nodes cut off",
+            Self::Outage { .. } => "short outage",
             Self::Switch(_) => "switchover",
         }
     }
@@ -62,9 +69,30 @@ impl Act {
                 format!("link {one}{} to {other}{} cut", role(one), role(other))
             }
             Self::CutAll => "all nodes cut off".into(),
+            Self::Outage { ms, .. } => format!("outage of {ms} ms between all nodes"),
             Self::Switch(node) => format!("switchover from {node}"),
         }
     }
+}
+
+/// Makes all three nodes lose each other for this long. The standbys' links lose their carrier, or the switch drops the
+/// frames silently. Clients still reach the active node.
+pub fn outage(lab: &Lab, active: &str, is_silent: bool, length: Duration) -> Result<()> {
+    let standbys: Vec<String> = lab.others(active).iter().map(|node| node.name().to_owned()).collect();
+    if is_silent {
+        // The standbys lose each other first, so that they cannot elect one of them meanwhile.
+        for (one, other) in [
+            (&*standbys[0], &standbys[1]),
+            (active, &standbys[0]),
+            (active, &standbys[1]),
+        ] {
+            net::cut_between(lab.id(), one, other)?;
+        }
+    } else {
+        net::cut_together(lab.id(), &standbys)?;
+    }
+    pause(length);
+    net::heal(lab.id())
 }
 
 /// Draws faults and carries them out.
@@ -92,7 +120,7 @@ impl<'a> Faults<'a> {
         let other = names.iter().find(|name| **name != node).cloned();
         let other = other.expect("there are three nodes");
         let daemon = ["holdfast", "vip-agent"][self.random.random_range(0..2)];
-        match self.random.random_range(0..100) {
+        match self.random.random_range(0..130) {
             0..16 => Act::Kill(node),
             16..22 => Act::NewDisk(node),
             22..30 => Act::KillDaemon(node, daemon),
@@ -101,6 +129,12 @@ impl<'a> Faults<'a> {
             53..70 => Act::Cut(node),
             70..79 => Act::CutBetween(node, other),
             79..83 => Act::CutAll,
+            83..98 => Act::KillDaemon(active.to_owned(), "holdfast"),
+            98..113 => Act::Outage {
+                active: active.to_owned(),
+                is_silent: self.random.random_bool(0.5),
+                ms: self.random.random_range(500..3000),
+            },
             _ => Act::Switch(active.to_owned()),
         }
     }
@@ -120,6 +154,7 @@ impl<'a> Faults<'a> {
             Act::Cut(node) => self.lab.cut(node),
             Act::CutBetween(one, other) => self.lab.cut_between(one, other),
             Act::CutAll => self.lab.nodes().iter().try_for_each(|node| self.lab.cut(node.name())),
+            Act::Outage { active, is_silent, ms } => outage(self.lab, active, *is_silent, Duration::from_millis(*ms)),
             // A standby that has just come back may not be able to take over yet, and it says so.
             Act::Switch(node) => wait_for("a switchover", SWITCH_LIMIT, || {
                 let mut command = self.lab.node(node).command("holdfast")?;
@@ -143,7 +178,7 @@ impl<'a> Faults<'a> {
                     self.lab.node(node).start()?;
                 }
                 Act::Pause(node) => self.lab.node(node).resume()?,
-                Act::Cut(_) | Act::CutBetween(..) | Act::CutAll | Act::Switch(_) => {}
+                Act::Cut(_) | Act::CutBetween(..) | Act::CutAll | Act::Outage { .. } | Act::Switch(_) => {}
             }
         }
         Ok(())

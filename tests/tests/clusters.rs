@@ -43,6 +43,7 @@ mod streams;
 mod snapshots;
 mod supervision;
 mod systemd;
+mod takeover;
 mod torture;
 mod versions;
 mod vip;

@@ -6,9 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Result;
-use clap::{Parser, Subcommand};
+use clap::{Parser, Subcommand, ValueEnum as _};
 use holdfast_tests::clock::pause;
-use holdfast_tests::demo::{calls, evening, run, sampler, service::Service, soak};
+use holdfast_tests::demo::failover_report::{Report, Row};
+use holdfast_tests::demo::{calls, evening, run, sampler, service::Service, soak, stalls};
 use holdfast_tests::lab::{take_down::take_down, temporary_folder};
 use holdfast_tests::signals;
 
@@ -41,9 +42,36 @@ enum Part {
         /// The duration of the faults.
         #[arg(long, default_value_t = 60)]
         minutes: u64,
+        /// The duration in seconds instead.
+        #[arg(long, conflicts_with = "minutes")]
+        seconds: Option<u64>,
         /// Repeats the faults of an earlier run. Their effects still depend on timing.
         #[arg(long)]
         seed: Option<u64>,
+    },
+    /// Runs the load of `storage` with all cores saturated and 300 ms stalls of the daemons and agents. Fails if that
+    /// causes an election.
+    #[command(after_help = "Example:\n  holdfast-demo stalls --minutes 10")]
+    Stalls {
+        /// The duration of the stalls.
+        #[arg(long, default_value_t = 10)]
+        minutes: u64,
+        /// The duration in seconds instead.
+        #[arg(long, conflicts_with = "minutes")]
+        seconds: Option<u64>,
+    },
+    /// Measures the time to the VIP and a synced write, and the silence in calls, after each kind of fault.
+    #[command(after_help = "Example:\n  holdfast-demo failover-report --runs 3 --only crash,outage")]
+    FailoverReport {
+        /// The number of runs for each fault.
+        #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+        runs: u32,
+        /// The faults to measure [default: all].
+        #[arg(long, value_delimiter = ',')]
+        only: Vec<Row>,
+        /// The number of simultaneous calls. With 0, the silence is not measured.
+        #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(0..=200))]
+        calls: u16,
     },
     /// Measures write latency with 1,000 recordings, PostgreSQL, NATS JetStream and a log, and crashes the active node
     /// halfway through.
@@ -72,9 +100,25 @@ fn main() -> ExitCode {
     let outcome = match cli.part {
         Some(Part::Unit(service)) => service.run(),
         Some(Part::Watch { dir }) => sampler::watch(&dir).map(|()| true),
-        Some(Part::Soak { minutes, seed }) => {
+        Some(Part::Soak { minutes, seconds, seed }) => {
             let seed = seed.unwrap_or_else(|| rand::random_range(0..1_000_000));
-            within_a_lab(|dir| soak::run(dir, Duration::from_secs(minutes * 60), seed, &INTERRUPTED))
+            within_a_lab(|dir| {
+                soak::run(
+                    dir,
+                    Duration::from_secs(seconds.unwrap_or(minutes * 60)),
+                    seed,
+                    &INTERRUPTED,
+                )
+            })
+        }
+        Some(Part::Stalls { minutes, seconds }) => {
+            within_a_lab(|dir| stalls::run(dir, Duration::from_secs(seconds.unwrap_or(minutes * 60)), &INTERRUPTED))
+        }
+        Some(Part::FailoverReport { runs, only, calls }) => {
+            let all = Row::value_variants().iter().copied();
+            let rows = all.filter(|row| only.is_empty() || only.contains(row)).collect();
+            let calls = calls.into();
+            within_a_lab(|dir| Report { rows, runs, calls }.run(dir, &INTERRUPTED))
         }
         Some(Part::Evening { minutes, calls }) => {
             within_a_lab(|dir| evening::run(dir, Duration::from_secs(minutes * 60), calls, &INTERRUPTED))

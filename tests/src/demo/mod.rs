@@ -4,6 +4,7 @@
 pub mod calls;
 pub mod client;
 pub mod evening;
+pub mod failover_report;
 pub mod messages;
 pub mod nats;
 pub mod pattern;
@@ -14,5 +15,6 @@ pub mod run;
 pub mod sampler;
 pub mod service;
 pub mod soak;
+pub mod stalls;
 pub mod unit;
 pub mod verify;

@@ -247,7 +247,7 @@ fn watch_address(watched: &Watched, stop: &AtomicBool, netns: &Netns, vip: Ipv4A
 }
 
 /// Whether the calling thread's network has that address.
-fn has_address(wanted: Ipv4Addr) -> bool {
+pub(super) fn has_address(wanted: Ipv4Addr) -> bool {
     let mut list: *mut libc::ifaddrs = std::ptr::null_mut();
     // SAFETY: getifaddrs fills in the pointer or fails; the list is freed once, below.
     if unsafe { libc::getifaddrs(&raw mut list) } != 0 {

@@ -41,7 +41,7 @@ pub fn run(dir: &Path, length: Duration, seed: u64, interrupted: &AtomicBool) ->
     let began = now();
     say(
         began,
-        &format!("random faults for {} min, with seed {seed}", length.as_secs() / 60),
+        &format!("random faults for {} s, with seed {seed}", length.as_secs()),
     );
     let units = service::units(&own_program()?, CALLS)?;
     in_lab(dir, LOG_MIB, units, interrupted, |lab, place| {

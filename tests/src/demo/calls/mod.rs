@@ -67,7 +67,7 @@ pub fn run(dir: &Path, calls: usize, interrupted: &AtomicBool) -> Result<bool> {
 }
 
 /// Checks that the packages of the profile and of the router are installed.
-fn preflight() -> Result<()> {
+pub(super) fn preflight() -> Result<()> {
     for (file, package) in [
         ("/usr/sbin/kamailio", "kamailio"),
         ("/usr/share/kamailio/postgres", "kamailio-postgres-modules"),

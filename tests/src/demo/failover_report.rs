@@ -1,0 +1,306 @@
+//! Measures the failover table of docs/benchmarks.md. A lab without units gives the time until a node holds the VIP and
+//! has accepted a synced write. A lab with the Kamailio profile gives the silence in real calls.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::fs::File;
+use std::io::Write as _;
+use std::path::Path;
+use std::process::{Child, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use clap::ValueEnum;
+use rustix::process::Signal;
+
+use super::calls::site::{self, Site, count_audible};
+use super::run::{FAILOVER_LIMIT, say, with_lab};
+use super::sampler::has_address;
+use crate::clock::{Deadline, now, pause, wait_for};
+use crate::lab::{Lab, LabOptions, Node, net};
+use crate::phones::Call;
+use crate::process::{ProcessId, wait_child};
+
+const OUTAGE: Duration = Duration::from_millis(1300);
+const LOOK_EVERY: Duration = Duration::from_millis(2);
+/// The undisturbed time before a fault. A random part is added, so that faults do not fall in step with the heartbeats.
+const STEADY: Duration = Duration::from_secs(1);
+/// A hang counts only after the grace period that the profile gives a new rtpengine.
+const MEDIA_SERVER_GRACE: Duration = Duration::from_millis(10_500);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Row {
+    Cut,
+    Crash,
+    Switchover,
+    Outage,
+    Hang,
+}
+
+impl Row {
+    /// Returns the name, and the targets in seconds for the VIP with a write and for the silence.
+    fn describe(self) -> (&'static str, Option<f64>, f64) {
+        match self {
+            Self::Cut => ("Link cut", Some(1.25), 1.6),
+            Self::Crash => ("Daemon crashes, machine lives", Some(0.5), 1.0),
+            Self::Switchover => ("Planned switchover", Some(0.25), 0.7),
+            Self::Outage => ("Nodes lose each other for 1.3 s", Some(0.3), 1.6),
+            Self::Hang => ("Media server hangs", None, 8.0),
+        }
+    }
+
+    fn moves_role(self) -> bool {
+        !matches!(self, Self::Outage | Self::Hang)
+    }
+}
+
+pub struct Report {
+    pub rows: Vec<Row>,
+    pub runs: u32,
+    /// With no calls, the silence is not measured.
+    pub calls: usize,
+}
+
+type Samples = BTreeMap<Row, Vec<Duration>>;
+
+impl Report {
+    /// Prints the table. A missed target is marked there; only a failed recovery is an error.
+    pub fn run(&self, dir: &Path, interrupted: &AtomicBool) -> Result<bool> {
+        let began = now();
+        let progress = |text: &str| say(began, text);
+        let in_dir = |options| LabOptions {
+            dir: Some(dir.to_owned()),
+            ..options
+        };
+        let (mut service, mut silence) = (Samples::new(), Samples::new());
+        if self.calls > 0 {
+            super::calls::preflight()?;
+        }
+        if self.rows.iter().any(|row| *row != Row::Hang) {
+            with_lab(in_dir(LabOptions::default()), interrupted, |lab| {
+                service = self.measure_service(lab, &progress)?;
+                Ok(true)
+            })?;
+        }
+        if self.calls > 0 {
+            progress(&format!("starting the Kamailio profile and {} calls", self.calls));
+            with_lab(in_dir(site::lab_options()), interrupted, |lab| {
+                silence = self.measure_silence(lab, &progress)?;
+                Ok(true)
+            })?;
+        }
+        println!("\n{}", table(&self.rows, &service, &silence));
+        Ok(true)
+    }
+
+    fn each_run(&self) -> impl Iterator<Item = (u32, Row)> {
+        (1..=self.runs).flat_map(|run| self.rows.iter().map(move |row| (run, *row)))
+    }
+
+    fn measure_service(&self, lab: &Lab, progress: &dyn Fn(&str)) -> Result<Samples> {
+        let mut samples = Samples::new();
+        for (run, row) in self.each_run().filter(|(_, row)| *row != Row::Hang) {
+            let active = lab.node(&wait_redundant(lab)?);
+            steady(if row == Row::Outage { 3 * STEADY } else { STEADY });
+            let fault = Fault::cause(row, run, lab, active)?;
+            let candidates = if row.moves_role() {
+                lab.others(active.name())
+            } else {
+                vec![active]
+            };
+            let took = first_service(lab, &candidates).context(row.describe().0)? - fault.counts_from;
+            fault.repair(lab, active)?;
+            progress(&format!(
+                "run {run}: {}: VIP and synced write after {took:.3?}",
+                row.describe().0
+            ));
+            samples.entry(row).or_default().push(took);
+        }
+        Ok(samples)
+    }
+
+    fn measure_silence(&self, lab: &Lab, progress: &dyn Fn(&str)) -> Result<Samples> {
+        let site = Site::new(lab)?;
+        let calls = site.start_calls(self.calls)?;
+        let (mut samples, mut media_server_started) = (Samples::new(), now());
+        for (run, row) in self.each_run() {
+            let name = row.describe().0;
+            let active = lab.node(&site.wait_redundant()?);
+            let grace_left = MEDIA_SERVER_GRACE.saturating_sub(media_server_started.elapsed());
+            steady(if row == Row::Hang {
+                grace_left.max(STEADY)
+            } else {
+                STEADY
+            });
+            let media_server = media_server(active)?;
+            let fault = Fault::cause(row, run, lab, active)?;
+            if row == Row::Outage {
+                pause(STEADY);
+                ensure!(media_server.alive(), "{name}: the PBX was killed");
+            } else {
+                // Until then, audio may still come from the old process.
+                wait_for("the old media server to be out of service", FAILOVER_LIMIT, || {
+                    Ok((row == Row::Cut || !media_server.alive()).then_some(()))
+                })?;
+                pause(Duration::from_millis(100));
+            }
+            let longest = longest_silence(&calls, fault.began).context(name)?;
+            if row != Row::Outage {
+                media_server_started = now();
+            }
+            fault.repair(lab, active)?;
+            progress(&format!("run {run}: {name}: silence of {longest:.3?}"));
+            samples.entry(row).or_default().push(longest);
+        }
+        Ok(samples)
+    }
+}
+
+fn steady(least: Duration) {
+    pause(least + Duration::from_millis(rand::random_range(0..100)));
+}
+
+/// Waits until both standbys could take over, and returns the active node's name.
+fn wait_redundant(lab: &Lab) -> Result<String> {
+    wait_for("two ready standbys", FAILOVER_LIMIT, || {
+        let active = lab.wait_active(FAILOVER_LIMIT)?;
+        let view = lab.status()?;
+        let is_ready = |node: &&Node| crate::lab::cluster_status::entry(&view, node.name())["could_take_over"] == true;
+        Ok(lab.others(&active).iter().all(is_ready).then_some(active))
+    })
+}
+
+fn media_server(node: &Node) -> Result<ProcessId> {
+    let mut processes = node.netns().processes().into_iter();
+    let found = processes.find(|process| process.name == "rtpengine");
+    Ok(found.context("rtpengine is not running")?.id)
+}
+
+struct Fault {
+    row: Row,
+    began: Instant,
+    /// The beginning of the fault, or the end of an outage.
+    counts_from: Instant,
+    switchover: Option<Child>,
+}
+
+impl Fault {
+    fn cause(row: Row, run: u32, lab: &Lab, active: &Node) -> Result<Self> {
+        let process = match row {
+            Row::Crash => Some(active.daemon("holdfast").context("the daemon is not running")?.id),
+            Row::Hang => Some(media_server(active)?),
+            _ => None,
+        };
+        let (began, mut switchover) = (now(), None);
+        match row {
+            Row::Cut => net::cut(lab.id(), active.name())?,
+            Row::Crash | Row::Hang => {
+                let signal = if row == Row::Crash { Signal::KILL } else { Signal::STOP };
+                process.map(|process| process.signal(signal)).transpose()?;
+            }
+            Row::Switchover => {
+                let mut command = active.command("holdfast")?;
+                switchover = Some(command.arg("switchover").stdout(Stdio::null()).spawn()?);
+            }
+            // The runs alternate between links that lose their carrier and a switch that drops the frames.
+            Row::Outage => crate::faults::outage(lab, active.name(), run.is_multiple_of(2), OUTAGE)?,
+        }
+        Ok(Self {
+            row,
+            began,
+            counts_from: if row == Row::Outage { now() } else { began },
+            switchover,
+        })
+    }
+
+    fn repair(self, lab: &Lab, former: &Node) -> Result<()> {
+        if let Some(mut command) = self.switchover {
+            wait_child(&mut command, FAILOVER_LIMIT)?;
+        }
+        match self.row {
+            Row::Cut => net::heal(lab.id()),
+            Row::Crash => former.start().map(drop),
+            Row::Switchover | Row::Outage | Row::Hang => Ok(()),
+        }
+    }
+}
+
+/// Returns when the first of these nodes held the VIP and had completed a synced write.
+fn first_service(lab: &Lab, candidates: &[&Node]) -> Result<Instant> {
+    let (deadline, is_served, vip) = (Deadline::after(FAILOVER_LIMIT), AtomicBool::new(false), lab.vip());
+    let write = |node: &Node| {
+        let mut file = File::create(node.mnt().join("failover-report"))?;
+        file.write_all(b"served").and_then(|()| file.sync_all())
+    };
+    let watch = |node: &Node| {
+        node.netns().enter_thread()?;
+        while !is_served.load(Ordering::Relaxed) && !deadline.passed() {
+            if has_address(vip) && write(node).is_ok() {
+                is_served.store(true, Ordering::Relaxed);
+                return Ok(Some(now()));
+            }
+            pause(LOOK_EVERY);
+        }
+        anyhow::Ok(None)
+    };
+    let moments = thread::scope(|scope| {
+        let threads: Vec<_> = candidates.iter().map(|node| scope.spawn(|| watch(node))).collect();
+        let ended = threads
+            .into_iter()
+            .map(|thread| thread.join().expect("it does not panic"));
+        ended.collect::<Result<Vec<_>>>()
+    })?;
+    let first = moments.into_iter().flatten().min();
+    first.context("the expected node did not hold the VIP and accept a synced write")
+}
+
+/// Waits until all calls have audio again, and returns the longest silence in any of them.
+fn longest_silence(calls: &[Call], since: Instant) -> Result<Duration> {
+    wait_for("audio in all calls", FAILOVER_LIMIT, || {
+        Ok((count_audible(calls) == calls.len()).then_some(()))
+    })?;
+    let ended = now();
+    let silences = calls.iter().map(|call| call.longest_silence(since, ended));
+    silences.max().context("there are no calls")
+}
+
+fn table(rows: &[Row], service: &Samples, silence: &Samples) -> String {
+    let mut text = String::from(
+        "| Fault | VIP and synced write, median | Worst | Target | Silence in calls, median | Worst | Target |\n\
+         |---|---|---|---|---|---|---|\n",
+    );
+    for row in rows {
+        let (name, service_target, silence_target) = row.describe();
+        let service = cells(service.get(row), service_target);
+        let silence = cells(silence.get(row), Some(silence_target));
+        let _ = writeln!(text, "| {name} | {service} | {silence} |");
+    }
+    text
+}
+
+/// Returns the median, the worst and the target. The target applies to the median.
+fn cells(samples: Option<&Vec<Duration>>, target: Option<f64>) -> String {
+    let mut seconds: Vec<f64> = samples.into_iter().flatten().map(Duration::as_secs_f64).collect();
+    seconds.sort_by(f64::total_cmp);
+    let (Some(worst), Some(target)) = (seconds.last(), target) else {
+        return " | | ".into();
+    };
+    let median = f64::midpoint(seconds[(seconds.len() - 1) / 2], seconds[seconds.len() / 2]);
+    let missed = if median > target { ", missed" } else { "" };
+    format!("{median:.2} s | {worst:.2} s | {target} s{missed}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_median_is_compared_with_the_target() {
+        let samples = [900, 100, 300, 200].map(Duration::from_millis).to_vec();
+        assert_eq!(cells(Some(&samples), Some(0.3)), "0.25 s | 0.90 s | 0.3 s");
+        assert_eq!(cells(Some(&samples), Some(0.2)), "0.25 s | 0.90 s | 0.2 s, missed");
+        assert_eq!(cells(None, Some(0.2)), " | | ");
+    }
+}
