@@ -59,7 +59,7 @@ impl Doubt {
                 names: [None, None],
             },
             // None of them shows in what the kernel remembers.
-            Op::CreateUnnamed { .. } | Op::Seal { .. } | Op::Reap { .. } => Self::default(),
+            Op::CreateUnnamed { .. } | Op::Seal { .. } | Op::Reap { .. } | Op::Steps(_) => Self::default(),
         }
     }
 }

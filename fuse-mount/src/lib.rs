@@ -27,6 +27,7 @@ mod point;
 mod punched;
 mod reach;
 mod reads;
+pub mod recordings;
 mod replica;
 mod request;
 mod seal;

@@ -16,6 +16,7 @@ use crate::orphans;
 use crate::point;
 use crate::reach::{self, Reach};
 use crate::reads::{self, Reads};
+use crate::recordings::{Keeping, RecordingRules, Recordings};
 use crate::request::Desk;
 use crate::seal::Seals;
 use crate::serve::Active;
@@ -59,6 +60,8 @@ pub struct Options {
     pub classes: Arc<[ClassRule]>,
     /// So many may read from the store at once; a disk that doesn't answer holds them all.
     pub readers: usize,
+    /// The rules at the start; `Recordings::set_rules` changes them.
+    pub recordings: RecordingRules,
 }
 
 impl Default for Options {
@@ -67,6 +70,7 @@ impl Default for Options {
             deadline: Duration::from_secs(10),
             classes: Arc::default(),
             readers: 8,
+            recordings: RecordingRules::default(),
         }
     }
 }
@@ -79,6 +83,7 @@ pub struct Mounted {
     ended: Arc<Ended>,
     /// The active node's.
     reads: Option<Arc<Reads>>,
+    recordings: Option<Arc<Recordings>>,
     guard: Option<Guard>,
     stopped: bool,
 }
@@ -97,13 +102,21 @@ impl Mounted {
         // The last of several looks sees what came of a request that was in doubt before the first.
         let look_every = options.deadline;
         let opens = Arc::new(Opens::default());
-        let seals = Seals::begin(Arc::clone(&backend), Arc::clone(&opens), options.deadline).map_err(session_failed)?;
         let reads = Arc::new(Reads::new(readers));
+        let orphans = Arc::<orphans::Orphans>::default();
+        let reaper = (Arc::clone(&orphans), forgetting.clone());
+        let recordings = Arc::new(Recordings::new(backend.clone(), Arc::clone(&opens), reaper, &options));
+        let backend = Arc::new(Keeping {
+            inner: backend,
+            recordings: Arc::clone(&recordings),
+            reads: Arc::clone(&reads),
+        });
+        let seals = Seals::begin(Arc::clone(&backend), Arc::clone(&opens), options.deadline).map_err(session_failed)?;
         let desk = Arc::new(Desk {
             backend,
             listings: Listings::default(),
             opens,
-            orphans: Arc::default(),
+            orphans,
             options,
             doubts,
             punched: Arc::default(),
@@ -118,6 +131,8 @@ impl Mounted {
         mounted.reads = Some(reads);
         mounted.guard = Some(Guard::of(mounted.connection).map_err(session_failed)?);
         let kernel = Arc::new(kernel);
+        recordings.mounted(&kernel);
+        mounted.recordings = Some(recordings);
         let weak = Arc::downgrade(&desk);
         thread::Builder::new()
             .name("fuse-late".into())
@@ -144,6 +159,11 @@ impl Mounted {
         if !self.ended.wait(LEAVE) {
             warn!(path = %self.path.display(), "a FUSE thread is still busy {LEAVE:?} after the mount ended");
         }
+    }
+
+    /// The recordings on the active node's mount.
+    pub fn recordings(&self) -> Option<&Arc<Recordings>> {
+        self.recordings.as_ref()
     }
 
     /// Number under /sys/fs/fuse/connections.
@@ -239,6 +259,7 @@ pub(crate) fn begin_on(
                     device,
                     ended,
                     reads: None,
+                    recordings: None,
                     guard: None,
                     stopped: false,
                 },

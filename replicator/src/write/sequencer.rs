@@ -254,6 +254,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             // A new file is written before it is synced, so a sync now would only delay the one that matters. No caller
             // waits for the other operations.
             Op::Create { .. } | Op::CreateUnnamed { .. } | Op::SetClass { .. } | Op::Seal { .. } | Op::Reap { .. } => {}
+            Op::Steps(_) => {}
         }
     }
 
@@ -368,7 +369,7 @@ fn after(newest: Time, wall: Time) -> Time {
 fn changes_names(op: &Op) -> bool {
     matches!(
         op,
-        Op::Create { .. } | Op::Link { .. } | Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. }
+        Op::Create { .. } | Op::Link { .. } | Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. } | Op::Steps(_)
     )
 }
 
@@ -425,6 +426,7 @@ fn needs_space(op: &Op) -> bool {
         | Op::RemoveXattr { .. }
         | Op::SetClass { .. }
         | Op::Seal { .. }
+        | Op::Steps(_)
         | Op::Reap { .. } => false,
     }
 }

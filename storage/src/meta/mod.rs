@@ -9,6 +9,7 @@ pub mod class;
 pub mod digest;
 pub mod key;
 pub mod record;
+pub mod recordings;
 pub mod rocks;
 pub mod sim;
 

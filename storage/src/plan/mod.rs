@@ -12,6 +12,7 @@ mod names;
 pub mod op;
 mod rename;
 mod scratch;
+mod steps;
 pub mod view;
 mod xattr;
 
@@ -119,6 +120,7 @@ fn decide(scratch: &mut Scratch<'_>, op: &Op) -> Result<Reply, Stop> {
         Op::SetClass { ino, class } => class::set(scratch, *ino, *class),
         Op::Seal { ino, size, ctime, hash } => class::seal(scratch, *ino, (*size, *ctime), *hash),
         Op::Reap { ino } => names::reap(scratch, *ino),
+        Op::Steps(steps) => steps::all(scratch, steps),
     }
 }
 

@@ -1,6 +1,8 @@
 //! What an application asks for: the planner's input. Times and identities come with it, never from the machine.
 
 use crate::meta::class::Class;
+use crate::meta::key::Key;
+use crate::meta::recordings::{Reason, Version};
 use crate::types::{Ino, Time};
 use bytes::Bytes;
 
@@ -105,6 +107,56 @@ pub enum Op {
     Reap {
         ino: Ino,
     },
+    /// All of these steps in one log entry, or none of them.
+    Steps(Vec<Step>),
+}
+
+/// A part of `Op::Steps`. A condition that does not hold refuses the whole operation with `Invalid`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    Op(Op),
+    /// Requires that the inode still has this ctime.
+    Unchanged {
+        ino: Ino,
+        ctime: Time,
+    },
+    /// Requires that the name leads to this inode.
+    Named {
+        parent: Ino,
+        name: Bytes,
+        ino: Ino,
+    },
+    /// Puts or deletes a record about recordings.
+    Record {
+        key: Key,
+        value: Option<Bytes>,
+    },
+    /// Seals the content as it is after the earlier steps.
+    Seal {
+        ino: Ino,
+        hash: [u8; 32],
+    },
+    /// Keeps a file as a version. A later step removes its last name.
+    Keep {
+        ino: Ino,
+        reason: Reason,
+        path: Bytes,
+    },
+    /// Keeps `copy`, a file without a name that has the content of `of`, as a version of it.
+    KeepCopy {
+        of: Ino,
+        copy: Ino,
+        path: Bytes,
+    },
+    /// Keeps the named file as a version. `successor`, an empty file without a name, gets its name and attributes.
+    KeepAndReplace {
+        parent: Ino,
+        name: Bytes,
+        successor: Ino,
+        path: Bytes,
+    },
+    /// Stops keeping a version, which makes its inode an orphan.
+    Release(Version),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

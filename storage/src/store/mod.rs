@@ -4,6 +4,7 @@
 pub mod checkpoint;
 pub(crate) mod clean_stop;
 pub mod identity;
+mod own_values;
 pub mod unverified;
 
 use crate::data::{self, DataFiles, blocks, sums};

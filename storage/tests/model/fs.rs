@@ -262,6 +262,7 @@ impl Model {
                 }
                 Ok(Answer::default())
             }
+            Op::Steps(_) => unreachable!("the model draws only what applications ask for"),
         }
     }
 

@@ -241,6 +241,7 @@ pub fn aim(op: &Op, model: &Model) -> Op {
         | Op::SetClass { ino, .. }
         | Op::SetXattr { ino, .. }
         | Op::RemoveXattr { ino, .. } => *ino = any(*ino),
+        Op::Steps(_) => unreachable!("the model draws only what applications ask for"),
     }
     op
 }

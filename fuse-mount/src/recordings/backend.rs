@@ -1,0 +1,185 @@
+//! The backend as the rest of the mount sees it: with the kernel's inode numbers, and with versions being kept.
+//!
+//! Every method that takes or returns an inode number of a file must translate it.
+
+use super::{Changed, Recordings, keep, lock};
+use crate::backend::Backend;
+use crate::reads::Reads;
+use bytes::Bytes;
+use holdfast_replicator::api::{Done, Failure, Request, Scope};
+use holdfast_storage::disk::Space;
+use holdfast_storage::meta::record::{Child, Inode, Xattrs};
+use holdfast_storage::meta::recordings::Reason;
+use holdfast_storage::plan::op::{Op, Rename, Reply};
+use holdfast_storage::types::Ino;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+
+pub(crate) struct Keeping<B> {
+    pub(crate) inner: Arc<B>,
+    pub(crate) recordings: Arc<Recordings>,
+    pub(crate) reads: Arc<Reads>,
+}
+
+impl<B: Backend> Keeping<B> {
+    fn stored(&self, known_as: Ino) -> Ino {
+        self.recordings.aliases.in_store(known_as)
+    }
+
+    fn known_as(&self, stored: Ino) -> Ino {
+        self.recordings.aliases.in_kernel(stored)
+    }
+
+    fn translate(&self, mut request: Request) -> Request {
+        if let Some(ino) = subject(&mut request.op) {
+            *ino = self.stored(*ino);
+        }
+        let reaped = match request.op {
+            Op::Reap { ino } if self.known_as(ino) != ino => Some(ino),
+            Op::SetAttr { .. } | Op::Link { .. } | Op::Unlink { .. } | Op::Rename { .. } => None,
+            // The other replies name no existing file.
+            _ => return request,
+        };
+        let (recordings, done) = (Arc::clone(&self.recordings), request.done);
+        request.done = Box::new(move |mut outcome| {
+            if let Ok(Reply::Inode(ino, _) | Reply::Done { orphaned: Some(ino) }) = &mut outcome {
+                *ino = recordings.aliases.in_kernel(*ino);
+            }
+            if let (Some(ino), Ok(_)) = (reaped, &outcome) {
+                recordings.aliases.forget_stored(ino);
+            }
+            done(outcome);
+        });
+        request
+    }
+
+    /// Reports what the daemon must know of the operation. Returns the reason to keep a version, if there may be one.
+    fn observe(&self, op: &Op) -> Option<Reason> {
+        let recordings = &self.recordings;
+        let rules = || *lock(&recordings.rules);
+        match op {
+            Op::Seal { ino, .. } | Op::SetClass { ino, .. } => recordings.report(Changed::File(*ino)),
+            Op::Link { ino, parent, name } => {
+                recordings.names.remember(*ino, *parent, name);
+                recordings.report(Changed::File(*ino));
+            }
+            Op::SetAttr { ino, set } if set.size.is_some() => {
+                recordings.report(Changed::File(*ino));
+                return (set.size == Some(0) && rules().keep_truncated).then_some(Reason::Truncated);
+            }
+            Op::Unlink { .. } => return rules().keep_deleted.then_some(Reason::Deleted),
+            Op::Rename { to, to_name, how, .. } => {
+                let rules = rules();
+                if rules.report_renames {
+                    recordings.report(Changed::Name(*to, to_name.clone()));
+                }
+                return (*how == Rename::Replace && rules.keep_replaced).then_some(Reason::Replaced);
+            }
+            _ => {}
+        }
+        None
+    }
+}
+
+/// The existing inode that the operation names by number, other than a directory.
+fn subject(op: &mut Op) -> Option<&mut Ino> {
+    match op {
+        Op::Link { ino, .. }
+        | Op::SetAttr { ino, .. }
+        | Op::Write { ino, .. }
+        | Op::Fallocate { ino, .. }
+        | Op::SetXattr { ino, .. }
+        | Op::RemoveXattr { ino, .. }
+        | Op::SetClass { ino, .. }
+        | Op::Seal { ino, .. }
+        | Op::Reap { ino } => Some(ino),
+        Op::Create { .. }
+        | Op::CreateUnnamed { .. }
+        | Op::Unlink { .. }
+        | Op::Rmdir { .. }
+        | Op::Rename { .. }
+        | Op::Steps(_) => None,
+    }
+}
+
+impl<B: Backend> Backend for Keeping<B> {
+    fn submit(&self, mut request: Request) {
+        if self.recordings.aliases.is_used() {
+            request = self.translate(request);
+        }
+        match self.observe(&request.op) {
+            Some(reason) => keep::submit(&self.recordings, &self.reads, request, reason),
+            None => self.inner.submit(request),
+        }
+    }
+
+    fn sync(&self, scope: Scope, deadline_ms: u64, done: Done<()>) {
+        let scope = match scope {
+            Scope::File(ino) => Scope::File(self.stored(ino)),
+            Scope::All => Scope::All,
+        };
+        self.inner.sync(scope, deadline_ms, done);
+    }
+
+    fn answer(&self, deadline_ms: u64, done: Done<()>) {
+        self.inner.answer(deadline_ms, done);
+    }
+
+    fn getattr(&self, ino: Ino) -> Result<Inode, Failure> {
+        self.inner.getattr(self.stored(ino))
+    }
+
+    fn lookup(&self, parent: Ino, name: &[u8]) -> Result<(Ino, Inode), Failure> {
+        let (ino, inode) = self.inner.lookup(parent, name)?;
+        Ok((self.known_as(ino), inode))
+    }
+
+    fn readdir(&self, dir: Ino, after: u64, limit: usize) -> Result<Vec<(u64, Child)>, Failure> {
+        let mut children = self.inner.readdir(dir, after, limit)?;
+        for (_, child) in &mut children {
+            child.ino = self.known_as(child.ino);
+        }
+        Ok(children)
+    }
+
+    fn read(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes, Failure> {
+        self.inner.read(self.stored(ino), offset, len)
+    }
+
+    fn mend(&self, ino: Ino, offset: u64, len: usize, then: Box<dyn FnOnce() + Send>) {
+        self.inner.mend(self.stored(ino), offset, len, then);
+    }
+
+    fn xattrs(&self, ino: Ino) -> Result<Xattrs, Failure> {
+        self.inner.xattrs(self.stored(ino))
+    }
+
+    fn taken(&self, ino: Ino, size: u64) -> Result<u64, Failure> {
+        self.inner.taken(self.stored(ino), size)
+    }
+
+    fn space(&self) -> Result<Space, Failure> {
+        self.inner.space()
+    }
+
+    fn seek_data(&self, ino: Ino, offset: u64) -> Result<Option<u64>, Failure> {
+        self.inner.seek_data(self.stored(ino), offset)
+    }
+
+    fn seek_hole(&self, ino: Ino, offset: u64) -> Result<u64, Failure> {
+        self.inner.seek_hole(self.stored(ino), offset)
+    }
+
+    fn orphans(&self) -> Result<Vec<Ino>, Failure> {
+        let orphans = self.inner.orphans()?;
+        Ok(orphans.into_iter().map(|ino| self.known_as(ino)).collect())
+    }
+
+    fn unsealed(&self) -> Arc<AtomicUsize> {
+        self.inner.unsealed()
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.inner.now_ms()
+    }
+}

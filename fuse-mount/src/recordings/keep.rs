@@ -1,0 +1,289 @@
+//! Keeps the previous content of a recording in the same log entry that truncates, replaces or deletes it.
+//!
+//! The kernel holds the inode's lock during each of these requests, so the file cannot change meanwhile. If the content
+//! cannot be kept, the request goes ahead and the loss is reported, because the PBX must be able to record.
+
+use super::{Changed, Place, ROOT, Recordings, is_recording, lock};
+use crate::reads::{Asked, Reads};
+use crate::request::{self, Refuse};
+use bytes::Bytes;
+use fuser::Errno;
+use holdfast_replicator::api::{Failure, Request, Wait};
+use holdfast_storage::meta::record::Inode;
+use holdfast_storage::meta::recordings::Reason;
+use holdfast_storage::plan::op::{Op, Reply, Step};
+use holdfast_storage::types::{Ino, MAX_WRITE};
+use std::sync::Arc;
+
+/// A file up to this size is copied within the entry of its truncation, and so keeps its inode.
+const COPIED_MAX: u64 = 64 << 10;
+
+impl Refuse for Request {
+    fn errno(self, _: Errno) {
+        self.refuse(Failure::Unreadable);
+    }
+
+    fn refuse(self, failure: Failure) {
+        (self.done)(Err(failure));
+    }
+}
+
+struct Target {
+    ino: Ino,
+    path: Bytes,
+    how: How,
+}
+
+enum How {
+    /// The inode loses its last name, and becomes the version.
+    Link,
+    /// The inode becomes the version, and a new one takes over its name.
+    Replace(Place),
+    /// This content is written to a new inode.
+    Inline(Bytes),
+    /// The file has several names, so this many bytes are copied to a new inode before the truncation.
+    Copy(u64),
+}
+
+pub(super) fn submit(recordings: &Arc<Recordings>, reads: &Arc<Reads>, request: Request, reason: Reason) {
+    let (op, deadline_ms) = (request.op.clone(), request.deadline_ms);
+    let asked = Arc::new(Asked::new(request));
+    let (recordings, watcher, also) = (Arc::clone(recordings), Arc::clone(reads), Arc::clone(&asked));
+    reads.run(deadline_ms, asked, move || {
+        let target = recordings.target(&op);
+        let Some(request) = also.take() else { return };
+        match target {
+            None => recordings.backend.submit(request),
+            Some(Target {
+                ino,
+                path,
+                how: How::Link,
+            }) => {
+                let steps = vec![Step::Keep { ino, reason, path }, Step::Op(op)];
+                // If this is refused, the request itself is, because keeping the file has no conditions of its own.
+                recordings.backend.submit(Request {
+                    op: Op::Steps(steps),
+                    ..request
+                });
+            }
+            Some(target) => recordings.truncate(request, target, watcher),
+        }
+    });
+}
+
+impl Recordings {
+    /// The file that would lose its content, if it is to be kept.
+    fn target(&self, op: &Op) -> Option<Target> {
+        let (ino, inode, name) = match op {
+            Op::SetAttr { ino, .. } => (*ino, self.backend.getattr(*ino).ok()?, None),
+            Op::Unlink { parent, name, .. }
+            | Op::Rename {
+                to: parent,
+                to_name: name,
+                ..
+            } => {
+                let (ino, inode) = self.backend.lookup(*parent, name).ok()?;
+                (ino, inode, Some((*parent, name)))
+            }
+            _ => return None,
+        };
+        if !is_recording(&inode) || inode.size == 0 || (name.is_some() && inode.nlink > 1) {
+            return None;
+        }
+        let place = match name {
+            Some((parent, name)) => self.names.place_at(&*self.backend, parent, name.clone()),
+            None => self.names.place_anywhere(&*self.backend, ino),
+        };
+        let target = |place: Place| -> Result<Option<Target>, Failure> {
+            if inode.size > lock(&self.rules).keep_bytes {
+                self.report_not_kept(&place.path, "it is larger than recordings.keep_mib");
+                return Ok(None);
+            }
+            let path = place.path.clone();
+            let how = match name {
+                Some(_) => How::Link,
+                None => self.how_to_truncate(ino, &inode, place)?,
+            };
+            Ok(Some(Target { ino, path, how }))
+        };
+        // A file without a place is a kept version already, which a program still has open.
+        let found = place.and_then(|place| place.map_or(Ok(None), target));
+        found.unwrap_or_else(|failure| {
+            self.report_not_kept(format!("inode {ino}").as_bytes(), failure);
+            None
+        })
+    }
+
+    fn how_to_truncate(&self, ino: Ino, inode: &Inode, place: Place) -> Result<How, Failure> {
+        let can_replace = inode.nlink == 1 && !self.aliases.is_full();
+        if inode.size <= COPIED_MAX {
+            match self.backend.read(ino, 0, inode.size as usize) {
+                Ok(content) => return Ok(How::Inline(content)),
+                // The other two ways allow for the repair of a corrupt block.
+                Err(Failure::Rotten) => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(if can_replace {
+            How::Replace(place)
+        } else {
+            How::Copy(inode.size)
+        })
+    }
+
+    /// Creates the new inode, and goes on in the thread that reports it.
+    fn truncate(self: Arc<Self>, request: Request, target: Target, reads: Arc<Reads>) {
+        let (backend, deadline_ms) = (Arc::clone(&self.backend), request.deadline_ms);
+        // This keeps the new inode from being reaped as an orphan.
+        let making = self.orphans.make();
+        let created = move |outcome: Result<Reply, Failure>| {
+            let new = match outcome {
+                Ok(reply) => request::inode(reply).0,
+                Err(failure @ Failure::Refused(_)) => return self.give_up(request, &target.path, None, failure),
+                Err(failure) => {
+                    self.orphans.doubt();
+                    return request.refuse(failure);
+                }
+            };
+            let done = request.done;
+            let request = Request {
+                done: Box::new(move |outcome| {
+                    drop(making);
+                    done(outcome);
+                }),
+                ..request
+            };
+            match target.how {
+                How::Copy(size) => self.copy_in_thread(request, target, (new, size), &reads),
+                _ => self.finish(request, target, new),
+            }
+        };
+        backend.submit(Request {
+            op: Op::CreateUnnamed {
+                parent: Ino::ROOT,
+                mode: 0o600,
+                caller: ROOT,
+            },
+            wait: Wait::Sequenced,
+            deadline_ms,
+            done: Box::new(created),
+        });
+    }
+
+    fn copy_in_thread(self: Arc<Self>, request: Request, target: Target, (new, size): (Ino, u64), reads: &Reads) {
+        // The rest of the time is for the truncation itself.
+        let until_ms = request.deadline_ms.saturating_sub(self.deadline_ms / 4);
+        let (deadline_ms, path) = (request.deadline_ms, target.path.clone());
+        let asked = Arc::new(Asked::new(request));
+        let watched = Arc::clone(&asked);
+        reads.keep(deadline_ms, watched);
+        let (this, also) = (Arc::clone(&self), Arc::clone(&asked));
+        let copy = move || {
+            let copied = this.copy(target.ino, new, size, until_ms);
+            match (also.take(), copied) {
+                (Some(request), Ok(())) => this.finish(request, target, new),
+                (Some(request), Err(why)) => this.give_up(request, &target.path, Some(new), why),
+                (None, _) => this.reap_when_closed(new),
+            }
+        };
+        if let Err(error) = std::thread::Builder::new().name("fuse-keep".into()).spawn(copy)
+            && let Some(request) = asked.take()
+        {
+            self.give_up(request, &path, Some(new), error);
+        }
+    }
+
+    fn copy(&self, from: Ino, to: Ino, size: u64, until_ms: u64) -> Result<(), String> {
+        for offset in (0..size).step_by(MAX_WRITE) {
+            if self.backend.now_ms() >= until_ms {
+                return Err("copying it would have exceeded mount.request_deadline_ms".to_owned());
+            }
+            let write = |data| self.submit_and_wait(write(to, offset, data), Wait::Received, until_ms);
+            let written = self.read(from, offset, MAX_WRITE).and_then(write);
+            written.map_err(|failure| failure.to_string())?;
+        }
+        Ok(())
+    }
+
+    /// Submits the truncation together with the steps that keep the content.
+    fn finish(self: Arc<Self>, request: Request, target: Target, new: Ino) {
+        let Target { ino, path, how } = target;
+        let mut truncation = request.op.clone();
+        let mut steps = Vec::new();
+        let mut alias = None;
+        if let How::Inline(content) = &how {
+            steps.push(Step::Op(write(new, 0, content.clone())));
+        }
+        if let (How::Replace(Place { parent, name, .. }), Op::SetAttr { ino: truncated, .. }) = (how, &mut truncation) {
+            let known_as = *alias.insert(self.aliases.in_kernel(ino));
+            self.aliases.announce(known_as, new);
+            self.names.remember(new, parent, &name);
+            *truncated = new;
+            steps.push(Step::Named {
+                parent,
+                name: name.clone(),
+                ino,
+            });
+            steps.push(Step::KeepAndReplace {
+                parent,
+                name,
+                successor: new,
+                path: path.clone(),
+            });
+        } else {
+            steps.push(Step::KeepCopy {
+                of: ino,
+                copy: new,
+                path: path.clone(),
+            });
+        }
+        steps.push(Step::Op(truncation));
+        let (backend, wait, deadline_ms) = (Arc::clone(&self.backend), request.wait, request.deadline_ms);
+        let done = move |mut outcome: Result<Reply, Failure>| {
+            // After a timeout the entry is either sequenced already or never will be, and the store shows which.
+            let is_kept = outcome.is_ok() || self.backend.getattr(new).is_ok_and(|inode| inode.nlink > 0);
+            match alias {
+                Some(known_as) if is_kept => {
+                    self.aliases.switch(known_as, new);
+                    self.report(Changed::File(new));
+                    if let Ok(Reply::Inode(ino, _)) = &mut outcome {
+                        *ino = known_as;
+                    }
+                }
+                Some(_) => self.aliases.forget_stored(new),
+                None => {}
+            }
+            if let Err(failure @ Failure::Refused(_)) = outcome {
+                return self.give_up(request, &path, Some(new), failure);
+            }
+            if !is_kept {
+                self.reap_when_closed(new);
+            }
+            (request.done)(outcome);
+        };
+        backend.submit(Request {
+            op: Op::Steps(steps),
+            wait,
+            deadline_ms,
+            done: Box::new(done),
+        });
+    }
+
+    /// Carries out the request without keeping the content.
+    fn give_up(&self, request: Request, path: &[u8], new: Option<Ino>, why: impl std::fmt::Display) {
+        self.report_not_kept(path, why);
+        if let Some(new) = new {
+            self.reap_when_closed(new);
+        }
+        self.backend.submit(request);
+    }
+}
+
+fn write(ino: Ino, offset: u64, data: Bytes) -> Op {
+    Op::Write {
+        ino,
+        offset,
+        data,
+        clear_setid: false,
+    }
+}

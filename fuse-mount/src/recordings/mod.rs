@@ -1,0 +1,234 @@
+//! Recordings at the mount: keeps their previous content, and lets the daemon change them behind the kernel's back.
+//!
+//! All inode numbers here are the store's. `aliases` explains why the kernel may know a file by another one.
+
+mod aliases;
+mod backend;
+mod keep;
+mod names;
+
+pub(crate) use backend::Keeping;
+pub use names::Place;
+
+use crate::backend::Backend;
+use crate::doubt::WHOLE;
+use crate::kernel::Kernel;
+use crate::opens::Opens;
+use crate::orphans::Orphans;
+use aliases::Aliases;
+use bytes::Bytes;
+use holdfast_replicator::api::{Failure, Request, Wait};
+use holdfast_storage::meta::class::Class;
+use holdfast_storage::meta::record::Inode;
+use holdfast_storage::meta::recordings::{Reason, Version};
+use holdfast_storage::plan::op::{Caller, Op, Reply, Step};
+use holdfast_storage::types::Ino;
+use names::Names;
+use std::collections::HashSet;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::sync::mpsc::{Sender, channel};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use tracing::{debug, warn};
+
+/// The most changes that wait for the daemon. Beyond it, the daemon scans all inodes instead.
+const CHANGES_MAX: usize = 64 << 10;
+
+const ROOT: Caller = Caller {
+    uid: 0,
+    gid: 0,
+    umask: 0,
+};
+
+/// What the mount does about recordings. The default does nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RecordingRules {
+    pub keep_truncated: bool,
+    pub keep_replaced: bool,
+    pub keep_deleted: bool,
+    /// A larger file is not kept.
+    pub keep_bytes: u64,
+    /// Whether renames are reported as changes.
+    pub report_renames: bool,
+}
+
+/// A file that may be a recording and may need the daemon's attention.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Changed {
+    File(Ino),
+    Name(Ino, Bytes),
+}
+
+/// The changes since the daemon last asked.
+#[derive(Default)]
+pub struct Changes {
+    pub files: HashSet<Changed>,
+    /// There were more changes than `files` holds.
+    pub overflowed: bool,
+    /// The last recording whose content could not be kept, and why.
+    pub not_kept: Option<String>,
+}
+
+pub struct Recordings {
+    backend: Arc<dyn Backend>,
+    opens: Arc<Opens>,
+    orphans: Arc<Orphans>,
+    forgotten: Sender<Ino>,
+    kernel: OnceLock<Weak<Kernel>>,
+    deadline_ms: u64,
+    rules: Mutex<RecordingRules>,
+    aliases: Aliases,
+    names: Names,
+    changes: Mutex<Changes>,
+}
+
+pub fn is_recording(inode: &Inode) -> bool {
+    inode.is_file() && inode.class == Class::Recordings && inode.nlink > 0
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no panic under the lock")
+}
+
+impl Recordings {
+    pub(crate) fn new(
+        backend: Arc<dyn Backend>,
+        opens: Arc<Opens>,
+        (orphans, forgotten): (Arc<Orphans>, Sender<Ino>),
+        options: &crate::Options,
+    ) -> Self {
+        Self {
+            backend,
+            opens,
+            orphans,
+            forgotten,
+            kernel: OnceLock::new(),
+            deadline_ms: u64::try_from(options.deadline.as_millis()).unwrap_or(u64::MAX),
+            rules: Mutex::new(options.recordings),
+            aliases: Aliases::default(),
+            names: Names::default(),
+            changes: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn mounted(&self, kernel: &Arc<Kernel>) {
+        let _ = self.kernel.set(Arc::downgrade(kernel));
+    }
+
+    pub fn set_rules(&self, rules: RecordingRules) {
+        *lock(&self.rules) = rules;
+    }
+
+    pub fn take_changes(&self) -> Changes {
+        std::mem::take(&mut lock(&self.changes))
+    }
+
+    fn report(&self, changed: Changed) {
+        let mut changes = lock(&self.changes);
+        if changes.files.len() < CHANGES_MAX {
+            changes.files.insert(changed);
+        } else {
+            changes.overflowed = true;
+        }
+    }
+
+    fn report_not_kept(&self, path: &[u8], why: impl std::fmt::Display) {
+        let path = holdfast_logging::escape::escape(path);
+        warn!(path, %why, "the previous content of a recording was not kept");
+        lock(&self.changes).not_kept = Some(format!("{path}: {why}"));
+    }
+
+    /// True while a program has the file open for writing, or has it mapped so.
+    pub fn is_written(&self, ino: Ino) -> bool {
+        self.opens.writers_of(self.aliases.in_kernel(ino)) > 0
+    }
+
+    /// Finds a name of the file. Returns `None` if it has none below the root.
+    pub fn place_of(&self, ino: Ino) -> Result<Option<Place>, Failure> {
+        self.names.place_anywhere(&*self.backend, ino)
+    }
+
+    /// Reads bytes of a file, and waits for the repair of corrupt blocks.
+    pub fn read(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes, Failure> {
+        match self.backend.read(ino, offset, len) {
+            Err(Failure::Rotten) => {
+                let (repaired, wait) = channel::<()>();
+                self.backend.mend(ino, offset, len, Box::new(move || drop(repaired)));
+                let _ = wait.recv();
+                self.backend.read(ino, offset, len)
+            }
+            read => read,
+        }
+    }
+
+    fn submit_and_wait(&self, op: Op, wait: Wait, deadline_ms: u64) -> Result<Reply, Failure> {
+        let (done, outcome) = channel();
+        self.backend.submit(Request {
+            op,
+            wait,
+            deadline_ms,
+            done: Box::new(move |result| drop(done.send(result))),
+        });
+        outcome.recv().unwrap_or(Err(Failure::Lost))
+    }
+
+    /// Carries out steps that change nothing that the kernel caches, in one log entry.
+    pub fn commit(&self, steps: Vec<Step>, wait: Wait) -> Result<Reply, Failure> {
+        let deadline_ms = self.backend.now_ms().saturating_add(self.deadline_ms);
+        self.submit_and_wait(Op::Steps(steps), wait, deadline_ms)
+    }
+
+    fn tell_kernel(&self, tell: impl FnOnce(&Kernel) -> std::io::Result<()>) {
+        if let Some(kernel) = self.kernel.get().and_then(Weak::upgrade)
+            && let Err(error) = tell(&kernel)
+        {
+            debug!(%error, "cannot invalidate the kernel's cache");
+        }
+    }
+
+    /// Like `commit`, for steps that write to this file.
+    pub fn commit_write(&self, ino: Ino, steps: Vec<Step>) -> Result<(), Failure> {
+        let outcome = self.commit(steps, Wait::Committed);
+        self.tell_kernel(|kernel| kernel.forget_pages(self.aliases.in_kernel(ino), &WHOLE));
+        self.report(Changed::File(ino));
+        outcome.map(drop)
+    }
+
+    /// Carries out the steps and deletes the file, without keeping a version of it.
+    pub fn commit_unlink(&self, ino: Ino, place: &Place, mut steps: Vec<Step>) -> Result<(), Failure> {
+        let (parent, name, caller) = (place.parent, place.name.clone(), ROOT);
+        steps.push(Step::Named {
+            parent,
+            name: name.clone(),
+            ino,
+        });
+        steps.push(Step::Op(Op::Unlink { parent, name, caller }));
+        let outcome = self.commit(steps, Wait::Committed);
+        // This waits for lookups in the directory, so the kernel cannot learn of the inode again after it is reaped.
+        self.tell_kernel(|kernel| kernel.forget_name(parent, OsStr::from_bytes(&place.name)));
+        self.reap_when_closed(ino);
+        outcome.map(drop)
+    }
+
+    /// Carries out the steps and deletes a kept version.
+    pub fn commit_release(&self, version: &Version, mut steps: Vec<Step>, wait: Wait) -> Result<(), Failure> {
+        let ino = version.ino;
+        steps.push(Step::Release(version.clone()));
+        if version.reason == Reason::Truncated {
+            // No program can have this inode open, although the kernel may use its number for the truncated file.
+            steps.push(Step::Op(Op::Reap { ino }));
+            return self.commit(steps, wait).map(|_| self.aliases.forget_stored(ino));
+        }
+        let outcome = self.commit(steps, wait);
+        self.reap_when_closed(ino);
+        outcome.map(drop)
+    }
+
+    /// Hands the inode to the thread that reaps orphans, which first checks that it is one.
+    fn reap_when_closed(&self, ino: Ino) {
+        let known_as = self.aliases.in_kernel(ino);
+        self.orphans.add(known_as);
+        // This fails only when the mount has ended.
+        let _ = self.forgotten.send(known_as);
+    }
+}

@@ -1,0 +1,120 @@
+//! Finds the path of an inode. The store knows only its directory, so that directory is searched, newest names first.
+
+use super::lock;
+use crate::backend::Backend;
+use bytes::Bytes;
+use holdfast_replicator::api::Failure;
+use holdfast_storage::plan::op::Refusal;
+use holdfast_storage::types::Ino;
+use std::collections::HashMap;
+use std::sync::Mutex;
+
+/// The entries that are read at once.
+const PAGE: usize = 256;
+const REMEMBERED_MAX: usize = 8192;
+/// A longer chain of parents is a loop in a corrupt store.
+const DEPTH_MAX: usize = 4096;
+
+/// A name of a file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Place {
+    pub parent: Ino,
+    pub name: Bytes,
+    /// Relative to the root.
+    pub path: Bytes,
+}
+
+/// Remembers recently seen names. Each is checked against the store before it is used.
+#[derive(Default)]
+pub(super) struct Names(Mutex<HashMap<Ino, (Ino, Bytes)>>);
+
+impl Names {
+    pub(super) fn remember(&self, ino: Ino, parent: Ino, name: &[u8]) {
+        let mut known = lock(&self.0);
+        if known.len() >= REMEMBERED_MAX {
+            known.clear();
+        }
+        known.insert(ino, (parent, Bytes::copy_from_slice(name)));
+    }
+
+    /// Returns `None` if no path leads to the directory.
+    pub(super) fn place_at(&self, backend: &dyn Backend, parent: Ino, name: Bytes) -> Result<Option<Place>, Failure> {
+        let (mut parts, mut directory) = (vec![name.clone()], parent);
+        while directory != Ino::ROOT {
+            match self.name_of(backend, directory)? {
+                Some((above, name)) if parts.len() < DEPTH_MAX => {
+                    parts.push(name);
+                    directory = above;
+                }
+                _ => return Ok(None),
+            }
+        }
+        parts.reverse();
+        let path = parts.join(&b'/').into();
+        Ok(Some(Place { parent, name, path }))
+    }
+
+    /// Searches the whole tree if the file has lost the name in its recorded directory but has a hard link elsewhere.
+    pub(super) fn place_anywhere(&self, backend: &dyn Backend, ino: Ino) -> Result<Option<Place>, Failure> {
+        let found = match self.name_of(backend, ino)? {
+            None if backend.getattr(ino)?.nlink > 0 => self.search_tree(backend, ino)?,
+            found => found,
+        };
+        found.map_or(Ok(None), |(parent, name)| self.place_at(backend, parent, name))
+    }
+
+    fn name_of(&self, backend: &dyn Backend, ino: Ino) -> Result<Option<(Ino, Bytes)>, Failure> {
+        let remembered = lock(&self.0).get(&ino).cloned();
+        if let Some((parent, name)) = remembered
+            && backend.lookup(parent, &name).is_ok_and(|(found, _)| found == ino)
+        {
+            return Ok(Some((parent, name)));
+        }
+        let parent = backend.getattr(ino)?.parent;
+        let mut end = match backend.getattr(parent) {
+            Err(Failure::Refused(Refusal::NotFound)) => return Ok(None),
+            directory => directory?.next_cookie,
+        };
+        let mut window = PAGE as u64;
+        while end > 0 {
+            let start = end.saturating_sub(window);
+            let mut after = start;
+            loop {
+                let page = backend.readdir(parent, after, PAGE)?;
+                if let Some((_, found)) = page.iter().find(|(_, child)| child.ino == ino) {
+                    // Files that were created together are mostly asked for together.
+                    for (_, child) in &page {
+                        self.remember(child.ino, parent, &child.name);
+                    }
+                    return Ok(Some((parent, found.name.clone())));
+                }
+                match page.last() {
+                    Some((last, _)) if page.len() == PAGE && *last < end => after = *last,
+                    _ => break,
+                }
+            }
+            (end, window) = (start, window.saturating_mul(2));
+        }
+        Ok(None)
+    }
+
+    fn search_tree(&self, backend: &dyn Backend, ino: Ino) -> Result<Option<(Ino, Bytes)>, Failure> {
+        let mut stack = vec![(Ino::ROOT, 0)];
+        while let Some((directory, after)) = stack.pop() {
+            let page = backend.readdir(directory, after, PAGE)?;
+            if let Some((last, _)) = page.last().filter(|_| page.len() == PAGE) {
+                stack.push((directory, *last));
+            }
+            for (_, child) in page {
+                if child.ino == ino {
+                    self.remember(ino, directory, &child.name);
+                    return Ok(Some((directory, child.name)));
+                }
+                if child.kind == libc::S_IFDIR {
+                    stack.push((child.ino, 0));
+                }
+            }
+        }
+        Ok(None)
+    }
+}

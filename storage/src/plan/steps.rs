@@ -1,0 +1,184 @@
+//! Several changes in one log entry: keeping the previous content of a recording, and the daemon's records about it.
+//!
+//! A kept version is an ordinary inode with one name, in a directory to which no name leads. Every release stores,
+//! checks and resyncs it like any other file.
+
+use super::scratch::{Scratch, Stop};
+use super::{DIRECTORY_SIZE, decide, names};
+use crate::meta::class::Class;
+use crate::meta::key;
+use crate::meta::record::{FIRST_COOKIE, Inode};
+use crate::meta::recordings::{self, Kept, Reason, Version};
+use crate::plan::op::{Refusal, Reply, Step};
+use crate::types::Ino;
+use bytes::Bytes;
+
+/// The reply is that of the last `Step::Op`.
+pub(super) fn all(scratch: &mut Scratch<'_>, steps: &[Step]) -> Result<Reply, Stop> {
+    let mut reply = Reply::Done { orphaned: None };
+    for step in steps {
+        match step {
+            Step::Op(op) => reply = decide(scratch, op)?,
+            Step::Unchanged { ino, ctime } => require(scratch.inode(*ino)?.ctime == *ctime)?,
+            Step::Named { parent, name, ino } => {
+                require(scratch.entry(*parent, name)?.is_some_and(|entry| entry.ino == *ino))?;
+            }
+            Step::Record { key, value } => {
+                require(key.starts_with(b"mrec/"))?;
+                match value {
+                    Some(value) => scratch.put(key.clone(), value.clone()),
+                    None => scratch.delete(key.clone()),
+                }
+            }
+            Step::Seal { ino, hash } => {
+                let mut inode = scratch.inode(*ino)?;
+                inode.seal = Some(*hash);
+                scratch.put_inode(*ino, &inode);
+            }
+            Step::Keep { ino, reason, path } => {
+                let inode = scratch.inode(*ino)?;
+                require(inode.is_file() && inode.nlink > 0)?;
+                keep(scratch, *ino, inode, *reason, path)?;
+            }
+            Step::KeepCopy { of, copy, path } => keep_copy(scratch, *of, *copy, path)?,
+            Step::KeepAndReplace {
+                parent,
+                name,
+                successor,
+                path,
+            } => keep_and_replace(scratch, (*parent, name), *successor, path)?,
+            Step::Release(version) => release(scratch, version)?,
+        }
+    }
+    Ok(reply)
+}
+
+fn require(condition: bool) -> Result<(), Refusal> {
+    condition.then_some(()).ok_or(Refusal::Invalid)
+}
+
+fn kept(scratch: &Scratch<'_>) -> Result<Option<Kept>, Stop> {
+    let value = scratch.get(&recordings::kept_key())?;
+    Ok(value.map(|value| Kept::decode(&value)).transpose()?)
+}
+
+fn create_directory(scratch: &mut Scratch<'_>) -> Result<Kept, Stop> {
+    let (directory, now) = (scratch.new_ino()?, scratch.now());
+    let inode = Inode {
+        mode: libc::S_IFDIR | 0o700,
+        uid: 0,
+        gid: 0,
+        nlink: 2,
+        size: DIRECTORY_SIZE,
+        rdev: 0,
+        atime: now,
+        mtime: now,
+        ctime: now,
+        btime: now,
+        parent: Ino::ROOT,
+        entries: 0,
+        next_cookie: FIRST_COOKIE,
+        class: Class::Default,
+        own_class: false,
+        seal: None,
+        target: Bytes::new(),
+    };
+    scratch.put_inode(directory, &inode);
+    Ok(Kept {
+        directory,
+        count: 0,
+        bytes: 0,
+    })
+}
+
+/// Gives the inode one more name, in the directory of the kept versions.
+fn keep(scratch: &mut Scratch<'_>, ino: Ino, mut inode: Inode, reason: Reason, path: &Bytes) -> Result<(), Stop> {
+    let mut kept = match kept(scratch)? {
+        Some(kept) => kept,
+        None => create_directory(scratch)?,
+    };
+    let (name, now) = (Bytes::from(ino.to_string()), scratch.now());
+    let cookie = scratch.directory(kept.directory)?.next_cookie;
+    names::add(scratch, kept.directory, &name, (ino, libc::S_IFREG), cookie)?;
+    inode.nlink += 1;
+    inode.parent = kept.directory;
+    inode.ctime = now;
+    scratch.put_inode(ino, &inode);
+    let version = Version {
+        kept_unix_ms: u64::try_from(now.secs).unwrap_or(0) * 1000 + u64::from(now.nanos) / 1_000_000,
+        ino,
+        reason,
+        charge: recordings::charge(inode.size),
+        path: path.clone(),
+    };
+    scratch.put(version.key(), version.encode());
+    kept.count += 1;
+    kept.bytes = kept.bytes.saturating_add(version.charge);
+    scratch.put(recordings::kept_key(), kept.encode());
+    Ok(())
+}
+
+/// Prepares a file without a name to get one, with the extended attributes of `like`.
+fn adopt(scratch: &mut Scratch<'_>, unnamed: Ino, like: Ino) -> Result<(), Stop> {
+    require(scratch.inode(unnamed)?.nlink == 0)?;
+    scratch.delete(key::orphan(unnamed));
+    scratch.require([key::xattrs(like), key::xattrs(unnamed)])?;
+    let attributes = scratch.xattrs(like)?;
+    if attributes != scratch.xattrs(unnamed)? {
+        scratch.put_xattrs(unnamed, &attributes);
+    }
+    Ok(())
+}
+
+fn keep_copy(scratch: &mut Scratch<'_>, of: Ino, copy: Ino, path: &Bytes) -> Result<(), Stop> {
+    let original = scratch.inode(of)?;
+    require(original.is_file() && original.size == scratch.inode(copy)?.size)?;
+    adopt(scratch, copy, of)?;
+    keep(scratch, copy, Inode { nlink: 0, ..original }, Reason::Truncated, path)
+}
+
+fn keep_and_replace(
+    scratch: &mut Scratch<'_>,
+    (parent, name): (Ino, &Bytes),
+    successor: Ino,
+    path: &Bytes,
+) -> Result<(), Stop> {
+    let entry = scratch.entry(parent, name)?.ok_or(Refusal::NotFound)?;
+    let original = scratch.target(&entry)?;
+    require(original.is_file() && original.nlink == 1 && scratch.inode(successor)?.size == 0)?;
+    adopt(scratch, successor, entry.ino)?;
+    let empty = Inode {
+        size: 0,
+        seal: None,
+        parent,
+        ..original.clone()
+    };
+    scratch.put_inode(successor, &empty);
+    names::put(scratch, parent, name, (successor, libc::S_IFREG), entry.cookie);
+    if let Some(record) = scratch.get(&recordings::file_key(entry.ino))? {
+        scratch.put(recordings::file_key(successor), record);
+    }
+    keep(
+        scratch,
+        entry.ino,
+        Inode { nlink: 0, ..original },
+        Reason::Truncated,
+        path,
+    )
+}
+
+/// The inode becomes an orphan.
+fn release(scratch: &mut Scratch<'_>, version: &Version) -> Result<(), Stop> {
+    scratch.require([version.key(), recordings::kept_key(), recordings::file_key(version.ino)])?;
+    scratch.get(&version.key())?.ok_or(Refusal::NotFound)?;
+    let mut kept = kept(scratch)?.ok_or(Refusal::Damaged)?;
+    names::unlink(scratch, kept.directory, &Bytes::from(version.ino.to_string()))?;
+    scratch.delete(version.key());
+    if scratch.get(&recordings::file_key(version.ino))?.is_some() {
+        scratch.delete(recordings::file_key(version.ino));
+    }
+    kept.count = kept.count.saturating_sub(1);
+    kept.bytes = kept.bytes.saturating_sub(version.charge);
+    scratch.put(recordings::kept_key(), kept.encode());
+    Ok(())
+}
