@@ -8,6 +8,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "proto/diagnostics.proto",
         "proto/events.proto",
         "proto/failover.proto",
+        "proto/recordings.proto",
         "proto/repair.proto",
         "proto/snapshot.proto",
         "proto/stream.proto",
@@ -19,6 +20,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .bytes(".holdfast.stream")
         .bytes(".holdfast.copy")
+        .bytes(".holdfast.recordings")
         .bytes(".holdfast.repair")
         .compile_fds(descriptors)?;
     Ok(())

@@ -57,6 +57,9 @@ Example:
     Scrub(scrub::Scrub),
     /// Show or change what writes and close wait for in each directory
     Classes(classes::Classes),
+    /// List, verify, repair, restore or purge call recordings, on the active node
+    #[command(subcommand, after_help = "Example:\n  holdfast recordings list")]
+    Recordings(crate::recordings::Recordings),
     /// Move the active role to another node gracefully. This restarts the PBX and interrupts calls
     #[command(after_help = "Examples:\n  holdfast switchover\n  holdfast switchover n2")]
     Switchover(switchover::Switchover),
@@ -143,8 +146,8 @@ pub enum Config {
     Diff(configure::Diff),
     /// Validate this node's configuration on all nodes, copy its shared sections to them and put it into effect
     ///
-    /// The shared sections are [timers], [vip], [classes], [alerts], [[unit]] and the cluster's name. Each node keeps its
-    /// other settings and its comments. Nothing changes on any node if one refuses or cannot be reached.
+    /// The shared sections are [timers], [vip], [classes], [alerts], [recordings], [archive], [[unit]] and the cluster's
+    /// name. Each node keeps its other settings and its comments. Nothing changes on any node if one refuses or cannot be reached.
     ///
     /// A unit whose commands change is restarted, and a removed unit is stopped. Both can interrupt calls. Changes to
     /// probes, alerts and the web page restart nothing.
@@ -164,6 +167,7 @@ impl Command {
             Self::Recover(recover) => recover.run()?,
             Self::Scrub(scrub) => return Ok(scrub.run()?),
             Self::Classes(classes) => classes.run()?,
+            Self::Recordings(recordings) => return Ok(recordings.run()?),
             Self::Import(import) => return import.run(),
             Self::Snapshot(snapshot) => return snapshot.run(),
             Self::Node(node) => node.run()?,
@@ -191,6 +195,7 @@ impl Command {
     pub fn failure_code(&self) -> u8 {
         match self {
             Self::Status(_) | Self::Check(_) | Self::Scrub(_) => 2,
+            Self::Recordings(crate::recordings::Recordings::Verify { .. }) => 2,
             Self::Health(_) => health::UNKNOWN,
             Self::Config(Config::Diff(_)) | Self::Doctor(_) => 2,
             Self::Snapshot(crate::snapshot::Snapshot::Run(_)) => crate::snapshot::RUN_FAILED,

@@ -26,6 +26,7 @@ pub mod node;
 pub mod operate;
 pub mod output;
 mod progress;
+pub mod recordings;
 pub mod recover;
 pub mod scrub;
 pub mod serve;

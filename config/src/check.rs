@@ -35,6 +35,7 @@ pub(crate) fn draft(document: &Document) -> Option<(Config, Monitoring)> {
         store: paths::store(document, raw.store),
         mount: paths::mount(document, raw.mount, &timers),
         scrub: scrub(document, &raw.scrub),
+        recordings: crate::recordings::check(document, &raw.recordings, raw.archive),
         classes: classes::check(document, raw.classes),
         vip: raw.vip.map(|raw| vip::check(document, raw, &cluster.nodes, &timers)),
         watchdog: raw.watchdog.map(|raw| watchdog::check(document, raw)),
@@ -43,6 +44,7 @@ pub(crate) fn draft(document: &Document) -> Option<(Config, Monitoring)> {
         timers,
     };
     paths::apart(document, &config);
+    crate::recordings::apart(document, &config);
     let monitoring = monitoring::check(document, raw.web, raw.alerts, &config.cluster.nodes[config.this]);
     Some((config, monitoring))
 }

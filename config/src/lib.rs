@@ -23,6 +23,7 @@ mod network;
 mod paths;
 mod quantity;
 mod raw;
+pub mod recordings;
 mod render;
 mod replacement;
 mod review;
@@ -87,6 +88,8 @@ pub struct Config {
     pub store: Store,
     pub mount: Mount,
     pub scrub: Scrub,
+    /// The sections `[recordings]` and `[archive]`.
+    pub recordings: recordings::Recordings,
     /// Directories that get a class when they are made, in the order of their paths.
     pub classes: Vec<ClassRule>,
     pub timers: Timers,

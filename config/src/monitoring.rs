@@ -3,9 +3,9 @@
 //! Tokens and passwords are kept in files of their own, because the configuration is readable by every user. No
 //! message may quote such a file or the path of a webhook's URL.
 
-mod alerts;
-mod secret;
-mod web;
+pub(crate) mod alerts;
+pub(crate) mod secret;
+pub(crate) mod web;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};

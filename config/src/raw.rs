@@ -34,6 +34,9 @@ pub(crate) struct Config {
     pub(crate) web: crate::monitoring::RawWeb,
     #[serde(default)]
     pub(crate) alerts: crate::monitoring::RawAlerts,
+    #[serde(default)]
+    pub(crate) recordings: crate::recordings::RawRecordings,
+    pub(crate) archive: Option<crate::recordings::RawArchive>,
 }
 
 #[derive(Default, Deserialize)]

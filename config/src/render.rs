@@ -28,6 +28,7 @@ pub(crate) fn render_with(config: &Config, sections: &str) -> String {
     timers(&mut out, &config.timers);
     vip(&mut out, config.vip.as_ref());
     watchdog(&mut out, config.watchdog.as_ref());
+    crate::recordings::render(&mut out, &config.recordings);
     out.push_str(sections);
     units::render(&mut out, &config.units);
     out

@@ -34,6 +34,7 @@ pub mod orders;
 pub mod paths;
 mod peers;
 pub mod preflight;
+mod recordings;
 mod reload;
 mod repair;
 pub mod report;
@@ -62,6 +63,7 @@ use holdfast_proto::copy::copy_server::CopyServer;
 use holdfast_proto::diagnostics::diagnostics_server::DiagnosticsServer;
 use holdfast_proto::failover::drill_server::DrillServer;
 use holdfast_proto::failover::exits_server::ExitsServer;
+use holdfast_proto::recordings::recordings_server::RecordingsServer;
 use holdfast_proto::repair::repair_server::RepairServer;
 use holdfast_replicator::clock::boottime_ms;
 use holdfast_replicator::net::PROTOCOL;
@@ -238,6 +240,7 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
         }))
         .add_service(operator.clone())
         .add_service(snapshot::server(&shared, &peers))
+        .add_service(RecordingsServer::new(recordings::RecordingsService(shared.clone())))
         .add_service(AgentServer::new(AgentService(shared.clone())))
         .add_service(PlacesServer::new(MembershipService {
             shared: shared.clone(),

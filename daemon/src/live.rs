@@ -370,6 +370,7 @@ fn load(before: &Current) -> anyhow::Result<Current> {
     config.cluster = found.cluster.clone();
     config.cluster.nodes[known.this] = own;
     config.tls = found.tls.clone();
+    config.recordings = found.recordings.clone();
     let mut current = Current::load(config, found.cluster.clone())?;
     current.edited = Some(found);
     Ok(current)

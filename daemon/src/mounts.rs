@@ -37,6 +37,7 @@ pub(crate) async fn follow(shared: Arc<Shared>) {
             check_reach(&shared).await;
         }
         let now = view.take();
+        shared.recordings.follow(&shared, &now);
         // Each role has a mount of its own, also where two follow each other in one term.
         let (role, active) = (now.role, MountKind::Active(now.reign));
         match role {
@@ -173,6 +174,7 @@ fn mount(shared: &Arc<Shared>, kind: MountKind) -> Result<Mounted, MountError> {
             let options = Options {
                 deadline: shared.config.mount.request_deadline,
                 classes: super::classes::rules(&shared.config),
+                recordings: super::recordings::rules(&shared.live.now().config.recordings),
                 ..Options::default()
             };
             Mounted::active(path, Arc::new(shared.handle.of(reign)), options)

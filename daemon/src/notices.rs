@@ -215,5 +215,6 @@ pub(crate) fn of(
     notices.snapshots();
     notices.configuration();
     notices.dropped_log_lines(agent);
+    notices.found.extend(shared.recordings.notices(shared));
     notices.finish()
 }

@@ -44,6 +44,7 @@ pub(crate) struct Shared {
     pub(crate) changed_files: ChangedFiles,
     pub(crate) scrubber: Scrubber,
     pub(crate) snapshots: crate::snapshot::Registry,
+    pub(crate) recordings: crate::recordings::Sessions,
     pub(crate) integrity: Integrity,
     pub(crate) resync_refusal: resync::Refusal,
 }
@@ -72,6 +73,7 @@ impl Shared {
             changed_files: ChangedFiles::default(),
             scrubber: Scrubber::default(),
             snapshots: crate::snapshot::Registry::default(),
+            recordings: crate::recordings::Sessions::default(),
             resync_refusal: resync::Refusal::default(),
         })
     }

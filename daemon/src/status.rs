@@ -70,6 +70,7 @@ pub(crate) fn node(shared: &Shared) -> NodeStatus {
         software_differences: shared.software_differences(),
         settings: shared.settings(),
         scrub: Some(shared.scrubber.message()),
+        recordings: shared.recordings.status(),
         links: links::of(shared, &view, now),
         problem_since: HashMap::new(),
         log_lines_dropped: notices::log_lines_dropped(agent.as_ref()),

@@ -36,6 +36,12 @@ pub mod failover {
     tonic::include_proto!("holdfast.failover");
 }
 
+/// What `holdfast recordings` asks of the active node (tonic), and the stored records about recordings.
+pub mod recordings {
+    #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]
+    tonic::include_proto!("holdfast.recordings");
+}
+
 /// Copying a whole store between nodes (tonic).
 pub mod copy {
     #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]

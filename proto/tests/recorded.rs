@@ -98,6 +98,7 @@ fn status() -> control::NodeStatus {
         }),
         notices: vec![notice()],
         could_take_over: true,
+        recordings: None,
         orders: None,
         software_differences: Vec::new(),
         cannot_because: vec!["because".into()],

@@ -158,6 +158,7 @@ fn config(folder: &Path) -> Config {
             ..Mount::default()
         },
         scrub: Scrub::default(),
+        recordings: Default::default(),
         classes: Vec::new(),
         timers: Timers {
             grace: Duration::from_millis(1500),

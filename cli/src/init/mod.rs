@@ -135,6 +135,7 @@ impl Init {
                 ..mount
             },
             scrub: Scrub::default(),
+            recordings: holdfast_config::recordings::Recordings::default(),
             classes: self
                 .profile
                 .map_or_else(holdfast_config::defaults::classes, Profile::classes),

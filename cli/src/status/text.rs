@@ -44,6 +44,7 @@ pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> Str
     last_failover(&mut page, &cluster, clock);
     scrubs(&mut page, &cluster, clock);
     snapshots(&mut page, &cluster, clock);
+    recordings(&mut page, &cluster);
     io_engines(&mut page, &cluster);
     page.finish()
 }
@@ -176,6 +177,39 @@ fn phase_for_people(phase: &str) -> &str {
         "first_write" => "first write",
         other => other,
     }
+}
+
+fn recordings(page: &mut Page, cluster: &Cluster<'_>) {
+    let Some(recordings) = cluster.active().and_then(|node| node.status.recordings.as_ref()) else {
+        return;
+    };
+    let mut lines = Vec::new();
+    if !recordings.archive_url.is_empty() {
+        let backlog = match recordings.backlog_files {
+            0 => "no backlog".to_owned(),
+            files => format!(
+                "a backlog of {} ({}), the oldest waiting for {}",
+                words::count(files, "recording"),
+                words::bytes(recordings.backlog_bytes),
+                words::duration(recordings.backlog_age_ms / 1000)
+            ),
+        };
+        let counting = if recordings.scanning {
+            " so far; still counting"
+        } else {
+            ""
+        };
+        lines.push(format!("Archive {}: {backlog}{counting}", recordings.archive_url));
+    }
+    if recordings.kept_versions > 0 {
+        let (versions, bytes) = (recordings.kept_versions, words::bytes(recordings.kept_bytes));
+        lines.push(format!("{} ({bytes})", words::count(versions, "kept version")));
+    }
+    if !lines.is_empty() {
+        page.gap();
+        page.styled("", "Recordings", BOLD);
+    }
+    lines.iter().for_each(|line| page.line("  ", line));
 }
 
 fn scrubs(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {

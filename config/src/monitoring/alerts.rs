@@ -113,7 +113,7 @@ pub(super) fn check(document: &Document, raw: RawAlerts) -> Alerts {
 }
 
 /// The error does not quote the URL.
-fn check_url(url: &str) -> Result<(), &'static str> {
+pub(crate) fn check_url(url: &str) -> Result<(), &'static str> {
     let rest = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
     let rest = rest.ok_or("one that does not begin with http:// or https://")?;
     if !rest.chars().all(|c| c.is_ascii_graphic() && !"<>`".contains(c)) {

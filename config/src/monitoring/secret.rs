@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 const FILE_BYTES_MAX: u64 = 4 << 20;
 const SECRET_BYTES_MAX: usize = 4096;
 
-/// A file that `[web]` or `[alerts]` names cannot be used.
+/// A file that `[web]`, `[alerts]` or `[archive]` names cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{key}: {}: {problem}", path.display())]
 pub struct FileError {
@@ -20,7 +20,7 @@ pub struct FileError {
 }
 
 impl FileError {
-    pub(super) fn new(key: &'static str, path: &Path, problem: impl fmt::Display) -> Self {
+    pub(crate) fn new(key: &'static str, path: &Path, problem: impl fmt::Display) -> Self {
         Self {
             key,
             path: path.to_owned(),
@@ -31,7 +31,7 @@ impl FileError {
 
 /// Text that must not appear in any output.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Secret(pub(super) String);
+pub struct Secret(pub(crate) String);
 
 impl fmt::Debug for Secret {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -70,7 +70,7 @@ pub(super) fn read(key: &'static str, path: &Path) -> Result<Vec<u8>, FileError>
 }
 
 /// Like `read`, but refuses a file that every user can access.
-pub(super) fn read_private(key: &'static str, path: &Path) -> Result<Vec<u8>, FileError> {
+pub(crate) fn read_private(key: &'static str, path: &Path) -> Result<Vec<u8>, FileError> {
     let bytes = read(key, path)?;
     if fs::metadata(path).is_ok_and(|found| found.permissions().mode() & 0o007 != 0) {
         let problem = "every user can access this secret; restrict it with `chmod o= FILE`";

@@ -88,7 +88,7 @@ impl WebTls {
 }
 
 /// Reads a PEM file with at least one certificate.
-pub(super) fn certificates(key: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
+pub(crate) fn certificates(key: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
     let found: Result<Vec<_>, _> =
         CertificateDer::pem_slice_iter(&text::decode_pem(&read(key, path)?).into_bytes()).collect();
     let found = found.ok().filter(|found| !found.is_empty());

@@ -5,5 +5,6 @@ mod documented;
 mod findings;
 mod folder;
 mod monitoring;
+mod recordings;
 mod rendered;
 mod sharing;

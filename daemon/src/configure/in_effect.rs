@@ -40,6 +40,11 @@ impl InEffect {
     /// so they are never pending.
     pub(super) fn pending(&self, shared: &Shared, wanted: &Config) -> Vec<Change> {
         let (running, knows_units) = self.config(shared, wanted);
+        // It follows `[recordings]` and `[archive]` too.
+        let running = Config {
+            recordings: wanted.recordings.clone(),
+            ..running
+        };
         let flatten = |config| settings::of(config, &Monitoring::default());
         let mut pending = changes(&flatten(&running), &flatten(wanted));
         if !knows_units {

@@ -60,7 +60,10 @@ impl Machine<'_> {
             self.report("alerts.command", command(&words, &self.config.mount.path));
         }
         let webhook = monitoring.alerts.webhook.as_ref();
+        let archive = self.config.recordings.archive.as_ref();
         let errors = [
+            archive.and_then(|archive| archive.access_key().err()),
+            archive.and_then(|archive| archive.authorities().err()),
             monitoring.web.as_ref().and_then(|web| web.credentials().err()),
             webhook.and_then(|webhook| webhook.token().err()),
             webhook.and_then(|webhook| webhook.authorities().err()),

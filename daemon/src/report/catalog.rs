@@ -104,6 +104,11 @@ problem_ids! {
     CERTIFICATE_EXPIRING = "certificate-expiring",
     LOG_LINES_DROPPED = "log-lines-dropped",
 
+    // Recordings.
+    ARCHIVE_FAILING = "archive-failing",
+    ARCHIVE_BACKLOG = "archive-backlog",
+    RECORDING_NOT_KEPT = "recording-not-kept",
+
     // Monitoring.
     ALERT_FAILED = "alert-failed",
     WEB_UNAVAILABLE = "web-unavailable",

@@ -1,6 +1,6 @@
 //! Status for programs. Keys are only ever added; a number that isn't known is null.
 
-use holdfast_proto::control::{ClusterStatus, Connection, Failover, Link, Notice, Snapshot, UnitStatus};
+use holdfast_proto::control::{ClusterStatus, Connection, Failover, Link, Notice, RecordingsStatus, Snapshot, UnitStatus};
 use serde_json::{Value, json};
 
 use super::Problem;
@@ -28,6 +28,7 @@ pub fn json(status: &ClusterStatus) -> Value {
             "node": success.node,
             "succeeded_unix_ms": success.unix_ms,
         })).collect::<Vec<_>>(),
+        "recordings": cluster.active().and_then(|node| node.status.recordings.as_ref()).map(recordings),
         "nodes": cluster.nodes.iter().map(node).collect::<Vec<_>>(),
         "last_failover": cluster.last_failover().map(|(to, seen)| failover(to.name, seen)),
     })
@@ -178,6 +179,23 @@ fn cannot_because(node: &Node<'_>) -> Vec<String> {
     } else {
         vec!["it is unreachable".to_owned()]
     }
+}
+
+fn recordings(recordings: &RecordingsStatus) -> Value {
+    json!({
+        "kept_versions": recordings.kept_versions,
+        "kept_bytes": recordings.kept_bytes,
+        "archive": (!recordings.archive_url.is_empty()).then(|| json!({
+            "url": recordings.archive_url,
+            "backlog_files": recordings.backlog_files,
+            "backlog_bytes": recordings.backlog_bytes,
+            "backlog_age_ms": recordings.backlog_age_ms,
+            "scanning": recordings.scanning,
+            "uploaded_files": recordings.uploaded_files,
+            "uploaded_bytes": recordings.uploaded_bytes,
+            "failures": recordings.failures,
+        })),
+    })
 }
 
 fn link(link: &Link) -> Value {

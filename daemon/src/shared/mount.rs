@@ -29,6 +29,7 @@ impl Shared {
     }
 
     pub(crate) async fn end_mount(&self) {
+        self.recordings.end();
         let mount = self.mount_state().mount.take();
         if let Some((_, mount)) = mount {
             let _ = tokio::task::spawn_blocking(move || end(mount)).await;

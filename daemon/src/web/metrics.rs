@@ -90,6 +90,7 @@ impl Collector for Scrape {
             maintenance(out, &cluster)?;
             snapshots(out, &cluster)?;
             units(out, &cluster)?;
+            recordings(out, &cluster)?;
             last_failover(out, &cluster)?;
         }
         self.process(out)?;
@@ -332,6 +333,61 @@ fn snapshots(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
         "When holdfast snapshot run --once-per-cluster last succeeded with this name.",
         successes.map(|(name, success)| sample([("name", name)], seconds(success.unix_ms))),
     )
+}
+
+/// Only the active node knows these values.
+fn recordings(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
+    let all = cluster.active().and_then(|node| node.status.recordings.as_ref());
+    let archive = all.filter(|recordings| !recordings.archive_url.is_empty());
+    let gauges = [
+        (
+            "recordings_kept_versions",
+            "The number of kept versions of recordings.",
+            all.map(|it| it.kept_versions as f64),
+        ),
+        (
+            "recordings_kept_bytes",
+            "The space that kept versions count against their limit.",
+            all.map(|it| it.kept_bytes as f64),
+        ),
+        (
+            "archive_backlog_files",
+            "Finished recordings that are not archived yet.",
+            archive.map(|it| it.backlog_files as f64),
+        ),
+        (
+            "archive_backlog_bytes",
+            "The size of the recordings that are not archived yet.",
+            archive.map(|it| it.backlog_bytes as f64),
+        ),
+        (
+            "archive_backlog_age_seconds",
+            "How long the oldest of them has waited on the active node.",
+            archive.map(|it| seconds(it.backlog_age_ms)),
+        ),
+    ];
+    for (name, help, value) in gauges {
+        out.gauge(name, help, value.map(|value| sample([], value)))?;
+    }
+    let counters = [
+        (
+            "archive_uploaded_files",
+            "Recordings that the active node has uploaded.",
+            archive.map(|it| it.uploaded_files),
+        ),
+        (
+            "archive_uploaded_bytes",
+            "The size of the recordings that the active node has uploaded.",
+            archive.map(|it| it.uploaded_bytes),
+        ),
+        (
+            "archive_failures",
+            "Failed attempts of the active node to archive a recording.",
+            archive.map(|it| it.failures),
+        ),
+    ];
+    (counters.into_iter())
+        .try_for_each(|(name, help, value)| out.counter(name, help, value.map(|value| (labels([]), value))))
 }
 
 fn units(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {

@@ -1,0 +1,296 @@
+//! `holdfast recordings`: lists, verifies, repairs, restores and purges the files in the class `recordings`.
+
+mod restore;
+mod text;
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Component, Path, PathBuf};
+use std::process::ExitCode;
+
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+use holdfast_proto::control::{NodeStatusRequest, Role};
+use holdfast_proto::recordings::recordings_client::RecordingsClient;
+use holdfast_proto::recordings::{Item, ListRequest, PurgeRequest, RepairRequest, State};
+use tonic::Streaming;
+use tonic::transport::Channel;
+
+use crate::error::{Error, Result};
+use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
+use crate::output::{Reader, complain, print};
+use crate::{escape, words};
+use text::Listing;
+
+#[derive(Args)]
+pub struct Selection {
+    /// Files or directories on the mount of the active node [default: the whole mount]
+    #[arg(value_name = "PATH")]
+    paths: Vec<PathBuf>,
+    /// Also show the archived copies of a file's earlier content
+    #[arg(long)]
+    all: bool,
+    /// Print one JSON document instead of text
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Subcommand)]
+pub enum Recordings {
+    /// Show the size, duration, state and seal of each recording, and the kept versions
+    #[command(
+        after_help = "Examples:\n  holdfast recordings list\n  holdfast recordings list --json /srv/holdfast/recordings"
+    )]
+    List(Selection),
+    /// Read each recording and compare it with its seal
+    ///
+    /// A recording that has no seal is shown, but is not a failure.
+    ///
+    /// Exit code: 0 everything matches, 1 something differs or cannot be read, 2 the daemon could not be asked.
+    #[command(after_help = "Examples:\n  holdfast recordings verify\n  holdfast recordings verify --archive")]
+    Verify {
+        #[command(flatten)]
+        selection: Selection,
+        /// Also download the archived copies and compare them
+        #[arg(long)]
+        archive: bool,
+    },
+    /// Correct the sizes in the headers of interrupted WAV files, and seal them
+    ///
+    /// The audio is never changed, and the original header is kept. Open files and other formats are left alone.
+    #[command(after_help = "\
+Examples:
+  holdfast recordings repair
+  holdfast recordings repair /srv/holdfast/recordings/call.wav")]
+    Repair {
+        /// Files or directories on the mount of the active node [default: the whole mount]
+        #[arg(value_name = "PATH")]
+        paths: Vec<PathBuf>,
+        /// Only show what would be changed
+        #[arg(long)]
+        dry_run: bool,
+        /// Write the original headers back
+        #[arg(long, requires = "paths")]
+        undo: bool,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Bring back the kept version or the archived copy of a recording
+    ///
+    /// No content is overwritten. If the file exists and is not empty, or is open, the content is restored next to it as
+    /// NAME.restored-ID.EXT. For a directory, every file below it that has a kept version or is only in the archive is
+    /// restored.
+    #[command(after_help = "\
+Examples:
+  holdfast recordings restore /srv/holdfast/recordings/call.wav
+  holdfast recordings restore /srv/holdfast/recordings/call.wav --id v1234 --to /root/call.wav")]
+    Restore(restore::Restore),
+    /// Remove recordings for good, with their kept versions, saved headers and archived copies
+    ///
+    /// This cannot be undone. Without --yes, it only shows what it would remove, and exits with 1.
+    #[command(after_help = "Example:\n  holdfast recordings purge --yes /srv/holdfast/recordings/call.wav")]
+    Purge {
+        /// Files or directories on the mount of the active node; they need not exist any more
+        #[arg(value_name = "PATH", required = true)]
+        paths: Vec<PathBuf>,
+        /// Remove them
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        target: Target,
+    },
+}
+
+impl Recordings {
+    pub fn run(self) -> Result<ExitCode> {
+        let has_succeeded = block_on(async {
+            match self {
+                Self::List(selection) => list(&selection, false, false).await,
+                Self::Verify { selection, archive } => list(&selection, true, archive).await,
+                Self::Repair {
+                    paths,
+                    dry_run,
+                    undo,
+                    target,
+                } => repair(&Active::connect(&target).await?, &paths, dry_run, undo).await,
+                Self::Restore(restore) => restore.run().await,
+                Self::Purge { paths, yes, target } => purge(&Active::connect(&target).await?, &paths, yes).await,
+            }
+        })?;
+        Ok(ExitCode::from(u8::from(!has_succeeded)))
+    }
+}
+
+/// The daemon of the active node.
+struct Active {
+    daemon: Daemon,
+    mount: PathBuf,
+}
+
+impl Active {
+    async fn connect(target: &Target) -> Result<Self> {
+        let daemon = Daemon::connect(target.resolve()?).await?;
+        let mut client = daemon.client();
+        let status = (daemon.answer(ANSWER_WITHIN, client.get_node_status(NodeStatusRequest::default()))).await?;
+        if status.role() != Role::Active {
+            let advice = match status.leader.as_str() {
+                leader if leader.is_empty() || leader == status.name => "see `holdfast status`".to_owned(),
+                leader => format!("run it on {leader}"),
+            };
+            return Err(Error::NotHere {
+                what: "`holdfast recordings`",
+                node: status.name,
+                advice,
+            });
+        }
+        let mount = status.mount_path.into();
+        Ok(Self { daemon, mount })
+    }
+
+    fn client(&self) -> RecordingsClient<Channel> {
+        RecordingsClient::new(self.daemon.channel())
+    }
+
+    /// The path relative to the mount. Its last parts need not exist.
+    fn relative(&self, path: &Path) -> Result<Bytes> {
+        let outside = || Error::Path {
+            path: path.to_owned(),
+            problem: "is not on the mount of this node; `holdfast recordings list` shows the full paths",
+        };
+        let absolute = std::path::absolute(path).map_err(|_| outside())?;
+        let mount = self.mount.canonicalize().map_err(|_| outside())?;
+        let resolve = |existing: &Path| {
+            let rest = absolute.strip_prefix(existing).ok()?;
+            let is_plain = rest.components().all(|part| matches!(part, Component::Normal(_)));
+            Some(existing.canonicalize().ok().filter(|_| is_plain)?.join(rest))
+        };
+        let resolved = absolute.ancestors().find_map(resolve).ok_or_else(outside)?;
+        let relative = PathBuf::from_iter(resolved.strip_prefix(mount).map_err(|_| outside())?.components());
+        Ok(Bytes::copy_from_slice(relative.as_os_str().as_bytes()))
+    }
+
+    /// No paths mean the whole mount.
+    fn all_relative(&self, paths: &[PathBuf]) -> Result<Vec<Bytes>> {
+        match paths {
+            [] => Ok(vec![Bytes::new()]),
+            paths => paths.iter().map(|path| self.relative(path)).collect(),
+        }
+    }
+
+    fn absolute(&self, relative: &[u8]) -> PathBuf {
+        self.mount.join(OsStr::from_bytes(relative))
+    }
+
+    fn shown(&self, item: &Item) -> String {
+        escape::path(self.absolute(&item.path))
+    }
+
+    /// The next message of a stream. There is no time limit, because one file may take long to read.
+    async fn next<T>(&self, stream: &mut Streaming<T>) -> Result<Option<T>> {
+        let message = async { stream.message().await.map(tonic::Response::new) };
+        self.daemon.answer(std::time::Duration::MAX, message).await
+    }
+
+    async fn list(&self, request: ListRequest) -> Result<Streaming<Item>> {
+        self.daemon.answer(ANSWER_WITHIN, self.client().list(request)).await
+    }
+
+    /// Prints the item's failure, and returns true if it has one.
+    fn has_failed(&self, item: &Item) -> bool {
+        if !item.failure.is_empty() {
+            complain(&format!("{}: {}", self.shown(item), escape::printable(&item.failure)));
+        }
+        !item.failure.is_empty()
+    }
+}
+
+async fn list(selection: &Selection, verify: bool, verify_archive: bool) -> Result<bool> {
+    let active = Active::connect(&selection.target).await?;
+    let request = ListRequest {
+        paths: active.all_relative(&selection.paths)?,
+        verify,
+        verify_archive,
+        earlier: selection.all,
+    };
+    let mut items = active.list(request).await?;
+    let (mut listing, mut is_intact) = (Listing::new(selection.json, verify), true);
+    while let Some(item) = active.next(&mut items).await? {
+        is_intact &= !active.has_failed(&item) && ![item.matches_seal, item.archive_matches].contains(&Some(false));
+        if item.state() != State::Unspecified && print(&listing.add(&item, &active.shown(&item)))? == Reader::Gone {
+            return Ok(is_intact);
+        }
+    }
+    print(&listing.finish())?;
+    Ok(is_intact)
+}
+
+async fn repair(active: &Active, paths: &[PathBuf], dry_run: bool, undo: bool) -> Result<bool> {
+    let paths = active.all_relative(paths)?;
+    let request = RepairRequest {
+        paths: paths.clone(),
+        dry_run,
+        undo,
+    };
+    let mut items = active
+        .daemon
+        .answer(ANSWER_WITHIN, active.client().repair(request))
+        .await?;
+    let (done, summary) = match (undo, dry_run) {
+        (false, false) => ("repaired and sealed", "Repaired"),
+        (false, true) => ("would be repaired", "Would repair"),
+        (true, false) => ("has its original header again", "Reverted"),
+        (true, true) => ("would get its original header again", "Would revert"),
+    };
+    let (mut changed, mut skipped, mut has_succeeded) = (0, 0, true);
+    while let Some(item) = active.next(&mut items).await? {
+        let is_named = paths.contains(&item.path);
+        let outcome = if active.has_failed(&item) {
+            has_succeeded = false;
+            None
+        } else if item.changed {
+            changed += 1;
+            Some(format!("{done} ({})", text::duration(item.duration_ms)))
+        } else if item.skipped.is_empty() {
+            is_named.then(|| if undo { "has no saved header" } else { "needs no repair" }.to_owned())
+        } else {
+            skipped += 1;
+            (is_named || item.state() == State::Interrupted).then(|| format!("left alone, because {}", item.skipped))
+        };
+        if let Some(outcome) = outcome {
+            print(&format!("{}: {outcome}\n", active.shown(&item)))?;
+        }
+    }
+    let skipped = match skipped {
+        0 => String::new(),
+        count => format!(" Left alone because they are open or have another format: {count}."),
+    };
+    print(&format!("{summary} {}.{skipped}\n", words::count(changed, "recording")))?;
+    Ok(has_succeeded)
+}
+
+async fn purge(active: &Active, paths: &[PathBuf], yes: bool) -> Result<bool> {
+    let request = PurgeRequest {
+        paths: active.all_relative(paths)?,
+        dry_run: !yes,
+    };
+    let mut items = active
+        .daemon
+        .answer(ANSWER_WITHIN, active.client().purge(request))
+        .await?;
+    let (verb, mut has_succeeded) = (if yes { "removed" } else { "would remove" }, true);
+    while let Some(item) = active.next(&mut items).await? {
+        if active.has_failed(&item) {
+            has_succeeded = false;
+        } else {
+            print(&format!("{}: {verb} {}\n", active.shown(&item), text::kind(&item)))?;
+        }
+    }
+    match (yes, has_succeeded) {
+        (false, _) => complain("Nothing was removed. Add --yes to remove all of this for good."),
+        (true, false) => complain("The purge is incomplete. Fix the causes above, then run it again."),
+        (true, true) => {}
+    }
+    Ok(yes && has_succeeded)
+}

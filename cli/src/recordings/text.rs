@@ -1,0 +1,234 @@
+//! Formats a list of recordings as it arrives, because it may have millions of entries.
+
+use holdfast_proto::recordings::{Interruption, Item, State};
+use serde_json::{Value, json};
+
+use crate::clock::Clock;
+use crate::{escape, words};
+
+pub(super) struct Listing {
+    is_json: bool,
+    is_verified: bool,
+    clock: Clock,
+    /// The number of items in each state, by its number.
+    counts: [u64; 6],
+    needing_repair: u64,
+    matching: u64,
+    differing: u64,
+    /// In JSON, the versions follow the recordings in a list of their own.
+    versions: Vec<String>,
+}
+
+fn state(state: State) -> &'static str {
+    match state {
+        State::Open => "open",
+        State::Complete => "complete",
+        State::Interrupted => "interrupted",
+        State::Archived => "archived",
+        State::Kept => "kept",
+        State::Unspecified => "unknown",
+    }
+}
+
+/// `1:02:03.5`, or `-` if it is not known.
+pub(super) fn duration(ms: Option<u64>) -> String {
+    let format = |ms: u64| {
+        format!(
+            "{}:{:02}:{:02}.{}",
+            ms / 3_600_000,
+            ms / 60_000 % 60,
+            ms / 1000 % 60,
+            ms / 100 % 10
+        )
+    };
+    ms.map_or_else(|| "-".to_owned(), format)
+}
+
+/// What the item is, as the object of a sentence.
+pub(super) fn kind(item: &Item) -> String {
+    match (item.state(), item.local) {
+        (State::Kept, _) => format!("the kept version {}", item.id),
+        (_, false) => format!("the archived copy {}", item.id),
+        (_, true) => "the file".to_owned(),
+    }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn row([state, size, duration, seal]: [&str; 4], path: &str) -> String {
+    format!("{state:<11}  {size:>10}  {duration:>9}  {seal:<7}  {path}\n")
+}
+
+fn document(item: &Item, path: &str) -> Value {
+    let attributes = item.attributes.unwrap_or_default();
+    let mut document = json!({
+        "path": path,
+        "state": state(item.state()),
+        "id": (!item.id.is_empty()).then_some(&item.id),
+        "local": item.local,
+        "size": attributes.size,
+        "modified_unix_ms": attributes.mtime_s.saturating_mul(1000).saturating_add((attributes.mtime_ns / 1_000_000).into()),
+        "duration_ms": item.duration_ms,
+        "seal": (!item.seal.is_empty()).then(|| hex(&item.seal)),
+        "matches_seal": item.matches_seal,
+        "needs_repair": item.needs_repair,
+        "interrupted_by": item.interrupted_by.as_ref().map(|failover| json!({
+            "term": failover.term,
+            "began_unix_ms": failover.unix_ms,
+            "from": (!failover.from.is_empty()).then_some(&failover.from),
+            "to": failover.to,
+        })),
+        "repaired": item.repair.as_ref().map(|repair| json!({
+            "unix_ms": repair.unix_ms,
+            "original_header": hex(&repair.original_header),
+        })),
+        "archive": item.archived.as_ref().map(|copy| json!({
+            "url": copy.url,
+            "object": copy.object,
+            "verified_unix_ms": copy.verified_unix_ms,
+            "matches_seal": item.archive_matches,
+        })),
+        "error": (!item.failure.is_empty()).then_some(&item.failure),
+    });
+    if item.state() == State::Kept {
+        document["reason"] = item.kept_because.as_str().into();
+        document["kept_unix_ms"] = item.kept_unix_ms.into();
+        document["expires_unix_ms"] = item.expires_unix_ms.into();
+    }
+    document
+}
+
+impl Listing {
+    pub(super) fn new(is_json: bool, is_verified: bool) -> Self {
+        Self {
+            is_json,
+            is_verified,
+            clock: Clock::read(),
+            counts: [0; 6],
+            needing_repair: 0,
+            matching: 0,
+            differing: 0,
+            versions: Vec::new(),
+        }
+    }
+
+    fn recordings(&self) -> u64 {
+        self.counts.iter().sum::<u64>() - self.counts[State::Kept as usize]
+    }
+
+    /// Returns the text to print for one more item.
+    pub(super) fn add(&mut self, item: &Item, path: &str) -> String {
+        let (is_first, is_first_recording) = (self.counts == [0; 6], self.recordings() == 0);
+        let verdicts = [item.matches_seal, item.archive_matches];
+        let differs = verdicts.contains(&Some(false));
+        let matches = !differs && verdicts.contains(&Some(true));
+        self.counts[item.state() as usize] += 1;
+        self.needing_repair += u64::from(item.needs_repair && item.state() != State::Kept);
+        self.differing += u64::from(differs || !item.failure.is_empty());
+        self.matching += u64::from(matches && item.failure.is_empty());
+        if self.is_json {
+            let document = document(item, path).to_string();
+            if item.state() == State::Kept {
+                self.versions.push(document);
+                return String::new();
+            }
+            return format!(
+                "{}\n{document}",
+                if is_first_recording { "{\"recordings\":[" } else { "," }
+            );
+        }
+        let seal = match () {
+            () if differs => "DIFFERS",
+            () if matches => "matches",
+            () if item.seal.is_empty() => "none",
+            () => "sealed",
+        };
+        let size = words::bytes(item.attributes.unwrap_or_default().size);
+        let mut text = match is_first {
+            true => row(["STATE", "SIZE", "DURATION", "SEAL"], "PATH"),
+            false => String::new(),
+        };
+        text += &row([state(item.state()), &size, &duration(item.duration_ms), seal], path);
+        let notes = self.notes(item);
+        if !notes.is_empty() {
+            text += &format!("  {}\n", escape::printable(&notes.join("; ")));
+        }
+        text
+    }
+
+    fn failover(
+        &self,
+        Interruption {
+            term,
+            unix_ms,
+            from,
+            to,
+        }: &Interruption,
+    ) -> String {
+        let what = match from.is_empty() || from == to {
+            true => format!("restart on {to}"),
+            false => format!("failover from {from} to {to}"),
+        };
+        format!("interrupted by the {what} at {} (term {term})", self.clock.at(*unix_ms))
+    }
+
+    fn notes(&self, item: &Item) -> Vec<String> {
+        let at = |unix_ms| self.clock.at(unix_ms);
+        let mut notes = Vec::new();
+        if item.state() == State::Kept {
+            let (kept, until) = (at(item.kept_unix_ms), at(item.expires_unix_ms));
+            notes.push(format!(
+                "id {}, {} at {kept}, kept until {until}",
+                item.id, item.kept_because
+            ));
+        } else if !item.local {
+            notes.push(format!("id {}, only in the archive", item.id));
+        }
+        notes.extend(item.interrupted_by.as_ref().map(|failover| self.failover(failover)));
+        notes.extend((item.repair.as_ref()).map(|repair| format!("repaired at {}", at(repair.unix_ms))));
+        notes.extend(item.needs_repair.then(|| "the header is wrong".to_owned()));
+        if item.archive_matches == Some(false) {
+            notes.push("the archived copy is missing or corrupt".to_owned());
+        }
+        notes
+    }
+
+    /// Returns the text that ends the list.
+    pub(super) fn finish(self) -> String {
+        if self.is_json {
+            let start = if self.recordings() == 0 {
+                "{\"recordings\":["
+            } else {
+                ""
+            };
+            return format!("{start}\n],\"versions\":[\n{}\n]}}\n", self.versions.join(",\n"));
+        }
+        if self.counts == [0; 6] {
+            return "There are no recordings. `holdfast classes` shows the directories of the class recordings.\n"
+                .into();
+        }
+        let states = [State::Open, State::Complete, State::Interrupted, State::Archived];
+        let counts = states
+            .map(|it| format!("{} {}", self.counts[it as usize], state(it)))
+            .join(", ");
+        let versions = words::count(self.counts[State::Kept as usize], "kept version");
+        let mut text = format!(
+            "\n{}: {counts}. {versions}.\n",
+            words::count(self.recordings(), "recording")
+        );
+        if self.is_verified {
+            let unchecked = self.counts.iter().sum::<u64>() - self.matching - self.differing;
+            text += &format!(
+                "Matching the seal: {}. Different or unreadable: {}. Without a seal or a local file: {unchecked}.\n",
+                self.matching, self.differing
+            );
+        }
+        if self.needing_repair > 0 {
+            let headers = words::count(self.needing_repair, "header");
+            text += &format!("Run `holdfast recordings repair` to correct {headers}.\n");
+        }
+        text
+    }
+}

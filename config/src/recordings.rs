@@ -1,0 +1,355 @@
+//! The sections `[recordings]` and `[archive]`. Only the daemon uses them, and it applies a change without a restart.
+//!
+//! The configuration is readable by every user, so it holds no credentials. No message may quote the credentials file
+//! or a URL with a password.
+
+use std::fmt::Write as _;
+use std::path::{Component, Path, PathBuf};
+use std::time::Duration;
+
+use serde::Deserialize;
+use toml::Value;
+
+use crate::Config;
+use crate::defaults::MIB;
+use crate::document::Document;
+use crate::monitoring::alerts::check_url;
+use crate::monitoring::secret::read_private;
+use crate::monitoring::web::certificates;
+use crate::monitoring::{FileError, Secret};
+
+const DAY_S: u64 = 24 * 3600;
+const DURATION_S_MAX: u64 = 100 * 366 * DAY_S;
+const ARCHIVE_MIB_S: u64 = 32;
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RawRecordings {
+    repair_after_failover: Option<bool>,
+    settle_s: Option<u64>,
+    keep_truncated: Option<bool>,
+    keep_replaced: Option<bool>,
+    keep_deleted: Option<bool>,
+    keep_s: Option<u64>,
+    keep_mib: Option<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RawArchive {
+    url: Option<String>,
+    endpoint: Option<String>,
+    region: Option<String>,
+    ca: Option<String>,
+    credentials_file: Option<String>,
+    instance_metadata: Option<bool>,
+    metadata_endpoint: Option<String>,
+    mib_s: Option<u64>,
+    delete_after_s: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Recordings {
+    pub repair_after_failover: bool,
+    /// How long the PBX has after a failover to reopen an interrupted recording, before that is repaired or archived.
+    pub settle: Duration,
+    pub keep_truncated: bool,
+    pub keep_replaced: bool,
+    pub keep_deleted: bool,
+    /// How long a version is kept.
+    pub keep_for: Duration,
+    /// The space for all kept versions together.
+    pub keep_bytes: u64,
+    /// `None` means that nothing is archived.
+    pub archive: Option<Archive>,
+}
+
+impl Default for Recordings {
+    fn default() -> Self {
+        Self {
+            repair_after_failover: false,
+            settle: Duration::from_secs(10),
+            keep_truncated: true,
+            keep_replaced: false,
+            keep_deleted: false,
+            keep_for: Duration::from_secs(7 * DAY_S),
+            keep_bytes: 10 * 1024 * MIB,
+            archive: None,
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Archive {
+    pub location: Location,
+    /// The S3 server. `None` means Amazon's.
+    pub endpoint: Option<String>,
+    pub region: Option<String>,
+    /// `None` means the system's CA certificates.
+    pub ca: Option<PathBuf>,
+    pub credentials_file: Option<PathBuf>,
+    /// Whether the credentials come from the cloud's instance metadata service.
+    pub instance_metadata: bool,
+    pub metadata_endpoint: Option<String>,
+    /// The most bytes that are uploaded in a second.
+    pub rate: u64,
+    /// How long the local file stays after a verified upload. `None` means for ever.
+    pub delete_after: Option<Duration>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Location {
+    Directory(PathBuf),
+    /// `prefix` has no slash at either end, and may be empty.
+    S3 {
+        bucket: String,
+        prefix: String,
+    },
+}
+
+impl Location {
+    fn parse(url: &str) -> Option<Self> {
+        if url.contains(char::is_control) {
+            return None;
+        }
+        if let Some(rest) = url.strip_prefix("s3://") {
+            let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+            let prefix = prefix.trim_matches('/');
+            let is_bucket = crate::check::is_word(bucket, 255, |c| c.is_ascii_alphanumeric() || "-._".contains(c));
+            let is_prefix = prefix.is_empty() || prefix.split('/').all(|part| !["", ".", ".."].contains(&part));
+            return (is_bucket && is_prefix && !prefix.contains('?')).then(|| Self::S3 {
+                bucket: bucket.to_owned(),
+                prefix: prefix.to_owned(),
+            });
+        }
+        let path = Path::new(url.strip_prefix("file://").unwrap_or(url));
+        let climbs = path.components().any(|part| part == Component::ParentDir);
+        (path.is_absolute() && !climbs && path.parent().is_some()).then(|| Self::Directory(path.components().collect()))
+    }
+
+    /// The value of `archive.url` in its normal form.
+    pub fn url(&self) -> String {
+        match self {
+            Self::Directory(path) => path.display().to_string(),
+            Self::S3 { bucket, prefix } if prefix.is_empty() => format!("s3://{bucket}"),
+            Self::S3 { bucket, prefix } => format!("s3://{bucket}/{prefix}"),
+        }
+    }
+}
+
+/// The credentials for an S3 server.
+#[derive(Debug, Clone)]
+pub struct AccessKey {
+    pub id: Secret,
+    pub secret: Secret,
+    pub token: Option<Secret>,
+}
+
+impl AccessKey {
+    /// Builds the key from the values of the usual `AWS_*` variables. Returns `None` if one is missing or malformed.
+    pub fn from_variables(value_of: impl Fn(&str) -> Option<String>) -> Option<Self> {
+        // The values go into HTTP headers, which take only visible ASCII characters.
+        let is_valid = |value: &String| !value.is_empty() && value.chars().all(|c| c.is_ascii_graphic());
+        let secret = |name| value_of(name).filter(is_valid).map(Secret);
+        Some(Self {
+            id: secret("AWS_ACCESS_KEY_ID")?,
+            secret: secret("AWS_SECRET_ACCESS_KEY")?,
+            token: secret("AWS_SESSION_TOKEN"),
+        })
+    }
+
+    /// Reads lines of `NAME=value`, or the profile `[default]` of an AWS credentials file.
+    fn parse(text: &str) -> Option<Self> {
+        let mut is_default = true;
+        let mut pairs = Vec::new();
+        for line in text.lines().map(str::trim) {
+            if line.starts_with('[') {
+                is_default = line == "[default]";
+            } else if is_default && let Some((name, value)) = line.trim_start_matches("export ").split_once('=') {
+                pairs.push((name.trim(), value.trim().trim_matches(['"', '\''])));
+            }
+        }
+        Self::from_variables(|wanted| {
+            let found = pairs.iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted));
+            found.map(|(_, value)| (*value).to_owned())
+        })
+    }
+}
+
+impl Archive {
+    /// Reads `credentials_file`, if there is one.
+    pub fn access_key(&self) -> Result<Option<AccessKey>, FileError> {
+        let key = "archive.credentials_file";
+        let read = |path: &PathBuf| {
+            let problem = "expected the lines AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=...";
+            let text = String::from_utf8(read_private(key, path)?).unwrap_or_default();
+            AccessKey::parse(&text).ok_or_else(|| FileError::new(key, path, problem))
+        };
+        self.credentials_file.as_ref().map(read).transpose()
+    }
+
+    /// Reads `ca`, if there is one.
+    pub fn authorities(&self) -> Result<Option<Vec<rustls::pki_types::CertificateDer<'static>>>, FileError> {
+        let read = |path: &PathBuf| certificates("archive.ca", path);
+        self.ca.as_ref().map(read).transpose()
+    }
+}
+
+pub(crate) fn check(document: &Document, raw: &RawRecordings, archive: Option<RawArchive>) -> Recordings {
+    let default = Recordings::default();
+    let seconds = |key, value, default: Duration, range| {
+        Duration::from_secs(document.number(key, value, default.as_secs(), range))
+    };
+    let keep_mib = document.number(
+        "recordings.keep_mib",
+        raw.keep_mib,
+        default.keep_bytes / MIB,
+        1..=1 << 30,
+    );
+    Recordings {
+        repair_after_failover: raw.repair_after_failover.unwrap_or(default.repair_after_failover),
+        settle: seconds("recordings.settle_s", raw.settle_s, default.settle, 0..=DAY_S),
+        keep_truncated: raw.keep_truncated.unwrap_or(default.keep_truncated),
+        keep_replaced: raw.keep_replaced.unwrap_or(default.keep_replaced),
+        keep_deleted: raw.keep_deleted.unwrap_or(default.keep_deleted),
+        keep_for: seconds("recordings.keep_s", raw.keep_s, default.keep_for, 1..=DURATION_S_MAX),
+        keep_bytes: keep_mib * MIB,
+        archive: archive.and_then(|raw| check_archive(document, raw)),
+    }
+}
+
+fn check_archive(document: &Document, raw: RawArchive) -> Option<Archive> {
+    let what = "\"s3://BUCKET/PREFIX\" or the absolute path of a directory";
+    let location = match document.present("archive.url", raw.url, what) {
+        Some(url) if url.contains("://") && url.contains(['@', '?']) && Location::parse(&url).is_none() => {
+            let got = "a URL with credentials or parameters (use `credentials_file` and `endpoint`)";
+            document.report(document.expected("archive.url", what, got));
+            None
+        }
+        url => document.optional("archive.url", url, what, Location::parse),
+    };
+    let file = |key, path| {
+        let parse = |path: &str| (path.starts_with('/') && !path.contains('\0')).then(|| PathBuf::from(path));
+        document.optional(key, path, "the absolute path of a file", parse)
+    };
+    let region = |text: &str| {
+        crate::check::is_word(text, 64, |c| c.is_ascii_alphanumeric() || "-_".contains(c)).then(|| text.to_owned())
+    };
+    let delete_after_s = document.number(
+        "archive.delete_after_s",
+        raw.delete_after_s,
+        30 * DAY_S,
+        1..=DURATION_S_MAX,
+    );
+    let archive = Archive {
+        endpoint: endpoint(document, "archive.endpoint", raw.endpoint),
+        region: document.optional("archive.region", raw.region, "a region such as \"eu-west-1\"", region),
+        ca: file("archive.ca", raw.ca),
+        credentials_file: file("archive.credentials_file", raw.credentials_file),
+        instance_metadata: raw.instance_metadata.unwrap_or(false),
+        metadata_endpoint: endpoint(document, "archive.metadata_endpoint", raw.metadata_endpoint),
+        rate: document.number("archive.mib_s", raw.mib_s, ARCHIVE_MIB_S, 1..=10_000) * MIB,
+        delete_after: raw.delete_after_s.map(|_| Duration::from_secs(delete_after_s)),
+        location: location?,
+    };
+    if archive.instance_metadata && archive.credentials_file.is_some() {
+        let problem = "cannot be combined with `credentials_file`";
+        document.report(document.wrong("archive.instance_metadata", problem, "remove one of the two"));
+    }
+    if archive.metadata_endpoint.is_some() && !archive.instance_metadata {
+        let (problem, advice) = ("has no effect", "set `instance_metadata = true`, or remove it");
+        document.report(document.wrong("archive.metadata_endpoint", problem, advice));
+    }
+    Some(archive)
+}
+
+fn endpoint(document: &Document, key: &str, url: Option<String>) -> Option<String> {
+    let what = "a URL such as \"https://s3.example.com:9000\"";
+    document.describe(key, what);
+    let url = url?;
+    let checked = match url.contains(['@', '?', '#']) {
+        true => Err("one with credentials or parameters, which is not supported"),
+        false => check_url(&url),
+    };
+    document.accept(checked.map_err(|got| document.expected(key, what, got)))?;
+    Some(url.trim_end_matches('/').to_owned())
+}
+
+/// Refuses an archive inside the mount, where it would archive itself, or inside the store.
+pub(crate) fn apart(document: &Document, config: &Config) {
+    let Some(Location::Directory(path)) = config.recordings.archive.as_ref().map(|archive| &archive.location) else {
+        return;
+    };
+    for (key, other) in [("mount.path", &config.mount.path), ("store.path", &config.store.path)] {
+        if path.starts_with(other) || other.starts_with(path) {
+            let advice = "choose a directory on other storage, which all three nodes can reach";
+            document.report(document.wrong("archive.url", format!("overlaps with {key}"), advice));
+        }
+    }
+}
+
+/// Writes the two sections. They are left out while they have their defaults, so that older releases can read the file.
+pub(crate) fn render(out: &mut String, recordings: &Recordings) {
+    let number = |number: u64| Some(Value::from(i64::try_from(number).unwrap_or(i64::MAX)));
+    let text = |text: &Option<String>| text.clone().map(Value::from);
+    let path = |path: &Option<PathBuf>| path.as_ref().map(|path| Value::from(path.display().to_string()));
+    let mut section = |name: &str, keys: &[(&str, Option<Value>)]| {
+        let _ = writeln!(out, "\n[{name}]");
+        for (key, value) in keys {
+            if let Some(value) = value {
+                let _ = writeln!(out, "{key} = {value}");
+            }
+        }
+    };
+    let defaults = Recordings {
+        archive: recordings.archive.clone(),
+        ..Recordings::default()
+    };
+    if *recordings != defaults {
+        let keys = [
+            ("repair_after_failover", Some(recordings.repair_after_failover.into())),
+            ("settle_s", number(recordings.settle.as_secs())),
+            ("keep_truncated", Some(recordings.keep_truncated.into())),
+            ("keep_replaced", Some(recordings.keep_replaced.into())),
+            ("keep_deleted", Some(recordings.keep_deleted.into())),
+            ("keep_s", number(recordings.keep_for.as_secs())),
+            ("keep_mib", number(recordings.keep_bytes / MIB)),
+        ];
+        section("recordings", &keys);
+    }
+    if let Some(archive) = &recordings.archive {
+        let delete_after_s = archive.delete_after.and_then(|after| number(after.as_secs()));
+        let keys = [
+            ("url", Some(archive.location.url().into())),
+            ("endpoint", text(&archive.endpoint)),
+            ("region", text(&archive.region)),
+            ("ca", path(&archive.ca)),
+            ("credentials_file", path(&archive.credentials_file)),
+            ("instance_metadata", Some(archive.instance_metadata.into())),
+            ("metadata_endpoint", text(&archive.metadata_endpoint)),
+            ("mib_s", number(archive.rate / MIB)),
+            ("delete_after_s", delete_after_s),
+        ];
+        section("archive", &keys);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::AccessKey;
+
+    #[test]
+    fn credentials_are_read_from_variables_or_from_the_default_profile() {
+        let parsed = |text| AccessKey::parse(text).map(|key| [key.id.0, key.secret.0]);
+        let expected = Some(["id".to_owned(), "a=b".to_owned()]);
+        assert_eq!(
+            parsed("export AWS_ACCESS_KEY_ID=id\r\nAWS_SECRET_ACCESS_KEY=\"a=b\"\n"),
+            expected
+        );
+        let profiles =
+            "[other]\naws_access_key_id = no\n[default]\naws_access_key_id = id\naws_secret_access_key = a=b";
+        assert_eq!(parsed(profiles), expected);
+        assert_eq!(parsed("AWS_ACCESS_KEY_ID=id\n#AWS_SECRET_ACCESS_KEY=x"), None);
+        assert_eq!(parsed("AWS_ACCESS_KEY_ID=i\u{7}d\nAWS_SECRET_ACCESS_KEY=x"), None);
+    }
+}

@@ -1,0 +1,207 @@
+//! The recordings that wait for the archive. This has no clock and does no I/O.
+
+use std::collections::{BTreeMap, HashSet};
+
+use holdfast_proto::control::RecordingsStatus;
+use holdfast_storage::types::Ino;
+
+/// The most files that are listed, in about 8 MiB. Further files are only counted, and a later scan finds them again.
+const FILES_MAX: usize = 100_000;
+/// A PBX often renames a recording right after it has closed it.
+const WAIT_MS: u64 = 1500;
+const RETRY_MS_MAX: u64 = 30_000;
+/// A failure is reported after this many in a row, or of one file.
+const FAILURES_REPORTED: u32 = 3;
+
+struct Waiting {
+    size: u64,
+    since_ms: u64,
+    due_ms: u64,
+    failures: u32,
+    /// The file was reported again after its upload had begun.
+    has_changed: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Backlog {
+    files: BTreeMap<Ino, Waiting>,
+    bytes: u64,
+    /// The number and the size of the files that did not fit.
+    unlisted: (u64, u64),
+    /// The files whose archived copies somebody is working on.
+    claimed: HashSet<Ino>,
+    /// Files are taken in turn, so that one that keeps failing holds up no other.
+    last_taken: Ino,
+    /// The last error, and the wall time of the first.
+    failure: Option<(String, u64)>,
+    failures_in_a_row: u32,
+    /// The number of files that have failed at least `FAILURES_REPORTED` times.
+    failing_files: usize,
+    counts: RecordingsStatus,
+}
+
+impl Backlog {
+    pub(super) fn add(&mut self, ino: Ino, size: u64, now_ms: u64) {
+        if let Some(waiting) = self.files.get_mut(&ino) {
+            self.bytes = self.bytes - waiting.size + size;
+            (waiting.size, waiting.has_changed) = (size, true);
+        } else if self.files.len() < FILES_MAX {
+            let waiting = Waiting {
+                size,
+                since_ms: now_ms,
+                due_ms: now_ms + WAIT_MS,
+                failures: 0,
+                has_changed: false,
+            };
+            self.files.insert(ino, waiting);
+            self.bytes += size;
+        } else {
+            self.unlisted = (self.unlisted.0 + 1, self.unlisted.1 + size);
+        }
+    }
+
+    /// Forgets the files that did not fit, because a scan is about to count them again.
+    pub(super) fn begin_scan(&mut self) {
+        self.unlisted = (0, 0);
+    }
+
+    pub(super) fn needs_scan(&self) -> bool {
+        self.unlisted.0 > 0 && self.files.len() < FILES_MAX / 2
+    }
+
+    pub(super) fn clear(&mut self) {
+        *self = Self {
+            claimed: std::mem::take(&mut self.claimed),
+            counts: std::mem::take(&mut self.counts),
+            ..Self::default()
+        };
+    }
+
+    pub(super) fn claim(&mut self, ino: Ino) -> bool {
+        self.claimed.insert(ino)
+    }
+
+    pub(super) fn release(&mut self, ino: Ino) {
+        self.claimed.remove(&ino);
+    }
+
+    /// Claims the next file that is due.
+    pub(super) fn take(&mut self, now_ms: u64) -> Option<Ino> {
+        let next = Ino(self.last_taken.0 + 1);
+        let mut in_turn = self.files.range(next..).chain(self.files.range(..next));
+        let (&ino, _) = in_turn.find(|(ino, waiting)| waiting.due_ms <= now_ms && !self.claimed.contains(*ino))?;
+        self.files.get_mut(&ino)?.has_changed = false;
+        self.last_taken = ino;
+        self.claimed.insert(ino);
+        Some(ino)
+    }
+
+    /// The file is archived, or need not be. `sent` is its size if this node uploaded it.
+    pub(super) fn finished(&mut self, ino: Ino, sent: Option<u64>) {
+        if let Some(bytes) = sent {
+            self.counts.uploaded_files += 1;
+            self.counts.uploaded_bytes += bytes;
+            self.failures_in_a_row = 0;
+        }
+        if self.files.get(&ino).is_some_and(|waiting| !waiting.has_changed)
+            && let Some(waiting) = self.files.remove(&ino)
+        {
+            self.bytes -= waiting.size;
+            self.failing_files -= usize::from(waiting.failures >= FAILURES_REPORTED);
+        }
+        if self.files.is_empty() {
+            self.failures_in_a_row = 0;
+        }
+        if self.failures_in_a_row == 0 && self.failing_files == 0 {
+            self.failure = None;
+        }
+    }
+
+    /// Returns true if this is the first failure after a time without any.
+    pub(super) fn failed(&mut self, ino: Ino, why: String, now_ms: u64, unix_ms: u64) -> bool {
+        self.counts.failures += 1;
+        let Some(waiting) = self.files.get_mut(&ino) else {
+            return false;
+        };
+        waiting.due_ms = now_ms + RETRY_MS_MAX.min(1000 << waiting.failures.min(8));
+        waiting.failures += 1;
+        self.failing_files += usize::from(waiting.failures == FAILURES_REPORTED);
+        self.failures_in_a_row += 1;
+        let since = self.failure.as_ref().map_or(unix_ms, |(_, since)| *since);
+        self.failure.replace((why, since)).is_none()
+    }
+
+    pub(super) fn failure(&self) -> Option<(String, u64)> {
+        let is_lasting = self.failures_in_a_row >= FAILURES_REPORTED || self.failing_files > 0;
+        self.failure.clone().filter(|_| is_lasting)
+    }
+
+    pub(super) fn age_ms(&self, now_ms: u64) -> u64 {
+        let oldest = self.files.values().map(|waiting| waiting.since_ms).min();
+        oldest.map_or(0, |since_ms| now_ms.saturating_sub(since_ms))
+    }
+
+    pub(super) fn status(&self) -> RecordingsStatus {
+        RecordingsStatus {
+            backlog_files: self.files.len() as u64 + self.unlisted.0,
+            backlog_bytes: self.bytes + self.unlisted.1,
+            ..self.counts.clone()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_keeps_failing_is_reported_and_holds_up_no_other() {
+        let mut backlog = Backlog::default();
+        backlog.add(Ino(2), 10, 0);
+        for round in 1..=3 {
+            let (now_ms, other) = (round * 60_000, Ino(10 + round));
+            backlog.add(other, 5, 0);
+            while let Some(ino) = backlog.take(now_ms) {
+                if ino == other {
+                    backlog.finished(ino, Some(5));
+                } else {
+                    backlog.failed(ino, "no".into(), now_ms, 7);
+                }
+                backlog.release(ino);
+            }
+            assert_eq!(backlog.failure().is_some(), round == 3);
+        }
+        let status = backlog.status();
+        assert_eq!(
+            (status.backlog_bytes, status.uploaded_files, status.failures),
+            (10, 3, 3)
+        );
+        backlog.finished(Ino(2), Some(10));
+        assert_eq!(backlog.failure(), None);
+    }
+
+    #[test]
+    fn a_change_during_the_upload_keeps_the_file_waiting() {
+        let mut backlog = Backlog::default();
+        backlog.add(Ino(2), 10, 0);
+        assert_eq!(backlog.take(WAIT_MS), Some(Ino(2)));
+        backlog.add(Ino(2), 20, WAIT_MS);
+        assert_eq!(backlog.take(WAIT_MS), None);
+        backlog.finished(Ino(2), Some(10));
+        backlog.release(Ino(2));
+        assert_eq!(
+            (backlog.status().backlog_bytes, backlog.take(WAIT_MS)),
+            (20, Some(Ino(2)))
+        );
+    }
+
+    #[test]
+    fn files_beyond_the_limit_are_counted_and_found_again_by_a_scan() {
+        let mut backlog = Backlog::default();
+        let count = FILES_MAX as u64 + 5;
+        (0..count).for_each(|ino| backlog.add(Ino(ino), 1, 0));
+        assert_eq!((backlog.status().backlog_files, backlog.needs_scan()), (count, false));
+        (0..count).for_each(|ino| backlog.finished(Ino(ino), None));
+        assert_eq!((backlog.status().backlog_files, backlog.needs_scan()), (5, true));
+    }
+}

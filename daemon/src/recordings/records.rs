@@ -1,0 +1,282 @@
+//! Reads and changes what the replicated metadata says about recordings. `docs/formats.md` lists the keys.
+
+use anyhow::{Context as _, Result, ensure};
+use bytes::Bytes;
+use holdfast_fuse_mount::recordings::is_recording;
+use holdfast_proto::recordings::{ArchivedCopy, Attributes, FileRecord, Patch};
+use holdfast_replicator::api::Wait;
+use holdfast_storage::meta::Meta as _;
+use holdfast_storage::meta::key::{self, Key};
+use holdfast_storage::meta::record::Inode;
+use holdfast_storage::meta::recordings::{Kept, VERSIONS, Version, file_key, kept_key};
+use holdfast_storage::overlay::Known;
+use holdfast_storage::plan::op::Step;
+use holdfast_storage::types::Ino;
+use prost::Message;
+
+use super::{Session, lock};
+
+/// Followed by the path, a NUL and the hash. The value is an `ArchivedCopy`.
+pub(super) const COPIES: &[u8] = b"mrec/copy/";
+/// Followed by the time of the verification and the inode. The value is empty.
+pub(super) const DUE: &[u8] = b"mrec/due/";
+
+/// The bytes that are read at once.
+pub(super) const PIECE: usize = 1 << 20;
+/// The keys that are read at once.
+pub(super) const PAGE: usize = 256;
+
+pub(super) type Hash = [u8; 32];
+
+pub(super) fn hex(hash: &Hash) -> String {
+    blake3::Hash::from_bytes(*hash).to_hex().to_string()
+}
+
+pub(super) fn copy_key(path: &[u8], hash: &Hash) -> Key {
+    [COPIES, path, &[0], hash].concat().into()
+}
+
+/// The path and the hash in the key of an archived copy.
+pub(super) fn split_copy_key(key: &Key) -> Result<(Bytes, Hash)> {
+    ensure!(key.len() > COPIES.len() + 33, "the key of an archived copy is corrupt");
+    let hash = key[key.len() - 32..].try_into()?;
+    Ok((key.slice(COPIES.len()..key.len() - 33), hash))
+}
+
+pub(super) fn due_key(verified_unix_ms: u64, ino: Ino) -> Key {
+    [DUE, &verified_unix_ms.to_be_bytes(), &ino.0.to_be_bytes()]
+        .concat()
+        .into()
+}
+
+pub(super) fn split_due_key(key: &[u8]) -> Result<(u64, Ino)> {
+    let tail = &key[DUE.len()..];
+    ensure!(tail.len() == 16, "the key of a pending deletion is corrupt");
+    let number = |bytes: &[u8]| bytes.try_into().map(u64::from_be_bytes);
+    Ok((number(&tail[..8])?, Ino(number(&tail[8..])?)))
+}
+
+/// The least key after this one.
+pub(super) fn after(key: &[u8]) -> Key {
+    [key, &[0]].concat().into()
+}
+
+pub(super) fn put(key: Key, record: &impl Message) -> Step {
+    let value = Some(record.encode_to_vec().into());
+    Step::Record { key, value }
+}
+
+pub(super) fn delete(key: Key) -> Step {
+    Step::Record { key, value: None }
+}
+
+pub(super) fn unchanged(ino: Ino, inode: &Inode) -> Step {
+    let ctime = inode.ctime;
+    Step::Unchanged { ino, ctime }
+}
+
+pub(super) fn attributes(inode: &Inode) -> Attributes {
+    Attributes {
+        size: inode.size,
+        mode: inode.mode & 0o7777,
+        uid: inode.uid,
+        gid: inode.gid,
+        mtime_s: inode.mtime.secs,
+        mtime_ns: inode.mtime.nanos,
+    }
+}
+
+/// True if the record's interruption and repair are about the file's current content.
+pub(super) fn applies(record: &FileRecord, inode: &Inode) -> bool {
+    match (&inode.seal, &record.found) {
+        (Some(seal), _) => record.sealed_as == seal[..],
+        (None, Some(found)) => {
+            (found.size, found.mtime_s, found.mtime_ns) == (inode.size, inode.mtime.secs, inode.mtime.nanos)
+        }
+        (None, None) => false,
+    }
+}
+
+/// Iterates over the records with a prefix, a page at a time.
+pub(super) struct Records<'a> {
+    session: &'a Session,
+    prefix: Key,
+    /// `None` after the last page.
+    from: Option<Key>,
+    page: std::vec::IntoIter<(Key, Bytes)>,
+}
+
+impl Iterator for Records<'_> {
+    type Item = Result<(Key, Bytes)>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.page.len() == 0 {
+            let from = self.from.take()?;
+            let page = match self.session.page(&self.prefix, &from, PAGE) {
+                Ok(page) => page,
+                Err(error) => return Some(Err(error)),
+            };
+            self.from = page.last().filter(|_| page.len() == PAGE).map(|(key, _)| after(key));
+            self.page = page.into_iter();
+        }
+        self.page.next().map(Ok)
+    }
+}
+
+impl Session {
+    pub(super) fn ensure_active(&self) -> Result<()> {
+        ensure!(!self.has_ended(), "this node is no longer active");
+        Ok(())
+    }
+
+    /// Reads a key without caching it, so that a scan does not evict what the PBX's writes need.
+    pub(super) fn value(&self, key: &Key) -> Result<Option<Bytes>> {
+        let store = self.handle.store();
+        Ok(match store.overlay.get(key) {
+            Known::Value(value) => Some(value),
+            Known::Absent => None,
+            Known::No => store.meta.get(key)?,
+        })
+    }
+
+    pub(super) fn page(&self, prefix: &[u8], from: &[u8], limit: usize) -> Result<Vec<(Key, Bytes)>> {
+        self.ensure_active()?;
+        Ok(self.handle.store().own_values(prefix, from, limit)?)
+    }
+
+    pub(super) fn records(&self, prefix: &[u8]) -> Records<'_> {
+        let prefix = Bytes::copy_from_slice(prefix);
+        Records {
+            session: self,
+            from: Some(prefix.clone()),
+            prefix,
+            page: Vec::new().into_iter(),
+        }
+    }
+
+    /// The kept versions, oldest first.
+    pub(super) fn versions(&self) -> impl Iterator<Item = Result<Version>> {
+        let decode = |(key, value): (Key, Bytes)| Ok(Version::decode(&key, &value)?);
+        self.records(VERSIONS).map(move |record| record.and_then(decode))
+    }
+
+    pub(super) fn kept(&self) -> Result<Option<Kept>> {
+        let value = self.handle.store().value(&kept_key())?;
+        Ok(value.map(|value| Kept::decode(&value)).transpose()?)
+    }
+
+    pub(super) fn inode(&self, ino: Ino) -> Result<Option<Inode>> {
+        let value = self.value(&key::inode(ino))?;
+        Ok(value.map(|value| Inode::decode(&value)).transpose()?)
+    }
+
+    /// The inode, if it is a recording on the mount and not a kept version.
+    pub(super) fn recording(&self, ino: Ino) -> Result<Option<Inode>> {
+        let Some(inode) = self.inode(ino)?.filter(is_recording) else {
+            return Ok(None);
+        };
+        let is_version = self.kept()?.is_some_and(|kept| kept.directory == inode.parent);
+        Ok((!is_version).then_some(inode))
+    }
+
+    pub(super) fn record(&self, ino: Ino) -> Result<FileRecord> {
+        let value = self.value(&file_key(ino))?.unwrap_or_default();
+        FileRecord::decode(value).with_context(|| format!("the record of inode {ino} is corrupt"))
+    }
+
+    /// The file's record, without what was true only of an earlier content.
+    pub(super) fn current_record(&self, ino: Ino, inode: &Inode) -> Result<FileRecord> {
+        let record = self.record(ino)?;
+        if applies(&record, inode) {
+            return Ok(record);
+        }
+        let is_unscanned = ino.0 < self.unscanned_below.load(std::sync::atomic::Ordering::Relaxed);
+        let is_interrupted = is_unscanned && inode.seal.is_none() && !self.files.is_written(ino);
+        Ok(FileRecord {
+            copies: record.copies,
+            interrupted_by: is_interrupted.then(|| self.takeover.clone()),
+            ..FileRecord::default()
+        })
+    }
+
+    pub(super) fn copy(&self, key: &Key) -> Result<Option<ArchivedCopy>> {
+        let copy = self.value(key)?.map(ArchivedCopy::decode).transpose();
+        copy.context("the record of an archived copy is corrupt")
+    }
+
+    /// The verified copy of the file's current content. With a `url`, only a copy in that archive counts.
+    pub(super) fn archived(&self, ino: Ino, inode: &Inode, url: Option<&str>) -> Result<Option<(Key, ArchivedCopy)>> {
+        let Some(seal) = &inode.seal else { return Ok(None) };
+        for key in self.record(ino)?.copies.into_iter().filter(|key| key.ends_with(seal)) {
+            if let Some(copy) = self.copy(&key)?
+                && copy.verified_unix_ms > 0
+                && url.is_none_or(|url| copy.url == url)
+            {
+                return Ok(Some((key, copy)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The steps that list the file's archived copies under this path. Hold `editing` until they are carried out.
+    pub(super) fn move_copies(&self, ino: Ino, path: &[u8]) -> Result<Vec<Step>> {
+        let (mut record, mut steps) = (self.record(ino)?, Vec::new());
+        for key in &mut record.copies {
+            let moved = copy_key(path, &split_copy_key(key)?.1);
+            // A copy that is listed there already must not be forgotten, or a purge would miss its object.
+            if self.value(&moved)?.is_none()
+                && let Some(copy) = self.copy(key)?
+            {
+                steps.extend([delete(key.clone()), put(moved.clone(), &copy)]);
+                *key = moved;
+            }
+        }
+        if !steps.is_empty() {
+            steps.push(put(file_key(ino), &record));
+        }
+        Ok(steps)
+    }
+
+    pub(super) fn read(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes> {
+        self.ensure_active()?;
+        Ok(self.files.read(ino, offset, len)?)
+    }
+
+    /// Hashes the first `size` bytes as they are, and as they would be with the patches.
+    pub(super) fn hash(&self, ino: Ino, size: u64, patches: &[Patch]) -> Result<(Hash, Hash)> {
+        let (mut plain, mut patched) = (blake3::Hasher::new(), blake3::Hasher::new());
+        for offset in (0..size).step_by(PIECE) {
+            let piece = self.read(ino, offset, (size - offset).min(PIECE as u64) as usize)?;
+            plain.update(&piece);
+            if !patches.is_empty() {
+                let mut piece = piece.to_vec();
+                super::wav::apply(patches, offset, &mut piece);
+                patched.update(&piece);
+            }
+        }
+        let plain = plain.finalize().into();
+        Ok((
+            plain,
+            if patches.is_empty() {
+                plain
+            } else {
+                patched.finalize().into()
+            },
+        ))
+    }
+
+    /// Seals a closed recording with its content as it is.
+    pub(super) fn seal(&self, ino: Ino, inode: &Inode) -> Result<Hash> {
+        let (hash, _) = self.hash(ino, inode.size, &[])?;
+        let _editing = lock(&self.editing);
+        let mut record = self.current_record(ino, inode)?;
+        record.sealed_as = Bytes::copy_from_slice(&hash);
+        let steps = vec![
+            unchanged(ino, inode),
+            Step::Seal { ino, hash },
+            put(file_key(ino), &record),
+        ];
+        self.files.commit(steps, Wait::Received).context("sealing it")?;
+        Ok(hash)
+    }
+}

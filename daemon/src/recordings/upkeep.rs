@@ -1,0 +1,386 @@
+//! The active node's routine: finds the recordings that need something, and expires kept versions.
+//!
+//! The mount reports each change, so the inodes are scanned only after a takeover, after a change of the settings and
+//! once a day.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::Result;
+use bytes::Bytes;
+use holdfast_config::recordings::Recordings as Settings;
+use holdfast_fuse_mount::recordings::{Changed, is_recording};
+use holdfast_replicator::api::Wait;
+use holdfast_replicator::clock::{boottime_ms, unix_ms};
+use holdfast_storage::meta::Meta as _;
+use holdfast_storage::meta::key::{self, Key};
+use holdfast_storage::meta::record::Inode;
+use holdfast_storage::meta::recordings::{FILES, VERSIONS, Version, file_key};
+use holdfast_storage::types::Ino;
+use tokio::sync::oneshot;
+
+use super::header::Outcome;
+use super::records::{PAGE, after, attributes, delete, put, unchanged};
+use super::{Session, archiver, lock};
+use crate::escape::escape;
+
+const TICK: Duration = Duration::from_millis(500);
+/// Each kind of work stops after this long in one tick.
+const WORK_MS: u64 = 150;
+const SCAN_EVERY_MS: u64 = 24 * 3_600_000;
+/// The inode numbers that a scan reads at once.
+const SCAN_STEP: u64 = 1024;
+/// How long a closed file may take to get its seal before it counts as having none.
+const SEAL_MS: u64 = 3000;
+const RETRY_MS: u64 = 10_000;
+/// A PBX that is killed before a failover leaves sealed files with wrong headers. This is how far back they are sought.
+const BEFORE_TAKEOVER_S: i64 = 300;
+/// The most files that wait in `Upkeep::later`. A later scan finds the others.
+const LATER_MAX: usize = 100_000;
+/// The free space is unknown for a moment after a takeover, so the disks count as full only after this long.
+const FULL_FOR_MS: u64 = 3000;
+/// The space that versions give up in one tick while the disks are full.
+const RELEASED_WHEN_FULL: u64 = 32 << 20;
+
+/// Why a file is looked at.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    Scan,
+    Change,
+    /// It has had the time to get its seal.
+    Unsealed,
+    /// The PBX has had the time to reopen it after a failover.
+    Settled,
+}
+
+enum Scan {
+    /// The inodes are scanned from the newest down. Those below this number are left.
+    Inodes(u64),
+    /// The records of deleted files are being removed, from this key on.
+    Records(Key),
+    Done {
+        at_ms: u64,
+    },
+    Wanted,
+}
+
+struct Upkeep {
+    session: Arc<Session>,
+    settings: Settings,
+    /// The archiver runs until this is dropped.
+    archiver: Option<oneshot::Sender<()>>,
+    scan: Scan,
+    /// Some files were dropped from a full list, so another scan must follow.
+    has_dropped: bool,
+    /// When the disks were last seen to have room.
+    had_room_ms: u64,
+    later: BTreeMap<Ino, (u64, Cause)>,
+    /// The directories that have a new path, each with the cookie after which its files are still to be looked at.
+    renamed: Vec<(Ino, u64)>,
+}
+
+pub(super) async fn run(session: Arc<Session>) {
+    let mut upkeep = Upkeep {
+        session,
+        settings: Settings::default(),
+        archiver: None,
+        scan: Scan::Wanted,
+        has_dropped: false,
+        had_room_ms: boottime_ms(),
+        later: BTreeMap::new(),
+        renamed: Vec::new(),
+    };
+    let mut last_error = String::new();
+    loop {
+        upkeep.follow_settings();
+        if upkeep.session.is_serving()
+            && let Err(error) = upkeep.tick()
+            && upkeep.session.is_serving()
+            && std::mem::replace(&mut last_error, format!("{error:#}")) != last_error
+        {
+            tracing::warn!(error = last_error, "cannot look after the recordings; retrying");
+        }
+        tokio::time::sleep(TICK).await;
+    }
+}
+
+impl Upkeep {
+    fn follow_settings(&mut self) {
+        let settings = self.session.settings();
+        self.session.files.set_rules(super::rules(&settings));
+        let before = std::mem::replace(&mut self.settings, settings);
+        let is_new_archive = before.archive != self.settings.archive;
+        if is_new_archive {
+            lock(&self.session.backlog).clear();
+            lock(&self.session.report).expiry_failure = None;
+            self.archiver = self.settings.archive.clone().map(|archive| {
+                let (running, stopped) = oneshot::channel();
+                (self.session).spawn("hf-archive", move |session| archiver::run(session, archive, stopped));
+                running
+            });
+        }
+        if is_new_archive || before.repair_after_failover != self.settings.repair_after_failover {
+            self.scan = Scan::Wanted;
+        }
+    }
+
+    fn tick(&mut self) -> Result<()> {
+        self.take_changes();
+        self.look_again();
+        let outcome = (self.expire_versions().and(self.scan())).and(self.follow_renamed_directories());
+        let age_ms = lock(&self.session.backlog).age_ms(boottime_ms());
+        let mut report = lock(&self.session.report);
+        report.backlog_age_ms = age_ms;
+        report.is_scan_done = matches!(self.scan, Scan::Done { .. } | Scan::Records(_)) && self.later.is_empty();
+        outcome
+    }
+
+    fn take_changes(&mut self) {
+        let changes = self.session.files.take_changes();
+        self.has_dropped |= changes.overflowed;
+        if let Some(why) = changes.not_kept {
+            lock(&self.session.report).not_kept = Some((why, unix_ms()));
+        }
+        for changed in changes.files {
+            match changed {
+                Changed::File(ino) => self.look(ino, Cause::Change),
+                Changed::Name(parent, name) => match self.session.handle.store().lookup(parent, &name) {
+                    Ok((ino, inode)) if inode.is_dir() => self.renamed.push((ino, 0)),
+                    Ok((ino, _)) => self.look(ino, Cause::Change),
+                    // The name has gone again.
+                    Err(_) => {}
+                },
+            }
+        }
+    }
+
+    /// Looks at the files below renamed directories, whose archived copies are listed under their old paths.
+    fn follow_renamed_directories(&mut self) -> Result<()> {
+        let until_ms = boottime_ms() + WORK_MS;
+        while boottime_ms() < until_ms
+            && let Some((directory, after)) = self.renamed.pop()
+        {
+            let page = self.session.handle.store().readdir(directory, after, PAGE)?;
+            self.renamed.extend(page.last().map(|(last, _)| (directory, *last)));
+            for (_, child) in page {
+                match child.kind {
+                    libc::S_IFDIR => self.renamed.push((child.ino, 0)),
+                    _ => self.look(child.ino, Cause::Change),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn look_again(&mut self) {
+        let now_ms = boottime_ms();
+        let due = self.later.iter().filter(|(_, (at_ms, _))| *at_ms <= now_ms);
+        for (ino, cause) in Vec::from_iter(due.map(|(ino, (_, cause))| (*ino, *cause))) {
+            if boottime_ms() > now_ms + 4 * WORK_MS {
+                break;
+            }
+            self.later.remove(&ino);
+            self.look(ino, cause);
+        }
+    }
+
+    fn defer(&mut self, ino: Ino, at_ms: u64, cause: Cause) {
+        if self.later.len() < LATER_MAX {
+            self.later.insert(ino, (at_ms, cause));
+        } else {
+            self.has_dropped = true;
+        }
+    }
+
+    fn look(&mut self, ino: Ino, cause: Cause) {
+        // A file that waits for its repair must not be archived first.
+        if self.later.get(&ino).is_some_and(|(_, cause)| *cause == Cause::Settled) {
+            return;
+        }
+        if let Err(error) = self.try_look(ino, cause) {
+            tracing::debug!(%ino, "cannot look after a recording; retrying: {error:#}");
+            self.defer(ino, boottime_ms() + RETRY_MS, cause);
+        }
+    }
+
+    fn try_look(&mut self, ino: Ino, cause: Cause) -> Result<()> {
+        let session = Arc::clone(&self.session);
+        // The mount reports an open file again when it seals it.
+        let is_finished = |inode: &Inode| inode.seal.is_some() || !session.files.is_written(ino);
+        let Some(inode) = session.recording(ino)?.filter(is_finished) else {
+            return Ok(());
+        };
+        let needs_settling = match (inode.seal, cause) {
+            (None, Cause::Change) => {
+                self.defer(ino, boottime_ms() + SEAL_MS, Cause::Unsealed);
+                return Ok(());
+            }
+            (None, _) => self.note_unsealed(ino, &inode)?,
+            (Some(_), Cause::Scan) => self.was_closed_before_takeover(ino, &inode),
+            (Some(_), _) => false,
+        };
+        if needs_settling && cause != Cause::Settled {
+            if self.settings.repair_after_failover || self.settings.archive.is_some() {
+                let at_ms = session.began_ms + self.settings.settle.as_millis() as u64;
+                self.defer(ino, at_ms, Cause::Settled);
+            }
+            return Ok(());
+        }
+        if cause == Cause::Settled
+            && self.settings.repair_after_failover
+            && matches!(session.repair(ino, &inode, false)?, Outcome::Changed)
+        {
+            let path = session.files.place_of(ino)?.map(|place| escape(place.path));
+            tracing::info!(path, "repaired and sealed an interrupted recording");
+        }
+        let Some(archive) = &self.settings.archive else {
+            return Ok(());
+        };
+        let inode = session.inode(ino)?.unwrap_or(inode);
+        if session.archived(ino, &inode, Some(&archive.location.url()))?.is_none() {
+            lock(&session.backlog).add(ino, inode.size, boottime_ms());
+        } else if cause == Cause::Change {
+            archiver::follow_rename(&session, ino)?;
+        }
+        Ok(())
+    }
+
+    fn was_closed_before_takeover(&self, ino: Ino, inode: &Inode) -> bool {
+        let takeover_s = (self.session.takeover.unix_ms / 1000) as i64;
+        let is_first_scan = ino.0 < self.session.unscanned_below.load(Ordering::Relaxed);
+        self.settings.repair_after_failover && is_first_scan && inode.mtime.secs >= takeover_s - BEFORE_TAKEOVER_S
+    }
+
+    /// Records that the file is closed and has no seal, so that no later failover is blamed for it. Returns true if it
+    /// was interrupted.
+    fn note_unsealed(&self, ino: Ino, inode: &Inode) -> Result<bool> {
+        let _editing = lock(&self.session.editing);
+        let mut record = self.session.current_record(ino, inode)?;
+        if record.found.is_none() {
+            record.found = Some(attributes(inode));
+            let steps = vec![unchanged(ino, inode), put(file_key(ino), &record)];
+            self.session.files.commit(steps, Wait::Sequenced)?;
+        }
+        Ok(record.interrupted_by.is_some())
+    }
+
+    fn scan(&mut self) -> Result<()> {
+        let until_ms = boottime_ms() + WORK_MS;
+        while boottime_ms() < until_ms {
+            self.scan = match &self.scan {
+                Scan::Done { at_ms } => {
+                    let has_room = self.has_dropped && self.later.len() < LATER_MAX / 2;
+                    if !has_room && boottime_ms() < at_ms + SCAN_EVERY_MS && !lock(&self.session.backlog).needs_scan() {
+                        break;
+                    }
+                    Scan::Wanted
+                }
+                Scan::Wanted => self.begin_scan()?,
+                Scan::Inodes(0) => Scan::Records(Bytes::from_static(FILES)),
+                &Scan::Inodes(end) => Scan::Inodes(self.scan_inodes(end)?),
+                Scan::Records(from) => self.remove_obsolete_records(from)?,
+            };
+        }
+        Ok(())
+    }
+
+    fn begin_scan(&mut self) -> Result<Scan> {
+        let next = self.session.value(&key::own(key::NEXT_INO))?;
+        let next = next.and_then(|value| value.as_ref().try_into().ok());
+        let end = next.map_or(0, u64::from_le_bytes);
+        self.session.unscanned_below.fetch_min(end, Ordering::Relaxed);
+        self.has_dropped = false;
+        lock(&self.session.backlog).begin_scan();
+        // The scan reads only the applied keys, so the newest inodes are looked up one by one.
+        let mut ino = end;
+        while ino > Ino::ROOT.0
+            && self
+                .session
+                .handle
+                .store()
+                .meta
+                .get(&key::inode(Ino(ino - 1)))?
+                .is_none()
+        {
+            ino -= 1;
+            self.look(Ino(ino), Cause::Scan);
+            if end - ino >= 16 * SCAN_STEP {
+                break;
+            }
+        }
+        Ok(Scan::Inodes(ino))
+    }
+
+    /// Looks at the recordings among some inode numbers below `end`, and returns the lowest of those numbers.
+    fn scan_inodes(&mut self, end: u64) -> Result<u64> {
+        let (start, mut found) = (end.saturating_sub(SCAN_STEP), Vec::new());
+        let wants_sealed = self.settings.archive.is_some() || self.settings.repair_after_failover;
+        let mut each = |key: &[u8], value: &[u8]| {
+            let Some(ino) = key::owner(key).filter(|ino| ino.0 < end) else {
+                return false;
+            };
+            let inode = Inode::decode(&Bytes::copy_from_slice(value));
+            if inode.is_ok_and(|inode| is_recording(&inode) && (wants_sealed || inode.seal.is_none())) {
+                found.push(ino);
+            }
+            true
+        };
+        (self.session.handle.store().meta).scan(b"i", &key::inode(Ino(start)), &mut each)?;
+        for ino in found {
+            self.look(ino, Cause::Scan);
+        }
+        self.session.unscanned_below.fetch_min(start, Ordering::Relaxed);
+        Ok(start)
+    }
+
+    fn remove_obsolete_records(&self, from: &Key) -> Result<Scan> {
+        let page = self.session.page(FILES, from, PAGE)?;
+        let mut steps = Vec::new();
+        for (key, _) in &page {
+            let ino = Ino(u64::from_be_bytes(key[FILES.len()..].try_into()?));
+            if self.session.inode(ino)?.is_none() {
+                steps.push(delete(key.clone()));
+            }
+        }
+        if !steps.is_empty() {
+            self.session.files.commit(steps, Wait::Sequenced)?;
+        }
+        Ok(match page.last() {
+            Some((last, _)) => Scan::Records(after(last)),
+            None => Scan::Done { at_ms: boottime_ms() },
+        })
+    }
+
+    /// Deletes the oldest versions while they are too old or take too much space, or while the disks are full.
+    fn expire_versions(&mut self) -> Result<()> {
+        let session = &self.session;
+        let until_ms = boottime_ms() + 4 * WORK_MS;
+        let oldest_unix_ms = unix_ms().saturating_sub(self.settings.keep_for.as_millis() as u64);
+        let mut bytes_max = self.settings.keep_bytes;
+        if session.handle.view().latest().room > 0 {
+            self.had_room_ms = boottime_ms();
+        } else if boottime_ms() > self.had_room_ms + FULL_FOR_MS {
+            let kept_bytes = session.kept()?.map_or(0, |kept| kept.bytes);
+            bytes_max = bytes_max.min(kept_bytes.saturating_sub(RELEASED_WHEN_FULL));
+        }
+        while let Some(kept) = session.kept()? {
+            let mut report = lock(&session.report);
+            (report.kept_versions, report.kept_bytes) = (kept.count, kept.bytes);
+            drop(report);
+            if kept.count == 0 || boottime_ms() > until_ms {
+                break;
+            }
+            let Some((key, value)) = session.page(VERSIONS, VERSIONS, 1)?.pop() else {
+                break;
+            };
+            let version = Version::decode(&key, &value)?;
+            if kept.bytes <= bytes_max && version.kept_unix_ms > oldest_unix_ms {
+                break;
+            }
+            session.files.commit_release(&version, Vec::new(), Wait::Sequenced)?;
+        }
+        Ok(())
+    }
+}
