@@ -22,6 +22,8 @@ packages=(
     attr acl e2fsprogs xfsprogs mount rsync fio python3 python3-lmdb logrotate nats-server
     # the backup timer
     restic
+    # to play repaired recordings
+    sox
     # three booted machines, for the tests of systemd's units
     debootstrap systemd-container
     # what Docker and the OCF resource agents need; the tests unpack those two without installing them

@@ -35,6 +35,7 @@ mod posix;
 mod postgres;
 mod power;
 mod programs;
+mod recordings;
 mod recover;
 mod released_paths;
 mod reload;

@@ -1,0 +1,161 @@
+//! `holdfast recordings`: interrupted recordings and their repair, kept versions, and the archive.
+
+mod archive;
+mod versions;
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use holdfast_tests::clock::wait_for;
+use holdfast_tests::lab::{LabOptions, Node};
+use holdfast_tests::process::run_ok;
+use serde_json::Value;
+
+use crate::common::classes::directory_of;
+use crate::common::{Held, PATIENCE, assert_same, content, lab, ready, seconds, wait_other};
+
+fn options() -> LabOptions {
+    LabOptions {
+        agent: false,
+        ..LabOptions::default()
+    }
+}
+
+/// Bytes that depend on the seed.
+fn noise(seed: u64, len: usize) -> Vec<u8> {
+    let mut bytes = vec![0; len];
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
+    bytes
+}
+
+/// A WAV file of 8 kHz and one channel as a recorder leaves it in mid-call, with both sizes still zero.
+fn unfinished_wav(format: u16, bytes_per_sample: u16, samples: usize) -> Vec<u8> {
+    let block = bytes_per_sample;
+    let fields = [format, 1, 8000, 0, 8000 * block, 0, block, 8 * block].map(u16::to_le_bytes);
+    let audio = noise(format.into(), samples * usize::from(block));
+    [
+        b"RIFF\0\0\0\0WAVEfmt \x10\0\0\0",
+        &fields.concat()[..],
+        b"data\0\0\0\0",
+        &audio,
+    ]
+    .concat()
+}
+
+fn try_run(node: &Node, words: &[&str], path: &Path) -> Output {
+    let words = [&["holdfast", "recordings"], words, &[path.to_str().unwrap()]].concat();
+    node.exec_within(&words, seconds(120)).unwrap()
+}
+
+fn run(node: &Node, words: &[&str], path: &Path) -> String {
+    let output = try_run(node, words, path);
+    let [printed, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text).into_owned());
+    assert!(output.status.success(), "{words:?}: {printed}{errors}");
+    printed
+}
+
+/// `part` is `recordings` or `versions`.
+fn listed(node: &Node, path: &Path, part: &str) -> Vec<Value> {
+    let document: Value = serde_json::from_str(&run(node, &["verify", "--json"], path)).unwrap();
+    document[part].as_array().unwrap().clone()
+}
+
+fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+    wait_for(what, 3 * PATIENCE, || Ok(holds().then_some(()))).unwrap();
+}
+
+fn names_in(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).unwrap();
+    let mut names = Vec::from_iter(entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()));
+    names.sort();
+    names
+}
+
+fn calls(node: &Node) -> PathBuf {
+    node.mnt().join("recordings")
+}
+
+fn leave_open(path: &Path, bytes: &[u8]) -> Held {
+    let mut file = File::create(path).unwrap();
+    file.write_all(bytes).unwrap();
+    Held::new(file)
+}
+
+/// The number of samples that sox decodes.
+fn samples(path: &Path) -> usize {
+    let script = r#"sox "$0" --type u8 - | wc --bytes"#;
+    let printed = run_ok(Command::new("sh").args(["-c", script]).arg(path), seconds(30));
+    printed.unwrap().trim().parse().unwrap()
+}
+
+#[test]
+fn sox_reads_an_interrupted_wav_at_its_full_length_after_the_repair() {
+    let lab = lab(options());
+    let first = ready(&lab);
+    let directory = directory_of("recordings", &first.mnt());
+    let files = [
+        ("pcm.wav", unfinished_wav(1, 2, 24_000)),
+        ("alaw.wav", unfinished_wav(6, 1, 24_000)),
+        ("ulaw.wav", unfinished_wav(7, 1, 24_000)),
+    ];
+    let _open = Vec::from_iter(
+        files
+            .iter()
+            .map(|(name, bytes)| leave_open(&directory.join(name), bytes)),
+    );
+    let _other = leave_open(&directory.join("other.mp3"), &noise(0, 5000));
+    assert!(
+        listed(&first, &directory, "recordings")
+            .iter()
+            .all(|file| file["state"] == "open")
+    );
+    assert!(run(&first, &["repair"], &directory).starts_with("Repaired 0 "));
+    first.kill().unwrap();
+
+    let next = wait_other(&lab, &first);
+    let directory = calls(&next);
+    for file in listed(&next, &directory, "recordings") {
+        assert_eq!(file["state"], "interrupted", "{file}");
+        assert_eq!(file["interrupted_by"]["from"], first.name(), "{file}");
+    }
+    // This also puts the wrong header into the page cache.
+    assert_eq!(samples(&directory.join("pcm.wav")), 0);
+    assert!(run(&next, &["repair"], &directory).contains("Repaired 3 "));
+    for (name, bytes) in &files {
+        let path = directory.join(name);
+        assert_eq!(samples(&path), 24_000, "{name}");
+        assert!(content(&path)[44..] == bytes[44..], "{name}");
+        let file = &listed(&next, &path, "recordings")[0];
+        assert_eq!(file["seal"], blake3::hash(&content(&path)).to_hex().as_str());
+        assert_eq!(
+            (&file["matches_seal"], &file["duration_ms"]),
+            (&true.into(), &3000.into())
+        );
+    }
+    assert_eq!(content(&directory.join("other.mp3")), noise(0, 5000));
+    run(&next, &["repair", "--undo"], &directory.join("pcm.wav"));
+    assert!(content(&directory.join("pcm.wav")) == files[0].1);
+    assert_same(&lab);
+}
+
+#[test]
+fn a_setting_repairs_after_a_failover_what_the_pbx_has_not_reopened() {
+    let lab = lab((options().set("recordings.repair_after_failover", true)).set("recordings.settle_s", 4));
+    let first = ready(&lab);
+    let directory = directory_of("recordings", &first.mnt());
+    let wav = unfinished_wav(1, 2, 8000);
+    let _open = ["left.wav", "resumed.wav"].map(|name| leave_open(&directory.join(name), &wav));
+    first.kill().unwrap();
+
+    let next = wait_other(&lab, &first);
+    let [left, resumed] = ["left.wav", "resumed.wav"].map(|name| calls(&next).join(name));
+    let _resumed = Held::new(File::options().append(true).open(&resumed).unwrap());
+    wait_until("the repair", || {
+        listed(&next, &left, "recordings")[0]["matches_seal"] == true
+    });
+    assert_eq!(samples(&left), 8000);
+    assert!(content(&resumed) == wav);
+}

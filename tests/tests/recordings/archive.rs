@@ -1,0 +1,329 @@
+//! The archive, in a directory and on an S3 server in the lab's network.
+
+use std::fs;
+use std::io::Write as _;
+use std::ops::Range;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
+
+use holdfast_tests::lab::cluster_status::of_node;
+use holdfast_tests::lab::{Lab, Node};
+use serde_json::Value;
+
+use super::{calls, listed, names_in, noise, options, run, try_run, wait_until};
+use crate::common::classes::directory_of;
+use crate::common::{assert_same, content, lab, log, ready, seconds, status, wait_other, wait_status};
+
+const COUNT: u64 = 500;
+const KEY_ID: &str = "holdfast-test";
+const SECRET: &str = "the-secret-of-the-test";
+
+/// An archive as the test sees it, without Holdfast.
+trait Store {
+    fn stop(&mut self);
+    fn start(&mut self);
+    /// The names in `recordings/`, each with something that changes when the object is uploaded again.
+    fn objects(&self) -> Vec<(String, String)>;
+    /// The contents of these objects, one after the other.
+    fn contents(&self, names: &[String]) -> Vec<u8>;
+}
+
+fn name(number: u64) -> String {
+    format!("call-{number:03}.wav")
+}
+
+/// The first is large enough for an upload in parts.
+fn recording(number: u64) -> Vec<u8> {
+    noise(
+        number,
+        if number == 0 {
+            11 << 20
+        } else {
+            30_000 + number as usize
+        },
+    )
+}
+
+fn record(node: &Node, numbers: Range<u64>) {
+    numbers.for_each(|number| fs::write(calls(node).join(name(number)), recording(number)).unwrap());
+}
+
+fn archive_status(node: &Node) -> Value {
+    of_node(node).unwrap()["recordings"]["archive"].clone()
+}
+
+fn wait_archived(node: &Node, count: u64) {
+    wait_until("the archived recordings", || {
+        let archive = archive_status(node);
+        let is_idle = archive["backlog_files"] == 0 && archive["scanning"] == false;
+        let files = || listed(node, &calls(node), "recordings").into_iter();
+        is_idle && files().filter(|file| file["state"] == "archived").count() as u64 == count
+    });
+}
+
+/// Adds `[archive]` to this node's file and applies it to all nodes.
+fn configure(node: &Node, keys: &str) {
+    let mut file = fs::File::options().append(true).open(node.files().config()).unwrap();
+    writeln!(file, "\n[archive]\nmib_s = 2\n{keys}").unwrap();
+    let output = node.exec_within(&["holdfast", "config", "apply"], seconds(60)).unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+fn all_arrive_once_through_a_failover_and_an_outage(lab: &Lab, keys: &str, store: &mut impl Store) {
+    let first = ready(lab);
+    directory_of("recordings", &first.mnt());
+    record(&first, 0..100);
+    configure(&first, keys);
+    record(&first, 100..400);
+    wait_until("some uploads", || {
+        archive_status(&first)["uploaded_files"].as_u64() > Some(50)
+    });
+    first.kill().unwrap();
+    let before = store.objects();
+    assert!(before.len() < 400, "the failover came too late");
+
+    let next = wait_other(lab, &first);
+    wait_until("more uploads", || {
+        archive_status(&next)["uploaded_files"].as_u64() > Some(20)
+    });
+    store.stop();
+    record(&next, 400..COUNT);
+    wait_status(&next, &["!", "[archive-failing]"]);
+    wait_until("the backlog", || {
+        archive_status(&next)["backlog_files"].as_u64() >= Some(100)
+    });
+    let during_outage = status(&next);
+    store.start();
+    wait_archived(&next, COUNT);
+    assert!(!status(&next).contains("archive-failing"));
+
+    let (objects, names) = (store.objects(), Vec::from_iter((0..COUNT).map(name)));
+    assert_eq!(Vec::from_iter(objects.iter().map(|(name, _)| name.clone())), names);
+    assert!(
+        before.iter().all(|object| objects.contains(object)),
+        "a file was sent twice"
+    );
+    assert!(store.contents(&names) == Vec::from_iter((0..COUNT).flat_map(recording)));
+    run(&next, &["verify", "--archive"], &calls(&next));
+    assert!(!(during_outage + &log(&next, "holdfast")).contains(SECRET));
+
+    let path = calls(&next).join(name(0));
+    fs::remove_file(&path).unwrap();
+    run(&next, &["restore"], &path);
+    assert!(content(&path) == recording(0));
+    assert_same(lab);
+}
+
+struct Directory(PathBuf);
+
+impl Store for Directory {
+    fn stop(&mut self) {
+        fs::rename(&self.0, self.0.with_extension("away")).unwrap();
+    }
+
+    fn start(&mut self) {
+        fs::rename(self.0.with_extension("away"), &self.0).unwrap();
+    }
+
+    fn objects(&self) -> Vec<(String, String)> {
+        let directory = self.0.join("recordings");
+        let identity = |name: String| {
+            let found = directory.join(&name).metadata().unwrap();
+            (name, format!("{} {:?}", found.ino(), found.modified().unwrap()))
+        };
+        let names = names_in(&directory).into_iter().filter(|name| name.ends_with(".wav"));
+        names.map(identity).collect()
+    }
+
+    fn contents(&self, names: &[String]) -> Vec<u8> {
+        let read = |name: &String| {
+            let path = self.0.join("recordings").join(name);
+            let (bytes, hash) = (
+                fs::read(&path).unwrap(),
+                fs::read_to_string(path.with_extension("wav.blake3")),
+            );
+            assert_eq!(hash.unwrap(), format!("{}  {name}\n", blake3::hash(&bytes).to_hex()));
+            bytes
+        };
+        names.iter().flat_map(read).collect()
+    }
+}
+
+#[test]
+fn five_hundred_recordings_reach_a_directory_through_a_failover_and_an_outage() {
+    let (lab, root) = (lab(options()), tempfile::tempdir().unwrap());
+    let mut store = Directory(root.path().join("archive"));
+    fs::create_dir(&store.0).unwrap();
+    all_arrive_once_through_a_failover_and_an_outage(&lab, &format!("url = {:?}", store.0), &mut store);
+}
+
+struct Minio<'a> {
+    lab: &'a Lab,
+    program: PathBuf,
+    data: PathBuf,
+    server: Option<Child>,
+}
+
+impl Minio<'_> {
+    fn address(&self) -> String {
+        format!("{}:9000", self.lab.id().address("client"))
+    }
+
+    fn curl(&self, options: &[&str], paths: impl IntoIterator<Item = String>) -> Option<Vec<u8>> {
+        let user = format!("{KEY_ID}:{SECRET}");
+        let fixed = [
+            "curl",
+            "--silent",
+            "--fail",
+            "--aws-sigv4",
+            "aws:amz:us-east-1:s3",
+            "--user",
+            &user,
+        ];
+        let header = ["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"];
+        let mut words = Vec::from_iter(fixed.iter().chain(&header).chain(options).map(ToString::to_string));
+        words.extend(
+            paths
+                .into_iter()
+                .map(|path| format!("http://{}/{path}", self.address())),
+        );
+        let output = self.lab.client(&words).unwrap();
+        output.status.success().then_some(output.stdout)
+    }
+}
+
+impl Store for Minio<'_> {
+    fn stop(&mut self) {
+        if let Some(mut server) = self.server.take() {
+            server.kill().unwrap();
+            server.wait().unwrap();
+        }
+    }
+
+    fn start(&mut self) {
+        let mut command = self.lab.client_command(&self.program).unwrap();
+        command.args(["server", "--quiet", "--address", &self.address(), "--certs-dir"]);
+        command.arg(self.data.with_extension("certs")).arg(&self.data);
+        command.envs([("MINIO_ROOT_USER", KEY_ID), ("MINIO_ROOT_PASSWORD", SECRET)]);
+        command.envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off")]);
+        self.server = Some(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+        wait_until("MinIO", || self.curl(&[], [String::new()]).is_some());
+    }
+
+    /// The bucket keeps versions, so an object that was uploaded twice is listed twice.
+    fn objects(&self) -> Vec<(String, String)> {
+        let listing = String::from_utf8(self.curl(&[], ["calls?versions=".to_owned()]).unwrap()).unwrap();
+        let between = |text: &str, start| text.split_once(start).unwrap().1.split('<').next().unwrap().to_owned();
+        let versions = listing.split("<Version>").skip(1);
+        Vec::from_iter(versions.map(|text| (between(text, "<Key>site/recordings/"), between(text, "<VersionId>"))))
+    }
+
+    fn contents(&self, names: &[String]) -> Vec<u8> {
+        let paths = || names.iter().map(|name| format!("calls/site/recordings/{name}"));
+        let head = String::from_utf8(self.curl(&["--head"], paths().take(1)).unwrap()).unwrap();
+        assert!(head.contains(blake3::hash(&recording(0)).to_hex().as_str()), "{head}");
+        self.curl(&[], paths()).unwrap()
+    }
+}
+
+impl Drop for Minio<'_> {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+#[test]
+fn five_hundred_recordings_reach_an_s3_server_through_a_failover_and_an_outage() {
+    let path = std::env::var_os("PATH").unwrap();
+    let mut candidates = std::env::split_paths(&path).map(|directory| directory.join("minio"));
+    let Some(program) = candidates.find(|program| program.is_file()) else {
+        // The test harness would hide what `println!` prints.
+        let skipped = "\nskipped: minio is not installed (conda-forge has it as minio-server)";
+        return writeln!(std::io::stdout(), "{skipped}").unwrap();
+    };
+    let (lab, root) = (lab(options()), tempfile::tempdir().unwrap());
+    let mut store = Minio {
+        lab: &lab,
+        program,
+        data: root.path().join("data"),
+        server: None,
+    };
+    store.start();
+    store.curl(&["--request", "PUT"], ["calls".to_owned()]).unwrap();
+    let versioning = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+    let paths = ["calls?versioning=".to_owned()];
+    store.curl(&["--request", "PUT", "--data", versioning], paths).unwrap();
+    let credentials = root.path().join("credentials");
+    let file = fs::File::options()
+        .create_new(true)
+        .write(true)
+        .mode(0o600)
+        .open(&credentials);
+    writeln!(
+        file.unwrap(),
+        "AWS_ACCESS_KEY_ID={KEY_ID}\nAWS_SECRET_ACCESS_KEY={SECRET}"
+    )
+    .unwrap();
+    let endpoint = format!("http://{}", store.address());
+    let keys = format!("url = \"s3://calls/site\"\nendpoint = {endpoint:?}\ncredentials_file = {credentials:?}");
+    all_arrive_once_through_a_failover_and_an_outage(&lab, &keys, &mut store);
+
+    let active = ready(&lab);
+    run(&active, &["purge", "--yes"], &calls(&active).join(name(1)));
+    assert_eq!(store.curl(&[], [format!("calls/site/recordings/{}", name(1))]), None);
+}
+
+#[test]
+fn the_local_file_goes_only_while_the_archive_has_it_and_a_purge_removes_every_copy() {
+    let root = tempfile::tempdir().unwrap();
+    let options = options().set("archive.url", root.path().to_str().unwrap());
+    let lab = lab(options.set("archive.delete_after_s", "8s"));
+    let active = ready(&lab);
+    let directory = directory_of("recordings", &active.mnt());
+    let archived = |name: &str| root.path().join("recordings").join(name);
+    let [damaged, rewritten, renamed] =
+        ["damaged.wav", "rewritten.wav", "renamed.wav"].map(|name| directory.join(name));
+    fs::write(&damaged, recording(1)).unwrap();
+    fs::write(&rewritten, recording(2)).unwrap();
+    wait_archived(&active, 2);
+    fs::write(archived("damaged.wav"), noise(9, recording(1).len())).unwrap();
+    assert_eq!(
+        try_run(&active, &["verify", "--archive"], &damaged).status.code(),
+        Some(1)
+    );
+    fs::write(&rewritten, recording(3)).unwrap();
+    wait_until("the second content", || names_in(&archived("")).len() == 6);
+    fs::rename(&rewritten, &renamed).unwrap();
+
+    wait_until("the deletion", || names_in(&directory).is_empty());
+    assert!(!damaged.exists() && !renamed.exists());
+    assert!(content(&archived("rewritten.wav")) == recording(2));
+    run(&active, &["restore"], &directory);
+    assert!(content(&damaged) == recording(1) && content(&renamed) == recording(3));
+
+    run(&active, &["purge", "--yes"], &renamed);
+    assert_eq!(names_in(&archived("")), ["damaged.wav", "damaged.wav.blake3"]);
+    let nothing = |path: &Path| !try_run(&active, &["restore"], path).status.success();
+    assert!(nothing(&renamed) && nothing(&rewritten));
+    assert_same(&lab);
+}
+
+#[test]
+fn the_copies_of_a_renamed_directory_are_listed_under_its_new_name() {
+    let root = tempfile::tempdir().unwrap();
+    let lab = lab(options().set("archive.url", root.path().to_str().unwrap()));
+    let active = ready(&lab);
+    let directory = directory_of("recordings", &active.mnt());
+    fs::create_dir_all(directory.join("current/pcaps")).unwrap();
+    fs::write(directory.join("current/pcaps/call"), recording(1)).unwrap();
+    wait_archived(&active, 1);
+    fs::rename(directory.join("current"), directory.join("earlier")).unwrap();
+    wait_until("a single entry", || {
+        listed(&active, &directory, "recordings").len() == 1
+    });
+    let path = directory.join("earlier/pcaps/call");
+    fs::remove_file(&path).unwrap();
+    run(&active, &["restore"], &path);
+    assert!(content(&path) == recording(1));
+}

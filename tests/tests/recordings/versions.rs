@@ -1,0 +1,125 @@
+//! The previous content of truncated, replaced and deleted recordings.
+
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
+
+use holdfast_tests::lab::Node;
+use holdfast_tests::lab::cluster_status::of_node;
+
+use super::{calls, listed, names_in, noise, options, run, try_run, wait_until};
+use crate::common::classes::directory_of;
+use crate::common::{assert_same, content, lab, ready, seconds, stop, wait_other, wait_status};
+
+fn kept_versions(node: &Node) -> Option<u64> {
+    of_node(node).unwrap()["recordings"]["kept_versions"].as_u64()
+}
+
+#[test]
+fn a_truncated_recording_is_kept_through_a_failover_until_it_is_purged() {
+    let lab = lab(options());
+    let first = ready(&lab);
+    let directory = directory_of("recordings", &first.mnt());
+    // A small file is copied in one entry, a large one changes its inode, and a linked one is copied in pieces.
+    let files = [("large", 3 << 20), ("linked", 3 << 20), ("small", 5000)];
+    for (name, len) in files {
+        let path = directory.join(name);
+        fs::write(&path, noise(1, len)).unwrap();
+        fs::set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
+        if name == "linked" {
+            fs::hard_link(&path, first.mnt().join("second-name")).unwrap();
+        }
+        let earlier = File::options().read(true).write(true).open(&path).unwrap();
+        let before = earlier.metadata().unwrap();
+        fs::write(&path, noise(2, len)).unwrap();
+        earlier.set_len(0).unwrap();
+        earlier.write_all_at(b"after", 0).unwrap();
+        earlier.sync_all().unwrap();
+        let after = path.metadata().unwrap();
+        assert_eq!(
+            (after.ino(), after.mode(), after.len()),
+            (before.ino(), before.mode(), 5)
+        );
+        assert_eq!(content(&path), b"after");
+    }
+    assert_eq!(content(&first.mnt().join("second-name")), b"after");
+    fs::remove_file(first.mnt().join("second-name")).unwrap();
+    assert_eq!(names_in(&directory), ["large", "linked", "small"]);
+    assert_eq!(names_in(&first.mnt()), ["recordings"]);
+    first.kill().unwrap();
+
+    let next = wait_other(&lab, &first);
+    for (name, len) in files {
+        let path = calls(&next).join(name);
+        let versions = listed(&next, &path, "versions");
+        let ids = Vec::from_iter(versions.iter().map(|version| version["id"].as_str().unwrap()));
+        assert_eq!(ids.len(), 2, "{name}");
+        run(&next, &["restore"], &path);
+        run(&next, &["restore", "--id", ids[0]], &path);
+        for (id, seed) in ids.iter().zip(1..) {
+            let restored = calls(&next).join(format!("{name}.restored-{id}"));
+            assert!(content(&restored) == noise(seed, len), "{name} {seed}");
+            assert_eq!(restored.metadata().unwrap().mode() & 0o777, 0o640);
+        }
+        assert_eq!(content(&path), b"after");
+    }
+
+    let renamed = calls(&next).join("renamed");
+    fs::rename(calls(&next).join("large"), &renamed).unwrap();
+    assert!(!try_run(&next, &["purge"], &renamed).status.success() && renamed.exists());
+    run(&next, &["purge", "--yes"], &renamed);
+    assert!(!renamed.exists());
+    assert_eq!(listed(&next, &next.mnt(), "versions").len(), 4);
+    assert_same(&lab);
+
+    stop(&first);
+    let (config, out) = (first.files().config(), lab.dir().join("export"));
+    let config = config.to_str().unwrap();
+    for words in [
+        &["holdfast", "check", "--store", first.files().store().to_str().unwrap()][..],
+        &["holdfast", "export", "--config", config, "--out", out.to_str().unwrap()],
+    ] {
+        let output = first.exec_within(words, seconds(60)).unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    assert_eq!(names_in(&out), ["recordings"]);
+    assert_eq!(names_in(&out.join("recordings")), names_in(&calls(&next)));
+    fs::remove_dir_all(out).unwrap();
+}
+
+#[test]
+fn replaced_and_deleted_recordings_are_kept_within_the_limits_of_space_and_time() {
+    let options = (options().set("recordings.keep_replaced", true))
+        .set("recordings.keep_deleted", true)
+        .set("recordings.keep_mib", 2)
+        .set("recordings.keep_s", "20s");
+    let lab = lab(options);
+    let active = ready(&lab);
+    let directory = directory_of("recordings", &active.mnt());
+    let [oldest, replaced, deleted, huge, new] =
+        ["oldest", "replaced", "a/deleted", "huge", "new"].map(|name| directory.join(name));
+    fs::create_dir(directory.join("a")).unwrap();
+    for (seed, path) in (1..).zip([&oldest, &replaced, &deleted, &new]) {
+        fs::write(path, noise(seed, 900_000)).unwrap();
+    }
+    fs::write(&huge, noise(0, 3 << 20)).unwrap();
+    let reader = File::open(&oldest).unwrap();
+    fs::remove_file(&oldest).unwrap();
+    fs::rename(&new, &replaced).unwrap();
+    fs::remove_dir_all(directory.join("a")).unwrap();
+    fs::write(&huge, b"").unwrap();
+
+    wait_until("the space limit", || kept_versions(&active) == Some(2));
+    let versions = listed(&active, &directory, "versions");
+    assert_eq!(
+        [&versions[0]["reason"], &versions[1]["reason"]],
+        ["replaced", "deleted"]
+    );
+    run(&active, &["restore"], &deleted);
+    assert!(content(&deleted) == noise(3, 900_000));
+    wait_status(&active, &["[recording-not-kept]", "huge"]);
+    wait_until("the time limit", || kept_versions(&active) == Some(0));
+    let mut still_open = vec![0; 900_000];
+    reader.read_exact_at(&mut still_open, 0).unwrap();
+    assert!(still_open == noise(1, 900_000));
+    assert_same(&lab);
+}
