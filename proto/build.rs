@@ -3,6 +3,7 @@
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
         "proto/configure.proto",
+        "proto/connections.proto",
         "proto/control.proto",
         "proto/copy.proto",
         "proto/diagnostics.proto",

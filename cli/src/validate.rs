@@ -53,8 +53,13 @@ pub(crate) fn report(file: &Path, is_strict: bool) -> Result<bool> {
 }
 
 fn summary(config: &Config) -> String {
-    let vip = config.vip.as_ref();
-    let vip = vip.map_or("no VIP".to_owned(), |vip| format!("VIP {}/{}", vip.address, vip.prefix));
+    let vips = config.vip.iter().flat_map(|vip| vip.addresses());
+    let vips: Vec<String> = vips.map(|vip| format!("VIP {vip}")).collect();
+    let vip = if vips.is_empty() {
+        "no VIP".to_owned()
+    } else {
+        vips.join(", ")
+    };
     let node = &config.cluster.nodes[config.this];
     let until = first_end(&config.tls).map_or(String::new(), |end| format!(", certificates until {}", end.day));
     format!(

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::{ClassRule, Mount, Node, Scrub, Store, Timers, Unit, UnitControl, Vip, Watchdog};
+use crate::{ClassRule, Mount, Node, Scrub, Store, Timers, Unit, UnitControl, Vip, VipCommands, Watchdog};
 
 /// Where the daemon and the operator's commands look for the configuration.
 pub const CONFIG_FILE: &str = "/etc/holdfast/holdfast.toml";
@@ -97,6 +97,21 @@ impl Vip {
             valid: Duration::from_secs(1),
             renew_every: Duration::from_millis(200),
             renew_min_lease: Duration::from_millis(550),
+            additional: Vec::new(),
+            gate: true,
+            probe: true,
+            commands: VipCommands::default(),
+        }
+    }
+}
+
+impl Default for VipCommands {
+    fn default() -> Self {
+        Self {
+            acquire: Vec::new(),
+            release: Vec::new(),
+            timeout: Duration::from_secs(10),
+            attempts: 3,
         }
     }
 }

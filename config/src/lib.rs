@@ -50,7 +50,7 @@ pub use render::render;
 pub use review::{Finding, Review, Severity};
 pub use schema::keys;
 pub use units::{units_fingerprint, units_summary};
-pub use vip::renew_min_lease_limit;
+pub use vip::{VIPS_MAX, renew_min_lease_limit};
 
 /// Reads and checks a node's configuration, with the certificate and the key that it names.
 #[expect(
@@ -212,6 +212,32 @@ pub struct Vip {
     pub renew_every: Duration,
     /// R: the address is renewed only while at least so much of the lease remains.
     pub renew_min_lease: Duration,
+    /// Further addresses that move together with `address`.
+    pub additional: Vec<VipAddress>,
+    /// Whether the kernel silences the addresses when the lease ends, so that a failover need not wait for them.
+    pub gate: bool,
+    /// Whether the agents probe the network for the addresses.
+    pub probe: bool,
+    pub commands: VipCommands,
+}
+
+/// One of the addresses that move with the active role.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VipAddress {
+    pub address: IpAddr,
+    pub prefix: u8,
+    /// Absent: the interface that has a static address in the same network.
+    pub interface: Option<String>,
+}
+
+/// The commands that move an address through an API. An empty command is not run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VipCommands {
+    pub acquire: Vec<String>,
+    pub release: Vec<String>,
+    /// The deadline of each attempt.
+    pub timeout: Duration,
+    pub attempts: u32,
 }
 
 /// A kernel with nothing else to do keeps an address up to so much longer than its lifetime (measured: 1 → 1.02 s, 2 → 2.04,

@@ -108,6 +108,13 @@ pub(crate) struct Vip {
     pub(crate) valid_s: Option<u64>,
     pub(crate) renew_every_ms: Option<u64>,
     pub(crate) renew_min_lease_ms: Option<u64>,
+    pub(crate) additional_addresses: Option<Vec<String>>,
+    pub(crate) gate: Option<bool>,
+    pub(crate) probe: Option<bool>,
+    pub(crate) acquire: Option<Vec<String>>,
+    pub(crate) release: Option<Vec<String>>,
+    pub(crate) command_timeout_ms: Option<u64>,
+    pub(crate) command_attempts: Option<u64>,
 }
 
 #[derive(Deserialize)]

@@ -233,6 +233,35 @@ fn vip(out: &mut String, vip: Option<&Vip>) {
         "# The VIP is renewed only while this much of the lease remains, so two nodes never hold it at once."
     );
     line!(out, "renew_min_lease_ms = {}", to_ms(vip.renew_min_lease));
+    vip_options(out, vip);
+}
+
+/// These keys are written only if they are used, because an older release refuses a file that has them.
+fn vip_options(out: &mut String, vip: &Vip) {
+    let list = |words: &[String]| words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(", ");
+    let additional = vip.additional.iter().map(|address| match &address.interface {
+        Some(interface) => format!("{address} dev {interface}"),
+        None => address.to_string(),
+    });
+    let (additional, commands): (Vec<_>, _) = (additional.collect(), &vip.commands);
+    let lists = [
+        ("additional_addresses", &additional),
+        ("acquire", &commands.acquire),
+        ("release", &commands.release),
+    ];
+    for (key, words) in lists.into_iter().filter(|(_, words)| !words.is_empty()) {
+        line!(out, "{key} = [{}]", list(words));
+    }
+    if *commands != crate::VipCommands::default() {
+        line!(out, "command_timeout_ms = {}", to_ms(commands.timeout));
+        line!(out, "command_attempts = {}", commands.attempts);
+    }
+    for (key, _) in [("gate", vip.gate), ("probe", vip.probe)]
+        .iter()
+        .filter(|(_, is_on)| !is_on)
+    {
+        line!(out, "{key} = false");
+    }
 }
 
 fn watchdog(out: &mut String, watchdog: Option<&Watchdog>) {

@@ -4,7 +4,8 @@
 //! the agent renews only while at least R (`renew_min_lease`) of the lease remains. So with the lease's end
 //! at E, the last renewal is at E − R or before, and the address is gone at E − R + valid + KERNEL_SLACK.
 //! A new owner adds it not before E + `Vip::wait_after_lease()`, which is that very moment, and not while another
-//! machine answers for it: a kernel that is busy may be later.
+//! machine answers for it: a kernel that is busy may be later. It skips the wait if the old address is behind a gate
+//! (docs/adr/0030-vip-gate.md).
 //!
 //! With the defaults: the lease is 50 ms × 19 − 1 % = 940 ms, R = 550 ms, valid = 1 s; the address is gone
 //! at the latest 750 ms after the lease's end. For that to work:
@@ -18,8 +19,11 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use crate::check::to_ms;
-use crate::document::Document;
-use crate::{KERNEL_SLACK, Node, Timers, Vip, network, raw};
+use crate::document::{Document, shorten};
+use crate::{KERNEL_SLACK, Node, Timers, Vip, VipAddress, VipCommands, network, raw};
+
+/// The highest number of addresses, including `vip.address`.
+pub const VIPS_MAX: usize = 16;
 
 /// How far the kernel overshot a lifetime at most: it rounds the expiry up by less than 250 ms.
 const KERNEL_OVERSHOOT_MAX: Duration = Duration::from_millis(250);
@@ -88,10 +92,23 @@ pub(crate) fn check(document: &Document, raw: raw::Vip, nodes: &[Node], timers: 
     let (address, prefix) = address.unwrap_or((Ipv4Addr::UNSPECIFIED.into(), 32));
     let default = Vip::new(address, prefix);
     let what = "the name of a network interface, such as \"eth0\"";
-    let interface = document.optional("vip.interface", raw.interface, what, |name| {
-        let is_name = (1..=15).contains(&name.len()) && !name.contains(|c: char| c == '/' || c.is_whitespace());
-        is_name.then(|| name.to_owned())
-    });
+    let interface = document.optional("vip.interface", raw.interface, what, interface_name);
+    let commands = VipCommands {
+        acquire: command(document, "vip.acquire", raw.acquire),
+        release: command(document, "vip.release", raw.release),
+        timeout: document.millis(
+            "vip.command_timeout_ms",
+            raw.command_timeout_ms,
+            default.commands.timeout,
+            100..=120_000,
+        ),
+        attempts: document.number(
+            "vip.command_attempts",
+            raw.command_attempts,
+            default.commands.attempts,
+            1..=20,
+        ),
+    };
     let ms = |name: &str, value, default, range| document.millis(&format!("vip.{name}"), value, default, range);
     let vip = Vip {
         interface,
@@ -104,6 +121,10 @@ pub(crate) fn check(document: &Document, raw: raw::Vip, nodes: &[Node], timers: 
             default.renew_min_lease,
             1..=60_000,
         ),
+        additional: additional(document, &raw.additional_addresses.unwrap_or_default(), address, nodes),
+        gate: raw.gate.unwrap_or(default.gate),
+        probe: raw.probe.unwrap_or(default.probe),
+        commands,
         ..default
     };
     let inputs = ["timers", "vip.valid_s", "vip.renew_every_ms", "vip.renew_min_lease_ms"];
@@ -113,6 +134,87 @@ pub(crate) fn check(document: &Document, raw: raw::Vip, nodes: &[Node], timers: 
         document.report(document.expected(key, what, got));
     }
     vip
+}
+
+impl Vip {
+    /// All addresses, beginning with `address`.
+    pub fn addresses(&self) -> Vec<VipAddress> {
+        let first = VipAddress {
+            address: self.address,
+            prefix: self.prefix,
+            interface: self.interface.clone(),
+        };
+        std::iter::once(first).chain(self.additional.iter().cloned()).collect()
+    }
+
+    pub fn has_address(&self, address: IpAddr) -> bool {
+        self.address == address || self.additional.iter().any(|other| other.address == address)
+    }
+}
+
+/// Writes `ADDRESS/PREFIX`.
+impl std::fmt::Display for VipAddress {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "{}/{}", self.address, self.prefix)
+    }
+}
+
+fn additional(document: &Document, texts: &[String], first: IpAddr, nodes: &[Node]) -> Vec<VipAddress> {
+    const KEY: &str = "vip.additional_addresses";
+    const FORM: &str = "a list of addresses with a prefix and optionally an interface, such as \
+                        [\"fd00::130/64\", \"192.168.5.10/24 dev eth1\"]";
+    document.describe(KEY, FORM);
+    if texts.len() >= VIPS_MAX {
+        document.report(document.expected(KEY, format!("at most {} addresses", VIPS_MAX - 1), texts.len()));
+        return Vec::new();
+    }
+    let mut accepted: Vec<VipAddress> = Vec::new();
+    for text in texts {
+        let Some(vip) = parse_additional(text) else {
+            document.report(document.expected(KEY, FORM, format!("{:?}", shorten(text))));
+            continue;
+        };
+        if vip.address == first || accepted.iter().any(|other| other.address == vip.address) {
+            document.report(document.expected(KEY, "each address once", format!("{} twice", vip.address)));
+        } else if let Some((_, got)) = conflict((vip.address, vip.prefix), nodes, false) {
+            document.report(document.expected(KEY, "a free address", got));
+        } else {
+            accepted.push(vip);
+        }
+    }
+    accepted
+}
+
+/// `ADDRESS/PREFIX` or `ADDRESS/PREFIX dev INTERFACE`.
+fn parse_additional(text: &str) -> Option<VipAddress> {
+    let ((address, prefix), interface) = match text.split_whitespace().collect::<Vec<_>>()[..] {
+        [address] => (parse(address)?, None),
+        [address, "dev", name] => (parse(address)?, Some(interface_name(name)?)),
+        _ => return None,
+    };
+    Some(VipAddress {
+        address,
+        prefix,
+        interface,
+    })
+}
+
+fn interface_name(name: &str) -> Option<String> {
+    let is_name = (1..=15).contains(&name.len()) && !name.contains(|c: char| c == '/' || c.is_whitespace());
+    is_name.then(|| name.to_owned())
+}
+
+fn command(document: &Document, key: &str, words: Option<Vec<String>>) -> Vec<String> {
+    const FORM: &str =
+        "a program's absolute path and its arguments, such as [\"/usr/local/bin/move-address\", \"acquire\"]";
+    document.describe(key, FORM);
+    let Some(words) = words else { return Vec::new() };
+    let is_absolute = words.first().is_some_and(|program| program.starts_with('/'));
+    if is_absolute && !words.iter().any(|word| word.contains('\0')) {
+        return words;
+    }
+    document.report(document.expected(key, FORM, shorten(&format!("{words:?}"))));
+    Vec::new()
 }
 
 /// Says why an address cannot be the VIP of these nodes, as the expected and the actual value.

@@ -29,7 +29,7 @@ impl Agent for AgentService {
     }
 }
 
-/// It reports twice a second.
+/// It reports at least once a second.
 const REPORTS_WITHIN: Duration = Duration::from_secs(5);
 
 /// A standby's facts include news of the active node's PBX, which does not show in the view.
@@ -60,12 +60,19 @@ async fn send(shared: Arc<Shared>, facts: mpsc::Sender<Result<LeaseFacts, Status
     let mut view = shared.handle.view();
     let mut orders = shared.orders.changes();
     let mut reloads = shared.reload.requests();
+    let mut told = None;
     loop {
         let latest = view.take();
         let now = lease_facts(&shared, &latest);
-        tokio::select! {
-            sent = facts.send(Ok(now)) => if sent.is_err() { return },
-            _ = &mut gone => return,
+        // Most changes of the view do not concern the agent. A role without a lease is repeated, because the agent
+        // counts its grace period from the last message.
+        let lacks_lease = latest.role != Role::None && latest.lease_until_ms == 0;
+        if told.as_ref() != Some(&now) || lacks_lease {
+            told = Some(now.clone());
+            tokio::select! {
+                sent = facts.send(Ok(now)) => if sent.is_err() { return },
+                _ = &mut gone => return,
+            }
         }
         tokio::select! {
             changed = view.changed() => if !changed { return },

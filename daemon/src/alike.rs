@@ -13,6 +13,7 @@ pub(crate) fn settings(config: &Config) -> HashMap<String, String> {
     let vip = config.vip.as_ref();
     let all = [
         ("vip", vip.map(|vip| format!("{}/{}", vip.address, vip.prefix))),
+        ("vip.additional_addresses", list(additional_vips(config).into_iter())),
         ("unit", Some(units_summary(&config.units))),
         (
             "classes",
@@ -27,6 +28,12 @@ pub(crate) fn settings(config: &Config) -> HashMap<String, String> {
     ];
     let said = all.map(|(name, value)| (name.to_owned(), value.unwrap_or_else(|| NONE.into())));
     said.into_iter().collect()
+}
+
+/// The VIPs after the first, each as `ADDRESS/PREFIX`.
+pub(crate) fn additional_vips(config: &Config) -> Vec<String> {
+    let additional = config.vip.iter().flat_map(|vip| &vip.additional);
+    additional.map(ToString::to_string).collect()
 }
 
 /// In the order of the file.

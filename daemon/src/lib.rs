@@ -11,6 +11,7 @@ mod classes;
 pub mod clock;
 mod clocks;
 mod configure;
+mod connections;
 mod control;
 mod diagnostics;
 mod drill;
@@ -55,6 +56,7 @@ use control::ControlService;
 use holdfast_config::Config;
 use holdfast_proto::configure::coordinator_server::CoordinatorServer;
 use holdfast_proto::configure::participant_server::ParticipantServer;
+use holdfast_proto::connections::connections_server::ConnectionsServer;
 use holdfast_proto::control::agent_server::AgentServer;
 use holdfast_proto::control::control_server::ControlServer;
 use holdfast_proto::control::operator_server::OperatorServer;
@@ -231,8 +233,10 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
         shared: shared.clone(),
         peers: peers.clone(),
     });
+    let connections = ConnectionsServer::new(connections::ConnectionsService::start(&shared, &peers));
     let local = Routes::new(control.clone())
         .add_service(drill.clone())
+        .add_service(connections.clone())
         .add_service(diagnostics.clone())
         .add_service(CoordinatorServer::new(configure::CoordinatorService {
             shared: shared.clone(),
@@ -249,6 +253,7 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
     let remote = Routes::new(control)
         .add_service(drill)
         .add_service(ExitsServer::new(exits::ExitService(shared.clone())))
+        .add_service(connections)
         .add_service(diagnostics)
         .add_service(ParticipantServer::new(participant))
         .add_service(operator)

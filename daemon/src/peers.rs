@@ -5,6 +5,7 @@ use super::live::{Current, Live, Pem};
 use super::shared::{Heard, Shared};
 use crate::words;
 use holdfast_config::Node;
+use holdfast_proto::connections::connections_client::ConnectionsClient;
 use holdfast_proto::control::NodeStatusRequest;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::operator_client::OperatorClient;
@@ -101,6 +102,7 @@ pub(crate) struct Peers {
 #[derive(Clone)]
 struct Peer {
     name: String,
+    connections: ConnectionsClient<Channel>,
     control: ControlClient<Channel>,
     operator: OperatorClient<Channel>,
     barrier: BarrierClient<Channel>,
@@ -116,6 +118,7 @@ fn clients(current: &Current) -> anyhow::Result<Vec<Peer>> {
         let channel = channel(current, peer)?;
         Ok(Peer {
             name: peer.name.clone(),
+            connections: ConnectionsClient::new(channel.clone()),
             control: ControlClient::new(channel.clone()),
             operator: OperatorClient::new(channel.clone()),
             barrier: BarrierClient::new(channel.clone()),
@@ -137,6 +140,10 @@ impl Peers {
 
     fn find(&self, name: &str) -> Option<Peer> {
         self.all().into_iter().find(|peer| peer.name == name)
+    }
+
+    pub(crate) fn connections_client(&self, name: &str) -> Option<ConnectionsClient<Channel>> {
+        self.find(name).map(|peer| peer.connections)
     }
 
     pub(crate) fn client(&self, name: &str) -> Option<ControlClient<Channel>> {

@@ -52,6 +52,7 @@ pub(crate) fn node(shared: &Shared) -> NodeStatus {
         mounted: mount.is_some(),
         writable: matches!(mount, Some(MountKind::Active(_))) && shared.handle.gate().may_answer(now),
         mount_path: shared.config.mount.path.display().to_string(),
+        knows_only_gated_vips: view.knows_only_gated_vips,
         last_failover: view.failover.as_ref().map(|failover| failover_of(shared, failover)),
         notices: notices::of(shared, &view, agent.as_ref(), mount_fault, agent_gone, now),
         // Who follows nobody doesn't know what it lacks.
@@ -219,6 +220,7 @@ fn gather(shared: &Shared) -> ClusterStatus {
         why: why(&nodes, active.as_ref()),
         active: active.map(|status| status.name).unwrap_or_default(),
         vip,
+        additional_vips: crate::alike::additional_vips(&shared.config),
         nodes,
         asked: own.name,
         needs_agent: shared.needs_agent(),

@@ -18,6 +18,12 @@ pub mod configure {
     tonic::include_proto!("holdfast.configure");
 }
 
+/// The TCP connections to the VIPs, which the next holder resets (tonic).
+pub mod connections {
+    #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]
+    tonic::include_proto!("holdfast.connections");
+}
+
 /// What `holdfast doctor` asks of daemons (tonic).
 pub mod diagnostics {
     #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]

@@ -163,6 +163,7 @@ fn kind<M: Message + Default + PartialEq + 'static>(name: &'static str, message:
 
 fn cluster() -> control::ClusterStatus {
     control::ClusterStatus {
+        additional_vips: Vec::new(),
         cluster: "pbx".into(),
         cluster_id: "id".into(),
         term: 1,

@@ -205,6 +205,7 @@ fn raft(from: u64, input: &mut Input<'_>) -> RaftMessage {
     RaftMessage {
         message,
         sent_at_ms: input.number(),
+        vip_gated: from.is_multiple_of(2),
         last_index: input.number(),
     }
 }
@@ -234,6 +235,7 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
         PeerMessage::Raft(RaftMessage {
             message,
             sent_at_ms: 5,
+            vip_gated: false,
             last_index: 8,
         })
     };

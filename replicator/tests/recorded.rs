@@ -20,6 +20,7 @@ fn raft(kind: MessageType, change: impl FnOnce(&mut Message)) -> PeerMessage {
     PeerMessage::Raft(RaftMessage {
         message,
         sent_at_ms: 123_456,
+        vip_gated: false,
         last_index: 4711,
     })
 }

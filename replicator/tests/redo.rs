@@ -92,6 +92,7 @@ fn entries_that_are_not_applied_do_not_stay_in_memory() {
         let raft = RaftMessage {
             message,
             sent_at_ms: 0,
+            vip_gated: false,
             last_index: index,
         };
         core.message(2, PeerMessage::Raft(raft), index);

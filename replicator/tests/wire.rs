@@ -52,7 +52,7 @@ prop_compose! {
         (reject, request_snapshot, priority) in (any::<bool>(), prop_oneof![9 => Just(0u64), 1 => any::<u64>()], prop_oneof![9 => Just(0i64), 1 => any::<i64>()]),
         context in prop_oneof![Just(Bytes::new()), Just(Bytes::from_static(b"CampaignTransfer")), vec(any::<u8>(), 0..9).prop_map(Bytes::from)],
         entries in entries(),
-        (sent_at_ms, last_index) in (number(), number()),
+        (sent_at_ms, last_index, vip_gated) in (number(), number(), any::<bool>()),
     ) -> RaftMessage {
         let mut message = Message::default();
         (message.msg_type, message.from, message.to) = (msg_type, from, to);
@@ -61,7 +61,7 @@ prop_compose! {
         (message.reject, message.request_snapshot, message.priority) = (reject, request_snapshot, priority);
         message.context = context;
         message.entries = entries.into();
-        RaftMessage { message, sent_at_ms, last_index }
+        RaftMessage { message, sent_at_ms, last_index, vip_gated }
     }
 }
 

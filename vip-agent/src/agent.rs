@@ -4,19 +4,21 @@
 //! daemon. That thread opens no file and starts no program, so neither a disk nor a unit can delay a renewal.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use holdfast_config::Config;
+use holdfast_config::{Config, Vip};
 use holdfast_proto::control::AgentReport;
 use tokio::runtime::{Builder, Handle};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::sleep;
 use tracing::{error, info, warn};
 
 use crate::clock::{self, BootMs};
+use crate::connections;
 use crate::core::{AddressEvent, Core, Duty, Event, Policy, ReloadedUnit};
 use crate::daemon_exit::ExitReporter;
 use crate::error::{Error, Result};
@@ -28,11 +30,12 @@ use crate::reload::{Reload, Reloader};
 use crate::report::Reporter;
 use crate::software::Surveyor;
 use crate::units::{self, UnitBuilder, UnitSet, Units};
-use crate::vip::VipDriver;
+use crate::vip_commands::CommandRunner;
+use crate::vips::Vips;
 use crate::watchdog::Watchdog;
 
-/// Duties that depend on time alone are at most so late: a small part of the slack in the VIP arithmetic.
-const TICK: Duration = Duration::from_millis(20);
+/// The gate is checked before each renewal and after each change of the network. A standby checks it this often too.
+const CHECK_GATE_EVERY: Duration = Duration::from_secs(2);
 /// A shutdown that can't be completed ends this long after every unit had its time to stop.
 const SHUTDOWN_SLACK: Duration = Duration::from_secs(15);
 
@@ -68,13 +71,15 @@ fn run_thread(config: &Config, shutdown: Shutdown, helpers: Helpers) -> Result<(
         doing: "starting a runtime".to_owned(),
         source,
     })?;
-    runtime.block_on(async { Agent::new(config, helpers)?.run(shutdown).await })
+    runtime.block_on(async { Agent::new(config, helpers).await?.run(shutdown).await })
 }
 
 /// The loop's connections to the tasks on the ordinary runtime.
 struct Helpers {
     exits: ExitReporter,
     units: Units,
+    vip_commands: CommandRunner,
+    served_vips: watch::Sender<Vec<IpAddr>>,
     reporter: Reporter,
     event_sender: mpsc::UnboundedSender<Event>,
     events: mpsc::UnboundedReceiver<Event>,
@@ -89,9 +94,9 @@ impl Helpers {
             source,
         })?;
         let (event_sender, events) = mpsc::unbounded_channel();
-        if let Some(vip) = &config.vip {
+        if config.vip.is_some() {
             let events = event_sender.clone();
-            netlink::monitor(vip.address, move |change| {
+            netlink::monitor(vip_addresses(config), move |change| {
                 let routing = change == Change::Routing;
                 // Nobody listens any more only when the agent ends.
                 let _ = events.send(Event::Address(AddressEvent::Changed { routing }));
@@ -116,6 +121,8 @@ impl Helpers {
         Ok(Self {
             exits: ExitReporter::new(config.clone()),
             units,
+            vip_commands: CommandRunner::new(config, event_sender.clone()),
+            served_vips: connections::start(config.socket.clone()),
             reporter,
             event_sender,
             events,
@@ -125,10 +132,23 @@ impl Helpers {
     }
 }
 
+fn vip_addresses(config: &Config) -> Vec<IpAddr> {
+    config
+        .vip
+        .iter()
+        .flat_map(Vip::addresses)
+        .map(|vip| vip.address)
+        .collect()
+}
+
 struct Agent {
     core: Core,
     /// `None` if no VIP is configured.
-    vip: Option<VipDriver>,
+    vips: Option<Vips>,
+    vip_addresses: Vec<IpAddr>,
+    vip_commands: CommandRunner,
+    served_vips: watch::Sender<Vec<IpAddr>>,
+    check_gate_at: BootMs,
     units: Units,
     reporter: Reporter,
     reports: watch::Sender<AgentReport>,
@@ -148,21 +168,27 @@ struct Agent {
 }
 
 impl Agent {
-    fn new(config: &Config, helpers: Helpers) -> Result<Self> {
+    async fn new(config: &Config, helpers: Helpers) -> Result<Self> {
+        let vips = match &config.vip {
+            Some(vip) => Some(Vips::open(vip).await?),
+            None => None,
+        };
         let now = clock::now();
         let core = Core::new(Policy::from(config), now);
-        let (reports, report_receiver) = watch::channel(helpers.reporter.report(&core, now));
-        let vip = config.vip.as_ref().map(VipDriver::open).transpose()?;
+        let (reports, report_receiver) = watch::channel(helpers.reporter.report(&core, None, now));
         let follower = Follower {
             socket: config.socket.clone(),
             reports: report_receiver,
             events: helpers.event_sender,
             reload_requests: helpers.reload_requests,
         };
-        tokio::spawn(follower.run());
-        Ok(Self {
+        let mut agent = Self {
             core,
-            vip,
+            vips,
+            vip_addresses: vip_addresses(config),
+            vip_commands: helpers.vip_commands,
+            served_vips: helpers.served_vips,
+            check_gate_at: BootMs(0),
             units: helpers.units,
             reporter: helpers.reporter,
             reports,
@@ -177,12 +203,16 @@ impl Agent {
             shutdown_deadline: None,
             phase: String::new(),
             notices: BTreeSet::new(),
-        })
+        };
+        // The first report must already state whether there is a gate, or the daemon would ask for an ungated lease.
+        agent.check_gate().await;
+        agent.tell();
+        tokio::spawn(follower.run());
+        Ok(agent)
     }
 
     async fn run(mut self, mut shutdown: Shutdown) -> Result<()> {
-        let mut tick = interval(TICK);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tick = std::pin::pin!(sleep(Duration::ZERO));
         self.notify.ready();
         while !self.ended() {
             let event = tokio::select! {
@@ -191,18 +221,31 @@ impl Agent {
                 _ = &mut shutdown, if !self.core.shutting_down() => Event::Shutdown,
                 // What the daemon says is judged before the time that has passed since it spoke last.
                 Some(event) = self.events.recv() => event,
-                _ = tick.tick() => Event::Tick,
+                () = &mut tick => Event::Tick,
             };
             let is_tick = matches!(event, Event::Tick);
+            if let (Event::Address(AddressEvent::Changed { .. }), Some(vips)) = (&event, &mut self.vips) {
+                vips.changed();
+                self.check_gate_at = BootMs(0);
+            }
             self.handle(event).await;
             if is_tick {
-                for event in self.vip.as_mut().map(VipDriver::listen).unwrap_or_default() {
-                    self.handle(Event::Address(event)).await;
+                for event in self.vips.as_mut().map(Vips::listen).unwrap_or_default() {
+                    self.handle(event).await;
                 }
                 self.advance_reload();
             }
+            self.check_gate().await;
+            self.share_served_vips();
+            let next = tokio::time::Instant::now() + self.core.next_tick_in(clock::now().boot);
+            if is_tick || next < tick.deadline() {
+                tick.as_mut().reset(next);
+            }
             self.feed_watchdog();
             self.tell();
+        }
+        if let Some(vips) = self.vips.filter(|_| self.core.finished()) {
+            vips.remove_gate();
         }
         if let Some(watchdog) = self.watchdog.filter(|_| !self.core.may_linger()) {
             watchdog.end();
@@ -213,22 +256,62 @@ impl Agent {
     /// One event, and all that follows from it: duties on the address answer with events of their own at once, and what
     /// follows from those goes first, since it may be that the address has to go.
     async fn handle(&mut self, event: Event) {
-        let mut duties = VecDeque::from(self.core.step(clock::now(), event));
-        while let Some(duty) = duties.pop_front() {
-            for event in self.perform(duty).await {
-                let urgent = self.core.step(clock::now(), Event::Address(event));
+        let mut duties = VecDeque::from(self.decide(event));
+        while let Some((position, duty)) = duties.pop_front() {
+            // What an earlier duty has revealed, such as a lost gate, may have overruled this one.
+            if matches!(duty, Duty::AddVip | Duty::RenewVip) && !self.core.may_renew(clock::now().boot) {
+                continue;
+            }
+            for event in self.perform(position, duty).await {
+                let urgent = self.decide(event);
                 urgent.into_iter().rev().for_each(|duty| duties.push_front(duty));
             }
         }
     }
 
-    async fn perform(&mut self, duty: Duty) -> Vec<AddressEvent> {
-        match (duty, &mut self.vip) {
+    /// Steps the core and sets the gate. Each duty comes with the position of the VIP that it concerns, if any.
+    fn decide(&mut self, event: Event) -> Vec<(usize, Duty)> {
+        let first = self.core.step(clock::now(), event).into_iter().map(|duty| (0, duty));
+        if let Some((vips, lease_end)) = self.vips.as_ref().zip(self.core.gate_closes_at()) {
+            vips.close_gate_at(lease_end);
+        }
+        first.chain(self.core.take_additional_duties()).collect()
+    }
+
+    async fn perform(&mut self, position: usize, duty: Duty) -> Vec<Event> {
+        match (duty, &mut self.vips) {
             (Duty::Unit { unit, job, verb }, _) => self.units.begin(unit, job, verb),
-            (_, Some(vip)) => return vip.perform(duty).await,
+            (Duty::VipCommand { job, command }, _) => self.vip_commands.begin(job, command),
+            (_, Some(vips)) => return vips.perform(position, duty).await,
             (_, None) => {}
         }
         Vec::new()
+    }
+
+    async fn check_gate(&mut self) {
+        let (Some(vips), now) = (&mut self.vips, clock::now().boot) else {
+            return;
+        };
+        if self.core.gate_closes_at().is_some() {
+            vips.remove_leftover_gate();
+        }
+        if now >= self.check_gate_at {
+            self.check_gate_at = now.plus(CHECK_GATE_EVERY);
+            let checked = vips.check_gate().await;
+            self.handle(checked).await;
+        }
+    }
+
+    /// Tells `connections` which VIPs clients can reach here.
+    fn share_served_vips(&self) {
+        let is_serving = self.core.is_serving(clock::now().boot);
+        let held = self.vip_addresses.iter().zip(self.core.vips_held());
+        let served: Vec<IpAddr> = held
+            .filter(|(_, is_held)| is_serving && *is_held)
+            .map(|(vip, _)| *vip)
+            .collect();
+        self.served_vips
+            .send_if_modified(|last| std::mem::replace(last, served) != *last);
     }
 
     /// Completes a reload whose old units have stopped, and begins the next one.
@@ -284,7 +367,9 @@ impl Agent {
         if let Some(notice) = self.core.take_exit_notice(now.boot) {
             self.exits.report(notice);
         }
-        let report = self.reporter.report(&self.core, now);
+        let report = self
+            .reporter
+            .report(&self.core, self.vips.as_ref().and_then(Vips::gate_problem), now);
         if report.phase != self.phase {
             info!("{}", report.phase);
             self.phase.clone_from(&report.phase);

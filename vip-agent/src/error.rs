@@ -17,10 +17,10 @@ pub enum Error {
     },
     #[error("netlink: {doing}: the kernel did not answer within {after:?}")]
     NetlinkSlow { doing: &'static str, after: Duration },
-    #[error("there is no interface {name}, which vip.interface names")]
+    #[error("there is no interface {name}, which [vip] names")]
     NoSuchInterface { name: String },
     #[error(
-        "no interface has a static address in the network of the VIP {address}/{prefix}, and vip.interface is not set"
+        "no interface has a static address in the network of the VIP {address}/{prefix}, and [vip] names no interface for it"
     )]
     NoInterfaceInNetwork { address: IpAddr, prefix: u8 },
     #[error("interface {name} has no MAC address, so the VIP cannot be announced or probed on it")]
@@ -38,6 +38,10 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
+    #[error("the kernel's boot clock differs from vip-agent's, as it does in a time namespace")]
+    GateClock,
+    #[error("another BPF program runs before the gate on interface {index}; see `bpftool net show`")]
+    GateNotFirst { index: u32 },
     #[error("starting `{command}`")]
     Spawn {
         command: String,

@@ -20,7 +20,7 @@ use crate::lease::Facts;
 
 const FIRST_WAIT: Duration = Duration::from_millis(50);
 const LONGEST_WAIT: Duration = Duration::from_millis(500);
-const REPORT_AT_LEAST_EVERY: Duration = Duration::from_millis(500);
+const REPORT_AT_LEAST_EVERY: Duration = Duration::from_secs(1);
 
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -75,8 +75,7 @@ impl Follower {
                     .ok_or(std::io::Error::from(std::io::ErrorKind::NotConnected)),
             )
         });
-        // The name is only there because a URI needs one.
-        let channel = Endpoint::from_static("http://daemon.local")
+        let channel = endpoint()
             .connect_with_connector(connector)
             .await?;
         let reports = outgoing(self.reports.clone());
@@ -112,7 +111,21 @@ impl Follower {
     }
 }
 
-/// The newest report at once, then whenever it changed and at least every 500 ms.
+/// The name is only there because a URI needs one.
+pub(crate) fn endpoint() -> Endpoint {
+    Endpoint::from_static("http://daemon.local")
+}
+
+pub(crate) fn connector(
+    socket: PathBuf,
+) -> impl tower::Service<Uri, Response = TokioIo<UnixStream>, Error = std::io::Error, Future: Send> + Send + 'static {
+    tower::service_fn(move |_: Uri| {
+        let socket = socket.clone();
+        async move { UnixStream::connect(socket).await.map(TokioIo::new) }
+    })
+}
+
+/// The newest report at once, then whenever it changed and at least once a second.
 fn outgoing(reports: watch::Receiver<AgentReport>) -> impl futures::Stream<Item = AgentReport> {
     stream::unfold((reports, true), |(mut reports, first)| async move {
         if !first {

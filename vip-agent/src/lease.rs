@@ -56,6 +56,8 @@ pub struct Facts {
     pub term: u64,
     /// Absent: no lease.
     pub lease_until: Option<BootMs>,
+    /// The part of the lease after this time may be used for the VIP only behind a gate. Absent: no part needs one.
+    pub gate_needed_after: Option<BootMs>,
     pub vip_not_before: BootMs,
     pub writable: bool,
     pub active: String,
@@ -72,7 +74,8 @@ impl Facts {
         Self {
             role: wire.role().into(),
             term: wire.term,
-            lease_until: instant(wire.lease_until_ms),
+            lease_until: instant(wire.lease_until_ms.max(wire.gated_lease_until_ms)),
+            gate_needed_after: (wire.gated_lease_until_ms > wire.lease_until_ms).then_some(BootMs(wire.lease_until_ms)),
             vip_not_before: BootMs(wire.vip_not_before_ms),
             writable: wire.writable,
             active: wire.active.clone(),
@@ -143,6 +146,7 @@ mod tests {
             role,
             term: 7,
             lease_until: (lease_until > 0).then_some(BootMs(lease_until)),
+            gate_needed_after: None,
             vip_not_before: BootMs(0),
             writable: true,
             active: String::new(),

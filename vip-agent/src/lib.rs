@@ -1,7 +1,8 @@
 //! Holds the virtual address and runs the PBX where, and only while, the replicator's lease says so.
 //!
-//! `core` decides, from the facts that `follow` hears; `vip`, `units` and `probes` do what it says, and `agent` is the
-//! one loop between them. `software` finds out what this node would start, and `reload` reads changed units.
+//! `core` decides, from the facts that `follow` hears; `vips`, `units` and `probes` do what it says, and `agent` is the
+//! one loop between them. `gate` silences the VIPs when the lease ends, and `connections` resets their TCP clients.
+//! `software` finds out what this node would start, and `reload` reads changed units.
 //!
 //! # Beginning and end
 //! * An agent that starts adopts what it finds if the daemon says that this node is active: address and healthy units
@@ -9,12 +10,13 @@
 //! * An agent that is stopped (SIGTERM) on the active node stops the PBX in order, then drops the address, then ends. That is
 //!   what `systemctl stop vip-agent` should do; the daemon sees an ineligible node meanwhile. Where there is no
 //!   file system to stop the PBX on, it is killed.
-//! * An agent that dies leaves the PBX running and the address to its lifetime: about a second.
+//! * An agent that dies leaves the PBX running and the address to its gate and its lifetime: about a second.
 
 mod agent;
 mod announce;
 mod arguments;
 mod clock;
+mod connections;
 pub mod core;
 mod daemon_exit;
 mod error;
@@ -22,6 +24,7 @@ mod follow;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
+pub mod gate;
 mod lease;
 mod link;
 mod neighbours;
@@ -34,6 +37,8 @@ mod report;
 mod software;
 mod units;
 mod vip;
+mod vip_commands;
+mod vips;
 mod watchdog;
 
 pub use agent::{Shutdown, run};

@@ -9,6 +9,7 @@ use socket2::{Domain, Protocol, SockAddr, SockAddrStorage, SockFilter, Socket, T
 pub(crate) type Mac = [u8; 6];
 
 pub(crate) const BROADCAST: Mac = [0xff; 6];
+pub(crate) const IPV4: u16 = 0x0800;
 pub(crate) const ARP: u16 = 0x0806;
 pub(crate) const IPV6: u16 = 0x86dd;
 pub(crate) const ICMPV6: u8 = 58;
@@ -53,7 +54,12 @@ pub(crate) fn icmpv6_checksum(from: Ipv6Addr, to: Ipv6Addr, message: &[u8]) -> u
         message,
     ]
     .concat();
-    let sum: u32 = pseudo
+    checksum(&pseudo)
+}
+
+/// The Internet checksum of RFC 1071.
+pub(crate) fn checksum(bytes: &[u8]) -> u16 {
+    let sum: u32 = bytes
         .chunks(2)
         .map(|pair| u32::from(pair[0]) << 8 | pair.get(1).map_or(0, |low| u32::from(*low)))
         .sum();

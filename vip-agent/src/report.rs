@@ -7,13 +7,16 @@ use holdfast_proto::control::{AgentReport, Notice, UnitStatus, UnitsConfig};
 use tokio::sync::watch;
 
 use crate::clock::{BootMs, Now, UnixMs};
-use crate::core::Core;
+use crate::core::{COMMAND_PAUSE, Core};
 use crate::software::Inventory;
 use crate::units::UnitSet;
 
 /// The parts of a report that do not come from the core.
 pub(crate) struct Reporter {
-    vip: String,
+    /// Each VIP as `ADDRESS/PREFIX`.
+    vips: Vec<String>,
+    /// How long all attempts of the VIP's release command may take.
+    release_within: Duration,
     pid: u64,
     inventory: watch::Receiver<Inventory>,
     units: UnitsConfig,
@@ -21,9 +24,19 @@ pub(crate) struct Reporter {
 
 impl Reporter {
     pub(crate) fn new(config: &Config, units: &UnitSet, inventory: watch::Receiver<Inventory>) -> Self {
-        let text = |vip: &Vip| format!("{}/{}", vip.address, vip.prefix);
+        let commands = config
+            .vip
+            .as_ref()
+            .map(|vip| &vip.commands)
+            .filter(|it| !it.release.is_empty());
         Self {
-            vip: config.vip.as_ref().map(text).unwrap_or_default(),
+            vips: config
+                .vip
+                .iter()
+                .flat_map(Vip::addresses)
+                .map(|vip| vip.to_string())
+                .collect(),
+            release_within: commands.map_or(Duration::ZERO, |it| (it.timeout + COMMAND_PAUSE) * it.attempts),
             pid: u64::from(std::process::id()),
             inventory,
             units: units_config(units),
@@ -39,18 +52,26 @@ impl Reporter {
         self.units.config_revision = revision;
     }
 
-    /// How long the units in effect may take to stop.
+    /// How long the units in effect may take to stop, and the VIP to be released.
     pub(crate) fn stop_timeout(&self) -> Duration {
-        Duration::from_millis(self.units.stop_timeout_ms)
+        Duration::from_millis(self.units.stop_timeout_ms) + self.release_within
     }
 
-    pub(crate) fn report(&self, core: &Core, now: Now) -> AgentReport {
+    pub(crate) fn report(&self, core: &Core, gate_problem: Option<&str>, now: Now) -> AgentReport {
         let inventory = self.inventory.borrow().clone();
         AgentReport {
             units: units(core, now.boot),
             phase: core.phase(now.boot),
             vip_since_unix_ms: millis(core.vip_since()),
-            vip: self.vip.clone(),
+            vip: self.vips.first().cloned().unwrap_or_default(),
+            vips_held: self
+                .vips
+                .iter()
+                .zip(core.vips_held())
+                .filter(|(_, is_held)| *is_held)
+                .map(|(vip, _)| vip.clone())
+                .collect(),
+            vip_gate_problem: gate_problem.unwrap_or_default().to_owned(),
             interface: core.interface().unwrap_or_default().to_owned(),
             pid: self.pid,
             log_lines_dropped: holdfast_logging::dropped_lines(),
@@ -58,7 +79,10 @@ impl Reporter {
             pbx_stable: core.pbx_stable(now.boot),
             restart_revision: core.restart_revision(),
             software: inventory.software,
-            units_config: Some(self.units.clone()),
+            units_config: Some(UnitsConfig {
+                stop_timeout_ms: self.stop_timeout().as_millis() as u64,
+                ..self.units.clone()
+            }),
             vip_unanswered: core.vip_unanswered(),
             ..role_report(core, now)
         }
@@ -70,6 +94,7 @@ pub fn role_report(core: &Core, now: Now) -> AgentReport {
     let reasons = core.not_eligible_because(now);
     AgentReport {
         vip_held: core.vip_held(),
+        vip_gated: core.is_gated(),
         released_term: core.released_term(),
         eligible: reasons.is_empty(),
         not_eligible_because: reasons,

@@ -1,19 +1,32 @@
-//! Carries out the core's duties on the VIP and reports what it finds. It runs on the thread that renews the VIP and
+//! Carries out the core's duties on one VIP and reports what it finds. It runs on the thread that renews the VIP and
 //! uses only netlink and non-blocking packet sockets.
 
-use holdfast_config::Vip;
+use std::time::Duration;
+
+use holdfast_config::{Vip, VipAddress};
 use tracing::warn;
 
 use crate::announce::announce;
-use crate::clock;
+use crate::clock::{self, BootMs};
 use crate::core::{AddressEvent, Duty};
 use crate::error::{Error, Result};
 use crate::link::Mac;
 use crate::neighbours::{Neighbours, mac_text};
-use crate::netlink::Netlink;
+use crate::netlink::{Links, Netlink, Sibling};
+
+/// The kernel reports the changes of its interfaces, so they are listed this rarely without a report.
+const LIST_INTERFACES_EVERY: Duration = Duration::from_secs(5);
 
 pub(crate) struct VipDriver {
     netlink: Netlink,
+    prefix: u8,
+    /// The name of the interface and when it was found, unless the kernel has reported a change since.
+    found: Option<(String, BootMs)>,
+    /// The index and the MAC address of the interface, as the core knows them.
+    identity: Option<(u32, Option<Mac>)>,
+    /// The last duty was a renewal, and the kernel has reported no change since then.
+    is_confirmed: bool,
+    may_probe: bool,
     neighbours: Option<Neighbours>,
     /// The host that has claimed the VIP since the last probe.
     claimant: Option<Mac>,
@@ -22,17 +35,59 @@ pub(crate) struct VipDriver {
 }
 
 impl VipDriver {
-    pub(crate) fn open(vip: &Vip) -> Result<Self> {
+    pub(crate) fn open(vip: &Vip, address: &VipAddress) -> Result<Self> {
+        let alone = Vip {
+            interface: address.interface.clone(),
+            valid: vip.valid,
+            ..Vip::new(address.address, address.prefix)
+        };
         Ok(Self {
-            netlink: Netlink::open(vip)?,
+            netlink: Netlink::open(&alone)?,
+            prefix: address.prefix,
+            found: None,
+            identity: None,
+            is_confirmed: false,
+            may_probe: vip.probe,
             neighbours: None,
             claimant: None,
             warned: String::new(),
         })
     }
 
+    pub(crate) fn changed(&mut self) {
+        (self.found, self.is_confirmed) = (None, false);
+    }
+
+    pub(crate) async fn links(&self) -> Result<Links> {
+        self.netlink.classify_links().await
+    }
+
+    /// Returns the index of the interface to which the VIP would be added now.
+    pub(crate) async fn locate(&mut self) -> Option<u32> {
+        if self.netlink.known_place().is_none() {
+            // The next read reports a missing interface.
+            let _ = self.netlink.refresh_place().await;
+        }
+        self.as_sibling().interface
+    }
+
+    pub(crate) fn as_sibling(&self) -> Sibling {
+        Sibling {
+            address: self.netlink.address(),
+            prefix: self.prefix,
+            interface: self.netlink.known_place().map(|place| place.interface.index),
+        }
+    }
+
+    pub(crate) fn set_siblings(&mut self, siblings: Vec<Sibling>) {
+        self.netlink.siblings = siblings;
+    }
+
     pub(crate) async fn perform(&mut self, duty: Duty) -> Vec<AddressEvent> {
+        let was_confirmed = std::mem::take(&mut self.is_confirmed);
         let done = match duty {
+            // Listing the addresses would tell nothing new.
+            Duty::ReadVip if was_confirmed => Ok(self.inspect(true).await),
             Duty::AddVip | Duty::RenewVip => self.put(duty).await,
             Duty::DropVip => match self.netlink.drop_address().await {
                 Ok(present) => Ok(self.inspect(present).await),
@@ -46,7 +101,7 @@ impl VipDriver {
                 Ok(()) => AddressEvent::SourceCleared,
                 Err(error) => AddressEvent::SourceFailed { what: error.sentence() },
             }]),
-            Duty::Unit { .. } => Ok(Vec::new()),
+            Duty::Unit { .. } | Duty::VipCommand { .. } => Ok(Vec::new()),
         };
         done.unwrap_or_else(|error| vec![failed(&error)])
     }
@@ -70,7 +125,12 @@ impl VipDriver {
 
     async fn put(&mut self, duty: Duty) -> Result<Vec<AddressEvent>> {
         let asked = clock::now().boot;
-        self.netlink.put_address().await?;
+        if self.netlink.known_place().is_none() {
+            // An interface that has appeared only now is not behind the gate yet.
+            return self.read().await;
+        }
+        self.netlink.put_address().await.inspect_err(|_| self.found = None)?;
+        self.is_confirmed = true;
         let mut events = vec![AddressEvent::Renewed { asked }];
         if duty == Duty::AddVip {
             events.extend(self.read().await.unwrap_or_else(|error| vec![failed(&error)]));
@@ -85,18 +145,12 @@ impl VipDriver {
 
     /// Finds the VIP's interface again, and follows it if it is another one or has another MAC address.
     async fn inspect(&mut self, present: bool) -> Vec<AddressEvent> {
-        let identity = |netlink: &Netlink| netlink.known_place().map(|it| (it.interface.index, it.interface.mac));
-        let before = identity(&self.netlink);
-        let interface = match (self.netlink.refresh_place().await, self.netlink.known_place()) {
-            // A busy kernel says nothing about the interface.
-            (Err(error), Some(place)) if !error.is_missing_interface() => Ok(place.interface.name.clone()),
-            (found, _) => found.map_err(|error| error.sentence()),
-        };
+        let interface = self.interface_name().await;
         let place = self.netlink.known_place();
         let has_link = place.is_some_and(|place| place.interface.has_link);
         self.neighbours
             .take_if(|open| !place.is_some_and(|place| open.is_on(place)));
-        if let (None, Some(place)) = (&self.neighbours, place) {
+        if let (None, Some(place)) = (&self.neighbours, place.filter(|_| self.may_probe)) {
             let opened = Neighbours::open(self.netlink.address(), place);
             self.neighbours = self.warn_once(opened);
         }
@@ -105,11 +159,30 @@ impl VipDriver {
             interface,
             has_link,
         };
-        let has_moved = before.is_some() && before != identity(&self.netlink);
+        let identity = self
+            .netlink
+            .known_place()
+            .map(|it| (it.interface.index, it.interface.mac));
+        let before = std::mem::replace(&mut self.identity, identity);
+        let has_moved = before.is_some() && before != identity;
         [read]
             .into_iter()
             .chain(has_moved.then_some(AddressEvent::Moved))
             .collect()
+    }
+
+    async fn interface_name(&mut self) -> std::result::Result<String, String> {
+        let now = clock::now().boot;
+        self.found.take_if(|(_, at)| now.since(*at) >= LIST_INTERFACES_EVERY);
+        if let Some((name, _)) = &self.found {
+            return Ok(name.clone());
+        }
+        match (self.netlink.refresh_place().await, self.netlink.known_place()) {
+            (Ok(name), _) => Ok(self.found.insert((name, now)).0.clone()),
+            // A busy kernel says nothing about the interface.
+            (Err(error), Some(place)) if !error.is_missing_interface() => Ok(place.interface.name.clone()),
+            (Err(error), _) => Err(error.sentence()),
+        }
     }
 
     /// Where no probe can be sent, nobody answers, and only the lease and the lifetimes keep the VIP unique.

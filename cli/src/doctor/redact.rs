@@ -12,7 +12,7 @@ use toml::Value;
 const MARK: &str = "[redacted]";
 
 /// Keys whose strings are names, addresses or paths.
-const HARMLESS: [&str; 36] = [
+const HARMLESS: [&str; 40] = [
     "node",
     "socket",
     "cluster.name",
@@ -26,6 +26,10 @@ const HARMLESS: [&str; 36] = [
     "mount.path",
     "vip.address",
     "vip.interface",
+    "vip.additional_addresses",
+    "vip.gate",
+    "vip.probe",
+    "vip.command_attempts",
     "watchdog.device",
     "web.listen",
     "web.cert",
@@ -50,7 +54,9 @@ const HARMLESS: [&str; 36] = [
     "scrub.every_h",
     "vip.valid_s",
 ];
-const COMMANDS: [&str; 7] = [
+const COMMANDS: [&str; 9] = [
+    "vip.acquire",
+    "vip.release",
     "unit.start",
     "unit.stop",
     "unit.status",

@@ -76,6 +76,7 @@ fn healthy() -> ClusterStatus {
         active: "n1".into(),
         why: "elected in term 5".into(),
         vip: "10.0.0.130/24".into(),
+        additional_vips: Vec::new(),
         nodes,
         asked: "n2".into(),
     }

@@ -106,6 +106,24 @@ fn head(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
         (vip, holders) => format!("VIP {vip} on {}", words::list(holders)),
     };
     page.line("", &vip);
+    for vip in &status.additional_vips {
+        match cluster.holders_of(vip).as_slice() {
+            [] => page.line("", &format!("VIP {vip} is on no reachable node")),
+            holders => page.line("", &format!("VIP {vip} on {}", words::list(holders))),
+        }
+    }
+    if !status.vip.is_empty() && cluster.active().is_some() {
+        match cluster.why_vip_wait() {
+            None => page.line(
+                "",
+                "VIP fencing: kernel gate, so a failover does not wait for the VIP to expire",
+            ),
+            Some(why) => page.line(
+                "",
+                &format!("VIP fencing: a failover waits for the VIP to expire, because {why}"),
+            ),
+        }
+    }
 }
 
 fn readiness(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {

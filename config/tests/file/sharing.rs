@@ -41,6 +41,45 @@ fn only_the_changed_values_change() {
     assert_eq!(merged(&target, &source), target.replace("5432", "5433"));
 }
 
+const VIP_OPTIONS: &str = r#"
+additional_addresses = ["fd00::130/64", "192.168.5.10/24 dev eth1"]
+acquire = ["/bin/acquire", "a \"b\""]
+release = ["/bin/release"]
+command_timeout_ms = "5s"
+command_attempts = 2
+gate = false
+probe = false"#;
+
+#[test]
+fn the_optional_keys_of_the_vip_are_shared_and_absent_unless_used() {
+    let source = GOOD.replace("130/24\"", &format!("130/24\"{VIP_OPTIONS}"));
+    let (plain, wanted) = (settings_of(GOOD), settings_of(&source));
+    assert_eq!(wanted.len(), plain.len() + 7);
+    assert_eq!(
+        wanted["vip.additional_addresses"],
+        r#"["fd00::130/64", "192.168.5.10/24 dev eth1"]"#
+    );
+    assert_eq!(settings_of(&merged(GOOD, &source)), wanted);
+    assert_eq!(settings_of(&merged(&source, GOOD)), plain);
+}
+
+#[test]
+fn mistakes_in_the_optional_keys_of_the_vip_are_not_shared() {
+    let mistakes = [
+        (r#"additional_addresses = ["fd00::130"]"#, "with a prefix"),
+        (r#"additional_addresses = ["fd00::130/64 on eth1"]"#, "dev eth1"),
+        (r#"additional_addresses = ["10.0.0.130/25"]"#, "10.0.0.130 twice"),
+        (r#"additional_addresses = ["192.168.5.255/24"]"#, "no machine can have"),
+        (r#"acquire = ["aws", "ec2"]"#, "absolute path"),
+        ("command_attempts = 0", "1 to 20"),
+    ];
+    for (line, words) in mistakes {
+        let source = GOOD.replace("130/24\"", &format!("130/24\"\n{line}"));
+        let error = with_shared(Path::new(FILE), GOOD, &source).unwrap_err().to_string();
+        assert!(error.contains(words), "{line}: {error}");
+    }
+}
+
 /// Sections in several notations. `{n}` is a number that differs between the two files.
 const SECTIONS: [&[&str]; 6] = [
     &[

@@ -5,7 +5,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use holdfast_config::{Vip, same_network};
+use holdfast_config::{Vip, VipAddress, same_network};
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketType, sockopt};
 
@@ -48,7 +48,7 @@ impl Machine<'_> {
             ]);
         }
         if let Some(listen) = self.review.monitoring().web.as_ref().map(|web| web.listen) {
-            let is_vip = config.vip.as_ref().is_some_and(|vip| vip.address == listen.ip());
+            let is_vip = config.vip.as_ref().is_some_and(|vip| vip.has_address(listen.ip()));
             if !is_vip && !is_local(listen.ip()) {
                 let message = format!(
                     "expected an address of this machine; got {}, which no interface has",
@@ -73,6 +73,9 @@ impl Machine<'_> {
             };
             if vip.interface.is_some() || self.review.is_valid("vip.interface") {
                 self.report(key, vip_interface(vip, &interfaces).map(drop));
+            }
+            for address in &vip.additional {
+                self.report("vip.additional_addresses", additional_interface(address, &interfaces));
             }
         }
     }
@@ -124,6 +127,21 @@ pub fn route_mtu(from: IpAddr, to: IpAddr) -> io::Result<u32> {
     } else {
         sockopt::ipv6_mtu(&socket)
     }?)
+}
+
+/// Checks that vip-agent would find an interface for an additional address.
+fn additional_interface(address: &VipAddress, interfaces: &[Interface]) -> Result<(), String> {
+    let vip = Vip {
+        interface: address.interface.clone(),
+        ..Vip::new(address.address, address.prefix)
+    };
+    vip_interface(&vip, interfaces).map(drop).map_err(|error| match address.interface {
+        Some(_) => error,
+        None => format!(
+            "expected a network in which this machine has a static address; got {address}. Name its interface, as in \
+             \"{address} dev eth1\""
+        ),
+    })
 }
 
 /// The interface on which vip-agent would add the VIP.

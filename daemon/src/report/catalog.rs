@@ -74,6 +74,8 @@ problem_ids! {
     VIP_UNREACHABLE = "vip-unreachable",
     VIP_NETWORK_SILENT = "vip-network-silent",
     VIP_ERROR = "vip-error",
+    VIP_ACQUIRE_FAILED = "vip-acquire-failed",
+    VIP_RELEASE_FAILED = "vip-release-failed",
     VIP_SOURCE_ERROR = "vip-source-error",
     VIP_CONFLICT = "vip-conflict",
     VIP_STRAY = "vip-stray",

@@ -21,7 +21,9 @@ pub fn json(status: &ClusterStatus) -> Value {
         "active": cluster.active().map(|node| node.name),
         "why": status.why,
         "vip": (!status.vip.is_empty()).then_some(&status.vip),
+        "vips": cluster.vips(),
         "vip_holders": cluster.vip_holders(),
+        "vip_fencing": (!status.vip.is_empty()).then(|| if cluster.why_vip_wait().is_none() { "gate" } else { "expiry" }),
         "intended": super::intended::json(&cluster),
         "backups": crate::snapshot::last_successes(status).into_iter().map(|(name, success)| json!({
             "name": name,
@@ -95,6 +97,8 @@ fn node(node: &Node<'_>) -> Value {
     });
     let rest = json!({
         "vip": node.holds_vip(),
+        "vips_held": node.agent().filter(|_| node.reachable).map_or(&[][..], |agent| &agent.vips_held),
+        "vip_gated": node.has_vip_gate(),
         "mounted": node.reachable && status.mounted,
         "writable": node.reachable && status.writable,
         "mount_path": status.mount_path,

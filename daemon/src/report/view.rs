@@ -97,6 +97,36 @@ impl<'a> Cluster<'a> {
             .collect()
     }
 
+    /// All configured VIPs, each as `ADDRESS/PREFIX`.
+    pub fn vips(&self) -> Vec<&str> {
+        let all = std::iter::once(&self.status.vip).chain(&self.status.additional_vips);
+        all.map(String::as_str).filter(|vip| !vip.is_empty()).collect()
+    }
+
+    /// The nodes that hold one of the additional VIPs.
+    pub fn holders_of(&self, vip: &String) -> Vec<&str> {
+        let holds =
+            |node: &&Node<'a>| node.reachable && node.agent().is_some_and(|agent| agent.vips_held.contains(vip));
+        self.nodes.iter().filter(holds).map(|node| node.name).collect()
+    }
+
+    /// Why a failover would now wait for the VIP to expire, as a clause. `None` if it would rely on the gate.
+    pub fn why_vip_wait(&self) -> Option<String> {
+        let holder = self.active().and_then(|node| Some((node.name, node.agent()?)));
+        if let Some((name, agent)) = holder.filter(|(_, agent)| !agent.vip_gated) {
+            return Some(match agent.vip_gate_problem.as_str() {
+                "" => format!("vip-agent on {name} is of an older release"),
+                why => format!("{name} has no gate: {why}"),
+            });
+        }
+        let is_unsure =
+            |node: &&Node<'a>| node.reachable && node.name != self.status.active && !node.status.knows_only_gated_vips;
+        let unsure = self.nodes.iter().find(is_unsure)?.name;
+        Some(format!(
+            "{unsure} has just started or seen a VIP without a gate, or a daemon is of an older release"
+        ))
+    }
+
     /// The latest change of the active node that anybody remembers, and who took over.
     pub fn last_failover(&self) -> Option<(&Node<'a>, &Failover)> {
         let known = self
@@ -149,6 +179,10 @@ impl<'a> Node<'a> {
 
     pub fn agent(&self) -> Option<&AgentReport> {
         self.status.agent.as_ref()
+    }
+
+    pub fn has_vip_gate(&self) -> bool {
+        self.reachable && self.agent().is_some_and(|agent| agent.vip_gated)
     }
 
     /// Only ever said of a node that can be asked: who can't be asked isn't a second holder.

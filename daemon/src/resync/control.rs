@@ -87,6 +87,7 @@ impl ReceiverControl {
             cluster: self.config.cluster.name.clone(),
             cluster_id: self.config.cluster.id.clone(),
             why: why(&nodes, None),
+            additional_vips: alike::additional_vips(&self.config),
             vip: vip
                 .map(|vip| format!("{}/{}", vip.address, vip.prefix))
                 .unwrap_or_default(),

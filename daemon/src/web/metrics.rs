@@ -217,6 +217,11 @@ fn nodes(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
         "1 if the node holds the VIP.",
         flag(|node| node.holds_vip()),
     )?;
+    out.gauge(
+        "node_vip_gated",
+        "1 if the node's kernel silences the VIP when the lease ends.",
+        flag(|node| node.has_vip_gate()),
+    )?;
     let roles =
         |node: &Node<'_>| ROLES.map(|role| sample([("node", node.name), ("role", role)], node.role_word() == role));
     out.gauge(

@@ -12,6 +12,8 @@ pub struct AgentFacts {
     /// The agent has stopped the PBX and released the virtual IP for the role of this term.
     pub released_term: u64,
     pub vip_held: bool,
+    /// The agent manages a VIP without a gate, so it needs a lease whose successor waits for the VIP to expire.
+    pub vip_ungated: bool,
     pub units_healthy: bool,
     /// The PBX or the virtual IP does not come up on this node.
     pub gives_up: bool,

@@ -102,6 +102,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             checkpointed: store.checkpointed().0,
             first: core.first(),
             lease_until_ms: self.shared.gate.lease_until_ms(),
+            ungated_lease_until_ms: core.ungated_lease_until_ms().min(self.shared.gate.lease_until_ms()),
+            knows_only_gated_vips: core.knows_only_gated_vips(),
             vip_not_before_ms: self.vip_not_before_ms,
             forgetful: core.is_forgetful(),
             durable_alone_ms: core.durable_alone_ms(),

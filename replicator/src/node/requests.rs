@@ -145,6 +145,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         if facts.units_healthy && !self.agent.units_healthy {
             self.mark_failover(|failover| &mut failover.units_ms);
         }
+        self.core.set_vip_ungated(facts.vip_ungated);
         self.agent = facts;
     }
 

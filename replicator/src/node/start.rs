@@ -60,6 +60,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             clean: opened.clean,
         };
         let mut core = Core::new(core_config, core_start, opened.log.reader(), now.boot_ms)?;
+        core.set_vip_after_lease(config.vip_wait_ms);
         core.data_elsewhere = shared.lineage.elsewhere().is_some();
         core.grace_ms = config.grace_ms;
         let view = View {

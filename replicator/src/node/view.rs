@@ -29,6 +29,10 @@ pub struct View {
     pub checkpointed: u64,
     pub first: u64,
     pub lease_until_ms: u64,
+    /// The end of the part of the lease under which an agent without a gate may hold the VIP.
+    pub ungated_lease_until_ms: u64,
+    /// True if no lease in which this node took part can have left a VIP without a gate.
+    pub knows_only_gated_vips: bool,
     pub vip_not_before_ms: u64,
     pub forgetful: bool,
     pub durable_alone_ms: Option<u64>,

@@ -16,6 +16,7 @@ mod room;
 mod sound;
 mod standby;
 mod step;
+mod vip_gate;
 
 pub use delivery::Stall;
 pub use leader_exit::Leadership;
@@ -144,6 +145,7 @@ pub struct Core<O: OldEntries> {
     config: CoreConfig,
     random: u64,
     lease: Lease,
+    vip_gate: vip_gate::VipGate,
     forgetful: Option<Forgetful>,
     /// The BOOTTIME at which an election was decided by the durable logs alone. Some received entries may be missing.
     durable_alone_ms: Option<u64>,
@@ -261,6 +263,7 @@ impl<O: OldEntries> Core<O> {
             node,
             random: config.seed | 1,
             lease: Lease::new(config.lease_ms),
+            vip_gate: vip_gate::VipGate::new(silent_until_tick, now_ms),
             forgetful,
             durable_alone_ms: None,
             crashed_together_ms: None,
@@ -313,6 +316,7 @@ impl<O: OldEntries> Core<O> {
     pub fn tick(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         self.ticks += 1;
+        self.vip_gate.tick(self.ticks, now_ms);
         if self.committed() > self.committed_then {
             (self.committed_then, self.committed_at_ms) = (self.committed(), now_ms);
         }

@@ -44,6 +44,8 @@ pub struct RaftMessage {
     pub sent_at_ms: u64,
     /// The last index of the sender's log.
     pub last_index: u64,
+    /// The flag of heartbeats and votes that `core::vip_gate` describes.
+    pub vip_gated: bool,
 }
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -126,6 +128,7 @@ fn encode_raft(raft: &RaftMessage) -> (stream::Raft, Vec<Bytes>) {
         entries: message.entries.iter().map(header).collect(),
         sent_at_ms: raft.sent_at_ms,
         last_index: raft.last_index,
+        vip_gated: raft.vip_gated,
     };
     let payload = message
         .entries
@@ -191,6 +194,7 @@ fn decode_raft(header: stream::Raft, mut payload: Bytes) -> Result<RaftMessage, 
         message,
         sent_at_ms: header.sent_at_ms,
         last_index: header.last_index,
+        vip_gated: header.vip_gated,
     })
 }
 

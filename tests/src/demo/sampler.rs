@@ -240,10 +240,19 @@ fn watch_address(watched: &Watched, stop: &AtomicBool, netns: &Netns, vip: Ipv4A
             entered = netns.enter_thread().ok().and(there);
         }
         let began = now();
-        let held = there.is_some() && there == entered && has_address(vip);
+        // The second look excludes an address that was removed, and whose gate was retired, after the first.
+        let held = there.is_some() && there == entered && has_address(vip) && !is_silenced(vip) && has_address(vip);
         lock(&watched.address).note(began, held);
         pause(next.left());
     }
+}
+
+/// Whether the gate in the calling thread's network drops the packets of the address. A node whose agent hangs lists the
+/// address for a moment after its lease.
+fn is_silenced(vip: Ipv4Addr) -> bool {
+    // SAFETY: the name is a C string.
+    let interface = unsafe { libc::if_nametoindex(c"eth0".as_ptr()) };
+    vip_agent::gate::silences(interface, vip.into()).unwrap_or(false)
 }
 
 /// Whether the calling thread's network has that address.

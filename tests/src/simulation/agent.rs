@@ -3,6 +3,7 @@
 
 use super::random::Random;
 use super::timers;
+use super::vip_mix::AgentKind;
 use holdfast_replicator::AgentFacts;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,12 +15,20 @@ use vip_agent::{BootMs, Facts, Now, UnixMs};
 pub struct Kernel {
     /// True time.
     until_us: Option<u64>,
+    /// When the gate closes, by the machine's clock. Zero if there is no gate or nothing to silence.
+    gate_ms: u64,
 }
 
 /// A kernel with nothing else to do is at most so late.
 const OVERSHOOT_US: u64 = 250_000;
+/// A gate stops filtering this long after it has closed.
+const GATE_CLOSED_MS: u64 = 60_000;
 
 impl Kernel {
+    pub fn is_silenced(&self, now_ms: u64) -> bool {
+        self.gate_ms > 0 && (self.gate_ms..self.gate_ms + GATE_CLOSED_MS).contains(&now_ms)
+    }
+
     pub fn holds(&self, now_us: u64) -> bool {
         self.until_us.is_some_and(|until| now_us < until)
     }
@@ -28,13 +37,14 @@ impl Kernel {
         self.until_us = Some(now_us + valid_us + random.between(0, OVERSHOOT_US));
     }
 
-    pub fn drop_it(&mut self) {
+    fn drop_it(&mut self) {
         self.until_us = None;
     }
 }
 
 pub struct Agent {
     core: Core,
+    pub kind: AgentKind,
     running: bool,
     report: Option<AgentFacts>,
 }
@@ -70,6 +80,8 @@ fn policy() -> Policy {
             renew_every: Duration::from_millis(timers::RENEW_EVERY_MS),
             renew_min_lease: Duration::from_millis(timers::RENEW_MIN_LEASE_MS),
         }),
+        additional_vips: Vec::new(),
+        vip_command_attempts: 0,
         units: vec![UnitPolicy {
             health_every: Duration::from_secs(2),
             health_failures: 2,
@@ -82,9 +94,10 @@ fn policy() -> Policy {
 }
 
 impl Agent {
-    pub fn start(now_ms: u64, running: bool) -> Self {
+    pub fn start(now_ms: u64, running: bool, kind: AgentKind) -> Self {
         Self {
             core: Core::new(policy(), at(now_ms)),
+            kind,
             running,
             report: None,
         }
@@ -101,6 +114,24 @@ impl Agent {
 
     /// One event and all that follows from it, as `vip_agent::agent` handles it.
     pub fn happen(&mut self, event: Event, around: &mut Around<'_>) {
+        let works = match self.kind {
+            AgentKind::Gated => true,
+            AgentKind::Ungated | AgentKind::Older => false,
+            AgentKind::Flaky => self.core.is_gated() != around.random.chance(5),
+        };
+        // A gate that is lost is noticed at once here. Nothing but the probe covers a gate that is taken from a frozen agent.
+        if works != self.core.is_gated() {
+            self.handle(Event::Gate { works }, around);
+        }
+        self.handle(event, around);
+        match self.core.gate_closes_at() {
+            Some(closes_at) if works => around.kernel.gate_ms = closes_at.0,
+            Some(_) if self.kind != AgentKind::Older => around.kernel.gate_ms = 0,
+            _ => {}
+        }
+    }
+
+    fn handle(&mut self, event: Event, around: &mut Around<'_>) {
         let mut duties = VecDeque::from(self.core.step(at(around.now_ms), event));
         while let Some(duty) = duties.pop_front() {
             for event in self.perform(duty, around) {
@@ -128,7 +159,7 @@ impl Agent {
                 let other = around.other_has_it.then(|| "02:00:00:00:00:08".to_owned());
                 vec![AddressEvent::Asked { other }]
             }
-            Duty::Announce => Vec::new(),
+            Duty::Announce | Duty::VipCommand { .. } => Vec::new(),
             Duty::SetSource => vec![AddressEvent::SourceSet],
             Duty::ClearSource => vec![AddressEvent::SourceCleared],
             Duty::Unit { unit, job, verb } => {
@@ -196,6 +227,9 @@ impl Agent {
 
     pub fn hear(&mut self, mut facts: Facts, around: &mut Around<'_>) {
         facts.heard = BootMs(around.now_ms);
+        if let Some(ungated_until) = facts.gate_needed_after.take_if(|_| self.kind == AgentKind::Older) {
+            facts.lease_until = (ungated_until.0 > 0).then_some(ungated_until);
+        }
         self.happen(Event::Facts(facts), around);
     }
 }

@@ -12,7 +12,8 @@ impl World {
             return;
         }
         machine.agent_start += 1;
-        machine.agent = Some(Agent::start(machine.clock.at_ms(self.now_us), machine.unit_runs));
+        let kind = self.vip_mix.agent(id, machine.agent_start);
+        machine.agent = Some(Agent::start(machine.clock.at_ms(self.now_us), machine.unit_runs, kind));
         let start = machine.agent_start;
         self.schedule(1, Whom::Agent(id, start), What::AgentTick);
         self.publish(id);
@@ -41,7 +42,7 @@ impl World {
             return;
         }
         let other_has_it = (1..=3).any(|peer| {
-            peer != id && self.machines[peer as usize - 1].kernel.holds(now_us) && self.net.reaches(id, peer, now_us)
+            peer != id && self.machines[peer as usize - 1].answers_for_vip(now_us) && self.net.reaches(id, peer, now_us)
         });
         let machine = &mut self.machines[id as usize - 1];
         let (now_ms, valid_us) = (machine.clock.at_ms(now_us), machine.valid_us());
@@ -102,7 +103,11 @@ impl World {
         let (Some(replica), true) = (machine.replica(), machine.agent.is_some()) else {
             return;
         };
-        let facts = vip_agent::Facts::new(&replica.node.view().lease_facts(), vip_agent::BootMs(0));
+        let view = replica.node.view();
+        let mut facts = vip_agent::Facts::new(&view.lease_facts(), vip_agent::BootMs(0));
+        if self.has_older_daemon(id) {
+            facts.gate_needed_after = None;
+        }
         let start = machine.agent_start;
         self.machines[id as usize - 1].followed_boot = Some((start, view.boot));
         let arrives_us = self.now_us + self.random.between(50, 2000);

@@ -252,7 +252,7 @@ impl Machine {
             self.agent_start += 1;
             self.agent_frozen_us = 0;
             self.unit_runs = false;
-            self.kernel.drop_it();
+            self.kernel = Kernel::default();
         } else {
             self.disk.kill();
         }
@@ -276,6 +276,11 @@ impl Machine {
         self.applied_before = 0;
         self.stored.clear();
         self.whole = false;
+    }
+
+    /// Whether its kernel has the VIP and no gate silences it.
+    pub fn answers_for_vip(&self, now_us: u64) -> bool {
+        self.kernel.holds(now_us) && !self.kernel.is_silenced(self.clock.at_ms(now_us))
     }
 
     pub fn valid_us(&self) -> u64 {

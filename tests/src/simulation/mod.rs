@@ -40,6 +40,7 @@ mod store_id_file;
 mod strike;
 mod timers;
 mod trace;
+mod vip_mix;
 mod world;
 
 pub use figures::Figures;

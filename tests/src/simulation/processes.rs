@@ -134,7 +134,7 @@ impl World {
             return;
         }
         for at in self.net.arrivals(from, to, self.now_us, message) {
-            let event = Event::peer(from, PeerEvent::Message(message.clone()));
+            let event = Event::peer(from, PeerEvent::Message(self.as_received(from, to, message)));
             self.schedule(at - self.now_us, Whom::Daemon(to, starts.0), What::Daemon(event));
         }
     }

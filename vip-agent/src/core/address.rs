@@ -105,6 +105,8 @@ const RETRY: Duration = Duration::from_millis(100);
 const ERROR_OVER_AFTER: Duration = Duration::from_secs(1);
 /// A kernel answers within milliseconds.
 const ASK_EVERY: Duration = Duration::from_millis(50);
+/// The questions that decide whether the address is added follow each other with the loop's ticks.
+const ASK_AGAIN_UNANSWERED: Duration = Duration::from_millis(15);
 /// The first only empties the ear; after the third two have had their time to be answered.
 const QUESTIONS: u32 = 3;
 /// So long another machine's answer stands against adding the address. A kernel looks for what has run out once a second
@@ -137,6 +139,8 @@ pub struct Address {
     announce_at: BootMs,
     source: Source,
     source_at: Option<BootMs>,
+    /// The routes keep their own source, because the network would drop what this node sends from the VIP.
+    defers_source: bool,
     /// The routes are checked after the next read, which finds the interface that they depend on.
     routes_stale: bool,
     /// The VIP is renewed at once, because its interface is another one.
@@ -165,6 +169,7 @@ impl Address {
             announce_at: BootMs(0),
             source: Source::Unknown,
             source_at: None,
+            defers_source: false,
             routes_stale: false,
             moved: false,
             probed_at: None,
@@ -185,7 +190,11 @@ impl Address {
 
     /// Here, and used as source: the PBX may be started.
     pub fn ready(&self) -> bool {
-        self.kernel == Kernel::Held && self.source == Source::Set
+        self.kernel == Kernel::Held && (self.source == Source::Set || self.defers_source)
+    }
+
+    pub(super) fn defer_source(&mut self, is_deferred: bool) {
+        self.defers_source = is_deferred;
     }
 
     pub fn since(&self) -> Option<UnixMs> {
@@ -229,6 +238,14 @@ impl Address {
     pub(super) fn update_alarms(&mut self, now: Now, notices: &mut Notices) {
         self.conflict.expire(now, notices);
         self.reachability.update(now, notices);
+    }
+
+    /// On an active node: how long no duty that must be punctual will be due.
+    pub(super) fn calm_for(&self, now: BootMs) -> Duration {
+        if !self.ready() || self.announce_left > 0 {
+            return Duration::ZERO;
+        }
+        self.renewed.plus(self.policy.renew_every).since(now)
     }
 
     pub fn renew_min_lease(&self) -> Duration {
@@ -411,7 +428,12 @@ impl Address {
     }
 
     fn ask(&mut self, now: BootMs, duties: &mut Vec<Duty>) {
-        if due(self.asked_at, ASK_EVERY, now) {
+        let is_deciding = (1..QUESTIONS).contains(&self.unanswered);
+        if due(
+            self.asked_at,
+            if is_deciding { ASK_AGAIN_UNANSWERED } else { ASK_EVERY },
+            now,
+        ) {
             let anew = self.asked_at.is_none();
             self.asked_at = Some(now);
             duties.push(Duty::AskForVip { anew });
@@ -482,7 +504,7 @@ impl Address {
             Source::Set => SOURCE_EVERY,
             Source::Unknown | Source::Clear => RETRY,
         };
-        if due(self.source_at, every, now) {
+        if !self.defers_source && due(self.source_at, every, now) {
             self.source_at = Some(now);
             duties.push(Duty::SetSource);
         }

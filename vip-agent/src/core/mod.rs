@@ -4,12 +4,14 @@
 //! It judges anew at every step from what is known (it is driven by levels, not by edges), so a lost or a late event delays
 //! a duty and never turns it around. The order of the rules:
 //!
-//! * the address follows the lease alone (`address`);
+//! * the addresses follow the lease alone (`address`, `additional`, `vips`), and their commands follow them (`commands`);
 //! * the PBX follows the role and the operator's orders (`pbx`, `orders`): it runs on an active node, is left alone while
 //!   the node is suspended, is stopped gracefully in a switchover, and is killed when there is no file system.
 
+mod additional;
 mod address;
 mod daemon_exit;
+mod commands;
 mod notices;
 mod orders;
 mod pbx;
@@ -17,6 +19,7 @@ mod restarts;
 mod services;
 mod track;
 mod unit;
+mod vips;
 
 #[cfg(test)]
 mod order_tests;
@@ -33,6 +36,8 @@ mod reload_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
+mod vips_tests;
+#[cfg(test)]
 mod world;
 
 use std::time::Duration;
@@ -41,6 +46,8 @@ use holdfast_config::Config;
 
 pub use address::{Address, AddressEvent, Want};
 pub use daemon_exit::ExitNotice;
+pub(crate) use commands::COMMAND_PAUSE;
+pub use commands::VipCommand;
 pub use notices::Notice;
 pub(crate) use notices::id;
 pub use pbx::{Goal, Pbx, ReloadedUnit};
@@ -48,6 +55,8 @@ pub use unit::{Outcome, Seen, ServiceSeen, State, UnitPolicy, UnitReport, Verb};
 
 use crate::clock::{BootMs, Now, UnixMs};
 use crate::lease::{Facts, Role, Standing};
+use additional::Additional;
+use commands::Commands;
 use notices::Notices;
 use orders::OrderTracker;
 use pbx::Limits;
@@ -69,6 +78,11 @@ pub enum Duty {
     /// Give the routes of the VIP's interface the VIP as their source, and check that they work.
     SetSource,
     ClearSource,
+    /// Kill the VIP's command that still runs, if any, and run this one.
+    VipCommand {
+        job: u64,
+        command: VipCommand,
+    },
     /// `unit` is an id. It is the unit's position in `Policy::units` unless a reload has added the unit.
     Unit {
         unit: usize,
@@ -87,7 +101,21 @@ pub enum Event {
     DaemonExited {
         boot: u64,
     },
+    /// `Changed` and `Peers` concern all VIPs, and the other events concern the first.
     Address(AddressEvent),
+    /// `position` counts in `Vip::addresses`.
+    AdditionalAddress {
+        position: usize,
+        event: AddressEvent,
+    },
+    /// The gate was checked, and either covers all VIPs or does not.
+    Gate {
+        works: bool,
+    },
+    VipCommand {
+        job: u64,
+        error: Option<String>,
+    },
     Unit {
         unit: usize,
         job: u64,
@@ -101,6 +129,10 @@ pub enum Event {
 #[derive(Debug, Clone)]
 pub struct Policy {
     pub vip: Option<VipPolicy>,
+    /// The VIPs after the first, each as `ADDRESS/PREFIX`.
+    pub additional_vips: Vec<String>,
+    /// How often the VIP's `acquire` and `release` commands are tried. Zero if neither is configured.
+    pub vip_command_attempts: u32,
     pub units: Vec<UnitPolicy>,
     pub grace: Duration,
 }
@@ -114,7 +146,12 @@ pub struct VipPolicy {
 
 impl From<&Config> for Policy {
     fn from(config: &Config) -> Self {
+        let additional = config.vip.iter().flat_map(|vip| &vip.additional);
+        let commands = config.vip.as_ref().map(|vip| &vip.commands);
+        let commands = commands.filter(|it| !it.acquire.is_empty() || !it.release.is_empty());
         Self {
+            additional_vips: additional.map(ToString::to_string).collect(),
+            vip_command_attempts: commands.map_or(0, |commands| commands.attempts),
             vip: config.vip.as_ref().map(|vip| VipPolicy {
                 valid: vip.valid,
                 renew_every: vip.renew_every,
@@ -132,7 +169,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(15);
 /// The network is asked for another owner of the address from so long before it may be added.
 const ASK_AHEAD: Duration = Duration::from_millis(150);
 
-/// This agent stood still if nothing happened for so long: it looks at the clock every 20 ms.
+/// This agent stood still if nothing happened for so long: it looks at the clock at least every 200 ms.
 const STOOD_STILL: Duration = Duration::from_millis(300);
 /// By then it has read what the daemon said meanwhile.
 const CATCHES_UP_WITHIN: Duration = Duration::from_millis(200);
@@ -147,6 +184,10 @@ pub struct Core {
     /// The connection has not been cut since the last facts.
     continuous: bool,
     address: Option<Address>,
+    additional: Additional,
+    commands: Commands,
+    is_gated: bool,
+    gate_closes_at: Option<BootMs>,
     pbx: Pbx,
     orders: OrderTracker,
     /// Term of the file-system session that running units belong to.
@@ -177,6 +218,13 @@ impl Core {
             facts: None,
             continuous: true,
             address: policy.vip.map(Address::new),
+            additional: policy
+                .vip
+                .map(|vip| Additional::new(vip, policy.additional_vips))
+                .unwrap_or_default(),
+            commands: Commands::new(policy.vip_command_attempts),
+            is_gated: false,
+            gate_closes_at: None,
             pbx: Pbx::new(policy.units, now),
             orders: OrderTracker::default(),
             session: None,
@@ -201,14 +249,24 @@ impl Core {
         self.last_step = now.boot;
         self.hear(now, event);
         self.settle();
+        self.defer_sources();
         self.notices.forget_old(now.unix);
         let standing = self.standing(now.boot);
         let mut duties = Vec::new();
-        let want = self.want_address(now.boot, standing);
+        let want = if self.lacks_gate(now.boot) {
+            Want::Drop
+        } else {
+            self.want_address(now.boot, standing)
+        };
         if let Some(address) = &mut self.address {
             address.duties(now, want, &mut duties);
             address.update_alarms(now, &mut self.notices);
         }
+        self.additional.decide(now, want, &mut self.notices);
+        let is_held = self.vip_held();
+        self.commands
+            .duties(now.boot, want, is_held, &mut self.notices, &mut duties);
+        self.update_gate(now.boot, standing);
         let goal = self.goal(now.boot, standing);
         let orders = self.orders.current();
         self.pbx.set_limits(Limits {
@@ -238,7 +296,7 @@ impl Core {
 
     /// True once a shutdown has nothing left to do.
     pub fn finished(&self) -> bool {
-        self.shutdown && self.address_gone() && self.pbx.all_stopped()
+        self.shutdown && self.address_gone() && self.pbx.all_stopped() && !self.commands.is_pending(VipCommand::Release)
     }
 
     /// A PBX that was run here in a role that isn't given back yet.
@@ -279,7 +337,7 @@ impl Core {
 
     /// On a standby: the VIP used to answer this node's probes and has stopped, although other frames still arrive.
     pub fn vip_unanswered(&self) -> bool {
-        self.address.as_ref().is_some_and(Address::gets_no_answer)
+        self.addresses().any(Address::gets_no_answer)
     }
 
     pub fn shutting_down(&self) -> bool {
@@ -323,6 +381,7 @@ impl Core {
         let standing = self.standing(now.boot);
         if matches!(standing, Standing::Idle | Standing::Waiting) {
             reasons.extend(self.address.as_ref().and_then(Address::objection));
+            reasons.extend(self.additional.objections().chain(self.commands.objection()));
         }
         reasons.extend(self.pbx.not_eligible_because(now.boot, standing));
         reasons
@@ -338,9 +397,7 @@ impl Core {
     /// On an active node: nothing that this agent did has brought a unit, or the address, up. Another node may do better.
     pub fn gives_up(&self, now: Now) -> bool {
         let is_active = self.facts.as_ref().is_some_and(|facts| facts.role == Role::Active);
-        is_active
-            && !self.shutdown
-            && (self.pbx.has_given_up(now.boot) || self.address.as_ref().is_some_and(Address::is_unreachable))
+        is_active && !self.shutdown && (self.pbx.has_given_up(now.boot) || self.is_vip_unreachable())
     }
 
     /// A critical unit has failed on this active node.
@@ -391,6 +448,9 @@ impl Core {
                 "no longer active: the PBX is stopped and the VIP removed".to_owned()
             }
             Standing::Lost => "no longer active: killing the PBX".to_owned(),
+            Standing::Handover if self.commands.is_pending(VipCommand::Release) => {
+                "switchover: waiting for the VIP's release command".to_owned()
+            }
             Standing::Handover if self.pbx.all_stopped() && self.address_gone() => {
                 "switchover: the PBX is stopped and the VIP removed".to_owned()
             }
@@ -400,14 +460,19 @@ impl Core {
             Standing::Handover => "switchover: stopping the PBX gracefully".to_owned(),
             Standing::Holding if self.stale => "promoting: killing units that still use the previous mount".to_owned(),
             Standing::Holding if !self.address_ready() => "promoting: waiting until the VIP can be added".to_owned(),
-            Standing::Holding if self.address.as_ref().is_some_and(Address::is_unreachable) => {
-                "active, but phones may not reach the VIP".to_owned()
+            Standing::Holding if self.is_vip_unreachable() => "active, but phones may not reach the VIP".to_owned(),
+            Standing::Holding if self.commands.is_pending(VipCommand::Acquire) => {
+                "active: waiting for the VIP's acquire command".to_owned()
             }
             Standing::Holding => self.pbx.phase(),
         }
     }
 
     fn hear(&mut self, now: Now, event: Event) {
+        let lease_left = self
+            .facts
+            .as_ref()
+            .map_or(Duration::ZERO, |facts| facts.lease_left(now.boot));
         match event {
             Event::Tick => {}
             Event::Facts(facts) => self.hear_facts(now, facts),
@@ -417,14 +482,19 @@ impl Core {
                 self.pbx.excuse(now.boot);
             }
             Event::Address(event) => {
-                let lease_left = self
-                    .facts
-                    .as_ref()
-                    .map_or(Duration::ZERO, |facts| facts.lease_left(now.boot));
+                if matches!(event, AddressEvent::Changed { .. } | AddressEvent::Peers { .. }) {
+                    self.additional.hear(now, None, &event, lease_left, &mut self.notices);
+                }
                 if let Some(address) = &mut self.address {
                     address.hear(now, event, lease_left, &mut self.notices);
                 }
             }
+            Event::AdditionalAddress { position, event } => {
+                self.additional
+                    .hear(now, Some(position), &event, lease_left, &mut self.notices);
+            }
+            Event::Gate { works } => self.is_gated = works,
+            Event::VipCommand { job, error } => self.commands.hear(now, job, error, &mut self.notices),
             Event::Unit { unit, job, outcome } => self.pbx.hear(now, unit, job, outcome, &mut self.notices),
             Event::Shutdown => self.shutdown = true,
         }
@@ -446,6 +516,8 @@ impl Core {
             .is_some_and(|last| facts.orders.clear_revision > last.orders.clear_revision);
         if let Some(address) = self.address.as_mut().filter(|_| is_cleared) {
             address.forget_failures();
+            self.additional.forget_failures();
+            self.commands.forget_failures();
         }
         self.orders.hear(facts.orders, now, &mut self.pbx, &mut self.notices);
         match facts.role {
@@ -557,6 +629,8 @@ impl Core {
     fn release(&mut self, standing: Standing) {
         let empty = self.pbx.all_stopped() && self.address_gone();
         match standing {
+            // Only a switchover waits for the command. A node that has lost the role may not reach the API.
+            Standing::Handover if self.commands.is_pending(VipCommand::Release) => {}
             Standing::Idle | Standing::Lost | Standing::Handover if empty => {
                 self.released = self.released.max(self.role_term);
             }
@@ -574,10 +648,16 @@ impl Core {
 
     /// True also where no address is managed.
     fn address_ready(&self) -> bool {
-        self.address.as_ref().is_none_or(Address::ready)
+        self.address.as_ref().is_none_or(Address::ready) && self.additional.are_ready_or_faulty()
+    }
+
+    fn is_vip_unreachable(&self) -> bool {
+        self.address.as_ref().is_some_and(Address::is_unreachable)
+            || self.additional.has_fault()
+            || self.commands.has_given_up()
     }
 
     fn address_gone(&self) -> bool {
-        self.address.as_ref().is_none_or(Address::gone)
+        self.addresses().all(Address::gone)
     }
 }

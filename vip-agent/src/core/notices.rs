@@ -8,12 +8,14 @@ const KEPT_MS: u64 = 10 * 60 * 1000;
 
 /// The problem ids of this agent. The daemon's catalogue and docs/troubleshooting.md list each of them.
 pub(crate) mod id {
+    pub(crate) const VIP_ACQUIRE_FAILED: &str = "vip-acquire-failed";
     pub(crate) const VIP_CONFLICT: &str = "vip-conflict";
     pub(crate) const VIP_ERROR: &str = "vip-error";
     pub(crate) const VIP_LINK_DOWN: &str = "vip-link-down";
     pub(crate) const VIP_NETWORK_SILENT: &str = "vip-network-silent";
     pub(crate) const VIP_NO_INTERFACE: &str = "vip-no-interface";
     pub(crate) const VIP_NO_ROUTE: &str = "vip-no-route";
+    pub(crate) const VIP_RELEASE_FAILED: &str = "vip-release-failed";
     pub(crate) const VIP_SOURCE_ERROR: &str = "vip-source-error";
     pub(crate) const VIP_STRAY: &str = "vip-stray";
     pub(crate) const VIP_UNREACHABLE: &str = "vip-unreachable";
@@ -40,11 +42,22 @@ pub struct Notice {
 /// A problem id and its subject: a unit, `unit/service`, or nothing.
 pub(super) type Key<'a> = (&'static str, &'a str);
 
-/// Each notice is stored with the time at which it was last raised.
 #[derive(Default)]
-pub struct Notices(BTreeMap<(&'static str, String), (Notice, UnixMs)>);
+pub struct Notices {
+    /// Each notice is stored with the time at which it was last raised.
+    all: BTreeMap<(&'static str, String), (Notice, UnixMs)>,
+    /// The additional VIP that is the subject during a call of `about`.
+    vip: Option<String>,
+}
 
 impl Notices {
+    /// Makes an additional VIP the subject of the notices that `work` raises and clears, and names it in their text.
+    pub(super) fn about(&mut self, vip: &str, work: impl FnOnce(&mut Self)) {
+        self.vip = Some(vip.to_owned());
+        work(self);
+        self.vip = None;
+    }
+
     /// Reports an event that needs no action.
     pub(super) fn inform(&mut self, now: Now, key: Key<'_>, what: impl Into<String>, advice: &str) {
         self.clear(key);
@@ -65,39 +78,44 @@ impl Notices {
     }
 
     fn raise(&mut self, now: Now, (id, subject): Key<'_>, what: String, advice: &str, serious: bool) {
-        let key = (id, subject.to_owned());
-        let earlier = self.0.get(&key).filter(|(notice, _)| notice.serious == serious);
+        let (key, what) = match &self.vip {
+            Some(vip) => ((id, vip.clone()), format!("{vip}: {what}")),
+            None => ((id, subject.to_owned()), what),
+        };
+        let earlier = self.all.get(&key).filter(|(notice, _)| notice.serious == serious);
         let notice = Notice {
             what,
             advice: advice.to_owned(),
             since: earlier.map_or(now.unix, |(notice, _)| notice.since),
             serious,
         };
-        self.0.insert(key, (notice, now.unix));
+        self.all.insert(key, (notice, now.unix));
     }
 
     pub(super) fn clear(&mut self, key: Key<'_>) {
-        self.0.retain(|(id, subject), _| (*id, subject.as_str()) != key);
+        let key = (key.0, self.vip.as_deref().unwrap_or(key.1));
+        self.all.retain(|(id, subject), _| (*id, subject.as_str()) != key);
     }
 
     /// Clears the alarms about a unit and its services.
     pub(super) fn clear_alarms_of(&mut self, unit: &str) {
-        self.0
+        self.all
             .retain(|(_, subject), (notice, _)| !notice.serious || subject.split('/').next() != Some(unit));
     }
 
     /// A notice whose cause lasts is raised again at the next step.
     pub(super) fn clear_all(&mut self) {
-        self.0.clear();
+        self.all.clear();
     }
 
     pub(super) fn forget_old(&mut self, now: UnixMs) {
-        self.0.retain(|_, (_, raised)| now.0.saturating_sub(raised.0) < KEPT_MS);
+        self.all
+            .retain(|_, (_, raised)| now.0.saturating_sub(raised.0) < KEPT_MS);
     }
 
     /// Returns each notice with its problem id and subject.
     pub(super) fn iter(&self) -> impl Iterator<Item = ((&str, &str), &Notice)> {
-        self.0
+        self.all
             .iter()
             .map(|((id, subject), (notice, _))| ((*id, subject.as_str()), notice))
     }

@@ -120,6 +120,16 @@ impl Pbx {
         self.retiring.is_empty() && self.units.iter().all(|unit| unit.state == State::Stopped)
     }
 
+    /// How long no duty will be due that somebody waits for.
+    pub(super) fn calm_for(&self) -> Duration {
+        let calm = self.retiring.iter().chain(&self.units).map(|unit| match unit.state {
+            State::Healthy if !unit.is_suspect() => unit.policy.health_every / 4,
+            State::Stopped => Duration::MAX,
+            _ => Duration::ZERO,
+        });
+        calm.min().unwrap_or(Duration::MAX)
+    }
+
     /// When all critical units were first healthy in this role.
     pub fn all_healthy_since(&self) -> Option<UnixMs> {
         self.all_healthy

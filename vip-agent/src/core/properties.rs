@@ -108,6 +108,7 @@ fn happens(world: &mut World, term: &mut u64, happening: &Happening) {
             *term += newer;
             let instant = |ms: u64| (ms > 0).then(|| BootMs(world.now + ms));
             let facts = Facts {
+                gate_needed_after: None,
                 vip_not_before: instant(not_before_ms).unwrap_or_default(),
                 grace_until: instant(grace_ms),
                 writable,

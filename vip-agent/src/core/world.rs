@@ -83,6 +83,8 @@ impl World {
                 renew_every: Duration::from_millis(200),
                 renew_min_lease: LEASE_MIN,
             }),
+            additional_vips: Vec::new(),
+            vip_command_attempts: 0,
             units: policies,
             grace: GRACE,
         };
@@ -122,6 +124,7 @@ impl World {
             role,
             term,
             lease_until: (lease_ms > 0).then(|| BootMs(self.now + lease_ms)),
+            gate_needed_after: None,
             vip_not_before: BootMs(0),
             writable: true,
             active: String::new(),
@@ -259,7 +262,7 @@ impl World {
                 return vec![Event::Address(AddressEvent::SourceSet), Event::Address(checked)];
             }
             Duty::ClearSource => AddressEvent::SourceCleared,
-            Duty::Announce => return Vec::new(),
+            Duty::Announce | Duty::VipCommand { .. } => return Vec::new(),
             Duty::Unit { unit, job, verb } => {
                 if matches!(verb, Verb::Start | Verb::Stop | Verb::Kill | Verb::Abort) {
                     // A job that is under way is abandoned for the new one.

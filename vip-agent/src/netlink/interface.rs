@@ -36,7 +36,35 @@ pub(crate) struct Place {
     pub own_macs: Vec<[u8; 6]>,
 }
 
+/// The indexes of all interfaces, by the part that they play for the gate.
+#[derive(Debug, Default)]
+pub(crate) struct Links {
+    /// The interfaces through which this node's own packets can leave it.
+    pub senders: Vec<u32>,
+    /// The ports of bridges and bonds, and the loopback interface.
+    pub ports: Vec<u32>,
+}
+
+impl Links {
+    pub(crate) fn all(&self) -> Vec<u32> {
+        [&self.senders[..], &self.ports].concat()
+    }
+}
+
 impl Netlink {
+    pub(crate) async fn classify_links(&self) -> Result<Links> {
+        let mut links = Links::default();
+        for link in self.links().await? {
+            let is_port = controller_of(&link).is_some() && port_kind(&link) != Some(&InfoPortKind::Vrf);
+            if is_port || link.header.flags.contains(LinkFlags::Loopback) {
+                links.ports.push(link.header.index);
+            } else {
+                links.senders.push(link.header.index);
+            }
+        }
+        Ok(links)
+    }
+
     /// Looks up the interface that the configuration describes now.
     pub async fn find_interface(&self) -> Result<Interface> {
         let links = self.links().await?;

@@ -14,9 +14,10 @@ use futures::TryStreamExt;
 use holdfast_config::Vip;
 
 pub use interface::Interface;
-pub(crate) use interface::Place;
+pub(crate) use interface::{Links, Place};
 pub(crate) use monitor::{Change, monitor};
 pub use source::PROTOCOL;
+pub(crate) use source::Sibling;
 
 use crate::error::{Error, Result};
 
@@ -33,6 +34,8 @@ pub struct Netlink {
     place: Option<Place>,
     /// The VIP was added by this agent and has not been dropped since.
     is_held: bool,
+    /// All VIPs of this node in the order of the configuration, or none if this is the only one.
+    pub(crate) siblings: Vec<Sibling>,
 }
 
 impl Netlink {
@@ -48,6 +51,7 @@ impl Netlink {
             valid_s: u32::try_from(vip.valid.as_secs()).unwrap_or(1).max(1),
             place: None,
             is_held: false,
+            siblings: Vec::new(),
         })
     }
 

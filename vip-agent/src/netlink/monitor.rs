@@ -26,21 +26,24 @@ pub(crate) enum Change {
 }
 
 /// Calls `changed` after each change that may concern the VIP. Must be called inside a runtime, which hosts the tasks.
-pub(crate) fn monitor(vip: IpAddr, changed: impl Fn(Change) + Send + 'static) -> Result<()> {
-    let groups = match vip {
-        IpAddr::V4(_) => [Group::Link, Group::Ipv4Ifaddr, Group::Ipv4Route, Group::Ipv4Rule],
-        IpAddr::V6(_) => [Group::Link, Group::Ipv6Ifaddr, Group::Ipv6Route, Group::Ipv6Rule],
-    };
+pub(crate) fn monitor(vips: Vec<IpAddr>, changed: impl Fn(Change) + Send + 'static) -> Result<()> {
+    let mut groups = vec![Group::Link];
+    if vips.iter().any(IpAddr::is_ipv4) {
+        groups.extend([Group::Ipv4Ifaddr, Group::Ipv4Route, Group::Ipv4Rule]);
+    }
+    if vips.iter().any(IpAddr::is_ipv6) {
+        groups.extend([Group::Ipv6Ifaddr, Group::Ipv6Route, Group::Ipv6Rule]);
+    }
     let (connection, _, mut messages) = rtnetlink::new_multicast_connection(&groups).map_err(Error::NetlinkSocket)?;
     tokio::spawn(connection);
     tokio::spawn(async move {
         while let Some((first, _)) = messages.next().await {
-            let Some(mut change) = classify(vip, &first.payload) else {
+            let Some(mut change) = classify(&vips, &first.payload) else {
                 continue;
             };
             tokio::time::sleep(BURST).await;
             while let Some(Some((next, _))) = messages.next().now_or_never() {
-                change = change.max(classify(vip, &next.payload).unwrap_or(change));
+                change = change.max(classify(&vips, &next.payload).unwrap_or(change));
             }
             changed(change);
         }
@@ -49,14 +52,15 @@ pub(crate) fn monitor(vip: IpAddr, changed: impl Fn(Change) + Send + 'static) ->
 }
 
 /// Returns `None` for the echo of this agent's own renewals and routes.
-fn classify(vip: IpAddr, payload: &NetlinkPayload<Message>) -> Option<Change> {
+fn classify(vips: &[IpAddr], payload: &NetlinkPayload<Message>) -> Option<Change> {
     let NetlinkPayload::InnerMessage(message) = payload else {
         // The socket's buffer overflowed, so anything may have changed.
         return Some(Change::Other);
     };
     match message {
         Message::NewAddress(address)
-            if address_of(address) == Some(vip) && !address.header.flags.contains(AddressHeaderFlags::Permanent) =>
+            if address_of(address).is_some_and(|it| vips.contains(&it))
+                && !address.header.flags.contains(AddressHeaderFlags::Permanent) =>
         {
             None
         }

@@ -7,6 +7,9 @@
 //!
 //! If the node has no route of its own to the VIP's network, as on an interface without an address, one is added in the
 //! same way.
+//!
+//! Several VIPs of one family may share an interface. A route then gets the first VIP whose network contains its gateway
+//! or its destination, and otherwise the first VIP.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -29,6 +32,14 @@ const MAIN: u8 = 254;
 /// The protocol that marks a route as ours, as `ip route` shows it (`proto 74`). Nobody has registered it.
 pub const PROTOCOL: u8 = 74;
 
+/// One of this node's VIPs.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Sibling {
+    pub address: IpAddr,
+    pub prefix: u8,
+    pub interface: Option<u32>,
+}
+
 impl Netlink {
     /// Makes the copies that the node's routes ask for now. The address must be here: the kernel takes no other source.
     pub async fn set_source(&mut self) -> Result<()> {
@@ -43,7 +54,10 @@ impl Netlink {
                 continue;
             }
             let is_overridden = network.as_ref().is_some_and(|network| place(network) == place(route));
-            let Some(copy) = self.copy(route).filter(|_| !is_overridden) else {
+            let Some(copy) = self
+                .copy(route)
+                .filter(|_| !is_overridden && self.is_source_of(route, &link))
+            else {
                 continue;
             };
             match main[..at]
@@ -64,7 +78,7 @@ impl Netlink {
             }
         }
         for (at, route) in main.iter().enumerate() {
-            if is_ours(route) && !right.contains(&at) {
+            if self.owns(route) && !right.contains(&at) {
                 self.remove(route).await?;
             }
         }
@@ -78,20 +92,52 @@ impl Netlink {
 
     /// Also what a crash has left behind.
     pub async fn clear_source(&mut self) -> Result<()> {
-        for route in self.main_routes().await?.iter().filter(|route| is_ours(route)) {
+        for route in self.main_routes().await?.iter().filter(|route| self.owns(route)) {
             // It goes by itself together with the address, perhaps at this moment.
             let _ = self.remove(route).await;
         }
         let left = self.main_routes().await?;
-        match left.iter().find(|route| is_ours(route)) {
+        match left.iter().find(|route| self.owns(route)) {
             None => Ok(()),
             Some(route) => self.remove(route).await,
         }
     }
 
+    /// Whether this agent added the route, and not for another VIP.
+    fn owns(&self, route: &RouteMessage) -> bool {
+        let is_source = |vip: &Sibling| {
+            route
+                .attributes
+                .contains(&RouteAttribute::PrefSource(vip.address.into()))
+        };
+        is_ours(route)
+            && !self
+                .siblings
+                .iter()
+                .any(|vip| vip.address != self.vip && is_source(vip))
+    }
+
+    fn is_source_of(&self, route: &RouteMessage, link: &Place) -> bool {
+        let gateway = route.attributes.iter().find_map(|attribute| match attribute {
+            RouteAttribute::Gateway(address) => Some(address),
+            _ => None,
+        });
+        self.is_source_towards(gateway.or(place(route).1).and_then(ip_of), link)
+    }
+
+    fn is_source_towards(&self, next_hop: Option<IpAddr>, link: &Place) -> bool {
+        let competes =
+            |vip: &&Sibling| vip.interface == Some(link.interface.index) && vip.address.is_ipv4() == self.vip.is_ipv4();
+        let is_near = |vip: &&Sibling| next_hop.is_some_and(|hop| same_network(hop, vip.address, vip.prefix));
+        let mut competing = self.siblings.iter().filter(competes);
+        let source = competing.clone().find(is_near).or_else(|| competing.next());
+        source.is_none_or(|source| source.address == self.vip)
+    }
+
     /// The route to the VIP's network that has to be added, unless the node's own routes lead there directly.
     fn network_route(&self, main: &[RouteMessage], link: &Place) -> Option<RouteMessage> {
-        if !link.manages_routes || self.prefix == host_prefix(self.vip) {
+        if !link.manages_routes || self.prefix == host_prefix(self.vip) || !self.is_source_towards(Some(self.vip), link)
+        {
             return None;
         }
         let covers = |route: &&RouteMessage| {

@@ -24,7 +24,15 @@ impl Environment {
         match &config.vip {
             Some(vip) => environment
                 .with("HOLDFAST_VIP", vip.address)
-                .with("HOLDFAST_VIP_PREFIX", vip.prefix),
+                .with("HOLDFAST_VIP_PREFIX", vip.prefix)
+                .with(
+                    "HOLDFAST_VIPS",
+                    vip.addresses()
+                        .iter()
+                        .map(ToString::to_string)
+                        .collect::<Vec<_>>()
+                        .join(" "),
+                ),
             None => environment,
         }
     }

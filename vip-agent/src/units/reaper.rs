@@ -9,6 +9,7 @@ use std::fs;
 use std::time::Duration;
 
 use rustix::process::{Pid, WaitId, WaitIdOptions, WaitOptions, getpid, set_child_subreaper, waitid, waitpid};
+use tokio::signal::unix::{SignalKind, signal};
 use tracing::warn;
 
 const EVERY: Duration = Duration::from_millis(100);
@@ -19,9 +20,14 @@ pub(crate) fn reap_orphans() {
         warn!(%error, "cannot become a subreaper, so process 1 reaps the orphaned processes of units");
         return;
     }
-    tokio::spawn(async {
+    let mut exits = signal(SignalKind::child()).ok();
+    tokio::spawn(async move {
         let mut dead_before = Vec::new();
         loop {
+            // The kernel also sends SIGCHLD when it hands over a process that is already dead.
+            if let Some(exits) = exits.as_mut().filter(|_| dead_before.is_empty()) {
+                exits.recv().await;
+            }
             tokio::time::sleep(EVERY).await;
             let dead: Vec<Pid> = children().into_iter().filter(|child| is_dead(*child)).collect();
             for child in dead.iter().filter(|child| dead_before.contains(*child)) {

@@ -149,12 +149,13 @@ impl<O: OldEntries> Core<O> {
     /// Returns how long this leader must wait after its election before it adds the VIP. `after_lease_ms` is how long
     /// the previous holder may keep the VIP after its lease. An ordinary election happens after that lease has expired.
     /// A handover ends the lease early, but the old leader's vip-agent may not know that unless it confirmed the
-    /// release.
+    /// release. A VIP behind a gate does not outlast its lease.
     pub fn address_wait_ms(&self, after_lease_ms: u64) -> u64 {
         let theirs = || self.peers.values().map(|peer| peer.timing);
         let after_ms = theirs().map(|timing| timing.after_lease_ms).max().unwrap_or(0);
         let lease_ms = theirs().map(|timing| timing.lease_ms).max().unwrap_or(0);
         let (after_ms, lease_ms) = (after_ms.max(after_lease_ms), lease_ms.max(self.config.lease_ms));
+        let after_ms = if self.earlier_vips_are_gated() { 0 } else { after_ms };
         let given = self.given_by().map(|(_, handover)| handover);
         match given {
             _ if self.succeeds_exited_leader() => 0,

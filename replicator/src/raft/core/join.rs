@@ -70,6 +70,7 @@ mod tests {
                 let raft = RaftMessage {
                     message,
                     sent_at_ms: 0,
+                    vip_gated: false,
                     last_index: 0,
                 };
                 send.push((to, PeerMessage::Raft(raft)));

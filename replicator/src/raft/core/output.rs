@@ -165,6 +165,7 @@ impl<O: OldEntries> Core<O> {
         (
             to,
             PeerMessage::Raft(RaftMessage {
+                vip_gated: self.vip_gated_flag(&message),
                 message,
                 sent_at_ms,
                 last_index: self.last(),

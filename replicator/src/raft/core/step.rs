@@ -12,6 +12,7 @@ impl<O: OldEntries> Core<O> {
             message,
             sent_at_ms,
             last_index,
+            vip_gated,
         } = raft;
         let (from, term, kind) = (message.from, message.term, message.msg_type);
         match kind {
@@ -41,6 +42,7 @@ impl<O: OldEntries> Core<O> {
         if term != self.term() {
             return;
         }
+        self.hear_vip_gated(from, kind, sent_at_ms, vip_gated);
         match kind {
             MessageType::MsgAppend | MessageType::MsgHeartbeat => {
                 self.leader_heard_ms = self.now_ms;

@@ -1,11 +1,11 @@
-//! Never two machines with the virtual address.
+//! Two machines never answer for the VIP. An address behind a closed gate does not answer.
 
 use crate::simulation::machine::Machine;
 
 pub fn check(machines: &[Machine], now_us: u64) -> Result<(), String> {
     let held: Vec<String> = machines
         .iter()
-        .filter(|machine| machine.kernel.holds(now_us))
+        .filter(|machine| machine.answers_for_vip(now_us))
         .map(|machine| format!("n{}", machine.id))
         .collect();
     if held.len() > 1 {

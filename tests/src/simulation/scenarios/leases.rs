@@ -5,6 +5,7 @@ use crate::simulation::clock::SECOND;
 use crate::simulation::net::Weather;
 use crate::simulation::replica::Event;
 use crate::simulation::timers::VIP_WAIT_MS;
+use crate::simulation::vip_mix::AgentKind;
 use crate::simulation::world::World;
 use holdfast_config::Timers;
 use holdfast_replicator::node::role::Role;
@@ -126,6 +127,7 @@ pub fn a_vote_outlives_its_process(world: &mut World) {
         let request = PeerMessage::Raft(RaftMessage {
             message,
             sent_at_ms: 0,
+            vip_gated: false,
             last_index: 0,
         });
         world.daemon(voter, Event::peer(candidate, PeerEvent::Message(request)));
@@ -141,26 +143,62 @@ pub fn a_vote_outlives_its_process(world: &mut World) {
     assert!(gets_vote(world, other, term + 1));
 }
 
-/// After a crash the old lease has expired by the election. A switchover ends it early, so the new active node waits
-/// for a whole lease as well, unless the old node's agent has confirmed that the address is released.
-pub fn the_wait_for_the_vip_depends_on_how_the_lease_ended(world: &mut World) {
-    let wait_after = |world: &mut World, depose: fn(&mut World, u64)| {
-        let old = world.expect_recovery();
-        world.run_for(3 * SECOND);
-        depose(world, old);
-        let is_replaced = |world: &World| world.active().is_some_and(|id| id != old);
-        world.expect_within(FAILOVER_US, "another node is active", is_replaced);
-        let new = world.active().expect("seen just now");
-        let wait_ms = world.replica(new).core().address_wait_ms(VIP_WAIT_MS);
-        world.restore_everything();
-        wait_ms
-    };
-    assert_eq!(wait_after(world, |world, old| world.cut_power(old)), VIP_WAIT_MS);
-    assert_eq!(wait_after(world, |world, old| world.switch_over(old, None)), 0);
-    let unconfirmed = wait_after(world, |world, old| {
-        world.kill_agent(old);
+/// Deposes the active node, and returns how long its successor waits before it adds the VIP.
+fn vip_wait_after(world: &mut World, depose: fn(&mut World, u64)) -> u64 {
+    let old = world.expect_recovery();
+    world.run_for(3 * SECOND);
+    depose(world, old);
+    let is_replaced = |world: &World| world.active().is_some_and(|id| id != old);
+    world.expect_within(FAILOVER_US, "another node is active", is_replaced);
+    let new = world.replica(world.active().expect("seen just now")).node.view();
+    let wait_ms = new.vip_not_before_ms - new.failover.as_ref().expect("it was promoted").lease_ms;
+    world.restore_everything();
+    wait_ms
+}
+
+fn restart_agents(world: &mut World, older_daemons: u64, ungated_agents: u64) {
+    (world.vip_mix.older_daemons, world.vip_mix.ungated_agents) = (older_daemons, ungated_agents);
+    for id in NODES {
+        world.kill_agent(id);
         world.run_for(10_000);
-        world.switch_over(old, None);
-    });
-    assert_eq!(unconfirmed, Timers::default().lease().as_millis() as u64 + VIP_WAIT_MS);
+        world.start_agent(id);
+    }
+}
+
+/// After a crash the old lease has expired by the election. A switchover ends it early, so the new active node waits
+/// for a whole lease, unless the old node's agent has confirmed that the address is released. The time in which the
+/// address expires is added unless the successor knows of a gate.
+pub fn the_wait_for_the_vip_depends_on_how_the_lease_ended(world: &mut World) {
+    for (older_daemons, expiry_ms) in [(1000, VIP_WAIT_MS), (0, 0)] {
+        restart_agents(world, older_daemons, 0);
+        assert_eq!(vip_wait_after(world, |world, old| world.cut_power(old)), expiry_ms);
+        assert_eq!(vip_wait_after(world, |world, old| world.switch_over(old, None)), 0);
+        let unconfirmed = vip_wait_after(world, |world, old| {
+            world.kill_agent(old);
+            world.run_for(10_000);
+            world.switch_over(old, None);
+        });
+        assert_eq!(unconfirmed, Timers::default().lease().as_millis() as u64 + expiry_ms);
+    }
+}
+
+/// Only one standby hears the heartbeats of a node that has lost its gate. That standby restarts or not, and either
+/// standby may win. The winner must not add the VIP early, although one of the two remembers nothing but a gate.
+pub fn one_standby_knows_that_the_gate_is_lost(world: &mut World) {
+    restart_agents(world, 0, 0);
+    for _ in 0..3 {
+        vip_wait_after(world, |world, old| {
+            let (witness, unaware) = world.others(old);
+            world.net.cut(old, unaware, FOR_GOOD);
+            world.machines[old as usize - 1].agent.as_mut().expect("it runs").kind = AgentKind::Ungated;
+            world.run_for(SECOND / 2);
+            assert!(world.machines[old as usize - 1].answers_for_vip(world.now_us));
+            world.cut_off(old);
+            world.kill_agent(old);
+            if world.random.chance(500) {
+                world.stop_replica(witness);
+                world.boot(witness);
+            }
+        });
+    }
 }

@@ -53,6 +53,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     leases::timers_change_node_by_node,
     leases::a_role_begins_again_in_its_term,
     leases::a_vote_outlives_its_process,
+    leases::one_standby_knows_that_the_gate_is_lost,
     leases::the_wait_for_the_vip_depends_on_how_the_lease_ended,
     takeover::a_crashed_daemon_is_replaced_at_once,
     takeover::a_late_heartbeat_does_not_undo_the_notice,

@@ -1,0 +1,117 @@
+//! Passes the list of TCP connections to the VIPs from the active node's agent to the standbys, whose agents reset those
+//! connections after a failover. The lists are kept in memory only, and the daemon does not look into them.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use holdfast_proto::connections::connections_server::Connections;
+use holdfast_proto::connections::{ConnectionList, InheritRequest, Published, WatchRequest};
+use tokio::sync::{mpsc, watch};
+use tokio_stream::Stream;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Request, Response, Status};
+
+use crate::peers::{Peers, asking};
+use crate::shared::Shared;
+
+const RETRY: Duration = Duration::from_millis(500);
+/// A peer of an older release lacks the service until it is upgraded.
+const RETRY_OLDER: Duration = Duration::from_secs(5);
+
+#[derive(Clone)]
+pub(crate) struct ConnectionsService {
+    shared: Arc<Shared>,
+    /// `None` until the agent has published. A restarted daemon must not erase the list that its peers still need.
+    own: watch::Sender<Option<ConnectionList>>,
+    /// The last list of each peer, by name. It is kept when the peer fails.
+    inherited: Arc<Mutex<BTreeMap<String, ConnectionList>>>,
+}
+
+impl ConnectionsService {
+    /// Starts to follow the lists of both peers. The tasks end with the runtime.
+    pub(crate) fn start(shared: &Arc<Shared>, peers: &Arc<Peers>) -> Self {
+        let service = Self {
+            shared: shared.clone(),
+            own: watch::Sender::new(None),
+            inherited: Arc::default(),
+        };
+        let others = shared.config.cluster.nodes.iter();
+        for peer in others.filter(|peer| shared.config.vip.is_some() && peer.name != shared.node().name) {
+            tokio::spawn(service.clone().follow(peers.clone(), peer.name.clone()));
+        }
+        service
+    }
+
+    async fn follow(self, peers: Arc<Peers>, name: String) {
+        loop {
+            let is_older = match self.receive(&peers, &name).await {
+                Ok(()) => false,
+                Err(status) => status.code() == Code::Unimplemented,
+            };
+            tokio::time::sleep(if is_older { RETRY_OLDER } else { RETRY }).await;
+        }
+    }
+
+    async fn receive(&self, peers: &Peers, name: &str) -> Result<(), Status> {
+        let Some(mut client) = peers.connections_client(name) else {
+            return Ok(());
+        };
+        let mut lists = client.watch(WatchRequest {}).await?.into_inner();
+        while let Some(list) = lists.message().await? {
+            self.inherited().insert(name.to_owned(), list);
+        }
+        Ok(())
+    }
+
+    fn inherited(&self) -> MutexGuard<'_, BTreeMap<String, ConnectionList>> {
+        self.inherited.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn require_local<T>(request: &Request<T>) -> Result<(), Status> {
+    match request.peer_certs() {
+        Some(_) => Err(Status::permission_denied(
+            "only this node's vip-agent may make this request",
+        )),
+        None => Ok(()),
+    }
+}
+
+#[tonic::async_trait]
+impl Connections for ConnectionsService {
+    type WatchStream = Pin<Box<dyn Stream<Item = Result<ConnectionList, Status>> + Send>>;
+
+    async fn publish(&self, request: Request<ConnectionList>) -> Result<Response<Published>, Status> {
+        require_local(&request)?;
+        let list = Some(request.into_inner());
+        self.own.send_if_modified(|own| std::mem::replace(own, list) != *own);
+        Ok(Response::new(Published {}))
+    }
+
+    async fn inherit(&self, request: Request<InheritRequest>) -> Result<Response<ConnectionList>, Status> {
+        require_local(&request)?;
+        let lists = self.inherited();
+        let endpoints = lists.values().flat_map(|list| list.endpoints.clone()).collect();
+        Ok(Response::new(ConnectionList { endpoints }))
+    }
+
+    async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        asking(&self.shared, &request, None)?;
+        let (mut own, (lists, stream)) = (self.own.subscribe(), mpsc::channel(1));
+        tokio::spawn(async move {
+            // A slow peer skips lists, because the newest one is read only when there is room for it.
+            while let Ok(room) = lists.reserve().await {
+                if let Some(list) = own.borrow_and_update().clone() {
+                    room.send(Ok(list));
+                }
+                tokio::select! {
+                    Ok(()) = own.changed() => {}
+                    () = lists.closed() => return,
+                }
+            }
+        });
+        Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
+    }
+}

@@ -1,0 +1,60 @@
+//! Clusters in which not every VIP is behind a gate: some processes are of an older release, and some gates fail.
+
+use super::random::Random;
+use super::world::World;
+use holdfast_replicator::raft::wire::PeerMessage;
+
+/// Each start of a process is drawn anew, so a node is upgraded and rolled back many times in a run.
+pub struct VipMix {
+    seed: u64,
+    /// The chances, in thousandths, that a daemon is of an older release and that an agent has no gate.
+    pub older_daemons: u64,
+    pub ungated_agents: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AgentKind {
+    Gated,
+    /// It could not install its gate.
+    Ungated,
+    /// Its gate is lost and repaired from time to time.
+    Flaky,
+    /// It knows nothing about gates, and leaves that of its predecessor alone.
+    Older,
+}
+
+impl VipMix {
+    pub fn of(seed: u64) -> Self {
+        let mut random = Random::of(seed, 30);
+        let (older_daemons, ungated_agents) = random.one_of(&[(0, 0), (0, 500), (0, 800), (300, 500)]);
+        Self {
+            seed: random.next(),
+            older_daemons,
+            ungated_agents,
+        }
+    }
+
+    pub fn agent(&self, id: u64, start: u64) -> AgentKind {
+        let mut random = Random::of(self.seed ^ start, id);
+        if !random.chance(self.ungated_agents) {
+            return AgentKind::Gated;
+        }
+        random.one_of(&[AgentKind::Ungated, AgentKind::Flaky, AgentKind::Older])
+    }
+}
+
+impl World {
+    pub(super) fn has_older_daemon(&self, id: u64) -> bool {
+        let start = self.machines[id as usize - 1].start;
+        Random::of(self.vip_mix.seed ^ start, 3 + id).chance(self.vip_mix.older_daemons)
+    }
+
+    /// An older daemon neither sets nor reads the flag about gates.
+    pub(super) fn as_received(&self, from: u64, to: u64, message: &PeerMessage) -> PeerMessage {
+        let mut message = message.clone();
+        if let PeerMessage::Raft(raft) = &mut message {
+            raft.vip_gated &= !self.has_older_daemon(from) && !self.has_older_daemon(to);
+        }
+        message
+    }
+}

@@ -1,0 +1,185 @@
+//! Lists the TCP connections of the VIPs: this machine's sockets by sock_diag(7), and from conntrack those that it
+//! forwards by destination NAT, as Docker does for a published port. The calls block.
+
+use std::collections::BTreeSet;
+use std::io::{self, Read as _};
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use socket2::{Domain, Socket, Type};
+
+use super::list::{CONNECTIONS_MAX, Connection, address_of};
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const HEADER_BYTES: usize = 16;
+
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
+/// ESTABLISHED, SYN_RECV, FIN_WAIT1, CLOSE_WAIT, LAST_ACK and CLOSING. In these, the client may not have seen a FIN.
+const SOCKET_STATES: u32 = 1 << 1 | 1 << 3 | 1 << 4 | 1 << 8 | 1 << 9 | 1 << 11;
+
+// The numbers of linux/netfilter/nfnetlink_conntrack.h.
+const CONNTRACK_GET: u16 = 1 << 8 | 1;
+const CTA_TUPLE_ORIG: u16 = 1;
+const CTA_STATUS: u16 = 3;
+const CTA_PROTOINFO: u16 = 4;
+const CTA_STATUS_MASK: u16 = 26;
+const CTA_TUPLE_IP: u16 = 1;
+const CTA_TUPLE_PROTO: u16 = 2;
+const CTA_IP_V4_SRC: u16 = 1;
+const CTA_IP_V4_DST: u16 = 2;
+const CTA_IP_V6_SRC: u16 = 3;
+const CTA_IP_V6_DST: u16 = 4;
+const CTA_PROTO_SRC_PORT: u16 = 2;
+const CTA_PROTO_DST_PORT: u16 = 3;
+const CTA_PROTOINFO_TCP: u16 = 1;
+const CTA_PROTOINFO_TCP_STATE: u16 = 1;
+const IPS_DST_NAT: u32 = 1 << 5;
+/// SYN_RECV, ESTABLISHED, FIN_WAIT and CLOSE_WAIT.
+const CONNTRACK_STATES: std::ops::RangeInclusive<u8> = 2..=5;
+
+#[derive(Default)]
+pub(super) struct Scan {
+    pub(super) connections: BTreeSet<Connection>,
+    /// Why some connections are missing.
+    pub(super) problem: Option<String>,
+}
+
+pub(super) fn scan(vips: &[IpAddr]) -> Scan {
+    let (mut connections, mut is_full) = (BTreeSet::new(), false);
+    // A connection from a VIP ends with this machine.
+    let mut add = |found: Option<Connection>| match found {
+        Some(found) if vips.contains(&found.vip.ip()) && !vips.contains(&found.client.ip()) => {
+            if connections.len() < CONNECTIONS_MAX {
+                connections.insert(found);
+            } else {
+                is_full = true;
+            }
+        }
+        _ => {}
+    };
+    let mut problem = None;
+    // An IPv6 socket can accept IPv4 connections too.
+    for family in [libc::AF_INET, libc::AF_INET6] {
+        let mut request = vec![family as u8, libc::IPPROTO_TCP as u8, 0, 0];
+        request.extend(SOCKET_STATES.to_ne_bytes());
+        request.resize(56, 0);
+        if let Err(error) = dump(libc::NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, &request, |it| {
+            add(socket_of(it))
+        }) {
+            problem = Some(format!("listing the sockets failed: {error}"));
+        }
+    }
+    if tracks_connections() {
+        let mut request = vec![libc::AF_UNSPEC as u8, 0, 0, 0];
+        for kind in [CTA_STATUS, CTA_STATUS_MASK] {
+            request.extend([8_u16.to_ne_bytes(), kind.to_ne_bytes()].concat());
+            request.extend(IPS_DST_NAT.to_be_bytes());
+        }
+        if let Err(error) = dump(libc::NETLINK_NETFILTER, CONNTRACK_GET, &request, |it| {
+            add(forwarded_of(it))
+        }) {
+            problem = Some(format!("reading the conntrack table failed: {error}"));
+        }
+    }
+    let too_many = is_full.then(|| format!("there are more than {CONNECTIONS_MAX}"));
+    Scan {
+        connections,
+        problem: problem.or(too_many),
+    }
+}
+
+/// The request would load the conntrack module on a machine that does not use it.
+fn tracks_connections() -> bool {
+    std::fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_count").is_ok_and(|count| count.trim() != "0")
+}
+
+/// Sends a netlink dump request, and passes the body of each answer to `each`.
+fn dump(protocol: i32, kind: u16, body: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<()> {
+    let mut socket = Socket::new(Domain::from(libc::AF_NETLINK), Type::RAW, Some(protocol.into()))?;
+    socket.set_read_timeout(Some(ANSWER_WITHIN))?;
+    let (length, flags) = (
+        (HEADER_BYTES + body.len()) as u32,
+        (libc::NLM_F_REQUEST | libc::NLM_F_DUMP) as u16,
+    );
+    socket.send(
+        &[
+            &length.to_ne_bytes()[..],
+            &kind.to_ne_bytes(),
+            &flags.to_ne_bytes(),
+            &[0; 8],
+            body,
+        ]
+        .concat(),
+    )?;
+    let mut buffer = vec![0; 32 << 10];
+    loop {
+        let received = socket.read(&mut buffer)?;
+        let mut rest = &buffer[..received];
+        while let Some(length) = bytes_at(rest, 0).map(|length| u32::from_ne_bytes(length) as usize) {
+            let body = rest.get(HEADER_BYTES..length).ok_or(io::ErrorKind::InvalidData)?;
+            if let libc::NLMSG_DONE | libc::NLMSG_ERROR = i32::from(u16::from_ne_bytes([rest[4], rest[5]])) {
+                return match bytes_at(body, 0).map_or(0, i32::from_ne_bytes) {
+                    0 => Ok(()),
+                    error => Err(io::Error::from_raw_os_error(error.saturating_neg())),
+                };
+            }
+            each(body);
+            rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+        }
+    }
+}
+
+fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+    bytes.get(at..)?.first_chunk().copied()
+}
+
+/// Reads a `struct inet_diag_msg`.
+fn socket_of(message: &[u8]) -> Option<Connection> {
+    let length = if i32::from(*message.first()?) == libc::AF_INET {
+        4
+    } else {
+        16
+    };
+    let end = |port_at, address_at: usize| {
+        let address = address_of(message.get(address_at..address_at + length)?)?;
+        Some(SocketAddr::new(
+            address.to_canonical(),
+            u16::from_be_bytes(bytes_at(message, port_at)?),
+        ))
+    };
+    Some(Connection {
+        vip: end(4, 8)?,
+        client: end(6, 24)?,
+    })
+}
+
+/// Reads a conntrack entry, and returns it as the client sees it if it is an open TCP connection.
+fn forwarded_of(message: &[u8]) -> Option<Connection> {
+    let find = |path: &[u16]| {
+        path.iter()
+            .try_fold(message.get(4..)?, |within, kind| attribute(within, *kind))
+    };
+    let state = find(&[CTA_PROTOINFO, CTA_PROTOINFO_TCP, CTA_PROTOINFO_TCP_STATE])?.first()?;
+    let end = |addresses: [u16; 2], port| {
+        let address = addresses
+            .iter()
+            .find_map(|kind| find(&[CTA_TUPLE_ORIG, CTA_TUPLE_IP, *kind]))?;
+        let port = bytes_at(find(&[CTA_TUPLE_ORIG, CTA_TUPLE_PROTO, port])?, 0)?;
+        Some(SocketAddr::new(address_of(address)?, u16::from_be_bytes(port)))
+    };
+    CONNTRACK_STATES.contains(state).then_some(Connection {
+        vip: end([CTA_IP_V4_DST, CTA_IP_V6_DST], CTA_PROTO_DST_PORT)?,
+        client: end([CTA_IP_V4_SRC, CTA_IP_V6_SRC], CTA_PROTO_SRC_PORT)?,
+    })
+}
+
+fn attribute(mut attributes: &[u8], wanted: u16) -> Option<&[u8]> {
+    loop {
+        let length = usize::from(u16::from_ne_bytes(bytes_at(attributes, 0)?));
+        let value = attributes.get(4..length)?;
+        if u16::from_ne_bytes(bytes_at(attributes, 2)?) & libc::NLA_TYPE_MASK as u16 == wanted {
+            return Some(value);
+        }
+        attributes = attributes.get(length.next_multiple_of(4)..)?;
+    }
+}

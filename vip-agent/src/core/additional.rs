@@ -1,0 +1,124 @@
+//! The VIPs after the first. Each follows the lease like the first, but its fault never keeps the PBX from running on
+//! the others: the role moves if a standby is free of faults, and stays otherwise.
+
+use std::time::Duration;
+
+use super::notices::Notices;
+use super::{Address, AddressEvent, Duty, VipPolicy, Want};
+use crate::clock::{BootMs, Now};
+
+/// An address that is still not ready after this time has failed. This is longer than the wait for another holder.
+const READY_WITHIN: Duration = Duration::from_secs(5);
+
+struct Member {
+    /// `ADDRESS/PREFIX`, which is the subject of its notices.
+    name: String,
+    address: Address,
+    /// Since when it has been wanted but not ready.
+    missing_since: Option<BootMs>,
+    /// It could not be added when this node was last active.
+    has_failed: bool,
+}
+
+impl Member {
+    fn is_faulty(&self) -> bool {
+        self.address.is_unreachable() || (self.has_failed && self.missing_since.is_some())
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Additional {
+    members: Vec<Member>,
+    /// The duties that have not been taken yet, each with the position of its address. The first VIP has position 0.
+    duties: Vec<(usize, Duty)>,
+}
+
+impl Additional {
+    pub(super) fn new(policy: VipPolicy, names: Vec<String>) -> Self {
+        let member = |name| Member {
+            name,
+            address: Address::new(policy),
+            missing_since: None,
+            has_failed: false,
+        };
+        Self {
+            members: names.into_iter().map(member).collect(),
+            duties: Vec::new(),
+        }
+    }
+
+    pub(super) fn addresses(&self) -> impl Iterator<Item = &Address> {
+        self.members.iter().map(|member| &member.address)
+    }
+
+    pub(super) fn addresses_mut(&mut self) -> impl Iterator<Item = &mut Address> {
+        self.members.iter_mut().map(|member| &mut member.address)
+    }
+
+    /// Without a position, the event concerns all addresses.
+    pub(super) fn hear(
+        &mut self,
+        now: Now,
+        position: Option<usize>,
+        event: &AddressEvent,
+        lease_left: Duration,
+        notices: &mut Notices,
+    ) {
+        for (own, Member { name, address, .. }) in (1..).zip(&mut self.members) {
+            if position.is_none_or(|position| position == own) {
+                notices.about(name, |notices| address.hear(now, event.clone(), lease_left, notices));
+            }
+        }
+    }
+
+    pub(super) fn decide(&mut self, now: Now, want: Want, notices: &mut Notices) {
+        for (position, member) in (1..).zip(&mut self.members) {
+            let mut duties = Vec::new();
+            member.address.duties(now, want, &mut duties);
+            self.duties.extend(duties.into_iter().map(|duty| (position, duty)));
+            notices.about(&member.name, |notices| member.address.update_alarms(now, notices));
+            if member.address.ready() {
+                (member.missing_since, member.has_failed) = (None, false);
+            } else if want == Want::Hold {
+                let since = *member.missing_since.get_or_insert(now.boot);
+                member.has_failed = now.boot.since(since) >= READY_WITHIN;
+            } else if want == Want::Drop {
+                member.missing_since = None;
+            }
+        }
+    }
+
+    pub(super) fn take_duties(&mut self) -> Vec<(usize, Duty)> {
+        std::mem::take(&mut self.duties)
+    }
+
+    /// Whether the PBX may start.
+    pub(super) fn are_ready_or_faulty(&self) -> bool {
+        self.members
+            .iter()
+            .all(|member| member.address.ready() || member.is_faulty())
+    }
+
+    pub(super) fn has_fault(&self) -> bool {
+        self.members.iter().any(Member::is_faulty)
+    }
+
+    /// Why this node, as a standby, should take over only if no other can.
+    pub(super) fn objections(&self) -> impl Iterator<Item = String> {
+        self.members.iter().filter_map(|member| {
+            let failed =
+                "the VIP could not be added here when this node was active; fix the cause, then run `holdfast clear`";
+            let trouble = member.address.trouble().map(str::to_owned);
+            let why = trouble.or_else(|| member.address.objection());
+            let why = why.or_else(|| member.has_failed.then(|| failed.to_owned()))?;
+            Some(format!("{}: {why}", member.name))
+        })
+    }
+
+    pub(super) fn forget_failures(&mut self) {
+        for member in &mut self.members {
+            member.address.forget_failures();
+            member.has_failed = false;
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Decides when the commands run that move an address through an API, and what follows from their failure.
+//!
+//! `acquire` runs once this node holds the VIP, and `release` once it must give the VIP up. Each cancels the other.
+
+use std::time::Duration;
+
+use super::notices::{Notices, id};
+use super::{Duty, Want};
+use crate::clock::{BootMs, Now};
+
+/// The pause between two attempts.
+pub(crate) const COMMAND_PAUSE: Duration = Duration::from_secs(1);
+/// A node that has used up its attempts but stays active keeps trying to acquire the address at this interval.
+const KEEP_TRYING_EVERY: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum VipCommand {
+    Acquire,
+    Release,
+}
+
+impl VipCommand {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Acquire => "acquire",
+            Self::Release => "release",
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    DueAt(BootMs),
+    Running,
+    Over,
+}
+
+pub(super) struct Commands {
+    /// Zero if no command is configured.
+    attempts: u32,
+    command: VipCommand,
+    progress: Progress,
+    job: u64,
+    failures: u32,
+    /// Why `acquire` used up its attempts here. A standby remembers it, or the role would go round for ever.
+    failure: Option<String>,
+}
+
+impl Commands {
+    pub(super) fn new(attempts: u32) -> Self {
+        Self {
+            attempts,
+            command: VipCommand::Release,
+            progress: Progress::Over,
+            job: 0,
+            failures: 0,
+            failure: None,
+        }
+    }
+
+    pub(super) fn duties(
+        &mut self,
+        now: BootMs,
+        want: Want,
+        is_held: bool,
+        notices: &mut Notices,
+        duties: &mut Vec<Duty>,
+    ) {
+        let wanted = match want {
+            Want::Hold | Want::Keep if is_held && self.attempts > 0 => VipCommand::Acquire,
+            Want::Drop | Want::Soon => VipCommand::Release,
+            Want::Hold | Want::Keep | Want::Lapse => self.command,
+        };
+        if wanted != self.command {
+            (self.command, self.progress, self.failures) = (wanted, Progress::DueAt(now), 0);
+            notices.clear((id::VIP_ACQUIRE_FAILED, ""));
+            notices.clear((id::VIP_RELEASE_FAILED, ""));
+        }
+        // A lease that is about to end starts no attempt, which could take the address from the next holder.
+        let may_start = self.command == VipCommand::Release || want != Want::Lapse;
+        if may_start && matches!(self.progress, Progress::DueAt(at) if now >= at) {
+            (self.progress, self.job) = (Progress::Running, self.job + 1);
+            duties.push(Duty::VipCommand {
+                job: self.job,
+                command: self.command,
+            });
+        }
+    }
+
+    pub(super) fn hear(&mut self, now: Now, job: u64, error: Option<String>, notices: &mut Notices) {
+        if job != self.job || self.progress != Progress::Running {
+            return;
+        }
+        let (id, advice) = match self.command {
+            VipCommand::Acquire => (
+                id::VIP_ACQUIRE_FAILED,
+                "Phones may not reach the VIP. vip-agent retries, and after the last attempt the PBX fails over if a \
+                 standby is ready.",
+            ),
+            VipCommand::Release => (
+                id::VIP_RELEASE_FAILED,
+                "Check that the address has moved to the active node, then run `holdfast clear`.",
+            ),
+        };
+        let Some(error) = error else {
+            notices.clear((id, ""));
+            self.failure.take_if(|_| self.command == VipCommand::Acquire);
+            (self.progress, self.failures) = (Progress::Over, 0);
+            return;
+        };
+        self.failures = self.failures.saturating_add(1);
+        let (name, attempt) = (self.command.name(), self.failures.min(self.attempts));
+        let what = format!(
+            "the VIP's {name} command failed in attempt {attempt} of {}: {error}",
+            self.attempts
+        );
+        notices.alarm(now, (id, ""), what, advice);
+        self.progress = match self.command {
+            _ if self.failures < self.attempts => Progress::DueAt(now.boot.plus(COMMAND_PAUSE)),
+            VipCommand::Acquire => {
+                self.failure = Some(error);
+                Progress::DueAt(now.boot.plus(KEEP_TRYING_EVERY))
+            }
+            VipCommand::Release => Progress::Over,
+        };
+    }
+
+    pub(super) fn is_pending(&self, command: VipCommand) -> bool {
+        self.command == command && self.progress != Progress::Over
+    }
+
+    /// Whether the network sends the address's traffic here, as far as the commands decide that.
+    pub(super) fn is_acquired(&self) -> bool {
+        self.attempts == 0 || (self.command, self.progress) == (VipCommand::Acquire, Progress::Over)
+    }
+
+    pub(super) fn has_given_up(&self) -> bool {
+        self.is_pending(VipCommand::Acquire) && self.failures >= self.attempts
+    }
+
+    /// Why this node, as a standby, should take over only if no other can.
+    pub(super) fn objection(&self) -> Option<String> {
+        let why = self.failure.as_ref()?;
+        Some(format!(
+            "the VIP's acquire command failed here when this node was active ({why}); fix the cause, then run `holdfast \
+             clear`"
+        ))
+    }
+
+    pub(super) fn forget_failures(&mut self) {
+        self.failure = None;
+    }
+}

@@ -1,0 +1,92 @@
+//! What the core decides about all VIPs together: their gate, and how long the loop may sleep.
+
+use std::time::Duration;
+
+use super::{Address, Core, Duty, VipCommand, Want};
+use crate::clock::BootMs;
+use crate::lease::Standing;
+
+/// Duties that depend on time alone are at most this late while anything is changing.
+const TICK: Duration = Duration::from_millis(20);
+/// The interval while nothing is changing. It is shorter than the pause that counts as having stood still.
+const CALM_TICK: Duration = Duration::from_millis(200);
+
+impl Core {
+    /// Returns the duties on the additional addresses that the steps since the last call have decided. Each comes with
+    /// the position of its address in `Vip::addresses`.
+    pub fn take_additional_duties(&mut self) -> Vec<(usize, Duty)> {
+        self.additional.take_duties()
+    }
+
+    /// Whether the kernel has each address, in the order of `Vip::addresses`.
+    pub fn vips_held(&self) -> impl Iterator<Item = bool> {
+        self.addresses().map(Address::held)
+    }
+
+    /// Whether this node has the lease, and no `acquire` command has yet to bring the traffic here.
+    pub fn is_serving(&self, now: BootMs) -> bool {
+        matches!(self.standing(now), Standing::Holding | Standing::Handover)
+            && !self.commands.is_pending(VipCommand::Acquire)
+    }
+
+    /// Whether an add or a renewal that was decided in an earlier step is still allowed.
+    pub fn may_renew(&self, now: BootMs) -> bool {
+        !self.lacks_gate(now) && matches!(self.want_address(now, self.standing(now)), Want::Hold | Want::Keep)
+    }
+
+    /// Whether the gate covered the VIPs at its last check.
+    pub fn is_gated(&self) -> bool {
+        self.is_gated
+    }
+
+    /// When the gate must close. It has to be set before the duties of a step are done. Zero means that there is nothing
+    /// to silence, and `None` that the gate of an earlier agent stays as it is.
+    pub fn gate_closes_at(&self) -> Option<BootMs> {
+        self.gate_closes_at
+    }
+
+    /// How long the next `Event::Tick` may wait.
+    pub fn next_tick_in(&self, now: BootMs) -> Duration {
+        let calm = match self.standing(now) {
+            _ if self.shutdown => Duration::ZERO,
+            Standing::Idle | Standing::Lost if self.pbx.all_stopped() && self.address_gone() => CALM_TICK,
+            Standing::Holding => {
+                let lease_left = self.facts.as_ref().map(|facts| facts.lease_left(now));
+                let addresses = self.addresses().map(|address| address.calm_for(now));
+                addresses.chain(lease_left).fold(self.pbx.calm_for(), Duration::min)
+            }
+            _ => Duration::ZERO,
+        };
+        calm.clamp(TICK, CALM_TICK)
+    }
+
+    pub(super) fn addresses(&self) -> impl Iterator<Item = &Address> {
+        self.address.iter().chain(self.additional.addresses())
+    }
+
+    /// The `acquire` command must reach its API from the node's own address.
+    pub(super) fn defer_sources(&mut self) {
+        let is_deferred = !self.commands.is_acquired();
+        let addresses = self.address.iter_mut().chain(self.additional.addresses_mut());
+        addresses.for_each(|address| address.defer_source(is_deferred));
+    }
+
+    /// Whether the lease may be used only behind a gate that this node does not have. The next holder would then not
+    /// wait for the addresses to expire, so they must be removed at once.
+    pub(super) fn lacks_gate(&self, now: BootMs) -> bool {
+        let needed_after = self.facts.as_ref().and_then(|facts| facts.gate_needed_after);
+        let least = self.address.as_ref().map_or(Duration::ZERO, Address::renew_min_lease);
+        !self.is_gated && needed_after.is_some_and(|after| after.since(now) < least)
+    }
+
+    /// The gate stays closed until the PBX is gone too, because NAT can send from an address that was removed.
+    pub(super) fn update_gate(&mut self, now: BootMs, standing: Standing) {
+        let lease_until = self.facts.as_ref().and_then(|facts| facts.lease_until);
+        self.gate_closes_at = match standing {
+            Standing::Waiting => None,
+            Standing::Holding | Standing::Handover => lease_until,
+            _ if self.address_gone() && self.pbx.all_stopped() => Some(BootMs(0)),
+            _ => Some(self.gate_closes_at.filter(|at| at.0 > 0).map_or(now, |at| at.min(now))),
+        };
+    }
+}
