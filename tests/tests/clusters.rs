@@ -48,4 +48,5 @@ mod takeover;
 mod torture;
 mod versions;
 mod vip;
+mod vip_failover;
 mod vip_network;

@@ -160,9 +160,10 @@ fn an_agent_that_hangs_loses_the_address_and_nothing_else() {
 
 /// A kernel looks for addresses that have run out when it likes: here it doesn't for as long as the test wants.
 #[test]
-fn an_address_that_outlives_its_time_is_waited_for() {
-    let lab = lab(LabOptions::default());
+fn an_address_without_a_gate_that_outlives_its_time_is_waited_for() {
+    let lab = lab(LabOptions::default().set("vip.gate", false));
     let former = ready(&lab);
+    crate::common::wait_status(&former, &["a failover waits for the VIP", "vip.gate is false"]);
     wait_held(&lab, &former);
     let vip = format!("{}/24", lab.vip());
     former.signal_daemon("vip-agent", Signal::STOP).unwrap();
