@@ -46,6 +46,7 @@ impl AgentFacts {
             eligible: report.eligible && can_mount,
             released_term: report.released_term,
             vip_held: report.vip_held,
+            vip_ungated: !report.vip_gated,
             units_healthy: report.units_healthy_unix_ms > 0,
             gives_up: report.gives_up,
             last_resort: report.last_resort && can_mount,
@@ -67,7 +68,9 @@ impl View {
         LeaseFacts {
             role: role.into(),
             term,
-            lease_until_ms: self.lease_until_ms,
+            // An agent of an older release has no gate and reads only the first field.
+            lease_until_ms: self.ungated_lease_until_ms,
+            gated_lease_until_ms: self.lease_until_ms,
             vip_not_before_ms: self.vip_not_before_ms,
             writable: self.role.accepts(),
             grace_until_ms: match self.role {
