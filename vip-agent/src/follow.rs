@@ -75,9 +75,7 @@ impl Follower {
                     .ok_or(std::io::Error::from(std::io::ErrorKind::NotConnected)),
             )
         });
-        let channel = endpoint()
-            .connect_with_connector(connector)
-            .await?;
+        let channel = endpoint().connect_with_connector(connector).await?;
         let reports = outgoing(self.reports.clone());
         let mut facts = AgentClient::new(channel).follow(reports).await?.into_inner();
         info!("connected to the daemon at {}", self.socket.display());

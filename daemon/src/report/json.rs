@@ -1,6 +1,8 @@
 //! Status for programs. Keys are only ever added; a number that isn't known is null.
 
-use holdfast_proto::control::{ClusterStatus, Connection, Failover, Link, Notice, RecordingsStatus, Snapshot, UnitStatus};
+use holdfast_proto::control::{
+    ClusterStatus, Connection, Failover, Link, Notice, RecordingsStatus, Snapshot, UnitStatus,
+};
 use serde_json::{Value, json};
 
 use super::Problem;

@@ -1,8 +1,8 @@
 //! The settings of one node, already validated.
 
 use crate::id::NodeId;
-use holdfast_storage::log::placement::Thresholds;
 use crate::raft::lease::Timing;
+use holdfast_storage::log::placement::Thresholds;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]

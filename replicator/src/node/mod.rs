@@ -44,8 +44,8 @@ pub use checks::CheckError;
 #[cfg(any(test, fuzzing))]
 pub(crate) use checks::decode_result;
 pub use config::{Config, Limits};
-pub use event::{Action, Actions, Command, Event, FEATURES, Handshake, Observation, PeerEvent, Phase};
 pub use drill::DrillError;
+pub use event::{Action, Actions, Command, Event, FEATURES, Handshake, Observation, PeerEvent, Phase};
 pub use recipient::{Recipient, ReplyTo};
 pub use shared::Shared;
 pub use start::Started;
@@ -194,7 +194,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             if let PeerMessage::State(state) = &mut message {
                 state.third_store = self.store_ids.vouches(to);
             }
-            if !self.store_ids.is_strange(to) && !self.is_isolated()
+            if !self.store_ids.is_strange(to)
+                && !self.is_isolated()
                 && let Some(message) = self.fanout.push(NodeId(to), message)
             {
                 self.actions.push(Action::Send(NodeId(to), message));

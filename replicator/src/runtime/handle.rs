@@ -300,7 +300,7 @@ impl Handle {
 
     /// Calls `Applier::snapshot` between two batches. Returns `None` during redo, or if applying has stopped.
     pub async fn snapshot(&self, directory: String) -> Option<Arc<RealSnapshot>> {
-        let snapshot = self.repair(None, |done| RepairWork::Snapshot(directory, done)).await;
+        let snapshot = self.repair(|done| RepairWork::Snapshot(directory, done)).await;
         snapshot.flatten()?.downcast().ok()
     }
 

@@ -174,6 +174,7 @@ mod tests {
                 let raft = RaftMessage {
                     message,
                     sent_at_ms: 0,
+                    vip_gated: false,
                     last_index: self.last,
                 };
                 assert_eq!(self.fanout.push(NodeId(to), PeerMessage::Raft(raft)), None);

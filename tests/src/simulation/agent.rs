@@ -37,7 +37,7 @@ impl Kernel {
         self.until_us = Some(now_us + valid_us + random.between(0, OVERSHOOT_US));
     }
 
-    fn drop_it(&mut self) {
+    pub(super) fn drop_it(&mut self) {
         self.until_us = None;
     }
 }

@@ -10,8 +10,8 @@
 
 mod additional;
 mod address;
-mod daemon_exit;
 mod commands;
+mod daemon_exit;
 mod notices;
 mod orders;
 mod pbx;
@@ -45,9 +45,9 @@ use std::time::Duration;
 use holdfast_config::Config;
 
 pub use address::{Address, AddressEvent, Want};
-pub use daemon_exit::ExitNotice;
 pub(crate) use commands::COMMAND_PAUSE;
 pub use commands::VipCommand;
+pub use daemon_exit::ExitNotice;
 pub use notices::Notice;
 pub(crate) use notices::id;
 pub use pbx::{Goal, Pbx, ReloadedUnit};
