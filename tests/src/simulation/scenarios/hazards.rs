@@ -58,8 +58,9 @@ pub fn the_role_returns_within_the_grace_period(world: &mut World) {
     }
 }
 
-/// The agent hangs just before the lease expires, so only the kernel removes the address.
+/// The agent hangs just before the lease expires, and it has no gate, so only the address's lifetime ends it.
 pub fn the_agent_hangs_as_the_lease_expires(world: &mut World) {
+    world.vip_mix.ungated_agents = 1000;
     world.expect_recovery();
     world.clients.rest_until_us = FOR_GOOD;
     for _ in 0..12 {
