@@ -9,6 +9,7 @@ use bytes::Bytes;
 use holdfast_storage::data;
 use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::disk::{Disk, DiskFile, OpenHow};
+use holdfast_storage::log::placement::Thresholds;
 use holdfast_storage::meta::class::Class;
 use holdfast_storage::meta::digest;
 use holdfast_storage::meta::record::Inode;
@@ -21,6 +22,7 @@ use holdfast_storage::types::{Ino, Time};
 use std::collections::BTreeMap;
 
 const FILE: &str = "store-2.txt";
+const FILE_3: &str = "store-3.txt";
 const CALLER: Caller = Caller {
     uid: 1000,
     gid: 100,
@@ -55,7 +57,20 @@ fn create(parent: Ino, name: &'static str, mode: u32, target: &'static str, clas
 
 /// A directory with a class, a file with a hole and an attribute, a link; the last two changes are in the log alone.
 fn live() -> Node<SimDisk> {
+    live_in(2)
+}
+
+/// In format 3, the first write has placed blocks and nothing of it is applied.
+fn live_in(format: u32) -> Node<SimDisk> {
     let mut node = Node::format(SimDisk::new(), now(0));
+    if format == 3 {
+        Identity::upgrade_to(&node.disk, format).expect("the disk takes it");
+        node.checkpoint().expect("the disk takes it");
+        node.placing = Some(Thresholds {
+            write_bytes: 0,
+            after_bytes: 0,
+        });
+    }
     let write = |offset, data: &[u8]| Op::Write {
         ino: CALL,
         offset,
@@ -89,8 +104,10 @@ fn live() -> Node<SimDisk> {
         node.append().expect("the disk takes it");
     };
     all(&mut node, &first);
-    node.apply(usize::MAX).expect("applies");
-    node.checkpoint().expect("the disk takes it");
+    if format == 2 {
+        node.apply(usize::MAX).expect("applies");
+        node.checkpoint().expect("the disk takes it");
+    }
     all(&mut node, &last);
     open::mark_clean(&node.disk, node.logged()).expect("the disk takes it");
     node
@@ -112,7 +129,8 @@ fn files() -> Vec<String> {
 /// Files by `path:length`, without the zeros at their ends; keys by `meta:digits`.
 fn recording(node: &Node<SimDisk>) -> BTreeMap<String, Vec<u8>> {
     let mut all = BTreeMap::new();
-    for path in files() {
+    let placed = node.placing.map(|_| "placed".to_owned());
+    for path in files().into_iter().chain(placed) {
         let file = node.disk.open(&path, OpenHow::default()).expect("it is there");
         let len = file.len().expect("reads");
         let mut bytes = vec![0; len as usize];
@@ -131,10 +149,14 @@ fn recording(node: &Node<SimDisk>) -> BTreeMap<String, Vec<u8>> {
 }
 
 fn restored() -> (SimDisk, SimMeta) {
+    restored_from(FILE)
+}
+
+fn restored_from(file: &str) -> (SimDisk, SimMeta) {
     let (disk, meta) = (SimDisk::new(), SimMeta::new());
     disk.create_dir("log").expect("a new disk");
     data::DataFiles::format(&disk).expect("a new disk");
-    for (name, bytes) in fixtures::read(FILE) {
+    for (name, bytes) in fixtures::read(file) {
         if let Some(digits) = name.strip_prefix("meta:") {
             let pairs = digits.as_bytes().chunks(2);
             let key: Vec<u8> = pairs
@@ -197,6 +219,15 @@ fn is_as_it_was(disk: SimDisk, meta: SimMeta) -> Node<SimDisk> {
 fn a_recorded_store_is_what_it_was() {
     let (disk, meta) = restored();
     is_as_it_was(disk, meta);
+}
+
+#[test]
+fn a_recorded_store_with_placed_blocks_is_what_it_was() {
+    let (disk, meta) = restored_from(FILE_3);
+    is_as_it_was(disk, meta);
+    let today = live_in(3);
+    assert_eq!(today.store.placements.bytes(), 8192);
+    assert_eq!(recording(&today), fixtures::read(FILE_3));
 }
 
 /// A node of the release before reads what this one writes.
@@ -286,8 +317,9 @@ fn other_formats_are_refused_with_a_way() {
 #[test]
 #[ignore = "records a store where none is recorded"]
 fn a_store_is_recorded() {
-    let all = recording(&live());
-    let all: Vec<_> = all.iter().map(|(name, bytes)| (name.as_str(), bytes.clone())).collect();
-    assert_eq!(Identity::read(&live().disk).expect("readable"), Some(identity()));
-    fixtures::add(FILE, &all);
+    for (format, file) in [(2, FILE), (3, FILE_3)] {
+        let all = recording(&live_in(format));
+        let all: Vec<_> = all.iter().map(|(name, bytes)| (name.as_str(), bytes.clone())).collect();
+        fixtures::add(file, &all);
+    }
 }

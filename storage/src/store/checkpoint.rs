@@ -157,8 +157,10 @@ pub fn run<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreError
     store.meta.flush()?;
     // Crash here: redo starts at the older checkpoint and does again what is already stable.
     publish(store.data.disk(), index)?;
-    // Both slots get it. Placed blocks rely on redo never starting earlier, even if one slot becomes unreadable.
-    publish(store.data.disk(), index)?;
+    if store.placements.is_enabled() {
+        // Placed blocks rely on redo never starting earlier, even if one slot becomes unreadable.
+        publish(store.data.disk(), index)?;
+    }
     store.set_checkpointed(index);
     Ok(index)
 }

@@ -12,6 +12,7 @@ use holdfast_storage::disk::Disk;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::integrity::check::Part;
 use holdfast_storage::log::effects::{Effect, Entry};
+use holdfast_storage::log::placement::Thresholds;
 use holdfast_storage::log::{Geometry, HardState, Log, LogEntry, LogError};
 use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::open::{self, Opened};
@@ -46,6 +47,8 @@ pub struct Node<D: Disk> {
     pub applier: Applier<D, SimMeta>,
     /// Sequenced and not in the log yet.
     pub waiting: Vec<LogEntry>,
+    /// Which writes the log places. By default it places none.
+    pub placing: Option<Thresholds>,
     pub clean: bool,
     pub torn: Option<String>,
 }
@@ -108,6 +111,7 @@ impl<D: Disk> Node<D> {
             log,
             applier,
             waiting: Vec::new(),
+            placing: None,
             clean,
             torn: recovered.torn,
         })
@@ -156,7 +160,7 @@ impl<D: Disk> Node<D> {
             vote: 1,
             commit: LogIndex::ZERO,
         };
-        self.log.append(Some(state), &self.waiting)?;
+        self.log.append_placing(Some(state), &self.waiting, self.placing)?;
         self.waiting.clear();
         Ok(())
     }

@@ -24,6 +24,7 @@ use crate::data::sums::Sum;
 use crate::types::{BLOCK, Ino, LogIndex};
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Which writes are placed.
@@ -70,6 +71,7 @@ pub struct Placements {
     state: Mutex<State>,
     /// Held while blocks are placed, and during a repair.
     turn: Mutex<()>,
+    was_allowed: AtomicBool,
 }
 
 #[derive(Default)]
@@ -145,6 +147,11 @@ impl Placements {
             let mut earlier = state.by_index.range(..index).map(|(_, placed)| placed);
             state.by_file.get(&change.ino).is_some_and(overlaps) && earlier.any(is_hit)
         })
+    }
+
+    /// Returns true if the log has placed blocks or has been allowed to place them.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.was_allowed.load(Ordering::Relaxed) || self.bytes() > 0
     }
 
     /// Records that this checkpoint is published.

@@ -12,6 +12,7 @@ use crate::types::{BLOCK, Ino, LogIndex, MAX_WRITE};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// The most writes in flight.
 const DEPTH: usize = 4;
@@ -71,6 +72,9 @@ impl<D: Disk> Placer<D> {
         thresholds: Option<Thresholds>,
     ) -> Result<BTreeMap<LogIndex, Placed>, StoreError> {
         self.fresh.set_checkpoint(self.placements.checkpoint());
+        self.placements
+            .was_allowed
+            .fetch_or(thresholds.is_some(), Ordering::Relaxed);
         let thresholds = thresholds.filter(|_| !self.has_failed);
         let candidates = entries.iter().filter_map(|entry| self.observe(entry, thresholds));
         let candidates: Vec<_> = candidates.collect();
