@@ -92,8 +92,8 @@ pub fn a_divergent_standby_serves_if_no_other_can(world: &mut World) {
 
 /// Each node knows the divergent replica from its own store, before any digests are compared again.
 pub fn the_finding_survives_a_power_failure(world: &mut World) {
-    let how = world.random.one_of(&Divergence::ALL);
-    let (_, divergent) = diverge(world, how, a_standby);
+    // Redo could overwrite a changed value or block, but not this key.
+    let (_, divergent) = diverge(world, Divergence::StrayKey, a_standby);
     world.run_for(SECOND / 10);
     NODES.into_iter().for_each(|id| world.cut_power(id));
     world.restore_everything();
