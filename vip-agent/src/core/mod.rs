@@ -525,10 +525,10 @@ impl Core {
                 if !self.same_session(&facts) {
                     self.stale = !self.pbx.all_stopped();
                     self.pbx.begin_role();
-                } else if let Some(address) = &mut self.address
-                    && self.facts.as_ref().is_some_and(|last| last.role == Role::Suspended)
-                {
-                    address.resume(now.boot, facts.vip_not_before);
+                } else if self.facts.as_ref().is_some_and(|last| last.role == Role::Suspended) {
+                    for address in self.addresses_mut() {
+                        address.resume(now.boot, facts.vip_not_before);
+                    }
                 }
                 self.session = Some(facts.term);
                 self.role_term = facts.term;

@@ -48,7 +48,7 @@ impl Core {
     /// How long the next `Event::Tick` may wait.
     pub fn next_tick_in(&self, now: BootMs) -> Duration {
         let calm = match self.standing(now) {
-            _ if self.shutdown => Duration::ZERO,
+            _ if self.shutdown || self.exit_notice.is_some() => Duration::ZERO,
             Standing::Idle | Standing::Lost if self.pbx.all_stopped() && self.address_gone() => CALM_TICK,
             Standing::Holding => {
                 let lease_left = self.facts.as_ref().map(|facts| facts.lease_left(now));
@@ -64,11 +64,14 @@ impl Core {
         self.address.iter().chain(self.additional.addresses())
     }
 
+    pub(super) fn addresses_mut(&mut self) -> impl Iterator<Item = &mut Address> {
+        self.address.iter_mut().chain(self.additional.addresses_mut())
+    }
+
     /// The `acquire` command must reach its API from the node's own address.
     pub(super) fn defer_sources(&mut self) {
         let is_deferred = !self.commands.is_acquired();
-        let addresses = self.address.iter_mut().chain(self.additional.addresses_mut());
-        addresses.for_each(|address| address.defer_source(is_deferred));
+        self.addresses_mut().for_each(|address| address.defer_source(is_deferred));
     }
 
     /// Whether the lease may be used only behind a gate that this node does not have. The next holder would then not

@@ -70,6 +70,8 @@ struct Node {
     is_source: [bool; 2],
     /// The kernel refuses the second address.
     refuses: bool,
+    /// The kernel does not remove the second address.
+    keeps: bool,
     commands: Vec<(u64, VipCommand)>,
 }
 
@@ -92,6 +94,7 @@ impl Node {
             present: [false; 2],
             is_source: [false; 2],
             refuses: false,
+            keeps: false,
             commands: Vec::new(),
         }
     }
@@ -121,7 +124,7 @@ impl Node {
                 }
             }
             Duty::DropVip | Duty::ReadVip => {
-                self.present[position] &= duty == Duty::ReadVip;
+                self.present[position] &= duty == Duty::ReadVip || (self.keeps && position == 1);
                 AddressEvent::Read {
                     present: self.present[position],
                     interface: Ok("eth0".to_owned()),
@@ -234,4 +237,34 @@ fn an_additional_address_that_fails_is_named_and_does_not_stop_the_first() {
     assert!(node.core.address_ready() && node.core.gives_up(at(node.now)));
     node.pass(Role::Standby, 500);
     assert!(node.core.is_last_resort(at(node.now)));
+}
+
+#[test]
+fn an_exit_is_reported_once_every_address_is_gone() {
+    let mut node = Node::new();
+    node.pass(Role::Active, 1000);
+    node.end(VipCommand::Acquire, None);
+    node.keeps = true;
+    node.step(Event::DaemonExited { boot: 42 });
+    assert_eq!(node.present, [false, true]);
+    assert_eq!(node.core.gate_closes_at(), Some(BootMs(node.now)));
+    assert_eq!(node.core.take_exit_notice(BootMs(node.now)), None);
+    node.keeps = false;
+    node.now += 100;
+    node.step(Event::Tick);
+    assert_eq!(node.core.next_tick_in(BootMs(node.now)), Duration::from_millis(20));
+    let notice = node.core.take_exit_notice(BootMs(node.now));
+    assert_eq!(notice, Some(ExitNotice { boot: 42, term: 7 }));
+    // The notice has not waited for this command.
+    node.end(VipCommand::Release, None);
+}
+
+#[test]
+fn a_role_that_resumes_adds_every_address_without_probes() {
+    let mut node = Node::new();
+    node.pass(Role::Active, 4000);
+    node.pass(Role::Suspended, 500);
+    assert_eq!(node.present, [false; 2]);
+    node.pass(Role::Active, 50);
+    assert_eq!(node.present, [true; 2]);
 }
