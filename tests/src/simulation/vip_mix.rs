@@ -10,6 +10,8 @@ pub struct VipMix {
     /// The chances, in thousandths, that a daemon is of an older release and that an agent has no gate.
     pub older_daemons: u64,
     pub ungated_agents: u64,
+    /// Whether gates are lost at random times. That removes the VIP for a moment, so scenarios leave it out.
+    pub has_flaky_gates: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +33,7 @@ impl VipMix {
             seed: random.next(),
             older_daemons,
             ungated_agents,
+            has_flaky_gates: true,
         }
     }
 
@@ -39,7 +42,10 @@ impl VipMix {
         if !random.chance(self.ungated_agents) {
             return AgentKind::Gated;
         }
-        random.one_of(&[AgentKind::Ungated, AgentKind::Flaky, AgentKind::Older])
+        match random.one_of(&[AgentKind::Ungated, AgentKind::Flaky, AgentKind::Older]) {
+            AgentKind::Flaky if !self.has_flaky_gates => AgentKind::Ungated,
+            kind => kind,
+        }
     }
 }
 

@@ -182,23 +182,66 @@ pub fn the_wait_for_the_vip_depends_on_how_the_lease_ended(world: &mut World) {
     }
 }
 
+fn lose_gate(world: &mut World, id: u64) {
+    world.machines[id as usize - 1].agent.as_mut().expect("it runs").kind = AgentKind::Ungated;
+}
+
+/// The agent has then renewed the VIP for as long as it may, and cannot remove it.
+fn kill_agent_as_the_lease_expires(world: &mut World, id: u64) {
+    let is_about_to_expire = |world: &World| {
+        let now_ms = world.machines[id as usize - 1].clock.at_ms(world.now_us);
+        !world.replica(id).may_answer(now_ms + 20)
+    };
+    world.expect_within(FAILOVER_US, "the lease expires", is_about_to_expire);
+    world.kill_agent(id);
+}
+
+/// Keeps the deposed node isolated until its VIP has expired, so that no probe finds it.
+fn keep_isolated(world: &mut World) {
+    world.run_for(2 * SECOND);
+}
+
 /// Only one standby hears the heartbeats of a node that has lost its gate. That standby restarts or not, and either
 /// standby may win. The winner must not add the VIP early, although one of the two remembers nothing but a gate.
 pub fn one_standby_knows_that_the_gate_is_lost(world: &mut World) {
     restart_agents(world, 0, 0);
-    for _ in 0..3 {
+    for _ in 0..8 {
         vip_wait_after(world, |world, old| {
+            // The logs become equal, so the standby that hears nothing can still win.
+            world.clients.rest_until_us = world.now_us + 3 * SECOND;
+            world.run_for(SECOND);
             let (witness, unaware) = world.others(old);
             world.net.cut(old, unaware, FOR_GOOD);
-            world.machines[old as usize - 1].agent.as_mut().expect("it runs").kind = AgentKind::Ungated;
-            world.run_for(SECOND / 2);
+            lose_gate(world, old);
+            world.run_between(SECOND / 2, SECOND);
             assert!(world.machines[old as usize - 1].answers_for_vip(world.now_us));
             world.cut_off(old);
-            world.kill_agent(old);
-            if world.random.chance(500) {
+            if world.random.chance(300) {
                 world.stop_replica(witness);
                 world.boot(witness);
             }
+            kill_agent_as_the_lease_expires(world, old);
+            keep_isolated(world);
         });
+    }
+}
+
+/// The successor does not wait, so the old VIP must be silent when its lease ends. Either the gate closes, or the agent
+/// has lost the gate too late to tell anybody and has removed the VIP.
+pub fn a_gated_lease_leaves_no_vip_behind(world: &mut World) {
+    restart_agents(world, 0, 0);
+    for _ in 0..3 {
+        let with_gate = vip_wait_after(world, |world, old| {
+            world.cut_off(old);
+            kill_agent_as_the_lease_expires(world, old);
+            keep_isolated(world);
+        });
+        let without_gate = vip_wait_after(world, |world, old| {
+            world.cut_off(old);
+            lose_gate(world, old);
+            kill_agent_as_the_lease_expires(world, old);
+            keep_isolated(world);
+        });
+        assert_eq!((with_gate, without_gate), (0, 0));
     }
 }

@@ -64,4 +64,5 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     takeover::a_promise_does_not_hold_against_its_leader,
     takeover::a_drill_is_a_failover,
     takeover::earlier_promises_hold_against_the_leader,
+    leases::a_gated_lease_leaves_no_vip_behind,
 ];
