@@ -10,6 +10,7 @@ mod inventory;
 mod objects;
 mod purge;
 mod records;
+mod renames;
 mod service;
 mod upkeep;
 mod wav;
@@ -118,7 +119,7 @@ pub(crate) fn rules(settings: &Settings) -> RecordingRules {
         keep_replaced: settings.keep_replaced,
         keep_deleted: settings.keep_deleted,
         keep_bytes: settings.keep_bytes,
-        report_renames: settings.archive.is_some(),
+        report_renames: settings.archive.is_some() || settings.keep_truncated,
     }
 }
 

@@ -23,6 +23,7 @@ use tokio::sync::oneshot;
 
 use super::header::Outcome;
 use super::records::{PAGE, after, attributes, delete, put, unchanged};
+use super::renames::Renames;
 use super::{Session, archiver, lock};
 use crate::escape::escape;
 
@@ -79,6 +80,7 @@ struct Upkeep {
     later: BTreeMap<Ino, (u64, Cause)>,
     /// The directories that have a new path, each with the cookie after which its files are still to be looked at.
     renamed: Vec<(Ino, u64)>,
+    renames: Renames,
 }
 
 pub(super) async fn run(session: Arc<Session>) {
@@ -91,6 +93,7 @@ pub(super) async fn run(session: Arc<Session>) {
         had_room_ms: boottime_ms(),
         later: BTreeMap::new(),
         renamed: Vec::new(),
+        renames: Renames::default(),
     };
     let mut last_error = String::new();
     loop {
@@ -130,6 +133,7 @@ impl Upkeep {
         self.take_changes();
         self.look_again();
         let outcome = (self.expire_versions().and(self.scan())).and(self.follow_renamed_directories());
+        let outcome = outcome.and(self.renames.apply(&self.session));
         let age_ms = lock(&self.session.backlog).age_ms(boottime_ms());
         let mut report = lock(&self.session.report);
         report.backlog_age_ms = age_ms;
@@ -143,12 +147,15 @@ impl Upkeep {
         if let Some(why) = changes.not_kept {
             lock(&self.session.report).not_kept = Some((why, unix_ms()));
         }
+        let has_versions = self.session.kept().is_ok_and(|kept| kept.is_some_and(|kept| kept.count > 0));
+        let follows_renames = has_versions || self.settings.archive.is_some();
         for changed in changes.files {
             match changed {
+                Changed::Name(..) if !follows_renames => {}
                 Changed::File(ino) => self.look(ino, Cause::Change),
                 Changed::Name(parent, name) => match self.session.handle.store().lookup(parent, &name) {
                     Ok((ino, inode)) if inode.is_dir() => self.renamed.push((ino, 0)),
-                    Ok((ino, _)) => self.look(ino, Cause::Change),
+                    Ok((ino, _)) => self.look_at_renamed(ino),
                     // The name has gone again.
                     Err(_) => {}
                 },
@@ -156,7 +163,14 @@ impl Upkeep {
         }
     }
 
-    /// Looks at the files below renamed directories, whose archived copies are listed under their old paths.
+    fn look_at_renamed(&mut self, ino: Ino) {
+        if let Err(error) = self.renames.note(&self.session, ino) {
+            tracing::debug!(%ino, "cannot follow the rename of a recording: {error:#}");
+        }
+        self.look(ino, Cause::Change);
+    }
+
+    /// Looks at the files below renamed directories, whose versions and copies are listed under their old paths.
     fn follow_renamed_directories(&mut self) -> Result<()> {
         let until_ms = boottime_ms() + WORK_MS;
         while boottime_ms() < until_ms
@@ -167,7 +181,7 @@ impl Upkeep {
             for (_, child) in page {
                 match child.kind {
                     libc::S_IFDIR => self.renamed.push((child.ino, 0)),
-                    _ => self.look(child.ino, Cause::Change),
+                    _ => self.look_at_renamed(child.ino),
                 }
             }
         }

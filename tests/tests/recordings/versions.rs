@@ -108,7 +108,7 @@ fn replaced_and_deleted_recordings_are_kept_within_the_limits_of_space_and_time(
     fs::remove_dir_all(directory.join("a")).unwrap();
     fs::write(&huge, b"").unwrap();
 
-    wait_until("the space limit", || kept_versions(&active) == Some(2));
+    wait_until("the space limit", || listed(&active, &directory, "versions").len() == 2);
     let versions = listed(&active, &directory, "versions");
     assert_eq!(
         [&versions[0]["reason"], &versions[1]["reason"]],

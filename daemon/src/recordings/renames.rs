@@ -1,0 +1,70 @@
+//! Lists the kept versions of a renamed recording under its new path, so that a purge of that path finds them even
+//! after the file has been deleted.
+
+use std::collections::HashMap;
+
+use anyhow::Result;
+use holdfast_replicator::api::Wait;
+use holdfast_replicator::clock::boottime_ms;
+use holdfast_storage::meta::record::Inode;
+use holdfast_storage::meta::recordings::Version;
+use holdfast_storage::plan::op::Step;
+use holdfast_storage::types::{Ino, Time};
+
+use super::Session;
+use super::records::unchanged;
+
+/// The most files that wait. While the others exist, their versions are still found by their birth time.
+const FILES_MAX: usize = 100_000;
+/// A pass over the versions is followed by a pause that is this many times as long.
+const PAUSE_FACTOR: u64 = 20;
+
+#[derive(Default)]
+pub(super) struct Renames {
+    /// By the birth time, which a file shares with its versions.
+    files: HashMap<Time, Ino>,
+    next_pass_ms: u64,
+}
+
+impl Renames {
+    pub(super) fn note(&mut self, session: &Session, ino: Ino) -> Result<()> {
+        let Some(kept) = session.kept()?.filter(|kept| kept.count > 0) else {
+            return Ok(());
+        };
+        // A file that is younger than the last change to the versions has none, which is the usual case.
+        let last_change = session.inode(kept.directory)?.map(|directory| directory.mtime);
+        let may_have_versions = |inode: &Inode| Some(inode.btime) <= last_change;
+        if let Some(inode) = session.recording(ino)?.filter(may_have_versions)
+            && self.files.len() < FILES_MAX
+        {
+            self.files.insert(inode.btime, ino);
+        }
+        Ok(())
+    }
+
+    pub(super) fn apply(&mut self, session: &Session) -> Result<()> {
+        let began_ms = boottime_ms();
+        if self.files.is_empty() || began_ms < self.next_pass_ms {
+            return Ok(());
+        }
+        for version in session.versions() {
+            let version = version?;
+            if let Some(inode) = session.inode(version.ino)?
+                && let Some(&file) = self.files.get(&inode.btime)
+                && session.recording(file)?.is_some()
+                && let Some(place) = session.files.place_of(file)?
+                && place.path != version.path
+            {
+                let path = place.path;
+                let version = Version { path, ..version };
+                let (key, value) = (version.key(), Some(version.encode()));
+                // The condition keeps a version that has just been purged from being listed again.
+                let steps = vec![unchanged(version.ino, &inode), Step::Record { key, value }];
+                session.files.commit(steps, Wait::Sequenced)?;
+            }
+        }
+        self.files = HashMap::new();
+        self.next_pass_ms = began_ms + (boottime_ms() - began_ms) * PAUSE_FACTOR;
+        Ok(())
+    }
+}
