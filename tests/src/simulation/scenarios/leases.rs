@@ -201,29 +201,46 @@ fn keep_isolated(world: &mut World) {
     world.run_for(2 * SECOND);
 }
 
-/// Only one standby hears the heartbeats of a node that has lost its gate. That standby restarts or not, and either
-/// standby may win. The winner must not add the VIP early, although one of the two remembers nothing but a gate.
+/// The active node loses its gate and is then cut off, while `unaware` hears none of its heartbeats.
+fn lose_gate_unnoticed(world: &mut World, old: u64, unaware: u64) {
+    // The logs become equal, so the standby that hears nothing can still win.
+    world.clients.rest_until_us = world.now_us + 3 * SECOND;
+    world.run_for(SECOND);
+    world.net.cut(old, unaware, FOR_GOOD);
+    lose_gate(world, old);
+    // The second campaign of `unaware` then comes just after the other standby's promise has ended.
+    world.run_for(SECOND * 4 / 5);
+    assert!(world.machines[old as usize - 1].answers_for_vip(world.now_us));
+    world.cut_off(old);
+}
+
+/// Only one standby hears the heartbeats of a node that has lost its gate. That standby restarts, or leaves the role to
+/// the other. The winner must not add the VIP early, although one of the two remembers nothing but a gate.
 pub fn one_standby_knows_that_the_gate_is_lost(world: &mut World) {
     restart_agents(world, 0, 0);
-    for _ in 0..8 {
+    let mut has_believed_its_voter = false;
+    for _ in 0..4 {
         vip_wait_after(world, |world, old| {
-            // The logs become equal, so the standby that hears nothing can still win.
-            world.clients.rest_until_us = world.now_us + 3 * SECOND;
-            world.run_for(SECOND);
             let (witness, unaware) = world.others(old);
-            world.net.cut(old, unaware, FOR_GOOD);
-            lose_gate(world, old);
-            world.run_between(SECOND / 2, SECOND);
-            assert!(world.machines[old as usize - 1].answers_for_vip(world.now_us));
-            world.cut_off(old);
-            if world.random.chance(300) {
-                world.stop_replica(witness);
-                world.boot(witness);
-            }
+            lose_gate_unnoticed(world, old, unaware);
+            world.stop_replica(witness);
+            world.boot(witness);
             kill_agent_as_the_lease_expires(world, old);
             keep_isolated(world);
         });
+        let wait_ms = vip_wait_after(world, |world, old| {
+            let (witness, unaware) = world.others(old);
+            // Without its agent, it votes but does not campaign.
+            world.kill_agent(witness);
+            lose_gate_unnoticed(world, old, unaware);
+            kill_agent_as_the_lease_expires(world, old);
+            keep_isolated(world);
+            assert_ne!(world.active(), Some(witness));
+        });
+        // After a late election the VIP has expired, and there is no wait.
+        has_believed_its_voter |= wait_ms == VIP_WAIT_MS;
     }
+    assert!(has_believed_its_voter, "the winner never waited for the ungated VIP");
 }
 
 /// The successor does not wait, so the old VIP must be silent when its lease ends. Either the gate closes, or the agent
