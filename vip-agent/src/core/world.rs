@@ -43,6 +43,8 @@ pub(super) struct World {
     pub(super) other: (u64, u64),
     /// The first question about another owner in this role, since the address was last here.
     asking_since: Option<u64>,
+    /// A suspended role continues long after the previous holder's time, so the next add needs no probes.
+    is_resuming: bool,
     pub(super) has_link: bool,
     pub(super) route_problem: Option<String>,
     pub(super) has_default_route: bool,
@@ -110,6 +112,7 @@ impl World {
             unit_takes: 30,
             other: (0, 0),
             asking_since: None,
+            is_resuming: false,
             has_link: true,
             route_problem: None,
             has_default_route: false,
@@ -219,9 +222,14 @@ impl World {
     }
 
     fn decide(&mut self, event: Event) -> Vec<Duty> {
+        if let (Event::Facts(facts), Some(last)) = (&event, &self.core.facts) {
+            let resumes = last.role == Role::Suspended && self.now >= facts.vip_not_before.0 + 3000;
+            self.is_resuming = (self.is_resuming || resumes) && !matches!(facts.role, Role::Standby | Role::Lost);
+        }
         let duties = self.core.step(at(self.now), event);
         for duty in &duties {
             self.suspect(*duty);
+            self.is_resuming &= *duty != Duty::AddVip;
             match duty {
                 Duty::AskForVip { .. } => self.asking_since = self.asking_since.or(Some(self.now)),
                 Duty::AddVip | Duty::RenewVip => self.asking_since = None,
@@ -388,7 +396,7 @@ impl World {
                 let seen = self.another_has_it() && self.now >= self.other.0 + 150;
                 let waited = self.asking_since.is_some_and(|since| self.now >= since + 3000);
                 assert!(
-                    duty == Duty::RenewVip || !seen || waited,
+                    duty == Duty::RenewVip || !seen || waited || self.is_resuming,
                     "added while another machine has it"
                 );
             }
