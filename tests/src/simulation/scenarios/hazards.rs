@@ -83,7 +83,7 @@ pub fn the_agent_hangs_as_the_lease_expires(world: &mut World) {
     }
 }
 
-/// The PBX must start again soon after the cause is gone, although every node has given up on it.
+/// Every node gives up on the PBX. One of them must still take the role, and start the PBX soon after the cause is gone.
 pub fn the_pbx_fails_on_all_nodes(world: &mut World) {
     world.expect_recovery();
     world.clients.rest_until_us = FOR_GOOD;
@@ -93,4 +93,8 @@ pub fn the_pbx_fails_on_all_nodes(world: &mut World) {
         machine.agent.iter_mut().for_each(Agent::loses_unit);
     }
     world.run_for(40 * SECOND);
+    let active = world.active_or(1);
+    world.cut_off(active);
+    world.expect_successor(active);
+    world.run_for(15 * SECOND);
 }
