@@ -4,7 +4,7 @@
 #[path = "../../tests/recorded.rs"]
 mod fixtures;
 
-use crate::node::{Node, identity};
+use crate::node::Node;
 use bytes::Bytes;
 use holdfast_storage::data;
 use holdfast_storage::disk::sim::SimDisk;

@@ -111,7 +111,10 @@ fn a_store_of_another_cluster_node_or_version_is_refused() {
             identity(&own, &format!("node {}", standby.name()), "node n9"),
             "belongs to node n9",
         ),
-        (identity(&own, "format 2", "format 999"), "the store has format 999"),
+        (
+            identity(&own, own.lines().next().unwrap(), "holdfast store, format 999"),
+            "the store has format 999",
+        ),
         (own.replacen("node", "nodE", 1), "checksum mismatch"),
     ];
     for (text, said) in foreign {

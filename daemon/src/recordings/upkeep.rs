@@ -147,7 +147,10 @@ impl Upkeep {
         if let Some(why) = changes.not_kept {
             lock(&self.session.report).not_kept = Some((why, unix_ms()));
         }
-        let has_versions = self.session.kept().is_ok_and(|kept| kept.is_some_and(|kept| kept.count > 0));
+        let has_versions = self
+            .session
+            .kept()
+            .is_ok_and(|kept| kept.is_some_and(|kept| kept.count > 0));
         let follows_renames = has_versions || self.settings.archive.is_some();
         for changed in changes.files {
             match changed {

@@ -9,7 +9,9 @@ use crate::error::StoreError;
 use crate::meta::Meta;
 use crate::store::Store;
 use crate::types::{LogIndex, NUMBER_MAX};
+use std::cell::Cell;
 use std::io::ErrorKind;
+use std::sync::PoisonError;
 
 const SLOTS: [&str; 2] = ["checkpoint.a", "checkpoint.b"];
 const MAGIC: &[u8; 8] = b"hf-chkpt";
@@ -145,10 +147,20 @@ pub(crate) fn encoded(sequence: u64, index: LogIndex) -> [u8; LEN] {
 ///
 /// After an error the process must end: the page cache can't be trusted after a failed sync.
 pub fn run<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreError> {
-    let _turn = store
-        .checkpointing
-        .lock()
-        .unwrap_or_else(std::sync::PoisonError::into_inner);
+    thread_local! {
+        static IS_RUNNING: Cell<bool> = const { Cell::new(false) };
+    }
+    // A test's disk may call this in the middle of a checkpoint, which would otherwise wait for itself.
+    if IS_RUNNING.replace(true) {
+        return Ok(store.checkpointed());
+    }
+    let outcome = run_alone(store);
+    IS_RUNNING.set(false);
+    outcome
+}
+
+fn run_alone<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreError> {
+    let _turn = store.checkpointing.lock().unwrap_or_else(PoisonError::into_inner);
     let index = store.applied();
     if index == store.checkpointed() {
         return Ok(index);

@@ -71,7 +71,8 @@ impl Core {
     /// The `acquire` command must reach its API from the node's own address.
     pub(super) fn defer_sources(&mut self) {
         let is_deferred = !self.commands.is_acquired();
-        self.addresses_mut().for_each(|address| address.defer_source(is_deferred));
+        self.addresses_mut()
+            .for_each(|address| address.defer_source(is_deferred));
     }
 
     /// Whether the lease may be used only behind a gate that this node does not have. The next holder would then not
