@@ -137,7 +137,7 @@ impl Run {
         match survived {
             Ok(false) => self.result.failure = "the synced marker is missing or has changed".into(),
             Err(why) if self.result.failure.is_empty() => {
-                self.result.failure = format!("cannot read the marker: {why}")
+                self.result.failure = format!("cannot read the marker: {why}");
             }
             Ok(true) | Err(_) => {}
         }
@@ -210,7 +210,7 @@ impl Run {
             Ok(Ok(answer)) => Ok(answer.into_inner().intact),
             Ok(Err(status)) if status.code() == Code::Unimplemented => Err(format!(
                 "{active} runs a release without drills; remove {} there",
-                escape::path(&marker_path(&self.shared.config.mount.path, self.marker))
+                escape::path(marker_path(&self.shared.config.mount.path, self.marker))
             )),
             Ok(Err(status)) => Err(format!("{active}: {}", words::refusal(&status))),
             Err(_) => Err(format!("{active} does not answer")),

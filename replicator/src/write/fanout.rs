@@ -197,7 +197,7 @@ mod tests {
             self.fanout
                 .release(now_ms, false, confirmed, |to, message| match message {
                     PeerMessage::Raft(raft) => {
-                        sent.push((to.0, raft.message.entries.iter().map(|e| e.index).collect()))
+                        sent.push((to.0, raft.message.entries.iter().map(|e| e.index).collect()));
                     }
                     _ => sent.push((to.0, Vec::new())),
                 });

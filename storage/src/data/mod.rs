@@ -33,9 +33,11 @@ const WRITE_DEPTH: usize = 4;
 /// With more dirty files than this a checkpoint syncs the whole file system at once.
 const SYNC_ONE_BY_ONE: usize = 64;
 
+type Handles<F> = HashMap<Ino, Arc<Handle<F>>>;
+
 pub struct DataFiles<D: Disk> {
     disk: D,
-    open: Vec<Mutex<HashMap<Ino, Arc<Handle<D::File>>>>>,
+    open: Vec<Mutex<Handles<D::File>>>,
     dirty: Mutex<Dirty<D>>,
     /// A sync has failed: the kernel may have dropped what it couldn't write, and wouldn't say so again.
     failed: AtomicBool,
@@ -102,7 +104,7 @@ impl<D: Disk> DataFiles<D> {
         }
     }
 
-    fn shard(&self, ino: Ino) -> std::sync::MutexGuard<'_, HashMap<Ino, Arc<Handle<D::File>>>> {
+    fn shard(&self, ino: Ino) -> std::sync::MutexGuard<'_, Handles<D::File>> {
         self.open[(ino.0 % OPEN_SHARDS) as usize]
             .lock()
             .expect("no panic under the lock")

@@ -145,7 +145,7 @@ pub(super) fn with_lab<T>(dir: &Path, options: LabOptions, work: impl FnOnce(&La
     })?;
     let active = lab.wait_active(Duration::from_secs(30))?;
     lab.wait_all_up_to_date(Duration::from_secs(30))?;
-    let outcome = work(&lab, &lab.node(&active))?;
+    let outcome = work(&lab, lab.node(&active))?;
     lab.down(false)?;
     Ok(outcome)
 }

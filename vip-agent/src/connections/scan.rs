@@ -64,7 +64,7 @@ pub(super) fn scan(vips: &[IpAddr]) -> Scan {
         request.extend(SOCKET_STATES.to_ne_bytes());
         request.resize(56, 0);
         if let Err(error) = dump(libc::NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, &request, |it| {
-            add(socket_of(it))
+            add(socket_of(it));
         }) {
             problem = Some(format!("listing the sockets failed: {error}"));
         }
@@ -76,7 +76,7 @@ pub(super) fn scan(vips: &[IpAddr]) -> Scan {
             request.extend(IPS_DST_NAT.to_be_bytes());
         }
         if let Err(error) = dump(libc::NETLINK_NETFILTER, CONNTRACK_GET, &request, |it| {
-            add(forwarded_of(it))
+            add(forwarded_of(it));
         }) {
             problem = Some(format!("reading the conntrack table failed: {error}"));
         }

@@ -76,7 +76,7 @@ impl World {
             }
             match suspects[..] {
                 [id] if resynced.is_none_or(|node| node.0 == id) && self.is_avoided(id)? => {
-                    self.repair_divergent(id)?
+                    self.repair_divergent(id)?;
                 }
                 _ => return self.await_health(),
             }

@@ -208,8 +208,8 @@ fn lose_gate_unnoticed(world: &mut World, old: u64, unaware: u64) {
     world.run_for(SECOND);
     world.net.cut(old, unaware, FOR_GOOD);
     lose_gate(world, old);
-    // The second campaign of `unaware` then comes just after the other standby's promise has ended.
-    world.run_for(SECOND * 4 / 5);
+    // The second campaign of `unaware` then often comes between the end of the other standby's promise and its campaign.
+    world.run_between(SECOND * 11 / 10, SECOND * 13 / 10);
     assert!(world.machines[old as usize - 1].answers_for_vip(world.now_us));
     world.cut_off(old);
 }
@@ -218,8 +218,7 @@ fn lose_gate_unnoticed(world: &mut World, old: u64, unaware: u64) {
 /// the other. The winner must not add the VIP early, although one of the two remembers nothing but a gate.
 pub fn one_standby_knows_that_the_gate_is_lost(world: &mut World) {
     restart_agents(world, 0, 0);
-    let mut has_believed_its_voter = false;
-    for _ in 0..4 {
+    for _ in 0..3 {
         vip_wait_after(world, |world, old| {
             let (witness, unaware) = world.others(old);
             lose_gate_unnoticed(world, old, unaware);
@@ -228,19 +227,23 @@ pub fn one_standby_knows_that_the_gate_is_lost(world: &mut World) {
             kill_agent_as_the_lease_expires(world, old);
             keep_isolated(world);
         });
+    }
+    let believes_its_voter = |_| {
         let wait_ms = vip_wait_after(world, |world, old| {
             let (witness, unaware) = world.others(old);
-            // Without its agent, it votes but does not campaign.
+            // Without its agent it cannot become active. If it wins, the other standby follows after the VIP has expired.
             world.kill_agent(witness);
             lose_gate_unnoticed(world, old, unaware);
             kill_agent_as_the_lease_expires(world, old);
             keep_isolated(world);
             assert_ne!(world.active(), Some(witness));
         });
-        // After a late election the VIP has expired, and there is no wait.
-        has_believed_its_voter |= wait_ms == VIP_WAIT_MS;
-    }
-    assert!(has_believed_its_voter, "the winner never waited for the ungated VIP");
+        wait_ms == VIP_WAIT_MS
+    };
+    assert!(
+        (0..30).any(believes_its_voter),
+        "the winner never waited for the ungated VIP"
+    );
 }
 
 /// The successor does not wait, so the old VIP must be silent when its lease ends. Either the gate closes, or the agent
