@@ -14,6 +14,16 @@ pub struct Bar {
     pub target: Option<f64>,
 }
 
+/// Labels the ticks at 1, 2 and 5 times a power of ten. On a logarithmic axis, labels at the others would overlap.
+fn axis_label(times: &f64) -> String {
+    let label = format!("{times} ×");
+    if label.trim_start_matches(['0', '.']).starts_with(['1', '2', '5']) {
+        label
+    } else {
+        String::new()
+    }
+}
+
 pub fn svg(bars: &[Bar]) -> Result<String> {
     let mut svg = String::new();
     let rows = bars.len() as f64;
@@ -33,9 +43,9 @@ pub fn svg(bars: &[Bar]) -> Result<String> {
         .build_cartesian_2d((shortest * 0.6..longest * 1.6).log_scale(), 0.0..rows)?;
     chart
         .configure_mesh()
-        .disable_y_mesh()
+        .disable_mesh()
         .y_labels(0)
-        .x_label_formatter(&|times| format!("{times} ×"))
+        .x_label_formatter(&axis_label)
         .x_desc("Bars to the right of 1 × are faster. A black mark is the target.")
         .label_style(("sans-serif", 15))
         .draw()?;
