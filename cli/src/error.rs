@@ -29,6 +29,8 @@ pub enum Error {
     Refused { socket: PathBuf, why: String },
     #[error("the daemon at {} closed the connection before it had answered; see `journalctl -u holdfast`, then try again", socket.display())]
     CutShort { socket: PathBuf },
+    #[error("the daemon's answer lacks {0}; check that this command and the daemon are of the same release")]
+    Incomplete(&'static str),
     #[error("the command is recorded and stays in effect, but it was not carried out: {why}; see `holdfast status`")]
     NotCarriedOut { why: String },
     #[error("starting the runtime")]

@@ -124,7 +124,8 @@ impl Restore {
 
     /// `empty` is the file at the item's path, if that is closed and empty.
     async fn restore(&self, active: &Active, item: &Item, empty: Option<&Item>) -> Result<String> {
-        let (original, attributes) = (active.absolute(&item.path), item.attributes.unwrap_or_default());
+        let attributes = item.attributes.ok_or(Error::Incomplete("the file's owner and mode"))?;
+        let original = active.absolute(&item.path);
         let replaces = empty.is_some() && self.to.is_none();
         let path = match &self.to {
             Some(to) => std::path::absolute(to).unwrap_or_else(|_| to.clone()),

@@ -1,6 +1,6 @@
 //! Formats a list of recordings as it arrives, because it may have millions of entries.
 
-use holdfast_proto::recordings::{Interruption, Item, State};
+use holdfast_proto::recordings::{Attributes, Interruption, Item, State};
 use serde_json::{Value, json};
 
 use crate::clock::Clock;
@@ -62,14 +62,18 @@ fn row([state, size, duration, seal]: [&str; 4], path: &str) -> String {
 }
 
 fn document(item: &Item, path: &str) -> Value {
-    let attributes = item.attributes.unwrap_or_default();
+    let modified_ms = |it: Attributes| {
+        it.mtime_s
+            .saturating_mul(1000)
+            .saturating_add((it.mtime_ns / 1_000_000).into())
+    };
     let mut document = json!({
         "path": path,
         "state": state(item.state()),
         "id": (!item.id.is_empty()).then_some(&item.id),
         "local": item.local,
-        "size": attributes.size,
-        "modified_unix_ms": attributes.mtime_s.saturating_mul(1000).saturating_add((attributes.mtime_ns / 1_000_000).into()),
+        "size": item.attributes.map(|it| it.size),
+        "modified_unix_ms": item.attributes.map(modified_ms),
         "duration_ms": item.duration_ms,
         "seal": (!item.seal.is_empty()).then(|| hex(&item.seal)),
         "matches_seal": item.matches_seal,
@@ -145,7 +149,7 @@ impl Listing {
             () if item.seal.is_empty() => "none",
             () => "sealed",
         };
-        let size = words::bytes(item.attributes.unwrap_or_default().size);
+        let size = item.attributes.map_or("-".to_owned(), |it| words::bytes(it.size));
         let mut text = match is_first {
             true => row(["STATE", "SIZE", "DURATION", "SEAL"], "PATH"),
             false => String::new(),

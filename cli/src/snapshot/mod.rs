@@ -19,11 +19,12 @@ use holdfast_proto::snapshot::{CreateEvent, CreateRequest, DeleteAnswer, DeleteR
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status, Streaming};
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::escape::printable;
 use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
 use crate::{output, words};
 
+const NO_SNAPSHOT: Error = Error::Incomplete("the snapshot");
 /// The exit code of `run` for a failure of its own, as in `env` and `timeout`.
 pub const RUN_FAILED: u8 = 125;
 
@@ -109,7 +110,7 @@ impl Create {
         let mut events = client.create(request).await?;
         let snapshot = loop {
             if let Event::Ready(ready) = client.outcome(&mut events).await? {
-                break ready.snapshot.unwrap_or_default();
+                break ready.snapshot.ok_or(NO_SNAPSHOT)?;
             }
         };
         let text = match self.json {

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::{ExitCode, ExitStatus};
 
 use clap::Args;
+use holdfast_proto::control::Snapshot;
 use holdfast_proto::snapshot::create_event::Event;
 use holdfast_proto::snapshot::{CreateEvent, CreateRequest, DeleteRequest, Ready};
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
@@ -15,7 +16,7 @@ use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::Streaming;
 
-use super::{Client, RUN_FAILED, complain};
+use super::{Client, NO_SNAPSHOT, RUN_FAILED, complain};
 use crate::error::Result;
 use crate::escape;
 use crate::local::{Target, block_on};
@@ -76,7 +77,8 @@ impl Run {
                 Event::Waiting(_) | Event::Ended(_) => {}
             }
         };
-        let (code, ended) = match self.supervise(&ready, &mut events).await {
+        let snapshot = ready.snapshot.clone().ok_or(NO_SNAPSHOT)?;
+        let (code, ended) = match self.supervise(&ready, &snapshot, &mut events).await {
             Ok(outcome) => outcome,
             Err(error) => {
                 complain(&format!("cannot run {}: {error}", escape::path(&self.command[0])));
@@ -84,7 +86,6 @@ impl Run {
                 (if is_missing { NOT_FOUND } else { CANNOT_EXECUTE }, false)
             }
         };
-        let snapshot = ready.snapshot.unwrap_or_default();
         let request = DeleteRequest {
             name: snapshot.name,
             id: snapshot.id,
@@ -100,8 +101,7 @@ impl Run {
         Ok(if code == 0 { RUN_FAILED } else { code })
     }
 
-    fn spawn(&self, ready: &Ready) -> io::Result<Child> {
-        let snapshot = ready.snapshot.clone().unwrap_or_default();
+    fn spawn(&self, ready: &Ready, snapshot: &Snapshot) -> io::Result<Child> {
         let program = Path::new(&self.command[0]);
         // `./backup.sh` is in the caller's directory, not in the snapshot.
         let mut command = match program.as_os_str().as_encoded_bytes().contains(&b'/') {
@@ -123,9 +123,14 @@ impl Run {
     }
 
     /// Runs the command and passes signals on to it. Returns its exit code, and whether the snapshot ended meanwhile.
-    async fn supervise(&self, ready: &Ready, events: &mut Streaming<CreateEvent>) -> io::Result<(u8, bool)> {
+    async fn supervise(
+        &self,
+        ready: &Ready,
+        snapshot: &Snapshot,
+        events: &mut Streaming<CreateEvent>,
+    ) -> io::Result<(u8, bool)> {
         let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-        let mut child = self.spawn(ready)?;
+        let mut child = self.spawn(ready, snapshot)?;
         let mut ended = false;
         loop {
             let received = tokio::select! {
