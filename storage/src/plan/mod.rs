@@ -126,8 +126,16 @@ fn decide(scratch: &mut Scratch<'_>, op: &Op) -> Result<Reply, Stop> {
 
 /// What formatting a store puts: the root directory, mode 0755, of 0:0.
 pub fn root(now: Time) -> Vec<Effect> {
-    let inode = Inode {
-        mode: libc::S_IFDIR | 0o755,
+    vec![Effect::Put {
+        key: key::inode(Ino::ROOT),
+        value: unnamed_directory(0o755, now).encode(),
+    }]
+}
+
+/// Returns an empty directory that belongs to root and to which no name leads.
+fn unnamed_directory(permissions: u32, now: Time) -> Inode {
+    Inode {
+        mode: libc::S_IFDIR | permissions,
         uid: 0,
         gid: 0,
         nlink: 2,
@@ -144,9 +152,5 @@ pub fn root(now: Time) -> Vec<Effect> {
         own_class: false,
         seal: None,
         target: Bytes::new(),
-    };
-    vec![Effect::Put {
-        key: key::inode(Ino::ROOT),
-        value: inode.encode(),
-    }]
+    }
 }

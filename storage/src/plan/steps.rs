@@ -4,10 +4,9 @@
 //! checks and resyncs it like any other file.
 
 use super::scratch::{Scratch, Stop};
-use super::{DIRECTORY_SIZE, decide, names};
-use crate::meta::class::Class;
+use super::{decide, names, unnamed_directory};
 use crate::meta::key;
-use crate::meta::record::{FIRST_COOKIE, Inode};
+use crate::meta::record::Inode;
 use crate::meta::recordings::{self, Kept, Reason, Version};
 use crate::plan::op::{Refusal, Reply, Step};
 use crate::types::Ino;
@@ -64,26 +63,7 @@ fn kept(scratch: &Scratch<'_>) -> Result<Option<Kept>, Stop> {
 
 fn create_directory(scratch: &mut Scratch<'_>) -> Result<Kept, Stop> {
     let (directory, now) = (scratch.new_ino()?, scratch.now());
-    let inode = Inode {
-        mode: libc::S_IFDIR | 0o700,
-        uid: 0,
-        gid: 0,
-        nlink: 2,
-        size: DIRECTORY_SIZE,
-        rdev: 0,
-        atime: now,
-        mtime: now,
-        ctime: now,
-        btime: now,
-        parent: Ino::ROOT,
-        entries: 0,
-        next_cookie: FIRST_COOKIE,
-        class: Class::Default,
-        own_class: false,
-        seal: None,
-        target: Bytes::new(),
-    };
-    scratch.put_inode(directory, &inode);
+    scratch.put_inode(directory, &unnamed_directory(0o700, now));
     Ok(Kept {
         directory,
         count: 0,
