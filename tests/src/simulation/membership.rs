@@ -37,20 +37,26 @@ impl World {
     /// Gives node `moved` an address that was never used, with a command on node `on`, whose replica must be running.
     pub(super) fn move_node(&mut self, on: u64, moved: u64) -> Result<Members, ChangeRefusal> {
         let address = format!("10.0.{}.{moved}", self.figures.moves + 1);
-        let changed = self.change_address(on, moved, address)?;
+        let changed = self.change_address(on, moved, address, false)?;
         self.figures.moves += 1;
         self.schedule(SECOND / 2, Whom::World, What::FinishMove);
         Ok(changed)
     }
 
-    fn change_address(&mut self, on: u64, moved: u64, address: String) -> Result<Members, ChangeRefusal> {
+    fn change_address(
+        &mut self,
+        on: u64,
+        moved: u64,
+        address: String,
+        is_idle: bool,
+    ) -> Result<Members, ChangeRefusal> {
         let known = self.machines[on as usize - 1].membership().expect("it runs");
         let wanted = Member {
             name: format!("n{moved}"),
             address,
             ..Member::default()
         };
-        known.permits(&wanted.name, Change::Move, false)?;
+        known.permits(&wanted.name, Change::Move, is_idle)?;
         let changed = membership::changed(&known.members, &wanted, Change::Move, known.newest_revision());
         let changed = changed.expect("the node exists");
         self.judge.addresses = Some(changed.clone());
@@ -71,7 +77,7 @@ impl World {
 
     /// The operator restarts each node whose file gives it another address. A node that is being resynced adopts
     /// nothing, so it gets the active node's file. If a node has moved before either peer learned of it, the operator
-    /// repeats the command on the active node.
+    /// repeats the command on another node.
     pub(super) fn finish_move(&mut self) {
         for id in 1..=3 {
             let (machine, active) = (&self.machines[id as usize - 1], self.active_or(id));
@@ -83,16 +89,31 @@ impl World {
             if machine.daemon.is_some() && machine.address != machine.address_of(id) {
                 self.stop(id, 200_000);
             } else if machine.daemon.is_some() && (1..=3).all(|peer| peer == id || !self.finds(peer, id)) {
-                let (address, revision) = (machine.address.clone(), machine.members.revision);
-                let on = &self.machines[active as usize - 1];
-                if on.replica().is_some() && revision > on.members.revision {
-                    // A refusal leaves the addresses as they are, so the command is tried again.
-                    self.change_address(active, id, address).ok();
-                }
+                self.repeat_move(id);
             }
         }
         if self.addresses_have_converged().is_err() {
             self.schedule(SECOND / 2, Whom::World, What::FinishMove);
+        }
+    }
+
+    /// Tells another node where `moved` is: the active node, or any that accepts the command if none is active.
+    fn repeat_move(&mut self, moved: u64) {
+        let machine = &self.machines[moved as usize - 1];
+        let (address, revision) = (machine.address.clone(), machine.members.revision);
+        for on in (1..=3).filter(|on| *on != moved) {
+            let known = self.machines[on as usize - 1].membership();
+            let Some(known) = known.filter(|known| known.members.revision < revision && self.active_or(on) == on)
+            else {
+                continue;
+            };
+            // A refusal leaves the addresses as they are, so the command is tried again.
+            if self
+                .change_address(on, moved, address.clone(), known.nobody_leads())
+                .is_ok()
+            {
+                return;
+            }
         }
     }
 
