@@ -64,7 +64,7 @@ pub fn touched(change: &Change, files: &Files) -> Vec<Ino> {
     }
 }
 
-fn make((dir, name): (Ino, Bytes), class: Option<Class>, directory: bool) -> Chosen {
+pub fn make((dir, name): (Ino, Bytes), class: Option<Class>, directory: bool) -> Chosen {
     let op = Op::Create {
         parent: dir,
         name: name.clone(),

@@ -121,7 +121,7 @@ impl World {
     fn act(&mut self, slot: u64, id: u64) {
         let now_us = self.now_us;
         let machine = &self.machines[id as usize - 1];
-        let (Some(files), Some(replica)) = (&machine.sequenced, machine.replica()) else {
+        let (Some(files), Some(_)) = (&machine.sequenced, machine.replica()) else {
             return;
         };
         let stamp = self.clients.next_op + 1;
@@ -133,7 +133,18 @@ impl World {
             Some((ino, number)) if self.random.chance(300) => write(ino, number * BLOCK, BLOCK as usize, stamp),
             _ => choose(files, stamp, &mut self.random),
         };
-        let now_ms = machine.clock.at_ms(now_us);
+        self.carry_out(slot, id, chosen);
+    }
+
+    /// Runs one scripted operation on a node that has a mount.
+    pub(super) fn perform(&mut self, id: u64, chosen: Chosen) {
+        self.carry_out(FIRST_OF_A_STORM + self.clients.next_op, id, chosen);
+    }
+
+    fn carry_out(&mut self, slot: u64, id: u64, chosen: Chosen) {
+        let machine = &self.machines[id as usize - 1];
+        let replica = machine.replica().expect("it runs");
+        let now_ms = machine.clock.at_ms(self.now_us);
         let answers = replica.may_answer(now_ms);
         match chosen {
             Chosen::Read(ino) if answers => self.read(id, ino),

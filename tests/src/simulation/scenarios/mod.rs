@@ -6,6 +6,7 @@ mod crashes;
 mod divergence;
 mod hazards;
 mod leases;
+mod placement;
 mod script;
 mod takeover;
 
@@ -65,4 +66,5 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     takeover::a_drill_is_a_failover,
     takeover::earlier_promises_hold_against_the_leader,
     leases::a_gated_lease_leaves_no_vip_behind,
+    placement::the_blocks_of_a_discarded_append_are_removed,
 ];
