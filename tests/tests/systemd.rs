@@ -78,11 +78,16 @@ fn systemd_runs_the_daemons_and_the_agent_runs_the_pbx() {
 
     eprintln!("an agent that dies is started again and adopts the PBX");
     let pbx = first.main_process("pbx").unwrap();
-    first
-        .try_run("kill -9 $(systemctl show --property MainPID --value vip-agent)")
-        .unwrap();
-    machines.wait_active_other_than("nobody").unwrap();
+    let agent = first.main_process("vip-agent").unwrap();
+    first.try_run(&format!("kill -9 {agent}")).unwrap();
+    // The status and the unit's state describe the killed agent until its exit has been noticed.
+    wait_for("a new agent", PATIENCE, || {
+        let now = first.main_process("vip-agent")?;
+        Ok((now != 0 && now != agent).then_some(()))
+    })
+    .unwrap();
     wait_state(first, "vip-agent", "active");
+    machines.wait_active_other_than("nobody").unwrap();
     assert_eq!(first.main_process("pbx").unwrap(), pbx);
 
     eprintln!("an agent that is restarted in order stops the PBX and starts it again");
