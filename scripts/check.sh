@@ -30,8 +30,8 @@ cargo fmt --check
 cargo fmt --check --manifest-path fuzz/Cargo.toml
 echo "check: clippy"
 cargo clippy --release --locked --workspace --all-targets -- -D warnings
-echo "check: the lock file of the fuzz targets"
-cargo metadata --locked --format-version 1 --manifest-path fuzz/Cargo.toml >/dev/null
+echo "check: the fuzz targets compile"
+RUSTFLAGS="--cfg fuzzing" cargo check --locked --manifest-path fuzz/Cargo.toml --target-dir "$CARGO_TARGET_DIR-fuzz"
 
 echo "check: the patches in tests/ still apply"
 cat tests/mutations/*.patch | git apply --check

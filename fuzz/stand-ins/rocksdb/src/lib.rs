@@ -70,7 +70,11 @@ pub struct ReadOptions;
 
 impl ReadOptions {
     pub fn fill_cache(&mut self, _yes: bool) {}
+    pub fn set_iterate_range(&mut self, _range: PrefixRange<&[u8]>) {}
+    pub fn set_snapshot(&mut self, _snapshot: &Snapshot<'_>) {}
 }
+
+pub struct PrefixRange<K>(pub K);
 
 #[derive(Default)]
 pub struct WriteOptions;
@@ -113,6 +117,18 @@ impl DB {
 
     pub fn flush(&self) -> Result<(), Error> {
         Err(Error)
+    }
+
+    pub fn snapshot(&self) -> Snapshot<'_> {
+        Snapshot(self)
+    }
+}
+
+pub struct Snapshot<'a>(&'a DB);
+
+impl Snapshot<'_> {
+    pub fn get_pinned(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
+        self.0.get_pinned(key)
     }
 }
 
