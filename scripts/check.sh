@@ -33,6 +33,13 @@ cargo clippy --release --locked --workspace --all-targets -- -D warnings
 echo "check: the fuzz targets compile"
 RUSTFLAGS="--cfg fuzzing" cargo check --locked --manifest-path fuzz/Cargo.toml --target-dir "$CARGO_TARGET_DIR-fuzz"
 
+# Checkouts share a target directory, so a path that is compiled in may name another checkout.
+echo "check: no program has the checkout's path compiled in"
+if grep --recursive --line-number --include='*.rs' --exclude-dir=target --fixed-strings 'env!("CARGO_MANIFEST_DIR")' .; then
+    echo "check: use a path relative to the package's directory, in which tests run" >&2
+    exit 1
+fi
+
 echo "check: the patches in tests/ still apply"
 cat tests/mutations/*.patch | git apply --check
 for patch in tests/builds/*.patch; do

@@ -11,7 +11,7 @@ fn sources(path: &Path) -> Vec<PathBuf> {
 
 /// Lists the places where a module names a later one. Tests and fuzz targets may use anything.
 fn upward_imports(krate: &str, layers: &[&str]) -> Vec<String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(krate).join("src");
+    let root = Path::new("..").join(krate).join("src");
     let mut found = Vec::new();
     for (position, layer) in layers.iter().enumerate() {
         let files = [sources(&root.join(layer)), sources(&root.join(format!("{layer}.rs")))].concat();

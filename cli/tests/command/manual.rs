@@ -59,8 +59,8 @@ const WITHDRAWN: &[(&[&str], &str)] = &[
     (&["the runbook"], "the name of a page"),
 ];
 
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+fn root() -> PathBuf {
+    fs::canonicalize("..").unwrap()
 }
 
 fn read(path: &Path) -> String {

@@ -29,7 +29,7 @@ fn prometheus_scrapes_the_lab_and_fires_an_alert_for_a_killed_standby() {
     let known = run(Command::new("apt-cache").args(["show", "promtool"]), PATIENCE).unwrap();
     let packages = &["prometheus", "promtool"][..if known.stdout.is_empty() { 1 } else { 2 }];
     let programs = unpack(packages).join("usr/bin");
-    let shipped = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/monitoring");
+    let shipped = Path::new("../deploy/monitoring");
     let lab = lab_with_tls();
     let active = ready(&lab);
     let appender = Appender::start(active.mnt().join("file"), true);

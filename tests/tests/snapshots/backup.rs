@@ -14,9 +14,14 @@ use holdfast_tests::lab::{Lab, LabOptions, Node};
 use holdfast_tests::process::run_ok;
 
 const RECORDINGS: usize = 200;
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/backup/holdfast-backup");
 /// Prints the name and the size of each recording.
 const SIZES: &str = "find pbx/recordings -type f -printf '%p %s\\n'";
+
+/// The absolute path of the shipped backup script.
+fn script() -> String {
+    let path = fs::canonicalize("../deploy/backup/holdfast-backup").unwrap();
+    path.display().to_string()
+}
 
 /// The settings that /etc/holdfast/backup.env holds on a server, as a line of shell.
 fn settings(directory: &Path) -> String {
@@ -38,7 +43,7 @@ fn place(lab: &Lab) -> Place {
 fn back_up_from_all(lab: &Lab, directory: &Path) {
     let begin = |node: &Node| {
         let (node, directory) = (node.clone(), directory.to_owned());
-        start(move || try_sh(&node, &directory, &format!("{} {SCRIPT}", settings(&directory))))
+        start(move || try_sh(&node, &directory, &format!("{} {}", settings(&directory), script())))
     };
     for job in lab.nodes().iter().map(begin).collect::<Vec<_>>() {
         let output = job.within(seconds(200)).unwrap();
@@ -174,7 +179,7 @@ fn one_file_can_be_restored_and_a_backup_whose_snapshot_ended_is_not_marked_comp
     let failed = try_sh(
         last,
         work,
-        &format!("chmod +x restic; {restic} PATH=$PWD:$PATH {SCRIPT}"),
+        &format!("chmod +x restic; {restic} PATH=$PWD:$PATH {}", script()),
     );
     assert!(!failed.status.success());
     assert_eq!(tags(&active, work), ["complete", "incomplete"]);
