@@ -8,7 +8,7 @@
 mod tree;
 
 use std::collections::HashSet;
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::{DirBuilder, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
@@ -17,6 +17,7 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use holdfast_storage::RealStore;
 use holdfast_storage::apply::{Applier, Committed};
+use holdfast_storage::disk::lock::StoreLock;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::chain;
 use holdfast_storage::log::effects::{Effect, Entry};
@@ -24,7 +25,6 @@ use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::open::{self, Opened};
 use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{Ino, LogIndex};
-use rustix::fs::FlockOperation;
 use tree::Tree;
 
 use crate::escape;
@@ -80,15 +80,17 @@ pub fn run(config: &holdfast_config::Config, out: &Path) -> anyhow::Result<()> {
 }
 
 /// As the daemon does it: two processes on one store would destroy it.
-pub(crate) fn lock(store: &Path) -> anyhow::Result<Option<File>> {
+pub(crate) fn lock(store: &Path) -> anyhow::Result<Option<StoreLock>> {
     let path = store.join("lock");
-    let file = match OpenOptions::new().write(true).open(&path) {
-        // No daemon ever ran on it.
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        file => file.with_context(|| format!("opening {}", escape::path(&path)))?,
-    };
-    match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(Some(file)),
+    // No daemon has ever run on a store without this file.
+    if matches!(path.try_exists(), Ok(false)) {
+        return Ok(None);
+    }
+    match StoreLock::acquire(store) {
+        Ok(lock) => Ok(Some(lock)),
+        Err(error) if error.kind() != ErrorKind::WouldBlock => {
+            Err(error).with_context(|| format!("opening {}", escape::path(&path)))
+        }
         Err(_) => bail!(
             "the store in {} is in use; stop this node's daemon first (`systemctl stop holdfast`), or use the mount \
              on the active node",

@@ -1,5 +1,6 @@
 //! Raft's view of the log: recent entries in memory, older ones read back from disk.
 
+use holdfast_storage::disk::resources::is_shortage;
 use holdfast_storage::log::effects;
 use holdfast_storage::log::{HardState, LogEntry, LogError};
 use holdfast_storage::types::{LogIndex, Term};
@@ -66,12 +67,9 @@ impl From<LogError> for Unread {
     }
 }
 
-/// Returns false for errors that mean that this process lacks a resource.
+/// Returns false if this process lacked a resource, or if the kernel refused the request before the disk saw it.
 pub(crate) fn is_the_disks_fault(error: &std::io::Error) -> bool {
-    !matches!(
-        error.raw_os_error(),
-        Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::EINTR)
-    )
+    !is_shortage(error) && !matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EINTR))
 }
 
 pub fn to_raft(entry: LogEntry) -> Entry {

@@ -4,18 +4,18 @@ use crate::error::ReplicaError;
 use crate::runtime::start::Options;
 use crate::runtime::volume;
 use holdfast_storage::disk::Disk as _;
-use holdfast_storage::disk::fit::refuse_unfit;
+use holdfast_storage::disk::fit::{refuse_limits, refuse_unfit};
+use holdfast_storage::disk::lock::StoreLock;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::StoreError;
-use holdfast_storage::log::was_used;
+use holdfast_storage::log::{Geometry, was_used};
 use holdfast_storage::meta::Meta as _;
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::open::{self as storage, Opened};
 use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::LogIndex;
 use rand::RngExt as _;
-use rustix::fs::{FlockOperation, flock};
-use std::fs::{File, OpenOptions};
+use std::io::ErrorKind;
 use std::path::Path;
 
 pub(crate) fn open_disk(options: &Options) -> Result<RealDisk, ReplicaError> {
@@ -141,24 +141,27 @@ fn refuse_remains(disk: &RealDisk, store: &Path) -> Result<(), ReplicaError> {
     .into())
 }
 
-/// Locks the store, because two daemons would destroy it.
-pub(crate) fn lock(store: &Path) -> Result<File, ReplicaError> {
-    let path = store.join("lock");
-    let failed = |source| StoreError::Disk {
-        what: "locking",
-        path: path.display().to_string(),
-        source,
-    };
-    std::fs::create_dir_all(store).map_err(failed)?;
-    let file = OpenOptions::new()
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .open(&path)
-        .map_err(failed)?;
-    flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|_| StoreError::Identity {
-        path: path.display().to_string(),
-        why: "another holdfast process has this store open; stop it first".into(),
+/// Locks the store, because two daemons would destroy it, and checks that this process's limits suffice for it.
+pub(crate) fn lock(options: &Options) -> Result<StoreLock, ReplicaError> {
+    let store = &options.store;
+    let path = store.join("lock").display().to_string();
+    let locked = std::fs::create_dir_all(store).and_then(|()| StoreLock::acquire(store));
+    let lock = locked.map_err(|source| match source.kind() {
+        ErrorKind::WouldBlock => StoreError::Identity {
+            path,
+            why: "another holdfast process has this store open; stop it first".into(),
+        },
+        _ => StoreError::Disk {
+            what: "locking",
+            path,
+            source,
+        },
     })?;
-    Ok(file)
+    // A log that was enlarged has more segments than a new one of its size.
+    let existing = std::fs::read_dir(store.join("log")).map_or(0, |files| files.count() as u64);
+    refuse_limits(
+        store,
+        existing.max(Geometry::of_total(options.log_bytes).segments.into()),
+    )?;
+    Ok(lock)
 }

@@ -8,6 +8,7 @@ use crate::runtime::clock::boottime_ms;
 use crate::runtime::handle::Handle;
 use crate::runtime::own_store;
 use crate::runtime::start::Options;
+use holdfast_storage::disk::lock::StoreLock;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::integrity::repair::Since;
@@ -115,7 +116,7 @@ pub struct Receiver {
     pub target: Target<RealDisk, Rocks>,
     pub disk: RealDisk,
     identity: Identity,
-    _lock: std::fs::File,
+    _lock: StoreLock,
 }
 
 impl Receiver {
@@ -129,7 +130,7 @@ impl Receiver {
 
     /// `sound` is `Handle::is_sound` of the replica that ran on the store. For `told`, see `Target::begin`.
     pub fn open(options: &Options, sound: bool, told: &mut dyn FnMut(u64, u64)) -> Result<Self, ReplicaError> {
-        let lock = own_store::lock(&options.store)?;
+        let lock = own_store::lock(&options)?;
         let disk = own_store::open_disk(options)?;
         let identity = Identity::read(&disk)?.ok_or_else(|| StoreError::Identity {
             path: options.store.display().to_string(),

@@ -13,6 +13,7 @@ use crate::error::ReplicaError;
 use crate::id::NodeId;
 use crate::node::store_ids::StoreIds;
 use crate::node::{Config, Limits, Node, Started, Stopped, election_timeout};
+use holdfast_storage::disk::lock::StoreLock;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::types::LogIndex;
 use rand::RngExt as _;
@@ -129,14 +130,14 @@ pub struct Replica {
     threads: Threads,
     /// Dropping this ends the watchdog.
     watchdog: SyncSender<()>,
-    store_lock: std::fs::File,
+    store_lock: StoreLock,
 }
 
 impl Replica {
     pub fn start(options: &Options) -> Result<Self, ReplicaError> {
         // Opening the store removes its clean-stop mark, so whatever can fail without it comes first.
         let tls = Tls::load(&options.ca, &options.cert, &options.key)?;
-        let store_lock = own_store::lock(&options.store)?;
+        let store_lock = own_store::lock(&options)?;
         let listener = bind(options.own().1)?;
         election_timeout::recorded_ms(&own_store::open_disk(options)?)?;
         let opened = own_store::open(options)?;

@@ -3,6 +3,7 @@
 //!
 //! Nothing here is synced until a checkpoint asks for it; redo from the log mends what a crash tore.
 
+mod cache;
 mod handle;
 pub mod sums;
 mod wide;
@@ -14,17 +15,15 @@ use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::error::StoreError;
 use crate::types::{BLOCK, Ino};
 use crate::zeros;
+use cache::HandleCache;
 use handle::Handle;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 /// Files lie in this many folders, by the low bits of the inode's number.
 const FOLDERS: u64 = 256;
-const OPEN_SHARDS: u64 = 16;
-/// Open files kept in each shard.
-const OPEN_EACH: usize = 256;
 /// Reads and writes of at least this length bypass the page cache. The mount has its own cache and a standby serves
 /// nobody, so a second copy would only cost memory and time.
 pub(crate) const LARGE: usize = 256 << 10;
@@ -33,11 +32,9 @@ const WRITE_DEPTH: usize = 4;
 /// With more dirty files than this a checkpoint syncs the whole file system at once.
 const SYNC_ONE_BY_ONE: usize = 64;
 
-type Handles<F> = HashMap<Ino, Arc<Handle<F>>>;
-
 pub struct DataFiles<D: Disk> {
     disk: D,
-    open: Vec<Mutex<Handles<D::File>>>,
+    open: Arc<HandleCache<D::File>>,
     dirty: Mutex<Dirty<D>>,
     /// A sync has failed: the kernel may have dropped what it couldn't write, and wouldn't say so again.
     failed: AtomicBool,
@@ -95,19 +92,12 @@ impl<D: Disk> DataFiles<D> {
     }
 
     pub fn new(disk: D) -> Self {
-        let open = (0..OPEN_SHARDS).map(|_| Mutex::default()).collect();
         Self {
             disk,
-            open,
+            open: HandleCache::new(),
             dirty: Mutex::default(),
             failed: AtomicBool::new(false),
         }
-    }
-
-    fn shard(&self, ino: Ino) -> std::sync::MutexGuard<'_, Handles<D::File>> {
-        self.open[(ino.0 % OPEN_SHARDS) as usize]
-            .lock()
-            .expect("no panic under the lock")
     }
 
     fn dirty(&self) -> std::sync::MutexGuard<'_, Dirty<D>> {
@@ -120,8 +110,8 @@ impl<D: Disk> DataFiles<D> {
     }
 
     fn handle(&self, ino: Ino, create: bool) -> Result<Option<Arc<Handle<D::File>>>, StoreError> {
-        if let Some(file) = self.shard(ino).get(&ino) {
-            return Ok(Some(file.clone()));
+        if let Some(file) = self.open.get(ino) {
+            return Ok(Some(file));
         }
         let path = path(ino);
         let file = match self.disk.open(
@@ -149,13 +139,7 @@ impl<D: Disk> DataFiles<D> {
             }
             Err(error) => return Err(StoreError::disk("opening", &path)(error)),
         };
-        let file = Arc::new(Handle::new(file));
-        let mut shard = self.shard(ino);
-        if shard.len() >= OPEN_EACH {
-            let any = shard.keys().next().copied();
-            any.map(|ino| shard.remove(&ino));
-        }
-        Ok(Some(shard.entry(ino).or_insert(file).clone()))
+        Ok(Some(self.open.insert(ino, file, self.disk.descriptor_limit())))
     }
 
     /// Fills the buffer; what lies beyond the file's end or in a hole reads as zeros.
@@ -267,7 +251,7 @@ impl<D: Disk> DataFiles<D> {
 
     /// Records that the log has written this many bytes of the file past the page cache.
     pub(crate) fn count_placed(&self, ino: Ino, bytes: usize) {
-        if let Some(handle) = self.shard(ino).get(&ino) {
+        if let Some(handle) = self.open.get(ino) {
             handle.count_direct(bytes);
         }
     }
@@ -302,7 +286,7 @@ impl<D: Disk> DataFiles<D> {
     }
 
     pub fn remove(&self, ino: Ino) -> Result<(), StoreError> {
-        self.shard(ino).remove(&ino);
+        self.open.remove(ino);
         let path = path(ino);
         match self.disk.remove(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => {

@@ -1,9 +1,12 @@
 //! What the store's file system must be able to do, tried before anything is stored in it: found out later it would stop a node
 //! in the midst of its work.
 
+use super::resources::descriptor_limit;
 use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::error::StoreError;
 use crate::types::{BLOCK, MAX_FILE};
+use rustix::fs::{AtFlags, CWD, StatxFlags};
+use rustix::process::{Resource, getrlimit};
 use std::io;
 use std::path::Path;
 
@@ -43,6 +46,59 @@ pub fn refuse_unfit<D: Disk>(disk: &D, folder: &Path) -> Result<(), StoreError> 
     disk.remove(PROBE).map_err(StoreError::disk("removing", PROBE))
 }
 
+/// What the kernel reports about the store's disk and this process.
+#[derive(Clone, Copy)]
+struct Machine {
+    /// The alignment that direct I/O requires, or zero if it is not reported.
+    alignment: u64,
+    open_files: u64,
+    file_bytes: u64,
+}
+
+impl Machine {
+    /// The descriptors that are needed besides those of the log. Three eighths of all may be cached.
+    const OPEN_FILES_MIN: u64 = 448;
+
+    fn objection(self, log_files: u64) -> Option<String> {
+        let Self {
+            alignment,
+            open_files,
+            file_bytes,
+        } = self;
+        let needed = Self::OPEN_FILES_MIN + 2 * log_files;
+        if alignment > BLOCK {
+            Some(format!(
+                "its disk has sectors of {alignment} bytes; use a disk with sectors of at most {BLOCK} bytes"
+            ))
+        } else if open_files < needed {
+            Some(format!(
+                "the daemon may open {open_files} files but needs {needed}; raise LimitNOFILE= or `ulimit -n`"
+            ))
+        } else if file_bytes < MAX_FILE {
+            Some(format!(
+                "the daemon's files are limited to {file_bytes} bytes; remove LimitFSIZE= or `ulimit -f`"
+            ))
+        } else {
+            None
+        }
+    }
+}
+
+/// Refuses limits that would stop the node later, under load and together with its peers. Call it at each start, with
+/// the store locked, because stores are moved and services are edited.
+pub fn refuse_limits(store: &Path, log_files: u64) -> Result<(), StoreError> {
+    let stat = rustix::fs::statx(CWD, store.join("lock"), AtFlags::empty(), StatxFlags::DIOALIGN);
+    let machine = Machine {
+        alignment: stat.map_or(0, |stat| stat.stx_dio_offset_align.max(stat.stx_dio_mem_align).into()),
+        open_files: descriptor_limit(),
+        file_bytes: getrlimit(Resource::Fsize).current.unwrap_or(u64::MAX),
+    };
+    let path = store.display().to_string();
+    machine
+        .objection(log_files)
+        .map_or(Ok(()), |why| Err(StoreError::Identity { path, why }))
+}
+
 fn probe<D: Disk>(disk: &D, folder: &Path) -> Result<(), StoreError> {
     let how = OpenHow {
         create: true,
@@ -71,6 +127,30 @@ fn probe<D: Disk>(disk: &D, folder: &Path) -> Result<(), StoreError> {
 mod tests {
     use super::*;
     use crate::disk::real::RealDisk;
+
+    #[test]
+    fn limits_that_would_stop_the_node_later_are_named() {
+        let usual = Machine {
+            alignment: 4096,
+            open_files: 1024,
+            file_bytes: u64::MAX,
+        };
+        assert_eq!(usual.objection(64), None);
+        assert!(usual.objection(1024).unwrap().contains("LimitNOFILE"));
+        let (alignment, file_bytes) = (16 << 10, 1 << 30);
+        assert!(
+            Machine { alignment, ..usual }
+                .objection(16)
+                .unwrap()
+                .contains("sectors")
+        );
+        assert!(
+            Machine { file_bytes, ..usual }
+                .objection(16)
+                .unwrap()
+                .contains("LimitFSIZE")
+        );
+    }
 
     #[test]
     fn nothing_is_left_of_the_trial() {

@@ -10,7 +10,9 @@ pub mod buffer;
 pub mod fit;
 pub mod huge;
 pub mod io;
+pub mod lock;
 pub mod real;
+pub mod resources;
 mod ring;
 pub mod sim;
 pub mod state_file;
@@ -109,6 +111,10 @@ pub trait Disk: Clone + Send + Sync + 'static {
     /// Everything written to the store's file system so far, names included, is stable when it returns.
     fn sync_all(&self) -> Result<()>;
     fn space(&self) -> Result<Space>;
+    /// Returns how many files the process may have open.
+    fn descriptor_limit(&self) -> u64 {
+        u64::MAX
+    }
     /// Carries out requests with up to `depth` of them in flight, and yields the outcomes in the order of the requests.
     /// Requests in flight are not ordered, so a sync covers only the writes whose outcomes were taken before it was.
     /// Some may start at once; all are certain to be done only when the iterator has ended.

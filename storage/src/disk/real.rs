@@ -1,13 +1,15 @@
 //! The machine's own disk: one folder, its files as the kernel offers them.
 //!
-//! Errors are returned as they are, those of a sync too: after one, what the page cache says is no longer known
-//! to be on disk, and the caller ends the process.
+//! Calls wait out a shortage of descriptors or memory. Other errors are returned as they are, and so is every error of a
+//! sync: after one, the page cache may hold data that is not on the disk, and the caller stops writing.
 
 use super::io::{Completed, Io};
+use super::resources::{self, retry};
 use super::ring::Queue;
 use super::{Disk, DiskFile, OpenHow, Space};
+use crate::types::BLOCK;
 use rustix::fs::{AtFlags, FallocateFlags};
-use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
+use rustix::io::{Errno, ReadWriteFlags};
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, RawFd};
@@ -30,6 +32,7 @@ struct Root {
 #[derive(Debug)]
 pub struct RealFile {
     file: File,
+    is_direct: bool,
 }
 
 impl RealDisk {
@@ -75,7 +78,8 @@ impl Disk for RealDisk {
             .mode(0o600)
             .custom_flags(flags);
         Ok(RealFile {
-            file: options.open(self.at(path))?,
+            file: retry(|| options.open(self.at(path)))?,
+            is_direct: how.direct,
         })
     }
 
@@ -88,20 +92,20 @@ impl Disk for RealDisk {
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        std::fs::remove_file(self.at(path))
+        retry(|| std::fs::remove_file(self.at(path)))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        std::fs::rename(self.at(from), self.at(to))
+        retry(|| std::fs::rename(self.at(from), self.at(to)))
     }
 
     fn link(&self, from: &str, to: &str) -> io::Result<()> {
-        std::fs::hard_link(self.at(from), self.at(to))
+        retry(|| std::fs::hard_link(self.at(from), self.at(to)))
     }
 
     fn create_dir(&self, path: &str) -> io::Result<()> {
         let path = self.at(path);
-        match std::fs::DirBuilder::new().mode(0o700).create(&path) {
+        match retry(|| std::fs::DirBuilder::new().mode(0o700).create(&path)) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
             made => made,
         }
@@ -117,15 +121,19 @@ impl Disk for RealDisk {
                 )
             })
         };
-        std::fs::read_dir(self.at(path))?.map(name).collect()
+        retry(|| std::fs::read_dir(self.at(path)))?.map(name).collect()
     }
 
     fn sync_dir(&self, path: &str) -> io::Result<()> {
-        File::open(self.at(path))?.sync_all()
+        retry(|| File::open(self.at(path)))?.sync_all()
     }
 
     fn sync_all(&self) -> io::Result<()> {
         Ok(rustix::fs::syncfs(&self.root.folder)?)
+    }
+
+    fn descriptor_limit(&self) -> u64 {
+        resources::descriptor_limit()
     }
 
     fn space(&self) -> io::Result<Space> {
@@ -148,12 +156,18 @@ impl AsRawFd for RealFile {
 }
 
 impl RealFile {
+    /// Returns true if a read that returned `len` bytes has met the end of the file. A direct read stops within a block
+    /// only there. It must not be continued, because the file may have grown and the offset is no longer aligned.
+    pub(super) fn is_end(&self, len: usize) -> bool {
+        len == 0 || (self.is_direct && !(len as u64).is_multiple_of(BLOCK))
+    }
+
     fn allocate(&self, mode: FallocateFlags, offset: u64, len: u64) -> io::Result<()> {
         // The kernel refuses an empty range; here it means that nothing is to be done.
         if len == 0 {
             return Ok(());
         }
-        Ok(retry_on_intr(|| rustix::fs::fallocate(&self.file, mode, offset, len))?)
+        retry(|| rustix::fs::fallocate(&self.file, mode, offset, len))
     }
 }
 
@@ -161,43 +175,40 @@ impl DiskFile for RealFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut done = 0;
         while done < buffer.len() {
-            match self.file.read_at(&mut buffer[done..], offset + done as u64) {
-                Ok(0) => break,
-                Ok(count) => done += count,
-                // After the last, incomplete block of a file a direct read can't go on: that was its end.
-                Err(error) if done % 512 != 0 && error.raw_os_error() == Some(libc::EINVAL) => break,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
+            let len = retry(|| self.file.read_at(&mut buffer[done..], offset + done as u64))?;
+            done += len;
+            if self.is_end(len) {
+                break;
             }
         }
         Ok(done)
     }
 
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
-        self.file.write_all_at(data, offset)
+        retry(|| self.file.write_all_at(data, offset))
     }
 
     fn write_synced(&self, data: &[u8], offset: u64) -> io::Result<()> {
         let mut done = 0;
         while done < data.len() {
             let rest = [IoSlice::new(&data[done..])];
-            match rustix::io::pwritev2(&self.file, &rest, offset + done as u64, ReadWriteFlags::DSYNC) {
+            // Unlike a bare sync, this may be repeated, because it writes the data again.
+            match retry(|| rustix::io::pwritev2(&self.file, &rest, offset + done as u64, ReadWriteFlags::DSYNC)) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(count) => done += count,
-                Err(Errno::INTR) => {}
                 // A file system that can't write and sync in one call.
-                Err(Errno::OPNOTSUPP) => {
+                Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
                     self.write_at(&data[done..], offset + done as u64)?;
                     return self.sync_data();
                 }
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(error),
             }
         }
         Ok(())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
+        retry(|| self.file.set_len(len))
     }
 
     fn len(&self) -> io::Result<u64> {

@@ -2,6 +2,7 @@
 //! (docs/adr/0027-io-uring.md).
 
 use super::io::{Completed, Io, Kind};
+use super::lock;
 use super::real::RealFile;
 use io_uring::{IoUring, opcode, squeue, types};
 use std::cell::Cell;
@@ -16,6 +17,8 @@ const ENTRIES: u32 = 64;
 thread_local! {
     /// This thread's ring, while no queue uses it.
     static RING: Cell<Option<IoUring>> = const { Cell::new(None) };
+    /// The generation of the store locks that are registered with this thread's rings.
+    static GENERATION: Cell<u64> = const { Cell::new(0) };
 }
 
 fn new_ring() -> io::Result<IoUring> {
@@ -25,6 +28,21 @@ fn new_ring() -> io::Result<IoUring> {
     unsafe { ring.submission().push(&opcode::Nop::new().build()) }.map_err(io::Error::other)?;
     ring.submit_and_wait(1)?;
     ring.completion().for_each(drop);
+    Ok(ring)
+}
+
+/// Returns a ring that keeps the stores locked until its requests have completed, even if this process is killed.
+fn take_ring() -> io::Result<IoUring> {
+    let locked = lock::locked();
+    let is_current = GENERATION.replace(locked.generation) == locked.generation;
+    if let Some(ring) = RING.take().filter(|_| is_current) {
+        return Ok(ring);
+    }
+    let ring = new_ring()?;
+    let directories: Vec<_> = locked.directories.iter().map(|file| file.as_raw_fd()).collect();
+    if !directories.is_empty() {
+        ring.submitter().register_files(&directories)?;
+    }
     Ok(ring)
 }
 
@@ -49,7 +67,7 @@ pub(super) struct Queue<I> {
 impl<I: Iterator<Item = Io<RealFile>>> Queue<I> {
     pub(super) fn start(depth: usize, requests: I) -> Self {
         let is_useful = depth > 1 && io_uring_refusal().is_none();
-        let ring = is_useful.then(|| RING.take().or_else(|| new_ring().ok()));
+        let ring = is_useful.then(|| take_ring().ok());
         let mut queue = Self {
             ring: ring.flatten(),
             requests,
@@ -143,35 +161,15 @@ fn enter(ring: &IoUring, completions: usize) {
 fn finish(mut request: Io<RealFile>, result: i32) -> Completed<RealFile> {
     match usize::try_from(result) {
         Ok(len) if len == request.buffer.len() => (request, Ok(())),
-        // Only the end of the file makes a read stop within a sector.
-        Ok(len) if request.kind == Kind::Read && (len == 0 || len % 512 != 0) => {
+        Ok(len) if request.kind == Kind::Read && request.file.is_end(len) => {
             request.buffer[len..].fill(0);
             (request, Ok(()))
         }
-        Ok(len) => {
-            let outcome = finish_short(&mut request, len);
-            (request, outcome)
-        }
+        // The whole request is repeated, because its remainder may not be aligned.
+        Ok(_) => request.perform(),
+        Err(_) if -result == libc::ENOMEM && request.kind != Kind::Sync => request.perform(),
         // These mean that the request was not carried out. Other errors are final: a repeated sync would hide them.
         Err(_) if matches!(-result, libc::EINTR | libc::EAGAIN | libc::ECANCELED) => request.perform(),
         Err(_) => (request, Err(io::Error::from_raw_os_error(-result))),
     }
-}
-
-/// Transfers the bytes after the first `done` with a plain system call.
-fn finish_short(request: &mut Io<RealFile>, done: usize) -> io::Result<()> {
-    use super::DiskFile as _;
-    let (rest, offset) = (&mut request.buffer[done..], request.offset + done as u64);
-    if request.kind == Kind::Write {
-        return request.file.write_at(rest, offset);
-    }
-    // The file may end here, where a disk with sectors of 4 KiB refuses a direct read.
-    let is_at_end = request.file.len()? <= offset;
-    let len = if is_at_end {
-        0
-    } else {
-        request.file.read_at(rest, offset)?
-    };
-    rest[len..].fill(0);
-    Ok(())
 }

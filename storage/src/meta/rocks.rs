@@ -1,6 +1,7 @@
 //! RocksDB without its own log: ours is the log, and redo starts at the published checkpoint.
 
 use super::{Change, Meta};
+use crate::disk::resources::{descriptor_limit, wait_for_descriptors};
 use crate::error::StoreError;
 use bytes::Bytes;
 use std::fs::Permissions;
@@ -26,6 +27,14 @@ fn failed(what: &'static str) -> impl FnOnce(rocksdb::Error) -> StoreError {
         what,
         source: Box::new(source),
     }
+}
+
+/// Repeats a failed read once descriptors are free, so that a shortage is not taken for a faulty disk.
+fn retried<T>(mut read: impl FnMut() -> Result<T, rocksdb::Error>) -> Result<T, rocksdb::Error> {
+    read().or_else(|_| {
+        wait_for_descriptors();
+        read()
+    })
 }
 
 impl Rocks {
@@ -67,7 +76,7 @@ impl Rocks {
         options.set_compression_type(rocksdb::DBCompressionType::Lz4);
         options.set_write_buffer_size(16 << 20);
         options.set_max_write_buffer_number(3);
-        options.set_max_open_files(256);
+        options.set_max_open_files((descriptor_limit() / 8).min(256) as i32);
         options.set_max_background_jobs(2);
         options.set_keep_log_file_num(2);
         // Without it all that it logs until the next start is one file, which grows by some KiB with each checkpoint.
@@ -89,10 +98,10 @@ impl Rocks {
 
 impl Meta for Rocks {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let value = match &self.as_of {
+        let value = retried(|| match &self.as_of {
             None => self.db.get_pinned(key),
             Some(as_of) => as_of.get_pinned(key),
-        };
+        });
         let value = value.map_err(failed("reading a key of"))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
@@ -107,14 +116,20 @@ impl Meta for Rocks {
             options.set_snapshot(as_of);
         }
         let mut iterator = self.db.raw_iterator_opt(options);
-        iterator.seek(from);
-        while let Some((key, value)) = iterator.item() {
-            if !key.starts_with(prefix) || !each(key, value) {
-                return Ok(());
+        let mut next = from.to_vec();
+        let scanned = retried(|| {
+            iterator.seek(&next);
+            while let Some((key, value)) = iterator.item() {
+                if !key.starts_with(prefix) || !each(key, value) {
+                    return Ok(());
+                }
+                key.clone_into(&mut next);
+                next.push(0);
+                iterator.next();
             }
-            iterator.next();
-        }
-        iterator.status().map_err(failed("scanning"))
+            iterator.status()
+        });
+        scanned.map_err(failed("scanning"))
     }
 
     fn count(&self) -> Result<u64, StoreError> {
@@ -135,6 +150,8 @@ impl Meta for Rocks {
     }
 
     fn flush(&self) -> Result<(), StoreError> {
+        // After a failed flush the database has to be reopened.
+        wait_for_descriptors();
         self.db.flush().map_err(failed("flushing"))
     }
 

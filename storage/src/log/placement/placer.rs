@@ -17,6 +17,9 @@ use std::sync::atomic::Ordering;
 /// The most writes in flight.
 const DEPTH: usize = 4;
 
+/// The most files that one batch opens. Writes to further files go through the log.
+const FILES_MAX: usize = 32;
+
 /// A write that may be placed.
 struct Candidate<'a> {
     index: LogIndex,
@@ -168,7 +171,8 @@ impl<D: Disk> Placer<D> {
         targets: &mut BTreeMap<Ino, Target<D::File>>,
     ) -> Result<(), StoreError> {
         let mut seen = BTreeSet::new();
-        for &Candidate { ino, offset: start, .. } in candidates.iter().filter(|first| seen.insert(first.ino)) {
+        let firsts = candidates.iter().filter(|first| seen.insert(first.ino));
+        for &Candidate { ino, offset: start, .. } in firsts.take(FILES_MAX) {
             let path = data::path(ino);
             let how = OpenHow {
                 create: true,

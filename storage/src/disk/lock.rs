@@ -1,0 +1,65 @@
+//! Keeps a second process, and the unfinished writes of a dead one, away from a store.
+//!
+//! The kernel closes a killed process's descriptors without waiting for its io_uring requests, so such a write could
+//! land after a successor has taken the file `lock`. The owner therefore also locks the store's directory and registers
+//! that descriptor with each of its rings. The kernel keeps it open until their last request has completed.
+
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::retry_on_intr;
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// The directories that this process has locked.
+pub(super) struct Locked {
+    /// This counts the locks taken, so that a ring can tell whether it has all of them.
+    pub(super) generation: u64,
+    pub(super) directories: Vec<Arc<File>>,
+}
+
+pub(super) fn locked() -> MutexGuard<'static, Locked> {
+    static LOCKED: Mutex<Locked> = Mutex::new(Locked {
+        generation: 0,
+        directories: Vec::new(),
+    });
+    LOCKED.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Exclusive use of a store. Drop it only after all I/O has ended.
+#[derive(Debug)]
+pub struct StoreLock {
+    _file: File,
+    directory: Arc<File>,
+}
+
+impl StoreLock {
+    /// Fails with `WouldBlock` if a living process has the store. It waits for the writes of a dead one.
+    pub fn acquire(store: &Path) -> io::Result<Self> {
+        let file = OpenOptions::new()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .open(store.join("lock"))?;
+        flock(&file, FlockOperation::NonBlockingLockExclusive)?;
+        let directory = Arc::new(File::open(store)?);
+        if flock(&directory, FlockOperation::NonBlockingLockExclusive).is_err() {
+            tracing::info!(store = %store.display(), "waiting for the disk to finish the previous process's writes");
+            retry_on_intr(|| flock(&directory, FlockOperation::LockExclusive))?;
+        }
+        let mut locked = locked();
+        locked.generation += 1;
+        locked.directories.push(directory.clone());
+        Ok(Self { _file: file, directory })
+    }
+}
+
+impl Drop for StoreLock {
+    fn drop(&mut self) {
+        locked()
+            .directories
+            .retain(|other| !Arc::ptr_eq(other, &self.directory));
+        // Closing would not be enough, because idle rings still refer to the descriptor.
+        let _ = flock(&self.directory, FlockOperation::Unlock);
+    }
+}

@@ -1,0 +1,86 @@
+//! Shares out the process's file descriptors, and waits when they or the kernel's memory run out.
+//!
+//! The three nodes have the same limits and do the same work, so a shortage tends to hit all of them. It says nothing
+//! about the disk and must never stop a node. A call that meets one frees the cached descriptors and is repeated.
+
+use rustix::process::{Resource, getrlimit};
+use std::io;
+use std::sync::{Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+const RETRY_EVERY: Duration = Duration::from_millis(20);
+/// A shortage is logged when it has outlasted the first retry, and then about once a minute.
+const LOG_EVERY_RETRIES: u64 = 3000;
+/// The descriptors that one call of the metadata database may open.
+const SPARE: usize = 8;
+
+/// Descriptors that are kept open only to save time.
+pub(crate) trait DescriptorCache: Send + Sync {
+    fn clear(&self);
+}
+
+static CACHES: Mutex<Vec<Weak<dyn DescriptorCache>>> = Mutex::new(Vec::new());
+
+/// Has the cache cleared during each shortage.
+pub(crate) fn register(cache: Weak<dyn DescriptorCache>) {
+    let mut caches = CACHES.lock().unwrap_or_else(PoisonError::into_inner);
+    caches.retain(|cache| cache.strong_count() > 0);
+    caches.push(cache);
+}
+
+/// Returns the current limit on open files. Data files may cache a quarter of it, and the metadata database an eighth.
+pub(crate) fn descriptor_limit() -> u64 {
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
+/// Returns true if the call failed for lack of descriptors or memory.
+pub fn is_shortage(error: &io::Error) -> bool {
+    matches!(
+        error.raw_os_error(),
+        Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::EAGAIN)
+    )
+}
+
+/// Repeats a call until it meets no shortage. Never pass a sync: a repeated sync would hide that data was dropped.
+pub(super) fn retry<T, E: Into<io::Error>>(mut call: impl FnMut() -> Result<T, E>) -> io::Result<T> {
+    let mut retries = 0_u64;
+    loop {
+        match call().map_err(Into::into) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) if is_shortage(&error) => {
+                if retries % LOG_EVERY_RETRIES == 1 {
+                    tracing::warn!(
+                        %error,
+                        open_files_limit = descriptor_limit(),
+                        "the store waits for file descriptors or memory; raise LimitNOFILE= or free memory"
+                    );
+                }
+                let caches = CACHES.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                caches.iter().filter_map(Weak::upgrade).for_each(|cache| cache.clear());
+                std::thread::sleep(RETRY_EVERY);
+                retries += 1;
+            }
+            outcome => return outcome,
+        }
+    }
+}
+
+/// Waits until a few descriptors are free. It serves RocksDB, which opens its own files and reports no errno.
+pub(crate) fn wait_for_descriptors() {
+    let open = |_| rustix::event::eventfd(0, rustix::event::EventfdFlags::CLOEXEC);
+    // Any other error means that the probe is forbidden, which leaves nothing to wait for.
+    let _ = retry(|| (0..SPARE).map(open).collect::<Result<Vec<_>, _>>());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::io::Errno;
+
+    #[test]
+    fn a_shortage_is_waited_out_and_a_disk_error_is_returned() {
+        let mut errors = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::INTR, Errno::IO].into_iter();
+        let outcome = retry(|| errors.next().map_or(Ok(()), Err));
+        assert_eq!(outcome.unwrap_err().raw_os_error(), Some(libc::EIO));
+    }
+}
