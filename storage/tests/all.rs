@@ -3,6 +3,7 @@
 mod model;
 mod node;
 
+mod admission;
 mod data_sync;
 mod disk_queue;
 mod disk_seam;

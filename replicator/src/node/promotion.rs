@@ -8,6 +8,7 @@ use crate::raft::memory_log::OldEntries;
 use crate::write::epoch::RoleEpoch;
 use holdfast_storage::apply::Committed;
 use holdfast_storage::disk::Disk;
+use holdfast_storage::log::admission;
 use holdfast_storage::log::effects::{Effect, Entry};
 use holdfast_storage::meta::Meta;
 use holdfast_storage::meta::key;
@@ -95,7 +96,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
     pub(super) fn sequence_own(&mut self, effects: Vec<Effect>) -> Option<LogIndex> {
         let term = Term(self.core.term());
         let entry = Entry { term, effects };
-        let index = self.core.propose(entry.encode())?;
+        let encoded =
+            admission::admit(&entry).inspect_err(|why| tracing::error!(%why, "refused an internal log entry"));
+        let index = self.core.propose(encoded.ok()?)?;
         self.shared.store.overlay.sequence(index, &entry.effects);
         Some(index)
     }

@@ -11,6 +11,7 @@ use crate::write::write_behind::Unwaited;
 use holdfast_proto::stream;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::disk::real::RealDisk;
+use holdfast_storage::log::admission;
 use holdfast_storage::log::effects::{Effect, Entry};
 use holdfast_storage::meta::Meta;
 use holdfast_storage::meta::class::{Behind, Class};
@@ -175,7 +176,13 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             return Submitted::Done;
         }
         let mut entry = Entry { term, effects };
-        let encoded = entry.encode();
+        let encoded = match admission::admit(&entry) {
+            Ok(encoded) => encoded,
+            Err(why) => {
+                (request.done)(Err(Failure::Refused(why.into())));
+                return Submitted::Done;
+            }
+        };
         // The overlay shares the encoded entry with the log and the peers, so the request's own buffer is freed now.
         entry.share_data_with(&encoded);
         let bytes = encoded.len() as u64;

@@ -25,6 +25,7 @@
 //!
 //! After a failed write or sync nothing more is written (`LogError::Failed`); the caller ends the process.
 
+pub mod admission;
 mod ahead;
 mod create;
 pub mod effects;

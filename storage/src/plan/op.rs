@@ -1,5 +1,6 @@
 //! What an application asks for: the planner's input. Times and identities come with it, never from the machine.
 
+use crate::log::admission::Inadmissible;
 use crate::meta::class::Class;
 use crate::meta::key::Key;
 use crate::meta::recordings::{Reason, Version};
@@ -232,7 +233,7 @@ pub enum Refusal {
     IsDirectory,
     #[error("directory not empty")]
     NotEmpty,
-    #[error("name longer than 255 bytes")]
+    #[error("name or path too long")]
     NameTooLong,
     #[error("invalid argument")]
     Invalid,
@@ -253,4 +254,14 @@ pub enum Refusal {
     /// A stored record can't be read: nothing is changed.
     #[error("corrupt metadata")]
     Damaged,
+}
+
+impl From<Inadmissible> for Refusal {
+    fn from(why: Inadmissible) -> Self {
+        match why {
+            Inadmissible::TooLarge => Self::TooLarge,
+            Inadmissible::KeyTooLong => Self::NameTooLong,
+            Inadmissible::Malformed => Self::Invalid,
+        }
+    }
 }
