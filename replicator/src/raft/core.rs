@@ -157,6 +157,8 @@ pub struct Core<O: OldEntries> {
     held: VecDeque<Held>,
     /// True if the leader needs no early `Received` message for the entries it sent. It is answered after the sync.
     synced_only: bool,
+    /// A term, and the index up to which appends have shown this log to match that term's leader.
+    matches_leader: (u64, u64),
     unsaved: Option<HardState>,
     persisted_term: u64,
     saving_terms: VecDeque<(u64, u64)>,
@@ -270,6 +272,7 @@ impl<O: OldEntries> Core<O> {
             stands_by: Permission::All,
             held: VecDeque::new(),
             synced_only: false,
+            matches_leader: (0, 0),
             unsaved: None,
             persisted_term: hard_state.term.0,
             saving_terms: VecDeque::new(),
@@ -377,9 +380,7 @@ impl<O: OldEntries> Core<O> {
                         peer.led = peer.led.max(Some(Leadership { term, boot }));
                     }
                     if again {
-                        peer.received.1 = peer.received.1.min(state.last_index);
-                        peer.delivery.confirmed = peer.delivery.confirmed.min(state.last_index);
-                        self.go_on_from(from, state.last_index);
+                        self.verify_progress(from, &state);
                         self.came_back();
                     }
                     self.go_on_within_log(from, state.last_index);

@@ -65,6 +65,14 @@ impl SimDisk {
         }
     }
 
+    /// Returns an independent disk with the same contents, including the unsynced ones.
+    #[must_use]
+    pub fn fork(&self) -> Self {
+        let copy = Self::new();
+        *copy.lock() = self.lock().clone();
+        copy
+    }
+
     /// Power is cut and comes back. Files opened before are dead, held syncs end with an error.
     pub fn crash(&self, seed: u64) {
         self.lock().crash(&mut Dice(seed));

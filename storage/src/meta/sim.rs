@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 
 type Map = BTreeMap<Bytes, Bytes>;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct State {
     now: Map,
     /// States since the last flush that was asked for (the first of them), one a batch.
@@ -28,6 +28,12 @@ impl SimMeta {
 
     fn state(&self) -> std::sync::MutexGuard<'_, State> {
         self.0.lock().expect("the simulation doesn't panic inside")
+    }
+
+    /// Returns an independent database with the same contents, including the unflushed ones.
+    #[must_use]
+    pub fn fork(&self) -> Self {
+        Self(Arc::new(Mutex::new(self.state().clone())))
     }
 
     /// Loses what wasn't flushed; `pick` chooses among the states that RocksDB may have flushed by itself.

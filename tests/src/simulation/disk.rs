@@ -121,6 +121,14 @@ impl FaultyDisk {
         };
     }
 
+    /// Returns an independent disk with the same contents and no faults.
+    pub fn fork(&self) -> Self {
+        Self {
+            disk: self.disk.fork(),
+            wires: Arc::default(),
+        }
+    }
+
     /// Power is cut and comes back.
     pub fn crash(&self, seed: u64) {
         self.kill();

@@ -116,6 +116,8 @@ pub struct Machine {
     pub is_tampered: bool,
     /// Its replica may have differed from the others at some time in this run.
     pub was_damaged: bool,
+    /// The snapshot to which an administrator may revert this machine.
+    pub image: Option<super::revert::Image>,
 }
 
 impl Machine {
@@ -155,6 +157,7 @@ impl Machine {
             address: String::new(),
             is_tampered: false,
             was_damaged: false,
+            image: None,
         }
     }
 

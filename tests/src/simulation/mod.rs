@@ -32,6 +32,7 @@ mod random;
 mod repair;
 mod replica;
 mod resync;
+mod revert;
 mod run;
 mod scenarios;
 mod sequences;

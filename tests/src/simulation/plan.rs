@@ -72,6 +72,8 @@ pub enum Kind {
     Check,
     /// An operator moves a node to another address.
     Move,
+    /// A machine is reverted to a snapshot of its disk.
+    Revert,
 }
 
 impl Kind {
@@ -179,6 +181,7 @@ impl Plan {
         fail_syncs(seed, ends_us, &mut faults);
         diverge_and_check(seed, ends_us, &mut faults);
         move_nodes(seed, ends_us, &mut faults);
+        revert_machines(seed, ends_us, &mut faults);
         Self { faults, ends_us }
     }
 }
@@ -240,6 +243,13 @@ fn move_nodes(seed: u64, ends_us: u64, faults: &mut Vec<Fault>) {
     let mut random = Random::of(seed, 8);
     if random.chance(250) {
         add(&mut random, 8, 3 * SECOND..ends_us, |_| Kind::Move, faults);
+    }
+}
+
+fn revert_machines(seed: u64, ends_us: u64, faults: &mut Vec<Fault>) {
+    let mut random = Random::of(seed, 20);
+    if random.chance(300) {
+        add(&mut random, 4, 3 * SECOND..ends_us, |_| Kind::Revert, faults);
     }
 }
 

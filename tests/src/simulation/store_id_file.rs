@@ -10,6 +10,11 @@ pub struct StoreIdFile {
 }
 
 impl StoreIdFile {
+    pub fn fork(&self) -> Self {
+        let text = Arc::new(Mutex::new(self.text.lock().expect("one thread").clone()));
+        Self { text, ..*self }
+    }
+
     pub fn load(&self) -> StoreIds {
         let text = self.text.lock().expect("one thread").clone();
         StoreIds::restore(&text, Box::new(self.clone())).expect("a node has written it")

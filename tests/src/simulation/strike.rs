@@ -54,6 +54,7 @@ impl World {
                 | Kind::LogWriteLost
                 | Kind::LogRots
                 | Kind::Diverge
+                | Kind::Revert
         ) {
             self.struck(fault.kind);
         }
@@ -166,6 +167,10 @@ impl World {
                 self.check(self.active_or(any), scope);
             }
             Kind::Move => self.try_to_move(dice.between(1, 4), any),
+            Kind::Revert => {
+                let id = if dice.chance(700) { self.active_or(any) } else { any };
+                self.schedule_revert(id, &mut dice);
+            }
             Kind::NewDisk => self.new_disk(any, pause),
             Kind::Away => {
                 let long = dice.between(8, 20) * SECOND;
@@ -229,7 +234,7 @@ impl World {
         self.daemon(id, Command::Switchover { to, done }.into());
     }
 
-    fn struck(&mut self, kind: Kind) {
+    pub(super) fn struck(&mut self, kind: Kind) {
         *self.figures.faults.entry(kind).or_default() += 1;
     }
 
@@ -438,7 +443,7 @@ impl World {
     }
 
     /// The two others run and have all that is committed: without this node they can go on.
-    fn others_have_all(&self, id: u64) -> bool {
+    pub(super) fn others_have_all(&self, id: u64) -> bool {
         let mut machines = self.machines.iter();
         machines.all(|machine| machine.id == id || self.has_all(machine))
     }

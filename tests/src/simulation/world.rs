@@ -43,6 +43,7 @@ pub enum What {
     Client(u64),
     Late(u64),
     Fault(Fault),
+    Revert(u64, super::revert::Step),
     Start(u64),
     StartAgent(u64),
     /// This end tries to open its connection to that one.
@@ -219,6 +220,7 @@ impl World {
             What::Client(slot) => self.client(slot),
             What::Late(op) => self.late(op),
             What::Fault(fault) => self.strike(fault),
+            What::Revert(id, step) => self.revert(id, step),
             What::Start(id) => self.start(id),
             What::StartAgent(id) => self.start_agent(id),
             What::ExitNotice(from, to, ended) => self.deliver_exit_notice(from, to, ended),

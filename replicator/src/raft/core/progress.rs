@@ -1,25 +1,57 @@
-//! Corrects the leader's replication progress for a peer when raft-rs's record of it is out of date.
+//! Corrects what raft-rs assumes about logs. It trusts that a node keeps what it has confirmed, which is untrue of a
+//! reverted virtual machine and of a disk that ignores flushes.
 
 use super::Core;
 use crate::raft::memory_log::OldEntries;
+use holdfast_proto::stream::NodeState;
+use raft::INVALID_ID;
+use raft::eraftpb::Message;
 
 impl<O: OldEntries> Core<O> {
-    /// Lowers the progress of a peer that has restarted. raft-rs would continue from what it knew, but the end of the
-    /// peer's log may have been torn although it was acknowledged.
-    pub(super) fn go_on_from(&mut self, peer: u64, last: u64) {
-        if !self.is_leader() {
-            return;
+    /// Forgets what a peer has confirmed, unless the end of its log proves that it still has it. Call this with the first
+    /// state of each connection and of each start.
+    pub(super) fn verify_progress(&mut self, id: u64, state: &NodeState) {
+        let (last, own_last, is_leader) = (state.last_index, self.last(), self.is_leader());
+        if is_leader && state.last_term == self.term() && last > own_last {
+            // Only this leader creates entries of its term, so it was reverted together with its memory.
+            self.node.raft.become_follower(state.last_term, INVALID_ID);
+            return self.after_step();
         }
-        if let Some(progress) = self.node.raft.mut_prs().get_mut(peer)
-            && progress.matched > last
+        let is_prefix = self.term_at(last) == Some(state.last_term);
+        let proven = if is_prefix { last } else { 0 };
+        let matched = self.confirmed_by(id).1;
+        let has_forgotten = last < matched || Some(state.last_term) < self.term_at(matched);
+        let Some(peer) = self.peers.get_mut(&id) else { return };
+        peer.received.1 = peer.received.1.min(proven);
+        peer.delivery.confirmed = peer.delivery.confirmed.min(proven);
+        if matched > proven
+            && let Some(progress) = self.node.raft.mut_prs().get_mut(id)
         {
-            let lacks = progress.matched - last;
-            progress.matched = last;
+            progress.matched = proven;
             progress.become_probe();
+            progress.next_idx = last.min(matched) + 1;
             // After a resync the peer's log starts again, and may be shorter than that of its previous store.
-            if let Some(known) = self.peers.get_mut(&peer).filter(|known| last > known.joined) {
-                known.forgot = Some((lacks, self.now_ms));
+            if has_forgotten && last > peer.joined {
+                peer.forgot = Some((matched.saturating_sub(last).max(1), self.now_ms));
             }
+        }
+    }
+
+    /// Records how far an append shows this log to match its sender's. raft-rs may not have stored its entries yet.
+    pub(super) fn note_match(&mut self, append: &Message) {
+        if self.node.raft.raft_log.match_term(append.index, append.log_term) && append.term >= self.term() {
+            self.matches_leader = self
+                .matches_leader
+                .max((append.term, append.index + append.entries.len() as u64));
+        }
+    }
+
+    /// Limits a heartbeat's commit index to the entries that are known to be its sender's. A heartbeat names no entry's
+    /// term, so it would otherwise commit whatever a reverted log has at that index.
+    pub(super) fn limit_commit(&self, heartbeat: &mut Message) {
+        let (term, index) = self.matches_leader;
+        if self.position().term != heartbeat.term {
+            heartbeat.commit = heartbeat.commit.min(if term == heartbeat.term { index } else { 0 });
         }
     }
 

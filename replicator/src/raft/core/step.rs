@@ -9,7 +9,7 @@ use raft::{INVALID_ID, StateRole};
 impl<O: OldEntries> Core<O> {
     pub(super) fn raft_message(&mut self, raft: RaftMessage) {
         let RaftMessage {
-            message,
+            mut message,
             sent_at_ms,
             last_index,
             vip_gated,
@@ -30,7 +30,11 @@ impl<O: OldEntries> Core<O> {
             // The message is treated as lost. The leader notices and sends it again until the disk has made room.
             MessageType::MsgAppend if !self.take_in(&message.entries) => return,
             // `synced_only` applied to the earlier entries, not to these.
-            MessageType::MsgAppend => self.synced_only = false,
+            MessageType::MsgAppend => {
+                self.synced_only = false;
+                self.note_match(&message);
+            }
+            MessageType::MsgHeartbeat => self.limit_commit(&mut message),
             _ => {}
         }
         // raft-rs ignores an unknown peer or a stale message.

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Inode {
     dir: bool,
     named: bool,
@@ -25,6 +25,7 @@ enum NameChange {
     Rename { from: String, to: String, ino: u64 },
 }
 
+#[derive(Clone)]
 pub(super) struct State {
     inodes: BTreeMap<u64, Inode>,
     names: BTreeMap<String, u64>,

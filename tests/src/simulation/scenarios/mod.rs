@@ -7,6 +7,7 @@ mod divergence;
 mod hazards;
 mod leases;
 mod placement;
+mod reverts;
 mod script;
 mod takeover;
 
@@ -67,4 +68,5 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     takeover::earlier_promises_hold_against_the_leader,
     leases::a_gated_lease_leaves_no_vip_behind,
     placement::the_blocks_of_a_discarded_append_are_removed,
+    reverts::a_reverted_node_applies_nothing_of_its_divergent_tail,
 ];
