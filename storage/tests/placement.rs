@@ -244,6 +244,23 @@ proptest! {
     #![proptest_config(crate::model::config(150, "tests/regressions/placement.txt"))]
 
     #[test]
+    fn entries_stay_readable_until_no_peer_needs_them(steps in prop::collection::vec(step(), 1..40), seed: u64) {
+        let mut replica = Replica::new();
+        replica.opened.store.placements.retain_after(LogIndex::ZERO);
+        for step in steps.into_iter().chain([Step::Purge, Step::Log, Step::Apply(99), Step::Checkpoint]) {
+            replica.step(step).unwrap();
+        }
+        replica.crash(seed);
+        let first = replica.opened.log.reader().first_index();
+        for entry in replica.entries.iter().filter(|entry| entry.index >= first) {
+            prop_assert_eq!(&replica.read(entry.index.0)?, &entry.data);
+        }
+        replica.opened.store.placements.retain_after(replica.opened.store.applied());
+        replica.step(Step::Checkpoint).unwrap();
+        prop_assert!(replica.disk.list("retained").unwrap_or_default().is_empty());
+    }
+
+    #[test]
     fn a_crash_at_any_call_leaves_exactly_the_logged_bytes(steps in prop::collection::vec(step(), 1..40), seed: u64) {
         let mut calm = Replica::after(&steps);
         let calls = calm.disk.calls() - Replica::new().disk.calls();

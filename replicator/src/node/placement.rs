@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering;
 
 /// The feature level from which a release reads a log with placed blocks.
 const PLACEMENT_LEVEL: u64 = 2;
-/// A peer that lacks more of this node's log than this is catching up.
-const BEHIND_MAX: u64 = 256 << 20;
+/// A peer that lacks more of this node's log than this is catching up. This bounds the copies retained for it.
+const BEHIND_MAX: u64 = 64 << 20;
 
 impl<D: Disk, M: Meta> Node<D, M> {
     pub(super) fn note_features(&mut self, peer: NodeId, features: u64) {
@@ -21,7 +21,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
-    /// An entry with placed blocks can be sent to a peer only until its file changes, so the log keeps everything while
+    /// Placed blocks must be copied for a peer that lacks them at a checkpoint, so the log keeps everything while
     /// a peer is away or catching up. It does so too until all nodes are upgraded, which leaves a way back, and on a
     /// nearly full disk, where uncommitted data must not take the space that applying needs.
     pub(super) fn update_placement(&mut self) {
@@ -34,5 +34,12 @@ impl<D: Disk, M: Meta> Node<D, M> {
             && self.room >= self.shared.log_bytes
             && self.halted.is_none();
         self.shared.may_place.store(may_place, Ordering::Relaxed);
+        // On a full disk the copies give way to applying.
+        let after = if self.has_room() {
+            self.core.needed_after()
+        } else {
+            LogIndex(self.core.last())
+        };
+        self.shared.store.placements.retain_after(after);
     }
 }

@@ -63,6 +63,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         core.set_vip_after_lease(config.vip_wait_ms);
         core.data_elsewhere = shared.lineage.elsewhere().is_some();
         core.grace_ms = config.grace_ms;
+        shared.store.placements.retain_after(core.needed_after());
         let view = View {
             boot: config.seed,
             term: recovered.hard_state.term.0,

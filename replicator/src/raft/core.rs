@@ -128,6 +128,8 @@ pub struct Peer {
     /// The term and the index up to which the peer has received this node's entries.
     received: (u64, u64),
     delivery: delivery::Delivery,
+    /// The peer needs no entry up to this index, as it last reported. This outlasts the connection.
+    stored: u64,
     /// The timers that the peer reported last.
     timing: Timing,
     joined: u64,
@@ -373,6 +375,7 @@ impl<O: OldEntries> Core<O> {
                 if let Some(peer) = self.peers.get_mut(&from) {
                     let again = peer.state.is_none_or(|known| known.boot != state.boot);
                     peer.state = Some(state);
+                    peer.stored = state.stored.max(state.applied);
                     peer.heard_ms = now_ms;
                     if state.leader == from {
                         // A leader's log ends with an entry of its own term.

@@ -147,7 +147,7 @@ impl<D: Disk> LogReader<D> {
 
     fn restore(&self, index: LogIndex, record: &record::Record<'_>) -> Result<Bytes, LogError> {
         let path = || data::path(record.placement.ino);
-        let restored = record.restore(&self.disk);
+        let restored = record.restore(&self.disk, index);
         let restored = restored.map_err(|error| LogError::io("reading", path())(error))?;
         restored.ok_or(LogError::Superseded { index })
     }

@@ -6,6 +6,7 @@
 use crate::disk::aligned::AlignedBuf;
 use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::error::StoreError;
+use crate::log::placement::retained;
 use crate::meta::Meta;
 use crate::store::Store;
 use crate::types::{LogIndex, NUMBER_MAX};
@@ -162,11 +163,16 @@ pub fn run<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreError
 fn run_alone<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreError> {
     let _turn = store.checkpointing.lock().unwrap_or_else(PoisonError::into_inner);
     let index = store.applied();
-    if index == store.checkpointed() {
+    let has_advanced = index != store.checkpointed();
+    if has_advanced {
+        store.data.sync()?;
+        store.meta.flush()?;
+    }
+    // This follows the syncs, during which the peers have usually caught up.
+    retained::update(store.data.disk(), &store.placements, index);
+    if !has_advanced {
         return Ok(index);
     }
-    store.data.sync()?;
-    store.meta.flush()?;
     // Crash here: redo starts at the older checkpoint and does again what is already stable.
     publish(store.data.disk(), index)?;
     if store.placements.is_enabled() {

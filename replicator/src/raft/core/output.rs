@@ -15,6 +15,8 @@ use raft::eraftpb::{Message, MessageType};
 /// One call stops after handing out this many bytes of committed entries. After a crash, all entries after the
 /// checkpoint are read from disk, and ticks must not wait for that.
 const HAND_OUT: usize = 1 << 20;
+/// The peers are told whenever this much more is stored, so that they retain no copies for a node that keeps up.
+const STATE_EVERY_BYTES: u64 = 2 << 20;
 
 impl<O: OldEntries> Core<O> {
     /// Takes the output of the events so far. Call it after each batch of events, and again while `more` is set.
@@ -184,6 +186,7 @@ impl<O: OldEntries> Core<O> {
             second_best: self.second_best,
             store_free: self.store_free,
             applied: self.applied,
+            stored: self.durable().min(self.committed()),
             lag_bytes: 0,
             suspended: self.suspended,
             history: self.history,
@@ -197,7 +200,9 @@ impl<O: OldEntries> Core<O> {
             let fit = (of.eligible, of.second_best, of.store_free > 0);
             (of.forgetful, of.leader, of.suspended, fit)
         };
-        let urgent = elects(sent) != elects(&state);
+        let log = self.node.store();
+        let urgent = elects(sent) != elects(&state)
+            || log.bytes_after(sent.stored) >= log.bytes_after(state.stored) + STATE_EVERY_BYTES;
         if urgent || self.now_ms >= at + STATE_EVERY_MS {
             for (id, peer) in &self.peers {
                 let behind = peer

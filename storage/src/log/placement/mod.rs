@@ -10,19 +10,24 @@
 //! 3. Blocks whose entry is replaced, or never reached the log, are removed before anything else is applied
 //!    (`reclaim`). Until then they have no checksum and read as holes.
 //! 4. Apply publishes a checkpoint before it changes placed blocks ([`Placements::is_changed_by`]). Redo can
-//!    therefore skip them. A peer that needs an entry whose blocks have changed or are corrupt is resynced.
+//!    therefore skip them. The checkpoint first copies those that a peer still lacks (`retained`).
 
 mod fresh;
 mod placer;
 pub(crate) mod reclaim;
 pub(super) mod record;
+pub(crate) mod retained;
 
 pub(super) use placer::{Placed, Placer};
 
 use super::effects;
-use crate::data::sums::Sum;
+use crate::data::sums::{self, Sum};
+use crate::disk::buffer::Buffer;
+use crate::disk::{Disk, DiskFile, OpenHow};
+use crate::error::is_unreadable;
 use crate::types::{BLOCK, Ino, LogIndex};
 use std::collections::BTreeMap;
+use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -63,6 +68,21 @@ impl Placement {
     pub fn range(&self) -> Range<u64> {
         self.offset..self.offset + self.bytes()
     }
+
+    /// Reads the blocks from a file, and returns `None` if they are missing, changed or corrupt.
+    fn read(&self, disk: &impl Disk, path: &str, offset: u64) -> io::Result<Option<Buffer>> {
+        let mut blocks = Buffer::new(self.bytes() as usize);
+        let len = match disk
+            .open(path, OpenHow::DIRECT)
+            .and_then(|file| file.read_at(&mut blocks, offset))
+        {
+            Err(error) if error.kind() == io::ErrorKind::NotFound || is_unreadable(&error) => return Ok(None),
+            len => len?,
+        };
+        blocks[len..].fill(0);
+        let is_intact = sums::of_each(&blocks).eq(self.sums.iter().copied());
+        Ok(is_intact.then_some(blocks))
+    }
 }
 
 /// The placements of the entries above the published checkpoint. The log's writer adds them and apply looks them up.
@@ -77,6 +97,8 @@ pub struct Placements {
 #[derive(Default)]
 struct State {
     checkpoint: LogIndex,
+    /// A peer may need the entries after this index. It is `None` in a process that knows nothing of peers.
+    retain_after: Option<LogIndex>,
     by_index: BTreeMap<LogIndex, Arc<Placement>>,
     /// The range that covers all placements of each file.
     by_file: BTreeMap<Ino, Range<u64>>,
@@ -123,6 +145,11 @@ impl Placements {
 
     pub fn get(&self, index: LogIndex) -> Option<Arc<Placement>> {
         self.state().by_index.get(&index).cloned()
+    }
+
+    /// Keeps the entries after `index` readable for the peers, even if their files change.
+    pub fn retain_after(&self, index: LogIndex) {
+        self.state().retain_after = Some(index);
     }
 
     /// Returns the placed bytes of all entries above the checkpoint.

@@ -8,12 +8,10 @@
 //! | below 4096 | the bytes after its last whole block |
 //! | 16 each | the checksums of the whole blocks |
 
-use super::Placement;
-use crate::data::sums::{self, Sum};
+use super::{Placement, retained};
+use crate::data::sums::Sum;
 use crate::data::{self, split_blocks};
-use crate::disk::buffer::Buffer;
-use crate::disk::{Disk, DiskFile, OpenHow};
-use crate::error::is_unreadable;
+use crate::disk::Disk;
 use crate::log::effects::{self, ChangeKind, Effect, Entry};
 use crate::types::{BLOCK, LogIndex, MAX_OFFSET, MAX_WRITE};
 use crate::zeros;
@@ -75,23 +73,15 @@ impl<'a> Record<'a> {
         })
     }
 
-    /// Reads the placed blocks and returns the complete entry, or `None` if they have changed or are corrupt.
-    pub(in crate::log) fn restore(&self, disk: &impl Disk) -> io::Result<Option<Bytes>> {
+    /// Returns the complete entry, or `None` if neither its file nor a retained copy has its blocks.
+    pub(in crate::log) fn restore(&self, disk: &impl Disk, index: LogIndex) -> io::Result<Option<Bytes>> {
         let placed = &self.placement;
-        let file = match disk.open(&data::path(placed.ino), OpenHow::DIRECT) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            file => file?,
+        // The copy is made before the file changes, so this order misses neither.
+        let blocks = match placed.read(disk, &data::path(placed.ino), placed.offset)? {
+            None => placed.read(disk, &retained::path(index), 0)?,
+            blocks => blocks,
         };
-        let mut blocks = Buffer::new(placed.bytes() as usize);
-        let len = match file.read_at(&mut blocks, placed.offset) {
-            Err(error) if is_unreadable(&error) => return Ok(None),
-            len => len?,
-        };
-        blocks[len..].fill(0);
-        if !sums::of_each(&blocks).eq(placed.sums.iter().copied()) {
-            return Ok(None);
-        }
-        Ok(self.with_blocks(&blocks))
+        Ok(blocks.and_then(|blocks| self.with_blocks(&blocks)))
     }
 
     /// Returns the entry with these bytes in the place of its placed blocks.

@@ -68,5 +68,6 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     takeover::earlier_promises_hold_against_the_leader,
     leases::a_gated_lease_leaves_no_vip_behind,
     placement::the_blocks_of_a_discarded_append_are_removed,
+    placement::a_standby_catches_up_on_placed_blocks_that_have_changed,
     reverts::a_reverted_node_applies_nothing_of_its_divergent_tail,
 ];
