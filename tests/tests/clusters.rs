@@ -9,6 +9,7 @@ mod catch_up;
 mod check;
 mod classes;
 mod clocks;
+mod common_causes;
 mod configuration;
 mod conformance;
 mod containers;

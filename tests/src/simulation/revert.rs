@@ -38,7 +38,7 @@ impl World {
 
     /// A revert counts as the loss of one disk, so it is left out while any replica is damaged or the peers lack entries.
     pub(super) fn revert(&mut self, id: u64, step: Step) {
-        if self.calm || self.has_a_bad_disk(id) || !(1..=3).all(|id| self.others_are_sound(id)) {
+        if self.has_a_bad_disk(id) || !(1..=3).all(|id| self.others_are_sound(id)) {
             return;
         }
         let is_dispensable = self.others_have_all(id) && self.active().is_some();

@@ -220,6 +220,7 @@ impl World {
             What::Client(slot) => self.client(slot),
             What::Late(op) => self.late(op),
             What::Fault(fault) => self.strike(fault),
+            What::Revert(_, super::revert::Step::PowerOff) if self.calm => {}
             What::Revert(id, step) => self.revert(id, step),
             What::Start(id) => self.start(id),
             What::StartAgent(id) => self.start_agent(id),
