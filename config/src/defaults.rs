@@ -13,6 +13,8 @@ pub const SOCKET: &str = "/run/holdfast/holdfast.sock";
 pub const REPLICATION_PORT: u16 = 7400;
 pub const CONTROL_PORT: u16 = 7401;
 pub const MIB: u64 = 1 << 20;
+/// The `timers.hold_ms` that `holdfast init` writes. A file without the key has no hold.
+pub const INIT_HOLD: Duration = Duration::from_secs(300);
 
 impl Default for Timers {
     fn default() -> Self {
@@ -22,6 +24,7 @@ impl Default for Timers {
             election_ticks: 20,
             drift_permille: 10,
             grace: Duration::from_secs(3),
+            hold: Duration::ZERO,
             forgetful_wait: Duration::from_secs(10),
             disk_stall: Duration::from_secs(3),
         }

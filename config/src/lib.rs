@@ -186,6 +186,9 @@ pub struct Timers {
     pub drift_permille: u32,
     /// How long a suspended active node keeps the PBX running without the address.
     pub grace: Duration,
+    /// How long an active node without a quorum keeps the PBX frozen after the grace period instead of killing it.
+    /// Zero turns the hold off.
+    pub hold: Duration,
     /// How long nodes that lost unsynced entries wait for the third before the durable logs alone decide.
     pub forgetful_wait: Duration,
     /// A write that the store's disk hasn't done after this long: an active node gives its role away.

@@ -23,6 +23,7 @@ pub(crate) fn warnings(config: &Config) -> Vec<(String, String)> {
         lint.path(&key::join("classes", &rule.path.to_string_lossy()), &rule.path);
     }
     lint.seconds("timers.grace_ms", config.timers.grace, 200);
+    lint.seconds("timers.hold_ms", config.timers.hold, 1000);
     for (index, unit) in config.units.iter().enumerate() {
         lint.unit(&format!("unit[{index}]"), unit);
     }

@@ -7,7 +7,7 @@ use std::fmt::Write;
 use std::path::Path;
 
 use crate::check::to_ms;
-use crate::defaults::MIB;
+use crate::defaults::{INIT_HOLD, MIB};
 use crate::{ClassRule, Cluster, Config, Scrub, Timers, Tls, Vip, Watchdog};
 
 /// The text of `config.file`. The TLS files are named relative to its folder where they lie in it.
@@ -199,6 +199,16 @@ fn timers(out: &mut String, timers: &Timers) {
         "# How long an active node that lost quorum keeps the PBX running, without the VIP."
     );
     line!(out, "grace_ms = {}", to_ms(timers.grace));
+    line!(
+        out,
+        "# How long an active node without a quorum keeps the PBX frozen after the grace period instead of killing it."
+    );
+    // An older release refuses a file that has the key, and compares its settings with the ones written here.
+    if timers.hold.is_zero() {
+        line!(out, "# hold_ms = {}", to_ms(INIT_HOLD));
+    } else {
+        line!(out, "hold_ms = {}", to_ms(timers.hold));
+    }
     line!(
         out,
         "# How long two nodes wait for the third after an unclean shutdown, before they elect a leader."

@@ -13,6 +13,7 @@ pub(crate) fn check(document: &Document, raw: &raw::Timers) -> Timers {
         election_ticks: count("election_ticks", raw.election_ticks, default.election_ticks, 5..=1000),
         drift_permille: count("drift_permille", raw.drift_permille, default.drift_permille, 1..=100),
         grace: ms("grace_ms", raw.grace_ms, default.grace, 0..=60_000),
+        hold: ms("hold_ms", raw.hold_ms, default.hold, 0..=3_600_000),
         forgetful_wait: ms(
             "forgetful_wait_ms",
             raw.forgetful_wait_ms,

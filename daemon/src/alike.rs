@@ -50,11 +50,17 @@ fn timers(timers: &Timers) -> String {
         election_ticks,
         drift_permille,
         grace,
+        hold,
         forgetful_wait,
         disk_stall,
     } = timers;
+    // Without a hold, the text must equal that of a release that does not have the key.
+    let hold = match ms(*hold) {
+        0 => String::new(),
+        hold_ms => format!(", hold {hold_ms} ms"),
+    };
     format!(
-        "tick {} ms, heartbeat {heartbeat_ticks}, election {election_ticks}, drift {drift_permille}, grace {} ms, forgetful {} ms, disk stall {} ms",
+        "tick {} ms, heartbeat {heartbeat_ticks}, election {election_ticks}, drift {drift_permille}, grace {} ms, forgetful {} ms, disk stall {} ms{hold}",
         ms(*tick),
         ms(*grace),
         ms(*forgetful_wait),
@@ -84,6 +90,18 @@ mod tests {
             .iter()
             .map(|(name, value)| ((*name).into(), (*value).into()))
             .collect()
+    }
+
+    #[test]
+    fn the_hold_is_compared_only_if_it_is_set() {
+        let released =
+            "tick 50 ms, heartbeat 2, election 20, drift 10, grace 3000 ms, forgetful 10000 ms, disk stall 3000 ms";
+        assert_eq!(timers(&Timers::default()), released);
+        let holding = Timers {
+            hold: Duration::from_secs(5),
+            ..Timers::default()
+        };
+        assert_eq!(timers(&holding), format!("{released}, hold 5000 ms"));
     }
 
     #[test]

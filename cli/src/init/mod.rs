@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use holdfast_config::defaults::{MIB, SOCKET};
+use holdfast_config::defaults::{INIT_HOLD, MIB, SOCKET};
 use holdfast_config::{Cluster, Config, ConfigError, Mount, Node, Scrub, Store, Timers, Tls, Vip};
 
 use crate::authority::Authority;
@@ -139,7 +139,10 @@ impl Init {
             classes: self
                 .profile
                 .map_or_else(holdfast_config::defaults::classes, Profile::classes),
-            timers: Timers::default(),
+            timers: Timers {
+                hold: INIT_HOLD,
+                ..Timers::default()
+            },
             vip: vip.map(|(address, prefix)| Vip {
                 interface: self.interface.clone(),
                 ..Vip::new(address, prefix)

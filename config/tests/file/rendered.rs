@@ -33,6 +33,14 @@ fn a_good_configuration() {
 }
 
 #[test]
+fn the_hold_is_written_only_if_it_is_set() {
+    let mut config = load(&Folder::good().config()).unwrap();
+    assert!(!render(&config).contains("\nhold_ms"));
+    config.timers.hold = holdfast_config::defaults::INIT_HOLD;
+    assert_eq!(again(&config).timers, config.timers);
+}
+
+#[test]
 fn without_vip_and_units() {
     let folder = Folder::good();
     let config = Config {
