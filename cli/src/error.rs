@@ -33,6 +33,8 @@ pub enum Error {
     Incomplete(&'static str),
     #[error("the command is recorded and stays in effect, but it was not carried out: {why}; see `holdfast status`")]
     NotCarriedOut { why: String },
+    #[error("{why}. Nothing was changed")]
+    NotIdle { why: String },
     #[error("starting the runtime")]
     Runtime(#[source] io::Error),
     #[error("writing the output")]

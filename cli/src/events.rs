@@ -87,6 +87,18 @@ impl Feed {
     }
 }
 
+/// Returns the daemon's whole history as JSON, oldest first.
+pub(crate) async fn history(socket: &Path) -> Result<Vec<serde_json::Value>> {
+    let mut feed = Feed::default();
+    feed.read(&Daemon::connect(socket.to_owned()).await?, Duration::ZERO)
+        .await?;
+    Ok(feed
+        .take(Duration::ZERO)
+        .iter()
+        .map(|event| serde_json::json!(event))
+        .collect())
+}
+
 impl Events {
     pub fn run(self) -> Result<()> {
         let socket = self.target.resolve()?;

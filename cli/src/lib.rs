@@ -19,6 +19,7 @@ pub mod export;
 pub mod fuzzing;
 pub mod generate;
 pub mod health;
+pub mod idle;
 pub mod import;
 pub mod init;
 pub mod local;

@@ -9,6 +9,7 @@ use holdfast_proto::control::{
 };
 
 use crate::error::{Error, Result};
+use crate::idle::{Interrupts, WhenIdle};
 use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
 use crate::{orders, output};
 
@@ -31,7 +32,18 @@ pub enum Pbx {
     #[command(after_help = "Example:\n  holdfast pbx start")]
     Start(Target),
     /// Stop and start the PBX on the active node. This interrupts all calls
-    #[command(after_help = "Example:\n  holdfast pbx restart")]
+    #[command(
+        name = "restart",
+        after_help = "Examples:\n  holdfast pbx restart\n  holdfast pbx restart --when-idle --deadline 8h"
+    )]
+    RestartWhen {
+        #[command(flatten)]
+        idle: WhenIdle,
+        #[command(flatten)]
+        target: Target,
+    },
+    #[doc(hidden)]
+    #[command(skip)]
     Restart(Target),
 }
 
@@ -69,15 +81,21 @@ impl Pbx {
                     let (daemon, _) = give(&target, &[(orders::STOP, false)]).await?;
                     wait_for_pbx(&daemon, "The PBX is running.", is_healthy).await
                 }
-                Self::Restart(target) => {
-                    let (daemon, given) = give(&target, &[(orders::STOP, false), (orders::RESTART, true)]).await?;
-                    let revision = orders::revision(&given, orders::RESTART);
-                    let is_done = |agent: &AgentReport| agent.restart_revision >= revision && is_healthy(agent);
-                    wait_for_pbx(&daemon, "The PBX was restarted and is running.", is_done).await
+                Self::RestartWhen { idle, target } => {
+                    idle.wait(&target, Interrupts::Active).await?;
+                    restart(&target).await
                 }
+                Self::Restart(target) => restart(&target).await,
             }
         })
     }
+}
+
+async fn restart(target: &Target) -> Result<()> {
+    let (daemon, given) = give(target, &[(orders::STOP, false), (orders::RESTART, true)]).await?;
+    let revision = orders::revision(&given, orders::RESTART);
+    let is_done = |agent: &AgentReport| agent.restart_revision >= revision && is_healthy(agent);
+    wait_for_pbx(&daemon, "The PBX was restarted and is running.", is_done).await
 }
 
 impl Maintenance {
@@ -96,6 +114,11 @@ impl Maintenance {
 }
 
 impl Drain {
+    pub(crate) fn drain_when(self, idle: &WhenIdle) -> Result<()> {
+        block_on(idle.wait(&self.target, Interrupts::Node(&self.node)))?;
+        self.drain()
+    }
+
     pub fn drain(self) -> Result<()> {
         let node = &self.node;
         block_on(async {
@@ -118,7 +141,7 @@ pub fn clear(target: &Target) -> Result<()> {
     say("Past failures and events are cleared. A problem that still exists is reported again.")
 }
 
-fn say(line: &str) -> Result<()> {
+pub(crate) fn say(line: &str) -> Result<()> {
     output::print(&format!("{line}\n")).map(drop)
 }
 
@@ -138,7 +161,7 @@ async fn give(target: &Target, set: &[(&str, bool)]) -> Result<(Daemon, Orders)>
     Ok((daemon, answer.orders.unwrap_or_default()))
 }
 
-async fn cluster(daemon: &Daemon) -> Result<ClusterStatus> {
+pub(crate) async fn cluster(daemon: &Daemon) -> Result<ClusterStatus> {
     daemon
         .answer(
             ANSWER_WITHIN,
@@ -170,7 +193,9 @@ async fn wait_for_pbx(daemon: &Daemon, done: &str, is_done: impl Fn(&AgentReport
         if !cluster.needs_agent || agent.is_some_and(|agent| agent.units.is_empty()) {
             return say("The command is recorded, but the configuration has no [[unit]].");
         }
-        if agent.is_some_and(&is_done) {
+        // A stop during a hold leaves no node active.
+        let is_done_everywhere = reachable(&cluster).all(|node| node.agent.as_ref().is_some_and(&is_done));
+        if agent.is_some_and(&is_done) || (cluster.active.is_empty() && is_done_everywhere) {
             return say(done);
         }
         let is_busy = units

@@ -6,6 +6,7 @@ use clap::Args;
 use holdfast_proto::control::SwitchoverRequest;
 
 use crate::error::Result;
+use crate::idle::{Interrupts, WhenIdle};
 use crate::local::{Daemon, Target, block_on};
 use crate::output;
 
@@ -20,12 +21,15 @@ pub struct Switchover {
     #[arg(long, value_name = "NODE", conflicts_with = "node")]
     to: Option<String>,
     #[command(flatten)]
+    idle: WhenIdle,
+    #[command(flatten)]
     target: Target,
 }
 
 impl Switchover {
     pub fn run(self) -> Result<()> {
         block_on(async {
+            self.idle.wait(&self.target, Interrupts::Active).await?;
             let daemon = Daemon::connect(self.target.resolve()?).await?;
             let mut client = daemon.client();
             let request = SwitchoverRequest {

@@ -148,6 +148,7 @@ impl Unit {
             restart_window: Duration::from_secs(600),
             after: None,
             needs_vip: true,
+            calls_command: Vec::new(),
             compare: Vec::new(),
         }
     }

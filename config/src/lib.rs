@@ -290,6 +290,8 @@ pub struct Unit {
     pub after: Option<Vec<String>>,
     /// Whether the unit waits for the VIP before it starts.
     pub needs_vip: bool,
+    /// Prints the number of calls in progress. It is empty if the unit counts none.
+    pub calls_command: Vec<String>,
     /// Files and directories whose contents must be equal on all nodes.
     pub compare: Vec<PathBuf>,
 }
@@ -320,6 +322,7 @@ impl Unit {
                 commands.push(("health_command", command));
             }
         }
+        commands.push(("calls_command", &self.calls_command));
         commands.retain(|(_, command)| !command.is_empty());
         commands
     }

@@ -157,5 +157,6 @@ pub(crate) struct Unit {
     pub(crate) restart_window_ms: Option<u64>,
     pub(crate) after: Option<Vec<String>>,
     pub(crate) needs_vip: Option<bool>,
+    pub(crate) calls_command: Option<Vec<String>>,
     pub(crate) compare: Option<Vec<String>>,
 }

@@ -30,14 +30,24 @@ impl Agent for AgentService {
 }
 
 /// It reports at least once a second.
-const REPORTS_WITHIN: Duration = Duration::from_secs(5);
+const REPORTS_WITHIN_S: u32 = 5;
 
 /// A standby's facts include news of the active node's PBX, which does not show in the view.
 const STANDBY_FACTS_EVERY: Duration = Duration::from_secs(1);
 
+/// The seconds are counted one by one, so that a pause of the whole machine does not disconnect the agent.
+async fn next_report(reports: &mut Streaming<AgentReport>) -> Option<AgentReport> {
+    for _ in 0..REPORTS_WITHIN_S {
+        if let Ok(report) = tokio::time::timeout(Duration::from_secs(1), reports.message()).await {
+            return report.ok().flatten();
+        }
+    }
+    None
+}
+
 async fn receive(shared: Arc<Shared>, mut reports: Streaming<AgentReport>, _here: oneshot::Sender<()>) {
     // One that stands still is as good as gone. If it goes on, it finds the connection cut and makes another one.
-    while let Ok(Ok(Some(report))) = tokio::time::timeout(REPORTS_WITHIN, reports.message()).await {
+    while let Some(report) = next_report(&mut reports).await {
         shared.reload.hear(&report);
         {
             let mut state = shared.agent_state();
@@ -90,7 +100,7 @@ fn lease_facts(shared: &Shared, view: &View) -> LeaseFacts {
         node: shared.node().name.clone(),
         active: shared.active().unwrap_or_default(),
         mount_path: shared.config.mount.path.display().to_string(),
-        boot: view.boot,
+
         pid: std::process::id(),
         pbx_stopped: orders::in_force(&given, orders::STOP).is_some(),
         maintenance: orders::in_force(&given, orders::MAINTENANCE).is_some(),

@@ -415,6 +415,7 @@ fn options(config: &Config, protocol: u32) -> Options {
         election_ticks: timers.election_ticks,
         lease: timers.lease(),
         grace: timers.grace,
+        hold: timers.hold,
         forgetful_wait: timers.forgetful_wait,
         disk_stall: timers.disk_stall,
         vip_wait: config

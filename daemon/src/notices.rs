@@ -12,6 +12,7 @@ use holdfast_proto::control::{AgentReport, Notice};
 use holdfast_replicator::clock::unix_ms;
 use holdfast_replicator::roles::Role;
 use holdfast_replicator::view::View;
+use std::time::{Duration, UNIX_EPOCH};
 
 use crate::report::catalog;
 use crate::shared::Shared;
@@ -94,11 +95,7 @@ impl Notices<'_> {
 
     fn role(&mut self) {
         if let Role::Suspended { grace_until_ms, .. } = self.view.role {
-            let left = words::seconds(grace_until_ms.saturating_sub(self.now_ms));
-            let what =
-                format!("there is no quorum: requests wait, the VIP is released, and the PBX runs for {left} more");
-            let advice = "If the quorum returns in time, the calls continue. Otherwise this node kills its PBX.";
-            self.alarm(catalog::LEASE_EXPIRED, what, advice);
+            self.suspension(grace_until_ms);
         }
         if let Some(step) = &self.view.handover {
             self.inform(
@@ -106,6 +103,29 @@ impl Notices<'_> {
                 format!("a switchover is running: {step}"),
                 "Wait for it.",
             );
+        }
+    }
+
+    fn suspension(&mut self, until_ms: u64) {
+        let left_ms = until_ms.saturating_sub(self.now_ms);
+        let left = words::seconds(left_ms);
+        let (why, cure) = if self.view.stalled {
+            ("the disks do not respond", "Check the storage of all nodes")
+        } else {
+            ("there is no quorum", "Start a standby or fix the network")
+        };
+        if self.view.stalled || left_ms < self.view.hold_ms {
+            let until = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms() + left_ms));
+            let what = format!("the PBX is held because {why}, until {until} ({left} from now)");
+            let advice = format!(
+                "{cure}. The same PBX then continues, unless another node has taken over. At the end of the hold it is killed."
+            );
+            self.alarm(catalog::PBX_HELD, what, advice);
+        }
+        if !self.view.stalled {
+            let what = format!("{why}: requests wait, the VIP is released, and the PBX is kept for {left} more");
+            let advice = "If the quorum returns in time, the calls continue. Otherwise this node kills its PBX.";
+            self.alarm(catalog::LEASE_EXPIRED, what, advice);
         }
     }
 

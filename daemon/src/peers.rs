@@ -241,7 +241,7 @@ async fn ask(shared: &Arc<Shared>, peer: &str, mut client: ControlClient<Channel
         } else if let Some(orders) = &status.get_ref().orders {
             shared.orders.merge(orders);
         }
-        shared.hear_software(status.get_ref());
+        shared.hear_agent_of(status.get_ref());
         if let Some(peer) = shared.id_of(peer) {
             shared.hear_members(peer, status.get_ref());
             shared.hear_trust(peer, status.get_ref());

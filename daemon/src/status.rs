@@ -109,6 +109,7 @@ pub(crate) fn failover_of(shared: &Shared, moments: &view::Failover) -> Failover
         vip_ms: since(moments.vip_ms),
         units_ms: since(moments.units_ms),
         first_write_ms: since(moments.first_write_ms),
+        calls: roles.calls_before(moments),
         reason: match moments.given_away.as_deref() {
             Some(PLANNED) => format!("planned, from {from}"),
             Some(why) => format!("{from} handed over: {why}"),

@@ -55,6 +55,6 @@ pub trait Backend: Send + Sync + 'static {
     /// Counts files that are closed and wait for their seal: the role isn't given away before they have it.
     fn unsealed(&self) -> Arc<AtomicUsize>;
 
-    /// CLOCK_BOOTTIME in ms, the clock of all deadlines.
+    /// The clock of all deadlines, in milliseconds. It stands still during a hold.
     fn now_ms(&self) -> u64;
 }

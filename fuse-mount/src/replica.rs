@@ -10,7 +10,7 @@ use holdfast_storage::error::{StoreError, chain};
 use holdfast_storage::meta::record::{Child, Inode, Xattrs};
 use holdfast_storage::store::ReadError;
 use holdfast_storage::types::Ino;
-use rustix::time::{ClockId, clock_gettime};
+
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use tracing::error;
@@ -113,7 +113,6 @@ impl Backend for Handle {
     }
 
     fn now_ms(&self) -> u64 {
-        let now = clock_gettime(ClockId::Boottime);
-        now.tv_sec as u64 * 1000 + now.tv_nsec as u64 / 1_000_000
+        self.deadline_clock_ms()
     }
 }

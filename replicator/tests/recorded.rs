@@ -60,6 +60,7 @@ fn messages() -> Vec<(&'static str, PeerMessage)> {
         third_store: 0,
         store_spare: 0,
         stored: 0,
+        disk_stalled: false,
         second_best: false,
     };
     let part = stream::CheckPart {
@@ -77,6 +78,7 @@ fn messages() -> Vec<(&'static str, PeerMessage)> {
         next: Bytes::from_static(b"next"),
     };
     let handover = stream::Handover {
+        outage_ms: 0,
         term: 7,
         vip_released: true,
         reason: "planned".into(),

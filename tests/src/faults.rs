@@ -24,7 +24,7 @@ pub enum Act {
     Cut(String),
     CutBetween(String, String),
     CutAll,
-    /// All nodes lose each other for about as long as an election takes.
+    /// All nodes lose each other for up to twice the lease and the grace period.
     Outage {
         active: String,
         is_silent: bool,
@@ -133,7 +133,7 @@ impl<'a> Faults<'a> {
             98..113 => Act::Outage {
                 active: active.to_owned(),
                 is_silent: self.random.random_bool(0.5),
-                ms: self.random.random_range(500..3000),
+                ms: self.random.random_range(500..8000),
             },
             _ => Act::Switch(active.to_owned()),
         }

@@ -44,13 +44,13 @@ fn few_descriptors_suffice_and_none_at_all_only_delay_applying() {
 #[test]
 fn a_growing_file_is_read_on_a_disk_with_4_kib_sectors() {
     let top = folder();
-    let volume = Disk::with_sectors(
+    let mut volume = Disk::make(
         top.path().join("image"),
         top.path().join("volume"),
         64,
         &["mkfs.ext4", "-q", "-b", "4096"],
-        4096,
     );
+    volume.set_sector_bytes(4096);
     let mut writer = File::create(volume.point().join("file")).unwrap();
     let disk = RealDisk::open(volume.point()).unwrap();
     let file = Arc::new(disk.open("file", OpenHow::DIRECT).unwrap());
@@ -86,7 +86,7 @@ fn a_store_stays_locked_until_the_writes_of_a_killed_process_have_landed() {
         std::process::exit(0);
     }
     if let Some(why) = io_uring_refusal() {
-        return crate::common::skip(&format!("io_uring is unavailable: {why}"));
+        return crate::common::skip::skip(&format!("io_uring is unavailable: {why}"));
     }
     let (top, mkfs) = (folder(), ["mkfs.ext4", "-q", "-b", "4096", "-O", "^has_journal"]);
     let outer = Disk::make(top.path().join("image"), top.path().join("outer"), 128, &mkfs);

@@ -164,12 +164,26 @@ fn only_a_critical_container_causes_a_failover() {
     let cluster = Cluster::up(&compose);
     let first = ready(&cluster.lab);
     services_start_in_order_and_a_one_shot_service_completes(&cluster, &first);
+    a_hold_restarts_no_container(&cluster, &first);
     a_crash_looping_non_critical_service_disturbs_nothing(&cluster, &first);
     let second = a_dead_container_is_restarted_and_then_fails_over(&cluster, &first);
     let third = a_hung_container_is_restarted_and_then_fails_over(&cluster, &second);
     a_switchover_stops_the_services_in_reverse_order(&cluster, &third, &first);
     a_standby_is_watched(&cluster, &first, &second);
     a_lost_role_kills_every_container_even_while_docker_hangs(&cluster, &first);
+}
+
+/// The hold outlasts the retries of Docker's health checks, and the agent that began it.
+fn a_hold_restarts_no_container(cluster: &Cluster, node: &Node) {
+    let started = events(node, node, "start");
+    crate::holds::cut_all(&cluster.lab);
+    crate::holds::wait_unit(node, "held");
+    node.restart_agent().unwrap();
+    holdfast_tests::clock::pause(seconds(30));
+    cluster.lab.heal().unwrap();
+    cluster.wait_serving(node, &LONG_RUNNING);
+    holdfast_tests::clock::pause(seconds(5));
+    assert_eq!(events(node, node, "start"), started);
 }
 
 fn services_start_in_order_and_a_one_shot_service_completes(cluster: &Cluster, node: &Node) {

@@ -90,8 +90,27 @@ fn systemd_runs_the_daemons_and_the_agent_runs_the_pbx() {
     machines.wait_active_other_than("nobody").unwrap();
     assert_eq!(first.main_process("pbx").unwrap(), pbx);
 
-    eprintln!("an agent that is restarted in order stops the PBX and starts it again");
+    eprintln!("a restart of the agent leaves the PBX alone, and so does a hold with another restart");
     first.try_run("systemctl restart vip-agent").unwrap();
+    let on_standbys = |script: &str| {
+        for standby in machines.all().iter().filter(|machine| machine.name() != name) {
+            standby.try_run(script).unwrap();
+        }
+    };
+    let wait_frozen = |value: &str| {
+        let read = "find /sys/fs/cgroup -path '*/pbx.service/cgroup.freeze' -exec cat {} +";
+        wait_for("the freezer", PATIENCE, || {
+            Ok((first.try_run(read)?.trim() == value).then_some(()))
+        })
+        .unwrap();
+    };
+    on_standbys("systemctl stop holdfast");
+    wait_frozen("1");
+    first.try_run("systemctl restart vip-agent").unwrap();
+    on_standbys("systemctl start holdfast");
+    wait_frozen("0");
+    assert_eq!(first.main_process("pbx").unwrap(), pbx);
+    first.try_run("holdfast pbx restart").unwrap();
     wait_for("the PBX to be started again", PATIENCE, || {
         let now = first.main_process("pbx")?;
         Ok((now != 0 && now != pbx && lines(first).len() == 2).then_some(()))
@@ -147,9 +166,18 @@ fn systemd_runs_the_daemons_and_the_agent_runs_the_pbx() {
     })
     .unwrap();
 
+    eprintln!("a restart of both services is a graceful switchover, in either order");
+    let mut third = third;
+    for services in ["holdfast vip-agent", "vip-agent holdfast"] {
+        let old = machines.get(&third).unwrap();
+        old.try_run(&format!("systemctl restart {services}")).unwrap();
+        assert_eq!(old.unit_state("pbx").unwrap(), "inactive");
+        third = machines.wait_active_other_than(&third).unwrap().name().to_owned();
+    }
+
     eprintln!("a machine is shut down: the agent hears that the PBX has stopped, and the role goes");
     let last = machines.get(&third).unwrap();
     last.try_run("systemctl poweroff --no-block").unwrap();
     let fourth = machines.wait_active_other_than(&third).unwrap();
-    wait_lines(fourth, 6);
+    wait_lines(fourth, 8);
 }

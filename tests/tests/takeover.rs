@@ -13,7 +13,7 @@ use holdfast_tests::process::{ProcessId, run_with_input};
 use rustix::process::Signal;
 use serde_json::Value;
 
-fn with_pbx() -> LabOptions {
+pub(crate) fn with_pbx() -> LabOptions {
     LabOptions {
         units: pbx("exec sleep 100000"),
         ..LabOptions::default()
@@ -21,7 +21,7 @@ fn with_pbx() -> LabOptions {
 }
 
 /// Waits until both standbys could take over, and returns the active node and its PBX.
-fn settled(lab: &Lab) -> (Node, ProcessId) {
+pub(crate) fn settled(lab: &Lab) -> (Node, ProcessId) {
     let active = ready(lab);
     let pbx = wait_for("a PBX and two ready standbys", PATIENCE, || {
         let view = lab.status()?;
@@ -32,7 +32,7 @@ fn settled(lab: &Lab) -> (Node, ProcessId) {
     (active, pbx.unwrap())
 }
 
-fn wait_gone(process: ProcessId) {
+pub(crate) fn wait_gone(process: ProcessId) {
     wait_for("the end of the old PBX", PATIENCE, || {
         Ok((!process.alive()).then_some(()))
     })

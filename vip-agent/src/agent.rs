@@ -42,8 +42,9 @@ const SHUTDOWN_SLACK: Duration = Duration::from_secs(15);
 /// Resolves when the operator wants the agent to end.
 pub type Shutdown = oneshot::Receiver<()>;
 
-/// Runs until `shutdown`, and returns once nothing is held any more. SIGHUP reloads the units. Must be called inside a
-/// runtime, on which the units' commands and probes run.
+/// Runs until `shutdown`, and returns once nothing is held any more. SIGHUP reloads the units, and SIGUSR2 returns
+/// at once and leaves them to the next agent. Must be called inside a runtime,
+/// on which the units' commands and probes run.
 pub async fn run(config: Config, shutdown: Shutdown) -> Result<()> {
     let config = Arc::new(config);
     let helpers = Helpers::start(&config)?;
@@ -102,6 +103,7 @@ impl Helpers {
                 let _ = events.send(Event::Address(AddressEvent::Changed { routing }));
             })?;
         }
+        crate::restart::listen(event_sender.clone())?;
         units::reap_orphans();
         let builder = UnitBuilder::new(config);
         let units = Units::new(builder.current(), Handle::current(), event_sender.clone());
@@ -247,7 +249,11 @@ impl Agent {
         if let Some(vips) = self.vips.filter(|_| self.core.finished()) {
             vips.remove_gate();
         }
-        if let Some(watchdog) = self.watchdog.filter(|_| !self.core.may_linger()) {
+        // A PBX that is left running on purpose is no reason to reset the machine.
+        if let Some(watchdog) = self
+            .watchdog
+            .filter(|_| self.core.leaves_pbx() || !self.core.may_linger())
+        {
             watchdog.end();
         }
         Ok(())
@@ -370,6 +376,11 @@ impl Agent {
         let report = self
             .reporter
             .report(&self.core, self.vips.as_ref().and_then(Vips::gate_problem), now);
+        let is_running = self.core.is_serving(now.boot) && self.core.units_healthy_since().is_some();
+        let report = AgentReport {
+            calls: self.units.count_calls(now.boot, is_running),
+            ..report
+        };
         if report.phase != self.phase {
             info!("{}", report.phase);
             self.phase.clone_from(&report.phase);
@@ -400,7 +411,7 @@ impl Agent {
 
     fn ended(&mut self) -> bool {
         if !self.core.shutting_down() {
-            return false;
+            return self.core.leaves_pbx();
         }
         let now = clock::now().boot;
         let deadline = *self.shutdown_deadline.get_or_insert_with(|| {
@@ -413,6 +424,6 @@ impl Agent {
         if late {
             error!("exiting although some units could not be stopped; the VIP expires automatically");
         }
-        late || self.core.finished()
+        late || (self.core.finished() && !self.core.awaits_switchover(now))
     }
 }

@@ -62,6 +62,12 @@ pub struct Facts {
     pub writable: bool,
     pub active: String,
     pub grace_until: Option<BootMs>,
+    /// How long the PBX is kept frozen after the grace period.
+    pub hold: Duration,
+    /// The role is suspended because the disks stall. The lease is still renewed.
+    pub stalled: bool,
+    /// Identifies the role's mount. An older daemon does not report it.
+    pub mount: Option<(u64, u64)>,
     pub heard: BootMs,
     pub orders: Orders,
     /// Another node is active, and its PBX has been healthy for a whole restart window.
@@ -80,6 +86,9 @@ impl Facts {
             writable: wire.writable,
             active: wire.active.clone(),
             grace_until: instant(wire.grace_until_ms),
+            hold: Duration::from_millis(wire.hold_ms),
+            stalled: wire.stalled,
+            mount: wire.role_epoch.map(|epoch| (wire.boot, epoch)),
             heard,
             orders: Orders {
                 stopped: wire.pbx_stopped,
@@ -103,6 +112,8 @@ impl Facts {
         let until = |ends: BootMs| {
             if now < ends {
                 Standing::Suspended
+            } else if now < ends.plus(self.hold) {
+                Standing::Held
             } else {
                 Standing::Lost
             }
@@ -129,6 +140,8 @@ pub enum Standing {
     Holding,
     /// The lease is gone and the grace runs: no address, the PBX isn't touched.
     Suspended,
+    /// The grace period is over and no successor is known: there is no address, and the PBX is frozen.
+    Held,
     /// The role is over: no address, and the PBX is killed.
     Lost,
     /// The lease runs and the role is being given away as planned.
@@ -154,6 +167,9 @@ mod tests {
             heard: BootMs(1000),
             orders: Orders::default(),
             stable_elsewhere: false,
+            hold: Duration::ZERO,
+            stalled: false,
+            mount: None,
         }
     }
 

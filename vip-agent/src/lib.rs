@@ -34,6 +34,7 @@ mod probes;
 mod realtime;
 mod reload;
 mod report;
+mod restart;
 mod software;
 mod units;
 mod vip;

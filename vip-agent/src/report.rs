@@ -102,6 +102,9 @@ pub fn role_report(core: &Core, now: Now) -> AgentReport {
         last_resort: core.is_last_resort(now),
         units_healthy_unix_ms: millis(core.units_healthy_since()),
         pbx_failed: core.pbx_failed(now),
+        stopping: core.shutting_down(),
+        no_carrier: core.lacks_carrier(),
+        ends_hold: core.ends_hold(now.boot),
         ..AgentReport::default()
     }
 }

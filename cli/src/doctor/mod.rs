@@ -12,6 +12,7 @@ mod node;
 mod program;
 mod redact;
 mod system;
+mod timers;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -113,6 +114,7 @@ impl Doctor {
         }
         findings.extend(network::check(node, self.wait.unwrap_or_default()).await);
         findings.extend(docker::check(config).await);
+        findings.extend(timers::check(node).await);
         findings.extend(node.cluster_findings());
         Report {
             node: config.map(|config| config.cluster.nodes[config.this].name.clone()),

@@ -54,7 +54,7 @@ const HARMLESS: [&str; 40] = [
     "scrub.every_h",
     "vip.valid_s",
 ];
-const COMMANDS: [&str; 9] = [
+const COMMANDS: [&str; 10] = [
     "vip.acquire",
     "vip.release",
     "unit.start",
@@ -63,6 +63,7 @@ const COMMANDS: [&str; 9] = [
     "unit.kill",
     "unit.revive",
     "unit.health_command",
+    "unit.calls_command",
     "alerts.command",
 ];
 const SECRET_NAME: &str = r"(?i:pass|pwd|secret|token|api[_-]?key|access[_-]?key|private[_-]?key|credential|auth)";

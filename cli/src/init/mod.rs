@@ -6,6 +6,7 @@ mod profile;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use holdfast_config::defaults::{INIT_HOLD, MIB, SOCKET};
@@ -54,6 +55,9 @@ pub struct Init {
     /// With `--profile kamailio`: the address that phones use, if a router maps it to the VIP
     #[arg(long, value_name = "ADDR", requires = "profile")]
     pub public_address: Option<IpAddr>,
+    /// Tolerate pauses of up to 7 s, as in backups and live migration. A dead node is then replaced after 8 s instead of 1 s
+    #[arg(long)]
+    pub virtual_machines: bool,
 }
 
 impl Init {
@@ -73,7 +77,10 @@ impl Init {
         let (authority, cluster_id) = Authority::new(&self.cluster, clock.now_unix_ms)?;
         folders.write_authority(&authority)?;
         for this in 0..nodes.len() {
-            let config = self.config(&nodes, this, vip, &cluster_id, folders.path());
+            let mut config = self.config(&nodes, this, vip, &cluster_id, folders.path());
+            if self.virtual_machines {
+                tolerate_pauses(&mut config);
+            }
             // The names become directories, so they are checked before one of them can lead out of `out`.
             check_names(&config)?;
             folders.write_node(&config, &authority)?;
@@ -200,6 +207,13 @@ impl Init {
         );
         text
     }
+}
+
+/// The election timeout stays below the ten seconds after which systemd's watchdog ends the daemon.
+fn tolerate_pauses(config: &mut Config) {
+    config.timers.election_ticks = 160;
+    config.timers.disk_stall = Duration::from_secs(10);
+    config.mount.request_deadline = Duration::from_secs(40);
 }
 
 /// What `RequiresMountsFor=` names in the units.

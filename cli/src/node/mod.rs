@@ -27,7 +27,15 @@ pub enum Node {
     #[command(after_help = "Example:\n  holdfast node certify --ca /media/ca")]
     Certify(certify::Certify),
     /// Keep a node from being active. If it is active, this causes a switchover, which interrupts calls briefly
-    #[command(after_help = "Example:\n  holdfast node drain n2")]
+    #[command(name = "drain", after_help = "Example:\n  holdfast node drain n2")]
+    DrainWhen {
+        #[command(flatten)]
+        idle: crate::idle::WhenIdle,
+        #[command(flatten)]
+        drain: Drain,
+    },
+    #[doc(hidden)]
+    #[command(skip)]
     Drain(Drain),
     /// Let a drained node become active again
     #[command(after_help = "Example:\n  holdfast node undrain n2")]
@@ -41,6 +49,7 @@ impl Node {
             Self::Move(command) => command.run(),
             Self::Remove(command) => command.run(),
             Self::Certify(certify) => certify.run(),
+            Self::DrainWhen { idle, drain } => Ok(drain.drain_when(&idle)?),
             Self::Drain(command) => Ok(command.drain()?),
             Self::Undrain(command) => Ok(command.undrain()?),
         }

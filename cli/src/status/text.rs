@@ -36,6 +36,13 @@ pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> Str
     page.styled("", &report::headline(status, &assessment), style.bold());
     problems(&mut page, &assessment.problems, clock);
     head(&mut page, &cluster, clock);
+    if let Some(calls) = cluster.calls() {
+        let count = calls.count.map_or_else(
+            || format!("unknown, because {}", calls.unknown_because),
+            |count| count.to_string(),
+        );
+        page.line("", &format!("Calls: {count}"));
+    }
     page.gap();
     for (number, line) in table::lines(&cluster).iter().enumerate() {
         page.styled("", line, if number == 0 { BOLD } else { Style::new() });

@@ -34,6 +34,9 @@ pub(super) fn render(out: &mut String, units: &[Unit]) {
         line!(out, "needs_vip = {}", unit.needs_vip);
         line!(out, "critical = {}", unit.critical);
         probes(out, unit);
+        if !unit.calls_command.is_empty() {
+            line!(out, "calls_command = {}", list(&unit.calls_command));
+        }
         line!(out, "health_every_ms = {}", to_ms(unit.health_every));
         line!(out, "health_timeout_ms = {}", to_ms(unit.health_timeout));
         line!(out, "health_grace_ms = {}", to_ms(unit.health_grace));

@@ -126,6 +126,7 @@ impl Entry<'_> {
                 .filter_map(|path| self.path("compare", Some(path), "/etc/pbx"))
                 .collect(),
             after: raw.after,
+            calls_command: self.command("calls_command", raw.calls_command),
             ..default
         }
     }

@@ -16,6 +16,7 @@ pub mod kind {
     pub const LEASE_EXPIRED: &str = "lease-expired";
     pub const LEASE_REGAINED: &str = "lease-regained";
     pub const ROLE_LOST: &str = "role-lost";
+    pub const PAUSE: &str = "pause";
     pub const PROBLEM_RAISED: &str = "problem-raised";
     pub const PROBLEM_CLEARED: &str = "problem-cleared";
     pub const UNIT_RESTARTED: &str = "unit-restarted";

@@ -21,6 +21,9 @@ use crate::{status, words};
 /// An alert waits at most this long for the PBX to start. Later phases still reach the history.
 const PROVISIONAL_MS: u64 = 5000;
 const TERMS_KEPT: usize = 64;
+const PAUSE_MS: u64 = 900;
+/// A number of calls that is older than this says nothing about a failover.
+const CALLS_VALID_MS: u64 = 30_000;
 /// Converting between the two clocks gives a slightly different result each time.
 const JITTER_MS: u64 = 250;
 
@@ -39,6 +42,8 @@ struct State {
     /// The latest handover of a peer, and when it began on this node's clock.
     peer_handover: Option<(Handover, u64)>,
     began_unix_ms: u64,
+    /// The last number of calls that an active peer has reported, and when.
+    calls: Option<(u64, u64)>,
 }
 
 impl Roles {
@@ -72,6 +77,7 @@ impl Roles {
         moments.from = moments.from.or(former.map(|(_, leader)| *leader));
         if let Some((handover, began_ms)) = state.peer_handover
             && moments.given_away.is_some()
+            && !moments.is_begin_reported
             && handover.term.saturating_add(1) == moments.term
             && began_ms <= moments.lease_ms
         {
@@ -80,6 +86,18 @@ impl Roles {
             moments.began_ms = began_ms;
         }
         moments
+    }
+
+    pub(crate) fn hear_calls(&self, count: u64) {
+        self.state().calls = Some((count, boottime_ms()));
+    }
+
+    /// Returns the number of calls that were in progress when this failover began.
+    pub(crate) fn calls_before(&self, moments: &view::Failover) -> Option<u64> {
+        let (count, heard_ms) = self.state().calls?;
+        (moments.began_ms.saturating_sub(CALLS_VALID_MS)..=moments.lease_ms)
+            .contains(&heard_ms)
+            .then_some(count)
     }
 
     /// Returns the same wall time for a failover in every answer.
@@ -134,7 +152,13 @@ pub(crate) async fn follow(shared: Arc<Shared>) {
             let was_leaving = before.handover.is_some() || matches!(before.role, Role::HandOver { .. });
             was_leaving && handover.term == before.role.term()
         });
-        if let Some(draft) = role_change(&shared.node().name, before.role, view.role).filter(|_| !is_planned) {
+        // The problem `pbx-held` records a stall, during which the lease stays valid.
+        let is_stall = view.stalled || before.stalled;
+        let is_recorded = !is_planned && (!is_stall || matches!(view.role, Role::Lost { .. }));
+        if let Some(draft) = pause(&shared, &before, &view) {
+            monitor.record(draft);
+        }
+        if let Some(draft) = role_change(&shared.node().name, before.role, view.role).filter(|_| is_recorded) {
             monitor.record(draft);
         }
         record_promotion(&shared, &view, &mut recorded);
@@ -143,6 +167,19 @@ pub(crate) async fn follow(shared: Arc<Shared>) {
         }
         before = view;
     }
+}
+
+/// A node publishes several views a second, so a longer gap means that it did not run.
+fn pause(shared: &Shared, before: &View, view: &View) -> Option<Draft> {
+    let gap_ms = view.at_ms.saturating_sub(before.at_ms);
+    (before.at_ms > 0 && gap_ms >= PAUSE_MS + shared.config.timers.tick.as_millis() as u64).then(|| {
+        let what = format!(
+            "{} did not run for about {}",
+            shared.node().name,
+            words::seconds(gap_ms)
+        );
+        Draft::new(kind::PAUSE, Severity::Info, what).with("duration_ms", gap_ms)
+    })
 }
 
 fn role_change(node: &str, before: Role, now: Role) -> Option<Draft> {
@@ -197,6 +234,10 @@ fn record_promotion(shared: &Shared, view: &View, recorded: &mut Option<Recorded
 fn promotion(node: &str, failover: &Failover, is_planned: bool) -> Draft {
     let duration_ms = failover.mounted_ms.max(failover.vip_ms).max(failover.units_ms);
     let (from, took) = (&failover.from, words::seconds(duration_ms));
+    let calls = failover
+        .calls
+        .map(|count| format!(" with {}", words::count(count, "call")));
+    let took = took + &calls.unwrap_or_default();
     let (kind, severity, what) = if is_planned {
         let what = format!("switchover from {from} to {node} in {took}");
         (kind::SWITCHOVER, Severity::Info, what)

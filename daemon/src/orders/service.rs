@@ -8,6 +8,7 @@ use futures::future::join_all;
 use holdfast_proto::control::operator_server::Operator;
 use holdfast_proto::control::{Order, OrderAnswer, OrderRequest, Orders};
 use holdfast_replicator::clock::unix_ms;
+use holdfast_replicator::node::role::Role;
 use tonic::{Request, Response, Status};
 
 use crate::peers::{Peers, asking};
@@ -35,13 +36,18 @@ impl Operator for OperatorService {
         let (book, set) = (&self.shared.orders, request.into_inner().set);
         self.refuse_older_release()?;
         let (count, missing) = self.exchange().await;
-        if count < QUORUM {
+        // A held node has no quorum to ask, and its operator must still be able to stop the PBX.
+        let is_stop = set.len() == 1 && set.get(orders::STOP) == Some(&true);
+        let view = self.shared.view();
+        let is_held = view.hold_ms > 0 && matches!(view.role, Role::Suspended { .. });
+        let needed = if is_stop && is_held { 0 } else { QUORUM };
+        if count < needed {
             let why = format!("there is no quorum ({}). Nothing was changed", missing.join("; "));
             return Err(Status::unavailable(why));
         }
         book.merge(&self.next_orders(set)?);
         let (count, not_stored) = self.exchange().await;
-        if count < QUORUM {
+        if count < needed {
             return Err(Status::unavailable(format!(
                 "the order is in effect on this node, but no quorum has stored it ({}). Repeat the command when a second node is back",
                 not_stored.join("; ")

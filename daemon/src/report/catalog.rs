@@ -28,6 +28,7 @@ problem_ids! {
     NODE_NOT_READY = "node-not-ready",
     NO_LEADER = "no-leader",
     LEASE_EXPIRED = "lease-expired",
+    PBX_HELD = "pbx-held",
     ROLE_LOST = "role-lost",
     REPLICATION_LINK_DOWN = "replication-link-down",
     CONTROL_LINK_DOWN = "control-link-down",

@@ -22,6 +22,7 @@ pub fn json(status: &ClusterStatus) -> Value {
         "term": status.term,
         "active": cluster.active().map(|node| node.name),
         "why": status.why,
+        "calls": cluster.calls().and_then(|calls| calls.count),
         "vip": (!status.vip.is_empty()).then_some(&status.vip),
         "vips": cluster.vips(),
         "vip_holders": cluster.vip_holders(),
@@ -236,6 +237,7 @@ pub(crate) fn failover(to: &str, failover: &Failover) -> Value {
         "from": (!failover.from.is_empty()).then_some(&failover.from),
         "reason": failover.reason,
         "began_unix_ms": failover.began_unix_ms,
+        "calls": failover.calls,
     });
     for (phase, ms) in phases(failover) {
         document[format!("{phase}_ms")] = ms.into();

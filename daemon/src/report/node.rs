@@ -19,6 +19,7 @@ const DERIVED: &[&str] = &[
     catalog::REPLICATION_LAG,
     catalog::AGENT_DISCONNECTED,
     catalog::LEASE_EXPIRED,
+    catalog::PBX_HELD,
     catalog::SWITCHOVER_IN_PROGRESS,
 ];
 
@@ -109,9 +110,17 @@ fn of_role(cluster: &Cluster<'_>, node: &Node<'_>) -> Option<Problem> {
             Problem::new(catalog::SWITCHOVER_IN_PROGRESS, severity, summary, advice).passing()
         }
         Role::Suspended => {
+            if let Some(held) = node.notices().find(|notice| notice.id == catalog::PBX_HELD) {
+                return Some(Problem::new(
+                    catalog::PBX_HELD,
+                    severity,
+                    format!("{name}: {}", held.what),
+                    &held.advice,
+                ));
+            }
             let summary = format!("the lease of {name} has expired: it has released the VIP, and requests wait");
-            let advice = "If a standby answers within the grace period, the calls continue. Otherwise this node kills its \
-                          PBX. Check the network between the nodes.";
+            let advice = "If a standby answers within the grace period, the calls continue. Otherwise this node holds \
+                          or kills its PBX. Check the network between the nodes.";
             Problem::new(catalog::LEASE_EXPIRED, severity, summary, advice)
         }
         Role::Lost => {

@@ -54,6 +54,11 @@ impl<'a> Cluster<'a> {
         self.nodes.iter().find(|node| node.name == self.status.asked)
     }
 
+    /// Returns what the active node knows about its calls, if a unit counts them.
+    pub fn calls(&self) -> Option<&holdfast_proto::control::Calls> {
+        self.active()?.agent()?.calls.as_ref()
+    }
+
     /// Returns the leader of the highest term that an answering node knows. It may be unreachable itself.
     pub fn leader(&self) -> Option<&Node<'a>> {
         let led = self

@@ -39,8 +39,8 @@ impl Shared {
         self.orders.is_on(&orders::drain(&self.node().name))
     }
 
-    /// Remembers what a peer would start, if it is the active node.
-    pub(crate) fn hear_software(&self, status: &NodeStatus) {
+    /// Remembers what a peer would start and how many calls it has, if it is the active node.
+    pub(crate) fn hear_agent_of(&self, status: &NodeStatus) {
         let is_followed = self.active().is_some_and(|active| active == status.name);
         if let Some(agent) = status
             .agent
@@ -48,6 +48,9 @@ impl Shared {
             .filter(|_| is_followed && status.role() == proto::Role::Active)
         {
             self.agent_state().active_software.clone_from(&agent.software);
+            if let Some(count) = agent.calls.as_ref().and_then(|calls| calls.count) {
+                self.monitor.roles.hear_calls(count);
+            }
         }
     }
 

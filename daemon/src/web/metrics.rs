@@ -32,7 +32,15 @@ const ROLES: [&str; 12] = [
     "down",
     "removed",
 ];
-const UNIT_STATES: [&str; 6] = ["stopped", "starting", "healthy", "unhealthy", "stopping", "failed"];
+const UNIT_STATES: [&str; 7] = [
+    "stopped",
+    "starting",
+    "healthy",
+    "unhealthy",
+    "stopping",
+    "failed",
+    "held",
+];
 
 pub(super) fn render(monitor: Arc<Monitor>, web_certificate: Option<Vec<u8>>) -> String {
     let cluster = monitor.live.now().config.cluster.name.clone();
@@ -408,6 +416,15 @@ fn units(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
             samples.extend(UNIT_STATES.map(of));
         }
     }
+    let calls = cluster
+        .calls()
+        .and_then(|calls| calls.count)
+        .map(|count| sample([], count as f64));
+    out.gauge(
+        "calls",
+        "Calls in progress on the active node. Absent while the number is unknown.",
+        calls,
+    )?;
     out.gauge("unit_state", "1 for the unit's current state on the node.", samples)
 }
 

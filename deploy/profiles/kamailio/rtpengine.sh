@@ -19,10 +19,10 @@ start() {
     # rtpengine can crash on SIGTERM while it records, and a core dump would prolong the silence of a switchover.
     ulimit -c 0
     # The kernel module is not used (--table=-1). A thread relays no audio while it waits for a write to a recording, so
-    # there are more threads than cores.
+    # there are more threads than cores. A call without audio is ended after six minutes, which outlasts a hold.
     exec setpriv --reuid=rtpengine --regid=rtpengine --clear-groups \
         rtpengine --config-file=none --foreground --log-stderr --log-level=4 \
-        --table=-1 --num-threads=16 --media-num-threads=1 \
+        --table=-1 --num-threads=16 --media-num-threads=1 --timeout=360 \
         --interface="${HOLDFAST_VIP:?}${PUBLIC_ADDRESS:+!$PUBLIC_ADDRESS}" \
         --port-min="$RTP_PORT_MIN" --port-max="$RTP_PORT_MAX" \
         --listen-ng="127.0.0.1:$control_port" --redis=127.0.0.1:6379/0 --delete-delay=0 \

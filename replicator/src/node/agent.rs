@@ -29,6 +29,12 @@ pub struct AgentFacts {
     pub drained: bool,
     /// The sum of the units' stop timeouts, which a reload may have raised since the daemon started. 0: not reported.
     pub units_stop_ms: u64,
+    /// The agent is being stopped, and stops the PBX.
+    pub stopping: bool,
+    /// The interface of a VIP has no carrier.
+    pub no_carrier: bool,
+    /// The agent kills the PBX instead of holding it.
+    pub ends_hold: bool,
 }
 
 impl AgentFacts {
@@ -52,6 +58,9 @@ impl AgentFacts {
             last_resort: report.last_resort && can_mount,
             cannot_mount: !can_mount,
             pbx_failed: report.pbx_failed,
+            stopping: report.stopping,
+            no_carrier: report.no_carrier,
+            ends_hold: report.ends_hold,
             units_stop_ms: report.units_config.as_ref().map_or(0, |units| units.stop_timeout_ms),
             ..Self::default()
         }
@@ -74,9 +83,13 @@ impl View {
             vip_not_before_ms: self.vip_not_before_ms,
             writable: self.role.accepts(),
             grace_until_ms: match self.role {
-                Role::Suspended { grace_until_ms, .. } => grace_until_ms,
+                Role::Suspended { grace_until_ms, .. } => grace_until_ms.saturating_sub(self.hold_ms),
                 _ => 0,
             },
+            hold_ms: self.hold_ms,
+            boot: self.boot,
+            role_epoch: Some(self.reign.number()),
+            stalled: self.stalled,
             ..LeaseFacts::default()
         }
     }

@@ -14,8 +14,10 @@ pub struct Config {
     pub heartbeat_ticks: u32,
     pub election_ticks: u32,
     pub lease_ms: u64,
-    /// How long a role stays suspended without a lease before it is lost.
+    /// How long a role stays suspended without a lease before it is held or lost.
     pub grace_ms: u64,
+    /// How long it is then held, with the PBX frozen.
+    pub hold_ms: u64,
     /// How long two nodes wait for the third after an unclean shutdown.
     pub unclean_wait_ms: u64,
     /// How long the previous holder may keep the virtual IP after its lease has expired.

@@ -147,13 +147,24 @@ impl DiskHealth {
 
     /// Only log writes count towards a slow disk. Applying takes processor time too, so its duration says little.
     pub(crate) fn end_log_write(&self, began: Stopwatch, boot_ms: u64) {
-        self.end(Work::Log);
         // The running time stands still while the process is frozen, and lags by up to one late tick.
         let ran_ms = self.running_ms().saturating_sub(began.running_ms) + STALE_MS;
         let took_ms = boot_ms.saturating_sub(began.boot_ms).min(ran_ms);
         if Duration::from_millis(took_ms) >= SLOW {
             self.slow_ms.fetch_add(took_ms, Ordering::Relaxed);
         }
+        // This comes last, so that `forget_slow_writes` after a stall covers the stalled write.
+        self.end(Work::Log);
+    }
+
+    pub(crate) fn forget_slow_writes(&self) {
+        self.slow_ms_then
+            .store(self.slow_ms.load(Ordering::Relaxed), Ordering::Relaxed);
+        self.slow_percent.store(0, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_read_older_than(&self, age_ms: u64) -> bool {
+        self.mute_since(age_ms / APPLY_TIMES).is_some()
     }
 
     /// Runs a read and tracks its duration.

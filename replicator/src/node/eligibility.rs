@@ -103,7 +103,7 @@ impl Sight<'_> {
     pub fn is_useless(&self) -> bool {
         match self.role {
             Role::Active { .. } | Role::Suspended { .. } | Role::HandOver { .. } => {
-                let gives_up = |agent: &AgentFacts| !agent.connected || agent.gives_up;
+                let gives_up = |agent: &AgentFacts| !agent.connected || agent.gives_up || agent.stopping;
                 self.halted.is_some() || !self.can_mount || self.agent.is_some_and(gives_up)
             }
             _ => !self.could_serve(),
@@ -198,6 +198,16 @@ impl Eligibility {
     /// Postpones the next automatic handover, for example after a failed switchover.
     pub fn stays(&mut self, now_ms: u64) {
         self.leave_again_ms = now_ms + LEAVE_AGAIN_MS;
+    }
+
+    /// Prevents an automatic handover before this time.
+    pub(super) fn postpone(&mut self, until_ms: u64) {
+        self.leave_again_ms = self.leave_again_ms.max(until_ms);
+    }
+
+    /// Ends the distrust that follows a disk fault.
+    pub(super) fn trust_disk(&mut self) {
+        self.disk_well_at_ms = 0;
     }
 
     /// Decides at each tick whether an unfit leader hands over to a standby. `is_leaving` means that it already does.

@@ -1,5 +1,6 @@
 //! Gives the role away when this node is unfit for it, as `Eligibility` decides, and withdraws a node whose disk failed.
 
+use super::eligibility::PLANNED;
 use super::eligibility::{Leave, Others, Sight};
 use super::role::Role;
 use super::{Node, SwitchoverError};
@@ -63,6 +64,25 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.best_standby().or_else(fallback).map(NodeId)
     }
 
+    /// Starts a switchover for the causes that need no patience: vip-agent is being stopped, or the VIP has no carrier.
+    pub(super) fn leave_at_once(&mut self) {
+        let (now_ms, agent) = (self.now.boot_ms, &self.agent);
+        let is_active = matches!(self.role, Role::Active { .. });
+        if is_active && !self.sight().is_useless() {
+            self.served_ms = now_ms;
+        }
+        let (is_lost, has_standby) = (is_active && agent.no_carrier, self.best_standby().is_some());
+        let confirmed_ms = self.core.lease_until_ms().saturating_sub(self.config.lease_ms);
+        if is_active && agent.stopping {
+            self.begin_switchover(None, PLANNED.into(), None);
+        } else if self.carrier.is_handover_due(now_ms, is_lost, has_standby, confirmed_ms) {
+            self.begin_switchover(None, "the interface of its VIP has no link".into(), None);
+        } else if is_lost && has_standby {
+            // The general rules must not overtake this one.
+            self.eligibility.postpone(now_ms + self.config.tick_ms);
+        }
+    }
+
     pub(super) fn leave_if_unfit(&mut self) {
         let now_ms = self.now.boot_ms;
         let others = Others {
@@ -95,6 +115,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let handover = stream::Handover {
             term: self.core.term(),
             vip_released: false,
+            outage_ms: 0,
             reason,
         };
         let messages = self.core.transfer(to.0, &handover);

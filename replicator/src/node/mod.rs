@@ -8,6 +8,7 @@
 //! sync serve all of them.
 
 mod agent;
+mod carrier;
 mod checks;
 mod config;
 pub mod disk_health;
@@ -17,6 +18,7 @@ pub(crate) mod election_timeout;
 pub mod eligibility;
 mod event;
 mod failover;
+mod hold;
 pub mod lag;
 pub mod last_changed;
 pub mod lineage;
@@ -102,6 +104,10 @@ pub struct Node<D: Disk, M: Meta> {
 
     agent: AgentFacts,
     eligibility: eligibility::Eligibility,
+    stall: hold::Stall,
+    carrier: carrier::CarrierLoss,
+    /// When this node last served the phones. A switchover reports its time without service from there.
+    served_ms: u64,
     /// The node, possibly this one, whose replica is known to differ from the other two.
     divergent: Option<NodeId>,
     disk_trouble: Option<disk_health::DiskTrouble>,

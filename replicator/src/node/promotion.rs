@@ -28,6 +28,7 @@ impl<O: OldEntries> Core<O> {
             before_own_term: self.before_own_term(),
             lease_until_ms: self.lease_until_ms(),
             eligible,
+            ..Facts::default()
         }
     }
 }
@@ -36,8 +37,14 @@ impl<D: Disk, M: Meta> Node<D, M> {
     pub(super) fn step_role(&mut self) {
         let was = self.role;
         let facts = self.core.facts_for(was, self.now.boot_ms, self.may_serve());
-        let role = was.step(&facts, self.config.grace_ms);
+        let facts = Facts {
+            stalled: self.stall.holds_role,
+            pbx_abandoned: self.agent.ends_hold,
+            ..facts
+        };
+        let role = was.step(&facts, self.suspension_ms());
         self.role = role;
+        self.update_deadline_clock(facts.lease_until_ms);
         let gate = &self.shared.gate;
         gate.set_lease(if role == Role::None { 0 } else { facts.lease_until_ms });
         gate.set_serving(role.accepts() && self.switchover_allows_requests());
@@ -47,6 +54,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
         match role {
             Role::Promoting { term } => self.promote(term),
+            Role::Suspended { .. } if matches!(was, Role::Suspended { .. }) => {}
+            Role::Suspended { .. } if facts.stalled => {
+                tracing::warn!("suspended: the disks do not respond; requests wait")
+            }
             Role::Suspended { .. } => {
                 tracing::warn!("suspended: there is no quorum; requests wait");
                 self.cancel_switchover(SwitchoverError::LeaseExpired);
@@ -63,10 +74,14 @@ impl<D: Disk, M: Meta> Node<D, M> {
     fn promote(&mut self, term: u64) {
         let (now_ms, given) = (self.now.boot_ms, self.core.given_by());
         self.vip_not_before_ms = now_ms.saturating_add(self.core.address_wait_ms(self.config.vip_wait_ms));
+        let outage = self.core.handover_outage();
+        let (began_ms, detected_ms) = outage.unwrap_or((self.previous_leader_heard_ms, self.core.campaign_ms));
+        self.served_ms = now_ms;
         self.failover = Some(Failover {
             term,
-            began_ms: self.previous_leader_heard_ms,
-            detected_ms: self.core.campaign_ms,
+            began_ms,
+            detected_ms,
+            is_begin_reported: outage.is_some(),
             lease_ms: now_ms,
             from: given.map(|(id, _)| id),
             given_away: given.map(|(_, handover)| handover.reason.clone()),

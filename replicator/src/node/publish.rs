@@ -91,6 +91,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             at_ms: self.now.boot_ms,
             boot: self.config.seed,
             role: self.role,
+            hold_ms: self.config.hold_ms,
+            stalled: self.stall.holds_role,
             reign: self.epoch,
             term: core.term(),
             leader: self.known_leader(),

@@ -17,6 +17,10 @@ pub struct Facts {
     pub before_own_term: u64,
     pub lease_until_ms: u64,
     pub eligible: bool,
+    /// True if the disks stall and no switchover could cure that.
+    pub stalled: bool,
+    /// True if vip-agent kills the PBX instead of holding it.
+    pub pbx_abandoned: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,8 +35,8 @@ pub enum Role {
     Active {
         term: u64,
     },
-    /// The lease has expired, but no other node is known to be elected. Requests wait and the PBX keeps running until
-    /// `grace_until_ms`.
+    /// The lease has expired or the disks stall, but no other node is known to be elected. Requests wait and the PBX is
+    /// kept until `grace_until_ms`, which includes a configured hold.
     Suspended {
         term: u64,
         grace_until_ms: u64,
@@ -66,7 +70,7 @@ impl Role {
 
     /// Returns the next state of the role.
     pub fn step(self, facts: &Facts, grace_ms: u64) -> Self {
-        let leased = facts.leader && facts.now_ms < facts.lease_until_ms;
+        let leased = facts.leader && facts.now_ms < facts.lease_until_ms && !facts.stalled;
         match self {
             Self::None if leased && facts.own_term_applied && facts.eligible && !facts.other_elected => {
                 Self::Promoting { term: facts.term }
@@ -83,10 +87,17 @@ impl Role {
                 grace_until_ms: facts.now_ms + grace_ms,
             },
             Self::HandOver { .. } => self,
+            // A process that waits for the mount dies only when the mount is aborted.
+            Self::Suspended { term, .. } if facts.pbx_abandoned => Self::Lost { term },
             Self::Suspended { .. } | Self::Active { .. } if leased && facts.own_term_applied => {
                 Self::Active { term: facts.term }
             }
             Self::Suspended { term, grace_until_ms } if facts.now_ms >= grace_until_ms => Self::Lost { term },
+            // The role follows into each term that this node wins, so it also survives a network that fails again at once.
+            Self::Suspended { grace_until_ms, .. } if facts.leader => Self::Suspended {
+                term: facts.term,
+                grace_until_ms,
+            },
             Self::Suspended { .. } | Self::Active { .. } => self,
         }
     }

@@ -63,6 +63,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         core.set_vip_after_lease(config.vip_wait_ms);
         core.data_elsewhere = shared.lineage.elsewhere().is_some();
         core.grace_ms = config.grace_ms;
+        core.hold_ms = config.hold_ms;
         shared.store.placements.retain_after(core.needed_after());
         let view = View {
             boot: config.seed,
@@ -106,6 +107,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
             isolated_until_ms: 0,
             agent: AgentFacts::default(),
             eligibility: Default::default(),
+            stall: Default::default(),
+            carrier: Default::default(),
+            served_ms: 0,
             divergent: None,
             disk_trouble: None,
             room: 0,

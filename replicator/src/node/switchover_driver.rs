@@ -154,7 +154,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 // If everything is committed already, no event would come before the next tick.
                 self.step_switchover();
             }
-            Next::Transfer(handover) => {
+            Next::Transfer(mut handover) => {
+                handover.outage_ms = self.now.boot_ms.saturating_sub(self.served_ms).max(1);
                 self.switchover = Some(running);
                 let messages = self.core.transfer(to.0, &handover);
                 self.send(messages);

@@ -37,6 +37,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
         self.update_room();
         self.update_placement();
+        self.update_stall();
         self.update_disk_trouble();
         // A node that has just started cannot vote yet, so no leader could transfer the role to it.
         let sight = self.sight();
@@ -49,8 +50,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.note_applied();
         self.core.clocks_run(slew_ppm);
         self.core.tick(now_ms);
-        self.sequencer.expire(now_ms);
-        self.parked.expire(now_ms);
+        let deadline_clock_ms = self.shared.gate.deadline_clock_ms(now_ms);
+        self.sequencer.expire(deadline_clock_ms);
+        self.parked.expire(deadline_clock_ms);
+        self.leave_at_once();
         self.leave_if_unfit();
     }
 

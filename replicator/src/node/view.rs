@@ -15,6 +15,10 @@ pub struct View {
     /// The random number of this start, by which the peers know it.
     pub boot: u64,
     pub role: Role,
+    /// The last so many milliseconds of a suspension are a hold, during which the PBX is frozen.
+    pub hold_ms: u64,
+    /// True if the role is suspended because the disks stall, although the lease is valid.
+    pub stalled: bool,
     /// The epoch of the current role, or of the next one.
     pub reign: RoleEpoch,
     pub term: u64,
@@ -122,4 +126,6 @@ pub struct Failover {
     pub given_away: Option<String>,
     /// True if the previous active node's vip-agent reported that its daemon had exited.
     pub after_exit: bool,
+    /// True if the previous active node has reported `began_ms`, the end of its service.
+    pub is_begin_reported: bool,
 }

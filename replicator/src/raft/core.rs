@@ -137,6 +137,7 @@ pub struct Peer {
     led: Option<Leadership>,
     /// The peer's last handover: the term in which it gave up the role, and whether its agent released the VIP.
     pub handover: Option<stream::Handover>,
+    handover_heard_ms: u64,
     /// How many entries the peer had confirmed as durable but lacked after a restart, and the BOOTTIME at which that
     /// was detected.
     pub forgot: Option<(u64, u64)>,
@@ -209,8 +210,13 @@ pub struct Core<O: OldEntries> {
     is_log_full: bool,
     /// True while this node's active role waits for the lease to be renewed.
     pub suspended: bool,
-    /// How long a suspended role lasts. After that there is no PBX that another election could disturb.
+    /// A suspended role lasts for these two times. After that there is no PBX that another election could disturb.
     pub grace_ms: u64,
+    pub(crate) hold_ms: u64,
+    /// True while this node's disk does not respond. It is reported to the peers.
+    pub(crate) disk_stalled: bool,
+    /// Since when this node would campaign, were it not for a peer's suspended role.
+    yields_since_ms: Option<u64>,
     /// True if a peer's store contains a file system.
     pub data_elsewhere: bool,
     /// Identifies this node's file system (`copy::history`). It is zero if there is none yet.
@@ -308,6 +314,9 @@ impl<O: OldEntries> Core<O> {
             is_log_full: false,
             suspended: false,
             grace_ms: 0,
+            hold_ms: 0,
+            disk_stalled: false,
+            yields_since_ms: None,
             data_elsewhere: false,
             history: 0,
             applied: start.checkpoint.0,
@@ -329,6 +338,7 @@ impl<O: OldEntries> Core<O> {
         if let Some(forgetful) = &mut self.forgetful {
             forgetful.observe(now_ms, here);
         }
+        self.note_yielding();
         if self.is_leader() {
             self.leader_heard_ms = now_ms;
             self.node.tick();
@@ -392,6 +402,7 @@ impl<O: OldEntries> Core<O> {
             PeerMessage::Handover(handover) => {
                 if let Some(peer) = self.peers.get_mut(&from) {
                     peer.handover = Some(handover);
+                    peer.handover_heard_ms = now_ms;
                 }
             }
             PeerMessage::SyncNow(sync) => self.synced_only = sync.synced_only,

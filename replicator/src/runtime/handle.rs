@@ -91,6 +91,11 @@ impl Handle {
         }
     }
 
+    /// Reads the clock of the requests' deadlines.
+    pub fn deadline_clock_ms(&self) -> u64 {
+        self.shared.gate.deadline_clock_ms(boottime_ms())
+    }
+
     /// Calls `done` when all current changes in the scope are durable on a quorum.
     pub fn sync(&self, scope: Scope, deadline_ms: u64, done: Done<()>) {
         if self.shared.is_synced(scope, self.epoch, boottime_ms()) {

@@ -49,6 +49,7 @@ pub struct Options {
     pub election_ticks: u32,
     pub lease: Duration,
     pub grace: Duration,
+    pub hold: Duration,
     pub forgetful_wait: Duration,
     pub vip_wait: Duration,
     /// How long the PBX's units may take to stop, one after the other.
@@ -85,6 +86,7 @@ impl Options {
             election_ticks: self.election_ticks,
             lease_ms: ms(self.lease),
             grace_ms: ms(self.grace),
+            hold_ms: ms(self.hold),
             unclean_wait_ms: ms(self.forgetful_wait),
             vip_wait_ms: ms(self.vip_wait),
             units_stop_ms: ms(self.units_stop),

@@ -34,7 +34,7 @@ pub struct Request {
     pub op: Op,
     /// The minimum to wait for. The class of the changed inodes may require more.
     pub wait: Wait,
-    /// The deadline, in milliseconds of CLOCK_BOOTTIME.
+    /// The deadline, in milliseconds of `Gate::deadline_clock_ms`.
     pub deadline_ms: u64,
     pub done: Done<Reply>,
 }

@@ -159,6 +159,15 @@ impl Node {
         Ok(())
     }
 
+    /// Does what `systemctl restart vip-agent` does.
+    pub fn restart_agent(&self) -> Result<()> {
+        self.signal_daemon("vip-agent", Signal::USR2)?;
+        crate::clock::wait_for("vip-agent to exit", Duration::from_secs(10), || {
+            Ok(self.daemon("vip-agent").is_none().then_some(()))
+        })?;
+        self.start().map(drop)
+    }
+
     /// Sends a signal to one daemon alone.
     pub fn signal_daemon(&self, name: &str, signal: Signal) -> Result<()> {
         self.running(name)?.id.signal(signal).map(drop)

@@ -17,6 +17,8 @@ pub struct Kernel {
     until_us: Option<u64>,
     /// When the gate closes, by the machine's clock. Zero if there is no gate or nothing to silence.
     gate_ms: u64,
+    /// The cgroup of the PBX is frozen.
+    pub is_unit_frozen: bool,
 }
 
 /// A kernel with nothing else to do is at most so late.
@@ -163,10 +165,13 @@ impl Agent {
             Duty::SetSource => vec![AddressEvent::SourceSet],
             Duty::ClearSource => vec![AddressEvent::SourceCleared],
             Duty::Unit { unit, job, verb } => {
+                if matches!(verb, Verb::Freeze | Verb::Thaw) {
+                    around.kernel.is_unit_frozen = verb == Verb::Freeze;
+                }
                 let most = match verb {
                     Verb::Start | Verb::Revive | Verb::RestartBroken | Verb::RestartService(_) | Verb::Stop => 400_000,
                     Verb::Kill | Verb::Abort => 100_000,
-                    Verb::Look | Verb::Check => 10_000,
+                    Verb::Look | Verb::Check | Verb::Freeze | Verb::Thaw => 10_000,
                 };
                 around.later.push((around.random.between(1000, most), unit, job, verb));
                 Vec::new()
@@ -188,6 +193,11 @@ impl Agent {
             Verb::Kill => {
                 self.running = false;
                 Outcome::Killed(Ok(()))
+            }
+            Verb::Freeze | Verb::Thaw => Outcome::Freezer(Ok(())),
+            Verb::Look if self.running && around.kernel.is_unit_frozen => Outcome::Seen(Seen::Frozen),
+            Verb::Check if self.running && around.kernel.is_unit_frozen => {
+                Outcome::Seen(Seen::Unhealthy("it is frozen".to_owned()))
             }
             Verb::Look if self.running => Outcome::Seen(Seen::Running),
             Verb::Check if self.running => Outcome::Seen(Seen::Healthy),

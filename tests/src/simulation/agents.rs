@@ -69,6 +69,7 @@ impl World {
         }
         let (later, added) = (around.later, around.added);
         machine.unit_runs = agent.runs_unit();
+        machine.kernel.is_unit_frozen &= machine.unit_runs;
         let report = machine.daemon.is_some().then(|| agent.report(now_ms)).flatten();
         let daemon = machine.start;
         if let Some(notice) = agent.take_exit_notice(now_ms) {

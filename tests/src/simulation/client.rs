@@ -4,6 +4,7 @@ use super::choice::{Chosen, choose, created, touched, write};
 use super::clock::SECOND;
 use super::model::{Change, Files};
 use super::promises::answers_are_linearizable as linearizable;
+use super::promises::holds_are_safe;
 use super::promises::one_writer;
 use super::replica::Sequenced;
 use super::timers;
@@ -22,6 +23,7 @@ pub type Outcomes = Arc<Mutex<Vec<(u64, Result<Option<Reply>, Failure>)>>>;
 
 /// An operation under way, or one whose client has given it up.
 pub struct Running {
+    deadline_ms: u64,
     slot: u64,
     node: u64,
     start: u64,
@@ -49,6 +51,8 @@ const DURABLE: &str = "what is durable stays";
 
 #[derive(Default)]
 pub struct Clients {
+    /// The requests that ended with an unknown outcome.
+    pub failed: u64,
     pub running: BTreeMap<u64, Running>,
     /// Per client: the operation that it waits for.
     waits_for: BTreeMap<u64, u64>,
@@ -184,7 +188,7 @@ impl World {
                 let epoch = replica.node.epoch();
                 let is_synced = replica.shared.is_synced(scope, epoch, now_ms);
                 let done = self.begin(slot, id, None, Wait::Committed, covers);
-                let deadline_ms = now_ms + timers::DEADLINE_MS;
+                let deadline_ms = self.deadline_ms(id);
                 let done: Done<()> = Box::new(move |outcome| done(outcome.map(|()| None)));
                 if is_synced {
                     done(Ok(()));
@@ -221,7 +225,7 @@ impl World {
         let request = Request {
             op,
             wait,
-            deadline_ms: self.machines[node as usize - 1].clock.at_ms(self.now_us) + timers::DEADLINE_MS,
+            deadline_ms: self.deadline_ms(node),
             done: Box::new(move |outcome| done(outcome.map(Some))),
         };
         Some(Command::Submit(request, self.epoch_of(node)))
@@ -240,6 +244,7 @@ impl World {
         let start = self.machines[node as usize - 1].start;
         let (asked, change) = change.unzip();
         let running = Running {
+            deadline_ms: self.deadline_ms(node),
             op: asked,
             slot,
             node,
@@ -259,6 +264,10 @@ impl World {
         move |outcome| outcomes.lock().expect("one thread").push((op, outcome))
     }
 
+    fn deadline_ms(&self, node: u64) -> u64 {
+        self.machines[node as usize - 1].deadline_clock_ms(self.now_us) + timers::DEADLINE_MS
+    }
+
     /// The deadline of an operation has passed.
     pub(super) fn late(&mut self, op: u64) {
         let Some(running) = self.clients.running.get(&op) else {
@@ -267,8 +276,10 @@ impl World {
         let (node, start, slot) = (running.node, running.start, running.slot);
         let machine = &self.machines[node as usize - 1];
         let runs = machine.start == start && machine.replica().is_some_and(|replica| !replica.node.view().out);
-        if runs && machine.daemon_frozen_us + 1_000_000 >= self.now_us {
-            // The process stood still meanwhile.
+        let is_extended = !machine.timers.hold.is_zero()
+            && machine.deadline_clock_ms(self.now_us) < running.deadline_ms + super::promises_late_ms();
+        if runs && (is_extended || machine.daemon_frozen_us + 1_000_000 >= self.now_us) {
+            // The role was held, or the process stood still.
             self.schedule(2_000_000, Whom::World, What::Late(op));
             return;
         }
@@ -360,7 +371,7 @@ impl World {
                 Err(failure @ (Failure::Refused(_) | Failure::NotActive | Failure::Unreadable)) => {
                     self.refused(op, &running, failure);
                 }
-                Err(_) => {}
+                Err(_) => self.clients.failed += 1,
             }
         }
     }
@@ -371,6 +382,10 @@ impl World {
             "one writer",
             one_writer::acknowledged(running.node, &self.machines, now_us),
         )];
+        verdicts.push((
+            holds_are_safe::PROMISE,
+            holds_are_safe::acknowledged(running.node, &mut self.machines),
+        ));
         match running.placed {
             Some((index, term, Wait::Committed)) => {
                 self.figures.durable += 1;

@@ -84,6 +84,8 @@ pub struct Machine {
     pub followed_boot: Option<(u64, u64)>,
     /// The PBX's unit runs, whoever looks at it.
     pub unit_runs: bool,
+    /// Another node has acknowledged a request since the unit was frozen.
+    pub is_unit_superseded: bool,
     /// Until then it doesn't start.
     pub pbx_broken_until_us: u64,
     /// Last entry that its process had applied when it ended.
@@ -139,6 +141,7 @@ impl Machine {
             agent_hears_us: 0,
             followed_boot: None,
             unit_runs: false,
+            is_unit_superseded: false,
             pbx_broken_until_us: 0,
             applied_before: 0,
             daemon_frozen_us: 0,
@@ -284,6 +287,13 @@ impl Machine {
     /// Whether its kernel has the VIP and no gate silences it.
     pub fn answers_for_vip(&self, now_us: u64) -> bool {
         self.kernel.holds(now_us) && !self.kernel.is_silenced(self.clock.at_ms(now_us))
+    }
+
+    /// Reads the clock of the requests' deadlines.
+    pub fn deadline_clock_ms(&self, now_us: u64) -> u64 {
+        let now_ms = self.clock.at_ms(now_us);
+        self.replica()
+            .map_or(now_ms, |replica| replica.shared.gate.deadline_clock_ms(now_ms))
     }
 
     pub fn valid_us(&self) -> u64 {

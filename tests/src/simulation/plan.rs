@@ -74,6 +74,10 @@ pub enum Kind {
     Move,
     /// A machine is reverted to a snapshot of its disk.
     Revert,
+    /// All nodes lose each other, mostly for longer than the grace period.
+    SwitchRestarts,
+    /// All three disks hang.
+    ArrayStalls,
 }
 
 impl Kind {
@@ -182,6 +186,7 @@ impl Plan {
         diverge_and_check(seed, ends_us, &mut faults);
         move_nodes(seed, ends_us, &mut faults);
         revert_machines(seed, ends_us, &mut faults);
+        interrupt_all(seed, ends_us, &mut faults);
         Self { faults, ends_us }
     }
 }
@@ -250,6 +255,14 @@ fn revert_machines(seed: u64, ends_us: u64, faults: &mut Vec<Fault>) {
     let mut random = Random::of(seed, 20);
     if random.chance(300) {
         add(&mut random, 4, 3 * SECOND..ends_us, |_| Kind::Revert, faults);
+    }
+}
+
+fn interrupt_all(seed: u64, ends_us: u64, faults: &mut Vec<Fault>) {
+    let mut random = Random::of(seed, 21);
+    if random.chance(300) {
+        let kind = |random: &mut Random| random.one_of(&[Kind::SwitchRestarts, Kind::ArrayStalls]);
+        add(&mut random, 3, 3 * SECOND..ends_us, kind, faults);
     }
 }
 

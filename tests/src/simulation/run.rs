@@ -43,6 +43,7 @@ pub fn run_scenario(options: &Options, scenario: &Scenario) -> Outcome {
     };
     let mut world = World::new(options, no_faults);
     world.calm = true;
+    world.set_hold(0);
     world.vip_mix.has_flaky_gates = false;
     world.tell(scenario.name);
     judge(options, world, scenario.play)

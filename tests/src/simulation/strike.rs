@@ -81,6 +81,14 @@ impl World {
             }
             Kind::Isolate => self.isolate(any, now_us + pause),
             Kind::IsolateActive => self.isolate(self.active_or(any), now_us + pause),
+            Kind::SwitchRestarts => {
+                (1..=3).for_each(|id| self.isolate(id, now_us + pause + dice.between(3 * SECOND, 6 * SECOND)))
+            }
+            Kind::ArrayStalls => {
+                for machine in &mut self.machines {
+                    machine.disk_held_us = now_us + pause + dice.between(5 * SECOND, 7 * SECOND);
+                }
+            }
             Kind::CutOneWay => self.net.cut(any, any % 3 + 1, now_us + pause),
             Kind::CutPair => {
                 self.net.cut(any, any % 3 + 1, now_us + pause);

@@ -29,6 +29,7 @@ pub fn node_config(id: u64, timers: &Timers, seed: u64) -> Config {
         election_ticks: timers.election_ticks,
         lease_ms: timers.lease().as_millis() as u64,
         grace_ms: timers.grace.as_millis() as u64,
+        hold_ms: timers.hold.as_millis() as u64,
         unclean_wait_ms: FORGETFUL_WAIT_MS,
         vip_wait_ms: VIP_WAIT_MS,
         units_stop_ms: UNITS_STOP_MS,

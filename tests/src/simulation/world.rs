@@ -157,6 +157,8 @@ impl World {
         for fault in faults.into_iter().filter(|fault| !options.skip.contains(&fault.number)) {
             world.schedule(fault.at_us, Whom::World, What::Fault(fault));
         }
+        // A hold is off, shorter than many faults, or longer than all of them.
+        world.set_hold(Random::of(seed, 22).one_of(&[0, 4 * SECOND, 300 * SECOND]));
         for id in 1..=3 {
             world.schedule(id * 1000, Whom::World, What::Start(id));
             world.schedule(id * 1500, Whom::World, What::StartAgent(id));

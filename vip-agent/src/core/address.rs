@@ -220,6 +220,10 @@ impl Address {
         (self.trouble().is_some() && !self.held()) || self.reachability.is_faulty()
     }
 
+    pub(super) fn lacks_carrier(&self) -> bool {
+        self.interface().is_some() && !self.reachability.has_link()
+    }
+
     /// Why this node, as a standby, should take over only if no other can.
     pub(super) fn objection(&self) -> Option<String> {
         self.reachability.objection()

@@ -6,12 +6,14 @@
 //!
 //! * the addresses follow the lease alone (`address`, `additional`, `vips`), and their commands follow them (`commands`);
 //! * the PBX follows the role and the operator's orders (`pbx`, `orders`): it runs on an active node, is left alone while
-//!   the node is suspended, is stopped gracefully in a switchover, and is killed when there is no file system.
+//!   the node is suspended, is frozen in a hold, is stopped gracefully in a switchover, and is killed when there is no
+//!   file system.
 
 mod additional;
 mod address;
 mod commands;
 mod daemon_exit;
+mod exit;
 mod notices;
 mod orders;
 mod pbx;
@@ -123,6 +125,8 @@ pub enum Event {
     },
     /// The operator stops this agent.
     Shutdown,
+    /// This agent is about to be replaced by another.
+    Restart,
 }
 
 /// What the core needs of the configuration.
@@ -202,6 +206,8 @@ pub struct Core {
     /// The PBX of such a role is being killed.
     killing_since: Option<BootMs>,
     shutdown: bool,
+    /// When this agent was asked to stop or to restart.
+    exit_since: Option<BootMs>,
     /// The peers have yet to be told of the daemon's exit.
     exit_notice: Option<ExitNotice>,
     notices: Notices,
@@ -234,6 +240,7 @@ impl Core {
             ran_term: 0,
             killing_since: None,
             shutdown: false,
+            exit_since: None,
             exit_notice: None,
             notices: Notices::default(),
             last_step: now.boot,
@@ -252,6 +259,7 @@ impl Core {
         self.defer_sources();
         self.notices.forget_old(now.unix);
         let standing = self.standing(now.boot);
+        self.settle_exit(standing);
         let mut duties = Vec::new();
         let want = if self.lacks_gate(now.boot) {
             Want::Drop
@@ -439,6 +447,10 @@ impl Core {
                 "standby: neither the VIP nor the PBX runs here".to_owned()
             }
             Standing::Idle => "standby: making sure that the PBX is stopped and the VIP removed".to_owned(),
+            Standing::Held => "held: the PBX is frozen and the VIP removed".to_owned(),
+            Standing::Suspended if self.is_stalled(now) => {
+                "suspended: the disks stall; the PBX keeps running for the grace period".to_owned()
+            }
             Standing::Suspended if self.promoting() => "promoting: waiting for a lease".to_owned(),
             Standing::Suspended => {
                 "suspended: the lease has expired and the VIP is removed; the PBX keeps running for the grace period"
@@ -496,7 +508,8 @@ impl Core {
             Event::Gate { works } => self.is_gated = works,
             Event::VipCommand { job, error } => self.commands.hear(now, job, error, &mut self.notices),
             Event::Unit { unit, job, outcome } => self.pbx.hear(now, unit, job, outcome, &mut self.notices),
-            Event::Shutdown => self.shutdown = true,
+            Event::Shutdown => self.hear_exit(now.boot, false),
+            Event::Restart => self.hear_exit(now.boot, true),
         }
     }
 
@@ -556,6 +569,7 @@ impl Core {
             return facts.role != Role::Promoting;
         };
         match self.session {
+            Some(_) if facts.mount.is_some() => facts.mount == last.mount,
             Some(term) if term == facts.term => true,
             // The same node won again while it was suspended: the mount never ended, calls go on.
             Some(_) if self.continuous => match last.role {
@@ -596,7 +610,9 @@ impl Core {
             Standing::Holding if self.promoting() && !leaving => Want::Soon,
             // Not added here any more, but kept while the PBX says good-bye from it.
             Standing::Holding | Standing::Handover => Want::Keep,
-            Standing::Waiting | Standing::Idle | Standing::Suspended | Standing::Lost => Want::Drop,
+            // Audio needs no disk, so it continues through a short stall.
+            Standing::Suspended if self.is_stalled(now) && enough && !leaving => Want::Keep,
+            Standing::Waiting | Standing::Idle | Standing::Suspended | Standing::Held | Standing::Lost => Want::Drop,
         }
     }
 
@@ -604,12 +620,14 @@ impl Core {
         let writable = self.facts.as_ref().is_some_and(|facts| facts.writable);
         match standing {
             // The PBX isn't killed for a pause of this agent alone; the address is gone at once whatever the reason.
-            Standing::Lost if now < self.blind_until && self.is_lost_by_age() => Goal::Leave,
+            Standing::Lost | Standing::Held if now < self.blind_until && self.is_lost_by_age() => Goal::Leave,
             Standing::Waiting if self.shutdown => Goal::Kill,
             Standing::Waiting => Goal::Leave,
             Standing::Idle | Standing::Lost => Goal::Kill,
             Standing::Suspended if self.shutdown || self.stale => Goal::Kill,
             Standing::Suspended => Goal::Leave,
+            Standing::Held if self.shutdown || self.stale || self.orders.wants_stop() => Goal::Kill,
+            Standing::Held => Goal::Hold,
             Standing::Holding | Standing::Handover if self.stale => Goal::Kill,
             Standing::Handover => Goal::Stop,
             Standing::Holding if self.shutdown && writable => Goal::Stop,
@@ -635,11 +653,22 @@ impl Core {
                 self.released = self.released.max(self.role_term);
             }
             // Taken up again in a term that was given back before: the confirmation no longer holds.
-            Standing::Holding | Standing::Suspended => {
+            Standing::Holding | Standing::Suspended | Standing::Held => {
                 self.released = self.released.min(self.role_term.saturating_sub(1));
             }
             _ => {}
         }
+    }
+
+    fn is_stalled(&self, now: BootMs) -> bool {
+        self.facts
+            .as_ref()
+            .is_some_and(|facts| facts.stalled && !facts.lease_left(now).is_zero())
+    }
+
+    /// Returns true if the PBX is being killed during a hold. Its processes may be waiting for the mount.
+    pub(crate) fn ends_hold(&self, now: BootMs) -> bool {
+        self.standing(now) == Standing::Held && (self.goal(now, Standing::Held) == Goal::Kill || self.pbx.is_dying())
     }
 
     fn promoting(&self) -> bool {

@@ -28,6 +28,8 @@ pub enum Goal {
     Stop,
     /// Kill all units at once.
     Kill,
+    /// Freeze all units at once.
+    Hold,
 }
 
 /// What limits `Goal::Run`.
@@ -118,6 +120,12 @@ impl Pbx {
 
     pub fn all_stopped(&self) -> bool {
         self.retiring.is_empty() && self.units.iter().all(|unit| unit.state == State::Stopped)
+    }
+
+    /// Returns true if units were killed and none is left that a hold would preserve.
+    pub(super) fn is_dying(&self) -> bool {
+        let mut alive = self.units.iter().filter(|unit| unit.state != State::Stopped).peekable();
+        alive.peek().is_some() && alive.all(|unit| unit.state == State::Killing)
     }
 
     /// How long no duty will be due that somebody waits for.
@@ -214,7 +222,7 @@ impl Pbx {
             // What starts first stops last.
             let index = match goal {
                 Goal::Run | Goal::Leave => position,
-                Goal::Stop | Goal::Kill => count - 1 - position,
+                Goal::Stop | Goal::Kill | Goal::Hold => count - 1 - position,
             };
             self.step_unit(index, step);
             self.units[index].update_alarms(self.limits.maintenance, step);
@@ -244,7 +252,11 @@ impl Pbx {
             goal => goal,
         };
         self.units[index].set_goal(goal, step.now);
+        if self.units[index].step_freezer(step) {
+            return;
+        }
         match goal {
+            Goal::Hold => {}
             Goal::Run => {
                 let dependencies = || self.dependencies[index].iter().map(|other| &self.units[*other]);
                 let context = Context {

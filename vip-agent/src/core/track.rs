@@ -1,6 +1,7 @@
 //! The life cycle of one unit: its state, the job and the probe under way, and how it is stopped and killed.
 //! What happens when it fails is decided in `recovery`.
 
+mod hold;
 mod recovery;
 
 use std::time::Duration;
@@ -11,6 +12,7 @@ use super::services::Services;
 use super::unit::{Outcome, Seen, State, UnitPolicy, UnitReport, Verb};
 use super::{Duty, Goal};
 use crate::clock::{BootMs, Now};
+use hold::Freezer;
 
 pub(super) use recovery::Context;
 
@@ -97,6 +99,7 @@ pub(super) struct Track {
     /// The agent stopped the unit, or an operator asked for a start, so it starts even during maintenance.
     start_due: bool,
     services: Services,
+    freezer: Freezer,
 }
 
 impl Track {
@@ -117,6 +120,7 @@ impl Track {
             exhausted: None,
             start_due: false,
             services: Services::default(),
+            freezer: Freezer::Thawed,
             policy,
         }
     }
@@ -129,7 +133,7 @@ impl Track {
         let episode = &mut self.episode;
         (episode.probe, episode.probed) = (None, None);
         match goal {
-            Goal::Run | Goal::Leave => (episode.seen, episode.failures) = (None, 0),
+            Goal::Run | Goal::Leave | Goal::Hold => (episode.seen, episode.failures) = (None, 0),
             Goal::Stop | Goal::Kill => {
                 self.exhausted = None;
                 self.start_due = true;
@@ -228,7 +232,9 @@ impl Track {
     }
 
     pub(super) fn hear(&mut self, now: Now, job: u64, outcome: Outcome, notices: &mut Notices) {
-        if self.job.take_if(|running| running.id == job).is_some() {
+        if let Outcome::Freezer(outcome) = outcome {
+            self.hear_freezer(now, job, outcome);
+        } else if self.job.take_if(|running| running.id == job).is_some() {
             self.hear_job(now, outcome);
         } else if self.episode.probe.take_if(|running| running.id == job).is_some() {
             match outcome {
@@ -285,6 +291,11 @@ impl Track {
                 self.enter(now, State::Stopped, "");
             }
             State::Stopping | State::Killing => {}
+            // An earlier agent has held the unit.
+            State::Unknown | State::Stopped if seen == Seen::Frozen => {
+                self.enter(now, State::Starting, "");
+                self.freezer = Freezer::Frozen;
+            }
             State::Unknown | State::Stopped if self.goal == Goal::Kill => self.found_stray(now, notices),
             // The unit is adopted. It may still be coming up, so it gets the time of a start.
             State::Unknown | State::Stopped => self.enter(now, State::Starting, ""),
@@ -323,6 +334,7 @@ impl Track {
 
     fn begin_kill(&mut self, step: &mut Step<'_>) {
         self.enter(step.now, State::Killing, "");
+        self.freezer = Freezer::Thawed;
         self.episode.again_at = Some(step.now.boot.plus(KILL_AGAIN));
         self.services.forget();
         self.begin(Verb::Kill, step);
@@ -368,6 +380,7 @@ impl Track {
 
     pub(super) fn report(&self, now: BootMs) -> UnitReport {
         let state = match self.state {
+            _ if self.freezer == Freezer::Frozen => "held",
             State::Unknown | State::Stopped => "stopped",
             State::Starting => "starting",
             State::Healthy if self.is_suspect() || self.unclear_for(now, UNCLEAR_REPORTED_AFTER).is_some() => {

@@ -75,6 +75,9 @@ pub enum Verb {
     Look,
     /// Asks whether the unit runs and is healthy.
     Check,
+    /// Keeps every process of the unit from running. It runs beside a start that is under way.
+    Freeze,
+    Thaw,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,6 +87,8 @@ pub enum Outcome {
     StartFailed(String),
     Stopped(Result<(), String>),
     Killed(Result<(), String>),
+    /// The answer to `Freeze` and to `Thaw`.
+    Freezer(Result<(), String>),
     Seen(Seen),
     /// A check of a unit that has services: the state of the unit, and that of each non-critical service.
     Services {
@@ -96,6 +101,8 @@ pub enum Outcome {
 pub enum Seen {
     NotRunning,
     Running,
+    /// The unit exists and needs a thaw. Only `Look` answers this.
+    Frozen,
     Healthy,
     /// A probe failed. It takes `health_failures` of these in a row to count.
     Unhealthy(String),

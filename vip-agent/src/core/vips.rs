@@ -11,6 +11,9 @@ const TICK: Duration = Duration::from_millis(20);
 /// The interval while nothing is changing. It is shorter than the pause that counts as having stood still.
 const CALM_TICK: Duration = Duration::from_millis(200);
 
+/// A closed gate stops filtering after a minute, so a hold closes it again at this interval.
+const CLOSE_AGAIN_MS: u64 = 10_000;
+
 impl Core {
     /// Returns the duties on the additional addresses that the steps since the last call have decided. Each comes with
     /// the position of its address in `Vip::addresses`.
@@ -32,6 +35,10 @@ impl Core {
     /// Whether an add or a renewal that was decided in an earlier step is still allowed.
     pub fn may_renew(&self, now: BootMs) -> bool {
         !self.lacks_gate(now) && matches!(self.want_address(now, self.standing(now)), Want::Hold | Want::Keep)
+    }
+
+    pub(crate) fn lacks_carrier(&self) -> bool {
+        self.addresses().any(Address::lacks_carrier)
     }
 
     /// Whether the gate covered the VIPs at its last check.
@@ -89,6 +96,8 @@ impl Core {
         self.gate_closes_at = match standing {
             Standing::Waiting => None,
             Standing::Holding | Standing::Handover => lease_until,
+            Standing::Suspended if self.is_stalled(now) => lease_until,
+            Standing::Held => Some(BootMs(now.0 - now.0 % CLOSE_AGAIN_MS).max(BootMs(1))),
             _ if self.address_gone() && self.pbx.all_stopped() => Some(BootMs(0)),
             _ => Some(self.gate_closes_at.filter(|at| at.0 > 0).map_or(now, |at| at.min(now))),
         };

@@ -135,6 +135,9 @@ impl World {
             heard: BootMs(self.now),
             orders: self.orders,
             stable_elsewhere: self.stable_elsewhere,
+            hold: Duration::ZERO,
+            stalled: false,
+            mount: None,
         }
     }
 
@@ -322,6 +325,7 @@ impl World {
                     self.sick[unit] &= !self.revives[unit];
                     Outcome::Started
                 }
+                Verb::Freeze | Verb::Thaw => Outcome::Freezer(Ok(())),
                 Verb::RestartBroken => {
                     self.broken[unit] = false;
                     Outcome::Started

@@ -47,6 +47,10 @@ impl Cgroup {
     /// The command will run inside, from its first instruction on.
     pub(super) fn attach(&self, command: &mut Command) -> Result<()> {
         let Some(folder) = &self.folder else { return Ok(()) };
+        // The processes of a hold may have ended while no agent was running.
+        if !self.populated() {
+            super::freezer::thaw(folder)?;
+        }
         let members = folder.join("cgroup.procs");
         let file = OpenOptions::new().write(true).open(&members);
         let file = file.map_err(|source| Error::Io {
@@ -71,6 +75,11 @@ impl Cgroup {
 
     pub(super) fn populated(&self) -> bool {
         !self.members().is_empty()
+    }
+
+    /// Returns the directory of the cgroup, if there is one and it has processes.
+    pub(super) fn occupied(&self) -> Option<PathBuf> {
+        self.folder.clone().filter(|_| self.populated())
     }
 
     pub(super) fn kill(&self) -> Result<()> {
@@ -141,7 +150,7 @@ fn enter(members: &File) -> io::Result<()> {
 }
 
 /// Units may make cgroups of their own below ours.
-fn members_below(folder: &Path) -> Vec<Pid> {
+pub(super) fn members_below(folder: &Path) -> Vec<Pid> {
     let listed = fs::read_to_string(folder.join("cgroup.procs")).unwrap_or_default();
     let mut members: Vec<Pid> = listed
         .lines()
@@ -156,6 +165,17 @@ fn members_below(folder: &Path) -> Vec<Pid> {
 
 /// Folder of this process's own cgroup v2.
 pub(super) fn own_cgroup() -> Option<PathBuf> {
+    of_process("self")
+}
+
+/// Returns the directory of a process's cgroup v2. Reading it takes no lock of that process.
+pub(super) fn of_process(process: impl std::fmt::Display) -> Option<PathBuf> {
+    let groups = fs::read_to_string(format!("/proc/{process}/cgroup")).ok()?;
+    directory(groups.lines().find_map(|line| line.strip_prefix("0::"))?)
+}
+
+/// Returns the directory of the cgroup v2 with this absolute name.
+pub(super) fn directory(name: &str) -> Option<PathBuf> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
     let mount = mounts.lines().find_map(|line| {
         let (before, after) = line.split_once(" - ")?;
@@ -163,9 +183,7 @@ pub(super) fn own_cgroup() -> Option<PathBuf> {
         let (root, point) = (fields.nth(3)?, fields.next()?);
         (after.starts_with("cgroup2 ") && root == "/").then(|| PathBuf::from(point))
     })?;
-    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
-    let own = groups.lines().find_map(|line| line.strip_prefix("0::/"))?;
-    Some(mount.join(own))
+    Some(mount.join(name.strip_prefix('/')?))
 }
 
 /// The process of that number, if it is one and still there, and its session.

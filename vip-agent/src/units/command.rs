@@ -107,6 +107,14 @@ impl Command {
         killed
     }
 
+    /// Returns the cgroup that has the whole unit. A `kill` command shows that a part of it runs elsewhere.
+    pub(super) fn cgroup(&self) -> Option<std::path::PathBuf> {
+        self.sandbox
+            .cgroup
+            .occupied()
+            .filter(|_| self.commands.get().kill.is_empty())
+    }
+
     /// Whether anything of it is still there.
     pub(super) async fn runs(&self, within: Duration) -> Result<bool> {
         let (is_populated, commands) = (self.sandbox.cgroup.populated(), self.commands.get());

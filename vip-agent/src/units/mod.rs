@@ -2,10 +2,12 @@
 //!
 //! Everything here runs on the ordinary runtime, apart from the thread that renews the address.
 
+mod calls;
 mod cgroup;
 mod command;
 mod compose;
 mod environment;
+mod freezer;
 mod ocf;
 mod output;
 mod reaper;
@@ -20,6 +22,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+use crate::clock::BootMs;
+use holdfast_proto::control::Calls;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -29,6 +33,7 @@ pub(crate) use environment::Environment;
 pub(crate) use reaper::reap_orphans;
 pub(crate) use runner::Runner;
 pub(crate) use set::{UnitBuilder, UnitSet};
+pub(crate) use systemd::Systemd;
 
 use crate::core::{Event, Verb};
 use sandbox::Sandbox;
@@ -84,6 +89,7 @@ pub fn units_cgroup(socket: &Path) -> Option<PathBuf> {
 pub(crate) struct Units {
     /// By the unit's id.
     slots: BTreeMap<usize, Slot>,
+    calls: calls::CallCounter,
     runtime: Handle,
     events: mpsc::UnboundedSender<Event>,
 }
@@ -92,14 +98,15 @@ struct Slot {
     runner: Arc<Runner>,
     /// The start, stop or kill under way.
     job: Option<JoinHandle<()>>,
-    /// The restarts of non-critical services under way.
-    service_jobs: Vec<JoinHandle<()>>,
+    /// The restarts of non-critical services, and the freeze or thaw, that are under way.
+    side_jobs: Vec<JoinHandle<()>>,
 }
 
 impl Units {
     pub(crate) fn new(units: &UnitSet, runtime: Handle, events: mpsc::UnboundedSender<Event>) -> Self {
         let mut all = Self {
             slots: BTreeMap::new(),
+            calls: calls::CallCounter::default(),
             runtime,
             events,
         };
@@ -113,7 +120,7 @@ impl Units {
             self.slots.entry(member.id).or_insert_with(|| Slot {
                 runner: member.runner.clone(),
                 job: None,
-                service_jobs: Vec::new(),
+                side_jobs: Vec::new(),
             });
         }
     }
@@ -132,6 +139,17 @@ impl Units {
         }
     }
 
+    /// Returns `None` if no unit has a `calls_command`.
+    pub(crate) fn count_calls(&mut self, now: BootMs, is_running: bool) -> Option<Calls> {
+        let runners = self.slots.values().map(|slot| &slot.runner);
+        let counting: Vec<_> = runners.filter(|runner| runner.counts_calls()).cloned().collect();
+        if counting.is_empty() || !is_running {
+            self.calls = calls::CallCounter::default();
+            return (!counting.is_empty()).then(|| calls::unknown("the PBX is not running"));
+        }
+        Some(self.calls.poll(now, counting, &self.runtime))
+    }
+
     pub(crate) fn begin(&mut self, unit: usize, job: u64, verb: Verb) {
         let slot = self
             .slots
@@ -143,17 +161,17 @@ impl Units {
             // Nobody listens any more only when the agent ends.
             let _ = events.send(Event::Unit { unit, job, outcome });
         });
+        if matches!(verb, Verb::Stop | Verb::Kill | Verb::Abort | Verb::Freeze) {
+            slot.side_jobs.drain(..).for_each(|job| job.abort());
+        }
         match verb {
             Verb::Look | Verb::Check => {}
-            Verb::RestartService(_) => {
-                slot.service_jobs.retain(|job| !job.is_finished());
-                slot.service_jobs.push(task);
+            Verb::RestartService(_) | Verb::Freeze | Verb::Thaw => {
+                slot.side_jobs.retain(|job| !job.is_finished());
+                slot.side_jobs.push(task);
             }
             // A new job takes the place of the one before it.
             _ => slot.job.replace(task).iter().for_each(JoinHandle::abort),
-        }
-        if matches!(verb, Verb::Stop | Verb::Kill | Verb::Abort) {
-            slot.service_jobs.drain(..).for_each(|job| job.abort());
         }
     }
 }

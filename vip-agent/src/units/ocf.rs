@@ -94,6 +94,10 @@ impl Ocf {
         self.stop(KILL_WITHIN).await.and(killed)
     }
 
+    pub(super) fn cgroup(&self) -> Option<PathBuf> {
+        self.sandbox.cgroup.occupied()
+    }
+
     pub(crate) async fn runs(&self) -> Result<bool> {
         if self.sandbox.cgroup.populated() {
             return Ok(true);

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::freezer::Freezer;
 use holdfast_config::{Unit, UnitControl};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tracing::{info, warn};
 
 use super::command::Command;
@@ -31,6 +34,9 @@ pub(crate) struct Runner {
     control: Control,
     environment: Environment,
     settings: Setting<Unit>,
+    freezer: Freezer,
+    /// True once it is known whether an earlier agent has left the unit frozen.
+    is_adopted: AtomicBool,
 }
 
 impl Runner {
@@ -63,6 +69,8 @@ impl Runner {
             control,
             environment,
             settings: Setting::new(unit.clone()),
+            freezer: Freezer::default(),
+            is_adopted: AtomicBool::new(false),
         }
     }
 
@@ -112,6 +120,57 @@ impl Runner {
             Verb::Abort => Outcome::Stopped(self.logged("killing", self.abort().await)),
             Verb::Look => Outcome::Seen(self.look().await),
             Verb::Check => self.check().await,
+            Verb::Freeze => Outcome::Freezer(self.logged("freezing", self.freeze().await)),
+            Verb::Thaw => Outcome::Freezer(self.logged("thawing", self.thaw())),
+        }
+    }
+
+    /// Returns the cgroups that contain all processes of the unit, or `None` if some may run elsewhere.
+    async fn cgroups(&self) -> Result<Option<Vec<PathBuf>>> {
+        let cgroup = match &self.control {
+            Control::Command(command) => command.cgroup(),
+            Control::Systemd(systemd) => systemd.cgroup().await?,
+            Control::Ocf(ocf) => ocf.cgroup(),
+            Control::Compose(compose) => return compose.cgroups().await,
+        };
+        Ok(cgroup.map(|cgroup| vec![cgroup]))
+    }
+
+    async fn freeze(&self) -> Result<()> {
+        info!(unit = self.name, "freezing");
+        if let Some(compose) = self.compose() {
+            compose.prepare_freeze().await?;
+        }
+        self.freezer
+            .freeze(self.cgroups().await?.ok_or_else(|| Error::Unhealthy {
+                what: "its processes are not all in a known cgroup (v2)".to_owned(),
+            })?)
+    }
+
+    fn thaw(&self) -> Result<()> {
+        info!(unit = self.name, "thawing");
+        if let Some(compose) = self.compose() {
+            compose.note_thaw();
+        }
+        self.freezer.thaw()
+    }
+
+    pub(super) fn counts_calls(&self) -> bool {
+        !self.settings.get().calls_command.is_empty()
+    }
+
+    /// The error names neither the command's arguments nor its output, which may hold secrets.
+    pub(super) async fn count_calls(&self) -> std::result::Result<u32, String> {
+        let unit = self.settings.get();
+        let failed = |what: &str| format!("the calls_command of unit {} {what}", self.name);
+        match probes::output_of(&unit.calls_command, &self.environment, unit.health_timeout).await {
+            Ok(output) => output
+                .trim()
+                .parse()
+                .map_err(|_| failed("did not print a whole number")),
+            Err(Error::CommandSlow { .. }) => Err(failed("exceeded health_timeout_ms")),
+            Err(Error::CommandFailed { code: Some(code), .. }) => Err(failed(&format!("exited with {code}"))),
+            Err(_) => Err(failed("could not be run")),
         }
     }
 
@@ -154,12 +213,14 @@ impl Runner {
 
     async fn kill(&self) -> Result<()> {
         warn!(unit = self.name, "killing");
-        match &self.control {
+        let frozen = self.freezer.kill();
+        let killed = match &self.control {
             Control::Command(command) => command.kill().await,
             Control::Systemd(systemd) => systemd.kill().await,
             Control::Compose(compose) => compose.kill().await,
             Control::Ocf(ocf) => ocf.kill().await,
-        }
+        };
+        killed.and(frozen)
     }
 
     /// The stop action removes what a dead unit leaves behind, and ends what the kill could not reach.
@@ -181,8 +242,19 @@ impl Runner {
         }
     }
 
+    /// Returns whether the unit runs. The first answer also finds out whether an earlier agent has frozen it.
+    async fn adopt(&self) -> Result<bool> {
+        let runs = self.runs().await?;
+        if runs && !self.is_adopted.load(Ordering::Relaxed) {
+            self.freezer.adopt(self.cgroups().await?.unwrap_or_default())?;
+        }
+        self.is_adopted.store(true, Ordering::Relaxed);
+        Ok(runs)
+    }
+
     async fn look(&self) -> Seen {
-        match self.runs().await {
+        match self.adopt().await {
+            Ok(true) if self.freezer.is_frozen() => Seen::Frozen,
             Ok(true) => Seen::Running,
             Ok(false) => Seen::NotRunning,
             Err(error) => Seen::Unclear(error.sentence()),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::cgroup;
 use tokio::sync::Mutex;
 use zbus::zvariant::DynamicType;
 use zbus::{Connection, Message, OwnedObjectPath, OwnedVariant};
@@ -92,23 +93,33 @@ impl Systemd {
         }
     }
 
+    /// Returns the cgroup of a service that has processes. A target, or a service that has exited, runs its work elsewhere.
+    pub(super) async fn cgroup(&self) -> Result<Option<std::path::PathBuf>> {
+        if !self.unit.ends_with(".service") {
+            return Ok(None);
+        }
+        let value = self.property("Service", "ControlGroup").await?;
+        let name = String::try_from(value).map_err(|source| self.error("ControlGroup", source))?;
+        Ok(cgroup::directory(&name).filter(|directory| !cgroup::members_below(directory).is_empty()))
+    }
+
     async fn state(&self) -> Result<String> {
-        let value = self.property("ActiveState").await?;
+        let value = self.property("Unit", "ActiveState").await?;
         String::try_from(value).map_err(|source| self.error("ActiveState", source))
     }
 
     /// Whether a start or a stop is queued or under way.
-    async fn has_job(&self) -> Result<bool> {
-        let value = self.property("Job").await?;
+    pub(crate) async fn has_job(&self) -> Result<bool> {
+        let value = self.property("Unit", "Job").await?;
         let (id, _path) = <(u32, OwnedObjectPath)>::try_from(value).map_err(|source| self.error("Job", source))?;
         Ok(id != 0)
     }
 
-    async fn property(&self, name: &str) -> Result<OwnedVariant> {
+    async fn property(&self, interface: &str, name: &str) -> Result<OwnedVariant> {
         let reply = self.manager("LoadUnit", &(&self.unit)).await?;
         let failed = |source: zbus::Error| self.error("LoadUnit", source);
         let path: OwnedObjectPath = reply.body().deserialize().map_err(failed)?;
-        let question = ("org.freedesktop.systemd1.Unit", name);
+        let question = (format!("{SYSTEMD}.{interface}"), name);
         let reply = self
             .call(path.as_str(), "org.freedesktop.DBus.Properties", "Get", &question)
             .await?;

@@ -69,14 +69,37 @@ impl<O: OldEntries> Core<O> {
         self.after_step();
     }
 
-    /// Returns true if a present peer has a suspended role and all of this node's entries. If it wins again, its PBX
-    /// continues undisturbed. It reports the suspension only during its grace period, so the wait is short.
+    /// A held node that can be heard but cannot win delays the election by no more than one grace period.
     fn lets_another_stand(&self) -> bool {
+        let patience_ms = self.grace_ms.max(self.config.lease_ms);
+        self.knows_suspended_peer()
+            && self
+                .yields_since_ms
+                .is_none_or(|since| self.now_ms < since + patience_ms)
+    }
+
+    pub(super) fn note_yielding(&mut self) {
+        let yields = self.knows_suspended_peer() && !self.abstains() && self.may_elect(self.position());
+        self.yields_since_ms = yields.then(|| self.yields_since_ms.unwrap_or(self.now_ms));
+    }
+
+    /// Returns true if a present peer reports a stalled disk, or a role that is suspended.
+    pub(crate) fn is_peer_stalled(&self) -> bool {
+        self.peers_here()
+            .filter_map(|peer| peer.state)
+            .any(|state| state.disk_stalled || state.suspended)
+    }
+
+    /// Returns true if a present peer has a suspended role and all of this node's entries. If it wins again, its PBX
+    /// continues undisturbed.
+    fn knows_suspended_peer(&self) -> bool {
         let own = self.position();
         let first = |peer: &Peer| {
             peer.reached
                 && peer.state.is_some_and(|state| {
-                    state.suspended && state.eligible && (state.last_term, state.last_index) >= (own.term, own.index)
+                    state.suspended
+                        && (state.eligible || state.second_best)
+                        && (state.last_term, state.last_index) >= (own.term, own.index)
                 })
         };
         !self.suspended && self.peers_here().any(first)

@@ -157,6 +157,13 @@ impl<O: OldEntries> Core<O> {
         })
     }
 
+    /// Returns when the peer that handed over stopped serving and when it transferred the leadership, if it reported that.
+    pub(crate) fn handover_outage(&self) -> Option<(u64, u64)> {
+        let (id, handover) = self.given_by().filter(|(_, handover)| handover.outage_ms > 0)?;
+        let heard_ms = self.peers.get(&id)?.handover_heard_ms;
+        Some((heard_ms.saturating_sub(handover.outage_ms), heard_ms))
+    }
+
     /// Returns how long this leader must wait after its election before it adds the VIP. `after_lease_ms` is how long
     /// the previous holder may keep the VIP after its lease. An ordinary election happens after that lease has expired.
     /// A handover ends the lease early, but the old leader's vip-agent may not know that unless it confirmed the

@@ -7,8 +7,10 @@ use raft::eraftpb::Message;
 /// A node that has heard neither peer for this long was isolated. If only the leader fails, the other standby's state
 /// messages keep arriving, so an ordinary failover is not delayed.
 const ISOLATED_MS: u64 = STATE_EVERY_MS + 300;
-/// How long the leader has to make contact after the end of an isolation.
+/// How long the leader has to make contact after the end of an isolation. After a longer outage, the ports of a switch
+/// return further apart, so half of the time for which the leader has been held is added, up to the maximum.
 const HEAD_START_MS: u64 = 500;
+const HEAD_START_MAX_MS: u64 = 5000;
 
 /// The leader from which this node last accepted a message.
 #[derive(Clone, Copy, Debug)]
@@ -37,12 +39,14 @@ impl<O: OldEntries> Core<O> {
     pub(super) fn note_contact(&mut self) {
         let was_isolated = self.now_ms >= self.contact_ms + ISOLATED_MS;
         self.contact_ms = self.now_ms;
-        let may_resume = self.now_ms < self.leader_heard_ms + self.config.lease_ms + self.grace_ms;
+        let held_from_ms = self.leader_heard_ms + self.config.lease_ms + self.grace_ms;
+        let may_resume = self.now_ms < held_from_ms + self.hold_ms;
+        let head_start_ms = (HEAD_START_MS + self.now_ms.saturating_sub(held_from_ms) / 2).min(HEAD_START_MAX_MS);
         if was_isolated
             && may_resume
             && let Some(followed) = &mut self.followed
         {
-            followed.head_start_until_ms.get_or_insert(self.now_ms + HEAD_START_MS);
+            followed.head_start_until_ms.get_or_insert(self.now_ms + head_start_ms);
         }
     }
 

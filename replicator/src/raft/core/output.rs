@@ -189,6 +189,7 @@ impl<O: OldEntries> Core<O> {
             stored: self.durable().min(self.committed()),
             lag_bytes: 0,
             suspended: self.suspended,
+            disk_stalled: self.disk_stalled,
             history: self.history,
             third_store: 0,
             store_spare: self.store_spare,

@@ -36,7 +36,8 @@ const SILENT_MAX: Duration = Duration::from_secs(3);
 /// A connection has stalled if sent data stays unacknowledged for this long. It is checked at the same interval.
 const STALLED_MS: u64 = 200;
 /// For this long after a connection has broken, the link looks eagerly for the return of the network.
-const EAGER_MS: u64 = 10_000;
+/// That outlasts the restart of a switch, through which the PBX is held.
+const EAGER_MS: u64 = 600_000;
 /// The idle time before a keepalive probe, and the interval between probes.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 /// The most bytes of messages that may wait for the socket.

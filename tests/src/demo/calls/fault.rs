@@ -12,6 +12,7 @@ use crate::lab::{Lab, Node};
 use crate::phones::Call;
 use crate::process::{ProcessId, run_ok};
 
+const OUTAGE: Duration = Duration::from_secs(20);
 const SWITCHOVER_LIMIT: Duration = Duration::from_secs(90);
 /// Audio that has returned must still be there after this time.
 const OBSERVE: Duration = Duration::from_secs(2);
@@ -22,6 +23,8 @@ pub enum Fault {
     Cut,
     Switchover,
     HungMediaServer,
+    SwitchOutage,
+    AgentRestart,
 }
 
 /// What the phones experienced during one fault.
@@ -42,7 +45,11 @@ pub struct Recovery {
 }
 
 impl Fault {
+    /// The faults that restart the media server.
     pub const ALL: [Self; 4] = [Self::Crash, Self::Cut, Self::Switchover, Self::HungMediaServer];
+
+    /// The events through which the PBX keeps its processes.
+    pub const HARMLESS: [Self; 2] = [Self::SwitchOutage, Self::AgentRestart];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -50,6 +57,8 @@ impl Fault {
             Self::Cut => "link cut",
             Self::Switchover => "switchover",
             Self::HungMediaServer => "hung media server",
+            Self::SwitchOutage => "switch outage",
+            Self::AgentRestart => "agent restart",
         }
     }
 
@@ -59,12 +68,17 @@ impl Fault {
             Self::Cut => format!("Link cut: disconnecting {node} from the switch."),
             Self::Switchover => format!("Switchover: running `holdfast switchover` on {node}."),
             Self::HungMediaServer => format!("Hung media server: stopping rtpengine on {node} with SIGSTOP."),
+            Self::SwitchOutage => format!("Switch outage: disconnecting all nodes for {} s.", OUTAGE.as_secs()),
+            Self::AgentRestart => format!("Agent restart: restarting vip-agent on {node}."),
         }
     }
 
     /// Applies the fault to the active node `from` and waits for the recovery. `spare` is the line for the new call.
     pub(super) fn measure(self, site: &Site<'_>, from: &str, calls: &[Call], spare: &Line) -> Result<Recovery> {
         let node = site.lab.node(from);
+        let servers = ["kamailio", "rtpengine", "redis-server"]
+            .map(|name| processes_named(node, name))
+            .concat();
         let (began, answered) = self.inject(site.lab, node, || site.make_new_call(spare))?;
         count_audible(calls);
         pause(OBSERVE);
@@ -72,10 +86,17 @@ impl Fault {
         let mut silences: Vec<_> = calls.iter().map(|call| call.longest_silence(began, ended)).collect();
         silences.sort_unstable();
         let to = site.wait_healthy()?;
-        ensure!(
-            to != from || self == Self::HungMediaServer,
-            "{from} is still the active node"
-        );
+        if Self::HARMLESS.contains(&self) {
+            ensure!(
+                to == from && servers.iter().all(|server| server.alive()),
+                "the PBX on {from} was restarted"
+            );
+        } else {
+            ensure!(
+                to != from || self == Self::HungMediaServer,
+                "{from} is still the active node"
+            );
+        }
         Ok(Recovery {
             fault: self,
             from: from.to_owned(),
@@ -99,6 +120,12 @@ impl Fault {
             let mut command = None;
             match self {
                 Self::Crash => node.kill()?,
+                Self::SwitchOutage => {
+                    lab.cut_together(&Vec::from_iter(lab.nodes().iter().map(|node| node.name().to_owned())))?;
+                    pause(OUTAGE);
+                    lab.heal()?;
+                }
+                Self::AgentRestart => node.restart_agent()?,
                 Self::Cut => lab.cut(node.name())?,
                 Self::HungMediaServer => ensure!(rtpengine.signal(Signal::STOP)?, "rtpengine has already ended"),
                 Self::Switchover => {
@@ -125,7 +152,7 @@ impl Fault {
         match self {
             Self::Crash => lab.node(node).start().map(drop),
             Self::Cut => lab.heal(),
-            Self::Switchover | Self::HungMediaServer => Ok(()),
+            Self::Switchover | Self::HungMediaServer | Self::SwitchOutage | Self::AgentRestart => Ok(()),
         }
     }
 }

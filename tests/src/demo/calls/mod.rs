@@ -1,4 +1,4 @@
-//! The demo with real calls: the Kamailio profile on a lab, phones behind a router, four faults, and a control run.
+//! The demo with real calls: the Kamailio profile on a lab, phones behind a router, six faults, and a control run.
 
 pub mod control;
 mod fault;
@@ -39,7 +39,7 @@ pub fn run(dir: &Path, calls: usize, interrupted: &AtomicBool) -> Result<bool> {
     progress("Starting three nodes with the Kamailio profile, a router and phones, in network namespaces.");
     let scenario = Scenario {
         calls,
-        faults: &Fault::ALL,
+        faults: &[&Fault::HARMLESS[..], &Fault::ALL].concat(),
         steady: STEADY,
         program: &program,
     };

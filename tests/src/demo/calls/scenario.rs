@@ -32,7 +32,7 @@ pub struct Outcome {
     pub recoveries: Vec<Recovery>,
     /// The transactions that PostgreSQL acknowledged to the database client.
     pub commits: Vec<Ack>,
-    /// How many rtpengine processes carried the calls. Each fault should add exactly one.
+    /// How many rtpengine processes carried the calls. Each of `Fault::ALL` should add exactly one.
     pub media_servers: usize,
     pub findings: Vec<Finding>,
 }
@@ -119,9 +119,10 @@ impl Scenario<'_> {
     }
 
     fn verify_recordings(&self, mount: &Path, calls: &[Call], writes: &Writes) -> Vec<Finding> {
+        let restarts = self.faults.iter().filter(|fault| Fault::ALL.contains(fault)).count();
         match Recordings::read(&mount.join("recordings")) {
             Ok(recordings) => vec![
-                Finding::of("recordings", recordings.verify_calls(calls, self.faults.len() + 1)),
+                Finding::of("recordings", recordings.verify_calls(calls, restarts + 1)),
                 Finding::of("recorded bytes", recordings.verify_acknowledged(&writes.lengths)),
             ],
             Err(error) => vec![Finding::of("recordings", Err(error))],

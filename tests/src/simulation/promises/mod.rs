@@ -8,6 +8,7 @@ mod divergence_is_repaired;
 mod durable_stays;
 mod every_request_ends;
 mod files_have_their_history;
+pub mod holds_are_safe;
 mod it_recovers;
 mod log_is_bounded;
 mod memory_is_bounded;
@@ -77,6 +78,8 @@ impl World {
         let now_us = self.now_us;
         let writer = one_writer::check(&self.machines, now_us);
         self.judge.judge(now_us, "one writer", writer);
+        let held = holds_are_safe::check(&mut self.machines);
+        self.judge.judge(now_us, holds_are_safe::PROMISE, held);
         let consensus = self.judge.consensus.check(&self.machines, now_us);
         self.judge.judge(now_us, "consensus", consensus);
         let address = one_address::check(&self.machines, now_us);

@@ -5,6 +5,7 @@ mod addresses;
 mod crashes;
 mod divergence;
 mod hazards;
+mod holds;
 mod leases;
 mod placement;
 mod reverts;
@@ -70,4 +71,9 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     placement::the_blocks_of_a_discarded_append_are_removed,
     placement::a_standby_catches_up_on_placed_blocks_that_have_changed,
     reverts::a_reverted_node_applies_nothing_of_its_divergent_tail,
+    holds::the_pbx_is_held_while_the_switch_restarts,
+    holds::the_pbx_is_held_while_both_standbys_are_down_or_all_nodes_pause,
+    holds::a_stall_of_all_disks_is_held_and_forgiven,
+    holds::a_held_pbx_is_killed_when_another_node_has_served_or_the_hold_ends,
+    holds::a_deaf_held_node_does_not_block_the_failover,
 ];

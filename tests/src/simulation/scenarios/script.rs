@@ -88,6 +88,13 @@ impl World {
         self.active().expect("seen just now")
     }
 
+    /// The hold takes effect at each daemon's next start.
+    pub(in crate::simulation) fn set_hold(&mut self, us: u64) {
+        for machine in &mut self.machines {
+            machine.timers.hold = std::time::Duration::from_micros(us);
+        }
+    }
+
     pub(super) fn cut_off(&mut self, id: u64) {
         self.isolate(id, FOR_GOOD);
     }

@@ -66,7 +66,11 @@ impl Pbx {
         let goal = if self.goal == Goal::Run { Goal::Stop } else { self.goal };
         for (later, unit) in self.retiring.iter_mut().rev().enumerate() {
             unit.set_goal(goal, step.now);
+            if unit.step_freezer(step) {
+                continue;
+            }
             match goal {
+                Goal::Hold => {}
                 Goal::Run | Goal::Stop => unit.stop(later == 0, step),
                 Goal::Leave => unit.finish(step),
                 Goal::Kill => unit.kill(step),

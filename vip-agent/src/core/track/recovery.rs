@@ -154,7 +154,9 @@ impl Track {
     pub(super) fn hear_check(&mut self, now: Now, seen: Seen) {
         match (self.job.map(|job| job.verb), &seen) {
             // Services come and go while a job starts them.
-            (Some(Verb::RestartBroken), _) | (Some(_), Seen::Broken(_)) | (_, Seen::Running | Seen::Unclear(_)) => {
+            (Some(Verb::RestartBroken), _)
+            | (Some(_), Seen::Broken(_))
+            | (_, Seen::Running | Seen::Frozen | Seen::Unclear(_)) => {
                 return;
             }
             (_, Seen::Healthy) => {

@@ -7,6 +7,7 @@ mod cli;
 mod container;
 mod engine;
 mod halt;
+mod hold;
 mod launch;
 mod process;
 mod project;
@@ -49,6 +50,10 @@ pub(crate) struct Compose {
     launches: Mutex<Vec<Launch>>,
     /// Held while critical services are being started.
     starting: tokio::sync::Mutex<()>,
+    /// Set once `details` has had all running containers.
+    was_inspected: tokio::sync::OnceCell<()>,
+    /// The containers that have been through a hold.
+    thawed: Mutex<BTreeSet<String>>,
 }
 
 /// No holder of these locks can leave the value half changed.
@@ -72,6 +77,8 @@ impl Compose {
             details: Mutex::default(),
             launches: Mutex::default(),
             starting: tokio::sync::Mutex::default(),
+            was_inspected: tokio::sync::OnceCell::new(),
+            thawed: Mutex::default(),
         }
     }
 
@@ -182,6 +189,7 @@ impl Compose {
         }
         let project = self.known_project()?;
         self.examine(&mut containers).await;
+        let _ = self.was_inspected.set(());
         let seen = match container::judge(&project, &containers) {
             // These may be the containers that the start is about to kill.
             Seen::Healthy if self.starting.try_lock().is_err() => Seen::Unhealthy("it is still being started".into()),
@@ -303,7 +311,7 @@ impl Compose {
         Ok(containers)
     }
 
-    /// Marks the containers that a signal has stopped.
+    /// Corrects Docker's view of containers that a signal has stopped or a hold has frozen.
     async fn examine(&self, containers: &mut [Container]) {
         let is_up = |it: &&mut Container| matches!(it.state, State::Running | State::Starting | State::Unhealthy);
         let examined = containers.iter_mut().filter(is_up).map(|container| async {
@@ -311,6 +319,8 @@ impl Compose {
             let process = self.details(&container.id).await.ok().and_then(|it| it.process);
             if process.is_some_and(process::is_stopped) {
                 container.state = State::Suspended;
+            } else if container.state == State::Unhealthy && self.has_recovered_from_hold(&container.id).await {
+                container.state = State::Running;
             }
         });
         join_all(examined.collect::<Vec<_>>()).await;

@@ -1,0 +1,112 @@
+//! Compares the timers with what the history shows: how long the PBX takes to start, and how long nodes have paused.
+
+use holdfast_config::Timers;
+use holdfast_config::defaults::INIT_HOLD;
+use holdfast_daemon::events::kind;
+use holdfast_daemon::words::seconds;
+use serde_json::Value;
+
+use super::finding::{Check, Finding};
+use super::node::Node;
+
+const HOLD: Check = Check("hold");
+const TIMERS: Check = Check("timers");
+
+pub(super) async fn check(node: &Node) -> Vec<Finding> {
+    let Some(config) = node.config().filter(|_| node.is_valid("timers")) else {
+        return Vec::new();
+    };
+    let history = match node.status {
+        Ok(_) => crate::events::history(&node.socket).await.ok(),
+        Err(_) => None,
+    };
+    let unread = || {
+        TIMERS.skipped(
+            "The history cannot be read, so the timers are not compared with it.",
+            "",
+        )
+    };
+    vec![
+        hold(&config.timers),
+        history.map_or_else(unread, |events| pauses(&config.timers, &events)),
+    ]
+}
+
+fn hold(timers: &Timers) -> Finding {
+    if timers.hold.is_zero() {
+        let advice = format!(
+            "Once all nodes run this release, set timers.hold_ms = {}. The PBX is then frozen and continues.",
+            INIT_HOLD.as_millis()
+        );
+        // A warning would make `--strict` fail on every configuration that predates the key.
+        return HOLD.skipped(
+            "No hold is set, so a switch that restarts or a storage array that stalls kills the PBX.",
+            advice,
+        );
+    }
+    HOLD.ok(format!(
+        "The PBX is held for up to {} without a quorum.",
+        humantime::format_duration(timers.hold)
+    ))
+}
+
+/// `events` are in the form of `holdfast events --json`, oldest first.
+fn pauses(timers: &Timers, events: &[Value]) -> Finding {
+    let start_time = |event: &Value| {
+        event["failover"]["units_ms"]
+            .as_u64()?
+            .checked_sub(event["failover"]["mounted_ms"].as_u64()?)
+    };
+    let Some(start_ms) = events.iter().rev().find_map(start_time) else {
+        return TIMERS.skipped("The history has no start of the PBX yet.", "");
+    };
+    let tick_ms = timers.tick.as_millis() as u64;
+    let election_ms = tick_ms * u64::from(timers.election_ticks);
+    let pauses = events
+        .iter()
+        .filter(|event| event["kind"] == kind::PAUSE)
+        .filter_map(|event| event["duration_ms"].as_u64());
+    let facts = format!(
+        "A failover begins after {}, and the PBX last took {} to start.",
+        seconds(election_ms),
+        seconds(start_ms)
+    );
+    match pauses
+        .filter(|pause_ms| (election_ms..election_ms + start_ms).contains(pause_ms))
+        .max()
+    {
+        None => TIMERS.ok(format!("{facts} No recorded pause would be better waited out.")),
+        Some(pause_ms) => TIMERS.warning(
+            format!(
+                "{facts} A node has paused for {}, which is the shorter outage.",
+                seconds(pause_ms)
+            ),
+            format!(
+                "If such pauses recur, set timers.election_ticks = {}. See \"Virtual machines\" in docs/operations.md.",
+                (pause_ms + 1000).div_ceil(tick_ms).min(1000)
+            ),
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::finding::Status;
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_longer_timeout_is_advised_only_if_the_pause_is_the_shorter_outage() {
+        let finding = |pause_ms: u64, start_ms: u64| {
+            let start = json!({"kind": "election", "failover": {"mounted_ms": 1000, "units_ms": 1000 + start_ms}});
+            pauses(
+                &Timers::default(),
+                &[start, json!({"kind": "pause", "duration_ms": pause_ms})],
+            )
+        };
+        assert!(finding(4000, 30_000).advice.unwrap().contains("election_ticks = 100"));
+        assert_eq!(finding(4000, 500).status, Status::Ok);
+        assert_eq!(finding(950, 30_000).status, Status::Ok);
+        assert!(hold(&Timers::default()).advice.unwrap().contains("hold_ms = 300000"));
+    }
+}

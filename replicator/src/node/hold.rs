@@ -1,0 +1,83 @@
+//! Holds the active role through a stall of the disks that no switchover could cure (docs/adr/0038-hold.md).
+//!
+//! 1. The role is suspended, as if the lease had expired, when requests wait and nothing has been committed for a while.
+//!    It is also suspended when requests wait for this node's own disk and no standby could take over.
+//! 2. No automatic switchover begins while nothing can be committed, because it could not finish.
+//! 3. A stall that another node shares, or that suspended the role, is not held against the disk afterwards.
+
+use super::Node;
+use super::disk_health::Fault;
+use super::role::Role;
+use holdfast_storage::disk::Disk;
+use holdfast_storage::meta::Meta;
+
+/// A longer wait for a commit suspends the role even if `disk_stall_ms` is higher, because probes would soon fail.
+const COMMIT_WAIT_MAX_MS: u64 = 3000;
+/// After this long without a commit, a switchover is not expected to finish.
+const COMMIT_LATE_MS: u64 = 500;
+
+#[derive(Default)]
+pub(super) struct Stall {
+    committed: u64,
+    /// How long entries have waited without a commit. It counts ticks, so that a paused machine sees no stall.
+    waited_ms: u64,
+    /// True while the stall suspends the role.
+    pub(super) holds_role: bool,
+    is_shared: bool,
+}
+
+impl<D: Disk, M: Meta> Node<D, M> {
+    /// Applies the rules above. The node calls it at each tick, before it judges its disk.
+    pub(super) fn update_stall(&mut self) {
+        if self.config.hold_ms == 0 {
+            return;
+        }
+        let (stall_ms, health) = (self.config.disk_stall_ms, &self.shared.health);
+        let fault = health.trouble(stall_ms).map(|trouble| trouble.fault);
+        let is_stalled_here = matches!(fault, Some(Fault::Stalled | Fault::Mute));
+        let waits_for_own_disk = health.has_read_older_than(stall_ms) || (is_stalled_here && self.sequencer.is_full());
+        let is_incurable_here = waits_for_own_disk && self.successor().is_none();
+
+        let (stall, core) = (&mut self.stall, &mut self.core);
+        let has_advanced = std::mem::replace(&mut stall.committed, core.committed()) != core.committed();
+        let has_lease = self.now.boot_ms < core.lease_until_ms();
+        let is_waiting = has_lease && !has_advanced && core.committed() < core.last();
+        stall.waited_ms = if is_waiting {
+            stall.waited_ms + self.config.tick_ms
+        } else {
+            0
+        };
+        let lacks_commit = stall.waited_ms >= stall_ms.min(COMMIT_WAIT_MAX_MS) && self.sequencer.waiting() > 0;
+        let has_role = matches!(self.role, Role::Active { .. } | Role::Suspended { .. });
+        stall.holds_role = has_role && has_lease && (lacks_commit || is_incurable_here);
+
+        // The disks of a shared array do not all return at the same moment.
+        if stall.waited_ms >= COMMIT_LATE_MS && is_stalled_here {
+            self.eligibility.postpone(self.now.boot_ms + stall_ms);
+        }
+
+        core.disk_stalled = is_stalled_here;
+        if is_stalled_here {
+            stall.is_shared |= stall.holds_role || core.is_peer_stalled();
+        } else if std::mem::take(&mut stall.is_shared) {
+            health.forget_slow_writes();
+            self.eligibility.trust_disk();
+        }
+    }
+
+    /// Returns how long a suspended role lasts.
+    pub(super) fn suspension_ms(&self) -> u64 {
+        self.config.grace_ms + self.config.hold_ms
+    }
+
+    /// With a hold configured, deadlines run only while requests can be answered.
+    pub(super) fn update_deadline_clock(&self, lease_until_ms: u64) {
+        let (clock, now_ms) = (&self.shared.gate.deadlines, self.now.boot_ms);
+        match self.role {
+            _ if self.config.hold_ms == 0 => {}
+            Role::Active { .. } | Role::HandOver { .. } => clock.run_until(now_ms, lease_until_ms),
+            Role::Suspended { .. } => clock.run_until(now_ms, 0),
+            Role::None | Role::Promoting { .. } | Role::Lost { .. } => clock.reset(),
+        }
+    }
+}

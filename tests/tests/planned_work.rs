@@ -1,0 +1,103 @@
+//! Restarts and stops of vip-agent, and commands that wait for the calls to end.
+
+use crate::common::{PATIENCE, holds_vip, lab, seconds, start, wait_other, wait_status};
+use crate::holds::wait_unit;
+use crate::takeover::{settled, wait_gone, with_pbx};
+use holdfast_tests::clock::wait_for;
+use holdfast_tests::lab::Node;
+use holdfast_tests::process::run_ok;
+use rustix::process::Signal;
+use serde_json::Value;
+use std::fs;
+
+fn holdfast(node: &Node, arguments: &str) -> anyhow::Result<String> {
+    run_ok(node.command("holdfast")?.args(arguments.split(' ')), PATIENCE)
+}
+
+fn wait_event(node: &Node, kind: &str) -> Value {
+    wait_for(kind, PATIENCE, || {
+        let events: Vec<Value> = serde_json::from_str(&holdfast(node, "events --json")?)?;
+        Ok(events
+            .into_iter()
+            .rfind(|event| event["kind"] == kind && event["failover"]["to"] == node.name()))
+    })
+    .unwrap()
+}
+
+fn stop_agent(node: &Node) {
+    let agent = node.daemon("vip-agent").unwrap().id;
+    agent.signal(Signal::TERM).unwrap();
+    wait_gone(agent);
+}
+
+#[test]
+fn a_restart_of_the_agent_keeps_the_pbx_and_a_stop_switches_over() {
+    let lab = lab(with_pbx());
+    let (first, pbx) = settled(&lab);
+    first.restart_agent().unwrap();
+    wait_unit(&first, "healthy");
+    holdfast(&first, "maintenance on").unwrap();
+    stop_agent(&first);
+    first.start().unwrap();
+    wait_unit(&first, "healthy");
+    assert!(pbx.alive() && holds_vip(&lab, first.name()));
+    holdfast(&first, "maintenance off").unwrap();
+
+    stop_agent(&first);
+    let second = wait_other(&lab, &first);
+    assert!(!pbx.alive());
+    assert_eq!(wait_event(&second, "switchover")["failover"]["from"], first.name());
+
+    // The event includes the ten seconds for which the daemon waits for a crashed agent.
+    second.kill_daemon("vip-agent").unwrap();
+    let event = wait_event(&wait_other(&lab, &second), "failover");
+    assert!(event["duration_ms"].as_u64() >= Some(10_000), "{event}");
+}
+
+#[test]
+fn planned_work_waits_for_zero_calls_and_a_fault_does_not() {
+    let mut options = with_pbx();
+    options.units += "calls_command = ['/bin/cat', '{dir}/../calls']\n";
+    let lab = lab(options);
+    let (first, pbx) = settled(&lab);
+    let set_calls = |text: &str| fs::write(lab.dir().join("calls"), text).unwrap();
+    for (text, shown, command) in [
+        ("", "unknown", "switchover"),
+        ("2\n", "2", "pbx restart"),
+        ("-1", "unknown", &format!("node drain {}", first.name())),
+    ] {
+        set_calls(text);
+        wait_status(&first, &["Calls:", shown]);
+        let refusal = holdfast(&first, &format!("{command} --when-idle --deadline 1s")).unwrap_err();
+        assert!(
+            format!("{refusal:#}").contains("the deadline has passed"),
+            "{refusal:#}"
+        );
+        assert!(pbx.alive());
+    }
+
+    set_calls("3");
+    let switch_over = |node: Node| start(move || holdfast(&node, "switchover --when-idle"));
+    let waiting = switch_over(first.clone());
+    assert!(waiting.within(seconds(4)).is_none());
+    set_calls("0");
+    assert!(
+        waiting
+            .within(PATIENCE)
+            .unwrap()
+            .unwrap()
+            .contains("3 calls in progress")
+    );
+
+    set_calls("7");
+    let (second, _) = settled(&lab);
+    wait_status(&first, &["Calls: 7"]);
+    let waiting = switch_over(first);
+    assert!(waiting.within(seconds(2)).is_none());
+    second.kill().unwrap();
+    assert_eq!(
+        wait_event(&wait_other(&lab, &second), "failover")["failover"]["calls"],
+        7
+    );
+    waiting.within(PATIENCE).unwrap().unwrap_err();
+}

@@ -1,0 +1,66 @@
+//! Freezes a unit during a hold (docs/adr/0038-hold.md).
+//!
+//! 1. A unit that is starting or healthy is frozen. Any other is killed, and so is one that cannot be frozen or thawed.
+//! 2. A frozen unit is thawed only in order to run or to stop gracefully. Both need the lease and the unit's own mount.
+//! 3. A kill needs no thaw, so a unit whose mount has ended never runs again.
+//! 4. Nothing is judged until the thaw, after which the unit gets a new grace period.
+
+use super::{POLL, Step, Track, issue};
+use crate::clock::Now;
+use crate::core::{Goal, State, Verb, id};
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) enum Freezer {
+    #[default]
+    Thawed,
+    /// These two wait for the job with this number.
+    Freezing(u64),
+    Thawing(u64),
+    Frozen,
+    Failed(String),
+}
+
+impl Track {
+    /// Freezes or thaws the unit as its goal requires. Returns true if nothing else may be done with it in this step.
+    pub(in crate::core) fn step_freezer(&mut self, step: &mut Step<'_>) -> bool {
+        match (&self.freezer, self.goal) {
+            (_, Goal::Kill) | (Freezer::Thawed, Goal::Run | Goal::Stop | Goal::Leave) => return false,
+            (Freezer::Thawed, Goal::Hold) => self.freeze(step),
+            (Freezer::Frozen, Goal::Run | Goal::Stop) => {
+                self.freezer = Freezer::Thawing(issue(self.id, &mut self.next_job, Verb::Thaw, step).id)
+            }
+            (Freezer::Failed(why), _) => {
+                let name = &self.policy.name;
+                let what = format!("unit {name} could not be held and was killed: {why}");
+                step.inform((id::UNIT_RESTARTED, name), what, "See \"Holds\" in docs/units.md.");
+                self.start_due = true;
+                self.begin_kill(step);
+            }
+            (Freezer::Frozen | Freezer::Freezing(_) | Freezer::Thawing(_), _) => {}
+        }
+        true
+    }
+
+    fn freeze(&mut self, step: &mut Step<'_>) {
+        match self.state {
+            State::Stopped => {}
+            // A killed process that waits for the mount stays until the hold ends, which is no reason for an alarm.
+            State::Unknown | State::Killing => self.ask(Verb::Look, POLL, step),
+            State::Starting | State::Healthy => {
+                self.services.forget();
+                self.freezer = Freezer::Freezing(issue(self.id, &mut self.next_job, Verb::Freeze, step).id);
+            }
+            State::Stopping | State::Failed => self.begin_kill(step),
+        }
+    }
+
+    pub(super) fn hear_freezer(&mut self, now: Now, job: u64, outcome: Result<(), String>) {
+        let next = match self.freezer {
+            Freezer::Freezing(awaited) if awaited == job => Freezer::Frozen,
+            Freezer::Thawing(awaited) if awaited == job => Freezer::Thawed,
+            _ => return,
+        };
+        self.freezer = outcome.map_or_else(Freezer::Failed, |()| next);
+        (self.judged_from, self.unclear) = (now.boot, None);
+    }
+}

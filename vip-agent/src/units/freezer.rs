@@ -1,0 +1,73 @@
+//! Freezes and thaws a unit's cgroups with the kernel's freezer (cgroup v2).
+//!
+//! `systemctl freeze` and `docker pause` use the same file, but wait until every task reports that it is frozen. A task
+//! that waits for the mount never does, although it cannot run either, so they would time out.
+
+use crate::error::{Error, Result};
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Remembers the frozen cgroups, so that a thaw or a kill needs neither systemd nor Docker.
+#[derive(Default)]
+pub(super) struct Freezer {
+    frozen: Mutex<Vec<PathBuf>>,
+}
+
+/// A cgroup that is gone has nothing left to freeze, thaw or kill.
+fn write(cgroup: &Path, file: &str, value: &str) -> Result<()> {
+    let is_gone = |error: &io::Error| error.kind() == ErrorKind::NotFound || error.raw_os_error() == Some(libc::ENODEV);
+    match fs::write(cgroup.join(file), value) {
+        Err(source) if !is_gone(&source) => Err(Error::Io {
+            doing: format!("writing {}", cgroup.join(file).display()),
+            source,
+        }),
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn thaw(cgroup: &Path) -> Result<()> {
+    write(cgroup, "cgroup.freeze", "0")
+}
+
+impl Freezer {
+    fn frozen(&self) -> MutexGuard<'_, Vec<PathBuf>> {
+        self.frozen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn freeze(&self, cgroups: Vec<PathBuf>) -> Result<()> {
+        let mut frozen = self.frozen();
+        *frozen = cgroups;
+        frozen.iter().try_for_each(|cgroup| write(cgroup, "cgroup.freeze", "1"))
+    }
+
+    /// Takes over a hold that an earlier agent has begun, and completes it.
+    pub(super) fn adopt(&self, cgroups: Vec<PathBuf>) -> Result<()> {
+        let is_frozen =
+            |cgroup: &PathBuf| fs::read(cgroup.join("cgroup.freeze")).is_ok_and(|value| value.starts_with(b"1"));
+        if cgroups.iter().any(is_frozen) {
+            self.freeze(cgroups)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_frozen(&self) -> bool {
+        !self.frozen().is_empty()
+    }
+
+    pub(super) fn thaw(&self) -> Result<()> {
+        let mut frozen = self.frozen();
+        frozen.iter().try_for_each(|cgroup| thaw(cgroup))?;
+        frozen.clear();
+        Ok(())
+    }
+
+    /// A task with SIGKILL pending never returns to its program. The thaw only makes the cgroups usable again.
+    pub(super) fn kill(&self) -> Result<()> {
+        self.frozen()
+            .iter()
+            .try_for_each(|cgroup| write(cgroup, "cgroup.kill", "1"))?;
+        self.thaw()
+    }
+}
