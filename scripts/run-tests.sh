@@ -11,6 +11,9 @@ jobs_max=$1
 logs=$(mktemp --directory)
 trap 'rm -rf "$logs"' EXIT
 
+# A test that skips prints one such line (tests/skip.rs), and its program counts it as passed.
+count_skipped() { grep --text --count '^skipped: ' "$1" || true; }
+
 run_job() {
     local log=$1 title=$2 directory=$3 program=$4 test=$5 began=$SECONDS status=0
     (cd "$directory" && exec "$program" ${test:+--exact "$test"}) </dev/null >"$log" 2>&1 || status=$?
@@ -19,7 +22,9 @@ run_job() {
         status=1
     fi
     if ((status == 0)); then
-        printf 'ok     %4d s  %s\n' $((SECONDS - began)) "$title"
+        local verdict=ok
+        [[ -z $test || $(count_skipped "$log") == 0 ]] || verdict=skip
+        printf '%-6s %4d s  %s\n' "$verdict" $((SECONDS - began)) "$title"
         grep --text '^skipped: ' "$log" || true
         return
     fi
@@ -41,7 +46,8 @@ wait
 ((count > 0)) || { echo "run-tests: the list of tests is empty" >&2; exit 1; }
 cat "$logs"/*.log >"$logs/all"
 failed=$(sum_failed "$logs/all")
+skipped=$(count_skipped "$logs/all")
 verdict=ok
 ((failed == 0)) || verdict=FAILED
-echo "test result: $verdict. $(sum_passed "$logs/all") passed; $failed failed;"
+echo "test result: $verdict. $(($(sum_passed "$logs/all") - skipped)) passed; $failed failed; $skipped skipped;"
 ((failed == 0))

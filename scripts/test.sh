@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Usage: test.sh        the gate: lints, unit and property tests, and the cluster tests that tests/gate.txt lists
 #        test.sh all    the same with every cluster test, and a minute of fuzzing for each decoder
-# The last line is `N passed, N failed`; the exit code says the same.
+# The last line is `N passed, N failed, N skipped`; the exit code says the same.
 # A step that fails without naming a failed test (formatting, a lint, a test program that crashed) counts as one.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
@@ -78,7 +78,7 @@ finish() {
         echo "failed: $title"
     done
     ((${#failed[@]} == 0)) || failed_tests "$log"
-    echo "$(sum_passed "$log") passed, $(sum_failed "$log") failed"
+    echo "$(sum_passed "$log") passed, $(sum_failed "$log") failed, $(sum_of skipped "$log") skipped"
     ((${#failed[@]} == 0)) && exit 0
     exit 1
 }

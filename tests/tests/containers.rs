@@ -3,7 +3,6 @@
 mod engine;
 
 use std::fs;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use holdfast_tests::clock::{now, wait_for};
@@ -12,6 +11,7 @@ use holdfast_tests::process::{ProcessId, run_ok};
 use rustix::process::Signal;
 
 use self::engine::Engine;
+use crate::common::skip::skip;
 use crate::common::{PATIENCE, content, lab, ready, seconds, status, wait_other, wait_status};
 
 const UNIT: &str = r#"
@@ -153,13 +153,7 @@ fn only_a_critical_container_causes_a_failover() {
     let path = std::env::var_os("PATH").unwrap();
     let mut candidates = std::env::split_paths(&path).map(|directory| directory.join("docker-compose"));
     let Some(compose) = candidates.find(|program| program.is_file()) else {
-        // The test harness would hide what `println!` prints.
-        writeln!(
-            std::io::stdout(),
-            "\nskipped: docker-compose is not installed (conda-forge has it)"
-        )
-        .unwrap();
-        return;
+        return skip("docker-compose is not installed (conda-forge has it)");
     };
     let cluster = Cluster::up(&compose);
     let first = ready(&cluster.lab);

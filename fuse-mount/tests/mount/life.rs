@@ -1,5 +1,6 @@
 use crate::fixture::{Fixture, errno, eventually, folder, open_folder};
 use crate::memory::{Memory, now_ms};
+use crate::skip::skip;
 use holdfast_fuse_mount::{Backend, MountError, Mounted, Options};
 use holdfast_replicator::api::Failure;
 use std::fs::{self, File};
@@ -232,9 +233,8 @@ fn a_mount_takes_its_loop_device_with_it() {
     let mut fs = Fixture::new();
     let device = fs::metadata(fs.path(".")).unwrap().dev();
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
-    // Before Linux 6.18 it has none.
     if major == 0 {
-        return;
+        return skip("the mount has no loop device, which needs Linux 6.18 and /dev/loop-control");
     }
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap();
     assert!(table.contains(" - fuseblk.holdfast holdfast "), "{table}");

@@ -9,5 +9,7 @@ mod killed;
 mod life;
 mod memory;
 mod names;
+#[path = "../../../tests/skip.rs"]
+mod skip;
 mod standby;
 mod xattrs;

@@ -26,6 +26,8 @@ pub(crate) mod limits;
 pub(crate) mod packages;
 pub(crate) mod replace;
 pub(crate) mod sampler;
+#[path = "../../skip.rs"]
+pub(crate) mod skip;
 pub(crate) mod watch;
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(40);

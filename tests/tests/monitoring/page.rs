@@ -1,6 +1,5 @@
 //! The web page in a real browser. With `SCREENSHOTS=DIRECTORY`, the test keeps a picture of each state.
 
-use std::io::Write as _;
 use std::path::PathBuf;
 
 use holdfast_tests::lab::LabOptions;
@@ -8,6 +7,7 @@ use rustix::process::Signal;
 
 use super::browser::Browser;
 use super::{LOCAL, holdfast};
+use crate::common::skip::skip;
 use crate::common::{Appender, lab, pbx, ready, wait_other};
 
 const MARKUP: &str = "<img src=x onerror=document.title=1>";
@@ -22,12 +22,7 @@ fn dashboard_unit() -> String {
 #[test]
 fn the_page_follows_a_failover_and_says_when_it_is_stale() {
     if !Browser::is_installed() {
-        // The test harness would hide what `println!` prints.
-        return writeln!(
-            std::io::stdout(),
-            "\nskipped: chromium is not installed (`scripts/setup.sh all`)"
-        )
-        .unwrap();
+        return skip("chromium is not installed (`scripts/setup.sh all`)");
     }
     let lab = lab(LabOptions {
         units: pbx("trap 'sleep 0.5; exit' TERM; while :; do sleep 0.1; done") + &dashboard_unit(),

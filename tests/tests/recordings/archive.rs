@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use super::{calls, listed, names_in, noise, options, run, try_run, wait_until};
 use crate::common::classes::directory_of;
+use crate::common::skip::skip;
 use crate::common::{assert_same, content, lab, log, ready, seconds, status, wait_other, wait_status};
 
 const COUNT: u64 = 500;
@@ -238,9 +239,7 @@ fn five_hundred_recordings_reach_an_s3_server_through_a_failover_and_an_outage()
     let path = std::env::var_os("PATH").unwrap();
     let mut candidates = std::env::split_paths(&path).map(|directory| directory.join("minio"));
     let Some(program) = candidates.find(|program| program.is_file()) else {
-        // The test harness would hide what `println!` prints.
-        let skipped = "\nskipped: minio is not installed (conda-forge has it as minio-server)";
-        return writeln!(std::io::stdout(), "{skipped}").unwrap();
+        return skip("minio is not installed (conda-forge has it as minio-server)");
     };
     let (lab, root) = (lab(options()), tempfile::tempdir().unwrap());
     let mut store = Minio {
