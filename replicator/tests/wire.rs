@@ -93,10 +93,17 @@ proptest! {
     }
 
     #[test]
-    fn garbage_is_an_error(header in vec(any::<u8>(), 0..200), payload in vec(any::<u8>(), 0..200)) {
-        if let Ok(frame) = stream::Frame::decode(Bytes::from(header)) {
-            let _ = wire::decode(frame, payload.into());
+    fn garbage_is_an_error(raft in raft_message(), kind in prop_oneof![Just(0u32), 12u32..], cut in any::<prop::sample::Index>()) {
+        let (mut frame, payload) = wire::encode(&PeerMessage::Raft(raft));
+        let (header, payload) = (frame.encode_to_vec(), Bytes::from(payload.concat()));
+        if let Ok(truncated) = stream::Frame::decode(&header[..cut.index(header.len())]) {
+            prop_assert!(wire::decode(truncated, payload.clone()).is_err());
         }
+        prop_assert_eq!(wire::decode(stream::Frame::default(), payload.clone()), Err(wire::BadFrame::Unknown));
+        if let Some(stream::frame::Body::Raft(header)) = &mut frame.body {
+            header.kind = kind;
+        }
+        prop_assert_eq!(wire::decode(frame, payload), Err(wire::BadFrame::Kind(kind)));
     }
 
     #[test]
