@@ -51,6 +51,11 @@ impl Opening {
         }
     }
 
+    /// Adapts to a kernel that cannot map a file whose I/O bypasses the cache.
+    pub(crate) fn forbid_bypass(&mut self) {
+        self.may_bypass = false;
+    }
+
     /// Returns true if the mount itself must invalidate the pages under a write through this handle.
     pub(crate) fn must_invalidate(self, handle: Handle) -> bool {
         handle.way == Way::Around && !self.is_coherent
@@ -73,6 +78,8 @@ impl Opening {
     pub(crate) fn flags(self, handle: Handle) -> FopenFlags {
         match handle.way {
             Way::Cached => FopenFlags::FOPEN_KEEP_CACHE,
+            // `FOPEN_DIRECT_IO` would make shared mappings fail. The kernel honors `O_DIRECT` without it.
+            Way::Direct if !self.may_bypass => FopenFlags::FOPEN_KEEP_CACHE,
             Way::Around | Way::Direct if !self.is_coherent => FopenFlags::FOPEN_DIRECT_IO,
             Way::Around | Way::Direct => FopenFlags::FOPEN_DIRECT_IO | FopenFlags::FOPEN_KEEP_CACHE,
         }
@@ -176,6 +183,16 @@ mod tests {
         );
         assert!(!["7.2.6", "6.18.3", "6.1"].into_iter().any(must_invalidate));
         assert_eq!(way("6.1", O_RDWR | O_DIRECT, Class::Default), Way::Direct);
+    }
+
+    #[test]
+    fn a_kernel_that_cannot_map_direct_files_is_never_asked_to_bypass_the_cache() {
+        let mut opening = Opening::on(COHERENT);
+        opening.forbid_bypass();
+        for flags in [O_WRONLY, O_RDWR | O_DIRECT] {
+            let (access, way) = (Access::of(flags), opening.way(flags, || Some(Class::Recordings)));
+            assert_eq!(opening.flags(Handle { access, way }), FopenFlags::FOPEN_KEEP_CACHE);
+        }
     }
 
     #[test]

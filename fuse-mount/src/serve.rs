@@ -48,8 +48,6 @@ const WANTED: &[InitFlags] = &[
     // The planner keeps ACLs and modes in step; the kernel checks both.
     InitFlags::FUSE_POSIX_ACL,
     InitFlags::FUSE_DONT_MASK,
-    // Shared mappings of files that are open for direct I/O, too: SQLite's -shm fails without.
-    InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
 ];
 
 pub(crate) struct Active<B> {
@@ -106,9 +104,12 @@ impl<B: Backend> Filesystem for Active<B> {
             if config.add_capabilities(*flag).is_err() {
                 warn!(
                     ?flag,
-                    "this kernel lacks a FUSE feature; Holdfast requires Linux 6.8 or newer"
+                    "this kernel lacks a FUSE feature; Holdfast requires Linux 6.1 or newer"
                 );
             }
+        }
+        if config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_err() {
+            self.opening.forbid_bypass();
         }
         // Both are in the range that fuser takes.
         let _ = config.set_max_write(MAX_WRITE as u32);

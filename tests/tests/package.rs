@@ -116,8 +116,8 @@ fn wait_active<'a>(machines: &'a Machines, observer: &Machine, former: &str, sta
     machines.get(&name.unwrap()).unwrap()
 }
 
-/// Step 1 is replaced by packaging the binaries under test. Step 2 does not apply: containers have no kernel of their
-/// own, and these have no firewall.
+/// Step 1 is replaced by packaging the binaries under test. Step 2 does not apply: these containers have no store
+/// volume and no firewall.
 #[test]
 fn the_installation_guide_leads_from_empty_servers_to_a_failover() {
     let steps = steps();

@@ -19,10 +19,14 @@ fn judge_kernel(release: &str) -> Finding {
         .split(|c: char| !c.is_ascii_digit())
         .map(|number| number.parse::<u32>().unwrap_or(0));
     match [(); 2].map(|()| numbers.next().unwrap_or(0)) {
-        version if version < [6, 8] => check.failed(
-            format!("Linux {release} is older than 6.8, which Holdfast requires."),
-            "Install a newer kernel and reboot. On Debian 12, run `apt install linux-image-6.12-amd64`.",
+        version if version < [6, 1] => check.failed(
+            format!("Linux {release} is older than 6.1, which Holdfast requires."),
+            "Install a newer kernel and reboot.",
         ),
+        version if version < [6, 8] => check.ok(format!(
+            "Linux {release} is supported. Before 6.6, a failover waits for the VIP to expire. Before 6.8, writes to \
+             recordings and logs are slower. Before 6.18, fsync waits for replication, but sync and syncfs do not."
+        )),
         version if version < [6, 18] => check.ok(format!(
             "Linux {release} is supported. Before 6.18, fsync waits for replication, but sync and syncfs do not."
         )),
@@ -89,12 +93,13 @@ mod tests {
     fn versions_are_compared_as_numbers() {
         let releases = [
             "5.15.0-91-generic",
+            "6.0.19",
             "6.1.0-18-amd64",
             "6.8.0",
             "6.12.9+bpo-amd64",
             "7.0",
         ];
         let supported = releases.map(|release| judge_kernel(release).status == Status::Ok);
-        assert_eq!(supported, [false, false, true, true, true]);
+        assert_eq!(supported, [false, false, true, true, true, true]);
     }
 }
