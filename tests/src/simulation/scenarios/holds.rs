@@ -1,8 +1,10 @@
 //! Scenarios in which no node can take over, so the active node holds its PBX.
 
 use super::script::{FAILOVER_US, FOR_GOOD, NODES};
+use crate::simulation::choice::make;
 use crate::simulation::clock::SECOND;
 use crate::simulation::world::World;
+use holdfast_storage::types::Ino;
 
 const HOLD_US: u64 = 30 * SECOND;
 
@@ -47,6 +49,7 @@ pub fn the_pbx_is_held_while_the_switch_restarts(world: &mut World) {
     world.isolate(standby, world.now_us + 15 * SECOND);
     world.isolate(active, world.now_us + 18 * SECOND);
     world.run_unharmed(active, 8 * SECOND);
+
     world.kill_agent(active);
     world.run_unharmed(active, SECOND);
     world.start_agent(active);
@@ -92,9 +95,10 @@ pub fn a_held_pbx_is_killed_when_another_node_has_served_or_the_hold_ends(world:
     let old = world.serve_with_hold();
     world.cut_off(old);
     world.run_for(2 * SECOND);
-    world.expect_service(2 * SECOND);
-    world.run_for(6 * SECOND);
-    assert!(world.is_held(old));
+    let new = world.active().expect("the hold does not delay a failover");
+    world.expect_within(4 * SECOND, "the PBX is held", |world| world.is_held(old));
+    world.perform(new, make((Ino::ROOT, "written meanwhile".into()), None, false));
+    world.run_for(SECOND);
     world.restore_everything();
     world.expect_within(SECOND, "the old PBX is killed", |world| world.has_no_pbx(old));
 
