@@ -191,6 +191,8 @@ pub fn earlier_promises_hold_against_the_leader(world: &mut World) {
     let (voter, _) = world.others(active);
     world.stop_replica(voter);
     world.boot(voter);
+    // The leader could otherwise take two seconds to notice that its old connection is gone.
+    world.connect(active, voter);
     let follows = |world: &World| world.replica(voter).core().leader() == Some(active);
     world.expect_within(900 * MS, "the standby follows again", follows);
     let core = world.replica(active).core();
