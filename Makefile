@@ -1,4 +1,4 @@
-.PHONY: help setup build demo evening failover-report stalls soak pjdfstest kernel crash power torture many bench test test-all check checks sim mutations fuzz properties catch-up digest package docs
+.PHONY: help setup build demo evening failover-report stalls soak pjdfstest kernel upgrade-test crash power torture many bench test test-all check checks sim mutations fuzz properties catch-up digest package docs
 
 help:
 	@echo "make demo        Carry 50 calls through failovers on this machine (root)"
@@ -10,6 +10,7 @@ help:
 	@echo
 	@echo "Longer tests (docs/testing.md has their options):"
 	@echo "make test-all    Run every test (root)"
+	@echo "make upgrade-test FROM=COMMIT  Upgrade from that commit under load (root)"
 	@echo "make soak        Run random faults for an hour, then all tests below (root)"
 	@echo "make evening     Crash a node under 1,000 recorded calls (root)"
 	@echo "make stalls      Check that saturated cores and stalls cause no failover (root)"
@@ -18,7 +19,7 @@ help:
 	@echo "make fuzz        Fuzz every decoder for a minute"
 	@echo "make properties  Run the property tests with 5,000 cases each"
 	@echo "make pjdfstest   Run the POSIX test suite on the mount (root)"
-	@echo "make kernel      Test the mount on the distribution's kernel (root)"
+	@echo "make kernel      Test the mount on the distribution's kernels (root)"
 	@echo "make crash       Kill PostgreSQL 200 times (root)"
 	@echo "make power       Cut the power of nodes 100 times (root)"
 	@echo "make checks      Compare the replicas under load for an hour (root)"
@@ -72,6 +73,9 @@ pjdfstest: setup
 
 kernel: setup
 	@scripts/kernel.sh $(SOURCE)
+
+upgrade-test: setup
+	@scripts/upgrade-test.sh $(FROM)
 
 crash: setup
 	@scripts/crash.sh $(or $(CYCLES),200) $(SEED)

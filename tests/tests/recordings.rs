@@ -50,7 +50,7 @@ fn try_run(node: &Node, words: &[&str], path: &Path) -> Output {
     node.exec_within(&words, seconds(120)).unwrap()
 }
 
-fn run(node: &Node, words: &[&str], path: &Path) -> String {
+pub(crate) fn run(node: &Node, words: &[&str], path: &Path) -> String {
     let output = try_run(node, words, path);
     let [printed, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text).into_owned());
     assert!(output.status.success(), "{words:?}: {printed}{errors}");
@@ -58,7 +58,7 @@ fn run(node: &Node, words: &[&str], path: &Path) -> String {
 }
 
 /// `part` is `recordings` or `versions`.
-fn listed(node: &Node, path: &Path, part: &str) -> Vec<Value> {
+pub(crate) fn listed(node: &Node, path: &Path, part: &str) -> Vec<Value> {
     let document: Value = serde_json::from_str(&run(node, &["verify", "--json"], path)).unwrap();
     document[part].as_array().unwrap().clone()
 }

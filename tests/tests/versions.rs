@@ -1,4 +1,10 @@
 //! Nodes whose protocol numbers differ by one work together in any role. Others refuse each other and explain why.
+//!
+//! The tests in this file run the current code under other protocol numbers. The submodules use real earlier releases.
+
+mod released_store;
+mod upgrade;
+mod workload;
 
 use crate::common::{PATIENCE, assert_same, content, lab, log, ready, stop, wait_logged, wait_status, write_synced};
 use crate::copies::lose_store;
@@ -17,8 +23,11 @@ fn put(node: &Node, name: &str) {
     written.expect("a write ends").unwrap();
 }
 
-fn switch_to(lab: &Lab, to: &Node) {
+pub(crate) fn switch_to(lab: &Lab, to: &Node) {
     wait_for("a switchover", PATIENCE, || {
+        if lab.wait_active(PATIENCE)? == to.name() {
+            return Ok(Some(()));
+        }
         let output = lab.exec(to.name(), &["holdfast", "switchover", "--to", to.name()])?;
         Ok(output.status.success().then_some(()))
     })
@@ -74,12 +83,12 @@ fn works_as(protocol: u32) {
 }
 
 #[test]
-fn the_release_after_works_with_this_one() {
+fn a_node_that_announces_the_next_protocol_number_works_in_any_role() {
     works_as(PROTOCOL + 1);
 }
 
 #[test]
-fn the_release_before_works_with_this_one() {
+fn a_node_that_announces_the_previous_protocol_number_works_in_any_role() {
     works_as(PROTOCOL - 1);
 }
 

@@ -98,6 +98,15 @@ impl Lab {
         }
     }
 
+    /// Takes over a lab that another program started in a temporary directory. Dropping the value removes both.
+    pub fn adopt(dir: &Path) -> Result<Self> {
+        let state = State::update(dir, |state| {
+            state.owner = ProcessId::own();
+            state.made_dir = true;
+        })?;
+        Self::from_state(state, true)
+    }
+
     fn from_state(state: State, owned: bool) -> Result<Self> {
         let nodes = NODES
             .into_iter()

@@ -1,0 +1,55 @@
+#!/usr/bin/env bash
+# Records the three stores and the archive of a release, for tests/tests/versions/released_store.rs.
+# Usage: record-stores.sh BINARIES FIXTURE.tar.xz
+set -euo pipefail
+(($# == 2)) || { echo "usage: record-stores.sh BINARIES FIXTURE.tar.xz" >&2; exit 2; }
+PATH=$(realpath "$1"):$PATH
+work=$(mktemp --directory --tmpdir=/var/tmp holdfast-fixture-XXXXXX)
+export HOLDFAST_LAB_DIR=$work/lab
+trap 'holdfast-lab down && rm -rf "$work"' EXIT
+
+wait_until() {
+    until "$@" >/dev/null; do
+        ((SECONDS < 120)) || { echo "record-stores: timed out waiting for $*" >&2; exit 1; }
+        sleep 0.5
+    done
+}
+is_archived() {
+    holdfast-lab exec "$active" -- holdfast recordings list --json | jq --exit-status 'all(.recordings[]; .state == "archived")'
+}
+
+mkdir "$work/archive"
+cat >"$work/settings.toml" <<END
+store.path = "$work/{node}"
+archive.url = "$work/archive"
+recordings.keep_s = "36500d"
+END
+holdfast-lab up --no-agent --log-mib 128 --settings "$work/settings.toml"
+active=$(holdfast-lab status --json | jq --raw-output .active)
+mount=$HOLDFAST_LAB_DIR/$active/mnt
+
+mkdir "$mount/calls"
+setfattr --name holdfast.class --value recordings "$mount/calls"
+echo "only in the archive" >"$mount/calls/archived"
+# A small version is copied, and a large one keeps its inode.
+printf '%5000s' first >"$mount/calls/small"
+printf '%100000s' first >"$mount/calls/large"
+echo second | tee "$mount"/calls/{small,large} >/dev/null
+wait_until is_archived
+rm "$mount/calls/archived"
+ln --symbolic calls/small "$mount/link"
+setfattr --name user.caller --value 42 "$mount/calls/small"
+# A checkpoint writes these records to RocksDB's own files.
+for node in n1 n2 n3; do
+    wait_until compgen -G "$work/$node/meta/*.sst"
+done
+
+# The nodes are killed after a large append, so their logs have placed entries to replay.
+dd if=<(yes stream) of="$mount/stream" bs=1M count=14 iflag=fullblock conv=fsync status=none
+holdfast-lab exec "$active" -- holdfast check --quick
+for node in n1 n2 n3; do
+    wait_until test -e "$work/$node/placed"
+    holdfast-lab kill "$node"
+done
+find "$work"/n?/log -type f -exec fallocate --dig-holes {} \;
+tar --create --xz --sparse --exclude 'meta/LOG*' --file "$2" --directory "$work" n1 n2 n3 archive

@@ -1,0 +1,69 @@
+//! Stores that a released daemon wrote. `scripts/record-stores.sh` shows what they contain.
+
+use std::fs;
+use std::path::Path;
+
+use holdfast_tests::lab::LabOptions;
+use holdfast_tests::lab::names::NODES;
+use holdfast_tests::lab::options::find_binaries;
+
+use crate::common::disks::{command, folder};
+use crate::common::{assert_same, content, lab, ready};
+use crate::recordings::{listed, run};
+
+#[test]
+fn stores_of_format_3_open_with_their_kept_versions_and_archive_records() {
+    let directory = folder();
+    let root = directory.path().to_str().unwrap();
+    command(&["tar", "-xf", "fixtures/stores-3-af2807b.tar.xz", "-C", root]);
+    let identity = |node: &str, field: &str| {
+        let text = fs::read_to_string(format!("{root}/{node}/identity")).unwrap();
+        text.lines()
+            .find_map(|line| line.strip_prefix(field))
+            .unwrap()
+            .to_owned()
+    };
+    assert_eq!(identity("n1", "holdfast store, format "), "3");
+    let store_ids = || NODES.map(|node| identity(node, "store "));
+    let recorded_ids = store_ids();
+    // One store is verified without peers that could repair it. The daemons replay the logs of the other two.
+    let holdfast = find_binaries(None).unwrap().join("holdfast");
+    command(&[holdfast.to_str().unwrap(), "check", "--store", &format!("{root}/n1")]);
+
+    let lab = lab(LabOptions::default()
+        .set("cluster.id", identity("n1", "cluster "))
+        .set("store.path", format!("{root}/{{node}}"))
+        .set("archive.url", format!("{root}/archive"))
+        .set("recordings.keep_s", "36500d"));
+    let active = ready(&lab);
+    let (mount, calls) = (active.mnt(), active.mnt().join("calls"));
+    assert!(content(&mount.join("stream")) == b"stream\n".repeat(2 << 20));
+    assert_eq!(fs::read_link(mount.join("link")).unwrap(), Path::new("calls/small"));
+    let mut caller = [0; 2];
+    rustix::fs::getxattr(calls.join("small"), "user.caller", &mut caller).unwrap();
+    assert_eq!(&caller, b"42");
+
+    for (name, len) in [("small", 5000), ("large", 100_000)] {
+        let (path, restored) = (calls.join(name), mount.join(name));
+        assert_eq!(content(&path), b"second\n");
+        assert_eq!(listed(&active, &path, "recordings")[0]["matches_seal"], true);
+        let version = &listed(&active, &path, "versions")[0];
+        assert_eq!(version["reason"], "truncated");
+        let id = version["id"].as_str().unwrap();
+        run(
+            &active,
+            &["restore", "--id", id, "--to", restored.to_str().unwrap()],
+            &path,
+        );
+        assert!(
+            content(&restored) == (" ".repeat(len - 5) + "first").as_bytes(),
+            "{name}"
+        );
+    }
+    let archived = calls.join("archived");
+    assert!(!archived.exists());
+    run(&active, &["restore"], &archived);
+    assert_eq!(content(&archived), b"only in the archive\n");
+    assert_same(&lab);
+    assert_eq!(store_ids(), recorded_ids, "a node was resynced");
+}

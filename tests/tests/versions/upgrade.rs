@@ -1,0 +1,97 @@
+//! A rolling upgrade from the binaries of an earlier commit, which `make upgrade-test` builds.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use holdfast_tests::clock::wait_for;
+use holdfast_tests::lab::options::find_binaries;
+use holdfast_tests::lab::state::State;
+use holdfast_tests::lab::{Lab, Node, temporary_folder};
+use holdfast_tests::process::run_ok;
+use rustix::process::Signal;
+
+use super::switch_to;
+use super::workload::Workload;
+use crate::common::skip::skip;
+use crate::common::watch::{TEST_LIMIT, watch};
+use crate::common::{PATIENCE, assert_all_run, assert_same, holds_vip, ready, stop, wait_other};
+
+/// Starts a lab with that release's own `holdfast-lab`, because its daemons refuse newer configuration keys.
+fn old_lab(binaries: &Path) -> Lab {
+    let dir = temporary_folder().unwrap();
+    let mut command = Command::new(binaries.join("holdfast-lab"));
+    let started = run_ok(command.args(["up", "--dir"]).arg(&dir), 2 * PATIENCE);
+    // A lab that has started only partly must be removed too.
+    let lab = Lab::adopt(&dir);
+    let lab = started.and(lab).unwrap();
+    watch(&lab, TEST_LIMIT);
+    lab
+}
+
+/// Restarts a standby gracefully. The returned handle starts the new binaries, whereas the lab's start the old ones.
+fn upgrade(lab: &Lab, node: &Node, binaries: &Path) -> Node {
+    println!("upgrading {}", node.name());
+    node.signal_daemon("vip-agent", Signal::TERM).unwrap();
+    wait_for("the end of the agent", PATIENCE, || {
+        Ok(node.daemon("vip-agent").is_none().then_some(()))
+    })
+    .unwrap();
+    stop(node);
+    let node = Node::new(&State::new(lab.dir(), binaries.to_owned()), node.name()).unwrap();
+    node.start().unwrap();
+    ready(lab);
+    node
+}
+
+fn assert_run_from(nodes: &[Node], binaries: &Path) {
+    for node in nodes {
+        for name in ["holdfast", "vip-agent"] {
+            let pid = node.daemon(name).expect("the daemon runs").id.pid;
+            let program = fs::read_link(format!("/proc/{pid}/exe")).unwrap();
+            assert_eq!(program, binaries.join(name).canonicalize().unwrap(), "{}", node.name());
+        }
+    }
+}
+
+/// Makes the node active, kills it under load and lets it rejoin.
+fn fail_over(lab: &Lab, node: &Node, workload: &Workload) {
+    switch_to(lab, node);
+    workload.wait_progress();
+    assert_all_run(lab);
+    node.kill().unwrap();
+    let next = wait_other(lab, node);
+    wait_for("the VIP", PATIENCE, || Ok(holds_vip(lab, next.name()).then_some(()))).unwrap();
+    println!("failed over from {} to {}", node.name(), next.name());
+    workload.wait_progress();
+    node.start().unwrap();
+    ready(lab);
+}
+
+#[test]
+fn a_rolling_upgrade_with_failovers_keeps_everything_that_was_acknowledged() {
+    let Some(old) = std::env::var_os("HOLDFAST_UPGRADE_FROM").map(PathBuf::from) else {
+        return skip("the upgrade needs an earlier release (`make upgrade-test FROM=COMMIT`)");
+    };
+    let new = find_binaries(None).unwrap();
+    let lab = old_lab(&old);
+    let workload = Workload::start(&lab);
+    let mut nodes = lab.nodes().to_vec();
+    for at in 0..nodes.len() {
+        switch_to(&lab, &nodes[(at + 1) % nodes.len()]);
+        workload.wait_progress();
+        nodes[at] = upgrade(&lab, &nodes[at], &new);
+        let (upgraded, waiting) = nodes.split_at(at + 1);
+        // One node of each release fails. When it is the only one of its release, the other release must take over.
+        for node in waiting.first().into_iter().chain(upgraded.last()) {
+            fail_over(&lab, node, &workload);
+        }
+        assert_run_from(upgraded, &new);
+        assert_run_from(waiting, &old);
+        assert_same(&lab);
+    }
+    workload.verify(&lab);
+    assert_run_from(&nodes, &new);
+    let check = nodes[0].exec_within(&["holdfast", "check"], TEST_LIMIT).unwrap();
+    assert!(check.status.success(), "{check:?}");
+}
