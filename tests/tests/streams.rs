@@ -1,9 +1,12 @@
 //! Large files: they are written once on each node, with and without io_uring, and survive what small ones survive.
 
-use crate::common::{PATIENCE, assert_same, content, lab, ready, stop, wait_logged, wait_status};
+use crate::common::disks::Disks;
+use crate::common::{PATIENCE, assert_same, content, lab, log, ready, stop, wait_logged, wait_status};
+use crate::versions::switch_to;
 use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::{Lab, LabOptions, Node};
 use holdfast_tests::seccomp::without_io_uring;
+use rustix::fs::{Advice, fadvise};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 
@@ -111,5 +114,27 @@ fn a_stream_goes_through_the_log_while_a_standby_is_away() {
     std::fs::write(active.mnt().join("stream"), bytes(24 * MIB)).unwrap();
     assert!(!active.dir().join("store/placed").exists());
     away.start().unwrap();
+    assert_same(&lab);
+}
+
+#[test]
+fn a_growing_file_is_read_from_a_disk_with_4_kib_sectors() {
+    // The file mostly ends at an offset that only a disk with 512-byte sectors accepts for direct I/O.
+    const PIECE: usize = 300 * 1024 + 512;
+    let mut disks = Disks::ext4([2400; 3]);
+    disks.of_nodes[0].set_sector_bytes(4096);
+    let lab = lab(disks.options());
+    let node = lab.node("n1");
+    switch_to(&lab, node);
+    let (path, data) = (node.mnt().join("growing"), bytes(40 * PIECE));
+    let mut file = std::fs::File::create(&path).unwrap();
+    for (count, piece) in (1..).zip(data.chunks(PIECE)) {
+        file.write_all(piece).and_then(|()| file.sync_all()).unwrap();
+        fadvise(&file, 0, None, Advice::DontNeed).unwrap();
+        assert!(content(&path) == data[..count * PIECE]);
+    }
+    drop(file);
+    assert!(!log(node, "holdfast").contains("a read failed"));
+    node.kill().unwrap();
     assert_same(&lab);
 }

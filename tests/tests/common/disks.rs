@@ -29,6 +29,7 @@ fn text(path: &Path) -> &str {
 pub(crate) struct Disk {
     image: PathBuf,
     point: PathBuf,
+    sector_bytes: u32,
 }
 
 impl Disk {
@@ -38,7 +39,11 @@ impl Disk {
             .unwrap();
         fs::create_dir_all(&point).unwrap();
         command(&[mkfs, &[text(&image)]].concat());
-        let disk = Self { image, point };
+        let disk = Self {
+            image,
+            point,
+            sector_bytes: 512,
+        };
         disk.mount();
         disk
     }
@@ -52,7 +57,18 @@ impl Disk {
     }
 
     pub(crate) fn mount(&self) {
-        command(&["mount", "-o", "loop", text(&self.image), text(&self.point)]);
+        let sector = format!("--sector-size={}", self.sector_bytes);
+        let device = command(&["losetup", "--find", "--show", &sector, text(&self.image)]);
+        let mounted = run_ok(Command::new("mount").arg(device.trim()).arg(&self.point), LIMIT);
+        // The kernel defers this until the file system is unmounted.
+        command(&["losetup", "--detach", device.trim()]);
+        mounted.unwrap();
+    }
+
+    /// Mounts the disk again as a device with sectors of this size.
+    pub(crate) fn set_sector_bytes(&mut self, sector_bytes: u32) {
+        self.sector_bytes = sector_bytes;
+        self.swap(self.image.clone());
     }
 
     /// Daemons that were killed may hold it for a moment longer.
