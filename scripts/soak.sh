@@ -11,7 +11,7 @@ declare -A steps=(
     [stalls]="scripts/demo.sh stalls"
     [evening]="scripts/demo.sh evening"
     [pjdfstest]="scripts/pjdfstest.sh ${SUITE:-}"
-    [kernel]="scripts/kernel.sh"
+    [kernel]="env MINUTES= scripts/kernel.sh"
     [torture]="scripts/torture.sh --minutes $MINUTES ${SEED:+--seed $SEED}"
     [crash]="scripts/crash.sh ${CYCLES:-200} ${SEED:-}"
     [power]="scripts/power.sh ${CUTS:-300} ${SEED:-}"

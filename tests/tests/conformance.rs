@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::common::{assert_same, classes::directory_of, lab, ready, seconds, start};
+use crate::common::{assert_same, classes::directory_of, lab, linux_is_at_least, ready, seconds, start};
 use holdfast_tests::lab::LabOptions;
 use holdfast_tests::process::run_ok;
 
@@ -70,6 +70,8 @@ fn must_be_the_same(here: &[String], there: &[String], known: &[&str]) {
         .zip(there)
         .filter(|(here, there)| here != there)
         .filter(|(here, _)| !DIFFERENT.iter().chain(known).any(|known| here.starts_with(known)))
+        // FUSE passes on birth times from Linux 6.6.
+        .filter(|(here, _)| linux_is_at_least([6, 6]) || !here.starts_with("births:"))
         .map(|(here, there)| format!("mount: {here}\nlocal: {there}"))
         .collect();
     assert!(

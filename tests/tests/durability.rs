@@ -15,7 +15,9 @@ use crate::common::apart::apart;
 use crate::common::classes::{CLASSES, directory_of};
 use crate::common::disks::Disks;
 use crate::common::replace::{replace, version, version_in};
-use crate::common::{PATIENCE, Pending, assert_same, content, lab, ready, seconds, wait_other, write};
+use crate::common::{
+    PATIENCE, Pending, assert_same, content, lab, linux_is_at_least, ready, seconds, wait_other, write,
+};
 use holdfast_tests::clock::pause;
 use holdfast_tests::lab::{Lab, LabOptions, Node};
 use rustix::fs::{FallocateFlags, RenameFlags, XattrFlags, fallocate, lremovexattr, lsetxattr, renameat_with};
@@ -112,9 +114,7 @@ const WHOLE: [(&str, Call); 2] = [
 ];
 
 fn is_sync_passed_on() -> bool {
-    let release = rustix::system::uname().release().to_string_lossy().into_owned();
-    let version = release.split('.').map_while(|number| number.parse::<u32>().ok());
-    version.ge([6, 18])
+    linux_is_at_least([6, 18])
 }
 
 /// Every call that changes something.

@@ -60,8 +60,9 @@ pub(crate) fn open_folder(path: &Path) {
 }
 
 /// Waits for what happens on its own, such as the kernel's forgetting.
-pub(crate) fn eventually(what: &str, holds: impl FnMut() -> bool) {
-    assert!(comes_true(holds), "not within 5 s: {what}");
+pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+    // User-mode Linux can need more than the five seconds of one attempt.
+    assert!((0..6).any(|_| comes_true(&mut holds)), "not within 30 s: {what}");
 }
 
 pub(crate) fn comes_true(mut holds: impl FnMut() -> bool) -> bool {

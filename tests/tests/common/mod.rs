@@ -38,6 +38,12 @@ pub(crate) fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
+pub(crate) fn linux_is_at_least(oldest: [u32; 2]) -> bool {
+    let release = rustix::system::uname().release().to_string_lossy().into_owned();
+    let version = release.split('.').map_while(|number| number.parse::<u32>().ok());
+    version.ge(oldest)
+}
+
 pub(crate) fn lab(options: LabOptions) -> Lab {
     lab_for(options, watch::TEST_LIMIT)
 }

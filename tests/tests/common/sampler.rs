@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use holdfast_tests::demo::sampler::Verdict;
 use holdfast_tests::lab::Lab;
+use holdfast_tests::lab::options::find_binaries;
 
 use super::{seconds, start};
 
@@ -13,7 +14,7 @@ pub(crate) struct Sampler(Child);
 
 impl Sampler {
     pub(crate) fn start(lab: &Lab) -> Self {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast-demo"));
+        let mut command = Command::new(find_binaries(None).unwrap().join("holdfast-demo"));
         command
             .arg("watch")
             .arg(lab.dir())
