@@ -146,8 +146,9 @@ pub enum Config {
     Diff(configure::Diff),
     /// Validate this node's configuration on all nodes, copy its shared sections to them and put it into effect
     ///
-    /// The shared sections are [timers], [vip], [classes], [alerts], [recordings], [archive], [[unit]] and the cluster's
-    /// name. Each node keeps its other settings and its comments. Nothing changes on any node if one refuses or cannot be reached.
+    /// The shared sections are [timers], [vip], [classes], [floors], [alerts], [recordings], [archive], [[unit]] and the
+    /// cluster's name. Each node keeps its other settings and its comments. Nothing changes on any node if one refuses or
+    /// cannot be reached.
     ///
     /// A unit whose commands change is restarted, and a removed unit is stopped. Both can interrupt calls. Changes to
     /// probes, alerts and the web page restart nothing.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::document::Document;
 use crate::error::ConfigError;
 use crate::monitoring::{self, Monitoring};
-use crate::{Config, Scrub, Tls, classes, cluster, defaults, paths, raw, timers, units, vip, watchdog};
+use crate::{Config, Scrub, Tls, classes, cluster, defaults, floors, paths, raw, timers, units, vip, watchdog};
 
 /// The configuration, or its first error.
 pub(crate) fn config(document: &Document) -> Result<Config, ConfigError> {
@@ -33,6 +33,7 @@ pub(crate) fn draft(document: &Document) -> Option<(Config, Monitoring)> {
         socket: paths::socket(document, raw.socket),
         tls: tls(document, raw.tls),
         store: paths::store(document, raw.store),
+        floors: floors::check(document, &raw.floors),
         mount: paths::mount(document, raw.mount, &timers),
         scrub: scrub(document, &raw.scrub),
         recordings: crate::recordings::check(document, &raw.recordings, raw.archive),

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::{ClassRule, Mount, Node, Scrub, Store, Timers, Unit, UnitControl, Vip, VipCommands, Watchdog};
+use crate::{ClassRule, Floors, Mount, Node, Scrub, Store, Timers, Unit, UnitControl, Vip, VipCommands, Watchdog};
 
 /// Where the daemon and the operator's commands look for the configuration.
 pub const CONFIG_FILE: &str = "/etc/holdfast/holdfast.toml";
@@ -15,6 +15,12 @@ pub const CONTROL_PORT: u16 = 7401;
 pub const MIB: u64 = 1 << 20;
 /// The `timers.hold_ms` that `holdfast init` writes. A file without the key has no hold.
 pub const INIT_HOLD: Duration = Duration::from_secs(300);
+/// The `[floors]` that `holdfast init` writes. A file without the table has no floors.
+pub const INIT_FLOORS: Floors = Floors {
+    snapshots_bytes: 8192 * MIB,
+    logs_bytes: 6144 * MIB,
+    recordings_bytes: 4096 * MIB,
+};
 
 impl Default for Timers {
     fn default() -> Self {

@@ -11,6 +11,7 @@ pub mod defaults;
 mod document;
 pub mod edit;
 mod error;
+mod floors;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -86,6 +87,7 @@ pub struct Config {
     pub this: usize,
     pub tls: Tls,
     pub store: Store,
+    pub floors: Floors,
     pub mount: Mount,
     pub scrub: Scrub,
     /// The sections `[recordings]` and `[archive]`.
@@ -147,6 +149,17 @@ pub struct Store {
     pub path: PathBuf,
     /// Length of the replicated log on disk, preallocated; as much again is kept free for redo.
     pub log_bytes: u64,
+}
+
+/// Amounts of free space above the store's reserve, in descending order. Zero turns a floor off.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Floors {
+    /// Below this floor, snapshots end and kept versions are deleted.
+    pub snapshots_bytes: u64,
+    /// Below this floor, the class `logs` gets ENOSPC.
+    pub logs_bytes: u64,
+    /// Below this floor, new recordings get ENOSPC.
+    pub recordings_bytes: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

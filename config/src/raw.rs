@@ -19,6 +19,8 @@ pub(crate) struct Config {
     #[serde(default)]
     pub(crate) store: Store,
     #[serde(default)]
+    pub(crate) floors: Floors,
+    #[serde(default)]
     pub(crate) mount: Mount,
     #[serde(default)]
     pub(crate) scrub: Scrub,
@@ -72,6 +74,14 @@ pub(crate) struct Tls {
 pub(crate) struct Store {
     pub(crate) path: Option<String>,
     pub(crate) log_mib: Option<u64>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Floors {
+    pub(crate) snapshots_mib: Option<u64>,
+    pub(crate) logs_mib: Option<u64>,
+    pub(crate) recordings_mib: Option<u64>,
 }
 
 #[derive(Default, Deserialize)]

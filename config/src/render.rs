@@ -8,7 +8,7 @@ use std::path::Path;
 
 use crate::check::to_ms;
 use crate::defaults::{INIT_HOLD, MIB};
-use crate::{ClassRule, Cluster, Config, Scrub, Timers, Tls, Vip, Watchdog};
+use crate::{ClassRule, Cluster, Config, Floors, Scrub, Timers, Tls, Vip, Watchdog};
 
 /// The text of `config.file`. The TLS files are named relative to its folder where they lie in it.
 /// Durations are written in whole milliseconds, `vip.valid` in whole seconds, the log in whole MiB.
@@ -25,6 +25,7 @@ pub(crate) fn render_with(config: &Config, sections: &str) -> String {
     places(&mut out, config);
     scrub(&mut out, &config.scrub);
     classes(&mut out, &config.classes);
+    floors(&mut out, config.floors);
     timers(&mut out, &config.timers);
     vip(&mut out, config.vip.as_ref());
     watchdog(&mut out, config.watchdog.as_ref());
@@ -54,7 +55,7 @@ fn head(out: &mut String, config: &Config) {
     );
     line!(
         out,
-        "# [alerts] and [[unit]] to them, and reports what needs a restart. docs/configuration.md describes every key."
+        "# [floors], [alerts] and [[unit]] to them, and reports what needs a restart. docs/configuration.md describes every key."
     );
     line!(
         out,
@@ -173,6 +174,26 @@ fn classes(out: &mut String, classes: &[ClassRule]) {
             quoted(&rule.class)
         );
     }
+}
+
+/// The table is written only if it is used, because an older release refuses a file that has it.
+fn floors(out: &mut String, floors: Floors) {
+    if floors == Floors::default() {
+        return;
+    }
+    line!(out, "");
+    line!(
+        out,
+        "# When less than this is free above the reserve, snapshots and kept versions are deleted, then logs get ENOSPC,"
+    );
+    line!(
+        out,
+        "# then new recordings. The rest is left for the database. On a small volume, the floors shrink to fit a tenth of it."
+    );
+    line!(out, "[floors]");
+    line!(out, "snapshots_mib = {}", floors.snapshots_bytes / MIB);
+    line!(out, "logs_mib = {}", floors.logs_bytes / MIB);
+    line!(out, "recordings_mib = {}", floors.recordings_bytes / MIB);
 }
 
 fn timers(out: &mut String, timers: &Timers) {

@@ -14,7 +14,7 @@ use crate::{Config, key, render};
 pub type Settings = BTreeMap<String, String>;
 
 /// The tables that `holdfast config apply` distributes, in addition to the units and the cluster's name.
-pub(crate) const SHARED_TABLES: [&str; 6] = ["timers", "vip", "classes", "alerts", "recordings", "archive"];
+pub(crate) const SHARED_TABLES: [&str; 7] = ["timers", "vip", "classes", "floors", "alerts", "recordings", "archive"];
 /// The only key in those tables that may differ between nodes.
 pub(crate) const OWN_KEY: &str = "vip.interface";
 

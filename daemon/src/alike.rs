@@ -4,7 +4,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use holdfast_config::{Config, Timers, units_summary};
+use holdfast_config::defaults::MIB;
+use holdfast_config::{Config, Floors, Timers, units_summary};
 
 const NONE: &str = "none";
 
@@ -24,6 +25,7 @@ pub(crate) fn settings(config: &Config) -> HashMap<String, String> {
                     .map(|rule| format!("{} {}", rule.path.display(), rule.class)),
             ),
         ),
+        ("floors", Some(floors(config.floors))),
         ("timers", Some(timers(&config.timers))),
     ];
     let said = all.map(|(name, value)| (name.to_owned(), value.unwrap_or_else(|| NONE.into())));
@@ -40,6 +42,15 @@ pub(crate) fn additional_vips(config: &Config) -> Vec<String> {
 fn list(words: impl Iterator<Item = String>) -> Option<String> {
     let words: Vec<String> = words.collect();
     (!words.is_empty()).then(|| words.join(", "))
+}
+
+fn floors(floors: Floors) -> String {
+    format!(
+        "snapshots {} MiB, logs {} MiB, recordings {} MiB",
+        floors.snapshots_bytes / MIB,
+        floors.logs_bytes / MIB,
+        floors.recordings_bytes / MIB
+    )
 }
 
 fn timers(timers: &Timers) -> String {

@@ -157,6 +157,7 @@ fn config(folder: &Path) -> Config {
             path: file("mount"),
             ..Mount::default()
         },
+        floors: Default::default(),
         scrub: Scrub::default(),
         recordings: Default::default(),
         classes: Vec::new(),

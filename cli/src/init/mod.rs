@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use holdfast_config::defaults::{INIT_HOLD, MIB, SOCKET};
+use holdfast_config::defaults::{INIT_FLOORS, INIT_HOLD, MIB, SOCKET};
 use holdfast_config::{Cluster, Config, ConfigError, Mount, Node, Scrub, Store, Timers, Tls, Vip};
 
 use crate::authority::Authority;
@@ -126,6 +126,7 @@ impl Init {
                 path: self.store.clone().unwrap_or(store.path),
                 log_bytes: self.log_mib.map_or(store.log_bytes, |mib| mib.saturating_mul(MIB)),
             },
+            floors: INIT_FLOORS,
             mount: Mount {
                 path: self
                     .mount

@@ -3,6 +3,7 @@
 mod bad_input;
 mod documented;
 mod findings;
+mod floors;
 mod folder;
 mod monitoring;
 mod recordings;

@@ -7,7 +7,7 @@ use holdfast_config::{Config, load_without_keys, render};
 
 use crate::folder::{Folder, GOOD};
 
-fn load(text: &str) -> Result<Config, String> {
+pub(crate) fn load(text: &str) -> Result<Config, String> {
     let folder = Folder::good();
     folder.write(text);
     load_without_keys(&folder.config()).map_err(|error| error.to_string())

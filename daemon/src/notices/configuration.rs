@@ -76,6 +76,7 @@ impl Notices<'_> {
             ("[mount]", running.mount != file.mount),
             ("[scrub]", running.scrub != file.scrub),
             ("[classes]", running.classes != file.classes),
+            ("[floors]", running.floors != file.floors),
             ("[timers]", running.timers != file.timers),
             ("[vip]", running.vip != file.vip),
             ("[watchdog]", running.watchdog != file.watchdog),
