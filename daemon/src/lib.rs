@@ -43,6 +43,7 @@ mod resync;
 mod shared;
 pub mod snapshot;
 mod software;
+mod space;
 mod status;
 mod stop;
 mod web;
@@ -271,6 +272,7 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
         tokio::spawn(events::notice_log::follow(shared.clone())),
         tokio::spawn(events::roles::follow(shared.clone())),
         tokio::spawn(status::track(shared.clone())),
+        tokio::spawn(space::follow(shared.clone())),
         tokio::spawn(last_heard::follow(shared.clone())),
         tokio::spawn(shared.live.clone().follow()),
         tokio::spawn(orders::obey(shared.clone())),
@@ -397,6 +399,7 @@ fn options(config: &Config, protocol: u32) -> Options {
         store: config.store.path.clone(),
         beside: config.file.parent().map_or_else(|| ".".into(), Path::to_path_buf),
         log_bytes: config.store.log_bytes,
+        floors: space::floors(config),
         cluster_id: config.cluster.id.clone(),
         node: config.cluster.nodes[config.this].name.clone(),
         nodes: (1..)

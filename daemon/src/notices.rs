@@ -208,6 +208,7 @@ pub(crate) fn of(
         found: Vec::new(),
     };
     notices.replica();
+    notices.found.extend(shared.space.notices());
     notices.mount(mount_fault);
     notices.role();
     notices.agent(agent, agent_gone);

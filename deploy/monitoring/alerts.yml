@@ -37,7 +37,7 @@ groups:
           description: "Run `holdfast status` on any node. It names the cause and what to do."
 
       - alert: HoldfastProblem
-        expr: max by (cluster, id, node, subject, severity) (holdfast_problem{severity!="info", id!="node-unreachable"})
+        expr: max by (cluster, id, node, subject, severity) (holdfast_problem{severity!="info", id!~"node-unreachable|space-low"})
         for: 2m
         annotations:
           summary: "Cluster {{ $labels.cluster }} has the problem {{ $labels.id }}{{ if $labels.node }} on {{ $labels.node }}{{ end }}."
@@ -67,12 +67,12 @@ groups:
           description: "Check that node's disk and its network."
 
       - alert: HoldfastLowSpace
-        expr: min by (cluster, node) (holdfast_store_free_bytes / holdfast_store_size_bytes) < 0.1
-        for: 5m
+        # The daemon decides when space is low, so this alert and `holdfast status` always agree.
+        expr: max by (cluster, node, subject) (holdfast_problem{id="space-low"})
         labels: {severity: warning}
         annotations:
-          summary: "The store's volume on {{ $labels.node }} has {{ $value | humanizePercentage }} free."
-          description: "Enlarge the volume or delete files."
+          summary: "The store's volume on {{ $labels.node }} is running out of {{ $labels.subject }}."
+          description: "`holdfast status` shows the time left and what grows. Enlarge the volume or delete files."
 
       - alert: HoldfastSlowFsync
         expr: histogram_quantile(0.99, sum by (cluster, le) (rate(holdfast_fsync_duration_seconds_bucket[5m]))) > 0.5

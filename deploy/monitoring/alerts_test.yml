@@ -21,3 +21,17 @@ tests:
             exp_annotations:
               summary: "Node n3 of cluster pbx is unreachable."
               description: "The cluster does not survive the failure of another node. Start the node or repair its network."
+  # The problem `space-low` raises exactly one alert, however many nodes report it.
+  - interval: 15s
+    input_series:
+      - {series: 'holdfast_problem{cluster="pbx",instance="n1",id="space-low",node="n2",subject="inodes",severity="warning"}', values: 1x12}
+      - {series: 'holdfast_problem{cluster="pbx",instance="n2",id="space-low",node="n2",subject="inodes",severity="warning"}', values: 1x12}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: HoldfastProblem, exp_alerts: []}
+      - eval_time: 1m
+        alertname: HoldfastLowSpace
+        exp_alerts:
+          - exp_labels: {cluster: pbx, node: n2, subject: inodes, severity: warning}
+            exp_annotations:
+              summary: "The store's volume on n2 is running out of inodes."
+              description: "`holdfast status` shows the time left and what grows. Enlarge the volume or delete files."

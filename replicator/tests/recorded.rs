@@ -59,6 +59,7 @@ fn messages() -> Vec<(&'static str, PeerMessage)> {
         suspended: true,
         third_store: 0,
         store_spare: 0,
+        store_headroom: None,
         second_best: false,
     };
     let part = stream::CheckPart {

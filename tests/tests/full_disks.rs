@@ -1,5 +1,7 @@
 //! Disks without room, for bytes or for inodes: what needs some is refused in time, what makes some goes on, and no node stops for it.
 
+mod floors;
+
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
@@ -7,7 +9,7 @@ use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use crate::common::delays::assert_nobody_waits;
 use crate::common::disks::{Disk, Disks};
 use crate::common::{
-    PATIENCE, SLACK, assert_all_run, assert_same, lab, ready, seconds, wait_logged, write, write_synced,
+    PATIENCE, SLACK, assert_all_run, assert_same, lab, ready, seconds, wait_logged, wait_other, write, write_synced,
 };
 use crate::copies::outrun_the_log;
 use crate::crashes::{Crash, Server, initialise};
@@ -356,23 +358,22 @@ fn a_database_on_a_full_store_keeps_every_commit() {
 }
 
 #[test]
-fn an_active_node_that_is_full_alone_says_so_and_another_has_room() {
-    let disks = Disks::ext4([700, 1400, 1400]);
+fn an_active_node_that_is_full_alone_hands_over_once_both_standbys_have_room() {
+    let disks = Disks::ext4([400; 3]);
     let lab = lab(disks.options());
     let active = ready(&lab);
-    if active.name() != "n1" {
-        switch(&lab, lab.node("n1"));
-    }
-    let active = lab.node("n1").clone();
-    let ballast = disks.of("n1").point().join("ballast");
-    fs::write(&ballast, vec![1; 420 << 20]).unwrap();
-    fill_until_refused(&lab, &active);
-    assert_all_run(&lab);
-    // Nothing is moved by itself: what makes room is done here.
-    assert_eq!(lab.wait_active(PATIENCE).unwrap(), "n1");
-    switch(&lab, lab.node("n2"));
-    wait_room(&lab, lab.node("n2"));
-    fs::remove_file(&ballast).unwrap();
+    let standby = disks.of(lab.others(active.name())[0].name());
+    leave_free(standby, "ballast", 40);
+    leave_free(disks.of(active.name()), "ballast", 40);
+    wait_said(&lab, &active, "below the reserve");
+    // The third node alone could not accept writes either.
+    pause(seconds(3));
+    assert_eq!(lab.wait_active(PATIENCE).unwrap(), active.name());
+    fs::remove_file(standby.point().join("ballast")).unwrap();
+    let next = wait_other(&lab, &active);
+    wait_room(&lab, &next);
+    wait_said(&lab, &next, "its disk is out of space");
+    fs::remove_file(disks.of(active.name()).point().join("ballast")).unwrap();
     lab.wait_all_up_to_date(PATIENCE)
         .unwrap_or_else(|error| panic!("{error:#}\n{}", lab.log_tails(20)));
     assert_same(&lab);

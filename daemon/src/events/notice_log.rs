@@ -7,6 +7,7 @@ use std::time::Duration;
 use holdfast_proto::control::Notice;
 use holdfast_replicator::clock::boottime_ms;
 
+use crate::report::catalog;
 use crate::shared::Shared;
 use crate::status;
 
@@ -38,9 +39,12 @@ impl Logged {
     /// that were not known at first.
     fn update(&mut self, now_ms: u64, mut notices: Vec<Notice>) -> (Vec<Notice>, Vec<Notice>) {
         notices.retain(|notice| {
-            let before = self
-                .0
-                .insert(key(&notice.what, notice.serious), (notice.clone(), now_ms));
+            let key = match notice.id.as_str() {
+                // The units and the classes in its text change while the condition lasts.
+                catalog::SPACE_LOW => format!("{}/{}", notice.id, notice.subject),
+                _ => key(&notice.what, notice.serious),
+            };
+            let before = self.0.insert(key, (notice.clone(), now_ms));
             before.is_none_or(|(before, _)| before.advice != notice.advice)
         });
         let (ended, current) = std::mem::take(&mut self.0)

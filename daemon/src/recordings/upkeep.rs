@@ -370,13 +370,15 @@ impl Upkeep {
         })
     }
 
-    /// Deletes the oldest versions while they are too old or take too much space, or while the disks are full.
+    /// Deletes the oldest versions while they are too old or take too much space, or while space is short.
     fn expire_versions(&mut self) -> Result<()> {
         let session = &self.session;
         let until_ms = boottime_ms() + 4 * WORK_MS;
         let oldest_unix_ms = unix_ms().saturating_sub(self.settings.keep_for.as_millis() as u64);
         let mut bytes_max = self.settings.keep_bytes;
-        if session.handle.view().latest().room > 0 {
+        let view = session.handle.view().latest();
+        // The next active node may have room for them.
+        if !view.must_release_versions || view.handover.is_some() {
             self.had_room_ms = boottime_ms();
         } else if boottime_ms() > self.had_room_ms + FULL_FOR_MS {
             let kept_bytes = session.kept()?.map_or(0, |kept| kept.bytes);

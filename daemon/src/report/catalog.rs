@@ -41,6 +41,8 @@ problem_ids! {
     FOREIGN_MOUNT = "foreign-mount",
 
     // Disks and replicas.
+    SPACE_LOW = "space-low",
+    SPACE_BELOW_FLOOR = "space-below-floor",
     DISK_FULL = "disk-full",
     DISK_SLOW = "disk-slow",
     DISK_ERROR = "disk-error",

@@ -4,10 +4,13 @@ use super::directories;
 use super::registry::Entry;
 use crate::shared::Shared;
 use crate::{escape, words};
+use holdfast_config::Config;
 use holdfast_fuse_mount::{Mounted, Reach};
 use holdfast_replicator::Rotten;
 use holdfast_replicator::clock::{boottime_ms, unix_ms};
 use holdfast_replicator::roles::Role;
+use holdfast_replicator::write::space::headroom;
+use holdfast_storage::disk::Space;
 use holdfast_storage::error::chain;
 use holdfast_storage::snapshot::{End, RealSnapshot};
 use holdfast_storage::types::LogIndex;
@@ -35,8 +38,8 @@ impl Preserved {
         let shared = shared.clone();
         blocking(move || {
             let space = shared.handle.store().space().map_err(|error| chain(&error))?;
-            let kept = kept_free(&shared);
-            if space.above(kept) == 0 {
+            let kept = kept_free(&shared).max(shared.handle.log_bytes() + floor(&shared.config, space));
+            if space.above(kept) == 0 || is_below_floor(&shared.config, shared.handle.log_bytes(), space) {
                 return Err(format!(
                     "the store's volume has {} and {} free, and a snapshot needs more than {} and spare inodes; free \
                      some space, or use another node",
@@ -64,6 +67,15 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, String> + 
 fn kept_free(shared: &Shared) -> u64 {
     let reserve = shared.handle.log_bytes();
     reserve + (reserve / 4).max(MARGIN_BYTES_MIN)
+}
+
+fn floor(config: &Config, space: Space) -> u64 {
+    crate::space::floors(config).fitted(space.total).snapshots_bytes
+}
+
+/// A snapshot takes space only on its own node, so the other nodes do not count.
+fn is_below_floor(config: &Config, reserve: u64, space: Space) -> bool {
+    headroom(space, reserve) < floor(config, space)
 }
 
 pub(super) struct View {
@@ -105,8 +117,7 @@ impl View {
     pub(super) async fn watch(&self, shared: &Shared, entry: &Entry) -> String {
         let (mut delay, mut next_reach_ms) = (Delay::default(), 0);
         loop {
-            let snapshot = self.snapshot.clone();
-            let _ = spawn_blocking(move || snapshot.check_space()).await;
+            self.check_space(shared).await;
             let now_ms = boottime_ms();
             if now_ms >= next_reach_ms {
                 next_reach_ms = now_ms + REACH_EVERY_MS;
@@ -129,6 +140,18 @@ impl View {
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
+    }
+
+    async fn check_space(&self, shared: &Shared) {
+        let (snapshot, config, handle) = (self.snapshot.clone(), shared.config.clone(), shared.handle.clone());
+        let check = move || {
+            snapshot.check_space();
+            let space = handle.store().space();
+            if space.is_ok_and(|space| is_below_floor(&config, handle.log_bytes(), space)) {
+                snapshot.end(End::NoSpace);
+            }
+        };
+        let _ = spawn_blocking(check).await;
     }
 
     pub(super) fn ended(&self) -> Option<String> {

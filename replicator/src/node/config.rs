@@ -2,6 +2,7 @@
 
 use crate::id::NodeId;
 use crate::raft::lease::Timing;
+use crate::write::space::Floors;
 use holdfast_storage::log::placement::Thresholds;
 use std::collections::BTreeMap;
 
@@ -29,6 +30,7 @@ pub struct Config {
     pub has_vip: bool,
     /// Seeds the election timeouts, and tells the starts of this node apart.
     pub seed: u64,
+    pub floors: Floors,
     pub limits: Limits,
     /// True if the driver wants `Action::Observe`.
     pub observe: bool,

@@ -23,6 +23,7 @@ const AGENT_OBJECTS: &str = "its PBX or its address doesn't come up";
 const AGENT_OBJECTS_TOO: &str = "its PBX or its address doesn't come up either";
 const PBX_FAILED: &str = "the PBX failed on it, and restarts did not help";
 const DRAINED: &str = "it is drained";
+const OUT_OF_ROOM: &str = "its disk is out of space, and both standbys have room";
 /// The largest backlog of unapplied entries on an eligible node: twice what an active node allows. A slow disk may fall
 /// behind by the whole log, all of which must be applied before the node can serve.
 pub const UNAPPLIED_MAX: u64 = 128 << 20;
@@ -70,6 +71,8 @@ pub struct Others {
     pub are_all_eligible: bool,
     /// True if both peers have recently synced entries that this node's disk has not.
     pub go_on_alone: bool,
+    /// True if this node is out of room and both peers have enough to restore the writes.
+    pub have_more_room: bool,
     /// True if this node leads and is not transferring the leadership.
     pub are_led: bool,
 }
@@ -308,7 +311,8 @@ impl Eligibility {
         let disk_is_well = matches!(sight.disk, None | Some(Fault::Mending));
         let is_late = self.late_for_long(sight).is_some();
         let is_well = sight.halted.is_none() && agent_is_well && disk_is_well && !is_late && !sight.drained;
-        let Some(why) = self.unwell(sight).filter(|_| !is_well) else {
+        let out_of_room = || others.have_more_room.then(|| OUT_OF_ROOM.into());
+        let Some(why) = self.unwell(sight).filter(|_| !is_well).or_else(out_of_room) else {
             self.unwell_since_ms = None;
             return None;
         };
@@ -398,6 +402,7 @@ mod tests {
         second_best: Some(2),
         are_all_eligible: true,
         go_on_alone: false,
+        have_more_room: false,
         are_led: true,
     };
 
@@ -454,6 +459,26 @@ mod tests {
             Some(1_000),
             "whatever one of them lacks, it isn't its disk"
         );
+    }
+
+    #[test]
+    fn a_full_node_hands_over_only_to_a_ready_standby_with_more_room() {
+        let well = agent();
+        let full = Sight {
+            has_room: false,
+            ..sight(&well, 0)
+        };
+        let roomy = Others {
+            have_more_room: true,
+            ..OTHERS
+        };
+        let not_ready = Others {
+            best_standby: None,
+            ..roomy
+        };
+        assert_eq!(leaves_at(full, roomy), Some(1_000));
+        assert_eq!(leaves_at(full, not_ready), None);
+        assert_eq!(leaves_at(full, OTHERS), None);
     }
 
     /// Its heartbeats reach the peers, so neither of them campaigns.

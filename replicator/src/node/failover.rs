@@ -70,6 +70,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             second_best: self.second_best(),
             are_all_eligible: self.core.are_all_eligible(now_ms),
             go_on_alone: self.core.go_on_alone(now_ms, self.sequencer.is_full()),
+            have_more_room: self.is_full_alone(),
             are_led: self.core.is_leader() && !self.core.is_transferring(),
         };
         let mut eligibility = self.eligibility;

@@ -28,6 +28,7 @@ mod recipient;
 mod requests;
 pub mod retention;
 pub mod role;
+mod room;
 mod round;
 mod shared;
 mod start;

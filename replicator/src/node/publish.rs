@@ -122,6 +122,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
             has_room: self.has_room(),
             unapplied: self.backlog,
             room: self.room,
+            shortage: self.sequencer.shortage,
+            must_release_versions: self.must_release_versions(),
+            growth: self.sequencer.growth,
         });
         self.actions.push(Action::Publish(self.view.clone()));
     }

@@ -106,20 +106,6 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
-    /// Decides whether new data, and whether overwrites, still fit on this node and on the better standby.
-    fn update_room(&mut self) {
-        let Some(space) = self.probe.space else { return };
-        let reserve = self.shared.log_bytes;
-        // Overwrites may use half of the reserve, but must stay clear of the quarter at which applying stops.
-        let overwrite_reserve = (reserve / 2).max(reserve / 4 + self.config.limits.in_flight_bytes);
-        let (core, applied) = (&mut self.core, self.probe.applied);
-        core.store_free = space.above(reserve);
-        core.store_spare = space.above(overwrite_reserve);
-        self.room = core.least_room((core.store_free, applied), |state| state.store_free);
-        self.sequencer.full = self.room == 0;
-        self.sequencer.spent = core.least_room((core.store_spare, applied), |state| state.store_spare) == 0;
-    }
-
     fn update_disk_trouble(&mut self) {
         self.shared.health.tick(self.ticks * self.config.tick_ms);
         let found = self.shared.health.trouble(self.config.disk_stall_ms);

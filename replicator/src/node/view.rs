@@ -5,6 +5,7 @@ use crate::node::disk_health::DiskTrouble;
 use crate::node::lag::Lag;
 use crate::node::role::Role;
 use crate::write::epoch::RoleEpoch;
+use crate::write::space::{Growth, Shortage};
 use holdfast_proto::control as proto;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -58,6 +59,11 @@ pub struct View {
     pub unapplied: Lag,
     /// The bytes that this node and the standby with more space can still store before changes are refused.
     pub room: u64,
+    /// The lowest floor that this node, or the standby with more space, has fallen below.
+    pub shortage: Shortage,
+    /// True if kept versions must give up their space.
+    pub must_release_versions: bool,
+    pub growth: Growth,
 }
 
 impl View {

@@ -192,11 +192,12 @@ pub struct Core<O: OldEntries> {
     transfer: Option<Transfer>,
     /// A term in which this node campaigned because the previous leader asked it to.
     asked_to_lead: u64,
-    /// This field and the next three are reported to peers. The core does not compute them.
+    /// This field and the next four are reported to peers. The core does not compute them.
     pub eligible: bool,
     pub second_best: bool,
     pub store_free: u64,
     pub store_spare: u64,
+    pub(crate) store_headroom: Option<u64>,
     /// The bytes that entries may use in the log, excluding the space reserved for votes.
     pub log_room: u64,
     /// The bytes of entries that were accepted but are not in `node.store()` yet.
@@ -298,6 +299,7 @@ impl<O: OldEntries> Core<O> {
             second_best: true,
             store_free: 0,
             store_spare: 0,
+            store_headroom: None,
             log_room: u64::MAX,
             stepped_bytes: 0,
             is_log_full: false,

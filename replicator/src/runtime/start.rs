@@ -13,6 +13,7 @@ use crate::error::ReplicaError;
 use crate::id::NodeId;
 use crate::node::store_ids::StoreIds;
 use crate::node::{Config, Limits, Node, Started, Stopped, election_timeout};
+use crate::write::space::Floors;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::types::LogIndex;
 use rand::RngExt as _;
@@ -34,6 +35,7 @@ pub struct Options {
     /// The directory of the configuration, which is on a volume that is always mounted.
     pub beside: PathBuf,
     pub log_bytes: u64,
+    pub floors: Floors,
     pub cluster_id: String,
     pub node: String,
     /// The Raft id, name and address of all three nodes.
@@ -91,6 +93,7 @@ impl Options {
             needs_agent: self.needs_agent,
             has_vip: self.has_vip,
             seed: rand::rng().random(),
+            floors: self.floors,
             limits: Limits::default(),
             observe: false,
         }

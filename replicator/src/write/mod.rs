@@ -11,5 +11,6 @@ pub mod linger;
 mod queue;
 pub mod request;
 pub mod sequencer;
+pub mod space;
 pub(crate) mod waiters;
 mod write_behind;

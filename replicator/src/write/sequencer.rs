@@ -6,6 +6,7 @@ use crate::write::fsync_predictor::FsyncPredictor;
 use crate::write::linger::Linger;
 use crate::write::queue::Queue;
 use crate::write::request::{Failure, Request, Scope, Wait};
+use crate::write::space::{Demand, Growth, Shortage, makes_room};
 use crate::write::waiters::{Answer, Waiting};
 use crate::write::write_behind::Unwaited;
 use holdfast_proto::stream;
@@ -17,7 +18,7 @@ use holdfast_storage::meta::class::{Behind, Class};
 use holdfast_storage::meta::key::Key;
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::meta::rocks::Rocks;
-use holdfast_storage::plan::op::{Fallocate, Op, Refusal, Reply};
+use holdfast_storage::plan::op::{Op, Refusal, Reply};
 use holdfast_storage::plan::view::{Seen, View};
 use holdfast_storage::plan::{Planned, plan};
 use holdfast_storage::store::Store;
@@ -90,6 +91,8 @@ pub struct Sequencer<D: Disk = RealDisk, M: Meta = Rocks> {
     pub full: bool,
     /// True when there is no room even for overwrites, which `full` alone still allows.
     pub spent: bool,
+    pub(crate) shortage: Shortage,
+    pub(crate) growth: Growth,
     /// The number of changes acknowledged in this role. The first one marks the end of a failover.
     pub acknowledged: u64,
 }
@@ -113,6 +116,8 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             linger: Linger::default(),
             full: false,
             spent: false,
+            shortage: Shortage::None,
+            growth: Growth::default(),
             acknowledged: 0,
         }
     }
@@ -152,7 +157,13 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
     }
 
     fn admit(&mut self, request: Request, core: &mut impl Propose, term: Term, now: Now) -> Submitted {
-        if self.full && needs_space(&request.op) && (self.spent || !stays_within(&*self.store, &request.op)) {
+        let demand = Demand::of(&*self.store, &request.op);
+        // A floor refuses at once. It may last for days, and waiting would stall every thread that writes a log line.
+        if demand.is_below_floor(self.shortage) {
+            (request.done)(Err(Failure::Refused(Refusal::NoSpace)));
+            return Submitted::Done;
+        }
+        if self.full && !demand.fits_reserve(self.spent) {
             if now.boot_ms < self.freed_ms + ROOM_WITHIN_MS {
                 self.roomless.push_back(request);
             } else {
@@ -187,6 +198,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         self.linger.push(bytes, now.boot_ms);
         self.store.overlay.sequence(index, &entry.effects);
         self.note(index, &request.op, &entry.effects);
+        self.growth.add(demand);
         if self.full && makes_room(&request.op) && now.boot_ms >= self.freed_ms + FREED_AGAIN_MS {
             self.freed_ms = now.boot_ms;
         }
@@ -386,48 +398,6 @@ fn is_last(store: &impl View, op: &Op) -> bool {
     match store.get(&holdfast_storage::meta::key::inode(ino)) {
         Seen::Value(value) => Inode::decode(&value).is_ok_and(|inode| inode.class.profile().last),
         Seen::Absent | Seen::NotInMemory => false,
-    }
-}
-
-/// Returns true for a write within the file's size, which is allowed on a full disk. A database that cannot overwrite
-/// its files can neither shut down nor start, and a refused page of a mapping is lost when the kernel reclaims it. Such
-/// a write takes new space only if it fills a hole.
-fn stays_within(store: &impl View, op: &Op) -> bool {
-    let Op::Write { ino, offset, data, .. } = op else {
-        return false;
-    };
-    match store.get(&holdfast_storage::meta::key::inode(*ino)) {
-        Seen::Value(value) => {
-            Inode::decode(&value).is_ok_and(|inode| offset.saturating_add(data.len() as u64) <= inode.size)
-        }
-        // The planner handles these cases: it reports that the inode is missing or must be read first.
-        Seen::Absent | Seen::NotInMemory => true,
-    }
-}
-
-fn makes_room(op: &Op) -> bool {
-    match op {
-        Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. } | Op::Reap { .. } => true,
-        Op::SetAttr { set, .. } => set.size.is_some(),
-        Op::Fallocate { how, .. } => matches!(how, Fallocate::Punch),
-        _ => false,
-    }
-}
-
-/// Returns true if the operation needs disk space. Removing and shrinking must still work on a full disk.
-fn needs_space(op: &Op) -> bool {
-    match op {
-        Op::Create { .. } | Op::CreateUnnamed { .. } | Op::Link { .. } | Op::Write { .. } | Op::SetXattr { .. } => true,
-        Op::Fallocate { how, .. } => !matches!(how, Fallocate::Punch),
-        Op::Rename { .. }
-        | Op::Unlink { .. }
-        | Op::Rmdir { .. }
-        | Op::SetAttr { .. }
-        | Op::RemoveXattr { .. }
-        | Op::SetClass { .. }
-        | Op::Seal { .. }
-        | Op::Steps(_)
-        | Op::Reap { .. } => false,
     }
 }
 

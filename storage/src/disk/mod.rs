@@ -56,11 +56,16 @@ const LAST_FILES: u64 = 16;
 impl Space {
     /// Bytes above what is to be kept free.
     pub fn above(&self, kept: u64) -> u64 {
-        let files = (kept / BYTES_A_FILE).min((self.files / SHARE_OF_FILES).max(LEAST_FILES));
-        if self.free_files <= files {
+        if self.files_above(kept) == 0 {
             return 0;
         }
         self.free.saturating_sub(kept)
+    }
+
+    /// Returns the free inodes above those that are reserved together with `kept` bytes.
+    pub fn files_above(&self, kept: u64) -> u64 {
+        let files = (kept / BYTES_A_FILE).min((self.files / SHARE_OF_FILES).max(LEAST_FILES));
+        self.free_files.saturating_sub(files)
     }
 
     /// Whether what is committed can be carried out while so many bytes are kept free.

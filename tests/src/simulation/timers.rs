@@ -36,6 +36,7 @@ pub fn node_config(id: u64, timers: &Timers, seed: u64) -> Config {
         needs_agent: true,
         has_vip: true,
         seed,
+        floors: Default::default(),
         // A simulated disk has a few MiB, and a run lasts a minute.
         limits: Limits {
             apply_queue_bytes: [16 << 10, 256 << 10, 64 << 20][(seed % 3) as usize],

@@ -189,6 +189,7 @@ impl<O: OldEntries> Core<O> {
             history: self.history,
             third_store: 0,
             store_spare: self.store_spare,
+            store_headroom: self.store_headroom,
         };
         let (sent, at) = &self.state_sent;
         // A change that affects elections is sent at once, and so is a change between full and not full. Everything

@@ -1,0 +1,60 @@
+//! Collects the free space of all three nodes for the rules in `write::space`.
+
+use super::Node;
+use crate::id::NodeId;
+use crate::write::space::{Floors, headroom};
+use holdfast_storage::disk::Disk;
+use holdfast_storage::meta::Meta;
+
+impl<D: Disk, M: Meta> Node<D, M> {
+    /// Decides which changes still fit on this node and on the better standby.
+    pub(super) fn update_room(&mut self) {
+        let Some(space) = self.probe.space else { return };
+        let reserve = self.shared.log_bytes;
+        // Overwrites may use half of the reserve, but must stay clear of the quarter at which applying stops.
+        let overwrite_reserve = (reserve / 2).max(reserve / 4 + self.config.limits.in_flight_bytes);
+        let (core, applied) = (&mut self.core, self.probe.applied);
+        core.store_free = space.above(reserve);
+        core.store_spare = space.above(overwrite_reserve);
+        self.room = core.least_room((core.store_free, applied), |state| state.store_free);
+        self.sequencer.full = self.room == 0;
+        self.sequencer.spent = core.least_room((core.store_spare, applied), |state| state.store_spare) == 0;
+        let own = headroom(space, reserve);
+        core.store_headroom = Some(own);
+        let least = core.least_room((own, applied), |state| state.store_headroom.unwrap_or(state.store_free));
+        self.sequencer.shortage = self.floors().shortage(least);
+    }
+
+    /// Returns true if this node is out of room and a handover would restore the writes.
+    pub(super) fn is_full_alone(&self) -> bool {
+        let known = self.core.store_headroom.zip(self.standby_headrooms());
+        known.is_some_and(|(own, standbys)| self.floors().is_full_alone(own, standbys, self.shared.log_bytes))
+    }
+
+    /// Returns true if kept versions must give up their space. A deletion cannot be undone, so one standby below the floor
+    /// is no reason, even while the other one is away.
+    pub(super) fn must_release_versions(&self) -> bool {
+        let is_short = |headroom| headroom < self.floors().snapshots_bytes;
+        self.room == 0
+            || self.core.store_headroom.is_some_and(is_short)
+            || self
+                .standby_headrooms()
+                .is_some_and(|both| both.into_iter().all(is_short))
+    }
+
+    fn floors(&self) -> Floors {
+        self.config
+            .floors
+            .fitted(self.probe.space.map_or(0, |space| space.total))
+    }
+
+    /// Returns `None` unless both standbys are present, are up to date and report their headroom.
+    fn standby_headrooms(&self) -> Option<[u64; 2]> {
+        let mut headrooms = self.config.peers().filter_map(|NodeId(id)| {
+            let state = self.core.peer(id)?.state?;
+            let headroom = self.core.room(state.store_headroom?, state.applied);
+            self.core.could_vote(id, self.now.boot_ms).then_some(headroom)
+        });
+        Some([headrooms.next()?, headrooms.next()?])
+    }
+}
