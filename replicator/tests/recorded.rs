@@ -61,6 +61,7 @@ fn messages() -> Vec<(&'static str, PeerMessage)> {
         store_spare: 0,
         stored: 0,
         disk_stalled: false,
+        store_headroom: None,
         second_best: false,
     };
     let part = stream::CheckPart {
