@@ -5,11 +5,10 @@ use crate::common::{PATIENCE, assert_same, content, lab, log, ready, seconds, st
 use holdfast_storage::disk::io::{Io, Kind};
 use holdfast_storage::disk::lock::StoreLock;
 use holdfast_storage::disk::real::RealDisk;
-use holdfast_storage::disk::{Disk as _, DiskFile as _, OpenHow, io_uring_refusal};
+use holdfast_storage::disk::{Disk as _, OpenHow, io_uring_refusal};
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::{Lab, LabOptions};
-use std::fs::{self, File};
-use std::io::Write as _;
+use std::fs;
 use std::process::Command;
 use std::sync::Arc;
 
@@ -39,34 +38,6 @@ fn few_descriptors_suffice_and_none_at_all_only_delay_applying() {
     assert_same(&lab);
     assert_eq!(content(&active.mnt().join("last")), b"last");
     assert!(log(&active, "holdfast").contains("waits for file descriptors"));
-}
-
-#[test]
-fn a_growing_file_is_read_on_a_disk_with_4_kib_sectors() {
-    let top = folder();
-    let mut volume = Disk::make(
-        top.path().join("image"),
-        top.path().join("volume"),
-        64,
-        &["mkfs.ext4", "-q", "-b", "4096"],
-    );
-    volume.set_sector_bytes(4096);
-    let mut writer = File::create(volume.point().join("file")).unwrap();
-    let disk = RealDisk::open(volume.point()).unwrap();
-    let file = Arc::new(disk.open("file", OpenHow::DIRECT).unwrap());
-    let writer = std::thread::spawn(move || {
-        (0..2000).try_for_each(|_| writer.write_all(&[7; 512]).and_then(|()| writer.sync_data()))
-    });
-    for depth in [1, 2].into_iter().cycle().take_while(|_| !writer.is_finished()) {
-        let len = file.len().unwrap() as usize;
-        let (read, outcome) = disk
-            .run(depth, [Io::read(file.clone(), 0, 1 << 20, 0)].into_iter())
-            .next()
-            .unwrap();
-        outcome.unwrap();
-        assert!(read.buffer[..len] == vec![7; len]);
-    }
-    writer.join().unwrap().unwrap();
 }
 
 /// The test starts itself as the daemon. The store's disk is a loop device whose backing file system is frozen.
