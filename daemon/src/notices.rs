@@ -108,7 +108,7 @@ impl Notices<'_> {
 
     fn suspension(&mut self, until_ms: u64) {
         let left_ms = until_ms.saturating_sub(self.now_ms);
-        let left = words::seconds(left_ms);
+        let left = format!("{} s", left_ms.div_ceil(1000));
         let (why, cure) = if self.view.stalled {
             ("the disks do not respond", "Check the storage of all nodes")
         } else {

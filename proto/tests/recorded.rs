@@ -86,6 +86,7 @@ fn status() -> control::NodeStatus {
         mount_path: "/var/lib/pbx".into(),
         agent: Some(report()),
         last_failover: Some(control::Failover {
+            calls: None,
             began_unix_ms: 1,
             detected_ms: 2,
             lease_ms: 3,

@@ -194,7 +194,7 @@ mod tests {
         fn active_needs_a_lease(steps in prop::collection::vec((1u64..9, any::<bool>(), any::<bool>(), any::<bool>(), 0u64..9, 0u64..4000, any::<bool>()), 1..60)) {
             let mut role = Role::None;
             for (number, (term, leader, own_term_applied, other_elected, before_own_term, lease_until_ms, eligible)) in steps.into_iter().enumerate() {
-                let facts = Facts { now_ms: number as u64 * 100, term, leader, own_term_applied, other_elected, before_own_term, lease_until_ms, eligible };
+                let facts = Facts { now_ms: number as u64 * 100, term, leader, own_term_applied, other_elected, before_own_term, lease_until_ms, eligible, ..Facts::default() };
                 let was = role;
                 role = role.step(&facts, 1000);
                 if let Role::Promoting { term } = role && was == Role::None {
