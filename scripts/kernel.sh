@@ -41,6 +41,7 @@ chmod 755 "$work"
 cluster_tests=(
     conformance::
     failover::a_cut_active_node_falls_silent_and_gives_the_address_up
+    streams::a_hole_beyond_4_tib_leaves_no_old_data
     streams::a_standby_that_missed_a_stream_catches_up_although_the_file_was_changed
 )
 cat >"$work/init" <<END

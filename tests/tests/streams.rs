@@ -6,7 +6,7 @@ use crate::versions::switch_to;
 use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::{Lab, LabOptions, Node};
 use holdfast_tests::seccomp::without_io_uring;
-use rustix::fs::{Advice, fadvise};
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 
@@ -137,4 +137,26 @@ fn a_growing_file_is_read_from_a_disk_with_4_kib_sectors() {
     assert!(!log(node, "holdfast").contains("a read failed"));
     node.kill().unwrap();
     assert_same(&lab);
+}
+
+/// `make kernel` runs this on Linux 6.1, whose ext4 ignores such a hole in the store's own files.
+#[test]
+fn a_hole_beyond_4_tib_leaves_no_old_data() {
+    const FAR: u64 = 5 << 40;
+    let lab = lab(LabOptions::default());
+    let file = std::fs::File::create_new(ready(&lab).mnt().join("sparse")).unwrap();
+    let mut data = bytes(5 * 4096);
+    file.write_all_at(&data, FAR).unwrap();
+    // A check waits until everything is applied.
+    assert_same(&lab);
+    let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    fallocate(&file, mode, FAR + 100, 15_000).unwrap();
+    file.write_all_at(&[1], FAR + 5000).unwrap();
+    data[100..15_100].fill(0);
+    data[5000] = 1;
+    assert_same(&lab);
+    fadvise(&file, 0, None, Advice::DontNeed).unwrap();
+    let mut found = vec![0; data.len()];
+    file.read_exact_at(&mut found, FAR).unwrap();
+    assert!(found == data);
 }

@@ -205,7 +205,18 @@ impl DiskFile for RealFile {
     }
 
     fn punch(&self, offset: u64, len: u64) -> io::Result<()> {
-        self.allocate(FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, len)
+        self.allocate(FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, len)?;
+        // On Linux 6.1, ext4 reports success but punches nothing from just above this offset. The data that is left
+        // would fail its checksum on every node. Only that data is zeroed, because zeroing a hole allocates it.
+        const EXT4_PUNCH_LIMIT: u64 = 4 << 40;
+        let (mut at, end) = (offset.max(EXT4_PUNCH_LIMIT), offset + len);
+        while at < end
+            && let Some(data) = self.next_data(at)?.filter(|data| *data < end)
+        {
+            at = rustix::fs::seek(&self.file, rustix::fs::SeekFrom::Hole(data))?.min(end);
+            self.fill(data, at - data)?;
+        }
+        Ok(())
     }
 
     fn fill(&self, offset: u64, len: u64) -> io::Result<()> {
