@@ -101,3 +101,18 @@ fn planned_work_waits_for_zero_calls_and_a_fault_does_not() {
     );
     waiting.within(PATIENCE).unwrap().unwrap_err();
 }
+
+#[test]
+fn a_restart_of_the_agent_stops_a_unit_that_was_renamed_in_the_file() {
+    let lab = lab(with_pbx());
+    let (first, pbx) = settled(&lab);
+    let before = fs::read_to_string(first.files().config()).unwrap();
+    let after = before
+        .replace("name = \"pbx\"", "name = \"renamed\"")
+        .replace("name = 'pbx'", "name = 'renamed'");
+    assert_ne!(before, after);
+    fs::write(first.files().config(), after).unwrap();
+    first.restart_agent().unwrap();
+    assert!(!pbx.alive());
+    wait_other(&lab, &first);
+}

@@ -103,7 +103,8 @@ impl Helpers {
                 let _ = events.send(Event::Address(AddressEvent::Changed { routing }));
             })?;
         }
-        crate::restart::listen(event_sender.clone())?;
+        let units_in_use = watch::Sender::new(config.units.clone());
+        crate::restart::listen(config.file.clone(), units_in_use.subscribe(), event_sender.clone())?;
         units::reap_orphans();
         let builder = UnitBuilder::new(config);
         let units = Units::new(builder.current(), Handle::current(), event_sender.clone());
@@ -114,6 +115,7 @@ impl Helpers {
         let reloader = Reloader {
             config: config.clone(),
             builder,
+            units_in_use,
             surveyor,
             hangups,
             requests,

@@ -26,6 +26,7 @@ pub(crate) struct Reloader {
     /// The configuration that the agent started with. Only its units can change.
     pub config: Arc<Config>,
     pub builder: UnitBuilder,
+    pub units_in_use: watch::Sender<Vec<Unit>>,
     pub surveyor: Surveyor,
     pub hangups: Signal,
     pub requests: watch::Receiver<u64>,
@@ -49,6 +50,7 @@ impl Reloader {
             let units = units.map(|units| self.builder.rebuild(units));
             if let Ok(units) = &units {
                 self.surveyor.follow(units);
+                self.units_in_use.send_replace(units.configs());
             }
             slot.send(Reload { revision, units });
         }
