@@ -71,7 +71,12 @@ impl Pbx {
             match self {
                 Self::Stop(target) => {
                     let (daemon, _) = give(&target, &[(orders::STOP, true)]).await?;
-                    let done = "The PBX is stopped. It stays stopped until `holdfast pbx start`.";
+                    let done = if reachable(&cluster(&daemon).await?).count() > 1 {
+                        "The PBX is stopped. It stays stopped until `holdfast pbx start`."
+                    } else {
+                        "The PBX is stopped on this node, which reaches no other. If another node has taken over, its PBX \
+                         stops too when the network returns. It stays stopped until `holdfast pbx start`."
+                    };
                     wait_for_pbx(&daemon, done, |agent| {
                         agent.units.iter().all(|unit| unit.state == "stopped")
                     })
