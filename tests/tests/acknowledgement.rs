@@ -18,7 +18,9 @@ fn turn() -> MutexGuard<'static, ()> {
 #[test]
 fn a_write_is_not_acknowledged_while_both_standbys_are_stopped() {
     let _turn = turn();
-    let lab = lab(LabOptions::default().set("mount.request_deadline_ms", 6000));
+    let lab = lab(LabOptions::default()
+        .set("mount.request_deadline_ms", 6000)
+        .set("timers.hold_ms", 0));
     let active = ready(&lab);
     let file = Held::new(File::create(active.mnt().join("open")).unwrap());
     for standby in lab.others(active.name()) {
@@ -125,7 +127,10 @@ fn a_write_waits_for_memory_and_an_fsync_for_the_disk() {
 fn no_fsync_says_yes_after_one_that_failed_until_two_disks_have_it() {
     let _turn = turn();
     let disks = Disks::ext4([700; 3]);
-    let lab = lab(disks.options().set("mount.request_deadline_ms", 4000));
+    let lab = lab(disks
+        .options()
+        .set("mount.request_deadline_ms", 4000)
+        .set("timers.hold_ms", 0));
     let active = ready(&lab);
     let file = Held::new(File::create(active.mnt().join("open")).unwrap());
     // Where each single write is synced a write waits for the disks at once, but not for those that don't answer.

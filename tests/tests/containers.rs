@@ -5,7 +5,7 @@ mod engine;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use holdfast_tests::clock::{now, wait_for};
+use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status};
 use holdfast_tests::process::{ProcessId, run_ok};
 use rustix::process::Signal;
@@ -296,12 +296,12 @@ fn a_lost_role_kills_every_container_even_while_docker_hangs(cluster: &Cluster, 
     engine.docker(&format!("run --detach {ORPHAN}"));
     engine.docker("pause initdt");
     engine.signal(Signal::STOP);
-    let cut = now();
     cluster.lab.cut(node.name()).unwrap();
+    wait_other(&cluster.lab, node);
+    cluster.lab.heal().unwrap();
     wait(node, "the services to be killed", || {
         !processes.iter().any(|it| it.alive())
     });
-    assert!(now() - cut < seconds(20));
     engine.signal(Signal::CONT);
     cluster.wait_failover(node);
 }

@@ -243,7 +243,7 @@ fn a_file_open_on_a_stopped_nodes_mount_holds_nothing_up() {
 
 #[test]
 fn a_cut_active_node_falls_silent_and_gives_the_address_up() {
-    let lab = lab(LabOptions::default());
+    let lab = lab(LabOptions::default().set("timers.hold_ms", 0));
     let old = ready(&lab);
     let stop = Arc::new(AtomicBool::new(false));
     number(old.mnt().join("number"), 1, Arc::clone(&stop));
@@ -380,7 +380,9 @@ fn a_cut_shorter_than_the_grace_leaves_the_pbx_running() {
 #[test]
 fn without_a_majority_nothing_is_acknowledged_and_all_waiters_end() {
     let deadline = seconds(6);
-    let lab = lab(LabOptions::default().set("mount.request_deadline_ms", 6000));
+    let lab = lab(LabOptions::default()
+        .set("mount.request_deadline_ms", 6000)
+        .set("timers.hold_ms", 0));
     let active = ready(&lab);
     let path = |name: &str| active.mnt().join(name);
     fs::write(path("before"), "kept").unwrap();

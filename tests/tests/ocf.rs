@@ -96,13 +96,14 @@ fn the_pgsql_agent_runs_postgresql_through_a_restart_and_two_failovers() {
     let server = wait_server(&second, Some(server));
     sql(&lab, "INSERT INTO calls VALUES (3)");
 
-    // A node that is cut off kills the server, although the agent can no longer read its pid file.
+    // A node that learns of its successor kills the server, although the agent can no longer read its pid file.
     lab.cut(second.name()).unwrap();
+    let third = wait_other(&lab, &second);
+    lab.heal().unwrap();
     wait_for("the server to be killed", PATIENCE, || {
         Ok((!server.alive()).then_some(()))
     })
     .unwrap();
-    let third = wait_other(&lab, &second);
     wait_server(&third, Some(server));
     assert_eq!(sql(&lab, "SELECT sum(number) FROM calls"), "6");
 }

@@ -47,7 +47,8 @@ fn wait_lines(machine: &Machine, count: usize) {
         Ok((lines(machine).len() >= count).then_some(()))
     })
     .unwrap();
-    assert_eq!(lines(machine).len(), count);
+    let starts = lines(machine);
+    assert_eq!(starts.len(), count, "{starts:?}");
 }
 
 fn runs_on_one_alone(machines: &Machines, active: &str) {

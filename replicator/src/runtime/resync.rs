@@ -130,7 +130,7 @@ impl Receiver {
 
     /// `sound` is `Handle::is_sound` of the replica that ran on the store. For `told`, see `Target::begin`.
     pub fn open(options: &Options, sound: bool, told: &mut dyn FnMut(u64, u64)) -> Result<Self, ReplicaError> {
-        let lock = own_store::lock(&options)?;
+        let lock = own_store::lock(options)?;
         let disk = own_store::open_disk(options)?;
         let identity = Identity::read(&disk)?.ok_or_else(|| StoreError::Identity {
             path: options.store.display().to_string(),

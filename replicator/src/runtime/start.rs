@@ -142,7 +142,7 @@ impl Replica {
     pub fn start(options: &Options) -> Result<Self, ReplicaError> {
         // Opening the store removes its clean-stop mark, so whatever can fail without it comes first.
         let tls = Tls::load(&options.ca, &options.cert, &options.key)?;
-        let store_lock = own_store::lock(&options)?;
+        let store_lock = own_store::lock(options)?;
         let listener = bind(options.own().1)?;
         election_timeout::recorded_ms(&own_store::open_disk(options)?)?;
         let opened = own_store::open(options)?;

@@ -57,6 +57,10 @@ pub(super) fn retry<T, E: Into<io::Error>>(mut call: impl FnMut() -> Result<T, E
                 }
                 let caches = CACHES.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 caches.iter().filter_map(Weak::upgrade).for_each(|cache| cache.clear());
+                #[allow(
+                    clippy::disallowed_methods,
+                    reason = "only the real disk waits here, never the simulated one"
+                )]
                 std::thread::sleep(RETRY_EVERY);
                 retries += 1;
             }

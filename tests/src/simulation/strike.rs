@@ -82,7 +82,7 @@ impl World {
             Kind::Isolate => self.isolate(any, now_us + pause),
             Kind::IsolateActive => self.isolate(self.active_or(any), now_us + pause),
             Kind::SwitchRestarts => {
-                (1..=3).for_each(|id| self.isolate(id, now_us + pause + dice.between(3 * SECOND, 6 * SECOND)))
+                (1..=3).for_each(|id| self.isolate(id, now_us + pause + dice.between(3 * SECOND, 6 * SECOND)));
             }
             Kind::ArrayStalls => {
                 for machine in &mut self.machines {

@@ -27,7 +27,7 @@ impl Track {
             (_, Goal::Kill) | (Freezer::Thawed, Goal::Run | Goal::Stop | Goal::Leave) => return false,
             (Freezer::Thawed, Goal::Hold) => self.freeze(step),
             (Freezer::Frozen, Goal::Run | Goal::Stop) => {
-                self.freezer = Freezer::Thawing(issue(self.id, &mut self.next_job, Verb::Thaw, step).id)
+                self.freezer = Freezer::Thawing(issue(self.id, &mut self.next_job, Verb::Thaw, step).id);
             }
             (Freezer::Failed(why), _) => {
                 let name = &self.policy.name;
