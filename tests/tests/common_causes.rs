@@ -27,7 +27,7 @@ fn few_descriptors_suffice_and_none_at_all_only_delay_applying() {
         write_synced(active.mnt().join(&name), name)
             .within(PATIENCE)
             .unwrap()
-            .unwrap()
+            .unwrap();
     };
     limit_descriptors(&lab, 512);
     (0..700).for_each(|number| write(number.to_string()));
