@@ -62,6 +62,7 @@ fn messages() -> Vec<(&'static str, PeerMessage)> {
         stored: 0,
         disk_stalled: false,
         store_headroom: None,
+        store_total: None,
         second_best: false,
     };
     let part = stream::CheckPart {

@@ -383,6 +383,12 @@ impl Upkeep {
         } else if boottime_ms() > self.had_room_ms + FULL_FOR_MS {
             let kept_bytes = session.kept()?.map_or(0, |kept| kept.bytes);
             bytes_max = bytes_max.min(kept_bytes.saturating_sub(RELEASED_WHEN_FULL));
+            if kept_bytes > 0 {
+                tracing::warn!(
+                    kept_bytes,
+                    "deleting the oldest kept versions early, because space is short"
+                );
+            }
         }
         while let Some(kept) = session.kept()? {
             let mut report = lock(&session.report);

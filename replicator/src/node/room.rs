@@ -21,6 +21,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.sequencer.spent = core.least_room((core.store_spare, applied), |state| state.store_spare) == 0;
         let own = headroom(space, reserve);
         core.store_headroom = Some(own);
+        core.store_total = Some(space.total);
         let least = core.least_room((own, applied), |state| state.store_headroom.unwrap_or(state.store_free));
         self.sequencer.shortage = self.floors().shortage(least);
     }
@@ -42,10 +43,15 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 .is_some_and(|both| both.into_iter().all(is_short))
     }
 
+    /// The smallest volume counts, so that a failover does not change what is refused or deleted.
     fn floors(&self) -> Floors {
+        let peers = self
+            .config
+            .peers()
+            .filter_map(|NodeId(id)| self.core.peer(id)?.state?.store_total);
         self.config
             .floors
-            .fitted(self.probe.space.map_or(0, |space| space.total))
+            .fitted(peers.chain(self.core.store_total).min().unwrap_or(0))
     }
 
     /// Returns `None` unless both standbys are present, are up to date and report their headroom.

@@ -154,3 +154,16 @@ fn the_floors_hold_for_inodes_and_the_role_moves_only_to_more_of_them() {
     let next = wait_other(&lab, &active);
     fs::write(next.mnt().join("recordings/call"), "audio").unwrap();
 }
+
+#[test]
+fn a_larger_volume_on_the_active_node_does_not_raise_the_floors() {
+    let disks = Disks::ext4([4 * VOLUME_MIB, VOLUME_MIB, VOLUME_MIB]);
+    let lab = lab(disks.options());
+    let active = lab.node("n1");
+    crate::versions::switch_to(&lab, active);
+    keep_a_version(active);
+    disks.of_nodes[1..].iter().for_each(|disk| leave_room(disk, 120));
+    pause(seconds(5));
+    fs::write(directory_of("logs", &active.mnt()).join("debug"), "a line").unwrap();
+    wait_versions(active, 1);
+}
