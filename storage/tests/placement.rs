@@ -257,7 +257,10 @@ proptest! {
         }
         replica.opened.store.placements.retain_after(replica.opened.store.applied());
         replica.step(Step::Checkpoint).unwrap();
-        prop_assert!(replica.disk.list("retained").unwrap_or_default().is_empty());
+        match replica.disk.list("retained") {
+            Ok(names) => prop_assert!(names.is_empty()),
+            Err(error) => prop_assert_eq!(error.kind(), std::io::ErrorKind::NotFound),
+        }
     }
 
     #[test]

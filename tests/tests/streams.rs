@@ -3,6 +3,7 @@
 use crate::common::disks::Disks;
 use crate::common::{PATIENCE, assert_same, content, lab, log, ready, stop, wait_logged, wait_status};
 use crate::versions::switch_to;
+use holdfast_storage::disk::{Disk as _, DiskFile as _, OpenHow, aligned::AlignedBuf, real::RealDisk};
 use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::{Lab, LabOptions, Node};
 use holdfast_tests::seccomp::without_io_uring;
@@ -117,12 +118,41 @@ fn a_stream_goes_through_the_log_while_a_standby_is_away() {
     assert_same(&lab);
 }
 
+/// A direct read that meets the end of a file must not continue there when the file has grown.
+fn read_directly_during_appends(directory: &std::path::Path) {
+    let mut file = std::fs::File::create(directory.join("appended")).unwrap();
+    let disk = RealDisk::open(directory).unwrap();
+    let direct = disk
+        .open(
+            "appended",
+            OpenHow {
+                create: false,
+                direct: true,
+            },
+        )
+        .unwrap();
+    let writer = std::thread::spawn(move || {
+        for _ in 0..1000 {
+            file.write_all(&[1; 512]).unwrap();
+            holdfast_tests::clock::pause(std::time::Duration::from_micros(200));
+        }
+    });
+    let mut buffer = AlignedBuf::zeroed(MIB);
+    while !writer.is_finished() {
+        let len = direct.read_at(&mut buffer, 0).unwrap();
+        assert!(!buffer[..len].contains(&0));
+    }
+    writer.join().unwrap();
+    std::fs::remove_file(directory.join("appended")).unwrap();
+}
+
 #[test]
 fn a_growing_file_is_read_from_a_disk_with_4_kib_sectors() {
     // The file mostly ends at an offset that only a disk with 512-byte sectors accepts for direct I/O.
     const PIECE: usize = 300 * 1024 + 512;
     let mut disks = Disks::ext4([2400; 3]);
     disks.of_nodes[0].set_sector_bytes(4096);
+    read_directly_during_appends(disks.of_nodes[0].point());
     let lab = lab(disks.options());
     let node = lab.node("n1");
     switch_to(&lab, node);
