@@ -167,6 +167,8 @@ fn systemd_runs_the_daemons_and_the_agent_runs_the_pbx() {
     })
     .unwrap();
 
+    wait_lines(machines.get(&third).unwrap(), 5);
+
     eprintln!("a restart of both services is a graceful switchover, in either order");
     let mut third = third;
     for services in ["holdfast vip-agent", "vip-agent holdfast"] {

@@ -90,16 +90,15 @@ impl Machine {
 
     pub(super) fn boot(&mut self) -> Result<()> {
         let console = fs::File::create(self.dir.join("console"))?;
-        let id = self
-            .dir
-            .parent()
-            .and_then(Path::file_name)
-            .context("the directory has no name")?;
-        let mut command = Command::new("systemd-nspawn");
-        command.arg("--directory").arg(self.dir.join("root"));
+
+        let mut command = Command::new("sh");
+        let enter = r#"while [ "$1" != -- ]; do mkdir -p "$1" && echo $$ >"$1/cgroup.procs" || exit; shift; done; shift; exec "$@""#;
         command
-            .arg("--machine")
-            .arg(format!("{}-{}", id.to_string_lossy(), self.name));
+            .args(["-c", enter, "sh"])
+            .args(cgroups(&self.dir))
+            .args(["--", "systemd-nspawn"]);
+        command.arg("--directory").arg(self.dir.join("root"));
+        command.arg("--machine").arg(unique_name(&self.dir));
         command.arg(format!("--bind={}:/var/lib/holdfast", self.dir.join("store").display()));
         command.args(["--boot", "--private-network", "--bind=/dev/fuse", "--capability=all"]);
         command.args(["--register=no", "--keep-unit", "--console=pipe"]);
@@ -174,6 +173,21 @@ impl Machine {
     }
 }
 
+fn unique_name(dir: &Path) -> String {
+    let [cluster, machine] = [dir.parent(), Some(dir)].map(|path| path.and_then(Path::file_name).unwrap_or_default());
+    format!("{}-{}", cluster.display(), machine.display())
+}
+
+/// Returns the machine's cgroup in each hierarchy that systemd uses. Machines in one cgroup would also share those of their
+/// services, so that freezing or killing a service would reach all three.
+fn cgroups(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    let roots = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/systemd"].map(Path::new);
+    roots
+        .into_iter()
+        .filter(|root| root.join("cgroup.procs").exists())
+        .map(|root| root.join(unique_name(dir)))
+}
+
 fn child_of(pid: i32) -> Option<i32> {
     let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).ok()?;
     let children = children.split_whitespace().filter_map(|child| child.parse().ok());
@@ -198,5 +212,17 @@ pub(super) fn kill_left_over(dir: &Path) {
     for process in processes(dir).into_iter().flatten().rev() {
         let _ = process.signal(Signal::KILL);
         collect(process.pid);
+    }
+    for cgroup in cgroups(dir) {
+        // A cgroup can be removed only after its processes have ended.
+        let _ = wait_for("the machine's cgroup to be empty", Duration::from_secs(5), || {
+            let _ = run_ok(
+                Command::new("find")
+                    .arg(&cgroup)
+                    .args(["-depth", "-type", "d", "-delete"]),
+                LIMIT,
+            );
+            Ok((!cgroup.exists()).then_some(()))
+        });
     }
 }
