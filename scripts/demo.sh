@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs real calls through four faults on a cluster on this machine, then verifies the calls and all acknowledged data.
+# Runs real calls through six faults on a cluster on this machine, then verifies the calls and all acknowledged data.
 # The arguments go to holdfast-demo; `--help` lists its other scenarios.
 set -euo pipefail
 cd "$(dirname "$0")/.."

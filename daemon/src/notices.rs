@@ -110,7 +110,10 @@ impl Notices<'_> {
         let left_ms = until_ms.saturating_sub(self.now_ms);
         let left = format!("{} s", left_ms.div_ceil(1000));
         let (why, cure) = if self.view.stalled {
-            ("the disks do not respond", "Check the storage of all nodes")
+            (
+                "the disks do not respond or cannot be reached",
+                "Check the storage of all nodes and the network between them",
+            )
         } else {
             ("there is no quorum", "Start a standby or fix the network")
         };

@@ -56,7 +56,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             Role::Promoting { term } => self.promote(term),
             Role::Suspended { .. } if matches!(was, Role::Suspended { .. }) => {}
             Role::Suspended { .. } if facts.stalled => {
-                tracing::warn!("suspended: the disks do not respond; requests wait");
+                tracing::warn!("suspended: the disks do not respond or cannot be reached; requests wait");
             }
             Role::Suspended { .. } => {
                 tracing::warn!("suspended: there is no quorum; requests wait");
