@@ -38,6 +38,8 @@ fn parse_deadline(text: &str) -> std::result::Result<Duration, &'static str> {
 pub(crate) enum Interrupts<'a> {
     /// This is the node that is active at first. If another takes over meanwhile, the command is cancelled.
     Active,
+    /// Like `Active`, for a switchover to this node.
+    ActiveFor(&'a str),
     /// There is nothing to wait for while this node is a standby.
     Node(&'a str),
 }
@@ -68,6 +70,12 @@ async fn poll(daemon: &Daemon, interrupts: Interrupts<'_>, shown: &mut String) -
         let status = cluster(daemon).await?;
         let cluster = Cluster::of(&status);
         match (cluster.active().map(|node| node.name), interrupts) {
+            (_, Interrupts::ActiveFor(to)) if cluster.nodes.iter().all(|node| node.name != to) => {
+                return Err(cancelled(format!(
+                    "there is no node {to:?}; `holdfast status` lists the nodes"
+                )));
+            }
+            (Some(active), Interrupts::ActiveFor(to)) if active == to && first.is_none() => return Ok(()),
             (Some(active), Interrupts::Node(node)) if active != node => return Ok(()),
             (Some(active), _) if first.get_or_insert_with(|| active.to_owned()) != active => {
                 return Err(cancelled(format!("{active} has taken over meanwhile")));

@@ -29,11 +29,17 @@ pub struct Switchover {
 impl Switchover {
     pub fn run(self) -> Result<()> {
         block_on(async {
-            self.idle.wait(&self.target, Interrupts::Active).await?;
+            let to = self.node.or(self.to);
+            self.idle
+                .wait(
+                    &self.target,
+                    to.as_deref().map_or(Interrupts::Active, Interrupts::ActiveFor),
+                )
+                .await?;
             let daemon = Daemon::connect(self.target.resolve()?).await?;
             let mut client = daemon.client();
             let request = SwitchoverRequest {
-                to: self.node.or(self.to).unwrap_or_default(),
+                to: to.unwrap_or_default(),
             };
             // The first answer may wait for the first step.
             let mut events = daemon.answer(STEP_WITHIN, client.switchover(request)).await?;

@@ -72,6 +72,11 @@ pub fn load_without_keys(path: &Path) -> Result<Config, ConfigError> {
     check::config(&Document::read(path)?)
 }
 
+/// Like `load_without_keys`, as if `text` were the contents of the file.
+pub fn parse_without_keys(path: &Path, text: &str) -> Result<Config, ConfigError> {
+    check::config(&Document::of(path, text))
+}
+
 /// Like `load_without_keys`, with the sections `[web]` and `[alerts]` from the same reading of the file.
 pub fn load_with_monitoring(path: &Path) -> Result<(Config, monitoring::Monitoring), ConfigError> {
     check::complete(&Document::read(path)?)

@@ -76,6 +76,11 @@ fn planned_work_waits_for_zero_calls_and_a_fault_does_not() {
         assert!(pbx.alive());
     }
 
+    let refusal = holdfast(&first, "switchover n9 --when-idle").unwrap_err();
+    assert!(format!("{refusal:#}").contains("no node"), "{refusal:#}");
+    holdfast(&first, "pbx stop").unwrap();
+    holdfast(&first, "pbx restart --when-idle").unwrap();
+
     set_calls("3");
     let switch_over = |node: Node| start(move || holdfast(&node, "switchover --when-idle"));
     let waiting = switch_over(first.clone());
@@ -103,16 +108,28 @@ fn planned_work_waits_for_zero_calls_and_a_fault_does_not() {
 }
 
 #[test]
-fn a_restart_of_the_agent_stops_a_unit_that_was_renamed_in_the_file() {
+fn a_restarted_agent_outlasts_an_invalid_file_and_replaces_a_renamed_unit() {
     let lab = lab(with_pbx());
     let (first, pbx) = settled(&lab);
     let before = fs::read_to_string(first.files().config()).unwrap();
+    fs::write(
+        first.files().config(),
+        format!("{before}\n[[unit]]\nname = 'no-start'\n"),
+    )
+    .unwrap();
+    first.restart_agent().unwrap();
+    wait_status(&first, &["unit-reload-failed"]);
+    wait_unit(&first, "healthy");
+    assert!(pbx.alive());
+
     let after = before
         .replace("name = \"pbx\"", "name = \"renamed\"")
         .replace("name = 'pbx'", "name = 'renamed'");
     assert_ne!(before, after);
     fs::write(first.files().config(), after).unwrap();
     first.restart_agent().unwrap();
-    assert!(!pbx.alive());
-    wait_other(&lab, &first);
+    wait_gone(pbx);
+    wait_status(&first, &["renamed"]);
+    wait_unit(&first, "healthy");
+    assert!(holds_vip(&lab, first.name()));
 }

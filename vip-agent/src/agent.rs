@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use crate::handoff;
 use holdfast_config::{Config, Vip};
-use holdfast_proto::control::AgentReport;
+use holdfast_proto::control::{AgentReport, Calls};
 use tokio::runtime::{Builder, Handle};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -48,6 +49,7 @@ pub type Shutdown = oneshot::Receiver<()>;
 pub async fn run(config: Config, shutdown: Shutdown) -> Result<()> {
     let config = Arc::new(config);
     let helpers = Helpers::start(&config)?;
+    let socket = config.socket.clone();
     let (done, ended) = oneshot::channel();
     let thread = thread::Builder::new().name("vip".to_owned()).spawn(move || {
         // The receiver is there as long as this function's caller waits.
@@ -57,15 +59,19 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<()> {
         doing: "starting the thread that renews the VIP".to_owned(),
         source,
     })?;
-    ended.await.unwrap_or_else(|_| {
+    let is_finished = ended.await.unwrap_or_else(|_| {
         // The VIP expires, and what this process knew about the units is lost.
         error!("the thread that renews the VIP has panicked");
         holdfast_logging::flush();
         std::process::abort()
-    })
+    })?;
+    if is_finished {
+        handoff::remove(&socket);
+    }
+    Ok(())
 }
 
-fn run_thread(config: &Config, shutdown: Shutdown, helpers: Helpers) -> Result<()> {
+fn run_thread(config: &Config, shutdown: Shutdown, helpers: Helpers) -> Result<bool> {
     realtime::ask_for_priority();
     let runtime = Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|source| Error::Io {
@@ -77,6 +83,7 @@ fn run_thread(config: &Config, shutdown: Shutdown, helpers: Helpers) -> Result<(
 
 /// The loop's connections to the tasks on the ordinary runtime.
 struct Helpers {
+    policy: Policy,
     exits: ExitReporter,
     units: Units,
     vip_commands: CommandRunner,
@@ -103,26 +110,36 @@ impl Helpers {
                 let _ = events.send(Event::Address(AddressEvent::Changed { routing }));
             })?;
         }
-        let units_in_use = watch::Sender::new(config.units.clone());
-        crate::restart::listen(config.file.clone(), units_in_use.subscribe(), event_sender.clone())?;
+        crate::restart::listen(event_sender.clone())?;
         units::reap_orphans();
-        let builder = UnitBuilder::new(config);
+        // The previous agent's units are adopted first. A reload then turns them into those of the file.
+        let previous = handoff::load(&config.file, &config.socket).map(|previous| previous.units);
+        let has_predecessor = previous.is_some();
+        let adopted = Config {
+            units: previous.unwrap_or_else(|| config.units.clone()),
+            ..Config::clone(config)
+        };
+        let builder = UnitBuilder::new(&adopted);
         let units = Units::new(builder.current(), Handle::current(), event_sender.clone());
         let (mut surveyor, inventory) = Surveyor::new(&config.mount.path);
         surveyor.follow(builder.current());
         let reporter = Reporter::new(config, builder.current(), inventory);
         let ((reload_requests, requests), (results, reloads)) = (watch::channel(0), mpsc::channel(1));
-        let reloader = Reloader {
+        let mut reloader = Reloader {
             config: config.clone(),
             builder,
-            units_in_use,
             surveyor,
             hangups,
             requests,
             results,
         };
+        handoff::save(config, adopted.units.clone());
+        if has_predecessor {
+            reloader.begin();
+        }
         tokio::spawn(reloader.run());
         Ok(Self {
+            policy: Policy::from(&adopted),
             exits: ExitReporter::new(config.clone()),
             units,
             vip_commands: CommandRunner::new(config, event_sender.clone()),
@@ -178,7 +195,7 @@ impl Agent {
             None => None,
         };
         let now = clock::now();
-        let core = Core::new(Policy::from(config), now);
+        let core = Core::new(helpers.policy, now);
         let (reports, report_receiver) = watch::channel(helpers.reporter.report(&core, None, now));
         let follower = Follower {
             socket: config.socket.clone(),
@@ -208,6 +225,7 @@ impl Agent {
             phase: String::new(),
             notices: BTreeSet::new(),
         };
+        agent.advance_reload();
         // The first report must already state whether there is a gate, or the daemon would ask for an ungated lease.
         agent.check_gate().await;
         agent.tell();
@@ -215,7 +233,8 @@ impl Agent {
         Ok(agent)
     }
 
-    async fn run(mut self, mut shutdown: Shutdown) -> Result<()> {
+    /// Returns true if no unit is left for the next agent.
+    async fn run(mut self, mut shutdown: Shutdown) -> Result<bool> {
         let mut tick = std::pin::pin!(sleep(Duration::ZERO));
         self.notify.ready();
         while !self.ended() {
@@ -258,7 +277,7 @@ impl Agent {
         {
             watchdog.end();
         }
-        Ok(())
+        Ok(self.core.finished())
     }
 
     /// One event, and all that follows from it: duties on the address answer with events of their own at once, and what
@@ -379,10 +398,14 @@ impl Agent {
             .reporter
             .report(&self.core, self.vips.as_ref().and_then(Vips::gate_problem), now);
         let is_running = self.core.is_serving(now.boot) && self.core.units_healthy_since().is_some();
-        let report = AgentReport {
-            calls: self.units.count_calls(now.boot, is_running),
-            ..report
-        };
+        let mut calls = self.units.count_calls(now.boot, is_running);
+        if self.core.is_stopped_by_operator() {
+            calls = calls.map(|_| Calls {
+                count: Some(0),
+                ..Calls::default()
+            });
+        }
+        let report = AgentReport { calls, ..report };
         if report.phase != self.phase {
             info!("{}", report.phase);
             self.phase.clone_from(&report.phase);

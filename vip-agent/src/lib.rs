@@ -25,6 +25,7 @@ mod follow;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod gate;
+mod handoff;
 mod lease;
 mod link;
 mod neighbours;
@@ -46,6 +47,7 @@ pub use agent::{Shutdown, run};
 pub use arguments::Arguments;
 pub use clock::{BootMs, Now, UnixMs};
 pub use error::{Error, Result};
+pub use handoff::load_config;
 pub use lease::{Facts, Orders, Role, Standing};
 pub use realtime::lock_memory;
 pub use report::role_report;

@@ -15,7 +15,7 @@ fn main() -> anyhow::Result<()> {
     // A reload reads the file again, after the change of directory below.
     let file = std::path::absolute(&arguments.config).context("resolving the path of the configuration file")?;
     // This agent only talks to its own machine: a certificate that has expired must not take the address down.
-    let config = holdfast_config::load_without_keys(&file).inspect_err(|_| delay_restart())?;
+    let config = vip_agent::load_config(&file).inspect_err(|_| delay_restart())?;
     // A supervisor must hold nothing open on the mount, its working directory included.
     std::env::set_current_dir("/").context("changing to /")?;
     vip_agent::lock_memory();

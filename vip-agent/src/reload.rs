@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::handoff;
 use holdfast_config::{Config, Health, Unit, UnitControl};
 use rustix::fs::{Access, access};
 use tokio::signal::unix::Signal;
@@ -26,7 +27,7 @@ pub(crate) struct Reloader {
     /// The configuration that the agent started with. Only its units can change.
     pub config: Arc<Config>,
     pub builder: UnitBuilder,
-    pub units_in_use: watch::Sender<Vec<Unit>>,
+
     pub surveyor: Surveyor,
     pub hangups: Signal,
     pub requests: watch::Receiver<u64>,
@@ -34,24 +35,40 @@ pub(crate) struct Reloader {
 }
 
 impl Reloader {
+    /// Queues the reload that leads from the adopted units to those of the file, unless they are equal.
+    pub(crate) fn begin(&mut self) {
+        let adopted = self.builder.current().configs();
+
+        let read = read_units(&self.config, &adopted);
+        if read.as_ref() == Ok(&adopted) {
+            return;
+        }
+        let units = read.map(|units| self.apply(units));
+        // The channel is still empty.
+        let _ = self.results.try_send(Reload { revision: 0, units });
+    }
+
+    fn apply(&mut self, units: Vec<Unit>) -> UnitSet {
+        handoff::save(&self.config, units.clone());
+        let units = self.builder.rebuild(units);
+        self.surveyor.follow(&units);
+        units
+    }
+
     pub(crate) async fn run(mut self) {
         loop {
             tokio::select! {
                 _ = self.hangups.recv() => {}
                 Ok(()) = self.requests.changed() => {}
             }
-            let Ok(slot) = self.results.reserve().await else {
+            let Ok(slot) = self.results.clone().reserve_owned().await else {
                 return;
             };
             let revision = *self.requests.borrow_and_update();
             let (config, in_use) = (self.config.clone(), self.builder.current().configs());
             let read = spawn_blocking(move || read_units(&config, &in_use)).await;
             let units = read.unwrap_or_else(|error| Err(error.to_string()));
-            let units = units.map(|units| self.builder.rebuild(units));
-            if let Ok(units) = &units {
-                self.surveyor.follow(units);
-                self.units_in_use.send_replace(units.configs());
-            }
+            let units = units.map(|units| self.apply(units));
             slot.send(Reload { revision, units });
         }
     }

@@ -2,23 +2,18 @@
 
 use crate::core::Event;
 use crate::error::{Error, Result};
-use crate::units::{Systemd, needs_restart};
-use holdfast_config::Unit;
-use std::path::PathBuf;
+use crate::units::Systemd;
+
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tracing::info;
 
 /// `systemctl` has queued the jobs for all its arguments by then. The agent keeps working meanwhile.
 const JOBS_QUEUED_WITHIN: Duration = Duration::from_millis(300);
 
 /// Must be called inside a runtime.
-pub(crate) fn listen(
-    file: PathBuf,
-    units_in_use: watch::Receiver<Vec<Unit>>,
-    events: mpsc::UnboundedSender<Event>,
-) -> Result<()> {
+pub(crate) fn listen(events: mpsc::UnboundedSender<Event>) -> Result<()> {
     let mut restarts = signal(SignalKind::user_defined2()).map_err(|source| Error::Io {
         doing: "listening for SIGUSR2".to_owned(),
         source,
@@ -28,9 +23,6 @@ pub(crate) fn listen(
         // The mount ends with the daemon, and no agent would be there to stop the PBX gracefully.
         let event = if is_daemon_restarted_too().await {
             info!("SIGUSR2: shutting down gracefully, because the daemon is being restarted too");
-            Event::Shutdown
-        } else if !can_be_adopted(file, units_in_use).await {
-            info!("SIGUSR2: shutting down gracefully, because the configuration is invalid or starts other units");
             Event::Shutdown
         } else {
             info!("SIGUSR2: exiting for a restart");
@@ -48,16 +40,4 @@ async fn is_daemon_restarted_too() -> bool {
     }
     tokio::time::sleep(JOBS_QUEUED_WITHIN).await;
     Systemd::new("holdfast.service").has_job().await.unwrap_or(false)
-}
-
-/// The next agent knows only the units in the file. Any other unit would keep running without supervision.
-async fn can_be_adopted(file: PathBuf, units_in_use: watch::Receiver<Vec<Unit>>) -> bool {
-    let Ok(Ok(next)) = tokio::task::spawn_blocking(move || holdfast_config::load_without_keys(&file)).await else {
-        return false;
-    };
-    units_in_use.borrow().iter().all(|old| {
-        next.units
-            .iter()
-            .any(|new| new.name == old.name && !needs_restart(&old.control, &new.control))
-    })
 }

@@ -418,6 +418,11 @@ impl Core {
         self.pbx.is_stable(now)
     }
 
+    /// Returns true once `holdfast pbx stop` has been carried out.
+    pub(crate) fn is_stopped_by_operator(&self) -> bool {
+        self.orders.current().stopped && self.pbx.all_stopped()
+    }
+
     /// The revision of the last `holdfast pbx restart` for which all units have been stopped.
     pub fn restart_revision(&self) -> u64 {
         self.orders.restarted()
@@ -449,7 +454,7 @@ impl Core {
             Standing::Idle => "standby: making sure that the PBX is stopped and the VIP removed".to_owned(),
             Standing::Held => "held: the PBX is frozen and the VIP removed".to_owned(),
             Standing::Suspended if self.is_stalled(now) => {
-                "suspended: the disks stall; the PBX keeps running for the grace period".to_owned()
+                "suspended: writes stall; the PBX keeps running for the grace period".to_owned()
             }
             Standing::Suspended if self.promoting() => "promoting: waiting for a lease".to_owned(),
             Standing::Suspended => {

@@ -32,7 +32,7 @@ pub(crate) use compose::Compose;
 pub(crate) use environment::Environment;
 pub(crate) use reaper::reap_orphans;
 pub(crate) use runner::Runner;
-pub(crate) use set::{UnitBuilder, UnitSet, needs_restart};
+pub(crate) use set::{UnitBuilder, UnitSet};
 pub(crate) use systemd::Systemd;
 
 use crate::core::{Event, Verb};

@@ -118,7 +118,7 @@ fn keep(known: &Member, config: Unit) -> Member {
 }
 
 /// Only a change in what is started needs a restart. How a unit is watched and stopped can change while it runs.
-pub(crate) fn needs_restart(old: &UnitControl, new: &UnitControl) -> bool {
+fn needs_restart(old: &UnitControl, new: &UnitControl) -> bool {
     match (old, new) {
         (UnitControl::Command { start: old, .. }, UnitControl::Command { start: new, .. }) => old != new,
         (UnitControl::Compose(old), UnitControl::Compose(new)) => {
