@@ -384,8 +384,8 @@ fn a_tail_that_is_given_up_for_a_copy_is_told_of() {
     let unheard = alone.write_at(b"unheard", 0);
     let new = wait_other(&lab, &old);
     outrun_the_log(new.mnt());
-    assert!(unheard.within(PATIENCE).expect("its mount ends").is_err());
     lab.heal().unwrap();
+    assert!(unheard.within(PATIENCE).expect("its mount ends").is_err());
     wait_logged(&old, "holdfast", &["the resync discards the end", "/alone"]);
     wait_logged(&old, "holdfast", &["the resync is complete"]);
     wait_status(&old, &["a resync discarded the end of its log"]);
