@@ -35,6 +35,8 @@ pub enum Error {
     NotCarriedOut { why: String },
     #[error("{why}. Nothing was changed")]
     NotIdle { why: String },
+    #[error("{why}. Nothing was restarted")]
+    NotRestarted { why: String },
     #[error("starting the runtime")]
     Runtime(#[source] io::Error),
     #[error("writing the output")]

@@ -17,7 +17,7 @@ const ORDER_WITHIN: Duration = Duration::from_secs(10);
 /// The agents hear of a stored order at once, but a change of eligibility reaches the active node only with the next tick.
 /// A command waits this long, so that a `switchover` right after `clear` or `undrain` is not refused.
 const TAKES_EFFECT_WITHIN: Duration = Duration::from_millis(300);
-const POLL: Duration = Duration::from_millis(200);
+pub(crate) const POLL: Duration = Duration::from_millis(200);
 /// A command gives up waiting when nothing has been under way for this many polls in a row.
 const IDLE_POLLS_MAX: u32 = 50;
 /// A node waits up to 30 s between two attempts to give the role away.
@@ -31,12 +31,14 @@ pub enum Pbx {
     /// Start the PBX after `holdfast pbx stop`, and wait until it is healthy
     #[command(after_help = "Example:\n  holdfast pbx start")]
     Start(Target),
-    /// Stop and start the PBX on the active node. This interrupts all calls
+    /// Stop and start the PBX, which interrupts all calls, or only one of its units or services
     #[command(
         name = "restart",
-        after_help = "Examples:\n  holdfast pbx restart\n  holdfast pbx restart --when-idle --deadline 8h"
+        after_help = "Examples:\n  holdfast pbx restart\n  holdfast pbx restart gateway\n  holdfast pbx restart --when-idle --deadline 8h"
     )]
     RestartWhen {
+        /// A unit, a compose service, or UNIT/SERVICE [default: all units]
+        name: Option<String>,
         #[command(flatten)]
         idle: WhenIdle,
         #[command(flatten)]
@@ -86,7 +88,16 @@ impl Pbx {
                     let (daemon, _) = give(&target, &[(orders::STOP, false)]).await?;
                     wait_for_pbx(&daemon, "The PBX is running.", is_healthy).await
                 }
-                Self::RestartWhen { idle, target } => {
+                Self::RestartWhen {
+                    name: Some(name),
+                    idle,
+                    target,
+                } => crate::restart_part::run(&target, &name, &idle).await,
+                Self::RestartWhen {
+                    name: None,
+                    idle,
+                    target,
+                } => {
                     idle.wait(&target, Interrupts::Active).await?;
                     restart(&target).await
                 }
@@ -150,7 +161,7 @@ pub(crate) fn say(line: &str) -> Result<()> {
     output::print(&format!("{line}\n")).map(drop)
 }
 
-async fn give(target: &Target, set: &[(&str, bool)]) -> Result<(Daemon, Orders)> {
+pub(crate) async fn give(target: &Target, set: &[(&str, bool)]) -> Result<(Daemon, Orders)> {
     let daemon = Daemon::connect(target.resolve()?).await?;
     let request = OrderRequest {
         set: set.iter().map(|(key, on)| ((*key).to_owned(), *on)).collect(),

@@ -20,6 +20,9 @@ pub struct Switchover {
     /// The same as NODE
     #[arg(long, value_name = "NODE", conflicts_with = "node")]
     to: Option<String>,
+    /// Switch over even if the standby's files or images differ
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     idle: WhenIdle,
     #[command(flatten)]
@@ -40,6 +43,7 @@ impl Switchover {
             let mut client = daemon.client();
             let request = SwitchoverRequest {
                 to: to.unwrap_or_default(),
+                force: self.force,
             };
             // The first answer may wait for the first step.
             let mut events = daemon.answer(STEP_WITHIN, client.switchover(request)).await?;

@@ -155,6 +155,7 @@ impl Unit {
             after: None,
             needs_vip: true,
             calls_command: Vec::new(),
+            probe_services: std::collections::BTreeMap::new(),
             compare: Vec::new(),
         }
     }

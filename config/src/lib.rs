@@ -288,6 +288,8 @@ pub struct Unit {
     pub health: Option<Health>,
     /// The probes after the first.
     pub more_health: Vec<Health>,
+    /// The compose service that a probe tests, by the probe's position in `probes`.
+    pub probe_services: BTreeMap<usize, String>,
     pub health_every: Duration,
     /// A probe that has not answered within this time has failed.
     pub health_timeout: Duration,

@@ -49,6 +49,15 @@ async fn receive(shared: Arc<Shared>, mut reports: Streaming<AgentReport>, _here
     // One that stands still is as good as gone. If it goes on, it finds the connection cut and makes another one.
     while let Some(report) = next_report(&mut reports).await {
         shared.reload.hear(&report);
+        if shared.view().role.accepts() {
+            for (key, value) in &report.records {
+                shared.orders.set_value(
+                    format!("{}{key}", orders::RECORD_PREFIX),
+                    value.clone(),
+                    &shared.node().name,
+                );
+            }
+        }
         {
             let mut state = shared.agent_state();
             state.agent = Some(report);
@@ -107,6 +116,12 @@ fn lease_facts(shared: &Shared, view: &View) -> LeaseFacts {
         stop_revision: orders::revision(&given, orders::STOP),
         restart_revision: orders::revision(&given, orders::RESTART),
         clear_revision: orders::revision(&given, orders::CLEAR),
+        records: orders::below(&given, orders::RECORD_PREFIX)
+            .map(|(key, order)| (key, order.value.clone()))
+            .collect(),
+        part_restarts: orders::below(&given, orders::RESTART_PREFIX)
+            .map(|(key, order)| (key, order.revision))
+            .collect(),
         pbx_stable_elsewhere: shared.is_pbx_stable_elsewhere(),
         config_revision: shared.reload.revision(),
         vip_served_elsewhere: count_peers(shared, |role, agent| {

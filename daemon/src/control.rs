@@ -10,9 +10,7 @@ use holdfast_proto::control::{
     CheckEvent, CheckRequest, Classes, ClusterStatus, ClusterStatusRequest, Configuration, ConfigurationRequest,
     ListClassesRequest, NodeStatus, NodeStatusRequest, ScrubEvent, ScrubRequest, SwitchoverEvent, SwitchoverRequest,
 };
-use holdfast_replicator::clock::boottime_ms;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -23,10 +21,6 @@ pub(crate) struct ControlService {
     pub(crate) peers: Arc<Peers>,
     pub(crate) repairer: Arc<Repairer>,
 }
-
-/// How long a new active node may take until it serves.
-const SERVING_MS_MAX: u64 = 30_000;
-const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 type Events<T> = ReceiverStream<Result<T, Status>>;
 
@@ -141,7 +135,7 @@ impl Control for ControlService {
         match self.elsewhere()? {
             None => {
                 let (shared, peers) = (self.shared.clone(), self.peers.clone());
-                tokio::spawn(switchover(shared, peers, request.into_inner().to, events));
+                tokio::spawn(crate::switchover::run(shared, peers, request.into_inner(), events));
             }
             Some(mut active) => forward(active.switchover(request.into_inner()).await?.into_inner(), events),
         }
@@ -164,76 +158,4 @@ pub(crate) fn forward<T: Send + 'static>(mut from: tonic::Streaming<T>, to: mpsc
             }
         }
     });
-}
-
-async fn switchover(
-    shared: Arc<Shared>,
-    peers: Arc<Peers>,
-    to: String,
-    events: mpsc::Sender<Result<SwitchoverEvent, Status>>,
-) {
-    let step = |step: String| {
-        Ok(SwitchoverEvent {
-            step,
-            done: false,
-            active: String::new(),
-        })
-    };
-    let from = shared.node().name.clone();
-    let to = Some(to).filter(|to| !to.is_empty());
-    let mut handing_over = std::pin::pin!(shared.handle.switch_over(to));
-    // The first step is announced only when the switchover has begun, because the request may be refused.
-    let has_begun = || shared.view().handover.is_some();
-    let is_anothers = has_begun();
-    let ended = loop {
-        match tokio::time::timeout(LOOK_EVERY, &mut handing_over).await {
-            Ok(outcome) => break Some(outcome),
-            Err(_) if has_begun() && !is_anothers => break None,
-            Err(_) => {}
-        }
-    };
-    if !matches!(ended, Some(Err(_))) {
-        let stopping = format!("{from}: stopping the PBX gracefully and releasing the VIP");
-        let _ = events.send(step(stopping)).await;
-    }
-    let outcome = match ended {
-        Some(outcome) => outcome,
-        None => handing_over.await,
-    };
-    let last = match outcome {
-        Ok(active) => {
-            let _ = events.send(step(format!("{active} has taken the active role"))).await;
-            serving(&shared, &peers, active).await
-        }
-        Err(why) => Err(Status::failed_precondition(why.to_string())),
-    };
-    let _ = events.send(last).await;
-}
-
-/// Says so when the new active node serves the files and has the address: who asked for it would go there now. The PBX's units
-/// may take longer.
-async fn serving(shared: &Shared, peers: &Peers, active: String) -> Result<SwitchoverEvent, Status> {
-    let until_ms = boottime_ms() + SERVING_MS_MAX;
-    let is_serving = |status: &NodeStatus| {
-        status.writable && (shared.config.vip.is_none() || status.agent.as_ref().is_some_and(|report| report.vip_held))
-    };
-    while boottime_ms() < until_ms {
-        if let Some(mut client) = peers.client(&active) {
-            let answer = tokio::time::timeout(LOOK_EVERY * 20, client.get_node_status(NodeStatusRequest {})).await;
-            if let Ok(Ok(status)) = answer
-                && is_serving(status.get_ref())
-            {
-                return Ok(SwitchoverEvent {
-                    step: String::new(),
-                    done: true,
-                    active,
-                });
-            }
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
-    Err(Status::deadline_exceeded(format!(
-        "{active} has the active role, but after {} s it does not serve the files or hold the VIP; `holdfast status` shows why",
-        SERVING_MS_MAX / 1000
-    )))
 }

@@ -46,6 +46,7 @@ mod software;
 mod space;
 mod status;
 mod stop;
+mod switchover;
 mod web;
 pub mod words;
 

@@ -141,8 +141,8 @@ impl Notices<'_> {
         let differences = self.shared.software_differences();
         if !differences.is_empty() {
             let what = format!("software differs from the active node: {}", differences.join("; "));
-            let advice = "Pull or load the same images, and copy the files. Until then this node takes over only if no \
-                          matching node can.";
+            let advice = "Copy them from the active node, images with `docker save ID | ssh NODE docker load`. Do not pull. \
+                          Until then this node takes over only if no matching node can, or with `holdfast switchover --force`.";
             self.alarm(catalog::SOFTWARE_DIFFERS, what, advice);
         }
     }

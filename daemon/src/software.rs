@@ -2,7 +2,7 @@
 
 use holdfast_proto::control::Software;
 
-const MISSING: &str = "missing";
+pub(crate) const MISSING: &str = "missing";
 
 /// Names each item that differs. An item whose digest is unknown on either node is not judged, and neither is a node
 /// that has reported nothing yet.
@@ -16,12 +16,26 @@ pub(crate) fn differences(own: &[Software], active: &[Software]) -> Vec<String> 
         match (digest, theirs.digest.as_str()) {
             ("", _) | (_, "") => None,
             (here, there) if here == there => None,
+            _ if ours.is_some_and(|ours| !ours.content.is_empty() && ours.content == theirs.content) => None,
+            (here, id) if !theirs.content.is_empty() => {
+                let state = if here == MISSING { "is missing" } else { "differs" };
+                Some(format!(
+                    "{name} {state} (id {:.12} on the active node)",
+                    id.trim_start_matches("sha256:")
+                ))
+            }
             (MISSING, _) => Some(format!("{name} is missing")),
             (_, MISSING) => Some(format!("{name} is missing on the active node")),
             _ => Some(format!("{name} differs")),
         }
     };
-    active.iter().filter_map(compare).collect()
+    // Many services may share one image.
+    let mut named = std::collections::BTreeSet::new();
+    active
+        .iter()
+        .filter_map(compare)
+        .filter(|text| named.insert(text.clone()))
+        .collect()
 }
 
 #[cfg(test)]
@@ -33,8 +47,29 @@ mod tests {
             key: index.to_string(),
             name: format!("item {index}"),
             digest: (*digest).to_owned(),
+            ..Software::default()
         };
         digests.iter().enumerate().map(item).collect()
+    }
+
+    #[test]
+    fn images_are_compared_by_content_and_named_once() {
+        let images = |id, content: &str| {
+            let image = |item| Software {
+                name: "pbx:22".into(),
+                content: content.into(),
+                ..item
+            };
+            Vec::from_iter(items(&[id; 3]).into_iter().map(image))
+        };
+        let active = images("sha256:1", "same");
+        assert!(differences(&images("sha256:2", "same"), &active).is_empty());
+        // An older release reports only the id.
+        assert!(differences(&images("sha256:1", ""), &active).is_empty());
+        assert_eq!(
+            differences(&images("sha256:2", "other"), &active),
+            ["pbx:22 differs (id 1 on the active node)"]
+        );
     }
 
     #[test]

@@ -23,6 +23,7 @@ fn report() -> control::AgentReport {
         vip_held: true,
         released_term: 6,
         units: vec![control::UnitStatus {
+            services: Vec::new(),
             name: "db".into(),
             state: "healthy".into(),
             detail: "detail".into(),
@@ -343,7 +344,13 @@ fn kinds() -> Vec<Kind> {
                 quick: true,
             },
         ),
-        kind("switchover-request", control::SwitchoverRequest { to: "n2".into() }),
+        kind(
+            "switchover-request",
+            control::SwitchoverRequest {
+                to: "n2".into(),
+                force: false,
+            },
+        ),
         kind(
             "switchover-event",
             control::SwitchoverEvent {

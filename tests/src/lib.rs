@@ -6,6 +6,8 @@
 pub mod bench;
 pub mod clock;
 #[cfg(feature = "clusters")]
+pub mod containers;
+#[cfg(feature = "clusters")]
 pub mod demo;
 #[cfg(feature = "clusters")]
 pub mod faults;
@@ -13,6 +15,8 @@ pub mod faults;
 pub mod lab;
 #[cfg(feature = "clusters")]
 pub mod machines;
+#[cfg(feature = "clusters")]
+pub mod packages;
 #[cfg(feature = "clusters")]
 pub mod phones;
 #[cfg(feature = "clusters")]

@@ -1,6 +1,6 @@
 //! A compose unit on three real Docker engines.
 
-mod engine;
+mod portsip;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,9 +10,12 @@ use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status};
 use holdfast_tests::process::{ProcessId, run_ok};
 use rustix::process::Signal;
 
-use self::engine::Engine;
 use crate::common::skip::skip;
 use crate::common::{PATIENCE, content, lab, ready, seconds, status, wait_other, wait_status};
+use holdfast_tests::containers::{
+    self,
+    engine::{self, Engine},
+};
 
 const UNIT: &str = r#"
 [[unit]]
@@ -34,7 +37,7 @@ struct Cluster {
 
 impl Cluster {
     /// Nodes n1 and n2 have Compose as a plug-in of `docker`. Node n3 has to find `docker-compose`.
-    fn up(compose: &Path) -> Self {
+    fn up(compose: &Path, file: &str, unit: &str) -> Self {
         let files = tempfile::tempdir().unwrap();
         for node in ["n1", "n2"] {
             let plugins = files.path().join(node).join("cli-plugins");
@@ -44,40 +47,17 @@ impl Cluster {
         let docker_config = format!("{}/{{node}}", files.path().display());
         let options = LabOptions::default().env("PATH", &engine::path());
         let lab = lab(options.env("DOCKER_CONFIG", &docker_config));
-        fs::create_dir(ready(&lab).mnt().join("pbx")).unwrap();
-        lab.wait_all_up_to_date(PATIENCE).unwrap();
-
-        // The unit is configured only once there are engines to run it.
-        lab.nodes().iter().for_each(|node| node.kill().unwrap());
-        let engines: Vec<Engine> = lab.nodes().iter().map(Engine::start).collect();
-        let cluster = Self { engines, lab, files };
-        cluster.load_image();
-        for node in cluster.lab.nodes() {
-            fs::create_dir_all(node.dir().join("pbx/faults")).unwrap();
-            fs::write(
-                node.dir().join("pbx/compose.yml"),
-                include_str!("containers/compose.yml"),
-            )
-            .unwrap();
-            let mut config: toml::Table = fs::read_to_string(node.files().config()).unwrap().parse().unwrap();
-            let unit = UNIT.replace("{dir}", node.dir().to_str().unwrap());
-            config.extend(unit.parse::<toml::Table>().unwrap());
-            fs::write(node.files().config(), config.to_string()).unwrap();
-            node.start().unwrap();
-        }
-        cluster
+        let engines = containers::install(&lab, file, unit).unwrap();
+        Self { engines, lab, files }
     }
 
-    /// The image is imported once and copied, because each import gets another id.
-    fn load_image(&self) {
-        let (tree, image) = (self.files.path().join("tree.tar"), self.files.path().join("image.tar"));
-        engine::write_image(&tree);
-        self.engines.iter().for_each(Engine::wait_ready);
-        self.engines[0].docker(&format!("import {} pbx:22", tree.display()));
-        self.engines[0].docker(&format!("save --output {} pbx:22", image.display()));
-        for engine in &self.engines[1..] {
-            engine.docker(&format!("load --input {}", image.display()));
+    /// Points the tag to another image, as a pull would.
+    fn move_tag(&self, node: &Node) {
+        let tree = self.files.path().join("new.tar");
+        if !tree.exists() {
+            engine::write_image(&tree, "new");
         }
+        self.engine(node).docker(&format!("import {} pbx:22", tree.display()));
     }
 
     fn engine(&self, node: &Node) -> &Engine {
@@ -150,12 +130,10 @@ fn holdfast(node: &Node, arguments: &[&str]) {
 
 #[test]
 fn only_a_critical_container_causes_a_failover() {
-    let path = std::env::var_os("PATH").unwrap();
-    let mut candidates = std::env::split_paths(&path).map(|directory| directory.join("docker-compose"));
-    let Some(compose) = candidates.find(|program| program.is_file()) else {
-        return skip("docker-compose is not installed (conda-forge has it)");
+    let Some(compose) = containers::compose_program() else {
+        return skip(containers::NO_COMPOSE);
     };
-    let cluster = Cluster::up(&compose);
+    let cluster = Cluster::up(&compose, include_str!("containers/compose.yml"), UNIT);
     let first = ready(&cluster.lab);
     services_start_in_order_and_a_one_shot_service_completes(&cluster, &first);
     a_hold_restarts_no_container(&cluster, &first);
@@ -240,6 +218,9 @@ fn a_hung_container_is_restarted_and_then_fails_over(cluster: &Cluster, node: &N
 
     // This service has no health check, and Docker goes on calling it running.
     cluster.engine(node).docker("kill --signal STOP callmanager");
+    wait(node, "the restart", || starts(node, "voicemail") == 3);
+    cluster.wait_serving(node, &LONG_RUNNING);
+    cluster.engine(node).docker("kill --signal STOP callmanager");
     cluster.wait_failover(node)
 }
 
@@ -273,10 +254,6 @@ fn a_standby_is_watched(cluster: &Cluster, active: &Node, standby: &Node) {
     wait_status(active, &["found running"]);
     cluster.wait_nothing_runs(standby);
     engine.docker("rm initdt");
-
-    assert!(!status(active).contains("pbx:22"), "{}", status(active));
-    engine.docker(&format!("import {}/tree.tar pbx:22", cluster.files.path().display()));
-    wait_status(active, &[standby.name(), "the image pbx:22 of service"]);
 
     let file = standby.dir().join("pbx/compose.yml");
     fs::write(&file, fs::read_to_string(&file).unwrap().replace("databoard", "ai")).unwrap();

@@ -202,3 +202,65 @@ fn a_standby_with_other_files_is_named_and_takes_over_only_if_no_other_can() {
     let last = wait_other(&lab, matching);
     wait_unit(&lab, &last, "healthy");
 }
+
+/// A control script that trusts its pid file on the mount. Its third argument stands for the version of the PBX.
+const CONTROL: &str = r#"
+pid=$(cat "$2/pbx.pid" 2>/dev/null)
+runs() { [ -n "$pid" ] && grep -qs '^State:.[RSD]' "/proc/$pid/status"; }
+case $1 in
+start) runs || { setsid sleep "${3:-100000}" </dev/null >/dev/null 2>&1 & echo $! >"$2/pbx.pid"; } ;;
+stop) ! runs || kill "$pid" ;;
+status) runs ;;
+esac
+"#;
+
+#[test]
+fn fencing_finds_a_pbx_that_was_started_by_hand_and_spares_the_process_of_a_stale_pid_file() {
+    let commands = ["start", "stop", "status"]
+        .map(|verb| format!("{verb} = ['/bin/sh', '-c', {CONTROL:?}, 'control', '{verb}', '{{dir}}/mnt']\n"));
+    let (lab, first) = lab_with(&format!(
+        "[[unit]]\nname = 'pbx'\nhealth_every_ms = 200\n{}",
+        commands.concat()
+    ));
+    let pid_file = |node: &Node| node.mnt().join("pbx.pid");
+    let pbx = |node: &Node| ProcessId::of(fs::read_to_string(pid_file(node)).unwrap().trim().parse().unwrap()).unwrap();
+    let restart_by_hand = |node: &Node, version| {
+        pause(seconds(1));
+        holdfast(node, "maintenance on").unwrap();
+        for (verb, state) in [("stop", "stopped"), ("start", "healthy")] {
+            node.exec_within(
+                &[
+                    "sh",
+                    "-c",
+                    CONTROL,
+                    "control",
+                    verb,
+                    node.mnt().to_str().unwrap(),
+                    version,
+                ],
+                PATIENCE,
+            )
+            .unwrap();
+            wait_unit(&lab, node, state);
+        }
+        holdfast(node, "maintenance off").unwrap();
+        pbx(node)
+    };
+    let by_hand = restart_by_hand(&first, "100000");
+    let mut unrelated = first.command("sleep").unwrap().arg("1000").spawn().unwrap();
+    fs::write(pid_file(&first), unrelated.id().to_string()).unwrap();
+    lab.cut(first.name()).unwrap();
+    let second = wait_other(&lab, &first);
+    lab.heal().unwrap();
+    crate::takeover::wait_gone(by_hand);
+    wait_unit(&lab, &second, "healthy");
+    assert_ne!(pbx(&second).pid.cast_unsigned(), unrelated.id());
+
+    let upgraded = restart_by_hand(&second, "200000");
+    wait_status(&second, &["outside its cgroup"]);
+    holdfast(&second, "pbx restart pbx").unwrap();
+    assert!(!upgraded.alive());
+    assert_eq!(unrelated.try_wait().unwrap(), None);
+    unrelated.kill().unwrap();
+    unrelated.wait().unwrap();
+}

@@ -134,6 +134,24 @@ fn idle_tcp_clients_are_reset_after_a_switchover_and_after_a_cut() {
 }
 
 #[test]
+fn a_tcp_client_is_reset_only_when_its_port_listens_again() {
+    let lab = lab(LabOptions::default());
+    let old = ready(&lab);
+    let _listener = listen(&lab, &old);
+    let mut client = lab
+        .client_netns()
+        .run(|| Ok(TcpStream::connect((lab.vip(), 5061))?))
+        .unwrap();
+    client.set_read_timeout(Some(seconds(4))).unwrap();
+    pause(seconds(1));
+    lab.cut(old.name()).unwrap();
+    let new = wait_other(&lab, &old);
+    assert_eq!(client.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
+    let _listener = listen(&lab, &new);
+    assert_eq!(client.read(&mut [0]).unwrap_err().kind(), ErrorKind::ConnectionReset);
+}
+
+#[test]
 fn each_of_two_vips_on_one_interface_is_the_source_for_its_own_network() {
     let lab = lab(LabOptions::default().set("vip.additional_addresses", vec!["192.168.5.10/24 dev eth0"]));
     let active = ready(&lab);

@@ -30,7 +30,7 @@ use crate::realtime;
 use crate::reload::{Reload, Reloader};
 use crate::report::Reporter;
 use crate::software::Surveyor;
-use crate::units::{self, UnitBuilder, UnitSet, Units};
+use crate::units::{self, ClusterView, UnitBuilder, UnitSet, Units};
 use crate::vip_commands::CommandRunner;
 use crate::vips::Vips;
 use crate::watchdog::Watchdog;
@@ -88,6 +88,8 @@ struct Helpers {
     units: Units,
     vip_commands: CommandRunner,
     served_vips: watch::Sender<Vec<IpAddr>>,
+    pbx_is_up: watch::Sender<bool>,
+    cluster: Arc<ClusterView>,
     reporter: Reporter,
     event_sender: mpsc::UnboundedSender<Event>,
     events: mpsc::UnboundedReceiver<Event>,
@@ -119,7 +121,8 @@ impl Helpers {
             units: previous.unwrap_or_else(|| config.units.clone()),
             ..Config::clone(config)
         };
-        let builder = UnitBuilder::new(&adopted);
+        let (cluster, pbx_is_up) = (Arc::new(ClusterView::default()), watch::Sender::new(false));
+        let builder = UnitBuilder::new(&adopted, cluster.clone());
         let units = Units::new(builder.current(), Handle::current(), event_sender.clone());
         let (mut surveyor, inventory) = Surveyor::new(&config.mount.path);
         surveyor.follow(builder.current());
@@ -143,7 +146,9 @@ impl Helpers {
             exits: ExitReporter::new(config.clone()),
             units,
             vip_commands: CommandRunner::new(config, event_sender.clone()),
-            served_vips: connections::start(config.socket.clone()),
+            served_vips: connections::start(config.socket.clone(), pbx_is_up.subscribe()),
+            pbx_is_up,
+            cluster,
             reporter,
             event_sender,
             events,
@@ -169,6 +174,8 @@ struct Agent {
     vip_addresses: Vec<IpAddr>,
     vip_commands: CommandRunner,
     served_vips: watch::Sender<Vec<IpAddr>>,
+    pbx_is_up: watch::Sender<bool>,
+    cluster: Arc<ClusterView>,
     check_gate_at: BootMs,
     units: Units,
     reporter: Reporter,
@@ -209,6 +216,8 @@ impl Agent {
             vip_addresses: vip_addresses(config),
             vip_commands: helpers.vip_commands,
             served_vips: helpers.served_vips,
+            pbx_is_up: helpers.pbx_is_up,
+            cluster: helpers.cluster,
             check_gate_at: BootMs(0),
             units: helpers.units,
             reporter: helpers.reporter,
@@ -246,6 +255,9 @@ impl Agent {
                 Some(event) = self.events.recv() => event,
                 () = &mut tick => Event::Tick,
             };
+            if let Event::Facts(facts) = &event {
+                self.cluster.hear(facts, clock::now());
+            }
             let is_tick = matches!(event, Event::Tick);
             if let (Event::Address(AddressEvent::Changed { .. }), Some(vips)) = (&event, &mut self.vips) {
                 vips.changed();
@@ -405,7 +417,9 @@ impl Agent {
                 ..Calls::default()
             });
         }
-        let report = AgentReport { calls, ..report };
+        let mut report = AgentReport { calls, ..report };
+        report.records.extend(self.cluster.changed_records());
+        self.pbx_is_up.send_replace(is_running);
         if report.phase != self.phase {
             info!("{}", report.phase);
             self.phase.clone_from(&report.phase);

@@ -2,6 +2,7 @@
 //!
 //! A daemon that hangs, or a connection that is cut, needs no case of its own: the lease known last runs out.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use holdfast_proto::control::{LeaseFacts, Role as WireRole};
@@ -72,6 +73,12 @@ pub struct Facts {
     pub orders: Orders,
     /// Another node is active, and its PBX has been healthy for a whole restart window.
     pub stable_elsewhere: bool,
+    /// The name of this node.
+    pub node: String,
+    /// What the active nodes have recorded about images and probes.
+    pub records: HashMap<String, String>,
+    /// The revision of each `holdfast pbx restart NAME`, by `UNIT` or `UNIT/SERVICE`.
+    pub part_restarts: HashMap<String, u64>,
 }
 
 impl Facts {
@@ -98,6 +105,9 @@ impl Facts {
                 clear_revision: wire.clear_revision,
             },
             stable_elsewhere: wire.pbx_stable_elsewhere,
+            node: wire.node.clone(),
+            records: wire.records.clone(),
+            part_restarts: wire.part_restarts.clone(),
         }
     }
 
@@ -169,6 +179,9 @@ mod tests {
             stable_elsewhere: false,
             hold: Duration::ZERO,
             stalled: false,
+            node: String::new(),
+            records: HashMap::new(),
+            part_restarts: HashMap::new(),
             mount: None,
         }
     }

@@ -6,7 +6,7 @@ use holdfast_config::{Config, Vip, units_fingerprint, units_summary};
 use holdfast_proto::control::{AgentReport, Notice, UnitStatus, UnitsConfig};
 use tokio::sync::watch;
 
-use crate::clock::{BootMs, Now, UnixMs};
+use crate::clock::{Now, UnixMs};
 use crate::core::{COMMAND_PAUSE, Core};
 use crate::software::Inventory;
 use crate::units::UnitSet;
@@ -60,7 +60,10 @@ impl Reporter {
     pub(crate) fn report(&self, core: &Core, gate_problem: Option<&str>, now: Now) -> AgentReport {
         let inventory = self.inventory.borrow().clone();
         AgentReport {
-            units: units(core, now.boot),
+            units: core.units(now.boot).into_iter().map(unit_status).collect(),
+            records: core.changed_records(),
+            part_restarts: core.part_restarts(),
+            restarts_parts: true,
             phase: core.phase(now.boot),
             vip_since_unix_ms: millis(core.vip_since()),
             vip: self.vips.first().cloned().unwrap_or_default(),
@@ -119,15 +122,15 @@ fn units_config(units: &UnitSet) -> UnitsConfig {
     }
 }
 
-fn units(core: &Core, now: BootMs) -> Vec<UnitStatus> {
-    let status = |unit: crate::core::UnitReport| UnitStatus {
+fn unit_status(unit: crate::core::UnitReport) -> UnitStatus {
+    UnitStatus {
         name: unit.name,
         state: unit.state.to_owned(),
         detail: unit.detail,
         since_unix_ms: unit.since.0,
         non_critical: !unit.critical,
-    };
-    core.units(now).into_iter().map(status).collect()
+        services: unit.services.into_iter().map(unit_status).collect(),
+    }
 }
 
 fn notices(core: &Core) -> Vec<Notice> {

@@ -1,7 +1,7 @@
 //! Finds out which software this node would start, so that the daemon can compare it between the nodes.
 //!
-//! The same round keeps each compose unit's view of its file current, and collects the problems that would make a start
-//! fail. It runs on the ordinary runtime and reads nothing from the mount for `compare`.
+//! The same round keeps each compose unit's view of its file current, prepares its containers, and collects the problems
+//! that would make a start fail. It runs on the ordinary runtime and reads nothing from the mount for `compare`.
 
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -18,11 +18,10 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::clock;
 use crate::core::id;
-use crate::units::{Compose, Problem, Runner, UnitSet};
+use crate::units::{Problem, Runner, UnitSet};
 
 const EVERY: Duration = Duration::from_secs(5);
-/// A compose file is resolved at least once in this many rounds, because the files that it includes are not watched.
-const RESOLVE_EVERY_ROUNDS: u32 = 60;
+
 const MISSING: &str = "missing";
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -54,9 +53,9 @@ impl Surveyor {
         let surveys = units.0.iter().map(|member| Survey {
             unit: member.config.name.clone(),
             runner: member.runner.clone(),
+            critical: member.config.critical,
             mount: self.mount.clone(),
             paths: member.config.compare.iter().map(|path| (path.clone(), None)).collect(),
-            resolved: None,
         });
         self.task.iter().for_each(JoinHandle::abort);
         self.task = Some(tokio::spawn(take_inventory(surveys.collect(), self.inventory.clone())));
@@ -95,26 +94,41 @@ fn notice(unit: &str, problem: Problem, earlier: &[Notice]) -> Notice {
 /// What is remembered about one unit between rounds.
 struct Survey {
     unit: String,
+    critical: bool,
     runner: Arc<Runner>,
     mount: PathBuf,
     paths: Vec<(PathBuf, Option<Digest>)>,
-    /// The stamps of the compose file and its `.env` when they were last resolved, and the rounds since then.
-    resolved: Option<([Option<Hash>; 2], u32)>,
 }
 
 impl Survey {
     async fn round(&mut self) -> (Vec<Software>, Vec<Problem>) {
         let (runner, mut software) = (self.runner.clone(), Vec::new());
         if let Some(compose) = runner.compose() {
-            self.refresh(compose).await;
+            // A file on the mount can be read only where the unit runs.
+            let is_local = !compose.file().starts_with(&self.mount);
+            if is_local || compose.runs().await.unwrap_or(false) {
+                compose.refresh().await;
+            }
             compose.patrol().await;
+            if is_local {
+                compose.prepare().await;
+            }
             software.extend(compose.images().await.into_iter().map(|image| {
+                let (digest, content) = match image.found {
+                    Some(Some(found)) => (found.id, found.content),
+                    Some(None) => (MISSING.to_owned(), String::new()),
+                    None => Default::default(),
+                };
                 Software {
                     key: format!("{}/image/{}", self.unit, image.service),
-                    name: format!("the image {} of service {}", image.name, image.service),
-                    digest: image
-                        .id
-                        .map_or_else(String::new, |id| id.unwrap_or_else(|| MISSING.to_owned())),
+                    name: format!(
+                        "the image {}{}",
+                        image.name,
+                        if image.is_pinned { " that last ran" } else { "" }
+                    ),
+                    digest,
+                    content,
+                    required: image.critical && self.critical,
                 }
             }));
         }
@@ -129,28 +143,11 @@ impl Survey {
                     Ok(Ok(None)) => MISSING.to_owned(),
                     _ => String::new(),
                 },
+                ..Software::default()
             });
         }
         let problems = spawn_blocking(move || runner.problems()).await;
         (software, problems.unwrap_or_default())
-    }
-
-    /// Resolves the compose file if it may have changed. That runs a program, so it is not done in every round.
-    async fn refresh(&mut self, compose: &Compose) {
-        let file = compose.file().to_owned();
-        // A file on the mount can be read only where the unit runs.
-        if file.starts_with(&self.mount) && !compose.runs().await.unwrap_or(false) {
-            return;
-        }
-        let stamps = spawn_blocking(move || {
-            let stamp = |path: &Path| hash_tree(path, None, hash_metadata).ok();
-            [stamp(&file), stamp(&file.with_file_name(".env"))]
-        });
-        let Ok(stamps) = stamps.await else { return };
-        self.resolved = match self.resolved {
-            Some((known, rounds)) if known == stamps && rounds < RESOLVE_EVERY_ROUNDS => Some((known, rounds + 1)),
-            _ => compose.refresh().await.ok().map(|()| (stamps, 0)),
-        };
     }
 }
 

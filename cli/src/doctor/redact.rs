@@ -133,7 +133,11 @@ impl Redactor {
         match value {
             Value::Table(table) => {
                 for (name, value) in table.iter_mut() {
-                    self.value(format!("{key}.{name}").trim_start_matches('.'), value);
+                    match name.as_str() {
+                        "service" if key.starts_with("unit.health_") => self.value("unit.name", value),
+                        "target" if key.starts_with("unit.health_") => self.value(key, value),
+                        _ => self.value(format!("{key}.{name}").trim_start_matches('.'), value),
+                    }
                 }
             }
             Value::Array(words) if COMMANDS.contains(&key) && words.iter().all(Value::is_str) => self.command(words),

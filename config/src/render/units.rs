@@ -108,6 +108,11 @@ fn probes(out: &mut String, unit: &Unit) {
             Health::Http(url) => ("health_http", quoted(url)),
             Health::Sip(target) => ("health_sip", quoted(&target.to_string())),
         })
+        .enumerate()
+        .map(|(position, (key, target))| match unit.probe_services.get(&position) {
+            Some(service) => (key, format!("{{ service = {}, target = {target} }}", quoted(service))),
+            None => (key, target),
+        })
         .collect();
     for key in ["health_command", "health_tcp", "health_http", "health_sip"] {
         let of_key = written.iter().filter(|(other, _)| *other == key);

@@ -74,13 +74,20 @@ impl Entry<'_> {
         let parse = |name: &str| is_identifier(name).then(|| name.to_owned());
         let name = self.document.required(&self.key("name"), raw.name.take(), what, parse);
         let default = Unit::new(&name.unwrap_or_default(), self.control(&mut raw));
-        let mut probes = self.probes(&mut raw).into_iter();
+        let probes = self.probes(&mut raw, matches!(default.control, crate::UnitControl::Compose(_)));
+        let probe_services = probes
+            .iter()
+            .enumerate()
+            .filter_map(|(position, (_, service))| Some((position, service.clone()?)))
+            .collect();
+        let mut probes = probes.into_iter().map(|(probe, _)| probe);
         let ms = |name: &str, value, default, range| self.document.millis(&self.key(name), value, default, range);
         let count = |name: &str, value, default, range| self.document.number(&self.key(name), value, default, range);
         let compare = raw.compare.into_iter().flatten();
         Unit {
             health: probes.next(),
             more_health: probes.collect(),
+            probe_services,
             health_every: ms(
                 "health_every_ms",
                 raw.health_every_ms,

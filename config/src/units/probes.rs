@@ -3,6 +3,7 @@
 use std::fmt;
 use std::net::{Ipv6Addr, SocketAddr};
 
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use toml::Value;
 
@@ -14,19 +15,29 @@ const TCP: &str = "an IP address and a port, such as \"127.0.0.1:5060\"";
 const HTTP: &str = "http://HOST:PORT/PATH without TLS, such as \"http://127.0.0.1:8080/health\"";
 const SIP: &str = "udp, tcp or tls, a host and a port, such as \"udp:192.168.1.130:5060\"";
 
+/// A probe as the file has it.
+#[derive(Deserialize)]
+#[serde(untagged, deny_unknown_fields)]
+enum Written<T> {
+    OfUnit(T),
+    OfService { service: String, target: T },
+}
+
 impl Entry<'_> {
-    pub(super) fn probes(&self, raw: &mut raw::Unit) -> Vec<Health> {
-        let commands = self
-            .one_or_more("health_command", raw.health_command.take(), COMMAND)
-            .into_iter();
-        let commands = commands.map(|command| self.command("health_command", Some(command)));
-        let mut probes: Vec<Health> = commands
-            .filter(|command| !command.is_empty())
-            .map(Health::Command)
+    /// Returns each probe with the service that it names.
+    pub(super) fn probes(&self, raw: &mut raw::Unit, has_services: bool) -> Vec<(Health, Option<String>)> {
+        let commands = self.targets("health_command", raw.health_command.take(), COMMAND, has_services);
+        let mut probes: Vec<_> = commands
+            .into_iter()
+            .map(|(command, service)| (self.command("health_command", Some(command)), service))
+            .filter(|(command, _)| !command.is_empty())
+            .map(|(command, service)| (Health::Command(command), service))
             .collect();
         let mut add = |name, value, what, parse: fn(&str) -> Option<Health>| {
-            let texts = self.one_or_more(name, value, what).into_iter();
-            probes.extend(texts.filter_map(|text| self.string(name, Some(text), what, parse)));
+            let texts = self.targets(name, value, what, has_services).into_iter();
+            probes.extend(
+                texts.filter_map(|(text, service)| Some((self.string(name, Some(text), what, parse)?, service))),
+            );
         };
         add("health_tcp", raw.health_tcp.take(), TCP, tcp);
         add("health_http", raw.health_http.take(), HTTP, http);
@@ -34,6 +45,37 @@ impl Entry<'_> {
             sip_target(text).map(Health::Sip)
         });
         probes
+    }
+
+    fn targets<T: DeserializeOwned>(
+        &self,
+        name: &str,
+        value: Option<Value>,
+        what: &str,
+        has_services: bool,
+    ) -> Vec<(T, Option<String>)> {
+        let table = if has_services {
+            ", or { service = \"NAME\", target = ... }"
+        } else {
+            ""
+        };
+        let split = |written| match written {
+            Written::OfUnit(target) => (target, None),
+            Written::OfService { service, target } => {
+                if !has_services {
+                    self.reject(
+                        name,
+                        "no `service`, because only a compose unit has services",
+                        format!("{service:?}"),
+                    );
+                }
+                (target, Some(service))
+            }
+        };
+        self.one_or_more(name, value, &format!("{what}{table}"))
+            .into_iter()
+            .map(split)
+            .collect()
     }
 
     fn one_or_more<T: DeserializeOwned>(&self, name: &str, value: Option<Value>, what: &str) -> Vec<T> {

@@ -77,12 +77,18 @@ compose = "/opt/pbx/compose.yml"
 compose_project = "pbx"
 docker_socket = "/run/docker.sock"
 non_critical = ["databoard"]
+health_tcp = ["127.0.0.1:80", { service = "nats", target = "127.0.0.1:4222" }]
+health_command = { service = "database", target = ["/bin/true"] }
 after = ["pgsql"]
 compare = ["/opt/pbx", "/etc/firewalld"]
 "#;
     let text = std::fs::read_to_string(folder.config()).unwrap() + units;
     std::fs::write(folder.config(), &text).unwrap();
     let config = load(&folder.config()).unwrap();
+    assert_eq!(
+        config.units.last().unwrap().probe_services,
+        [(0, "database".into()), (2, "nats".into())].into()
+    );
     let [.., board, pgsql, containers] = config.units.as_slice() else {
         panic!("three units were added");
     };

@@ -11,6 +11,24 @@ pub const DRAIN_PREFIX: &str = "drain/";
 /// These keys are no orders. They record when `holdfast snapshot run --once-per-cluster` last succeeded, and where.
 pub const SNAPSHOT_PREFIX: &str = "snapshot/";
 
+/// The rest of such a key is a unit, or `UNIT/SERVICE`.
+pub const RESTART_PREFIX: &str = "restart/";
+/// These keys are no orders. They hold what vip-agent needs to remember across nodes.
+pub(crate) const RECORD_PREFIX: &str = "record/";
+
+/// Lets a node whose software differs take over. The value is the term in which the switchover was requested.
+pub(crate) fn force(node: &str) -> String {
+    format!("force/{node}")
+}
+
+/// Returns the orders with this prefix, each with the rest of its key.
+pub(crate) fn below<'a>(orders: &'a Orders, prefix: &'a str) -> impl Iterator<Item = (String, &'a Order)> {
+    orders
+        .by_key
+        .iter()
+        .filter_map(move |(key, order)| Some((key.strip_prefix(prefix)?.to_owned(), order)))
+}
+
 pub fn drain(node: &str) -> String {
     format!("{DRAIN_PREFIX}{node}")
 }
@@ -27,7 +45,16 @@ pub fn revision(orders: &Orders, key: &str) -> u64 {
 
 /// Takes over each of their orders that is newer, and returns whether there was one.
 pub fn merge(own: &mut Orders, theirs: &Orders) -> bool {
-    let rank = |order: &Order| (order.revision, order.node.clone(), order.unix_ms, order.on);
+    // An older release passes an order on without its value. The complete copy wins.
+    let rank = |order: &Order| {
+        (
+            order.revision,
+            order.node.clone(),
+            order.unix_ms,
+            order.on,
+            order.value.clone(),
+        )
+    };
     let mut is_changed = false;
     for (key, order) in &theirs.by_key {
         if own.by_key.get(key).is_none_or(|known| rank(known) < rank(order)) {
@@ -45,6 +72,7 @@ mod tests {
     fn orders(rows: &[(&str, u64, &str, bool)]) -> Orders {
         let row = |&(key, revision, node, on): &(&str, u64, &str, bool)| {
             let order = Order {
+                value: String::new(),
                 revision,
                 node: node.to_owned(),
                 on,

@@ -136,9 +136,11 @@ impl OperatorService {
                 }
                 None if [orders::STOP, orders::MAINTENANCE, orders::RESTART, orders::CLEAR].contains(&key.as_str()) => {
                 }
+                None if key.starts_with(orders::RESTART_PREFIX) => {}
                 None => return Err(Status::invalid_argument(format!("there is no order {key:?}"))),
             }
             let order = Order {
+                value: String::new(),
                 revision: orders::revision(&next, &key).saturating_add(1),
                 node: self.shared.node().name.clone(),
                 on,

@@ -91,6 +91,8 @@ problem_ids! {
     UNIT_NOT_RUNNING = "unit-not-running",
     UNIT_RESTARTED = "unit-restarted",
     UNIT_STATE_UNKNOWN = "unit-state-unknown",
+    UNIT_ENGINE_DOWN = "unit-engine-down",
+    UNIT_PROBE_SUSPECT = "unit-probe-suspect",
     UNIT_STOP_TIMEOUT = "unit-stop-timeout",
     UNIT_KILL_FAILED = "unit-kill-failed",
     UNIT_STRAY = "unit-stray",

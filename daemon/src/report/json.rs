@@ -217,7 +217,19 @@ fn link(link: &Link) -> Value {
 }
 
 fn unit(unit: &UnitStatus) -> Value {
-    json!({ "name": unit.name, "state": unit.state, "detail": unit.detail, "since_unix_ms": unit.since_unix_ms, "critical": !unit.non_critical })
+    json!({
+        "name": unit.name,
+        "state": unit.state,
+        "detail": unit.detail,
+        "since_unix_ms": unit.since_unix_ms,
+        "critical": !unit.non_critical,
+        "services": Vec::from_iter(unit.services.iter().map(|service| json!({
+            "name": service.name,
+            "state": service.state,
+            "detail": service.detail,
+            "critical": !service.non_critical,
+        }))),
+    })
 }
 
 fn notice(notice: &Notice) -> Value {

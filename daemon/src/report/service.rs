@@ -152,6 +152,9 @@ impl Review<'_> {
         if unit.state == "unhealthy" && self.problems.iter().any(has_notice(catalog::UNIT_STATE_UNKNOWN)) {
             return;
         }
+        if unit.state == "unhealthy" && self.escalate(severity, has_notice(catalog::UNIT_PROBE_SUSPECT)) {
+            return;
+        }
         let is_in_transition = matches!(unit.state.as_str(), "starting" | "stopping" | "held");
         let is_broken = matches!(unit.state.as_str(), "failed" | "unhealthy");
         // Units wait for the VIP and for each other. Only what they wait for is reported.

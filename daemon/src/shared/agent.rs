@@ -65,6 +65,15 @@ impl Shared {
         software::differences(own, &state.active_software)
     }
 
+    /// Returns true while `holdfast switchover --force` moves the role here. That takes one election.
+    fn is_forced(&self) -> bool {
+        let term = self
+            .orders
+            .value(&orders::force(&self.node().name))
+            .and_then(|term| term.parse::<u64>().ok());
+        term.is_some_and(|term| self.view().term <= term.saturating_add(1))
+    }
+
     /// The active node is a peer, and its PBX has been healthy for a whole restart window.
     pub(crate) fn is_pbx_stable_elsewhere(&self) -> bool {
         let active = self.active().and_then(|name| self.heard(&name));
@@ -75,7 +84,10 @@ impl Shared {
 
     /// Tells the loop what the agent says, whether this machine can mount, and whether it is drained.
     pub(crate) fn tell_agent_facts(&self) {
-        let (drained, software_differs) = (self.is_drained(), !self.software_differences().is_empty());
+        let (drained, software_differs) = (
+            self.is_drained(),
+            !self.software_differences().is_empty() && !self.is_forced(),
+        );
         let mountable = self.mount_state().mount_fault.is_none();
         let state = self.agent_state();
         let facts = AgentFacts {

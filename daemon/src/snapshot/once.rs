@@ -109,6 +109,7 @@ pub(super) fn record(shared: &Shared, name: &str, outcome: Result<(), String>) {
     match outcome {
         Ok(()) => {
             let success = Order {
+                value: String::new(),
                 revision: revision.saturating_add(1),
                 node: shared.node().name.clone(),
                 on: true,

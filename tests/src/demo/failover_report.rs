@@ -19,6 +19,7 @@ use super::calls::site::{self, Site, count_audible};
 use super::run::{FAILOVER_LIMIT, say, with_lab};
 use super::sampler::has_address;
 use crate::clock::{Deadline, now, pause, wait_for};
+use crate::containers;
 use crate::lab::{Lab, LabOptions, Node, net};
 use crate::phones::Call;
 use crate::process::{ProcessId, wait_child};
@@ -37,6 +38,7 @@ pub enum Row {
     Switchover,
     Outage,
     Hang,
+    Containers,
 }
 
 impl Row {
@@ -48,6 +50,7 @@ impl Row {
             Self::Switchover => ("Planned switchover", Some(0.25), 0.7),
             Self::Outage => ("Nodes lose each other for 1.3 s", Some(0.3), 1.6),
             Self::Hang => ("Media server hangs", None, 8.0),
+            Self::Containers => ("17 containers", None, 0.0),
         }
     }
 
@@ -75,28 +78,50 @@ impl Report {
             ..options
         };
         let (mut service, mut silence) = (Samples::new(), Samples::new());
-        if self.calls > 0 {
+        let (faults, mut stack) = (Vec::from_iter(self.faults()), String::new());
+        let has_calls = self.calls > 0 && !faults.is_empty();
+        if has_calls {
             super::calls::preflight()?;
         }
-        if self.rows.iter().any(|row| *row != Row::Hang) {
+        if faults.iter().any(|row| *row != Row::Hang) {
             with_lab(in_dir(LabOptions::default()), interrupted, |lab| {
                 service = self.measure_service(lab, &progress)?;
                 Ok(true)
             })?;
         }
-        if self.calls > 0 {
+        if has_calls {
             progress(&format!("starting the Kamailio profile and {} calls", self.calls));
             with_lab(in_dir(site::lab_options()), interrupted, |lab| {
                 silence = self.measure_silence(lab, &progress)?;
                 Ok(true)
             })?;
         }
-        println!("\n{}", table(&self.rows, &service, &silence));
+        if self.rows.contains(&Row::Containers) && containers::compose_program().is_none() {
+            stack = format!("skipped: the 17 containers, because {}\n", containers::NO_COMPOSE);
+        } else if self.rows.contains(&Row::Containers) {
+            with_lab(
+                in_dir(LabOptions::default().env("PATH", &containers::engine::path())),
+                interrupted,
+                |lab| {
+                    let (agent, bare) = super::container_start::measure(lab, self.runs, &progress)?;
+                    stack = stack_table(median(&agent), median(&bare));
+                    Ok(true)
+                },
+            )?;
+        }
+        if !faults.is_empty() {
+            print!("\n{}", table(&faults, &service, &silence));
+        }
+        print!("\n{stack}");
         Ok(true)
     }
 
+    fn faults(&self) -> impl Iterator<Item = Row> {
+        self.rows.iter().copied().filter(|row| *row != Row::Containers)
+    }
+
     fn each_run(&self) -> impl Iterator<Item = (u32, Row)> {
-        (1..=self.runs).flat_map(|run| self.rows.iter().map(move |row| (run, *row)))
+        (1..=self.runs).flat_map(|run| self.faults().map(move |row| (run, row)))
     }
 
     fn measure_service(&self, lab: &Lab, progress: &dyn Fn(&str)) -> Result<Samples> {
@@ -200,7 +225,7 @@ impl Fault {
                 let signal = if row == Row::Crash { Signal::KILL } else { Signal::STOP };
                 process.map(|process| process.signal(signal)).transpose()?;
             }
-            Row::Switchover => {
+            Row::Switchover | Row::Containers => {
                 let mut command = active.command("holdfast")?;
                 switchover = Some(command.arg("switchover").stdout(Stdio::null()).spawn()?);
             }
@@ -222,7 +247,7 @@ impl Fault {
         match self.row {
             Row::Cut => net::heal(lab.id()),
             Row::Crash => former.start().map(drop),
-            Row::Switchover | Row::Outage | Row::Hang => Ok(()),
+            Row::Switchover | Row::Outage | Row::Hang | Row::Containers => Ok(()),
         }
     }
 }
@@ -280,14 +305,31 @@ fn table(rows: &[Row], service: &Samples, silence: &Samples) -> String {
     text
 }
 
+fn stack_table(agent: f64, bare: f64) -> String {
+    const TARGET: f64 = 1.3;
+    let (name, ratio) = (Row::Containers.describe().0, agent / bare);
+    let missed = if ratio > TARGET { ", missed" } else { "" };
+    format!(
+        "| Stack | From the mount to the call manager, median | Bare Engine API calls | Ratio | Target |\n\
+         |---|---|---|---|---|\n\
+         | {name} | {agent:.2} s | {bare:.2} s | {ratio:.2} | {TARGET}{missed} |\n"
+    )
+}
+
+/// Returns seconds. There must be a sample.
+fn median(samples: &[Duration]) -> f64 {
+    let mut sorted = samples.to_vec();
+    sorted.sort();
+    (sorted[(sorted.len() - 1) / 2] + sorted[sorted.len() / 2]).as_secs_f64() / 2.0
+}
+
 /// Returns the median, the worst and the target. The target applies to the median.
 fn cells(samples: Option<&Vec<Duration>>, target: Option<f64>) -> String {
-    let mut seconds: Vec<f64> = samples.into_iter().flatten().map(Duration::as_secs_f64).collect();
-    seconds.sort_by(f64::total_cmp);
-    let (Some(worst), Some(target)) = (seconds.last(), target) else {
+    let samples = samples.map_or(&[][..], Vec::as_slice);
+    let (Some(worst), Some(target)) = (samples.iter().max().map(Duration::as_secs_f64), target) else {
         return " | | ".into();
     };
-    let median = f64::midpoint(seconds[(seconds.len() - 1) / 2], seconds[seconds.len() / 2]);
+    let median = median(samples);
     let missed = if median > target { ", missed" } else { "" };
     format!("{median:.2} s | {worst:.2} s | {target} s{missed}")
 }

@@ -3,6 +3,7 @@
 
 pub mod calls;
 pub mod client;
+mod container_start;
 pub mod evening;
 pub mod failover_report;
 pub mod messages;

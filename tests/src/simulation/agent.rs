@@ -169,7 +169,12 @@ impl Agent {
                     around.kernel.is_unit_frozen = verb == Verb::Freeze;
                 }
                 let most = match verb {
-                    Verb::Start | Verb::Revive | Verb::RestartBroken | Verb::RestartService(_) | Verb::Stop => 400_000,
+                    Verb::Start
+                    | Verb::Revive
+                    | Verb::RestartBroken
+                    | Verb::RestartService(_)
+                    | Verb::RestartServiceGracefully(_)
+                    | Verb::Stop => 400_000,
                     Verb::Kill | Verb::Abort => 100_000,
                     Verb::Look | Verb::Check | Verb::Freeze | Verb::Thaw => 10_000,
                 };
@@ -182,7 +187,11 @@ impl Agent {
     pub fn unit_done(&mut self, unit: usize, job: u64, verb: Verb, around: &mut Around<'_>) {
         let outcome = match verb {
             Verb::Start if around.pbx_is_broken => Outcome::StartFailed("it is broken".to_owned()),
-            Verb::Start | Verb::Revive | Verb::RestartBroken | Verb::RestartService(_) => {
+            Verb::Start
+            | Verb::Revive
+            | Verb::RestartBroken
+            | Verb::RestartService(_)
+            | Verb::RestartServiceGracefully(_) => {
                 self.running = true;
                 Outcome::Started
             }

@@ -23,7 +23,7 @@ pub(crate) mod classes;
 pub(crate) mod delays;
 pub(crate) mod disks;
 pub(crate) mod limits;
-pub(crate) mod packages;
+pub(crate) use holdfast_tests::packages;
 pub(crate) mod replace;
 pub(crate) mod sampler;
 #[path = "../../skip.rs"]

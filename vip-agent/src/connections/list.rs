@@ -12,17 +12,25 @@ pub(super) const CONNECTIONS_MAX: usize = 32_768;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Connection {
     pub(super) vip: SocketAddr,
+    /// False if the connection is forwarded, or the node has opened it.
+    pub(super) has_listener: bool,
     pub(super) client: SocketAddr,
 }
 
 pub(super) fn encode(connections: &BTreeSet<Connection>) -> ConnectionList {
     let (mut endpoints, mut current) = (Vec::<Endpoint>::new(), None);
-    for Connection { vip, client } in connections {
-        if current.replace(vip) != Some(vip) {
+    for Connection {
+        vip,
+        has_listener,
+        client,
+    } in connections
+    {
+        if current.replace((vip, has_listener)) != Some((vip, has_listener)) {
             endpoints.push(Endpoint {
                 address: octets(vip.ip()),
                 port: vip.port().into(),
                 clients: Vec::new(),
+                no_listener: !has_listener,
             });
         }
         if let Some(endpoint) = endpoints.last_mut() {
@@ -45,6 +53,7 @@ pub(super) fn decode(list: &ConnectionList) -> BTreeSet<Connection> {
             let (client, client_port) = client.split_last_chunk()?;
             Some(Connection {
                 vip: SocketAddr::new(address, port),
+                has_listener: !endpoint.no_listener,
                 client: SocketAddr::new(address_of(client)?, u16::from_be_bytes(*client_port)),
             })
         }));
@@ -78,6 +87,7 @@ mod tests {
         ];
         let connections = BTreeSet::from(pairs.map(|(vip, client)| Connection {
             vip: vip.parse().unwrap(),
+            has_listener: vip.ends_with(":5061"),
             client: client.parse().unwrap(),
         }));
         let mut list = encode(&connections);
@@ -86,7 +96,12 @@ mod tests {
         list.endpoints[0].clients.push(1);
         for (address, port) in [(vec![], 1), (vec![1; 5], 1), (vec![1; 4], 65_536)] {
             let clients = vec![1; 42];
-            list.endpoints.push(Endpoint { address, port, clients });
+            list.endpoints.push(Endpoint {
+                address,
+                port,
+                clients,
+                no_listener: false,
+            });
         }
         assert_eq!(decode(&list), connections);
     }

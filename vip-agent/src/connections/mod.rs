@@ -1,7 +1,8 @@
 //! Makes TCP clients reconnect after a failover (docs/adr/0031-tcp-connections.md).
 //!
 //! While this node serves, it publishes its connections to the daemon, which passes them to the standbys. When it gets
-//! a VIP, it provokes a reset of the connections that its peers had. All of this runs on the ordinary runtime.
+//! a VIP, it provokes a reset of the connections that its peers had, each as soon as its port listens here. All of this
+//! runs on the ordinary runtime.
 
 mod arrivals;
 mod list;
@@ -20,12 +21,16 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 use tracing::{debug, info, warn};
 
-use crate::follow;
+use crate::{clock, follow};
 use arrivals::Arrivals;
 
 /// The pauses after the rounds of tickle ACKs. Linux answers one of them in 0.5 s, so the early ones cover a lost
 /// segment and the late ones a client that still sent its answer to the old holder.
 const TICKLE_PAUSES_MS: [u64; 6] = [100, 150, 300, 600, 2000, 0];
+/// How often the ports are looked at while clients wait for their reset.
+const LISTEN_POLL: Duration = Duration::from_millis(50);
+/// The clients of a port that still does not listen are reset anyway, so that they can try another server.
+const LISTENS_WITHIN: Duration = Duration::from_secs(300);
 /// A scan follows a SYN by this time, in which the handshake has usually ended.
 const AFTER_SYN: Duration = Duration::from_millis(20);
 /// The least pause between scans, and what each connection adds to it. This bounds the cost of a busy server.
@@ -42,15 +47,16 @@ const DAEMON_ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 type Client = ConnectionsClient<Channel>;
 
 /// Must be called inside a runtime. The returned sender takes the VIPs that this node serves, once they are announced.
-pub(crate) fn start(socket: PathBuf) -> watch::Sender<Vec<IpAddr>> {
+/// `pbx_is_up` tells when to reset the connections that have no listening socket.
+pub(crate) fn start(socket: PathBuf, pbx_is_up: watch::Receiver<bool>) -> watch::Sender<Vec<IpAddr>> {
     let (sender, held) = watch::channel(Vec::new());
     let client = ConnectionsClient::new(follow::endpoint().connect_with_connector_lazy(follow::connector(socket)));
-    tokio::spawn(reset_inherited(client.clone(), held.clone()));
+    tokio::spawn(reset_inherited(client.clone(), held.clone(), pbx_is_up));
     tokio::spawn(publish_own(client, held));
     sender
 }
 
-async fn reset_inherited(client: Client, mut held: watch::Receiver<Vec<IpAddr>>) {
+async fn reset_inherited(client: Client, mut held: watch::Receiver<Vec<IpAddr>>, pbx_is_up: watch::Receiver<bool>) {
     let (mut before, mut rounds) = (Vec::new(), JoinSet::new());
     while held.changed().await.is_ok() {
         let now = held.borrow_and_update().clone();
@@ -59,29 +65,52 @@ async fn reset_inherited(client: Client, mut held: watch::Receiver<Vec<IpAddr>>)
             rounds.abort_all();
         }
         for vip in now.iter().filter(|vip| !before.contains(*vip)) {
-            rounds.spawn(reset(client.clone(), *vip));
+            rounds.spawn(reset_when_ready(client.clone(), *vip, pbx_is_up.clone()));
         }
         before = now;
     }
 }
 
-async fn reset(mut client: Client, vip: IpAddr) {
-    let mut connections = None;
-    for pause_ms in TICKLE_PAUSES_MS {
-        if connections.is_none()
-            && let Ok(Ok(list)) = timeout(DAEMON_ANSWERS_WITHIN, client.inherit(InheritRequest {})).await
-        {
-            let all = list::decode(list.get_ref()).into_iter();
-            let own: Vec<_> = all.filter(|connection| connection.vip.ip() == vip).collect();
-            if own.is_empty() {
-                return;
+async fn inherit(mut client: Client, vip: IpAddr) -> Vec<list::Connection> {
+    loop {
+        match timeout(DAEMON_ANSWERS_WITHIN, client.inherit(InheritRequest {})).await {
+            Ok(Ok(list)) => {
+                return list::decode(list.get_ref())
+                    .into_iter()
+                    .filter(|it| it.vip.ip() == vip)
+                    .collect();
             }
-            info!(%vip, connections = own.len(), "resetting the TCP connections of the previous holder");
-            connections = Some(own);
+            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => return Vec::new(),
+            _ => sleep(SCAN_PAUSE).await,
         }
-        if let Some(connections) = &connections
-            && let Err(error) = tickle::tickle(vip, connections).await
-        {
+    }
+}
+
+/// A phone reconnects once when it is reset. If that is refused, it waits for up to five minutes.
+async fn reset_when_ready(client: Client, vip: IpAddr, pbx_is_up: watch::Receiver<bool>) {
+    let (mut waiting, mut resets, began) = (inherit(client, vip).await, JoinSet::new(), clock::now().boot);
+    while !waiting.is_empty() {
+        let listeners = spawn_blocking(scan::Listeners::list).await.ok().and_then(Result::ok);
+        let (is_up, is_late) = (*pbx_is_up.borrow(), clock::now().boot.since(began) >= LISTENS_WITHIN);
+        let is_ready = |it: &list::Connection| {
+            listeners
+                .as_ref()
+                .filter(|_| it.has_listener)
+                .map_or(is_up, |all| all.accept(it.vip))
+        };
+        let ready = Vec::from_iter(waiting.extract_if(.., |it| is_late || is_ready(it)));
+        if !ready.is_empty() {
+            resets.spawn(reset(vip, ready));
+        }
+        sleep(LISTEN_POLL).await;
+    }
+    resets.join_all().await;
+}
+
+async fn reset(vip: IpAddr, connections: Vec<list::Connection>) {
+    info!(%vip, connections = connections.len(), "resetting the TCP connections of the previous holder");
+    for pause_ms in TICKLE_PAUSES_MS {
+        if let Err(error) = tickle::tickle(vip, &connections).await {
             warn!(%vip, %error, "cannot reset the TCP connections of the previous holder");
         }
         sleep(Duration::from_millis(pause_ms)).await;

@@ -17,6 +17,8 @@ const SOCK_DIAG_BY_FAMILY: u16 = 20;
 /// ESTABLISHED, SYN_RECV, FIN_WAIT1, CLOSE_WAIT, LAST_ACK and CLOSING. In these, the client may not have seen a FIN.
 const SOCKET_STATES: u32 = 1 << 1 | 1 << 3 | 1 << 4 | 1 << 8 | 1 << 9 | 1 << 11;
 
+const LISTEN: u32 = 1 << 10;
+
 // The numbers of linux/netfilter/nfnetlink_conntrack.h.
 const CONNTRACK_GET: u16 = 1 << 8 | 1;
 const CTA_TUPLE_ORIG: u16 = 1;
@@ -57,18 +59,15 @@ pub(super) fn scan(vips: &[IpAddr]) -> Scan {
         }
         _ => {}
     };
-    let mut problem = None;
-    // An IPv6 socket can accept IPv4 connections too.
-    for family in [libc::AF_INET, libc::AF_INET6] {
-        let mut request = vec![family as u8, libc::IPPROTO_TCP as u8, 0, 0];
-        request.extend(SOCKET_STATES.to_ne_bytes());
-        request.resize(56, 0);
-        if let Err(error) = dump(libc::NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, &request, |it| {
-            add(socket_of(it));
-        }) {
-            problem = Some(format!("listing the sockets failed: {error}"));
-        }
-    }
+    let listed = Listeners::list().and_then(|listeners| {
+        sockets(SOCKET_STATES, |found| {
+            add(Some(Connection {
+                has_listener: listeners.accept(found.vip),
+                ..found
+            }))
+        })
+    });
+    let mut problem = listed.err().map(|error| format!("listing the sockets failed: {error}"));
     if tracks_connections() {
         let mut request = vec![libc::AF_UNSPEC as u8, 0, 0, 0];
         for kind in [CTA_STATUS, CTA_STATUS_MASK] {
@@ -86,6 +85,39 @@ pub(super) fn scan(vips: &[IpAddr]) -> Scan {
         connections,
         problem: problem.or(too_many),
     }
+}
+
+/// The addresses on which this machine accepts TCP connections.
+#[derive(Default)]
+pub(super) struct Listeners(Vec<SocketAddr>);
+
+impl Listeners {
+    pub(super) fn list() -> io::Result<Self> {
+        let mut all = Vec::new();
+        sockets(LISTEN, |found| all.push(found.vip))?;
+        Ok(Self(all))
+    }
+
+    pub(super) fn accept(&self, address: SocketAddr) -> bool {
+        let covers =
+            |own: IpAddr| own == address.ip() || (own.is_unspecified() && (own.is_ipv6() || address.is_ipv4()));
+        self.0
+            .iter()
+            .any(|own| own.port() == address.port() && covers(own.ip()))
+    }
+}
+
+fn sockets(states: u32, mut each: impl FnMut(Connection)) -> io::Result<()> {
+    // An IPv6 socket can accept IPv4 connections too.
+    for family in [libc::AF_INET, libc::AF_INET6] {
+        let mut request = vec![family as u8, libc::IPPROTO_TCP as u8, 0, 0];
+        request.extend(states.to_ne_bytes());
+        request.resize(56, 0);
+        dump(libc::NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, &request, |it| {
+            socket_of(it).into_iter().for_each(&mut each)
+        })?;
+    }
+    Ok(())
 }
 
 /// The request would load the conntrack module on a machine that does not use it.
@@ -149,6 +181,7 @@ fn socket_of(message: &[u8]) -> Option<Connection> {
     };
     Some(Connection {
         vip: end(4, 8)?,
+        has_listener: false,
         client: end(6, 24)?,
     })
 }
@@ -169,6 +202,7 @@ fn forwarded_of(message: &[u8]) -> Option<Connection> {
     };
     CONNTRACK_STATES.contains(state).then_some(Connection {
         vip: end([CTA_IP_V4_DST, CTA_IP_V6_DST], CTA_PROTO_DST_PORT)?,
+        has_listener: false,
         client: end([CTA_IP_V4_SRC, CTA_IP_V6_SRC], CTA_PROTO_SRC_PORT)?,
     })
 }

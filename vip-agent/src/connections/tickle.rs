@@ -56,7 +56,7 @@ fn open(vip: IpAddr) -> io::Result<Socket> {
 }
 
 /// A TCP header whose sequence and acknowledgement numbers are zero.
-fn segment(Connection { vip, client }: &Connection) -> [u8; 20] {
+fn segment(Connection { vip, client, .. }: &Connection) -> [u8; 20] {
     let mut segment = [0; 20];
     segment[0..2].copy_from_slice(&vip.port().to_be_bytes());
     segment[2..4].copy_from_slice(&client.port().to_be_bytes());

@@ -17,6 +17,7 @@ mod exit;
 mod notices;
 mod orders;
 mod pbx;
+mod probes;
 mod restarts;
 mod services;
 mod track;
@@ -36,12 +37,15 @@ mod reachability_tests;
 #[cfg(test)]
 mod reload_tests;
 #[cfg(test)]
+mod service_tests;
+#[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod vips_tests;
 #[cfg(test)]
 mod world;
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use holdfast_config::Config;
@@ -53,7 +57,7 @@ pub use daemon_exit::ExitNotice;
 pub use notices::Notice;
 pub(crate) use notices::id;
 pub use pbx::{Goal, Pbx, ReloadedUnit};
-pub use unit::{Outcome, Seen, ServiceSeen, State, UnitPolicy, UnitReport, Verb};
+pub use unit::{Check, Outcome, ProbePolicy, Seen, ServiceSeen, State, UnitPolicy, UnitReport, Verb};
 
 use crate::clock::{BootMs, Now, UnixMs};
 use crate::lease::{Facts, Role, Standing};
@@ -428,6 +432,16 @@ impl Core {
         self.orders.restarted()
     }
 
+    /// The revision of each `holdfast pbx restart NAME` that has been taken up.
+    pub(crate) fn part_restarts(&self) -> HashMap<String, u64> {
+        self.orders.part_restarts.clone()
+    }
+
+    /// What the cluster should remember and does not have yet.
+    pub(crate) fn changed_records(&self) -> HashMap<String, String> {
+        self.pbx.changed_records().collect()
+    }
+
     pub fn notices(&self) -> Vec<Notice> {
         self.notices.iter().map(|(_, notice)| notice.clone()).collect()
     }
@@ -537,7 +551,8 @@ impl Core {
             self.additional.forget_failures();
             self.commands.forget_failures();
         }
-        self.orders.hear(facts.orders, now, &mut self.pbx, &mut self.notices);
+        self.pbx.hear_records(&facts);
+        self.orders.hear(&facts, now, &mut self.pbx, &mut self.notices);
         match facts.role {
             Role::Promoting | Role::Active | Role::Suspended | Role::Handover => {
                 if !self.same_session(&facts) {

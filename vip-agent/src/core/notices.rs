@@ -21,6 +21,8 @@ pub(crate) mod id {
     pub(crate) const VIP_UNREACHABLE: &str = "vip-unreachable";
     pub(crate) const VIP_VANISHED: &str = "vip-vanished";
     pub(crate) const WATCHDOG_UNAVAILABLE: &str = "watchdog-unavailable";
+    pub(crate) const UNIT_ENGINE_DOWN: &str = "unit-engine-down";
+    pub(crate) const UNIT_PROBE_SUSPECT: &str = "unit-probe-suspect";
     pub(crate) const UNIT_FAILED: &str = "unit-failed";
     pub(crate) const UNIT_KILL_FAILED: &str = "unit-kill-failed";
     pub(crate) const UNIT_MISCONFIGURED: &str = "unit-misconfigured";

@@ -3,7 +3,8 @@
 use super::notices::Notices;
 use super::pbx::Pbx;
 use crate::clock::Now;
-use crate::lease::Orders;
+use crate::lease::{Facts, Orders};
+use std::collections::HashMap;
 
 #[derive(Default)]
 pub(super) struct OrderTracker {
@@ -12,10 +13,19 @@ pub(super) struct OrderTracker {
     /// A stop or a restart was ordered, and not all units have stopped yet.
     stop_due: bool,
     restarted: u64,
+    pub(super) part_restarts: HashMap<String, u64>,
 }
 
 impl OrderTracker {
-    pub(super) fn hear(&mut self, new: Orders, now: Now, pbx: &mut Pbx, notices: &mut Notices) {
+    pub(super) fn hear(&mut self, facts: &Facts, now: Now, pbx: &mut Pbx, notices: &mut Notices) {
+        for (path, revision) in &facts.part_restarts {
+            let known = self.part_restarts.entry(path.clone()).or_default();
+            if *revision > *known && self.known.is_some() {
+                pbx.order_restart(path);
+            }
+            *known = (*known).max(*revision);
+        }
+        let new = facts.orders;
         let Some(old) = self.known.replace(new) else {
             self.restarted = new.restart_revision;
             return;
@@ -25,6 +35,7 @@ impl OrderTracker {
         let is_stopped_or_started = new.stop_revision > old.stop_revision;
         if is_cleared {
             notices.clear_all();
+            pbx.clear_probes();
         }
         if is_cleared || is_restarted || is_stopped_or_started || (old.maintenance && !new.maintenance) {
             pbx.forget_failures(now);

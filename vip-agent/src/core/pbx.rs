@@ -13,7 +13,7 @@ use super::notices::Notices;
 use super::track::{Context, Step, Track};
 use super::unit::{Outcome, State, UnitPolicy, UnitReport};
 use crate::clock::{BootMs, Now, UnixMs};
-use crate::lease::Standing;
+use crate::lease::{Facts, Standing};
 
 pub use reload::ReloadedUnit;
 
@@ -114,6 +114,35 @@ impl Pbx {
         self.units.iter_mut().for_each(Track::allow_start);
     }
 
+    /// `path` is `UNIT` or `UNIT/SERVICE`.
+    pub(super) fn order_restart(&mut self, path: &str) {
+        let (name, service) = path
+            .split_once('/')
+            .map_or((path, None), |(unit, service)| (unit, Some(service)));
+        if matches!(self.goal, Goal::Run | Goal::Leave)
+            && let Some(unit) = self.units.iter_mut().find(|unit| unit.policy.name == name)
+        {
+            unit.order_restart(service);
+        }
+    }
+
+    pub(super) fn clear_probes(&mut self) {
+        self.units.iter_mut().for_each(|unit| unit.probes.clear());
+    }
+
+    pub(super) fn hear_records(&mut self, facts: &Facts) {
+        for unit in &mut self.units {
+            let record = facts.records.get(&record_key(unit));
+            unit.probes.hear_record(&facts.node, record);
+        }
+    }
+
+    pub(super) fn changed_records(&self) -> impl Iterator<Item = (String, String)> {
+        self.units
+            .iter()
+            .filter_map(|unit| unit.probes.changed_record().map(|record| (record_key(unit), record)))
+    }
+
     pub(super) fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
     }
@@ -160,7 +189,7 @@ impl Pbx {
     }
 
     pub fn phase(&self) -> String {
-        match self.critical().find(|unit| unit.state != State::Healthy) {
+        match self.critical().find(|unit| !unit.is_healthy()) {
             _ if self.is_reloading() => "active: stopping the units that a reload has changed or removed".to_owned(),
             _ if self.limits.maintenance => {
                 "active: maintenance is on, so the PBX is monitored but not restarted".to_owned()
@@ -172,6 +201,9 @@ impl Pbx {
             None => "active: the PBX is healthy".to_owned(),
             Some(unit) if unit.state == State::Failed => {
                 format!("active, but unit {} has failed: {}", unit.policy.name, unit.detail)
+            }
+            Some(unit) if unit.state == State::Healthy => {
+                format!("active, but a service of unit {} has failed", unit.policy.name)
             }
             Some(unit) => format!("starting the PBX: waiting for unit {} to be healthy", unit.policy.name),
         }
@@ -272,6 +304,11 @@ impl Pbx {
                 let mut others = self.units.iter().zip(&self.dependencies);
                 let is_its_turn = others.all(|(unit, after)| unit.state == State::Stopped || !after.contains(&index));
                 self.units[index].stop(is_its_turn && self.retiring.is_empty(), step);
+                // Calls are down, and only non-critical units keep the PBX from starting again.
+                let any = |state| self.critical().any(|unit| unit.state == state);
+                if !self.limits.stopped && any(State::Stopped) && !any(State::Stopping) {
+                    self.units[index].cut_stop_short(step);
+                }
             }
             Goal::Kill => self.units[index].kill(step),
         }
@@ -289,7 +326,7 @@ impl Pbx {
                 why,
                 excusable_until: known.unwrap_or(now.boot.plus(EXCUSED)),
             });
-        } else if is_running && self.critical().all(|unit| unit.state == State::Healthy) {
+        } else if is_running && self.critical().all(Track::is_healthy) {
             self.all_healthy.get_or_insert(now.unix);
             self.failure = None;
         }
@@ -298,6 +335,10 @@ impl Pbx {
     fn critical(&self) -> impl Iterator<Item = &Track> {
         self.units.iter().filter(|unit| unit.policy.critical)
     }
+}
+
+fn record_key(unit: &Track) -> String {
+    format!("probes/{}", unit.policy.name)
 }
 
 /// A unit comes after the earlier units that it names, or after every earlier critical unit if it has no `after`.

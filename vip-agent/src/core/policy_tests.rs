@@ -193,33 +193,16 @@ fn a_unit_that_needs_no_vip_starts_before_the_vip_is_here() {
 }
 
 #[test]
-fn a_broken_service_is_restarted_alone_and_counts_against_the_unit() {
-    let mut world = active(vec![unit("pbx")]);
-    world.broken[0] = true;
-    run(&mut world, 2000);
-    assert_eq!(
-        (world.verbs(), world.state(0)),
-        (vec![(0, Verb::RestartBroken)], "healthy")
-    );
-    world.broken[0] = true;
-    run(&mut world, 2000);
-    assert_eq!((world.verbs(), has_failed(&world)), (vec![], true));
-}
-
-#[test]
-fn a_crash_looping_non_critical_service_backs_off_and_never_fails_the_unit() {
-    let mut world = active(vec![unit("pbx")]);
-    (world.service_down, world.service_crashes) = (Some(true), true);
-    run(&mut world, 60_000);
-    assert_eq!(
-        world.verbs(),
-        [(0, Verb::RestartService(7)); 4],
-        "at once, then after 5, 10 and 20 s"
-    );
-    assert!(world.state(0) == "healthy" && !has_failed(&world) && world.has_alarm("pbx/board"));
-    world.service_crashes = false;
-    run(&mut world, 30_000);
-    assert!(!world.has_alarm("pbx/board"));
+fn a_switchover_does_not_wait_for_a_non_critical_unit_while_calls_are_down() {
+    let web = UnitPolicy {
+        critical: false,
+        stop_timeout: Duration::from_secs(60),
+        ..after("web", &[])
+    };
+    let mut world = active(vec![unit("pbx"), web]);
+    world.stop_fails[1] = 100;
+    world.pass_leased(Role::Handover, 7, 1500);
+    assert_eq!(world.core.released_term(), 7);
 }
 
 /// Docker may not have started yet when the agent does.

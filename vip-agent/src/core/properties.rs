@@ -128,7 +128,7 @@ fn happens(world: &mut World, term: &mut u64, happening: &Happening) {
             let since = if goes_on { world.other.0 } else { world.now };
             world.other = (since, world.now + millis);
         }
-        Happening::Breaks(unit) => world.broken[unit] = true,
+        Happening::Breaks(id) => world.services[id].seen.fault = Some("it has exited".to_owned()),
         Happening::Maintenance(on) => world.orders.maintenance = on,
         Happening::Stop(on) => {
             world.orders.stopped = on;
@@ -140,12 +140,22 @@ fn happens(world: &mut World, term: &mut u64, happening: &Happening) {
     }
 }
 
+/// Three units, of which the first has three services.
+fn with_services() -> World {
+    let mut world = World::new(3);
+    world.services.resize_with(3, Default::default);
+    for (id, service) in (0..).zip(&mut world.services) {
+        (service.seen.id, service.seen.critical) = (id, id < 2);
+    }
+    world
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn the_rules_hold_whatever_happens(happenings in prop::collection::vec(happening(), 1..60)) {
-        let (mut world, mut term) = (World::new(3), 5);
+        let (mut world, mut term) = (with_services(), 5);
         for happening in happenings {
             happens(&mut world, &mut term, &happening);
         }
@@ -154,7 +164,7 @@ proptest! {
     /// However it got there, a node that stays without a role ends with nothing, and says so.
     #[test]
     fn without_a_role_nothing_is_left(happenings in prop::collection::vec(happening(), 1..30)) {
-        let (mut world, mut term) = (World::new(3), 5);
+        let (mut world, mut term) = (with_services(), 5);
         for happening in happenings {
             happens(&mut world, &mut term, &happening);
         }
@@ -169,13 +179,13 @@ proptest! {
     /// However it got there, an active node whose PBX is well ends up with all of it.
     #[test]
     fn a_lasting_role_ends_with_everything_held(happenings in prop::collection::vec(happening(), 1..30)) {
-        let (mut world, mut term) = (World::new(3), 5);
+        let (mut world, mut term) = (with_services(), 5);
         for happening in happenings.into_iter().filter(|happening| !matches!(happening, Happening::Shutdown)) {
             happens(&mut world, &mut term, &happening);
         }
         (world.unit_takes, world.stall, world.sick) = (30, 0, vec![false; 3]);
         world.other = (0, 0);
-        (world.broken, world.orders.stopped) = (vec![false; 3], false);
+        world.orders.stopped = false;
         world.hear(Role::Standby, term, 0);
         world.pass(20_000);
         world.pass_leased(Role::Promoting, term + 1, 3000);

@@ -1,24 +1,180 @@
-//! The non-critical services of a compose unit. Each has its own restart budget, and none affects the unit's state.
+//! Supervises the services of a compose unit, each with its own restart budget and back-off.
+//!
+//! 1. A service has a fault when its container has one, when its probes fail `health_failures` times in a row, or when it
+//!    is not up within the start timeout.
+//! 2. It is not judged while a critical service that it depends on is down. No other service has any effect on it.
+//! 3. It is restarted at once while it has a budget. After that it has failed, and is retried with a growing delay.
+//! 4. A critical service that has failed makes the unit fail. If no standby takes over, and its own restart has not made
+//!    its probe pass, the retry restarts the whole unit.
 
 use std::collections::BTreeMap;
 
 use super::notices::id::{UNIT_FAILED, UNIT_RESTARTED};
+use super::probes::{Probes, Remedy};
 use super::restarts::Restarts;
 use super::track::Step;
-use super::unit::{ServiceSeen, UnitPolicy};
-use crate::clock::BootMs;
+use super::unit::{ServiceSeen, UnitPolicy, UnitReport, Verb};
+use crate::clock::{BootMs, UnixMs};
+
+pub(super) enum Action {
+    /// With `is_awaited`, the unit counts as starting until the service is back.
+    Restart {
+        id: u16,
+        verb: Verb,
+        is_awaited: bool,
+    },
+    RestartUnit(String),
+}
 
 struct Service {
-    name: String,
-    /// Why the service is down, according to the latest check.
-    fault: Option<String>,
+    seen: ServiceSeen,
+    probe_error: Option<String>,
+    /// Consecutive failed checks.
+    failures: u32,
+    /// When it first ran and passed its probes since its last start.
     up_since: Option<BootMs>,
+    /// The start timeout and the grace period count from here.
+    judged_from: BootMs,
     restarts: Restarts,
+    /// Why the service used up its restarts. It stays set until the service has been up for the grace period.
+    exhausted: Option<String>,
     retry_at: Option<BootMs>,
+    is_restart_ordered: bool,
+    /// It has not been healthy since it was restarted for a failed probe.
+    is_restart_unconfirmed: bool,
     /// The restart that is under way.
     job: Option<u64>,
     /// Checks with a lower job id began before the last restart ended.
     checks_from: u64,
+}
+
+impl Service {
+    fn new(policy: &UnitPolicy, now: BootMs) -> Self {
+        Self {
+            seen: ServiceSeen::default(),
+            probe_error: None,
+            failures: 0,
+            up_since: None,
+            judged_from: now,
+            restarts: Restarts::new(policy.restarts, policy.restart_window),
+            exhausted: None,
+            retry_at: None,
+            is_restart_ordered: false,
+            is_restart_unconfirmed: false,
+            job: None,
+            checks_from: 0,
+        }
+    }
+
+    fn runs(&self) -> bool {
+        self.seen.fault.is_none() && !self.seen.is_starting
+    }
+
+    /// Why the service is not healthy at the moment.
+    fn trouble(&self) -> Option<&str> {
+        let starting = self.seen.is_starting.then_some("it is still starting");
+        self.seen.fault.as_deref().or(starting).or(self.probe_error.as_deref())
+    }
+
+    fn describe(&self, why: &str) -> String {
+        format!("service {}: {why}", self.seen.name)
+    }
+
+    fn observe(&mut self, policy: &UnitPolicy, seen: ServiceSeen, probe_error: Option<&str>, now: BootMs) {
+        (self.seen, self.probe_error) = (seen, probe_error.map(str::to_owned));
+        match self.up_since {
+            Some(_) if !self.runs() => self.allow_start_time(now),
+            _ if self.trouble().is_none() => {
+                self.up_since.get_or_insert(now);
+                (self.failures, self.retry_at, self.is_restart_unconfirmed) = (0, None, false);
+            }
+            Some(since) if now.since(since.max(self.judged_from)) >= policy.health_grace => self.failures += 1,
+            _ => {}
+        }
+    }
+
+    fn allow_start_time(&mut self, now: BootMs) {
+        (self.up_since, self.judged_from, self.failures) = (None, now, 0);
+    }
+
+    fn expect_start(&mut self, now: BootMs) {
+        self.allow_start_time(now);
+        (self.seen.fault, self.seen.is_starting) = (None, true);
+        (self.retry_at, self.job, self.is_restart_ordered) = (None, None, false);
+    }
+
+    fn fault(&self, policy: &UnitPolicy, now: BootMs) -> Option<String> {
+        let (why, timeout) = (self.trouble()?, policy.start_timeout);
+        if self.seen.fault.is_some() || self.failures >= policy.health_failures {
+            return Some(why.to_owned());
+        }
+        (self.up_since.is_none() && now.since(self.judged_from) >= timeout)
+            .then(|| format!("not healthy within {timeout:?} of its start: {why}"))
+    }
+
+    fn supervise(&mut self, policy: &UnitPolicy, probes: &mut Probes, step: &mut Step<'_>) -> Option<Action> {
+        let (now, id) = (step.now.boot, self.seen.id);
+        if let Some(since) = self.up_since.filter(|_| self.trouble().is_none()) {
+            self.exhausted.take_if(|_| now.since(since) >= policy.health_grace);
+            if now.since(since) >= policy.restart_window {
+                self.restarts.reset();
+            }
+        }
+        let why = self.fault(policy, now)?;
+        let remedy = if self.runs() {
+            probes.judge(Some(id))
+        } else {
+            Remedy::Restart
+        };
+        if remedy == Remedy::Nothing {
+            return None;
+        }
+        if remedy == Remedy::Restart && self.exhausted.is_none() && self.restarts.has_budget(now) {
+            let path = self.path(policy);
+            let (kind, advice) = if self.seen.critical {
+                ("", "If it keeps failing, the PBX fails over to a standby.")
+            } else {
+                ("non-critical ", "The other services were not touched.")
+            };
+            step.inform(
+                (UNIT_RESTARTED, &path),
+                format!("the {kind}service {path} was restarted: {why}"),
+                advice,
+            );
+        } else {
+            self.exhausted = Some(why.clone());
+            if self.runs() {
+                probes.give_up(Some(id));
+            }
+            if remedy == Remedy::Failover || now < *self.retry_at.get_or_insert_with(|| self.restarts.back_off(now)) {
+                return None;
+            }
+            if self.seen.critical && self.runs() && self.is_restart_unconfirmed {
+                return Some(Action::RestartUnit(self.describe(&why)));
+            }
+        }
+        self.restarts.record(now);
+        self.is_restart_unconfirmed = self.runs();
+        Some(self.restart(Verb::RestartService(id), now))
+    }
+
+    fn restart(&mut self, verb: Verb, now: BootMs) -> Action {
+        self.expect_start(now);
+        Action::Restart {
+            id: self.seen.id,
+            verb,
+            is_awaited: self.seen.critical && self.exhausted.is_none(),
+        }
+    }
+
+    fn reset_budget(&mut self) {
+        self.restarts.reset();
+        (self.exhausted, self.retry_at) = (None, None);
+    }
+
+    fn path(&self, policy: &UnitPolicy) -> String {
+        format!("{}/{}", policy.name, self.seen.name)
+    }
 }
 
 #[derive(Default)]
@@ -26,73 +182,169 @@ pub(super) struct Services(BTreeMap<u16, Service>);
 
 impl Services {
     /// Takes in the result of the check with this job id.
-    pub(super) fn observe(&mut self, policy: &UnitPolicy, check: u64, seen: Vec<ServiceSeen>, now: BootMs) {
+    pub(super) fn observe(
+        &mut self,
+        policy: &UnitPolicy,
+        check: u64,
+        seen: Vec<ServiceSeen>,
+        probes: &Probes,
+        now: BootMs,
+    ) {
         self.0.retain(|id, _| seen.iter().any(|service| service.id == *id));
-        for ServiceSeen { id, name, fault } in seen {
-            let service = self.0.entry(id).or_insert_with(|| Service {
-                name,
-                fault: None,
-                up_since: None,
-                restarts: Restarts::new(policy.restarts, policy.restart_window),
-                retry_at: None,
-                job: None,
-                checks_from: 0,
-            });
-            if service.job.is_some() || check < service.checks_from {
-                continue;
+        for seen in seen {
+            let (service, probe_error) = (
+                self.0.entry(seen.id).or_insert_with(|| Service::new(policy, now)),
+                probes.failure(Some(seen.id)),
+            );
+            service.restarts.set_limit(policy.restarts, policy.restart_window);
+            if service.job.is_none() && check >= service.checks_from {
+                service.observe(policy, seen, probe_error, now);
             }
-            service.up_since = fault.is_none().then(|| service.up_since.unwrap_or(now));
-            service.retry_at = service.retry_at.filter(|_| fault.is_some());
-            service.fault = fault;
         }
+    }
+
+    pub(super) fn supervise(&mut self, policy: &UnitPolicy, probes: &mut Probes, step: &mut Step<'_>) -> Vec<Action> {
+        let surroundings = Vec::from_iter(self.0.values().map(|service| {
+            let may_be_the_cause = |other: &Service| other.probe_error.is_some() && other.exhausted.is_none();
+            (
+                self.dependencies(service).any(|other| !other.runs()),
+                self.dependencies(service).any(may_be_the_cause),
+            )
+        }));
+        let mut actions = Vec::new();
+        for (service, (is_dependency_down, is_dependency_suspect)) in self.0.values_mut().zip(surroundings) {
+            if is_dependency_down {
+                service.allow_start_time(step.now.boot);
+            } else if !(is_dependency_suspect && service.runs()) {
+                actions.extend(service.supervise(policy, probes, step));
+            }
+        }
+        actions
+    }
+
+    pub(super) fn order_restart(&mut self, name: &str) {
+        for service in self.0.values_mut().filter(|service| service.seen.name == name) {
+            service.reset_budget();
+            service.is_restart_ordered = true;
+        }
+    }
+
+    pub(super) fn take_ordered(&mut self, now: BootMs) -> Vec<Action> {
+        let ordered = self.0.iter_mut().filter(|(_, service)| service.is_restart_ordered);
+        ordered
+            .map(|(id, service)| service.restart(Verb::RestartServiceGracefully(*id), now))
+            .collect()
+    }
+
+    pub(super) fn restarting(&mut self, id: u16, job: u64) {
+        self.0.entry(id).and_modify(|service| service.job = Some(job));
     }
 
     /// Notes the end of a job, if it was the restart of a service. `next_job` is the id that the next job will get.
     pub(super) fn restarted(&mut self, job: u64, next_job: u64) {
         for service in self.0.values_mut().filter(|service| service.job == Some(job)) {
-            service.job = None;
-            service.checks_from = next_job;
+            (service.job, service.checks_from) = (None, next_job);
         }
     }
 
-    /// Raises and clears the services' notices, and calls `restart` for each service that is due. That returns a job id.
-    pub(super) fn supervise(
-        &mut self,
-        policy: &UnitPolicy,
-        step: &mut Step<'_>,
-        mut restart: impl FnMut(u16, &mut Step<'_>) -> u64,
-    ) {
-        let now = step.now.boot;
-        for (id, service) in &mut self.0 {
-            let name = || format!("{}/{}", policy.name, service.name);
-            let Some(why) = &service.fault else {
-                let up_for = service.up_since.map(|since| now.since(since));
-                if up_for.is_some_and(|time| time >= policy.health_grace) {
-                    step.notices.clear((UNIT_FAILED, &name()));
-                }
-                if up_for.is_some_and(|time| time >= policy.restart_window) {
-                    service.restarts.reset();
-                }
-                continue;
-            };
-            if service.retry_at.is_none() && service.restarts.has_budget(now) {
-                let what = format!("the non-critical service {} was restarted: {why}", name());
-                step.inform((UNIT_RESTARTED, &name()), what, "The other services were not touched.");
-            } else {
-                let what = format!("the non-critical service {} keeps failing: {why}", name());
-                let advice = "It is retried with a growing delay and causes no failover. See its log (`docker logs`).";
-                step.alarm((UNIT_FAILED, &name()), what, advice);
-                if now < *service.retry_at.get_or_insert_with(|| service.restarts.back_off(now)) {
-                    continue;
-                }
-            }
-            service.restarts.record(now);
-            (service.fault, service.retry_at) = (None, None);
-            service.job = Some(restart(*id, step));
+    /// Forgets what was seen, because the whole unit is stopped, started, frozen or thawed. The budgets stay.
+    pub(super) fn expect_start(&mut self, now: BootMs) {
+        self.0.values_mut().for_each(|service| service.expect_start(now));
+    }
+
+    /// Gives each service a new grace period.
+    pub(super) fn excuse(&mut self, now: BootMs) {
+        for service in self.0.values_mut() {
+            (service.judged_from, service.failures) = (now, 0);
         }
     }
 
-    pub(super) fn forget(&mut self) {
-        self.0.clear();
+    pub(super) fn reset_budgets(&mut self) {
+        self.0.values_mut().for_each(Service::reset_budget);
+    }
+
+    fn dependencies<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a Service> {
+        service.seen.depends_on.iter().filter_map(|id| self.0.get(id))
+    }
+
+    /// Describes a critical service for which `why` has a reason. It prefers one that others depend on.
+    fn find<'a, T: AsRef<str>>(&'a self, why: impl Fn(&'a Service) -> Option<T>) -> Option<String> {
+        let found = self
+            .0
+            .values()
+            .filter(|service| service.seen.critical)
+            .filter_map(|service| Some((service, why(service)?)));
+        let (service, why) = found.min_by_key(|(service, _)| service.seen.depends_on.len())?;
+        Some(service.describe(why.as_ref()))
+    }
+
+    pub(super) fn is_critical(&self, id: u16) -> bool {
+        self.0.get(&id).is_some_and(|service| service.seen.critical)
+    }
+
+    /// Describes a critical service that is not healthy.
+    pub(super) fn trouble(&self) -> Option<String> {
+        self.find(Service::trouble)
+    }
+
+    /// Describes a critical service that needs a start or a restart.
+    pub(super) fn outage(&self, policy: &UnitPolicy, now: BootMs) -> Option<String> {
+        self.find(|service| {
+            service
+                .trouble()
+                .filter(|_| !service.runs() || service.fault(policy, now).is_some())
+        })
+    }
+
+    /// Describes a critical service that is expected to come up. The unit does not wait for one that has failed.
+    pub(super) fn awaited(&self) -> Option<String> {
+        self.find(|service| {
+            let has_failed = self
+                .dependencies(service)
+                .chain([service])
+                .any(|it| it.exhausted.is_some());
+            service.trouble().filter(|_| service.up_since.is_none() && !has_failed)
+        })
+    }
+
+    /// Describes a critical service that has used up its restarts, even if it runs at the moment.
+    pub(super) fn exhausted(&self) -> Option<String> {
+        self.find(|service| service.exhausted.as_ref())
+    }
+
+    /// Describes a critical service that has used up its restarts and is not healthy.
+    pub(super) fn failure(&self) -> Option<String> {
+        self.find(|service| service.trouble().and(service.exhausted.as_ref()))
+    }
+
+    /// The unit's own alarm covers the critical services.
+    pub(super) fn update_alarms(&self, policy: &UnitPolicy, step: &mut Step<'_>) {
+        for service in self.0.values().filter(|service| !service.seen.critical) {
+            let path = service.path(policy);
+            let what = service
+                .exhausted
+                .as_ref()
+                .map(|why| format!("the non-critical service {path} keeps failing: {why}"));
+            let advice = "It is retried with a growing delay and causes no failover. See its log (`docker logs`).";
+            step.notices.set_alarm(step.now, (UNIT_FAILED, &path), what, advice);
+        }
+    }
+
+    pub(super) fn report(&self) -> Vec<UnitReport> {
+        let report = |service: &Service| UnitReport {
+            name: service.seen.name.clone(),
+            state: match service.trouble() {
+                _ if service.is_restart_ordered => "stopping",
+                None => "healthy",
+                Some(_) if service.exhausted.is_some() => "failed",
+                Some(_) if service.up_since.is_none() && service.seen.fault.is_none() => "starting",
+                Some(_) => "unhealthy",
+            },
+            detail: service.trouble().unwrap_or_default().to_owned(),
+            since: UnixMs(0),
+            critical: service.seen.critical,
+            services: Vec::new(),
+        };
+        self.0.values().map(report).collect()
     }
 }

@@ -1,15 +1,17 @@
 //! The life cycle of one unit: its state, the job and the probe under way, and how it is stopped and killed.
 //! What happens when it fails is decided in `recovery`.
 
+mod alarms;
 mod hold;
 mod recovery;
 
 use std::time::Duration;
 
 use super::notices::{Key, Notices, id};
+use super::probes::Probes;
 use super::restarts::Restarts;
 use super::services::Services;
-use super::unit::{Outcome, Seen, State, UnitPolicy, UnitReport, Verb};
+use super::unit::{Check, Outcome, Seen, State, UnitPolicy, UnitReport, Verb};
 use super::{Duty, Goal};
 use crate::clock::{BootMs, Now};
 use hold::Freezer;
@@ -25,6 +27,8 @@ const PATROL_ACTIVE: Duration = Duration::from_secs(1);
 const KILL_AGAIN: Duration = Duration::from_secs(6);
 /// A unit that still runs this long after the first kill cannot be killed.
 const UNKILLABLE_AFTER: Duration = Duration::from_secs(15);
+/// The least time that a non-critical unit gets to stop.
+const SHORT_STOP: Duration = Duration::from_secs(1);
 /// A stop that failed is repeated after this time, until the stop timeout.
 const STOP_AGAIN: Duration = Duration::from_secs(1);
 /// A stop that interrupted a start is repeated after this time, because the start may have gone on.
@@ -98,6 +102,11 @@ pub(super) struct Track {
     exhausted: Option<String>,
     /// The agent stopped the unit, or an operator asked for a start, so it starts even during maintenance.
     start_due: bool,
+    /// `holdfast pbx restart NAME` has named this unit.
+    is_restart_ordered: bool,
+    /// Since when and why Docker or systemd does not answer.
+    engine_down: Option<(BootMs, String)>,
+    pub(super) probes: Probes,
     services: Services,
     freezer: Freezer,
 }
@@ -119,6 +128,9 @@ impl Track {
             revivals: Restarts::new(recovery::REVIVALS, policy.restart_window),
             exhausted: None,
             start_due: false,
+            is_restart_ordered: false,
+            engine_down: None,
+            probes: Probes::default(),
             services: Services::default(),
             freezer: Freezer::Thawed,
             policy,
@@ -129,6 +141,8 @@ impl Track {
         if std::mem::replace(&mut self.goal, goal) == goal {
             return;
         }
+        self.services.excuse(now.boot);
+        self.probes.forget();
         // An earlier probe may have failed for a reason that is gone, such as a suspended file system.
         let episode = &mut self.episode;
         (episode.probe, episode.probed) = (None, None);
@@ -137,6 +151,7 @@ impl Track {
             Goal::Stop | Goal::Kill => {
                 self.exhausted = None;
                 self.start_due = true;
+                self.is_restart_ordered = false;
             }
         }
         if self.state == State::Starting {
@@ -148,7 +163,8 @@ impl Track {
     pub(super) fn reconfigure(&mut self, policy: UnitPolicy, now: Now) {
         self.restarts.set_limit(policy.restarts, policy.restart_window);
         self.revivals.set_limit(recovery::REVIVALS, policy.restart_window);
-        self.services.forget();
+        self.services.excuse(now.boot);
+        self.probes.forget();
         self.policy = policy;
         let episode = &mut self.episode;
         (episode.probe, episode.probed, episode.seen, episode.failures) = (None, None, None, 0);
@@ -166,6 +182,24 @@ impl Track {
         self.start_due = true;
     }
 
+    /// Restarts the unit, or one of its services, gracefully. It does so during maintenance too.
+    pub(super) fn order_restart(&mut self, service: Option<&str>) {
+        match service {
+            Some(name) => self.services.order_restart(name),
+            None => {
+                self.reset_budget();
+                (self.is_restart_ordered, self.start_due) = (true, true);
+            }
+        }
+    }
+
+    /// Kills a unit that has had a moment to stop.
+    pub(super) fn cut_stop_short(&mut self, step: &mut Step<'_>) {
+        if self.state == State::Stopping && step.now.boot.since(self.since.boot) >= SHORT_STOP {
+            self.begin_kill(step);
+        }
+    }
+
     /// Stops the unit gracefully once `is_its_turn`. A faulty unit is killed at once, because the units after it could
     /// otherwise wait for it while they stop.
     pub(super) fn stop(&mut self, is_its_turn: bool, step: &mut Step<'_>) {
@@ -173,7 +207,9 @@ impl Track {
             State::Stopped => self.ask(Verb::Look, PATROL_ACTIVE, step),
             State::Unknown => self.ask(Verb::Look, POLL, step),
             State::Failed => self.begin_stop(Verb::Abort, "", step),
-            State::Healthy if self.episode.failures >= self.policy.health_failures => {
+            State::Starting | State::Healthy
+                if self.episode.failures >= self.policy.health_failures || self.services.failure().is_some() =>
+            {
                 self.begin_stop(Verb::Abort, "", step);
             }
             State::Starting | State::Healthy if is_its_turn => self.begin_stop(Verb::Stop, "", step),
@@ -184,6 +220,7 @@ impl Track {
 
     pub(super) fn kill(&mut self, step: &mut Step<'_>) {
         match self.state {
+            State::Stopped if self.engine_down.is_some() => self.ask(Verb::Look, PATROL_ACTIVE, step),
             State::Stopped => self.ask(Verb::Look, PATROL_STANDBY, step),
             State::Unknown => self.ask(Verb::Look, POLL, step),
             State::Starting | State::Healthy | State::Failed | State::Stopping => self.begin_kill(step),
@@ -237,23 +274,44 @@ impl Track {
         } else if self.job.take_if(|running| running.id == job).is_some() {
             self.hear_job(now, outcome);
         } else if self.episode.probe.take_if(|running| running.id == job).is_some() {
-            match outcome {
-                Outcome::Seen(seen) => self.hear_seen(now, seen, notices),
-                Outcome::Services { seen, services } => {
-                    // While a job starts containers, those that it has not reached yet look dead.
-                    if self.job.is_none() {
-                        self.services.observe(&self.policy, job, services, now.boot);
-                    }
-                    self.hear_seen(now, seen, notices);
-                }
-                _ => {}
-            }
+            let check = match outcome {
+                Outcome::Checked(check) => check,
+                Outcome::Seen(seen) => seen.into(),
+                Outcome::Services { seen, services } => Check {
+                    services,
+                    ..seen.into()
+                },
+                _ => return,
+            };
+            let seen = self.combine(now.boot, job, check);
+            self.hear_seen(now, seen, notices);
         } else {
             self.services.restarted(job, self.next_job);
         }
     }
 
+    /// Passes the parts of a check on, and returns the state of the unit as a whole.
+    fn combine(&mut self, now: BootMs, job: u64, check: Check) -> Seen {
+        self.probes.observe(&self.policy.probes, &check);
+        let since = self.engine_down.take().map_or(now, |(since, _)| since);
+        self.engine_down = check.engine_error.map(|why| (since, why));
+        // While a job prepares the containers, they look dead.
+        if self.job.is_none() && !check.services.is_empty() {
+            self.services
+                .observe(&self.policy, job, check.services, &self.probes, now);
+        }
+        match self
+            .services
+            .awaited()
+            .or_else(|| self.probes.failure(None).map(str::to_owned))
+        {
+            Some(why) if check.seen == Seen::Healthy => Seen::Unhealthy(why),
+            _ => check.seen,
+        }
+    }
+
     fn hear_job(&mut self, now: Now, outcome: Outcome) {
+        self.services.excuse(now.boot);
         if self.state == State::Stopping {
             let again = match outcome {
                 Outcome::Stopped(Err(_)) => Some(STOP_AGAIN),
@@ -314,6 +372,13 @@ impl Track {
     }
 
     fn enter(&mut self, now: Now, state: State, detail: impl Into<String>) {
+        if matches!(state, State::Stopping | State::Killing | State::Stopped) || self.state == State::Stopped {
+            self.services.expect_start(now.boot);
+            self.probes.forget();
+            if self.goal != Goal::Run {
+                self.services.reset_budgets();
+            }
+        }
         if self.state != state {
             self.since = now;
             self.judged_from = now.boot;
@@ -328,7 +393,6 @@ impl Track {
         let start_interrupted = self.job.is_some_and(interrupts);
         self.enter(step.now, State::Stopping, detail);
         self.episode.start_interrupted = start_interrupted;
-        self.services.forget();
         self.begin(verb, step);
     }
 
@@ -336,7 +400,6 @@ impl Track {
         self.enter(step.now, State::Killing, "");
         self.freezer = Freezer::Thawed;
         self.episode.again_at = Some(step.now.boot.plus(KILL_AGAIN));
-        self.services.forget();
         self.begin(Verb::Kill, step);
     }
 
@@ -369,6 +432,9 @@ impl Track {
     /// Why this unit keeps a node without a role from being eligible.
     pub(super) fn blocks_promotion(&self, now: BootMs) -> Option<String> {
         let name = &self.policy.name;
+        if let Some((_, why)) = self.engine_down.as_ref().filter(|_| self.policy.critical) {
+            return Some(format!("unit {name} cannot be started here: {why}"));
+        }
         let unclear = self.unclear_for(now, UNCLEAR_REPORTED_AFTER);
         match (self.state, unclear.filter(|_| self.policy.critical)) {
             (_, Some(why)) => Some(format!("the state of unit {name} cannot be determined here: {why}")),
@@ -379,10 +445,23 @@ impl Track {
     }
 
     pub(super) fn report(&self, now: BootMs) -> UnitReport {
+        let is_up = matches!(self.state, State::Starting | State::Healthy | State::Failed);
+        let failure = self.services.failure().filter(|_| is_up);
+        let mut suspects = self
+            .probes
+            .suspects()
+            .filter(|(of, _)| of.is_none_or(|id| self.services.is_critical(id)));
+        let trouble = self
+            .services
+            .trouble()
+            .or_else(|| Some(suspects.next()?.1.to_owned()))
+            .filter(|_| is_up);
         let state = match self.state {
             _ if self.freezer == Freezer::Frozen => "held",
             State::Unknown | State::Stopped => "stopped",
+            _ if failure.is_some() => "failed",
             State::Starting => "starting",
+            State::Healthy if trouble.is_some() => "unhealthy",
             State::Healthy if self.is_suspect() || self.unclear_for(now, UNCLEAR_REPORTED_AFTER).is_some() => {
                 "unhealthy"
             }
@@ -390,15 +469,16 @@ impl Track {
             State::Stopping | State::Killing => "stopping",
             State::Failed => "failed",
         };
-        let detail = if self.state == State::Unknown && self.detail.is_empty() {
-            "not checked yet"
-        } else {
-            &self.detail
+        let detail = match self.state {
+            _ if !self.detail.is_empty() => self.detail.clone(),
+            State::Unknown => "not checked yet".to_owned(),
+            _ => trouble.unwrap_or_default(),
         };
         UnitReport {
             name: self.policy.name.clone(),
             state,
-            detail: detail.to_owned(),
+            detail: failure.unwrap_or(detail),
+            services: if is_up { self.services.report() } else { Vec::new() },
             since: self.since.unix,
             critical: self.policy.critical,
         }

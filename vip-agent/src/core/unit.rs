@@ -25,6 +25,15 @@ pub struct UnitPolicy {
     pub restart_window: Duration,
     pub after: Option<Vec<String>>,
     pub needs_vip: bool,
+    pub probes: Vec<ProbePolicy>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct ProbePolicy {
+    /// The compose service that the probe tests.
+    pub service: Option<String>,
+    /// Changes when the probe's target does.
+    pub fingerprint: String,
 }
 
 impl UnitPolicy {
@@ -51,6 +60,10 @@ impl From<&Unit> for UnitPolicy {
             restart_window: unit.restart_window,
             after: unit.after.clone(),
             needs_vip: unit.needs_vip,
+            probes: Vec::from_iter(unit.probes().enumerate().map(|(position, probe)| ProbePolicy {
+                service: unit.probe_services.get(&position).cloned(),
+                fingerprint: blake3::hash(format!("{probe:?}").as_bytes()).to_hex()[..8].to_owned(),
+            })),
         }
     }
 }
@@ -67,10 +80,13 @@ pub enum Verb {
     Kill,
     /// Kills a unit that is dead or hung, then runs its stop action to clean up. Answers with `Outcome::Stopped`.
     Abort,
-    /// Restarts the critical services that made a check answer `Seen::Broken`, and the services that depend on them.
+    /// The core never asks for this.
+    #[doc(hidden)]
     RestartBroken,
-    /// Restarts the non-critical service with this id. It runs beside the unit's other jobs.
+    /// Kills the faulty service with this id and those that cannot outlast it, and starts them again.
     RestartService(u16),
+    /// Stops only the service with this id gracefully, and starts it again.
+    RestartServiceGracefully(u16),
     /// Asks whether anything of the unit runs.
     Look,
     /// Asks whether the unit runs and is healthy.
@@ -90,11 +106,36 @@ pub enum Outcome {
     /// The answer to `Freeze` and to `Thaw`.
     Freezer(Result<(), String>),
     Seen(Seen),
-    /// A check of a unit that has services: the state of the unit, and that of each non-critical service.
+    Checked(Check),
+    /// The same as `Checked` without probes.
+    #[doc(hidden)]
     Services {
         seen: Seen,
         services: Vec<ServiceSeen>,
     },
+}
+
+/// Everything that one question has found out.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Check {
+    /// The state of the unit, apart from its probes and services.
+    pub seen: Seen,
+    /// Why each probe has failed, in the order of `UnitPolicy::probes`. It is empty if they were not run.
+    pub probes: Vec<Option<String>>,
+    pub services: Vec<ServiceSeen>,
+    /// Why Docker or systemd does not answer. The rest then comes from the kernel.
+    pub engine_error: Option<String>,
+}
+
+impl From<Seen> for Check {
+    fn from(seen: Seen) -> Self {
+        Self {
+            seen,
+            probes: Vec::new(),
+            services: Vec::new(),
+            engine_error: None,
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -106,19 +147,24 @@ pub enum Seen {
     Healthy,
     /// A probe failed. It takes `health_failures` of these in a row to count.
     Unhealthy(String),
-    /// A critical service of the unit is dead or confirmed unhealthy, while others still run. It counts at once.
+    /// A fault that counts at once, although something of the unit still runs.
     Broken(String),
     /// The question itself failed, which says nothing about the unit.
     Unclear(String),
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ServiceSeen {
     /// The same for a service in every check.
     pub id: u16,
     pub name: String,
     /// Why the service needs a restart. `None` if it is starting, healthy or has completed.
     pub fault: Option<String>,
+    /// It waits for its start, or has yet to pass its Docker health check.
+    pub is_starting: bool,
+    pub critical: bool,
+    /// The critical services that it depends on, directly or through others.
+    pub depends_on: Vec<u16>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -141,4 +187,5 @@ pub struct UnitReport {
     pub detail: String,
     pub since: UnixMs,
     pub critical: bool,
+    pub services: Vec<UnitReport>,
 }

@@ -10,6 +10,22 @@ pub(super) const LEASE_MIN: Duration = Duration::from_millis(400);
 pub(super) const GRACE: Duration = Duration::from_secs(3);
 const VALID_MS: u64 = 1000;
 
+#[derive(Debug, Clone, Default)]
+pub(super) struct Service {
+    pub(super) seen: ServiceSeen,
+    pub(super) is_hung: bool,
+    /// These two outlast a restart.
+    pub(super) crashes: bool,
+    pub(super) never_starts: bool,
+}
+
+impl Service {
+    fn start(&mut self) {
+        (self.seen.fault, self.is_hung) = (self.crashes.then(|| "it has exited".to_owned()), false);
+        self.seen.is_starting = self.never_starts;
+    }
+}
+
 pub(super) struct World {
     pub(super) core: Core,
     pub(super) now: u64,
@@ -29,11 +45,13 @@ pub(super) struct World {
     pub(super) revives: Vec<bool>,
     /// It ends as soon as it is started.
     pub(super) refuses: Vec<bool>,
-    /// One of its critical services is dead. `RestartBroken` repairs that.
-    pub(super) broken: Vec<bool>,
-    /// Whether the non-critical service of unit 0 is down, if it has one, and whether it crashes again at once.
-    pub(super) service_down: Option<bool>,
-    pub(super) service_crashes: bool,
+    /// The services of unit 0. Each has a probe if the policy names it.
+    pub(super) services: Vec<Service>,
+    pub(super) is_engine_down: bool,
+    pub(super) node: String,
+    pub(super) records: HashMap<String, String>,
+    pub(super) part_restarts: HashMap<String, u64>,
+    probes: Vec<ProbePolicy>,
     pub(super) orders: Orders,
     pub(super) stable_elsewhere: bool,
     /// Milliseconds that the thread stands still between a decision on the address and the kernel.
@@ -79,6 +97,7 @@ impl World {
         let units = policies.len() + spare;
         let mut needs_vip: Vec<bool> = policies.iter().map(|policy| policy.needs_vip).collect();
         needs_vip.resize(units, true);
+        let probes = policies.first().map(|it| it.probes.clone()).unwrap_or_default();
         let policy = Policy {
             vip: Some(VipPolicy {
                 valid: Duration::from_millis(VALID_MS),
@@ -103,9 +122,12 @@ impl World {
             unclear: vec![false; units],
             revives: vec![false; units],
             refuses: vec![false; units],
-            broken: vec![false; units],
-            service_down: None,
-            service_crashes: false,
+            services: Vec::new(),
+            is_engine_down: false,
+            node: String::new(),
+            records: HashMap::new(),
+            part_restarts: HashMap::new(),
+            probes,
             orders: Orders::default(),
             stable_elsewhere: false,
             stall: 0,
@@ -138,10 +160,14 @@ impl World {
             hold: Duration::ZERO,
             stalled: false,
             mount: None,
+            node: self.node.clone(),
+            records: self.records.clone(),
+            part_restarts: self.part_restarts.clone(),
         }
     }
 
     pub(super) fn hear(&mut self, role: Role, term: u64, lease_ms: u64) {
+        self.records.extend(self.core.changed_records());
         let facts = self.facts(role, term, lease_ms);
         self.step(Event::Facts(facts));
     }
@@ -319,6 +345,7 @@ impl World {
                 }
                 Verb::Start => {
                     self.running[unit] = !self.refuses[unit];
+                    self.services.iter_mut().filter(|_| unit == 0).for_each(Service::start);
                     Outcome::Started
                 }
                 Verb::Revive => {
@@ -326,12 +353,9 @@ impl World {
                     Outcome::Started
                 }
                 Verb::Freeze | Verb::Thaw => Outcome::Freezer(Ok(())),
-                Verb::RestartBroken => {
-                    self.broken[unit] = false;
-                    Outcome::Started
-                }
-                Verb::RestartService(_) => {
-                    self.service_down = Some(self.service_crashes);
+                Verb::RestartBroken => unreachable!(),
+                Verb::RestartService(id) | Verb::RestartServiceGracefully(id) => {
+                    self.services[usize::from(id)].start();
                     Outcome::Started
                 }
                 Verb::Stop | Verb::Abort if self.stop_fails[unit] > 0 => {
@@ -350,8 +374,10 @@ impl World {
                     Outcome::Seen(Seen::Unclear("nobody answers".to_owned()))
                 }
                 Verb::Look if self.running[unit] => Outcome::Seen(Seen::Running),
-                Verb::Check if self.running[unit] && self.broken[unit] => {
-                    Outcome::Seen(Seen::Broken("service db has exited".to_owned()))
+                Verb::Check
+                    if self.running[unit] && unit == 0 && !(self.services.is_empty() && self.probes.is_empty()) =>
+                {
+                    Outcome::Checked(self.check())
                 }
                 Verb::Check if self.running[unit] && self.sick[unit] => {
                     Outcome::Seen(Seen::Unhealthy("sick".to_owned()))
@@ -359,19 +385,28 @@ impl World {
                 Verb::Check if self.running[unit] => Outcome::Seen(Seen::Healthy),
                 Verb::Look | Verb::Check => Outcome::Seen(Seen::NotRunning),
             };
-            let outcome = match (outcome, self.service_down) {
-                (Outcome::Seen(seen @ Seen::Healthy), Some(is_down)) if unit == 0 => {
-                    let service = ServiceSeen {
-                        id: 7,
-                        name: "board".to_owned(),
-                        fault: is_down.then(|| "it has exited".to_owned()),
-                    };
-                    let services = vec![service];
-                    Outcome::Services { seen, services }
-                }
-                (outcome, _) => outcome,
-            };
+
             self.step(Event::Unit { unit, job, outcome });
+        }
+    }
+
+    fn check(&self) -> Check {
+        let fails = |probe: &ProbePolicy| {
+            self.sick[0]
+                || self
+                    .services
+                    .iter()
+                    .any(|it| it.is_hung && probe.service.as_ref() == Some(&it.seen.name))
+        };
+        Check {
+            seen: Seen::Healthy,
+            probes: self
+                .probes
+                .iter()
+                .map(|probe| fails(probe).then(|| "no answer".to_owned()))
+                .collect(),
+            services: self.services.iter().map(|it| it.seen.clone()).collect(),
+            engine_error: self.is_engine_down.then(|| "no answer".to_owned()),
         }
     }
 
@@ -406,7 +441,7 @@ impl World {
             }
             Duty::Unit {
                 unit,
-                verb: Verb::Start | Verb::Revive | Verb::RestartBroken | Verb::RestartService(_),
+                verb: Verb::Start | Verb::Revive | Verb::RestartService(_) | Verb::RestartServiceGracefully(_),
                 ..
             } => {
                 assert_eq!(standing, Standing::Holding, "started without the role");

@@ -14,24 +14,17 @@ pub(crate) use command::{output_of, run};
 use crate::error::{Error, Result};
 use crate::units::Environment;
 
-/// Runs all probes at once, and returns the first failure.
+/// Runs all probes at once, and returns their results in order.
 pub(crate) async fn probe_all(
     probes: impl IntoIterator<Item = &Health>,
     environment: &Environment,
     within: Duration,
-) -> Result<()> {
+) -> Vec<Result<()>> {
     let mut all = Vec::new();
     for health in probes {
         all.push(probe(health, environment, within));
     }
-    let mut failures: Vec<Error> = futures::future::join_all(all)
-        .await
-        .into_iter()
-        .filter_map(Result::err)
-        .collect();
-    // A probe that cannot tell must not hide one that has failed.
-    failures.sort_by_key(Error::says_nothing);
-    failures.into_iter().next().map_or(Ok(()), Err)
+    futures::future::join_all(all).await
 }
 
 async fn probe(health: &Health, environment: &Environment, within: Duration) -> Result<()> {
@@ -94,15 +87,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_probe_of_a_unit_must_pass() {
+    async fn each_probe_has_its_own_result() {
         let environment = Environment::default().with("HOLDFAST_NODE", "n2");
         let check = async |lines: [&str; 2]| {
             let probes = lines.map(|line| Health::Command(shell(line)));
             probe_all(&probes, &environment, Duration::from_secs(5)).await
         };
-        check(["true", "test $HOLDFAST_NODE = n2"]).await.unwrap();
-        assert!(check(["true", "false"]).await.is_err());
-        assert!(!check(["exit 4", "false"]).await.unwrap_err().says_nothing());
+        assert!(matches!(
+            check(["false", "test $HOLDFAST_NODE = n2"]).await[..],
+            [Err(_), Ok(())]
+        ));
     }
 
     async fn answering(answer: &'static str) -> std::net::SocketAddr {

@@ -77,6 +77,10 @@ impl Cgroup {
         !self.members().is_empty()
     }
 
+    pub(super) fn directory(&self) -> Option<PathBuf> {
+        self.folder.clone()
+    }
+
     /// Returns the directory of the cgroup, if there is one and it has processes.
     pub(super) fn occupied(&self) -> Option<PathBuf> {
         self.folder.clone().filter(|_| self.populated())
@@ -149,6 +153,17 @@ fn enter(members: &File) -> io::Result<()> {
     }
 }
 
+/// Kills every process in a cgroup that systemd or Docker has made. The caller looks whether that has worked.
+pub(super) fn kill_all(directory: &Path) {
+    if fs::write(directory.join("cgroup.kill"), "1").is_err() {
+        for process in members_below(directory) {
+            let _ = kill_process(process, Signal::KILL);
+        }
+    }
+    // An earlier agent may have frozen it.
+    let _ = super::freezer::thaw(directory);
+}
+
 /// Units may make cgroups of their own below ours.
 pub(super) fn members_below(folder: &Path) -> Vec<Pid> {
     let listed = fs::read_to_string(folder.join("cgroup.procs")).unwrap_or_default();
@@ -165,12 +180,7 @@ pub(super) fn members_below(folder: &Path) -> Vec<Pid> {
 
 /// Folder of this process's own cgroup v2.
 pub(super) fn own_cgroup() -> Option<PathBuf> {
-    of_process("self")
-}
-
-/// Returns the directory of a process's cgroup v2. Reading it takes no lock of that process.
-pub(super) fn of_process(process: impl std::fmt::Display) -> Option<PathBuf> {
-    let groups = fs::read_to_string(format!("/proc/{process}/cgroup")).ok()?;
+    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
     directory(groups.lines().find_map(|line| line.strip_prefix("0::"))?)
 }
 

@@ -16,7 +16,7 @@ use super::setting::Setting;
 use crate::error::{Error, Result};
 use crate::probes::run;
 
-const KILL_WITHIN: Duration = Duration::from_secs(5);
+pub(super) const KILL_WITHIN: Duration = Duration::from_secs(5);
 /// As scripts of /etc/init.d have it; and the shell's words for a program that it can't run, or doesn't find.
 const SAYS_NOTHING: [i32; 3] = [4, 126, 127];
 
@@ -96,6 +96,25 @@ impl Command {
             [] => self.sandbox.cgroup.terminate(),
             stop => self.sandbox.run_outside(stop, &self.environment, within).await,
         }
+    }
+
+    /// Runs `stop` where it can signal no other process. A start may have failed over a pid file that names one.
+    pub(super) async fn clean_up(&self, within: Duration) -> Result<()> {
+        let stop = self.commands.get().stop.clone();
+        if stop.is_empty() {
+            return Ok(());
+        }
+        let words = Vec::from_iter(
+            ["unshare", "--pid", "--fork", "--mount-proc", "--"]
+                .map(String::from)
+                .into_iter()
+                .chain(stop),
+        );
+        self.sandbox.run_outside(&words, &self.environment, within).await
+    }
+
+    pub(super) fn has_kill_command(&self) -> bool {
+        !self.commands.get().kill.is_empty()
     }
 
     /// Kills the cgroup first, because that needs neither a new process nor a disk.

@@ -42,10 +42,19 @@ impl Environment {
         self
     }
 
+    pub(crate) fn mount(&self) -> Option<&str> {
+        self.variables
+            .iter()
+            .find_map(|(name, path)| (name == "HOLDFAST_MOUNT").then_some(path.as_str()))
+    }
+
     /// Whether one of these words contains the mount path.
     pub(crate) fn mount_is_named_in(&self, words: &[String]) -> bool {
-        let mount = self.variables.iter().find(|(name, _)| name == "HOLDFAST_MOUNT");
-        mount.is_some_and(|(name, path)| words.iter().any(|word| word.contains(path) || word.contains(name)))
+        self.mount().is_some_and(|path| {
+            words
+                .iter()
+                .any(|word| word.contains(path) || word.contains("HOLDFAST_MOUNT"))
+        })
     }
 
     /// Writes the variables in the syntax of systemd's `EnvironmentFile=`, since a service cannot inherit them.

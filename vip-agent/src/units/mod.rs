@@ -4,13 +4,17 @@
 
 mod calls;
 mod cgroup;
+mod cluster_view;
 mod command;
 mod compose;
 mod environment;
 mod freezer;
 mod ocf;
 mod output;
+mod ownership;
+mod pid_files;
 mod reaper;
+mod reclaim;
 mod runner;
 mod sandbox;
 mod set;
@@ -20,7 +24,7 @@ mod systemd;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use crate::clock::BootMs;
 use holdfast_proto::control::Calls;
@@ -28,7 +32,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-pub(crate) use compose::Compose;
+pub(crate) use cluster_view::ClusterView;
 pub(crate) use environment::Environment;
 pub(crate) use reaper::reap_orphans;
 pub(crate) use runner::Runner;
@@ -37,6 +41,11 @@ pub(crate) use systemd::Systemd;
 
 use crate::core::{Event, Verb};
 use sandbox::Sandbox;
+
+/// No holder of a lock in this module can leave the value half changed.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// Something on this node that is wrong with a unit, whether or not the unit runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,6 +60,7 @@ pub(crate) struct Places {
     pub run: PathBuf,
     /// Names this node's cgroup; no other agent on this machine has the same.
     pub cgroup: String,
+    cluster: Arc<ClusterView>,
     sandboxes: Mutex<BTreeMap<String, Weak<Sandbox>>>,
 }
 
@@ -61,13 +71,14 @@ impl Places {
         Self {
             run: socket.with_extension("units"),
             cgroup: format!("vip-agent{escaped}"),
+            cluster: Arc::default(),
             sandboxes: Mutex::default(),
         }
     }
 
     /// Returns the sandbox of the unit with this name. Must be called inside a runtime.
     fn sandbox(&self, unit: &str) -> Arc<Sandbox> {
-        let mut known = self.sandboxes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock(&self.sandboxes);
         known.get(unit).and_then(Weak::upgrade).unwrap_or_else(|| {
             let sandbox = Arc::new(Sandbox {
                 cgroup: cgroup::Cgroup::of_unit(&self.cgroup, unit),
@@ -98,7 +109,7 @@ struct Slot {
     runner: Arc<Runner>,
     /// The start, stop or kill under way.
     job: Option<JoinHandle<()>>,
-    /// The restarts of non-critical services, and the freeze or thaw, that are under way.
+    /// The restarts of services, and the freeze or thaw, that are under way.
     side_jobs: Vec<JoinHandle<()>>,
 }
 
@@ -166,7 +177,7 @@ impl Units {
         }
         match verb {
             Verb::Look | Verb::Check => {}
-            Verb::RestartService(_) | Verb::Freeze | Verb::Thaw => {
+            Verb::RestartService(_) | Verb::RestartServiceGracefully(_) | Verb::Freeze | Verb::Thaw => {
                 slot.side_jobs.retain(|job| !job.is_finished());
                 slot.side_jobs.push(task);
             }

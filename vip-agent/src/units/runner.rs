@@ -1,4 +1,4 @@
-//! Runs one verb on one unit, whatever its kind, and combines the unit's own state with its probes.
+//! Runs one verb on one unit, whatever its kind.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,13 +9,14 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tracing::{info, warn};
 
-use super::command::Command;
-use super::compose::Compose;
+use super::command::{Command, KILL_WITHIN};
+use super::compose::{Compose, Mode};
 use super::ocf::Ocf;
+use super::ownership::Ownership;
 use super::setting::Setting;
 use super::systemd::Systemd;
 use super::{Environment, Places, Problem};
-use crate::core::{Outcome, Seen, Verb};
+use crate::core::{Check, Outcome, Seen, Verb};
 use crate::error::{Error, Result};
 use crate::probes;
 
@@ -35,6 +36,9 @@ pub(crate) struct Runner {
     environment: Environment,
     settings: Setting<Unit>,
     freezer: Freezer,
+    ownership: Ownership,
+    /// The last start has failed, and the unit has not passed a check since.
+    has_failed_to_start: AtomicBool,
     /// True once it is known whether an earlier agent has left the unit frozen.
     is_adopted: AtomicBool,
 }
@@ -60,12 +64,15 @@ impl Runner {
                 ))
             }
             UnitControl::Compose(compose) => {
-                Control::Compose(Arc::new(Compose::new(unit, compose, environment.clone())))
+                Control::Compose(Arc::new(Compose::new(unit, compose, environment.clone(), places)))
             }
             UnitControl::Ocf(ocf) => Control::Ocf(Ocf::new(unit, ocf, environment.clone(), places)),
         };
+        let has_sandbox = matches!(control, Control::Command(_) | Control::Ocf(_));
         Self {
             name: unit.name.clone(),
+            ownership: Ownership::new(&unit.name, has_sandbox, environment.mount(), places),
+            has_failed_to_start: AtomicBool::new(false),
             control,
             environment,
             settings: Setting::new(unit.clone()),
@@ -107,6 +114,9 @@ impl Runner {
         match &self.control {
             Control::Compose(compose) => compose.problems(),
             Control::Ocf(ocf) => ocf.problems(),
+            Control::Command(command) if !command.has_kill_command() => {
+                Vec::from_iter(self.ownership.problem(&self.name))
+            }
             Control::Command(_) | Control::Systemd(_) => Vec::new(),
         }
     }
@@ -114,12 +124,14 @@ impl Runner {
     pub(super) async fn perform(&self, verb: Verb) -> Outcome {
         match verb {
             Verb::Start => self.start().await,
-            Verb::Revive | Verb::RestartBroken | Verb::RestartService(_) => self.restart_part(verb).await,
+            Verb::Revive | Verb::RestartBroken | Verb::RestartService(_) | Verb::RestartServiceGracefully(_) => {
+                self.restart_part(verb).await
+            }
             Verb::Stop => Outcome::Stopped(self.logged("stopping", self.stop().await)),
-            Verb::Kill => Outcome::Killed(self.logged("killing", self.kill().await)),
+            Verb::Kill => Outcome::Killed(self.logged("killing", self.fence().await)),
             Verb::Abort => Outcome::Stopped(self.logged("killing", self.abort().await)),
-            Verb::Look => Outcome::Seen(self.look().await),
-            Verb::Check => self.check().await,
+            Verb::Look => Outcome::Checked(self.look().await),
+            Verb::Check => Outcome::Checked(self.check().await),
             Verb::Freeze => Outcome::Freezer(self.logged("freezing", self.freeze().await)),
             Verb::Thaw => Outcome::Freezer(self.logged("thawing", self.thaw())),
         }
@@ -131,7 +143,7 @@ impl Runner {
             Control::Command(command) => command.cgroup(),
             Control::Systemd(systemd) => systemd.cgroup().await?,
             Control::Ocf(ocf) => ocf.cgroup(),
-            Control::Compose(compose) => return compose.cgroups().await,
+            Control::Compose(compose) => return Ok(compose.cgroups().await),
         };
         Ok(cgroup.map(|cgroup| vec![cgroup]))
     }
@@ -176,12 +188,20 @@ impl Runner {
 
     async fn start(&self) -> Outcome {
         info!(unit = self.name, "starting");
-        let done = match &self.control {
-            Control::Command(command) => command.start().await,
-            Control::Systemd(systemd) => systemd.start().await,
-            Control::Compose(compose) => compose.start().await,
-            Control::Ocf(ocf) => ocf.start().await,
+        let start = || async {
+            match &self.control {
+                Control::Command(command) => command.start().await,
+                Control::Systemd(systemd) => systemd.start().await,
+                Control::Compose(compose) => compose.start().await,
+                Control::Ocf(ocf) => ocf.start().await,
+            }
         };
+        let mut done = start().await;
+        let has_started_nothing = done.is_err() || self.ownership.is_cgroup_empty();
+        if has_started_nothing && self.compose().is_none() && self.ownership.set_aside_pid_files().await {
+            done = start().await;
+        }
+        self.has_failed_to_start.store(done.is_err(), Ordering::Relaxed);
         self.started("starting", done)
     }
 
@@ -191,8 +211,10 @@ impl Runner {
                 info!(unit = self.name, "running its `revive` command");
                 command.revive().await
             }
-            (Control::Compose(compose), Verb::RestartBroken) => compose.restart_broken().await,
-            (Control::Compose(compose), Verb::RestartService(id)) => compose.restart_service(id).await,
+            (Control::Compose(compose), Verb::RestartService(id)) => compose.restart_service(id, Mode::Restart),
+            (Control::Compose(compose), Verb::RestartServiceGracefully(id)) => {
+                compose.restart_service(id, Mode::GracefulRestart)
+            }
             _ => Err(Error::Unhealthy {
                 what: "this kind of unit can only be restarted as a whole".to_owned(),
             }),
@@ -204,10 +226,32 @@ impl Runner {
         info!(unit = self.name, "stopping");
         let within = self.settings.get().stop_timeout;
         match &self.control {
+            Control::Command(command) if self.has_nothing_to_stop(command) => command.clean_up(within).await,
             Control::Command(command) => command.stop(within).await,
             Control::Systemd(systemd) => systemd.stop().await,
             Control::Compose(compose) => compose.stop(within).await,
             Control::Ocf(ocf) => ocf.stop(within).await,
+        }
+    }
+
+    fn has_nothing_to_stop(&self, command: &Command) -> bool {
+        self.has_failed_to_start.load(Ordering::Relaxed)
+            && self.ownership.is_cgroup_empty()
+            && !command.has_kill_command()
+    }
+
+    /// The `stop` command is the only way to end a unit that has left its cgroup and has no `kill` command.
+    async fn fence(&self) -> Result<()> {
+        self.kill().await?;
+        match &self.control {
+            Control::Command(command)
+                if self.ownership.runs_outside()
+                    && !command.has_kill_command()
+                    && !self.has_nothing_to_stop(command) =>
+            {
+                command.stop(KILL_WITHIN).await
+            }
+            _ => Ok(()),
         }
     }
 
@@ -252,77 +296,94 @@ impl Runner {
         Ok(runs)
     }
 
-    async fn look(&self) -> Seen {
-        match self.adopt().await {
+    async fn look(&self) -> Check {
+        let seen = match self
+            .ownership
+            .ask(|| self.adopt(), |runs| matches!(runs, Ok(true)))
+            .await
+        {
             Ok(true) if self.freezer.is_frozen() => Seen::Frozen,
             Ok(true) => Seen::Running,
             Ok(false) => Seen::NotRunning,
-            Err(error) => Seen::Unclear(error.sentence()),
-        }
+            Err(error) => return self.without_answer(&error),
+        };
+        self.with_engine(seen.into())
     }
 
-    /// A unit is healthy when it runs and its probes pass. The probes alone are not enough, because another process may
-    /// be answering them.
-    async fn check(&self) -> Outcome {
-        let seen = match &self.control {
-            // No probe can outweigh an empty cgroup, so none is waited for.
-            Control::Command(command) if command.has_exited() => Seen::NotRunning,
-            Control::Command(command) => self.check_process(command.up(STATUS_TIMEOUT).await).await,
-            Control::Systemd(systemd) => self.check_process(systemd.up().await).await,
-            Control::Ocf(ocf) => self.confirm(ocf.check().await).await,
-            Control::Compose(compose) => match compose.check().await {
-                Ok((seen, services)) => {
-                    let seen = self.confirm(seen).await;
-                    return Outcome::Services { seen, services };
-                }
-                // Containers can outlive a restart of Docker. Nothing is said about the services, so that the core keeps
-                // their restart counts.
-                Err(error) => match self.probe().await {
-                    Some(Ok(())) => Seen::Healthy,
-                    _ => Seen::Unclear(error.sentence()),
-                },
+    /// The kernel may still show that a service has ended while systemd does not answer.
+    fn without_answer(&self, error: &Error) -> Check {
+        match &self.control {
+            Control::Systemd(systemd) if systemd.has_exited() => Check {
+                engine_error: Some(error.sentence()),
+                ..Seen::NotRunning.into()
             },
-        };
-        Outcome::Seen(seen)
-    }
-
-    /// Runs the probes of a unit that looks healthy.
-    async fn confirm(&self, seen: Seen) -> Seen {
-        if seen == Seen::Healthy
-            && let Some(Err(error)) = self.probe().await
-        {
-            return Seen::Unhealthy(error.sentence());
+            _ => self.with_engine(Seen::Unclear(error.sentence()).into()),
         }
-        seen
     }
 
-    /// Returns `None` if the unit has no probes.
-    async fn probe(&self) -> Option<Result<()>> {
-        let unit = self.settings.get();
-        unit.health.as_ref()?;
-        Some(probes::probe_all(unit.probes(), &self.environment, unit.health_timeout).await)
+    fn with_engine(&self, check: Check) -> Check {
+        Check {
+            engine_error: self.compose().and_then(|compose| compose.engine_error()),
+            ..check
+        }
     }
 
-    /// Judges a command or systemd unit. `up` is `Error::Unhealthy` if the unit is down, and any other error if that
-    /// cannot be determined.
-    async fn check_process(&self, up: Result<()>) -> Seen {
-        let is_down = matches!(up, Err(Error::Unhealthy { .. }));
-        let failure = match (up, self.probe().await) {
-            (Ok(()), None | Some(Ok(()))) => return Seen::Healthy,
-            // systemd or Docker may give no answer for a minute while the unit serves.
-            (Err(_), Some(Ok(()))) if !is_down => return Seen::Healthy,
-            (Err(error), None) if !is_down => return Seen::Unclear(error.sentence()),
-            (Err(_), Some(Err(error))) if !is_down && error.says_nothing() => return Seen::Unclear(error.sentence()),
-            // A `status` command may fail for reasons of its own. While the probes pass, it counts as one failed check.
-            (Err(error), Some(Ok(()))) if matches!(self.control, Control::Command(_)) => {
-                return Seen::Unhealthy(error.sentence());
+    /// Returns what the unit's own kind reports, without the probes.
+    async fn state(&self) -> Check {
+        let up = match &self.control {
+            Control::Command(command) if command.has_exited() => return Seen::NotRunning.into(),
+            Control::Ocf(ocf) => return ocf.check().await.into(),
+            Control::Compose(compose) => {
+                return self.with_engine(
+                    compose
+                        .check()
+                        .await
+                        .unwrap_or_else(|error| Seen::Unclear(error.sentence()).into()),
+                );
             }
-            (_, Some(Err(error))) | (Err(error), _) => error,
+            Control::Command(command) => command.up(STATUS_TIMEOUT).await,
+            Control::Systemd(systemd) => systemd.up().await,
         };
-        if is_down && self.look().await == Seen::NotRunning {
-            return Seen::NotRunning;
+        match up {
+            Ok(()) => Seen::Healthy.into(),
+            Err(Error::Unhealthy { what }) => Seen::Unhealthy(what).into(),
+            Err(error) => self.without_answer(&error),
         }
-        Seen::Unhealthy(failure.sentence())
+    }
+
+    /// The probes alone are not enough, because another process may be answering them.
+    async fn check(&self) -> Check {
+        let mut check = self
+            .ownership
+            .ask(|| self.state(), |check| check.seen == Seen::Healthy)
+            .await;
+        if check.seen == Seen::NotRunning {
+            return check;
+        }
+        let unit = self.settings.get();
+        let results = probes::probe_all(unit.probes(), &self.environment, unit.health_timeout).await;
+        let errors = || results.iter().filter_map(|result| result.as_ref().err());
+        let do_all_pass = !results.is_empty() && errors().next().is_none();
+        match (&check.seen, &self.control) {
+            // Evidence outranks an unknown state, so the probes decide.
+            (Seen::Unclear(_), _) if do_all_pass || errors().any(|error| !error.says_nothing()) => {
+                check.seen = Seen::Healthy
+            }
+            // A `status` command may fail for reasons of its own. While the probes pass, it counts as one failed check.
+            (Seen::Unhealthy(_), Control::Command(_)) if do_all_pass => {}
+            (Seen::Unhealthy(_), Control::Command(_) | Control::Systemd(_))
+                if matches!(self.runs().await, Ok(false)) =>
+            {
+                check.seen = Seen::NotRunning
+            }
+            (Seen::Healthy, _) if errors().next().is_none() => self.has_failed_to_start.store(false, Ordering::Relaxed),
+            _ => {}
+        }
+        check.probes = results
+            .iter()
+            .map(|result| result.as_ref().err().map(Error::sentence))
+            .collect();
+        check
     }
 
     fn started(&self, doing: &str, done: Result<()>) -> Outcome {
@@ -350,9 +411,10 @@ mod tests {
 
     impl Runner {
         async fn seen(&self) -> Seen {
-            match self.check().await {
-                Outcome::Seen(seen) => seen,
-                other => panic!("{other:?}"),
+            let check = self.check().await;
+            match check.probes.into_iter().flatten().next() {
+                Some(why) if check.seen == Seen::Healthy => Seen::Unhealthy(why),
+                _ => check.seen,
             }
         }
     }
@@ -386,11 +448,11 @@ mod tests {
     #[tokio::test]
     async fn a_status_that_needs_the_mount_leaves_the_answer_to_the_cgroup() {
         let unsure = ["/bin/sh", "-c", "exit 4"];
-        assert_eq!(runner_with(&unsure, &[], None).look().await, Seen::NotRunning);
+        assert_eq!(runner_with(&unsure, &[], None).look().await.seen, Seen::NotRunning);
         let on_mount = ["/bin/sh", "-c", "exit 4", "-D", "/srv/pbx/postgresql"];
-        assert_eq!(runner_with(&on_mount, &[YES], None).look().await, Seen::NotRunning);
+        assert_eq!(runner_with(&on_mount, &[YES], None).look().await.seen, Seen::NotRunning);
         assert!(matches!(
-            runner_with(&unsure, &[YES], None).look().await,
+            runner_with(&unsure, &[YES], None).look().await.seen,
             Seen::Unclear(_)
         ));
     }
@@ -405,7 +467,7 @@ mod tests {
     async fn a_probe_that_passes_does_not_make_a_stopped_unit_well() {
         let odd = runner(&[NO], Some(YES));
         assert!(matches!(odd.seen().await, Seen::Unhealthy(_)));
-        assert_eq!(odd.look().await, Seen::NotRunning);
+        assert_eq!(odd.look().await.seen, Seen::NotRunning);
         assert_eq!(runner(&[YES], Some(YES)).seen().await, Seen::Healthy);
         assert_eq!(runner(&[NO], None).seen().await, Seen::NotRunning);
         assert_eq!(runner(&[NO], Some(NO)).seen().await, Seen::NotRunning);
@@ -419,7 +481,7 @@ mod tests {
         std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
         let status = [script.to_str().unwrap()];
         assert!(matches!(runner(&status, None).seen().await, Seen::Unclear(_)));
-        assert!(matches!(runner(&status, None).look().await, Seen::Unclear(_)));
+        assert!(matches!(runner(&status, None).look().await.seen, Seen::Unclear(_)));
         assert_eq!(runner(&status, Some(YES)).seen().await, Seen::Healthy);
         assert!(matches!(runner(&status, Some(NO)).seen().await, Seen::Unhealthy(_)));
     }

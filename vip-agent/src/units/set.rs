@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_config::{Config, Unit, UnitControl};
 use tracing::{info, warn};
 
-use super::{Environment, Places, Runner};
+use super::{ClusterView, Environment, Places, Runner};
 
 #[derive(Clone)]
 pub(crate) struct Member {
@@ -43,9 +43,12 @@ pub(crate) struct UnitBuilder {
 
 impl UnitBuilder {
     /// The ids of the first units are their positions. Must be called inside a runtime.
-    pub(crate) fn new(config: &Config) -> Self {
+    pub(crate) fn new(config: &Config, cluster: Arc<ClusterView>) -> Self {
         let mut builder = Self {
-            places: Places::beside(&config.socket),
+            places: Places {
+                cluster,
+                ..Places::beside(&config.socket)
+            },
             environment: Environment::of_node(config),
             current: UnitSet::default(),
             next_id: 0,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::cgroup;
+use super::{cgroup, lock};
 use tokio::sync::Mutex;
 use zbus::zvariant::DynamicType;
 use zbus::{Connection, Message, OwnedObjectPath, OwnedVariant};
@@ -35,11 +35,16 @@ async fn forget_bus() {
 
 pub(crate) struct Systemd {
     unit: String,
+    /// The cgroup in which the service was last seen, for a kill while systemd does not answer.
+    known_cgroup: std::sync::Mutex<Option<std::path::PathBuf>>,
 }
 
 impl Systemd {
     pub(crate) fn new(unit: &str) -> Self {
-        Self { unit: unit.to_owned() }
+        Self {
+            unit: unit.to_owned(),
+            known_cgroup: std::sync::Mutex::default(),
+        }
     }
 
     /// Returns when the unit is active, or has failed to become so.
@@ -71,6 +76,7 @@ impl Systemd {
 
     /// All processes of the unit's cgroup by SIGKILL, then the word that it is to stay down, whatever its Restart= says.
     pub(crate) async fn kill(&self) -> Result<()> {
+        lock(&self.known_cgroup).iter().for_each(|it| cgroup::kill_all(it));
         let killed = self.manager("KillUnit", &(&self.unit, "all", libc::SIGKILL)).await;
         self.stop().await?;
         match killed {
@@ -84,9 +90,22 @@ impl Systemd {
         Ok(!matches!(self.state().await?.as_str(), "inactive" | "failed"))
     }
 
+    /// Returns true if the kernel shows that the service has ended.
+    pub(super) fn has_exited(&self) -> bool {
+        lock(&self.known_cgroup)
+            .as_ref()
+            .is_some_and(|it| cgroup::members_below(it).is_empty())
+    }
+
     pub(crate) async fn up(&self) -> Result<()> {
         match self.state().await?.as_str() {
-            "active" | "reloading" => Ok(()),
+            "active" | "reloading" => {
+                if lock(&self.known_cgroup).is_none() {
+                    let found = self.cgroup().await.unwrap_or_default();
+                    *lock(&self.known_cgroup) = found;
+                }
+                Ok(())
+            }
             state => Err(Error::Unhealthy {
                 what: format!("systemd reports that {} is {state}", self.unit),
             }),

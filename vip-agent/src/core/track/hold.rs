@@ -47,7 +47,7 @@ impl Track {
             // A killed process that waits for the mount stays until the hold ends, which is no reason for an alarm.
             State::Unknown | State::Killing => self.ask(Verb::Look, POLL, step),
             State::Starting | State::Healthy => {
-                self.services.forget();
+                self.services.expect_start(step.now.boot);
                 self.freezer = Freezer::Freezing(issue(self.id, &mut self.next_job, Verb::Freeze, step).id);
             }
             State::Stopping | State::Failed => self.begin_kill(step),

@@ -6,10 +6,12 @@
 
 use std::time::Duration;
 
-use super::{Episode, PATROL_ACTIVE, POLL, Step, Track, UNCLEAR_REPORTED_AFTER, UNKILLABLE_AFTER, issue};
+use super::{PATROL_ACTIVE, POLL, Step, Track, UNKILLABLE_AFTER, issue};
 use crate::clock::{BootMs, Now};
+use crate::core::id;
+use crate::core::probes::Remedy;
+use crate::core::services::Action;
 use crate::core::unit::{Seen, State, Verb};
-use crate::core::{Goal, id};
 
 /// How often `revive` is tried within the restart window before the whole unit is restarted.
 pub(super) const REVIVALS: u32 = 3;
@@ -17,6 +19,9 @@ pub(super) const REVIVALS: u32 = 3;
 const REVIVE_AFTER_START: Duration = Duration::from_secs(15);
 /// A unit whose state cannot be determined for this long has failed. A restart would need the same broken tool.
 const UNCLEAR_FAILS_AFTER: Duration = Duration::from_secs(60);
+
+/// A faulty unit waits this long for Docker or systemd, which may only be restarting, before it has failed.
+const ENGINE_PATIENCE: Duration = Duration::from_secs(5);
 
 /// What surrounds a unit that should run.
 #[derive(Debug, Clone, Copy)]
@@ -33,6 +38,7 @@ pub(in crate::core) struct Context {
 impl Track {
     pub(in crate::core) fn run(&mut self, context: Context, step: &mut Step<'_>) {
         let may_start = context.may_start && (self.start_due || !context.maintenance);
+        let is_restart_ordered = std::mem::take(&mut self.is_restart_ordered);
         match self.state {
             // Whether it runs is asked first, because a probe may pass without it.
             State::Unknown => self.ask(Verb::Look, POLL, step),
@@ -43,6 +49,9 @@ impl Track {
             }
             State::Stopped if context.maintenance => self.ask(Verb::Look, PATROL_ACTIVE, step),
             State::Stopped => {}
+            State::Starting | State::Healthy | State::Failed if is_restart_ordered => {
+                self.begin_stop(Verb::Stop, "being restarted at an operator's request", step)
+            }
             State::Starting | State::Healthy | State::Failed => self.supervise(context, step),
             State::Stopping | State::Killing => self.finish(step),
         }
@@ -50,6 +59,10 @@ impl Track {
 
     fn supervise(&mut self, context: Context, step: &mut Step<'_>) {
         let now = step.now.boot;
+        if self.engine_down.is_none() {
+            let ordered = self.services.take_ordered(now);
+            self.carry_out(ordered, step);
+        }
         if context.maintenance {
             if self.has_ended() && (self.state == State::Failed || self.fault(now).is_some()) {
                 self.start_due = false;
@@ -58,21 +71,9 @@ impl Track {
         } else if !context.dependencies_up {
             // Restarting it would not help. It gets a new grace period once the others are back.
             (self.judged_from, self.episode.failures) = (now, 0);
-        } else if self.state == State::Failed {
-            if self.episode.again_at.is_none_or(|at| now >= at) {
-                return self.restart(&self.detail.clone(), step);
-            }
-        } else if let Some(why) = self
-            .fault(now)
-            .filter(|_| self.has_ended() || !context.dependency_suspect)
-        {
-            self.recover(&why, step);
-        }
-        if self.state == State::Healthy && !context.maintenance {
-            let (unit, next_job) = (self.id, &mut self.next_job);
-            self.services.supervise(&self.policy, step, |service, step| {
-                issue(unit, next_job, Verb::RestartService(service), step).id
-            });
+            self.services.excuse(now);
+        } else if self.engine_down.is_none() {
+            self.repair(context, step);
         }
         if self.is_stable(now) {
             self.restarts.reset();
@@ -81,6 +82,56 @@ impl Track {
             State::Starting if !context.maintenance || self.job.is_some() => self.ask(Verb::Check, POLL, step),
             State::Starting | State::Healthy | State::Failed => self.ask(Verb::Check, self.policy.health_every, step),
             _ => {}
+        }
+    }
+
+    /// Restarts as little as the faults allow: single services first, and then the whole unit.
+    fn repair(&mut self, context: Context, step: &mut Step<'_>) {
+        let now = step.now.boot;
+        let is_down = self.episode.start_error.is_some() || (self.state != State::Starting && self.has_ended());
+        if self.job.is_none() && !is_down {
+            if context.dependency_suspect {
+                self.services.excuse(now);
+            }
+            let actions = self.services.supervise(&self.policy, &mut self.probes, step);
+            self.carry_out(actions, step);
+            if self.services.awaited().is_some() {
+                // The unit's own probes may be testing that service, which has its own timeout.
+                (self.judged_from, self.episode.failures) = (now, 0);
+            }
+        }
+        if self.state == State::Failed {
+            if self.episode.again_at.is_none_or(|at| now >= at) && self.remedy() == Remedy::Restart {
+                self.restart(&self.detail.clone(), step);
+            }
+        } else if let Some(why) = self
+            .fault(now)
+            .filter(|_| self.has_ended() || !context.dependency_suspect)
+        {
+            self.recover(&why, step);
+        }
+    }
+
+    fn carry_out(&mut self, actions: Vec<Action>, step: &mut Step<'_>) {
+        for action in actions {
+            match action {
+                Action::RestartUnit(why) => return self.restart(&why, step),
+                Action::Restart { id, verb, is_awaited } => {
+                    self.services
+                        .restarting(id, issue(self.id, &mut self.next_job, verb, step).id);
+                    if is_awaited && self.state == State::Healthy {
+                        self.enter(step.now, State::Starting, self.services.awaited().unwrap_or_default());
+                    }
+                }
+            }
+        }
+    }
+
+    fn remedy(&mut self) -> Remedy {
+        if self.episode.start_error.is_some() {
+            Remedy::Restart
+        } else {
+            self.probes.judge(None)
         }
     }
 
@@ -103,8 +154,11 @@ impl Track {
     }
 
     fn recover(&mut self, why: &str, step: &mut Step<'_>) {
+        let remedy = self.remedy();
         let (now, name) = (step.now.boot, &self.policy.name);
-        if self.can_revive(now) {
+        if remedy == Remedy::Nothing {
+            (self.judged_from, self.episode.failures) = (now, 0);
+        } else if remedy == Remedy::Restart && self.can_revive(now) {
             let what = format!("unit {name} was unhealthy, and its `revive` command was run: {why}");
             step.inform(
                 (id::UNIT_RESTARTED, name),
@@ -117,7 +171,7 @@ impl Track {
                 self.judged_from = now;
             }
             self.begin(Verb::Revive, step);
-        } else if self.exhausted.is_none() && self.restarts.has_budget(now) {
+        } else if remedy == Remedy::Restart && self.exhausted.is_none() && self.restarts.has_budget(now) {
             let what = format!("unit {name} was restarted in place: {why}");
             let advice = if self.policy.critical {
                 "If it keeps failing, the PBX fails over to a standby."
@@ -127,46 +181,36 @@ impl Track {
             step.inform((id::UNIT_RESTARTED, name), what, advice);
             self.restart(why, step);
         } else {
-            let seen = self.episode.seen.take();
+            if self.episode.start_error.is_none() && self.services.failure().is_none() {
+                self.probes.give_up(None);
+            }
+            let (seen, start_error) = (self.episode.seen.take(), self.episode.start_error.take());
             self.exhausted = Some(why.to_owned());
             self.enter(step.now, State::Failed, why);
-            self.episode.seen = seen;
+            (self.episode.seen, self.episode.start_error) = (seen, start_error);
             self.episode.again_at = Some(self.restarts.back_off(now));
         }
     }
 
-    /// Restarts as little as the fault allows: the broken services if the others run, or else the whole unit.
     fn restart(&mut self, why: &str, step: &mut Step<'_>) {
         self.restarts.record(step.now.boot);
-        let detail = format!("being restarted: {why}");
-        if self.is_broken() {
-            self.enter(step.now, State::Starting, detail);
-            (self.episode, self.judged_from) = (Episode::default(), step.now.boot);
-            self.begin(Verb::RestartBroken, step);
-        } else {
-            // A restart that has begun is completed, even if maintenance begins meanwhile.
-            self.start_due = true;
-            self.begin_stop(Verb::Abort, &detail, step);
-        }
+        // A restart that has begun is completed, even if maintenance begins meanwhile.
+        self.start_due = true;
+        self.begin_stop(Verb::Abort, &format!("being restarted: {why}"), step);
     }
 
     /// Takes in the answer to a check of a unit that is starting, healthy or failed.
     pub(super) fn hear_check(&mut self, now: Now, seen: Seen) {
-        match (self.job.map(|job| job.verb), &seen) {
-            // Services come and go while a job starts them.
-            (Some(Verb::RestartBroken), _)
-            | (Some(_), Seen::Broken(_))
-            | (_, Seen::Running | Seen::Frozen | Seen::Unclear(_)) => {
-                return;
-            }
-            (_, Seen::Healthy) => {
+        match &seen {
+            Seen::Running | Seen::Frozen | Seen::Unclear(_) => return,
+            Seen::Healthy => {
                 self.enter(now, State::Healthy, "");
                 (self.episode.failures, self.exhausted) = (0, None);
             }
-            (_, Seen::NotRunning) if self.state == State::Starting => self.detail = "not running yet".to_owned(),
-            (_, Seen::NotRunning) => self.detail = "it is not running".to_owned(),
-            (_, Seen::Broken(why)) => self.detail.clone_from(why),
-            (_, Seen::Unhealthy(why)) => {
+            Seen::NotRunning if self.state == State::Starting => self.detail = "not running yet".to_owned(),
+            Seen::NotRunning => self.detail = "it is not running".to_owned(),
+            Seen::Broken(why) => self.detail.clone_from(why),
+            Seen::Unhealthy(why) => {
                 self.detail.clone_from(why);
                 if self.state == State::Healthy && now.boot.since(self.judged_from) >= self.policy.health_grace {
                     self.episode.failures += 1;
@@ -193,9 +237,14 @@ impl Track {
         self.policy.can_revive && self.exhausted.is_none() && !self.has_ended() && self.revivals.has_budget(now)
     }
 
+    /// The unit has come up, and none of its critical services has failed.
+    pub(in crate::core) fn is_healthy(&self) -> bool {
+        self.state == State::Healthy && self.services.exhausted().is_none()
+    }
+
     /// The unit has been healthy for its whole restart window.
     pub(in crate::core) fn is_stable(&self, now: BootMs) -> bool {
-        self.state == State::Healthy && now.since(self.since.boot) >= self.policy.restart_window
+        self.is_healthy() && now.since(self.since.boot) >= self.policy.restart_window
     }
 
     /// Why restarting the unit on this node does not help.
@@ -207,65 +256,35 @@ impl Track {
             .unclear_for(now, UNCLEAR_FAILS_AFTER)
             .filter(|_| self.state != State::Stopped);
         let unclear = unclear.map(|why| format!("its state cannot be determined: {why}"));
-        self.exhausted.clone().or(unclear)
+        let without_engine = || {
+            let (_, error) = self
+                .engine_down
+                .as_ref()
+                .filter(|(since, _)| now.since(*since) >= ENGINE_PATIENCE)?;
+            let why = self.fault(now).or_else(|| self.services.outage(&self.policy, now))?;
+            Some(format!("{why}, and it cannot be restarted: {error}"))
+        };
+        self.exhausted
+            .clone()
+            .or_else(|| self.services.failure())
+            .or_else(without_engine)
+            .or(unclear)
     }
 
     pub(in crate::core) fn reset_budget(&mut self) {
         self.restarts.reset();
         self.revivals.reset();
-        self.services.forget();
+        self.services.reset_budgets();
         self.exhausted = None;
     }
 
     /// Gives the unit its full restart budget and a new grace period. A failed unit is retried at once.
     pub(in crate::core) fn forget_failures(&mut self, now: Now) {
         self.reset_budget();
+        self.services.excuse(now.boot);
         (self.judged_from, self.episode.failures) = (now.boot, 0);
         if self.state == State::Failed {
             self.episode.again_at = None;
-        }
-    }
-
-    /// Keeps the alarms about this unit raised for as long as their cause lasts.
-    pub(in crate::core) fn update_alarms(&self, maintenance: bool, step: &mut Step<'_>) {
-        let name = &self.policy.name;
-        let is_supervised = matches!(self.goal, Goal::Run | Goal::Leave) && !maintenance;
-        let key = (id::UNIT_FAILED, name.as_str());
-        match self.exhausted.as_ref().filter(|_| is_supervised) {
-            Some(why) if self.policy.critical => {
-                let advice = "The PBX fails over if a standby is ready. Until then the unit is retried here with a growing delay. \
-                              Repair the cause, then run `holdfast clear`.";
-                step.alarm(
-                    key,
-                    format!("unit {name} has failed, and restarts did not help: {why}"),
-                    advice,
-                );
-            }
-            Some(why) => {
-                let advice = "It is retried with a growing delay and causes no failover. See its log.";
-                step.alarm(
-                    key,
-                    format!("the non-critical unit {name} keeps failing: {why}"),
-                    advice,
-                );
-            }
-            None => step.notices.clear(key),
-        }
-        let key = (id::UNIT_STATE_UNKNOWN, name.as_str());
-        match self
-            .unclear_for(step.now.boot, UNCLEAR_REPORTED_AFTER)
-            .filter(|_| is_supervised)
-        {
-            Some(why) => {
-                let advice =
-                    "Repair what reports its state, such as Docker. After a minute a critical unit counts as failed.";
-                step.alarm(
-                    key,
-                    format!("the state of unit {name} cannot be determined: {why}"),
-                    advice,
-                );
-            }
-            None => step.notices.clear(key),
         }
     }
 }

@@ -47,15 +47,18 @@ impl Cli {
         })
     }
 
-    /// Runs `up` with these options for exactly these services.
+    /// Runs `up` with these options for exactly these services, with a second file that overrides the first.
     pub(super) async fn up(
         &self,
         project: &Project,
+        overrides: &Path,
         options: &[&str],
         services: &[&str],
         within: Duration,
     ) -> Result<()> {
-        let arguments = ["up", "--no-deps"].iter().chain(options).chain(services);
+        let overrides = overrides.to_string_lossy();
+        let first = ["--file", &overrides, "up", "--no-deps"];
+        let arguments = first.iter().chain(options).chain(services);
         let words = self
             .words(Some(&project.name), arguments.copied().collect::<Vec<_>>())
             .await?;

@@ -1,11 +1,10 @@
-//! The state of containers, and what it means for their services and their unit. Nothing here does I/O.
+//! The state of containers, and what it means for their services . Nothing here does I/O.
 
-use std::collections::BTreeSet;
+use serde::{Deserialize, Serialize};
 
 use super::project::Project;
-use crate::core::Seen;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Container {
     pub id: String,
     pub project: String,
@@ -14,9 +13,12 @@ pub(super) struct Container {
     /// The compose files from which the container was created.
     pub files: Vec<String>,
     pub state: State,
+    pub image_id: String,
+    /// The `Service::definition` from which the agent has created it.
+    pub definition: Option<String>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum State {
     Created,
     /// It runs, and passes its health check if it has one.
@@ -31,6 +33,8 @@ pub(super) enum State {
     Restarting,
     /// The exit code is unknown for a container that is being removed.
     Exited(Option<i32>),
+    /// Its cgroup is empty, but Docker has not reported its exit.
+    Vanished,
 }
 
 impl State {
@@ -50,7 +54,7 @@ impl State {
     }
 
     pub(super) fn runs(self) -> bool {
-        !matches!(self, Self::Created | Self::Exited(_))
+        !matches!(self, Self::Created | Self::Exited(_) | Self::Vanished)
     }
 
     /// Whether the container would be unable to act on SIGTERM.
@@ -61,9 +65,9 @@ impl State {
     pub(super) fn fault(self, one_shot: bool) -> Option<String> {
         let why = match self {
             Self::Running | Self::Starting => return None,
-            Self::Exited(Some(0)) if one_shot => return None,
+            Self::Exited(Some(0)) | Self::Vanished if one_shot => return None,
             Self::Exited(Some(code)) => return Some(format!("its container exited with code {code}")),
-            Self::Exited(None) | Self::Restarting => "its container has exited",
+            Self::Exited(None) | Self::Vanished | Self::Restarting => "its container has exited",
             Self::Created => "its container was not started",
             Self::Unhealthy => "its container fails its Docker health check",
             Self::Paused => "its container is paused",
@@ -85,60 +89,10 @@ pub(super) fn fault(project: &Project, containers: &[Container], name: &str) -> 
     of_service(containers, name).find_map(|container| container.state.fault(project.services[name].one_shot))
 }
 
-/// The critical services that need a restart.
-pub(super) fn broken(project: &Project, containers: &[Container]) -> BTreeSet<String> {
-    let names = critical(project).filter(|name| fault(project, containers, name).is_some());
-    names.cloned().collect()
-}
-
-/// The state of the unit, as far as its containers show it.
-pub(super) fn judge(project: &Project, containers: &[Container]) -> Seen {
-    if !containers.iter().any(|container| container.state.runs()) {
-        return Seen::NotRunning;
-    }
-    // The lowest level is named, because the services above it may only have failed as a result.
-    let mut names: Vec<&String> = critical(project).collect();
-    names.sort_by_cached_key(|name| project.level(name));
-    let broken = |name: &&String| Some(format!("service {name}: {}", fault(project, containers, name)?));
-    if let Some(why) = names.iter().find_map(broken) {
-        return Seen::Broken(why);
-    }
-    let is_starting = |name: &&String| of_service(containers, name).any(|it| it.state == State::Starting);
-    match names.into_iter().find(is_starting) {
-        Some(name) => Seen::Unhealthy(format!("service {name} has not passed its Docker health check yet")),
-        None => Seen::Healthy,
-    }
-}
-
-pub(super) fn critical(project: &Project) -> impl Iterator<Item = &String> {
-    let services = project.services.iter();
-    services.filter_map(|(name, service)| service.critical.then_some(name))
-}
-
 #[cfg(test)]
 mod tests {
-    use super::super::project::tests::pbx;
-    use super::*;
 
-    /// Judges a project in which all is well, except for these services.
-    fn judge_with(changes: &[(&str, Option<State>)]) -> Seen {
-        let container = |name: &String| {
-            let usual = if name == "schema" {
-                State::Exited(Some(0))
-            } else {
-                State::Running
-            };
-            let change = changes.iter().find(|(changed, _)| changed == name);
-            Some(Container {
-                id: name.clone(),
-                project: "pbx".to_owned(),
-                service: Some(name.clone()),
-                files: Vec::new(),
-                state: change.map_or(Some(usual), |(_, state)| *state)?,
-            })
-        };
-        judge(&pbx(), &Vec::from_iter(pbx().services.keys().filter_map(container)))
-    }
+    use super::*;
 
     #[test]
     fn the_status_text_of_docker_is_understood() {
@@ -158,40 +112,22 @@ mod tests {
     }
 
     #[test]
-    fn any_fault_of_a_critical_service_breaks_the_unit_and_none_of_a_non_critical_one_does() {
-        let states = [State::Created, State::Unhealthy, State::Paused, State::Suspended];
-        let exits = [State::Restarting, State::Exited(Some(0)), State::Exited(Some(1))];
-        for state in states.into_iter().chain(exits).map(Some).chain([None]) {
-            let seen = judge_with(&[("calls", state)]);
-            assert!(matches!(&seen, Seen::Broken(why) if why.contains("calls")), "{seen:?}");
-            assert_eq!(judge_with(&[("board", state)]), Seen::Healthy);
+    fn only_a_one_shot_service_may_end_and_only_with_zero() {
+        let is_fault = |state: State| [false, true].map(|one_shot| state.fault(one_shot).is_some());
+        for state in [
+            State::Created,
+            State::Unhealthy,
+            State::Paused,
+            State::Suspended,
+            State::Restarting,
+            State::Exited(Some(1)),
+        ] {
+            assert_eq!(is_fault(state), [true, true], "{state:?}");
         }
-    }
-
-    #[test]
-    fn a_one_shot_service_must_exit_with_zero() {
-        assert_eq!(judge_with(&[]), Seen::Healthy);
-        let seen = judge_with(&[("schema", Some(State::Exited(Some(2))))]);
         assert_eq!(
-            seen,
-            Seen::Broken("service schema: its container exited with code 2".into())
+            [State::Exited(Some(0)), State::Vanished].map(is_fault),
+            [[true, false]; 2]
         );
-    }
-
-    #[test]
-    fn only_a_critical_service_that_is_starting_delays_the_unit() {
-        assert!(matches!(
-            judge_with(&[("database", Some(State::Starting))]),
-            Seen::Unhealthy(_)
-        ));
-        assert_eq!(judge_with(&[("board", Some(State::Starting))]), Seen::Healthy);
-    }
-
-    #[test]
-    fn the_lowest_broken_service_is_named() {
-        let seen = judge_with(&[("calls", None), ("database", None)]);
-        assert_eq!(seen, Seen::Broken("service database: it has no container".into()));
-        let all = ["board", "calls", "database", "queue"].map(|name| (name, Some(State::Exited(Some(1)))));
-        assert_eq!(judge_with(&all), Seen::NotRunning);
+        assert_eq!([State::Running, State::Starting].map(is_fault), [[false, false]; 2]);
     }
 }

@@ -1,14 +1,16 @@
 //! The requests to the Docker Engine API. Each one has a deadline.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bollard::errors::Error as ApiError;
 use bollard::exec::StartExecOptions;
-use bollard::models::{ContainerSummary, ContainerUpdateBody, ExecConfig, RestartPolicy, RestartPolicyNameEnum};
-use bollard::query_parameters::{ListContainersOptions, StopContainerOptions};
+use bollard::models::{
+    ContainerSummary, ContainerUpdateBody, ExecConfig, ImageInspect, RestartPolicy, RestartPolicyNameEnum,
+};
+use bollard::query_parameters::{ListContainersOptions, ListImagesOptions, StopContainerOptions};
 use bollard::{API_DEFAULT_VERSION, Docker};
 use rustix::process::Pid;
 
@@ -18,9 +20,16 @@ use crate::error::{Error, Result};
 
 const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+/// Docker lists its containers from memory, so it counts as down if that takes longer.
+const LIST_WITHIN: Duration = Duration::from_secs(3);
+/// A list is awaited only this long while Docker is down, so that a hung Docker delays no failover.
+const LIST_WHILE_DOWN_WITHIN: Duration = Duration::from_millis(100);
+pub(super) const DEFINITION_LABEL: &str = "holdfast.definition";
+/// The image as the compose file names it, because the container may have been created from an id.
+pub(super) const IMAGE_LABEL: &str = "holdfast.image";
 /// The client's own timeout is set beyond every deadline that is used here.
 const CLIENT_TIMEOUT_S: u64 = 2 * 3600;
-const EXEC_POLL: Duration = Duration::from_millis(50);
+const EXEC_POLL: Duration = Duration::from_millis(10);
 const PROJECT_LABEL: &str = "com.docker.compose.project";
 const NOT_FOUND: u16 = 404;
 const CONFLICT: u16 = 409;
@@ -31,6 +40,17 @@ pub(super) struct Engine {
     client: Mutex<Option<Docker>>,
     /// Each unanswered request to start a container holds a clone.
     starts: Arc<()>,
+    /// Why the latest attempt to list the containers failed.
+    outage: Mutex<Option<String>>,
+    /// The `Image::content` of each image id.
+    contents: Mutex<HashMap<String, String>>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Image {
+    pub id: String,
+    /// A hash of its layers and settings. Unlike the id, it is the same in both of Docker's image stores.
+    pub content: String,
 }
 
 /// What Docker tells only about a single container.
@@ -38,6 +58,7 @@ pub(super) struct Engine {
 pub(super) struct Details {
     pub process: Option<Pid>,
     pub has_restart_policy: bool,
+    pub image_name: String,
     /// The command of the container's health check. It is empty if there is none.
     pub health_check: Vec<String>,
     /// The service's `stop_grace_period`.
@@ -55,6 +76,8 @@ impl Engine {
             },
             client: Mutex::default(),
             starts: Arc::default(),
+            outage: Mutex::default(),
+            contents: Mutex::default(),
         }
     }
 
@@ -62,8 +85,34 @@ impl Engine {
         self.socket.as_deref().ok()
     }
 
+    pub(super) fn outage(&self) -> Option<String> {
+        lock(&self.outage).clone()
+    }
+
     /// Lists the containers of all compose projects, running or not.
-    pub(super) async fn list(&self) -> Result<Vec<Container>> {
+    pub(super) async fn list(self: &Arc<Self>) -> Result<Vec<Container>> {
+        let (engine, is_down) = (self.clone(), self.outage().is_some());
+        // The request outlives the wait for it, so that a late answer still ends the outage.
+        let request = tokio::spawn(async move {
+            let listed = engine.request_list().await;
+            *lock(&engine.outage) = listed.as_ref().err().map(Error::sentence);
+            listed
+        });
+        let after = if is_down { LIST_WHILE_DOWN_WITHIN } else { LIST_WITHIN };
+        if let Ok(Ok(listed)) = tokio::time::timeout(after, request).await {
+            return listed;
+        }
+        let slow = Error::DockerSlow {
+            doing: "listing containers",
+            after,
+        };
+        if !is_down {
+            *lock(&self.outage) = Some(slow.sentence());
+        }
+        Err(slow)
+    }
+
+    async fn request_list(&self) -> Result<Vec<Container>> {
         let options = ListContainersOptions {
             all: true,
             filters: Some(HashMap::from([("label".to_owned(), vec![PROJECT_LABEL.to_owned()])])),
@@ -94,6 +143,11 @@ impl Engine {
         let test = config.healthcheck.and_then(|check| check.test).unwrap_or_default();
         let shell = config.shell.unwrap_or_else(|| vec!["/bin/sh".into(), "-c".into()]);
         Ok(Details {
+            image_name: config
+                .labels
+                .and_then(|mut labels| labels.remove(IMAGE_LABEL))
+                .or(config.image)
+                .unwrap_or_default(),
             process: found.state.and_then(|state| Pid::from_raw(state.pid?.try_into().ok()?)),
             has_restart_policy: !matches!(
                 policy,
@@ -128,12 +182,17 @@ impl Engine {
     }
 
     /// Docker completes a start even if its client hangs up. The request therefore outlives a caller that is cancelled,
-    /// and `is_starting` is true until it has been answered.
+    /// and `is_starting` is true until it has been answered or is overdue. A later start is killed as a stray.
     pub(super) async fn start(&self, id: &str, within: Duration) -> Result<()> {
         let (docker, id, pending) = (self.client().await?, id.to_owned(), self.starts.clone());
         let request = tokio::spawn(async move {
-            let _pending = pending;
-            ask("starting a container", within, docker.start_container(&id, None)).await
+            let mut request = std::pin::pin!(ask("starting a container", within, docker.start_container(&id, None)));
+            let early = tokio::time::timeout(ANSWER_WITHIN, &mut request).await;
+            drop(pending);
+            match early {
+                Ok(answer) => answer,
+                Err(_) => request.await,
+            }
         });
         request.await.map_err(|error| Error::Io {
             doing: "starting a container".to_owned(),
@@ -184,11 +243,39 @@ impl Engine {
         }
     }
 
-    /// The id of the image that has this name, or `None` if this node has no such image.
-    pub(super) async fn image_id(&self, name: &str) -> Result<Option<String>> {
+    pub(super) async fn content_of(&self, id: &str) -> Result<Option<String>> {
+        let known = lock(&self.contents).get(id).cloned();
+        Ok(if known.is_some() {
+            known
+        } else {
+            self.image(id).await?.map(|image| image.content)
+        })
+    }
+
+    /// Searches all images, including those that have lost their tag.
+    pub(super) async fn image_with(&self, content: &str) -> Result<Option<Image>> {
+        let options = ListImagesOptions {
+            all: true,
+            ..ListImagesOptions::default()
+        };
+        let docker = self.client().await?;
+        for listed in ask("listing images", ANSWER_WITHIN, docker.list_images(Some(options))).await? {
+            if let Some(content) = self.content_of(&listed.id).await?.filter(|found| found == content) {
+                return Ok(Some(Image { id: listed.id, content }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns `None` if this node has no image with this name or id.
+    pub(super) async fn image(&self, name: &str) -> Result<Option<Image>> {
         let docker = self.client().await?;
         match ask("inspecting an image", ANSWER_WITHIN, docker.inspect_image(name)).await {
-            Ok(image) => Ok(image.id),
+            Ok(found) => {
+                let image = image(found);
+                lock(&self.contents).insert(image.id.clone(), image.content.clone());
+                Ok(Some(image))
+            }
             Err(error) if status_of(&error) == Some(NOT_FOUND) => Ok(None),
             Err(error) => Err(error),
         }
@@ -243,12 +330,38 @@ pub(super) fn unless_gone(answer: Result<()>) -> Result<()> {
     }
 }
 
+/// Returns true if Docker has answered with an error, as opposed to not answering.
+pub(super) fn is_refusal(error: &Error) -> bool {
+    status_of(error).is_some()
+}
+
+/// The hash is stored and compared between releases, so its input must not change.
+fn image(found: ImageInspect) -> Image {
+    let config = found.config.unwrap_or_default();
+    let lists = [
+        found.root_fs.and_then(|root| root.layers),
+        config.env,
+        config.entrypoint,
+        config.cmd,
+    ]
+    .map(Option::unwrap_or_default);
+    let texts = [config.user, config.working_dir].map(Option::unwrap_or_default);
+    let labels = BTreeMap::from_iter(config.labels.unwrap_or_default());
+    let content = blake3::hash(serde_json::json!([lists, texts, labels]).to_string().as_bytes());
+    Image {
+        id: found.id.unwrap_or_default(),
+        content: content.to_hex()[..32].to_owned(),
+    }
+}
+
 fn container(summary: ContainerSummary) -> Option<Container> {
     let mut labels = summary.labels?;
     let is_one_off = labels.get("com.docker.compose.oneoff").is_some_and(|it| it == "True");
     let files = labels.remove("com.docker.compose.project.config_files");
     Some(Container {
         id: summary.id?,
+        image_id: summary.image_id.unwrap_or_default(),
+        definition: labels.remove(DEFINITION_LABEL),
         project: labels.remove(PROJECT_LABEL)?,
         service: labels.remove("com.docker.compose.service").filter(|_| !is_one_off),
         files: files

@@ -1,4 +1,4 @@
-//! Stops and kills the containers of a project. Neither needs the compose file or the mount.
+//! Stops and kills the containers of a project. Neither needs the compose file or the mount, and a kill needs no Docker.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,24 +6,30 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use super::container::Container;
-use super::{Compose, lock, process};
+use super::container::{Container, State, of_service};
+use super::{Compose, lock};
 use crate::clock;
 use crate::error::{Error, Result};
+use crate::units::cgroup;
 
 /// Shorter than the time after which the core repeats a kill.
 const KILL_WITHIN: Duration = Duration::from_secs(5);
 const KILL_POLL: Duration = Duration::from_millis(50);
 
+/// The non-critical services get this long to stop while calls still work. After that, nothing waits for them.
+const NON_CRITICAL_HEAD_START: Duration = Duration::from_secs(1);
+/// Docker's default for a service without `stop_grace_period`.
+const SERVICE_STOPS_WITHIN: Duration = Duration::from_secs(10);
+
 impl Compose {
     /// Kills every container of the project at once, orphans included.
     pub(crate) async fn kill(&self) -> Result<()> {
-        lock(&self.launches).clear();
-        // This also works while Docker hangs.
-        for (id, details) in lock(&self.details).iter() {
-            details.process.iter().for_each(|pid| process::kill(*pid, id));
+        self.launches.cancel();
+        let was_starting = self.engine.is_starting();
+        let killed = self.kill_where(|_| true).await;
+        if !was_starting {
+            return killed;
         }
-        self.kill_where(|_| true).await?;
         self.settle().await;
         self.kill_where(|_| true).await
     }
@@ -33,13 +39,22 @@ impl Compose {
         let mut refusal = None;
         let killing = async {
             loop {
-                let mut containers = self.containers().await?;
-                containers.retain(|container| container.state.runs() && is_chosen(container));
+                lock(&self.roster)
+                    .cgroups(&is_chosen)
+                    .iter()
+                    .for_each(|it| cgroup::kill_all(it));
+                let mut containers = self.survey().await?;
+                let is_docker_up = self.engine.outage().is_none();
+                containers
+                    .retain(|it| is_chosen(it) && (it.state.runs() || (is_docker_up && it.state == State::Vanished)));
                 if containers.is_empty() {
                     return Ok(());
                 }
-                let killed = join_all(containers.iter().map(|container| self.engine.kill(&container.id))).await;
-                refusal = killed.into_iter().find_map(Result::err);
+                if is_docker_up {
+                    // This reaches what has no cgroup at the moment, such as a container that Docker is about to restart.
+                    let killed = join_all(containers.iter().map(|container| self.engine.kill(&container.id))).await;
+                    refusal = killed.into_iter().find_map(Result::err);
+                }
                 sleep(KILL_POLL).await;
             }
         };
@@ -52,29 +67,53 @@ impl Compose {
         })
     }
 
-    /// Stops each service before those that it depends on. The levels share the time.
+    /// Stops each critical service before those that it depends on. Without Docker, the containers are killed.
     pub(crate) async fn stop(&self, within: Duration) -> Result<()> {
         let began = clock::now().boot;
-        lock(&self.launches).clear();
+        self.launches.cancel();
         self.settle().await;
-        let project = self.project();
-        let mut levels: BTreeMap<usize, Vec<Container>> = BTreeMap::new();
-        let mut containers = self.containers().await?;
+        let Ok(mut containers) = self.containers().await else {
+            return self.kill().await;
+        };
         containers.retain(|container| container.state.runs());
         self.examine(&mut containers).await;
+        let project = self.project();
+        let (mut levels, mut non_critical) = (BTreeMap::<usize, Vec<Container>>::new(), Vec::new());
         for container in containers {
             let known = project.as_ref().zip(container.service.as_ref());
-            let known = known.filter(|(project, name)| project.services.contains_key(*name));
-            // Nothing depends on an orphan, so it stops first.
-            let level = known.map_or(usize::MAX, |(project, name)| project.level(name));
-            levels.entry(level).or_default().push(container);
+            match known.and_then(|(project, name)| project.services.get(name)?.critical.then(|| project.level(name))) {
+                Some(level) => levels.entry(level).or_default().push(container),
+                None => non_critical.push(container),
+            }
         }
+        if project.as_ref().is_none_or(|project| project.names(true).is_empty()) {
+            levels.insert(0, std::mem::take(&mut non_critical));
+        }
+        let mut stopping = std::pin::pin!(join_all(
+            non_critical
+                .iter()
+                .map(|container| self.stop_container(container, within))
+        ));
+        let _ = timeout(NON_CRITICAL_HEAD_START, &mut stopping).await;
         while let Some((_, containers)) = levels.pop_last() {
             let grace = grace(within, clock::now().boot.since(began), levels.len() + 1);
             // A container that Docker fails to stop is killed below, and an error is reported from there.
             join_all(containers.iter().map(|container| self.stop_container(container, grace))).await;
         }
         self.kill().await
+    }
+
+    pub(super) async fn stop_service(&self, name: &str) -> Result<()> {
+        let containers = self.containers().await?;
+        for container in of_service(&containers, name).filter(|it| it.state.runs()) {
+            let grace = self
+                .details(&container.id)
+                .await?
+                .stop_within
+                .unwrap_or(SERVICE_STOPS_WITHIN);
+            self.stop_container(container, grace).await?;
+        }
+        Ok(())
     }
 
     async fn stop_container(&self, container: &Container, grace: Duration) -> Result<()> {

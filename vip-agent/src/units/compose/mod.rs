@@ -1,20 +1,25 @@
 //! A unit that is a Docker Compose project.
 //!
-//! The Compose program resolves the file and creates containers (`cli`). Everything else goes through the Docker Engine API
-//! (`engine`). The agent owns the restart policy: it sets Docker's policy to "no" on every container of the project.
+//! The Compose program resolves the file and creates containers (`create`). They are started and stopped through the
+//! Docker Engine API (`launch`, `halt`), and watched and killed through their cgroups too (`roster`).
+//! The agent owns the restart policy: it sets Docker's policy to "no" on every container of the project.
 
 mod cli;
 mod container;
+mod create;
 mod engine;
 mod halt;
 mod hold;
+mod images;
 mod launch;
 mod process;
 mod project;
+mod resolve;
+mod roster;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -24,11 +29,14 @@ use tracing::{info, warn};
 use self::cli::Cli;
 use self::container::{Container, State};
 use self::engine::{Details, Engine, unless_gone};
-use self::launch::{Launch, Recreate};
+pub(crate) use self::launch::Mode;
+use self::launch::{Launches, Stage};
 use self::project::Project;
+use self::roster::Roster;
 use super::setting::Setting;
-use super::{Environment, Problem};
-use crate::core::{Seen, ServiceSeen};
+use super::{ClusterView, Environment, Places, Problem, lock};
+use crate::clock::BootMs;
+use crate::core::{Check, Seen, ServiceSeen};
 use crate::error::{Error, Result};
 
 pub(crate) struct Compose {
@@ -39,31 +47,42 @@ pub(crate) struct Compose {
     non_critical: Setting<Vec<String>>,
     start_timeout: Setting<Duration>,
     cli: Cli,
-    engine: Engine,
+    engine: Arc<Engine>,
+    roster: Mutex<Roster>,
+    cluster: Arc<ClusterView>,
+    /// The directory for the files that override the compose file.
+    run: PathBuf,
+    /// The services that the unit's probes name.
+    probed: Setting<Vec<String>>,
+    /// Every service that has been seen. Its position is its id.
+    service_ids: Mutex<Vec<String>>,
+    /// What `project` was resolved from, and when.
+    resolved: Mutex<Option<(resolve::Inputs, BootMs)>>,
     /// The latest version of the file that could be resolved.
     project: Mutex<Option<Arc<Project>>>,
     /// Why the latest attempt to resolve the file failed.
     file_error: Mutex<Option<String>>,
     /// The latest inspection of each container, by id.
     details: Mutex<HashMap<String, Details>>,
-    /// The launches whose critical services have been started. Their non-critical services may still be waiting.
-    launches: Mutex<Vec<Launch>>,
-    /// Held while critical services are being started.
+    launches: Launches,
+    /// Held while a start prepares the containers.
     starting: tokio::sync::Mutex<()>,
-    /// Set once `details` has had all running containers.
-    was_inspected: tokio::sync::OnceCell<()>,
-    /// The containers that have been through a hold.
-    thawed: Mutex<BTreeSet<String>>,
-}
-
-/// No holder of these locks can leave the value half changed.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Held while Compose creates containers.
+    creating: tokio::sync::Mutex<()>,
+    /// Set when a standby has failed to create the containers.
+    prepare_after: Mutex<Option<BootMs>>,
+    /// When the last hold ended.
+    thawed: Mutex<Option<BootMs>>,
 }
 
 impl Compose {
-    pub(crate) fn new(unit: &Unit, config: &holdfast_config::Compose, environment: Environment) -> Self {
-        let engine = Engine::new(config.docker_socket.as_deref());
+    pub(crate) fn new(
+        unit: &Unit,
+        config: &holdfast_config::Compose,
+        environment: Environment,
+        places: &Places,
+    ) -> Self {
+        let engine = Arc::new(Engine::new(config.docker_socket.as_deref()));
         Self {
             unit: unit.name.clone(),
             file: config.file.clone(),
@@ -75,9 +94,16 @@ impl Compose {
             project: Mutex::default(),
             file_error: Mutex::default(),
             details: Mutex::default(),
-            launches: Mutex::default(),
+            launches: Launches::default(),
+            roster: Mutex::new(Roster::open(places.run.join(format!("{}.containers", unit.name)))),
+            cluster: places.cluster.clone(),
+            run: places.run.clone(),
+            probed: Setting::new(unit.probe_services.values().cloned().collect()),
+            service_ids: Mutex::default(),
+            resolved: Mutex::default(),
             starting: tokio::sync::Mutex::default(),
-            was_inspected: tokio::sync::OnceCell::new(),
+            creating: tokio::sync::Mutex::default(),
+            prepare_after: Mutex::default(),
             thawed: Mutex::default(),
         }
     }
@@ -85,6 +111,7 @@ impl Compose {
     pub(crate) fn reconfigure(&self, unit: &Unit, config: &holdfast_config::Compose) {
         self.non_critical.set(config.non_critical.clone());
         self.start_timeout.set(unit.start_timeout);
+        self.probed.set(unit.probe_services.values().cloned().collect());
     }
 
     fn start_timeout(&self) -> Duration {
@@ -95,117 +122,106 @@ impl Compose {
         &self.file
     }
 
-    /// Starts the whole project. It returns without waiting for the non-critical services.
-    pub(crate) async fn start(self: &Arc<Self>) -> Result<()> {
-        self.bounded(self.start_all()).await
+    pub(crate) fn engine_error(&self) -> Option<String> {
+        self.engine.outage()
     }
 
-    async fn start_all(self: &Arc<Self>) -> Result<()> {
-        let project = self.resolve().await?;
+    /// Begins to start the whole project. The checks show how each service fares.
+    pub(crate) async fn start(self: &Arc<Self>) -> Result<()> {
+        let _starting = self.starting.lock().await;
+        let project = self.project_for_start().await?;
         // Docker mounts a volume once for all its users. One surviving container would hand the dead mount of an earlier
         // role to every container that starts after it.
         self.kill().await?;
-        let names = project.services.keys().cloned().collect();
-        self.launch(&project, &names, Recreate::IfChanged).await
-    }
-
-    /// Restarts the broken critical services and all that depend on them.
-    pub(crate) async fn restart_broken(self: &Arc<Self>) -> Result<()> {
-        self.bounded(async {
-            let project = self.known_project()?;
-            let mut containers = self.containers().await?;
-            self.examine(&mut containers).await;
-            let mut names = project.with_dependents(container::broken(&project, &containers));
-            let runs = |name: &String| container::of_service(&containers, name).any(|it| it.state.runs());
-            // If no critical service would keep running, a full start is better, because it also kills orphans.
-            if !container::critical(&project).any(|name| runs(name) && !names.contains(name)) {
-                return self.start_all().await;
-            }
-            // The services that an earlier launch has yet to start are taken over by this one.
-            let earlier = std::mem::take(&mut *lock(&self.launches));
-            let waiting = earlier.iter().flat_map(Launch::waiting);
-            names.extend(waiting.filter(|name| project.services.contains_key(*name)).cloned());
-            drop(earlier);
-            info!(unit = self.unit, "restarting the services {names:?}");
-            self.kill_where(|it| it.service.as_ref().is_some_and(|name| names.contains(name)))
-                .await?;
-            self.launch(&project, &names, Recreate::Never).await
-        })
-        .await
-    }
-
-    /// Restarts one non-critical service. Its id is its position in `non_critical`.
-    pub(crate) async fn restart_service(&self, id: u16) -> Result<()> {
-        let project = self.known_project()?;
-        let non_critical = self.non_critical.get();
-        let name = non_critical.get(usize::from(id));
-        let Some(name) = name.filter(|name| project.services.contains_key(*name)) else {
-            // The service has been removed from the file since the check.
-            return Ok(());
-        };
-        info!(unit = self.unit, "restarting the non-critical service {name}");
-        self.kill_where(|it| it.service.as_ref() == Some(name)).await?;
-        self.start_service(&project, name, Recreate::Never).await
-    }
-
-    async fn bounded(&self, start: impl Future<Output = Result<()>>) -> Result<()> {
-        let _starting = self.starting.lock().await;
-        let started = tokio::time::timeout(self.start_timeout(), start).await;
-        started.unwrap_or_else(|_| {
-            Err(Error::Unhealthy {
-                what: format!("its critical services did not start within {:?}", self.start_timeout()),
-            })
-        })
-    }
-
-    async fn launch(
-        self: &Arc<Self>,
-        project: &Arc<Project>,
-        names: &BTreeSet<String>,
-        recreate: Recreate,
-    ) -> Result<()> {
-        let critical = container::critical(project).filter(|name| names.contains(*name));
-        let critical: Vec<&str> = critical.map(String::as_str).collect();
-        self.create(project, &critical, recreate).await?;
-        let launch = Launch::begin(self, project, names, recreate);
-        launch.critical_started(project).await?;
-        lock(&self.launches).push(launch);
+        self.create(&project, &project.names(true), Mode::Start).await?;
+        self.launch(&project, project.services.keys().cloned().collect(), Mode::Start);
         Ok(())
+    }
+
+    pub(crate) fn restart_service(self: &Arc<Self>, id: u16, mode: Mode) -> Result<()> {
+        let project = self.known_project()?;
+        let name = lock(&self.service_ids).get(usize::from(id)).cloned();
+        // The service may have been removed from the file since the check.
+        if let Some(name) = name.filter(|name| project.services.contains_key(name)) {
+            let names = if mode == Mode::Restart {
+                project.restarted_with(&name)
+            } else {
+                [name].into()
+            };
+            info!(unit = self.unit, "restarting the services {names:?}");
+            self.launch(&project, names, mode);
+        }
+        Ok(())
+    }
+
+    fn service_id(&self, name: &String) -> u16 {
+        let mut names = lock(&self.service_ids);
+        let position = names.iter().position(|known| known == name).unwrap_or_else(|| {
+            names.push(name.clone());
+            names.len() - 1
+        });
+        position.try_into().unwrap_or(u16::MAX)
     }
 
     /// Whether any container of the project runs or is about to.
     pub(crate) async fn runs(&self) -> Result<bool> {
         let is_starting = self.engine.is_starting();
-        Ok(self.containers().await?.iter().any(|it| it.state.runs()) || is_starting)
+        Ok(self.survey().await?.iter().any(|it| it.state.runs()) || is_starting)
     }
 
-    /// The state of the unit and of its non-critical services. The unit's probes are not considered.
-    pub(crate) async fn check(&self) -> Result<(Seen, Vec<ServiceSeen>)> {
-        // This is read first, so that a service that starts during the check is not judged by its earlier state.
-        let waiting: Vec<String> = lock(&self.launches).iter().flat_map(Launch::waiting).cloned().collect();
-        let mut containers = self.containers().await?;
-        if !containers.iter().any(|container| container.state.runs()) {
-            return Ok((Seen::NotRunning, Vec::new()));
+    /// The state of the unit and of its services. The unit's probes are not considered.
+    pub(crate) async fn check(&self) -> Result<Check> {
+        if self.starting.try_lock().is_err() {
+            return Ok(Seen::Unhealthy("its containers are being created".into()).into());
         }
-        let project = self.known_project()?;
+        // A service that is started or restarted during the check must not be judged by its state in between.
+        let before = self.launches.stages();
+        let mut containers = self.survey().await?;
         self.examine(&mut containers).await;
-        let _ = self.was_inspected.set(());
-        let seen = match container::judge(&project, &containers) {
-            // These may be the containers that the start is about to kill.
-            Seen::Healthy if self.starting.try_lock().is_err() => Seen::Unhealthy("it is still being started".into()),
-            seen => seen,
+        let stages = self.launches.stages();
+        let is_waiting = |name: &String| {
+            [&before, &stages]
+                .iter()
+                .any(|all| all.get(name) == Some(&Stage::Waiting))
         };
-        let non_critical = self.non_critical.get();
-        let mut listed = BTreeSet::new();
-        let services = (0..=u16::MAX)
-            .zip(non_critical.iter())
-            .filter(|(_, name)| project.services.contains_key(*name) && listed.insert(*name))
-            .map(|(id, name)| ServiceSeen {
-                id,
+        let runs = containers.iter().any(|it| it.state.runs()) || stages.keys().any(is_waiting);
+        let project = match self.known_project() {
+            Err(_) if !runs => return Ok(Seen::NotRunning.into()),
+            known => known?,
+        };
+        let services = project.services.iter().map(|(name, service)| {
+            let has = |state| container::of_service(&containers, name).any(|it| it.state == state);
+            // A database that recovers may need longer than Docker's health check allows, so the start timeout decides.
+            let is_awaited = stages.get(name) == Some(&Stage::NotReady)
+                || (stages.get(name) == Some(&Stage::Started) && project.condition_on(name).is_some());
+            let is_starting = is_waiting(name)
+                || (is_awaited && has(State::Unhealthy))
+                || (has(State::Starting) && stages.get(name) != Some(&Stage::Ready));
+            let fault = container::fault(&project, &containers, name).filter(|_| !is_starting);
+            ServiceSeen {
+                id: self.service_id(name),
                 name: name.clone(),
-                fault: container::fault(&project, &containers, name).filter(|_| !waiting.contains(name)),
-            });
-        Ok((seen, services.collect()))
+                fault: fault.map(|why| {
+                    if let Some(Stage::Refused(refusal)) = stages.get(name) {
+                        refusal.clone()
+                    } else {
+                        why
+                    }
+                }),
+                is_starting,
+                critical: service.critical,
+                depends_on: project
+                    .critical_dependencies(name)
+                    .into_iter()
+                    .map(|other| self.service_id(other))
+                    .collect(),
+            }
+        });
+        let seen = if runs { Seen::Healthy } else { Seen::NotRunning };
+        Ok(Check {
+            services: services.collect(),
+            ..seen.into()
+        })
     }
 
     /// Removes the restart policy from every container of the project, running or not.
@@ -223,35 +239,6 @@ impl Compose {
         }
     }
 
-    /// Reads the compose file again.
-    pub(crate) async fn refresh(&self) -> Result<()> {
-        self.resolve().await.map(drop)
-    }
-
-    /// The name of each service, the name of its image, and the id of that image on this node.
-    pub(crate) async fn images(&self) -> Vec<Image> {
-        let Some(project) = self.project() else {
-            return Vec::new();
-        };
-        let mut ids = BTreeMap::new();
-        let mut images = Vec::new();
-        for (service, name) in project
-            .services
-            .iter()
-            .filter_map(|(name, it)| Some((name, it.image.as_ref()?)))
-        {
-            if !ids.contains_key(name) {
-                ids.insert(name, self.engine.image_id(name).await.ok());
-            }
-            images.push(Image {
-                service: service.clone(),
-                name: name.clone(),
-                id: ids[name].clone(),
-            });
-        }
-        images
-    }
-
     pub(crate) fn problems(&self) -> Vec<Problem> {
         let (unit, file) = (&self.unit, self.file.display());
         let mut problems = Vec::from_iter(lock(&self.file_error).iter().map(|why| Problem {
@@ -260,26 +247,22 @@ impl Compose {
         }));
         if let Some(project) = self.project() {
             let services = Vec::from_iter(project.services.keys().map(String::as_str)).join(", ");
-            let names = self.non_critical.get();
-            problems.extend(
-                names
-                    .iter()
-                    .filter(|name| !project.services.contains_key(*name))
-                    .map(|name| Problem {
-                        what: format!("non_critical of unit {unit} names {name:?}, which is not a service in {file}"),
-                        advice: format!("Correct or remove the name. The services are {services}."),
-                    }),
-            );
+            for (key, names) in [
+                ("non_critical", self.non_critical.get()),
+                ("a probe", self.probed.get()),
+            ] {
+                problems.extend(
+                    names
+                        .iter()
+                        .filter(|name| !project.services.contains_key(*name))
+                        .map(|name| Problem {
+                            what: format!("{key} of unit {unit} names {name:?}, which is not a service in {file}"),
+                            advice: format!("Correct or remove the name. The services are {services}."),
+                        }),
+                );
+            }
         }
         problems
-    }
-
-    async fn resolve(&self) -> Result<Arc<Project>> {
-        let resolved = self.cli.resolve(&self.non_critical.get()).await;
-        *lock(&self.file_error) = resolved.as_ref().err().map(Error::sentence);
-        let project = Arc::new(resolved?);
-        *lock(&self.project) = Some(project.clone());
-        Ok(project)
     }
 
     fn project(&self) -> Option<Arc<Project>> {
@@ -308,10 +291,17 @@ impl Compose {
         for container in containers.iter_mut().filter(|it| Some(&it.project) != name.as_ref()) {
             container.service = None;
         }
-        Ok(containers)
+        Ok(lock(&self.roster).update(containers))
     }
 
-    /// Corrects Docker's view of containers that a signal has stopped or a hold has frozen.
+    /// Like `containers`, but asks the kernel if Docker does not answer.
+    async fn survey(&self) -> Result<Vec<Container>> {
+        self.containers()
+            .await
+            .or_else(|error| lock(&self.roster).without_docker().ok_or(error))
+    }
+
+    /// Corrects Docker's view of containers that a signal has stopped or a hold has frozen, and records their images.
     async fn examine(&self, containers: &mut [Container]) {
         let is_up = |it: &&mut Container| matches!(it.state, State::Running | State::Starting | State::Unhealthy);
         let examined = containers.iter_mut().filter(is_up).map(|container| async {
@@ -324,6 +314,10 @@ impl Compose {
             }
         });
         join_all(examined.collect::<Vec<_>>()).await;
+        if let Some(project) = self.project().filter(|_| self.engine.outage().is_none()) {
+            // After an error, the next check tries again.
+            let _ = self.learn_images(&project, containers).await;
+        }
     }
 
     /// The details of a running container. Docker is asked only if the container is new or has been restarted.
@@ -331,7 +325,10 @@ impl Compose {
         let known = lock(&self.details).get(id).cloned();
         match known.filter(|it| it.process.is_some_and(|pid| process::is_in_container(pid, id))) {
             Some(details) => Ok(details),
-            None => self.take_over(id).await,
+            None => match self.engine.outage() {
+                Some(what) => Err(Error::Unhealthy { what }),
+                None => self.take_over(id).await,
+            },
         }
     }
 
@@ -345,12 +342,4 @@ impl Compose {
         }
         Ok(details)
     }
-}
-
-/// The image that a service would start from.
-pub(crate) struct Image {
-    pub service: String,
-    pub name: String,
-    /// `None` if Docker does not answer, and `Some(None)` if this node has no such image.
-    pub id: Option<Option<String>>,
 }

@@ -5,19 +5,11 @@
 
 use std::fs;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Pid;
 
 /// Whether the process exists and is in this container. Docker names a container's cgroup after the container's id.
 pub(super) fn is_in_container(process: Pid, id: &str) -> bool {
     fs::read_to_string(format!("/proc/{process}/cgroup")).is_ok_and(|cgroups| cgroups.contains(id))
-}
-
-/// Kills a container without Docker's help. Its other processes end with the main process.
-pub(super) fn kill(process: Pid, id: &str) {
-    if is_in_container(process, id) {
-        // The process may have ended just now.
-        let _ = kill_process(process, Signal::KILL);
-    }
 }
 
 /// Whether a signal has stopped the process or its only child. An init process or a wrapper script has one child,
@@ -41,6 +33,7 @@ mod tests {
     use std::process::Stdio;
     use std::time::Duration;
 
+    use rustix::process::{Signal, kill_process};
     use tokio::io::{AsyncBufReadExt, BufReader};
     use tokio::process::Command;
 
@@ -55,7 +48,7 @@ mod tests {
         let line = BufReader::new(shell.stdout.take().unwrap()).lines().next_line().await;
         let program = Pid::from_raw(line.unwrap().unwrap().parse().unwrap()).unwrap();
 
-        kill(wrapper, "the-id-of-another-container");
+        assert!(!is_in_container(wrapper, "the-id-of-a-container"));
         assert!(!is_stopped(wrapper));
         kill_process(program, Signal::STOP).unwrap();
         let stopped = async {

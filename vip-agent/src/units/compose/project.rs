@@ -14,6 +14,10 @@ pub(super) struct Project {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Service {
     pub image: Option<String>,
+    /// A hash of everything in the file that its container is created from.
+    pub definition: String,
+    /// Its named volumes that Docker mounts from a device or another directory.
+    pub device_volumes: Vec<Volume>,
     pub critical: bool,
     /// The service has completed when it exits with 0. Any other service is dead when it exits.
     pub one_shot: bool,
@@ -21,6 +25,13 @@ pub(super) struct Service {
     pub started_by_compose: bool,
     /// Every name is a service of the project.
     pub depends_on: BTreeMap<String, Dependency>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Volume {
+    pub source: String,
+    pub target: String,
+    pub read_only: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,7 +77,10 @@ impl Project {
             let on_failure = yaml["restart"].as_str().is_some_and(|it| it.starts_with("on-failure"));
             let mut depends_on = dependencies(yaml);
             depends_on.retain(|name, _| enabled.contains_key(name));
+            let shared = ["volumes", "networks", "configs", "secrets"].map(|key| &root[key]);
             let service = Service {
+                definition: blake3::hash(format!("{yaml:?}{shared:?}").as_bytes()).to_hex()[..16].to_owned(),
+                device_volumes: device_volumes(root, yaml),
                 image: yaml["image"].as_str().map(str::to_owned),
                 critical: !non_critical.contains(name),
                 one_shot: awaited.contains(name) || on_failure || (has_policies && !always_restarts(yaml)),
@@ -83,10 +97,51 @@ impl Project {
         })
     }
 
-    /// Returns these services and all that depend on them, directly or not.
-    pub(super) fn with_dependents(&self, mut names: BTreeSet<String>) -> BTreeSet<String> {
+    /// Returns a faulty service and the others that restart with it. A critical service takes along those of its dependents
+    /// that are critical or wait for its health.
+    pub(super) fn restarted_with(&self, name: &str) -> BTreeSet<String> {
+        self.with_dependents([name.to_owned()].into(), |dependent, other| {
+            self.services[other].critical
+                && (dependent.critical || dependent.depends_on[other].condition == Condition::Healthy)
+        })
+    }
+
+    /// Returns the critical services that a service waits for, directly or through others.
+    pub(super) fn critical_dependencies(&self, name: &str) -> BTreeSet<&String> {
+        let required = self.awaited_by(name).filter(|(_, dependency)| dependency.required);
+        let all = required.flat_map(|(other, _)| self.critical_dependencies(other).into_iter().chain([other]));
+        all.filter(|other| self.services[*other].critical).collect()
+    }
+
+    /// Returns what the dependents of a service wait for, if that is more than its start.
+    pub(super) fn condition_on(&self, name: &str) -> Option<Condition> {
+        let mut conditions = self
+            .services
+            .values()
+            .filter_map(|other| Some(other.depends_on.get(name)?.condition));
+        conditions.find(|it| *it != Condition::Started)
+    }
+
+    pub(super) fn names(&self, critical: bool) -> Vec<&str> {
+        self.services
+            .iter()
+            .filter(|(_, it)| it.critical == critical)
+            .map(|(name, _)| name.as_str())
+            .collect()
+    }
+
+    /// Returns these services and all that depend on them through dependencies that `counts` accepts.
+    fn with_dependents(
+        &self,
+        mut names: BTreeSet<String>,
+        counts: impl Fn(&Service, &str) -> bool,
+    ) -> BTreeSet<String> {
         while let Some((name, _)) = self.services.iter().find(|(name, service)| {
-            !names.contains(*name) && service.depends_on.keys().any(|other| names.contains(other))
+            !names.contains(*name)
+                && service
+                    .depends_on
+                    .keys()
+                    .any(|other| names.contains(other) && counts(service, other))
         }) {
             names.insert(name.clone());
         }
@@ -111,7 +166,7 @@ impl Project {
             let waiting = names
                 .iter()
                 .filter(|name| self.services[**name].depends_on.iter().any(is_awaited));
-            let later = self.with_dependents(waiting.map(|name| (*name).to_owned()).collect());
+            let later = self.with_dependents(waiting.map(|name| (*name).to_owned()).collect(), |_, _| true);
             groups.push(names.extract_if(.., |name| !later.contains(*name)).collect());
         }
         groups
@@ -137,6 +192,26 @@ fn entries(map: &Yaml) -> impl Iterator<Item = (String, &Yaml)> {
     pairs.filter_map(|(key, value)| Some((key.as_str()?.to_owned(), value)))
 }
 
+fn device_volumes(root: &Yaml, service: &Yaml) -> Vec<Volume> {
+    let volume = |yaml: &Yaml| {
+        let source = yaml["source"]
+            .as_str()
+            .filter(|_| entries(&yaml["volume"]).next().is_none())?;
+        root["volumes"][source]["driver_opts"]["device"].as_str()?;
+        Some(Volume {
+            source: source.to_owned(),
+            target: yaml["target"].as_str()?.to_owned(),
+            read_only: yaml["read_only"].as_bool().unwrap_or(false),
+        })
+    };
+    service["volumes"]
+        .as_vec()
+        .into_iter()
+        .flatten()
+        .filter_map(volume)
+        .collect()
+}
+
 /// Reads both forms of `depends_on`: a list of names, or a map with conditions.
 fn dependencies(service: &Yaml) -> BTreeMap<String, Dependency> {
     let listed = service["depends_on"].as_vec().into_iter().flatten();
@@ -154,11 +229,11 @@ fn dependencies(service: &Yaml) -> BTreeMap<String, Dependency> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use super::*;
 
     /// Three levels of services, of which `board` is not critical.
-    pub(in super::super) fn pbx() -> Project {
+    fn pbx() -> Project {
         let text = "
 name: pbx
 services:
@@ -189,13 +264,15 @@ services:
     }
 
     #[test]
-    fn dependents_are_found_through_every_level() {
-        let dependents = |name: &str| Vec::from_iter(pbx().with_dependents([name.to_owned()].into()));
+    fn a_critical_service_restarts_with_the_dependents_that_cannot_outlast_it() {
+        let dependents = |name: &str| Vec::from_iter(pbx().restarted_with(name));
+        assert_eq!(dependents("database"), ["calls", "database", "queue", "schema"]);
+        assert_eq!(dependents("calls"), ["calls", "queue"]);
+        assert_eq!(dependents("board"), ["board"]);
         assert_eq!(
-            dependents("database"),
-            ["board", "calls", "database", "queue", "schema"]
+            Vec::from_iter(pbx().critical_dependencies("queue")),
+            ["calls", "database"]
         );
-        assert_eq!(dependents("calls"), ["board", "calls", "queue"]);
         assert_eq!(dependents("queue"), ["queue"]);
         assert_eq!(["database", "calls", "queue"].map(|name| pbx().level(name)), [0, 1, 3]);
     }

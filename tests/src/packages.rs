@@ -4,14 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use holdfast_tests::process::run_ok;
-
-use super::seconds;
+use crate::process::run_ok;
 
 const CACHE: &str = "/var/cache/holdfast";
 
 /// Returns a directory that holds the files of these packages. It is kept for later runs.
-pub(crate) fn unpack(packages: &[&str]) -> PathBuf {
+pub fn unpack(packages: &[&str]) -> PathBuf {
     let root = Path::new(CACHE).join(format!("unpacked-{}", packages.join("+")));
     if root.exists() {
         return root;
@@ -23,7 +21,8 @@ pub(crate) fn unpack(packages: &[&str]) -> PathBuf {
         for package in *.deb; do dpkg --extract "$package" root; done"#;
     let mut command = Command::new("sh");
     command.args(["-c", script, "sh"]).args(packages).current_dir(&work);
-    run_ok(&mut command, seconds(600)).unwrap_or_else(|error| panic!("unpacking {packages:?}: {error:#}"));
+    run_ok(&mut command, std::time::Duration::from_secs(600))
+        .unwrap_or_else(|error| panic!("unpacking {packages:?}: {error:#}"));
     // Another test may have been faster.
     let renamed = fs::rename(work.path().join("root"), &root);
     assert!(root.exists(), "{renamed:?}");

@@ -1,0 +1,129 @@
+//! `holdfast pbx restart NAME`: restarts one unit or one compose service, and waits for it.
+
+use std::time::Duration;
+
+use holdfast_daemon::orders;
+use holdfast_daemon::report::view::Cluster;
+use holdfast_proto::control::{AgentReport, UnitStatus};
+
+use crate::error::{Error, Result};
+use crate::idle::{Interrupts, WhenIdle};
+use crate::local::{Daemon, Target};
+use crate::operate::{POLL, cluster, give, say};
+
+/// The agent's own timeouts usually end the wait much earlier, but they do not apply during maintenance.
+const HEALTHY_WITHIN: Duration = Duration::from_secs(20 * 60);
+/// The command gives up when the part has been neither healthy nor on its way for this many polls in a row.
+const IDLE_POLLS_MAX: u32 = 50;
+
+pub(crate) async fn run(target: &Target, name: &str, idle: &WhenIdle) -> Result<()> {
+    let daemon = Daemon::connect(target.resolve()?).await?;
+    let status = cluster(&daemon).await?;
+    let view = Cluster::of(&status);
+    let path = match view.active().and_then(|node| node.agent()) {
+        _ if view.order(orders::STOP).is_some() => Err("the PBX is stopped; run `holdfast pbx start`".to_owned()),
+        None => Err("no active node runs the PBX; see `holdfast status`".to_owned()),
+        Some(agent) if !agent.restarts_parts => {
+            Err("the active node runs an older release; upgrade it first".to_owned())
+        }
+        Some(agent) => resolve(agent, name),
+    };
+    let path = path.map_err(|why| Error::NotRestarted { why })?;
+    idle.wait(target, Interrupts::Active).await?;
+    let key = format!("{}{path}", orders::RESTART_PREFIX);
+    let (_, given) = give(target, &[(&key, true)]).await?;
+    let waited = tokio::time::timeout(HEALTHY_WITHIN, wait(&daemon, &path, orders::revision(&given, &key))).await;
+    waited.unwrap_or_else(|_| {
+        Err(Error::NotCarriedOut {
+            why: format!("{path} is still not healthy"),
+        })
+    })
+}
+
+/// Returns every unit, and every service as `UNIT/SERVICE`.
+fn parts(agent: &AgentReport) -> impl Iterator<Item = (String, &UnitStatus)> {
+    agent.units.iter().flat_map(|unit| {
+        let services = unit
+            .services
+            .iter()
+            .map(|service| (format!("{}/{}", unit.name, service.name), service));
+        [(unit.name.clone(), unit)].into_iter().chain(services)
+    })
+}
+
+/// The name of a unit takes precedence over that of a service.
+fn resolve(agent: &AgentReport, name: &str) -> std::result::Result<String, String> {
+    let all = Vec::from_iter(parts(agent).map(|(path, _)| path));
+    let named = Vec::from_iter(parts(agent).filter(|(_, part)| part.name == name).map(|(path, _)| path));
+    match named.as_slice() {
+        _ if all.iter().any(|path| path == name) => Ok(name.to_owned()),
+        _ if all.is_empty() => Err("the configuration has no [[unit]]".to_owned()),
+        [path] => Ok(path.clone()),
+        [] => Err(format!(
+            "there is no unit or service {name:?}; expected one of {}",
+            all.join(", ")
+        )),
+        several => Err(format!(
+            "several services are named {name:?}; choose {}",
+            several.join(" or ")
+        )),
+    }
+}
+
+async fn wait(daemon: &Daemon, path: &str, revision: u64) -> Result<()> {
+    let mut idle_polls = 0;
+    loop {
+        let status = cluster(daemon).await?;
+        let view = Cluster::of(&status);
+        let agent = view
+            .active()
+            .and_then(|node| node.agent())
+            .filter(|agent| agent.part_restarts.get(path) >= Some(&revision));
+        let part = agent.and_then(|agent| parts(agent).find(|(other, _)| other == path));
+        let (state, detail) = part.map_or(("", "the active node does not report it"), |(_, it)| {
+            (it.state.as_str(), it.detail.as_str())
+        });
+        match state {
+            "healthy" => return say(&format!("{path} was restarted and is running.")),
+            "starting" | "stopping" => idle_polls = 0,
+            _ if state != "failed" && idle_polls < IDLE_POLLS_MAX => idle_polls += 1,
+            _ => {
+                let why = if detail.is_empty() { state } else { detail };
+                return Err(Error::NotCarriedOut {
+                    why: format!("{path} is not healthy: {why}"),
+                });
+            }
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_must_mean_exactly_one_part() {
+        let part = |name: &str| UnitStatus {
+            name: name.into(),
+            ..UnitStatus::default()
+        };
+        let unit = |name, services: [&str; 2]| UnitStatus {
+            services: services.map(part).into(),
+            ..part(name)
+        };
+        let agent = AgentReport {
+            units: vec![unit("pbx", ["database", "gateway"]), unit("im", ["database", "im"])],
+            ..AgentReport::default()
+        };
+        for (name, path) in [("gateway", "pbx/gateway"), ("im", "im"), ("im/im", "im/im")] {
+            assert_eq!(resolve(&agent, name).unwrap(), path);
+        }
+        assert!(
+            resolve(&agent, "database")
+                .unwrap_err()
+                .ends_with("pbx/database or im/database")
+        );
+        assert!(resolve(&agent, "").unwrap_err().contains("pbx/gateway"));
+    }
+}

@@ -1,0 +1,164 @@
+//! Carries out `holdfast switchover` on the active node, and reports its steps.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_proto::control::{NodeStatus, NodeStatusRequest, SwitchoverEvent, SwitchoverRequest};
+use holdfast_replicator::clock::boottime_ms;
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use crate::peers::Peers;
+use crate::shared::Shared;
+use crate::{orders, software};
+
+/// How long a new active node may take until it serves.
+const SERVING_MS_MAX: u64 = 30_000;
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// A standby has heard by then that the switchover is forced.
+const FORCED_WITHIN: Duration = Duration::from_secs(5);
+
+type Events = mpsc::Sender<Result<SwitchoverEvent, Status>>;
+
+/// The switchover continues if the client has gone.
+async fn report_step(events: &Events, step: String) {
+    let _ = events
+        .send(Ok(SwitchoverEvent {
+            step,
+            ..SwitchoverEvent::default()
+        }))
+        .await;
+}
+
+pub(crate) async fn run(shared: Arc<Shared>, peers: Arc<Peers>, request: SwitchoverRequest, events: Events) {
+    let last = match differing_target(&shared, &request.to) {
+        None => switch_over(&shared, &peers, request.to, &events).await,
+        Some(target) => switch_to_differing(&shared, &peers, target, request.force, &events).await,
+    };
+    let _ = events.send(last).await;
+}
+
+/// Returns the standby that would take over, if its software differs.
+fn differing_target(shared: &Shared, to: &str) -> Option<NodeStatus> {
+    let state = shared.peer_state();
+    let asked = state
+        .peers
+        .iter()
+        .filter(|(name, _)| (to.is_empty() || to == *name) && !state.silent.contains_key(*name));
+    let candidates = asked
+        .map(|(_, heard)| &heard.status)
+        .filter(|it| it.could_take_over || !it.software_differences.is_empty());
+    let is_drained = |status: &NodeStatus| shared.orders.is_on(&orders::drain(&status.name));
+    let best = candidates
+        .filter(|it| !is_drained(it))
+        .min_by_key(|it| (lacks_required(it), it.software_differences.len()))?;
+    (!best.software_differences.is_empty()).then(|| best.clone())
+}
+
+fn lacks_required(status: &NodeStatus) -> bool {
+    let mut items = status.agent.iter().flat_map(|agent| &agent.software);
+    items.any(|item| item.required && item.digest == software::MISSING)
+}
+
+async fn switch_to_differing(
+    shared: &Shared,
+    peers: &Peers,
+    target: NodeStatus,
+    is_forced: bool,
+    events: &Events,
+) -> Result<SwitchoverEvent, Status> {
+    let warning = format!(
+        "the software of {} differs: {}",
+        target.name,
+        target.software_differences.join("; ")
+    );
+    let refuse = |advice| {
+        Err(Status::failed_precondition(format!(
+            "{warning}. {advice}. Nothing was changed"
+        )))
+    };
+    if lacks_required(&target) {
+        return refuse("The PBX could not start there, so copy the image first");
+    } else if !is_forced {
+        return refuse("Make it equal, or add --force if the difference is harmless");
+    }
+    report_step(events, format!("Warning: {warning}")).await;
+    let (key, own) = (orders::force(&target.name), &shared.node().name);
+    shared
+        .orders
+        .set_value(key.clone(), shared.view().term.to_string(), own);
+    let revision = orders::revision(&shared.orders.current(), &key);
+    let has_heard = || {
+        shared
+            .heard(&target.name)
+            .and_then(|it| it.orders)
+            .is_some_and(|it| orders::revision(&it, &key) >= revision)
+    };
+    // If the standby has not become eligible, the switchover is refused below.
+    let _ = tokio::time::timeout(FORCED_WITHIN, async {
+        while !has_heard() {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    })
+    .await;
+    let timers = &shared.config.timers;
+    tokio::time::sleep(timers.tick * timers.heartbeat_ticks * 3).await;
+    let last = switch_over(shared, peers, target.name, events).await;
+    shared.orders.set_value(key, String::new(), own);
+    last
+}
+
+async fn switch_over(shared: &Shared, peers: &Peers, to: String, events: &Events) -> Result<SwitchoverEvent, Status> {
+    let from = shared.node().name.clone();
+    let to = Some(to).filter(|to| !to.is_empty());
+    let mut handing_over = std::pin::pin!(shared.handle.switch_over(to));
+    // The first step is announced only when the switchover has begun, because the request may be refused.
+    let has_begun = || shared.view().handover.is_some();
+    let is_anothers = has_begun();
+    let ended = loop {
+        match tokio::time::timeout(LOOK_EVERY, &mut handing_over).await {
+            Ok(outcome) => break Some(outcome),
+            Err(_) if has_begun() && !is_anothers => break None,
+            Err(_) => {}
+        }
+    };
+    if !matches!(ended, Some(Err(_))) {
+        let stopping = format!("{from}: stopping the PBX gracefully and releasing the VIP");
+        report_step(events, stopping).await;
+    }
+    let outcome = match ended {
+        Some(outcome) => outcome,
+        None => handing_over.await,
+    };
+    let active = outcome.map_err(|why| Status::failed_precondition(why.to_string()))?;
+    report_step(events, format!("{active} has taken the active role")).await;
+    serving(shared, peers, active).await
+}
+
+/// Says so when the new active node serves the files and has the address: who asked for it would go there now. The PBX's units
+/// may take longer.
+async fn serving(shared: &Shared, peers: &Peers, active: String) -> Result<SwitchoverEvent, Status> {
+    let until_ms = boottime_ms() + SERVING_MS_MAX;
+    let is_serving = |status: &NodeStatus| {
+        status.writable && (shared.config.vip.is_none() || status.agent.as_ref().is_some_and(|report| report.vip_held))
+    };
+    while boottime_ms() < until_ms {
+        if let Some(mut client) = peers.client(&active) {
+            let answer = tokio::time::timeout(LOOK_EVERY * 20, client.get_node_status(NodeStatusRequest {})).await;
+            if let Ok(Ok(status)) = answer
+                && is_serving(status.get_ref())
+            {
+                return Ok(SwitchoverEvent {
+                    step: String::new(),
+                    done: true,
+                    active,
+                });
+            }
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    Err(Status::deadline_exceeded(format!(
+        "{active} has the active role, but after {} s it does not serve the files or hold the VIP; `holdfast status` shows why",
+        SERVING_MS_MAX / 1000
+    )))
+}

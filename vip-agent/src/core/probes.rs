@@ -1,0 +1,171 @@
+//! Decides how far a failing probe is believed. The cluster remembers each probe's history.
+//!
+//! | The probe has | Its failure causes |
+//! |---|---|
+//! | passed, and has failed on no other node since | restarts, and then a failover |
+//! | failed on another node since it last passed | only a failover |
+//! | never passed, or has failed on every node since | nothing but an alarm |
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::unit::{Check, ProbePolicy, Seen};
+
+const NODES: usize = 3;
+
+/// The id of the service that a probe tests, or `None` for the unit as a whole.
+pub(super) type Subject = Option<u16>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Remedy {
+    Nothing,
+    Failover,
+    Restart,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct History {
+    /// The node that last ran the probe. Only that node can notice an edit, because a target may differ between nodes.
+    node: String,
+    fingerprint: String,
+    has_passed: bool,
+    failed_on: BTreeSet<String>,
+}
+
+impl History {
+    fn remedy(&self) -> Remedy {
+        if !self.has_passed || self.failed_on.len() >= NODES {
+            Remedy::Nothing
+        } else if self.failed_on.iter().any(|other| *other != self.node) {
+            Remedy::Failover
+        } else {
+            Remedy::Restart
+        }
+    }
+
+    /// The probe has had its time, and is probably wrong.
+    fn is_suspect(&self) -> bool {
+        self.remedy() != Remedy::Restart && self.failed_on.contains(&self.node)
+    }
+
+    /// A new probe is not ignored yet, so that a first start waits for it.
+    fn is_ignored(&self) -> bool {
+        self.remedy() == Remedy::Nothing && !self.failed_on.is_empty()
+    }
+
+    fn fail(&mut self) {
+        self.failed_on.insert(self.node.clone());
+    }
+}
+
+/// The probes of one unit, by position.
+#[derive(Default)]
+pub(super) struct Probes {
+    node: String,
+    histories: Vec<History>,
+    /// The cluster's copy of `histories`.
+    recorded: Vec<History>,
+    /// The failures in the latest check of a running unit.
+    failures: Vec<Option<(Subject, String)>>,
+}
+
+impl Probes {
+    pub(super) fn hear_record(&mut self, node: &str, record: Option<&String>) {
+        node.clone_into(&mut self.node);
+        // Without a readable record, the probes count as new.
+        let recorded: Vec<History> = record
+            .and_then(|text| serde_json::from_str(text).ok())
+            .unwrap_or_default();
+        if recorded != self.recorded {
+            self.histories.clone_from(&recorded);
+            self.recorded = recorded;
+        }
+    }
+
+    /// Returns the record if the cluster's copy is out of date.
+    pub(super) fn changed_record(&self) -> Option<String> {
+        (self.histories != self.recorded).then(|| serde_json::json!(self.histories).to_string())
+    }
+
+    pub(super) fn observe(&mut self, policies: &[ProbePolicy], check: &Check) {
+        self.forget();
+        if check.seen != Seen::Healthy || check.probes.len() != policies.len() {
+            return;
+        }
+        self.histories.resize_with(policies.len(), History::default);
+        for ((policy, history), error) in policies.iter().zip(&mut self.histories).zip(&check.probes) {
+            let is_edited = history.node == self.node && history.fingerprint != policy.fingerprint;
+            if is_edited || error.is_none() {
+                (history.has_passed, history.failed_on) = (error.is_none(), BTreeSet::new());
+            }
+            history.node.clone_from(&self.node);
+            history.fingerprint.clone_from(&policy.fingerprint);
+            let service = check
+                .services
+                .iter()
+                .find(|service| Some(&service.name) == policy.service.as_ref());
+            self.failures
+                .push(error.clone().map(|why| (service.map(|service| service.id), why)));
+        }
+    }
+
+    pub(super) fn forget(&mut self) {
+        self.failures.clear();
+    }
+
+    fn failing(&self) -> impl Iterator<Item = (&History, Subject, &str)> {
+        self.histories
+            .iter()
+            .zip(&self.failures)
+            .filter_map(|(history, failure)| failure.as_ref().map(|(of, why)| (history, *of, why.as_str())))
+    }
+
+    fn failing_mut(&mut self, subject: Subject) -> impl Iterator<Item = &mut History> {
+        self.histories
+            .iter_mut()
+            .zip(&self.failures)
+            .filter_map(move |(history, failure)| (failure.as_ref()?.0 == subject).then_some(history))
+    }
+
+    /// Returns the failure of a probe that counts.
+    pub(super) fn failure(&self, subject: Subject) -> Option<&str> {
+        self.failing()
+            .find_map(|(history, of, why)| (of == subject && !history.is_ignored()).then_some(why))
+    }
+
+    /// Returns the failures of the probes that are probably wrong.
+    pub(super) fn suspects(&self) -> impl Iterator<Item = (Subject, &str)> {
+        self.failing()
+            .filter_map(|(history, of, why)| (history.is_suspect() || history.is_ignored()).then_some((of, why)))
+    }
+
+    /// Decides about a subject that runs, but has a fault.
+    pub(super) fn judge(&mut self, subject: Subject) -> Remedy {
+        let remedies = self.failing_mut(subject).map(|history| {
+            if history.remedy() != Remedy::Restart {
+                history.fail();
+            }
+            history.remedy()
+        });
+        remedies.max().unwrap_or(Remedy::Restart)
+    }
+
+    /// Returns true if a failing probe used to pass.
+    pub(super) fn has_stopped_passing(&self) -> bool {
+        self.failing().any(|(history, ..)| history.has_passed)
+    }
+
+    /// `holdfast clear` says that the cause is repaired, so a probe that used to pass is believed again.
+    pub(super) fn clear(&mut self) {
+        self.histories
+            .iter_mut()
+            .filter(|history| history.has_passed)
+            .for_each(|history| history.failed_on.clear());
+    }
+
+    /// Notes that restarts on this node have not helped.
+    pub(super) fn give_up(&mut self, subject: Subject) {
+        self.failing_mut(subject).for_each(History::fail);
+    }
+}

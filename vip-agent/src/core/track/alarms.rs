@@ -1,0 +1,78 @@
+//! Raises and clears the alarms about one unit.
+
+use super::{Step, Track, UNCLEAR_REPORTED_AFTER};
+use crate::core::{Goal, id};
+
+impl Track {
+    /// Keeps the alarms about this unit raised for as long as their cause lasts.
+    pub(in crate::core) fn update_alarms(&self, maintenance: bool, step: &mut Step<'_>) {
+        let name = &self.policy.name;
+        let is_supervised = matches!(self.goal, Goal::Run | Goal::Leave) && !maintenance;
+        self.services.update_alarms(&self.policy, step);
+
+        let what = self
+            .engine_down
+            .as_ref()
+            .map(|(_, why)| format!("the engine of unit {name} does not answer: {why}"));
+        let advice =
+            "Repair Docker, or D-Bus for a systemd unit. What runs is left alone, but nothing can be started here.";
+        step.notices
+            .set_alarm(step.now, (id::UNIT_ENGINE_DOWN, name), what, advice);
+
+        let history = if self.probes.has_stopped_passing() {
+            "restarts did not help"
+        } else {
+            "it has never passed"
+        };
+        let what = self.probes.suspects().next().map(|(_, why)| {
+            format!("a probe of unit {name} is probably wrong, because it passes on no node and {history}: {why}")
+        });
+        let advice = "It causes no more restarts. If calls work, correct the probe and run `holdfast config apply`. \
+                      If they do not, repair the PBX and run `holdfast pbx restart`.";
+        step.notices
+            .set_alarm(step.now, (id::UNIT_PROBE_SUSPECT, name), what, advice);
+
+        let key = (id::UNIT_FAILED, name.as_str());
+        match self
+            .exhausted
+            .clone()
+            .or_else(|| self.services.exhausted())
+            .filter(|_| is_supervised)
+        {
+            Some(why) if self.policy.critical => {
+                let advice = "The PBX fails over if a standby is ready. Until then the unit is retried here with a growing delay. \
+                              Repair the cause, then run `holdfast clear`.";
+                step.alarm(
+                    key,
+                    format!("unit {name} has failed, and restarts did not help: {why}"),
+                    advice,
+                );
+            }
+            Some(why) => {
+                let advice = "It is retried with a growing delay and causes no failover. See its log.";
+                step.alarm(
+                    key,
+                    format!("the non-critical unit {name} keeps failing: {why}"),
+                    advice,
+                );
+            }
+            None => step.notices.clear(key),
+        }
+        let key = (id::UNIT_STATE_UNKNOWN, name.as_str());
+        match self
+            .unclear_for(step.now.boot, UNCLEAR_REPORTED_AFTER)
+            .filter(|_| is_supervised)
+        {
+            Some(why) => {
+                let advice =
+                    "Repair what reports its state, such as Docker. After a minute a critical unit counts as failed.";
+                step.alarm(
+                    key,
+                    format!("the state of unit {name} cannot be determined: {why}"),
+                    advice,
+                );
+            }
+            None => step.notices.clear(key),
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Checks that the processes which a unit's own commands report are the unit's, with `reclaim` and `pid_files`.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::reclaim::Reclaimer;
+use super::sandbox::Sandbox;
+use super::{ClusterView, Places, Problem, pid_files};
+
+/// Reading /proc or the mount may hang. The caller then goes on without the result.
+const PROCESSES_WITHIN: Duration = Duration::from_millis(500);
+const PID_FILES_WITHIN: Duration = Duration::from_secs(5);
+
+pub(super) struct Ownership {
+    cluster: Arc<ClusterView>,
+    mount: Option<PathBuf>,
+    /// Absent for the kinds of unit whose cgroups belong to systemd or Docker.
+    sandbox: Option<Arc<Sandbox>>,
+    reclaimer: Arc<Mutex<Reclaimer>>,
+    /// The unit has reported in this role that it runs, although its cgroup is empty.
+    runs_outside: AtomicBool,
+}
+
+impl Ownership {
+    pub(super) fn new(unit: &str, has_sandbox: bool, mount: Option<&str>, places: &Places) -> Self {
+        Self {
+            cluster: places.cluster.clone(),
+            mount: mount.map(PathBuf::from),
+            sandbox: has_sandbox.then(|| places.sandbox(unit)),
+            reclaimer: Arc::new(Mutex::new(Reclaimer::open(
+                places.run.join(format!("{unit}.processes")),
+            ))),
+            runs_outside: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn is_cgroup_empty(&self) -> bool {
+        self.sandbox.as_ref().is_some_and(|it| !it.cgroup.populated())
+    }
+
+    pub(super) fn runs_outside(&self) -> bool {
+        self.runs_outside.load(Ordering::Relaxed)
+    }
+
+    /// Asks the unit for its state, and again if the answer may have been about the wrong processes. `runs` reads an answer.
+    pub(super) async fn ask<T, F: Future<Output = T>>(&self, question: impl Fn() -> F, runs: impl Fn(&T) -> bool) -> T {
+        let is_active = self.sandbox.is_some() && self.cluster.is_active();
+        let in_maintenance = self.cluster.is_in_maintenance();
+        if is_active && in_maintenance {
+            self.with_reclaimer(|it, cgroup| it.reclaim(cgroup)).await;
+        }
+        let mut answer = question().await;
+        if is_active && runs(&answer) && self.is_cgroup_empty() {
+            self.with_reclaimer(|it, cgroup| it.reclaim(cgroup)).await;
+            if self.is_cgroup_empty() && !self.runs_outside() {
+                self.set_aside_pid_files().await;
+                answer = question().await;
+            }
+        }
+        if !runs(&answer) {
+            self.runs_outside.store(false, Ordering::Relaxed);
+        } else if is_active {
+            self.runs_outside.store(self.is_cgroup_empty(), Ordering::Relaxed);
+            self.with_reclaimer(move |it, cgroup| it.remember(cgroup, in_maintenance))
+                .await;
+        }
+        answer
+    }
+
+    async fn with_reclaimer(&self, work: impl FnOnce(&mut Reclaimer, &Path) + Send + 'static) {
+        let Some(cgroup) = self.sandbox.as_ref().and_then(|it| it.cgroup.directory()) else {
+            return;
+        };
+        let reclaimer = self.reclaimer.clone();
+        let task = spawn_blocking(move || {
+            // At most one thread waits for a process that is stuck.
+            if let Ok(mut reclaimer) = reclaimer.try_lock() {
+                work(&mut reclaimer, &cgroup);
+            }
+        });
+        let _ = timeout(PROCESSES_WITHIN, task).await;
+    }
+
+    /// Returns true if there was a stale pid file.
+    pub(super) async fn set_aside_pid_files(&self) -> bool {
+        let Some((mount, began)) = self.mount.clone().zip(self.cluster.role_began()) else {
+            return false;
+        };
+        let task = spawn_blocking(move || pid_files::set_aside_stale(&mount, began));
+        matches!(timeout(PID_FILES_WITHIN, task).await, Ok(Ok(true)))
+    }
+
+    /// Reports a unit that used to run in its cgroup and was not recognised after a start by hand.
+    pub(super) fn problem(&self, unit: &str) -> Option<Problem> {
+        (self.runs_outside() && self.reclaimer.try_lock().is_ok_and(|it| it.knows_processes())).then(|| Problem {
+            what: format!(
+                "unit {unit} runs outside its cgroup, so it cannot be frozen, and only its `stop` command can fence it"
+            ),
+            advice: format!(
+                "It was probably started by hand. Run `holdfast pbx restart {unit}` when there are no calls."
+            ),
+        })
+    }
+}

@@ -1,0 +1,112 @@
+//! Sets aside the pid files that an earlier active node has left on the mount.
+//!
+//! Such a file may name an unrelated process of this machine. A control script would take that process for the PBX, refuse
+//! to start, and then kill it. A file is renamed to `NAME.pid.stale` if both of these hold:
+//!
+//! 1. It has not changed since this node became active, so nothing that runs now has written it.
+//! 2. Its first line is the id of a process that exists.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use tracing::warn;
+use walkdir::WalkDir;
+
+use crate::clock::UnixMs;
+
+/// These bound the search on a mount with many recordings. It goes level by level.
+const DEPTH_MAX: usize = 4;
+const ENTRIES_PER_DIRECTORY_MAX: usize = 500;
+const DIRECTORIES_PER_LEVEL_MAX: usize = 100;
+const FILE_BYTES_MAX: u64 = 4096;
+/// File times come from a coarse clock.
+const CLOCK_SLACK_MS: i64 = 20;
+
+/// Blocks. Returns true if it has renamed a file.
+pub(super) fn set_aside_stale(mount: &Path, role_began: UnixMs) -> bool {
+    let (mut directories, mut has_renamed) = (vec![mount.to_owned()], false);
+    for _ in 0..DEPTH_MAX {
+        let level = std::mem::take(&mut directories)
+            .into_iter()
+            .take(DIRECTORIES_PER_LEVEL_MAX);
+        let list = |directory| {
+            WalkDir::new(directory)
+                .min_depth(1)
+                .max_depth(1)
+                .into_iter()
+                .take(ENTRIES_PER_DIRECTORY_MAX)
+        };
+        for entry in level.flat_map(list).flatten() {
+            let path = entry.path();
+            if entry.file_type().is_dir() {
+                directories.push(entry.into_path());
+            } else if is_stale(path, role_began) {
+                match fs::rename(path, path.with_extension("pid.stale")) {
+                    Ok(()) => {
+                        warn!(
+                            ?path,
+                            "set aside a pid file from an earlier active node, which names an unrelated process"
+                        );
+                        has_renamed = true;
+                    }
+                    Err(error) => warn!(?path, %error, "cannot set aside a stale pid file"),
+                }
+            }
+        }
+    }
+    has_renamed
+}
+
+fn is_stale(path: &Path, role_began: UnixMs) -> bool {
+    let is_old = |it: fs::Metadata| {
+        let changed_ms = it
+            .ctime()
+            .saturating_mul(1000)
+            .saturating_add(it.ctime_nsec() / 1_000_000);
+        it.is_file() && it.len() <= FILE_BYTES_MAX && changed_ms < role_began.0.cast_signed() - CLOCK_SLACK_MS
+    };
+    let named = || {
+        fs::read_to_string(path)
+            .ok()?
+            .lines()
+            .next()?
+            .trim()
+            .parse::<u32>()
+            .ok()
+    };
+    path.extension().is_some_and(|it| it == "pid")
+        && path.symlink_metadata().is_ok_and(is_old)
+        && named().is_some_and(|pid| Path::new(&format!("/proc/{pid}")).exists())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_old_pid_file_that_names_a_live_process_is_renamed() {
+        let (mount, before) = (tempfile::tempdir().unwrap(), crate::clock::now().unix);
+        let (data, live) = (
+            mount.path().join("postgresql/data"),
+            format!("{}\n/data\n", std::process::id()),
+        );
+        fs::create_dir_all(&data).unwrap();
+        let files = [
+            ("live.pid", &live[..]),
+            ("dead.pid", "99999999"),
+            ("text.pid", "hello"),
+            ("count", &live),
+        ];
+        for (name, text) in files {
+            fs::write(data.join(name), text).unwrap();
+        }
+        assert!(!set_aside_stale(mount.path(), before));
+        assert!(set_aside_stale(mount.path(), UnixMs(before.0 + 600_000)));
+        assert_eq!(
+            files.map(|(name, _)| data.join(name).exists()),
+            [false, true, true, true]
+        );
+        assert_eq!(fs::read_to_string(data.join("live.pid.stale")).unwrap(), live);
+    }
+}
