@@ -107,7 +107,23 @@ impl Pbx {
     }
 }
 
+/// Refuses to stop what could not start again. `prefix` selects a unit's items.
+pub(crate) fn check_images(status: &ClusterStatus, prefix: &str) -> Result<()> {
+    let agents = reachable(status)
+        .filter(|node| node.name == status.active)
+        .flat_map(|node| &node.agent);
+    let missing = agents
+        .flat_map(|agent| &agent.software)
+        .find(|item| item.required && item.digest == "missing" && item.key.starts_with(prefix));
+    missing.map_or(Ok(()), |image| {
+        Err(Error::NotRestarted {
+            why: format!("{} lacks {}; load it first", status.active, image.name),
+        })
+    })
+}
+
 async fn restart(target: &Target) -> Result<()> {
+    check_images(&cluster(&Daemon::connect(target.resolve()?).await?).await?, "")?;
     let (daemon, given) = give(target, &[(orders::STOP, false), (orders::RESTART, true)]).await?;
     let revision = orders::revision(&given, orders::RESTART);
     let is_done = |agent: &AgentReport| agent.restart_revision >= revision && is_healthy(agent);

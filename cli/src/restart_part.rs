@@ -9,7 +9,7 @@ use holdfast_proto::control::{AgentReport, UnitStatus};
 use crate::error::{Error, Result};
 use crate::idle::{Interrupts, WhenIdle};
 use crate::local::{Daemon, Target};
-use crate::operate::{POLL, cluster, give, say};
+use crate::operate::{POLL, check_images, cluster, give, say};
 
 /// The agent's own timeouts usually end the wait much earlier, but they do not apply during maintenance.
 const HEALTHY_WITHIN: Duration = Duration::from_secs(20 * 60);
@@ -29,6 +29,7 @@ pub(crate) async fn run(target: &Target, name: &str, idle: &WhenIdle) -> Result<
         Some(agent) => resolve(agent, name),
     };
     let path = path.map_err(|why| Error::NotRestarted { why })?;
+    check_images(&status, &format!("{path}/"))?;
     idle.wait(target, Interrupts::Active).await?;
     let key = format!("{}{path}", orders::RESTART_PREFIX);
     let (_, given) = give(target, &[(&key, true)]).await?;

@@ -1,8 +1,17 @@
 //! Compares the images and files that a standby would start with those of the active node.
 
-use holdfast_proto::control::Software;
+use holdfast_proto::control::{NodeStatus, Software};
 
-pub(crate) const MISSING: &str = "missing";
+const MISSING: &str = "missing";
+
+/// Returns an image that a critical service needs and the node lacks.
+pub(crate) fn missing_required(status: &NodeStatus) -> Option<&Software> {
+    status
+        .agent
+        .iter()
+        .flat_map(|agent| &agent.software)
+        .find(|item| item.required && item.digest == MISSING)
+}
 
 /// Names each item that differs. An item whose digest is unknown on either node is not judged, and neither is a node
 /// that has reported nothing yet.

@@ -38,7 +38,7 @@ pub(crate) async fn run(shared: Arc<Shared>, peers: Arc<Peers>, request: Switcho
     let _ = events.send(last).await;
 }
 
-/// Returns the standby that would take over, if its software differs.
+/// Returns the standby that would take over, if its software differs or is incomplete.
 fn differing_target(shared: &Shared, to: &str) -> Option<NodeStatus> {
     let state = shared.peer_state();
     let asked = state
@@ -52,12 +52,11 @@ fn differing_target(shared: &Shared, to: &str) -> Option<NodeStatus> {
     let best = candidates
         .filter(|it| !is_drained(it))
         .min_by_key(|it| (lacks_required(it), it.software_differences.len()))?;
-    (!best.software_differences.is_empty()).then(|| best.clone())
+    (lacks_required(best) || !best.software_differences.is_empty()).then(|| best.clone())
 }
 
 fn lacks_required(status: &NodeStatus) -> bool {
-    let mut items = status.agent.iter().flat_map(|agent| &agent.software);
-    items.any(|item| item.required && item.digest == software::MISSING)
+    software::missing_required(status).is_some()
 }
 
 async fn switch_to_differing(
@@ -72,15 +71,16 @@ async fn switch_to_differing(
         target.name,
         target.software_differences.join("; ")
     );
-    let refuse = |advice| {
-        Err(Status::failed_precondition(format!(
-            "{warning}. {advice}. Nothing was changed"
-        )))
-    };
-    if lacks_required(&target) {
-        return refuse("The PBX could not start there, so copy the image first");
+    let refuse = |why| Err(Status::failed_precondition(format!("{why}. Nothing was changed")));
+    if let Some(image) = software::missing_required(&target) {
+        return refuse(format!(
+            "the PBX could not start on {}, which lacks {}; copy the image first",
+            target.name, image.name
+        ));
     } else if !is_forced {
-        return refuse("Make it equal, or add --force if the difference is harmless");
+        return refuse(format!(
+            "{warning}. Make it equal, or add --force if the difference is harmless"
+        ));
     }
     report_step(events, format!("Warning: {warning}")).await;
     let (key, own) = (orders::force(&target.name), &shared.node().name);

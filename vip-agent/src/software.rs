@@ -102,7 +102,7 @@ struct Survey {
 
 impl Survey {
     async fn round(&mut self) -> (Vec<Software>, Vec<Problem>) {
-        let (runner, mut software) = (self.runner.clone(), Vec::new());
+        let (runner, mut software, mut missing) = (self.runner.clone(), Vec::new(), None);
         if let Some(compose) = runner.compose() {
             // A file on the mount can be read only where the unit runs.
             let is_local = !compose.file().starts_with(&self.mount);
@@ -113,7 +113,9 @@ impl Survey {
             if is_local {
                 compose.prepare().await;
             }
-            software.extend(compose.images().await.into_iter().map(|image| {
+            let images = compose.images().await;
+            missing = compose.missing_image(&images);
+            software.extend(images.into_iter().map(|image| {
                 let (digest, content) = match image.found {
                     Some(Some(found)) => (found.id, found.content),
                     Some(None) => (MISSING.to_owned(), String::new()),
@@ -147,7 +149,10 @@ impl Survey {
             });
         }
         let problems = spawn_blocking(move || runner.problems()).await;
-        (software, problems.unwrap_or_default())
+        (
+            software,
+            missing.into_iter().chain(problems.unwrap_or_default()).collect(),
+        )
     }
 }
 

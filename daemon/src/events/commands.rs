@@ -36,9 +36,13 @@ type Describe = fn(&[u8]) -> Option<String>;
 
 fn describer(path: &str) -> Option<Describe> {
     Some(match path {
-        "/holdfast.control.Control/Switchover" => |bytes| match SwitchoverRequest::decode(bytes).ok()?.to.as_str() {
-            "" => Some("switchover".into()),
-            to => Some(format!("switchover --to {to}")),
+        "/holdfast.control.Control/Switchover" => |bytes| {
+            let SwitchoverRequest { to, force } = SwitchoverRequest::decode(bytes).ok()?;
+            let (option, force) = (
+                if to.is_empty() { "" } else { " --to " },
+                if force { " --force" } else { "" },
+            );
+            Some(format!("switchover{option}{to}{force}"))
         },
         "/holdfast.control.Control/Check" => |bytes| {
             CheckRequest::decode(bytes)
@@ -82,7 +86,9 @@ fn order(request: &OrderRequest) -> String {
         (orders::STOP, _, false) => "pbx start".into(),
         (orders::MAINTENANCE, _, true) => "maintenance on".into(),
         (orders::MAINTENANCE, _, false) => "maintenance off".into(),
-        _ => key.clone(),
+        _ => key
+            .strip_prefix(orders::RESTART_PREFIX)
+            .map_or_else(|| key.clone(), |part| format!("pbx restart {part}")),
     };
     request.set.iter().map(describe).collect::<Vec<_>>().join(", ")
 }

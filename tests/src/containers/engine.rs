@@ -107,6 +107,10 @@ impl Engine {
         self.dockerd.wait().unwrap();
     }
 
+    pub fn kill_containerd(&mut self) {
+        self.containerd.kill().unwrap();
+    }
+
     pub fn start_again(&mut self) {
         self.dockerd = self.dockerd_command.spawn().unwrap();
         self.wait_ready();

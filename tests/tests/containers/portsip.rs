@@ -60,9 +60,16 @@ fn each_fault_costs_the_smallest_action_that_restores_calls() {
     services_are_restarted_alone(&cluster, &first);
     a_moved_tag_upgrades_nothing(&cluster, &first, &second);
     an_upgrade_during_maintenance_is_followed(&cluster, &second, &third);
+    an_edited_file_waits_for_a_restart(&cluster, &third);
     let next = a_dead_docker_causes_a_failover(&mut cluster, &third);
     let next = two_restarts_of_docker_cause_at_most_one_move(&mut cluster, &next);
     a_hung_docker_is_bypassed(&cluster, &next);
+    cluster.engine(&next).signal(Signal::CONT);
+    wait(&next, "Docker to answer", || {
+        !status(&next).contains("unit-engine-down")
+    });
+    cluster.engine_mut(&next).kill_containerd();
+    wait_status(&next, &["unit-engine-down"]);
 }
 
 fn services_are_restarted_alone(cluster: &Cluster, node: &Node) {
@@ -157,6 +164,29 @@ fn an_upgrade_during_maintenance_is_followed(cluster: &Cluster, active: &Node, l
     holdfast(active, &["switchover", lagging.name()]);
     wait_whole(lagging);
     assert_eq!(cluster.version(lagging), "new");
+}
+
+/// The renamed service keeps the name of its container.
+fn an_edited_file_waits_for_a_restart(cluster: &Cluster, active: &Node) {
+    let save = |text: &str| {
+        cluster
+            .lab
+            .nodes()
+            .iter()
+            .for_each(|node| fs::write(node.dir().join("pbx/compose.yml"), text).unwrap())
+    };
+    let renamed = containers::PORTSIP_FILE.replace("  mediaserver:", "  media:");
+    save(&renamed.replace("pbx:22", "pbx:absent"));
+    wait_status(active, &["pbx:absent"]);
+    active.restart_agent().unwrap();
+    wait_whole(active);
+    wait_status(active, &["has other services"]);
+    assert!(refusal(active, &["pbx", "restart"]).contains("load it first"));
+    assert_eq!(events(active, active, "start").len(), 17);
+    save(&renamed);
+    wait(active, "the corrected file", || !status(active).contains("pbx:absent"));
+    holdfast(active, &["pbx", "restart"]);
+    wait_whole(active);
 }
 
 fn a_dead_docker_causes_a_failover(cluster: &mut Cluster, node: &Node) -> Node {

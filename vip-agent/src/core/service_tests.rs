@@ -136,6 +136,18 @@ fn an_operator_restarts_one_part_once_and_uses_no_budget() {
 }
 
 #[test]
+fn a_service_that_was_stopped_during_maintenance_starts_with_its_full_budget() {
+    let mut world = pbx(None).activated();
+    world.orders.maintenance = true;
+    world.crash(2);
+    assert_eq!(world.run(3000), []);
+    world.orders.maintenance = false;
+    assert_eq!(world.run(3000), [Verb::RestartService(2)]);
+    world.crash(2);
+    assert_eq!(world.run(3000), [Verb::RestartService(2)]);
+}
+
+#[test]
 fn a_probe_that_has_never_passed_restarts_nothing_but_a_crash_does() {
     for probe in [None, Some(1)] {
         let mut world = pbx(probe);

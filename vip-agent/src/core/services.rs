@@ -40,6 +40,8 @@ struct Service {
     exhausted: Option<String>,
     retry_at: Option<BootMs>,
     is_restart_ordered: bool,
+    /// It was down when its supervision began, so its next start is no restart.
+    is_start_due: bool,
     /// It has not been healthy since it was restarted for a failed probe.
     is_restart_unconfirmed: bool,
     /// The restart that is under way.
@@ -60,6 +62,7 @@ impl Service {
             exhausted: None,
             retry_at: None,
             is_restart_ordered: false,
+            is_start_due: true,
             is_restart_unconfirmed: false,
             job: None,
             checks_from: 0,
@@ -82,6 +85,7 @@ impl Service {
 
     fn observe(&mut self, policy: &UnitPolicy, seen: ServiceSeen, probe_error: Option<&str>, now: BootMs) {
         (self.seen, self.probe_error) = (seen, probe_error.map(str::to_owned));
+        self.is_start_due &= self.seen.fault.is_some();
         match self.up_since {
             Some(_) if !self.runs() => self.allow_start_time(now),
             _ if self.trouble().is_none() => {
@@ -121,6 +125,9 @@ impl Service {
             }
         }
         let why = self.fault(policy, now)?;
+        if std::mem::take(&mut self.is_start_due) {
+            return Some(self.restart(Verb::RestartService(id), now));
+        }
         let remedy = if self.runs() {
             probes.judge(Some(id))
         } else {
@@ -168,6 +175,7 @@ impl Service {
     }
 
     fn reset_budget(&mut self) {
+        self.is_start_due = self.seen.fault.is_some();
         self.restarts.reset();
         (self.exhausted, self.retry_at) = (None, None);
     }

@@ -7,6 +7,7 @@ use super::project::Project;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Container {
     pub id: String,
+    pub name: String,
     pub project: String,
     /// `None` for a container of `docker compose run`, or one that is left from another project name.
     pub service: Option<String>,

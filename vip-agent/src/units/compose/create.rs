@@ -29,7 +29,10 @@ impl Compose {
     /// Creates the containers on a standby. If that fails, the start creates them and reports the error.
     pub(crate) async fn prepare(&self) {
         let Some(project) = self.project() else { return };
-        if lock(&self.prepare_after).is_some_and(|after| clock::now().boot < after) {
+        if !self.cluster.is_standby()
+            || self.engine.outage().is_some()
+            || lock(&self.prepare_after).is_some_and(|after| clock::now().boot < after)
+        {
             return;
         }
         // Only services that have run are prepared, because their volumes need no initial contents any more.
@@ -50,7 +53,11 @@ impl Compose {
                     .filter(|it| it.critical == critical)
                     .map(|it| it.service.as_str()),
             );
-            if let Err(error) = self.create(&project, &names, Mode::Start).await {
+            if let Err(error) = self
+                .release(|_| true)
+                .await
+                .and(self.create(&project, &names, Mode::Start).await)
+            {
                 info!(
                     unit = self.unit,
                     "cannot create the containers in advance: {}",
@@ -74,6 +81,21 @@ impl Compose {
     }
 
     pub(super) async fn recreate(&self, project: &Project, names: &[&str], mode: Mode) -> Result<()> {
+        // A service or project that was renamed leaves a container whose name is needed now.
+        for old in self.engine.list().await? {
+            let is_own = old.project == project.name || old.files.iter().any(|file| self.file == *file);
+            let is_replaced_by = |name: &&str| {
+                project.services[*name].container_name.as_ref() == Some(&old.name)
+                    && (old.project != project.name || old.service.as_deref() != Some(name))
+            };
+            if is_own && !old.state.runs() && names.iter().any(is_replaced_by) {
+                info!(
+                    unit = self.unit,
+                    "removing the stopped container {}, whose service was renamed", old.name
+                );
+                self.engine.remove(&old.id).await?;
+            }
+        }
         self.up(project, names, mode, &["--no-start", "--force-recreate"]).await
     }
 

@@ -10,7 +10,9 @@ use bollard::exec::StartExecOptions;
 use bollard::models::{
     ContainerSummary, ContainerUpdateBody, ExecConfig, ImageInspect, RestartPolicy, RestartPolicyNameEnum,
 };
-use bollard::query_parameters::{ListContainersOptions, ListImagesOptions, StopContainerOptions};
+use bollard::query_parameters::{
+    ListContainersOptions, ListImagesOptions, RemoveContainerOptions, StopContainerOptions,
+};
 use bollard::{API_DEFAULT_VERSION, Docker};
 use rustix::process::Pid;
 
@@ -42,6 +44,8 @@ pub(super) struct Engine {
     starts: Arc<()>,
     /// Why the latest attempt to list the containers failed.
     outage: Mutex<Option<String>>,
+    /// How often in a row containerd has not answered. `None` for an engine that has never reported one.
+    runtime_misses: Mutex<Option<u32>>,
     /// The `Image::content` of each image id.
     contents: Mutex<HashMap<String, String>>,
 }
@@ -77,6 +81,7 @@ impl Engine {
             client: Mutex::default(),
             starts: Arc::default(),
             outage: Mutex::default(),
+            runtime_misses: Mutex::default(),
             contents: Mutex::default(),
         }
     }
@@ -86,12 +91,15 @@ impl Engine {
     }
 
     pub(super) fn outage(&self) -> Option<String> {
-        lock(&self.outage).clone()
+        let lacks_runtime = *lock(&self.runtime_misses) >= Some(2);
+        lock(&self.outage)
+            .clone()
+            .or_else(|| lacks_runtime.then(|| "Docker gets no answer from containerd".to_owned()))
     }
 
     /// Lists the containers of all compose projects, running or not.
     pub(super) async fn list(self: &Arc<Self>) -> Result<Vec<Container>> {
-        let (engine, is_down) = (self.clone(), self.outage().is_some());
+        let (engine, is_down) = (self.clone(), lock(&self.outage).is_some());
         // The request outlives the wait for it, so that a late answer still ends the outage.
         let request = tokio::spawn(async move {
             let listed = engine.request_list().await;
@@ -218,6 +226,39 @@ impl Engine {
     pub(super) async fn kill(&self, id: &str) -> Result<()> {
         let docker = self.client().await?;
         unless_gone(ask("killing a container", ANSWER_WITHIN, docker.kill_container(id, None)).await)
+    }
+
+    /// The container's volumes stay.
+    pub(super) async fn remove(&self, id: &str) -> Result<()> {
+        let (docker, options) = (
+            self.client().await?,
+            RemoveContainerOptions {
+                force: true,
+                ..RemoveContainerOptions::default()
+            },
+        );
+        unless_gone(
+            ask(
+                "removing a container",
+                ANSWER_WITHIN,
+                docker.remove_container(id, Some(options)),
+            )
+            .await,
+        )
+    }
+
+    /// Docker still lists its containers when containerd is dead, but can no longer tell containerd's version.
+    pub(super) async fn check_runtime(&self) {
+        let Ok(docker) = self.client().await else { return };
+        let version = ask("asking for the version", ANSWER_WITHIN, docker.version()).await;
+        let has_containerd =
+            version.is_ok_and(|it| it.components.iter().flatten().any(|part| part.name == "containerd"));
+        let mut misses = lock(&self.runtime_misses);
+        *misses = if has_containerd {
+            Some(0)
+        } else {
+            misses.map(|count| count.saturating_add(1))
+        };
     }
 
     /// Runs a command in a container, and returns whether it exited with 0. The caller sets the deadline.
@@ -360,6 +401,14 @@ fn container(summary: ContainerSummary) -> Option<Container> {
     let files = labels.remove("com.docker.compose.project.config_files");
     Some(Container {
         id: summary.id?,
+        name: summary
+            .names
+            .iter()
+            .flatten()
+            .map(|name| name.trim_start_matches('/'))
+            .find(|name| !name.contains('/'))
+            .unwrap_or_default()
+            .to_owned(),
         image_id: summary.image_id.unwrap_or_default(),
         definition: labels.remove(DEFINITION_LABEL),
         project: labels.remove(PROJECT_LABEL)?,

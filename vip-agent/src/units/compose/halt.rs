@@ -34,7 +34,7 @@ impl Compose {
         self.kill_where(|_| true).await
     }
 
-    /// Returns when none of these containers runs any more, and Docker has therefore released their volumes.
+    /// Returns when none of these containers runs any more.
     pub(super) async fn kill_where(&self, is_chosen: impl Fn(&Container) -> bool) -> Result<()> {
         let mut refusal = None;
         let killing = async {
@@ -44,16 +44,18 @@ impl Compose {
                     .iter()
                     .for_each(|it| cgroup::kill_all(it));
                 let mut containers = self.survey().await?;
-                let is_docker_up = self.engine.outage().is_none();
-                containers
-                    .retain(|it| is_chosen(it) && (it.state.runs() || (is_docker_up && it.state == State::Vanished)));
+                containers.retain(|it| is_chosen(it) && it.state.runs());
                 if containers.is_empty() {
                     return Ok(());
                 }
-                if is_docker_up {
+                if self.engine.outage().is_none() {
                     // This reaches what has no cgroup at the moment, such as a container that Docker is about to restart.
-                    let killed = join_all(containers.iter().map(|container| self.engine.kill(&container.id))).await;
-                    refusal = killed.into_iter().find_map(Result::err);
+                    let killed = join_all(containers.iter().map(|container| self.engine.kill(&container.id)));
+                    refusal = timeout(KILL_WITHIN / 5, killed)
+                        .await
+                        .into_iter()
+                        .flatten()
+                        .find_map(Result::err);
                 }
                 sleep(KILL_POLL).await;
             }
@@ -67,17 +69,34 @@ impl Compose {
         })
     }
 
+    /// Waits until Docker has noticed the end of these containers and released their volumes. If it never does, as after
+    /// a crash of containerd, they are removed.
+    pub(super) async fn release(&self, is_chosen: impl Fn(&Container) -> bool) -> Result<()> {
+        let began = clock::now().boot;
+        loop {
+            let mut vanished = self.containers().await?;
+            vanished.retain(|it| it.state == State::Vanished && is_chosen(it));
+            if vanished.is_empty() || clock::now().boot.since(began) >= KILL_WITHIN {
+                return join_all(vanished.iter().map(|it| self.engine.remove(&it.id)))
+                    .await
+                    .into_iter()
+                    .collect();
+            }
+            sleep(KILL_POLL).await;
+        }
+    }
+
     /// Stops each critical service before those that it depends on. Without Docker, the containers are killed.
     pub(crate) async fn stop(&self, within: Duration) -> Result<()> {
         let began = clock::now().boot;
         self.launches.cancel();
         self.settle().await;
-        let Ok(mut containers) = self.containers().await else {
+        let (Ok(mut containers), None) = (self.containers().await, self.engine.outage()) else {
             return self.kill().await;
         };
         containers.retain(|container| container.state.runs());
         self.examine(&mut containers).await;
-        let project = self.project();
+        let project = self.supervised().ok();
         let (mut levels, mut non_critical) = (BTreeMap::<usize, Vec<Container>>::new(), Vec::new());
         for container in containers {
             let known = project.as_ref().zip(container.service.as_ref());

@@ -15,6 +15,7 @@ use super::container::Container;
 use super::engine::Image;
 use super::project::Project;
 use crate::error::Result;
+use crate::units::Problem;
 
 const KEY_PREFIX: &str = "images/";
 
@@ -142,6 +143,20 @@ impl Compose {
                 self.engine.image_with(&pin.content).await?.map(|image| (image, false))
             }
             _ => named.map(|image| (image, true)),
+        })
+    }
+
+    /// The comparison with the active node reports what only a standby lacks.
+    pub(crate) fn missing_image(&self, images: &[ServiceImage]) -> Option<Problem> {
+        let image = images
+            .iter()
+            .find(|it| it.critical && matches!(it.found, Some(None)) && self.cluster.is_active())?;
+        Some(Problem {
+            what: format!(
+                "unit {} could not be started again, because this node lacks its image {}",
+                self.unit, image.name
+            ),
+            advice: "Load the image on all nodes, or correct the compose file.".to_owned(),
         })
     }
 

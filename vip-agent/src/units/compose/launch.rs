@@ -121,7 +121,9 @@ impl Compose {
             self.stop_service(name).await?;
         }
         if mode != Mode::Start {
-            self.kill_where(|it| it.service.as_deref() == Some(name)).await?;
+            let is_own = |it: &Container| it.service.as_deref() == Some(name);
+            self.kill_where(is_own).await?;
+            self.release(is_own).await?;
         }
         self.launches.wait(|stages| may_start(project, name, stages)).await;
         if mode == Mode::Start && !project.services[name].critical {

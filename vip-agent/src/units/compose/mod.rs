@@ -16,6 +16,7 @@ mod process;
 mod project;
 mod resolve;
 mod roster;
+mod saved;
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
@@ -60,6 +61,8 @@ pub(crate) struct Compose {
     resolved: Mutex<Option<(resolve::Inputs, BootMs)>>,
     /// The latest version of the file that could be resolved.
     project: Mutex<Option<Arc<Project>>>,
+    /// The version that the containers were started from.
+    started: tokio::sync::watch::Sender<Option<Project>>,
     /// Why the latest attempt to resolve the file failed.
     file_error: Mutex<Option<String>>,
     /// The latest inspection of each container, by id.
@@ -92,6 +95,7 @@ impl Compose {
             cli: Cli::new(config, environment, engine.socket()),
             engine,
             project: Mutex::default(),
+            started: saved::open(places.run.join(format!("{}.project", unit.name))),
             file_error: Mutex::default(),
             details: Mutex::default(),
             launches: Launches::default(),
@@ -133,13 +137,15 @@ impl Compose {
         // Docker mounts a volume once for all its users. One surviving container would hand the dead mount of an earlier
         // role to every container that starts after it.
         self.kill().await?;
+        self.release(|_| true).await?;
+        self.started.send_replace(Some(Project::clone(&project)));
         self.create(&project, &project.names(true), Mode::Start).await?;
         self.launch(&project, project.services.keys().cloned().collect(), Mode::Start);
         Ok(())
     }
 
     pub(crate) fn restart_service(self: &Arc<Self>, id: u16, mode: Mode) -> Result<()> {
-        let project = self.known_project()?;
+        let project = self.supervised()?;
         let name = lock(&self.service_ids).get(usize::from(id)).cloned();
         // The service may have been removed from the file since the check.
         if let Some(name) = name.filter(|name| project.services.contains_key(name)) {
@@ -177,6 +183,7 @@ impl Compose {
         // A service that is started or restarted during the check must not be judged by its state in between.
         let before = self.launches.stages();
         let mut containers = self.survey().await?;
+        self.follow_file(&containers);
         self.examine(&mut containers).await;
         let stages = self.launches.stages();
         let is_waiting = |name: &String| {
@@ -185,7 +192,7 @@ impl Compose {
                 .any(|all| all.get(name) == Some(&Stage::Waiting))
         };
         let runs = containers.iter().any(|it| it.state.runs()) || stages.keys().any(is_waiting);
-        let project = match self.known_project() {
+        let project = match self.supervised() {
             Err(_) if !runs => return Ok(Seen::NotRunning.into()),
             known => known?,
         };
@@ -230,6 +237,7 @@ impl Compose {
         let Ok(containers) = self.containers().await else {
             return;
         };
+        self.engine.check_runtime().await;
         lock(&self.details).retain(|id, _| containers.iter().any(|container| container.id == *id));
         for container in containers {
             if let Err(error) = unless_gone(self.take_over(&container.id).await.map(drop)) {
@@ -246,6 +254,16 @@ impl Compose {
             advice: format!("Check that `docker compose --file {file} config` works here."),
         }));
         if let Some(project) = self.project() {
+            if self.cluster.is_active()
+                && self
+                    .supervised()
+                    .is_ok_and(|old| old.services.keys().ne(project.services.keys()))
+            {
+                problems.push(Problem {
+                    what: format!("{file} has other services than unit {unit} was started with"),
+                    advice: "Run `holdfast pbx restart` when there are no calls.".to_owned(),
+                });
+            }
             let services = Vec::from_iter(project.services.keys().map(String::as_str)).join(", ");
             for (key, names) in [
                 ("non_critical", self.non_critical.get()),
@@ -281,7 +299,17 @@ impl Compose {
     /// Lists the containers of the project. Their labels identify them even if the file cannot be read.
     async fn containers(&self) -> Result<Vec<Container>> {
         let mut containers = self.engine.list().await?;
-        let name = self.project_name.clone().or_else(|| Some(self.project()?.name.clone()));
+        let started = self
+            .started
+            .borrow()
+            .as_ref()
+            .filter(|_| !self.cluster.is_standby())
+            .map(|it| it.name.clone());
+        let name = self
+            .project_name
+            .clone()
+            .or(started)
+            .or_else(|| Some(self.project()?.name.clone()));
         let mut projects = BTreeSet::from_iter(name.clone());
         if self.project_name.is_none() {
             let is_from_file = |it: &&Container| it.files.iter().any(|file| Path::new(file) == self.file);
@@ -314,7 +342,7 @@ impl Compose {
             }
         });
         join_all(examined.collect::<Vec<_>>()).await;
-        if let Some(project) = self.project().filter(|_| self.engine.outage().is_none()) {
+        if let Some(project) = self.supervised().ok().filter(|_| self.engine.outage().is_none()) {
             // After an error, the next check tries again.
             let _ = self.learn_images(&project, containers).await;
         }

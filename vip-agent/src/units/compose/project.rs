@@ -3,17 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use serde::{Deserialize, Serialize};
 use yaml_rust2::{Yaml, YamlLoader};
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Project {
     pub name: String,
     pub services: BTreeMap<String, Service>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Service {
     pub image: Option<String>,
+    pub container_name: Option<String>,
     /// A hash of everything in the file that its container is created from.
     pub definition: String,
     /// Its named volumes that Docker mounts from a device or another directory.
@@ -27,21 +29,21 @@ pub(super) struct Service {
     pub depends_on: BTreeMap<String, Dependency>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Volume {
     pub source: String,
     pub target: String,
     pub read_only: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Dependency {
     pub condition: Condition,
     /// If false, the dependent service starts even though the condition has failed.
     pub required: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Condition {
     Started,
     Healthy,
@@ -82,6 +84,7 @@ impl Project {
                 definition: blake3::hash(format!("{yaml:?}{shared:?}").as_bytes()).to_hex()[..16].to_owned(),
                 device_volumes: device_volumes(root, yaml),
                 image: yaml["image"].as_str().map(str::to_owned),
+                container_name: yaml["container_name"].as_str().map(str::to_owned),
                 critical: !non_critical.contains(name),
                 one_shot: awaited.contains(name) || on_failure || (has_policies && !always_restarts(yaml)),
                 started_by_compose: ["post_start", "secrets", "configs"]

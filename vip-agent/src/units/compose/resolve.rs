@@ -4,6 +4,7 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::container::{Container, of_service};
 use super::project::Project;
 use super::{Compose, lock};
 use crate::clock;
@@ -38,6 +39,42 @@ impl Compose {
             Duration::MAX
         };
         self.resolve(inputs, age_max).await
+    }
+
+    /// Returns the project as it was started. Saving the file alone must not start or abandon a service.
+    pub(super) fn supervised(&self) -> Result<Arc<Project>> {
+        let Some(mut project) = self.started.borrow().clone() else {
+            return self.known_project();
+        };
+        let non_critical = self.non_critical.get();
+        for (name, service) in &mut project.services {
+            service.critical = !non_critical.contains(name);
+        }
+        Ok(Arc::new(project))
+    }
+
+    /// Follows the file once the containers do, as after an upgrade with the vendor's script.
+    pub(super) fn follow_file(&self, containers: &[Container]) {
+        let Some(latest) = self.project() else { return };
+        let runs = |name: &str| of_service(containers, name).any(|it| it.state.runs());
+        self.started.send_if_modified(|started| {
+            let follows = started.as_ref().is_none_or(|old| {
+                let is_added =
+                    |name: &String| old.services.contains_key(name) || of_service(containers, name).next().is_some();
+                *old != *latest
+                    && (old.name == latest.name
+                        || containers.iter().any(|it| it.project == latest.name && it.state.runs()))
+                    && latest.services.keys().all(is_added)
+                    && old
+                        .services
+                        .keys()
+                        .all(|name| latest.services.contains_key(name) || !runs(name))
+            });
+            if follows {
+                *started = Some(Project::clone(&latest));
+            }
+            follows
+        });
     }
 
     async fn inputs(&self) -> Result<Inputs> {

@@ -4,11 +4,11 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 
 use tokio::sync::watch;
-use tracing::warn;
+
 use walkdir::WalkDir;
 
 use super::container::{Container, State};
-use crate::handoff;
+
 use crate::units::cgroup;
 
 /// Docker uses this hierarchy on a machine without cgroup v2.
@@ -26,23 +26,8 @@ pub(super) struct Roster {
 impl Roster {
     /// The list is kept in `file` for the next agent. Must be called inside a runtime.
     pub(super) fn open(file: PathBuf) -> Self {
-        let stored = std::fs::read(&file)
-            .ok()
-            .and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        let (listed, mut changes) = watch::channel(stored);
-        tokio::spawn(async move {
-            while changes.changed().await.is_ok() {
-                let (file, text) = (
-                    file.clone(),
-                    serde_json::json!(*changes.borrow_and_update()).to_string(),
-                );
-                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || handoff::replace(&file, &text)).await {
-                    warn!(%error, "cannot save the list of containers for the next agent");
-                }
-            }
-        });
         Self {
-            listed,
+            listed: super::saved::open(file),
             cgroups: HashMap::new(),
             is_blind: false,
         }
