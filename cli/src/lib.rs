@@ -3,6 +3,7 @@
 //! The state of the cluster comes from the daemon, which is the crate `holdfast-daemon`.
 
 pub mod authority;
+mod backup;
 pub mod check;
 pub mod classes;
 pub mod command;

@@ -71,9 +71,10 @@ async fn send(shared: Arc<Shared>, facts: mpsc::Sender<Result<LeaseFacts, Status
     let mut orders = shared.orders.changes();
     let mut reloads = shared.reload.requests();
     let mut told = None;
+    let mut restore = crate::backup::RestoreGuard::default();
     loop {
         let latest = view.take();
-        let now = lease_facts(&shared, &latest);
+        let now = restore.apply(&shared, lease_facts(&shared, &latest));
         // Most changes of the view do not concern the agent. A role without a lease is repeated, because the agent
         // counts its grace period from the last message.
         let lacks_lease = latest.role != Role::None && latest.lease_until_ms == 0;

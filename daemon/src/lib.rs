@@ -5,6 +5,7 @@ mod agent;
 mod alerts;
 mod alike;
 mod background;
+pub mod backup;
 mod changed_files;
 mod check;
 mod classes;
@@ -244,6 +245,7 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
             local: participant.clone(),
         }))
         .add_service(operator.clone())
+        .add_service(backup::server(&shared))
         .add_service(snapshot::server(&shared, &peers))
         .add_service(RecordingsServer::new(recordings::RecordingsService(shared.clone())))
         .add_service(AgentServer::new(AgentService(shared.clone())))
@@ -275,6 +277,7 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
         tokio::spawn(space::follow(shared.clone())),
         tokio::spawn(last_heard::follow(shared.clone())),
         tokio::spawn(shared.live.clone().follow()),
+        tokio::spawn(backup::watch(shared.clone())),
         tokio::spawn(orders::obey(shared.clone())),
         tokio::spawn(orders::persist(shared.clone())),
         tokio::spawn(peers.follow()),

@@ -43,6 +43,8 @@ pub(crate) struct Shared {
     peers: Mutex<peers::PeerState>,
     pub(crate) changed_files: ChangedFiles,
     pub(crate) scrubber: Scrubber,
+    /// Whether `backup::watch` last saw an unfinished restore.
+    pub(crate) is_restoring: std::sync::atomic::AtomicBool,
     pub(crate) space: crate::space::Warnings,
     pub(crate) snapshots: crate::snapshot::Registry,
     pub(crate) recordings: crate::recordings::Sessions,
@@ -73,6 +75,7 @@ impl Shared {
             peers: Mutex::default(),
             changed_files: ChangedFiles::default(),
             scrubber: Scrubber::default(),
+            is_restoring: false.into(),
             space: crate::space::Warnings::default(),
             snapshots: crate::snapshot::Registry::default(),
             recordings: crate::recordings::Sessions::default(),

@@ -64,6 +64,7 @@ pub(crate) fn node(shared: &Shared) -> NodeStatus {
         store_total_bytes: space.total,
         resident_bytes: resident_bytes(),
         unix_ms: unix_ms(),
+        guards_restores: true,
         io_engine: io_uring_refusal().map_or("io_uring", |_| "plain").into(),
         io_uring_refusal: io_uring_refusal().unwrap_or_default().into(),
         // Before the orders: whoever no longer sees a snapshot must see the success that its command has recorded.

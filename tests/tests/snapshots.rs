@@ -2,6 +2,7 @@
 
 mod backup;
 mod ending;
+mod restore;
 mod run;
 
 use std::path::{Path, PathBuf};

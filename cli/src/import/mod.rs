@@ -11,6 +11,7 @@ mod pass;
 mod progress;
 mod report;
 
+use std::collections::HashSet;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -83,6 +84,7 @@ impl Import {
             last: self.last,
             thorough: self.thorough,
             accept: self.accept,
+            keep: &HashSet::new(),
         };
         let (report, outcome) = pass::run(&plan)?;
         if let (Some(mut file), Some(path)) = (file, &self.report) {
@@ -131,6 +133,27 @@ impl Import {
             advice: active,
         })
     }
+}
+
+/// Makes `into` a verified copy of `source`, except for the paths in `keep`.
+pub(crate) fn mirror(source: &Path, into: &Path, keep: &HashSet<PathBuf>) -> anyhow::Result<()> {
+    let plan = pass::Plan {
+        source,
+        into,
+        last: true,
+        thorough: false,
+        accept: false,
+        keep,
+    };
+    let (report, outcome) = pass::run(&plan)?;
+    // The pass's advice is meant for `holdfast import`.
+    outcome.map_err(|error| anyhow::anyhow!("copying into the mount: {}", error.root_cause()))?;
+    anyhow::ensure!(
+        report.is_whole(false),
+        "some files were not copied:\n{}",
+        report.found(None)
+    );
+    Ok(())
 }
 
 fn failed(what: &'static str, path: &Path, source: impl Into<std::io::Error>) -> Error {

@@ -44,6 +44,8 @@ pub(super) struct Plan<'a> {
     pub(super) thorough: bool,
     /// What can't be read stays away, and this is the end of it.
     pub(super) accept: bool,
+    /// The paths in the target that are neither removed nor written.
+    pub(super) keep: &'a HashSet<PathBuf>,
 }
 
 /// An inode that isn't a directory, as it was when its directory was read.
@@ -304,6 +306,9 @@ impl Pass<'_> {
             for (name, meta) in entries {
                 let Some(meta) = meta else { continue };
                 let (from, to) = (from.join(&name), to.join(&name));
+                if self.plan.keep.contains(&to) {
+                    continue;
+                }
                 if meta.is_dir() {
                     if let Err(error) = make_directory(&to) {
                         self.end(&to, error);
@@ -432,6 +437,9 @@ impl Pass<'_> {
         for entry in fs::read_dir(to)? {
             let entry = entry?;
             let path = entry.path();
+            if self.plan.keep.contains(&path) {
+                continue;
+            }
             let Some(there) = exists(&path)? else { continue };
             if there.dev() != own_device {
                 return Err(mounted(&path));
@@ -507,6 +515,7 @@ mod tests {
             last: true,
             thorough: false,
             accept: false,
+            keep: &HashSet::new(),
         };
         for round in 0..20 {
             fs::write(source.path().join("file"), format!("{round}")).unwrap();

@@ -12,7 +12,7 @@ use holdfast_proto::configure::ApplyRequest;
 use holdfast_proto::control::change_request::Change;
 use holdfast_proto::control::{ChangeRequest, CheckRequest, OrderRequest, SwitchoverRequest};
 use holdfast_proto::failover::DrillRequest;
-use holdfast_proto::snapshot::{CreateRequest, DeleteRequest};
+use holdfast_proto::snapshot::{CreateRequest, DeleteRequest, RecordRequest, record_request::Fact};
 use holdfast_replicator::clock::unix_ms;
 use prost::Message as _;
 use tonic::service::Routes;
@@ -62,6 +62,11 @@ fn describer(path: &str) -> Option<Describe> {
                 (true, name) => format!("snapshot run --name {name}"),
                 (false, name) => format!("snapshot create {name}").trim_end().into(),
             })
+        },
+        "/holdfast.snapshot.Backups/Record" => |bytes| match RecordRequest::decode(bytes).ok()?.fact? {
+            Fact::MaxAgeS(0) => Some("backup expect never".into()),
+            Fact::MaxAgeS(seconds) => Some(format!("backup expect {seconds}s")),
+            _ => None,
         },
         "/holdfast.snapshot.Snapshots/Delete" => |bytes| {
             let request = DeleteRequest::decode(bytes).ok()?;

@@ -23,6 +23,8 @@ struct StoredOrder {
     node: String,
     on: bool,
     unix_ms: u64,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    value: String,
 }
 
 /// A store without the file has no orders.
@@ -42,11 +44,13 @@ pub(super) fn read(store: &Path) -> io::Result<Orders> {
                      node,
                      on,
                      unix_ms,
+                     value,
                  }| Order {
         revision,
         node,
         on,
         unix_ms,
+        value,
     };
     Ok(Orders {
         by_key: stored.orders.into_iter().map(|(key, one)| (key, order(one))).collect(),
@@ -60,11 +64,13 @@ pub(super) fn write(store: &Path, orders: &Orders) -> io::Result<()> {
                      node,
                      on,
                      unix_ms,
+                     value,
                  }| StoredOrder {
         revision,
         node,
         on,
         unix_ms,
+        value,
     };
     let stored = Stored {
         version: VERSION,

@@ -27,7 +27,16 @@ pub fn revision(orders: &Orders, key: &str) -> u64 {
 
 /// Takes over each of their orders that is newer, and returns whether there was one.
 pub fn merge(own: &mut Orders, theirs: &Orders) -> bool {
-    let rank = |order: &Order| (order.revision, order.node.clone(), order.unix_ms, order.on);
+    // An older release passes an order on without its value. The complete copy wins.
+    let rank = |order: &Order| {
+        (
+            order.revision,
+            order.node.clone(),
+            order.unix_ms,
+            order.on,
+            order.value.clone(),
+        )
+    };
     let mut is_changed = false;
     for (key, order) in &theirs.by_key {
         if own.by_key.get(key).is_none_or(|known| rank(known) < rank(order)) {
@@ -45,6 +54,7 @@ mod tests {
     fn orders(rows: &[(&str, u64, &str, bool)]) -> Orders {
         let row = |&(key, revision, node, on): &(&str, u64, &str, bool)| {
             let order = Order {
+                value: String::new(),
                 revision,
                 node: node.to_owned(),
                 on,

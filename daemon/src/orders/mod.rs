@@ -12,7 +12,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_proto::control::Order;
 use holdfast_proto::control::Orders;
+use holdfast_replicator::clock::unix_ms;
 use tokio::sync::watch;
 
 use super::shared::Shared;
@@ -72,6 +74,28 @@ impl OrderBook {
             }
             is_changed
         });
+    }
+
+    /// Sets a value that only the active node writes. The peers learn it from this node's status.
+    pub(crate) fn set_value(&self, key: String, value: String, node: &str) {
+        self.current.send_if_modified(|own| {
+            let order = own.by_key.entry(key).or_default();
+            let is_changed = order.value != value;
+            if is_changed {
+                *order = Order {
+                    revision: order.revision.saturating_add(1),
+                    node: node.to_owned(),
+                    on: !value.is_empty(),
+                    unix_ms: unix_ms(),
+                    value,
+                };
+            }
+            is_changed
+        });
+    }
+
+    pub(crate) fn value(&self, key: &str) -> Option<String> {
+        in_force(&self.current.borrow(), key).map(|order| order.value.clone())
     }
 
     /// Waits until these orders, or newer ones, are on this node's disk. Returns false if that takes too long.

@@ -35,6 +35,9 @@ impl Operator for OperatorService {
         }
         let (book, set) = (&self.shared.orders, request.into_inner().set);
         self.refuse_older_release()?;
+        if set.get(orders::STOP) == Some(&false) {
+            crate::backup::refuse_during_restore(&self.shared)?;
+        }
         let (count, missing) = self.exchange().await;
         // A held node has no quorum to ask, and its operator must still be able to stop the PBX.
         let is_stop = set.len() == 1 && set.get(orders::STOP) == Some(&true);
@@ -139,6 +142,7 @@ impl OperatorService {
                 None => return Err(Status::invalid_argument(format!("there is no order {key:?}"))),
             }
             let order = Order {
+                value: String::new(),
                 revision: orders::revision(&next, &key).saturating_add(1),
                 node: self.shared.node().name.clone(),
                 on,

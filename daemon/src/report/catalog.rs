@@ -66,6 +66,8 @@ problem_ids! {
     // Snapshots.
     SNAPSHOT_ENDED = "snapshot-ended",
     BACKUP_FAILED = "backup-failed",
+    BACKUP_OVERDUE = "backup-overdue",
+    RESTORE_UNFINISHED = "restore-unfinished",
 
     // The VIP.
     AGENT_DISCONNECTED = "agent-disconnected",

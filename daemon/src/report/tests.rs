@@ -290,6 +290,7 @@ fn what_an_operator_has_set_counts_and_needs_no_action() {
     for (key, health, id) in cases {
         let mut scene = Scene::asked_on("n1");
         let order = Order {
+            value: String::new(),
             revision: 1,
             on: true,
             ..Order::default()

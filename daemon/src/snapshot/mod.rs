@@ -14,7 +14,7 @@ mod view;
 pub(crate) use barrier::server as barrier_server;
 pub(crate) use directories::remove_leftovers;
 pub use once::last_successes;
-pub(crate) use once::unresolved_failures;
+pub(crate) use once::{Failure, last_success, record, unresolved_failures};
 pub(crate) use registry::Registry;
 pub use registry::check_name;
 pub(crate) use service::server;

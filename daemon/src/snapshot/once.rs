@@ -2,7 +2,7 @@
 //!
 //! A node reserves the snapshot's name, which its status shows, and then reads its peers' status. It goes ahead only if
 //! neither has that name reserved, so of two nodes that reach each other at most one does. The others keep trying until
-//! a success is recorded, and so one of them takes over after a failure. Successes are stored and spread like the
+//! a success is recorded, and so one of them takes over after a failure. Outcomes are stored and spread like the
 //! operator's orders.
 
 use super::registry::Reservation;
@@ -12,7 +12,6 @@ use crate::shared::Shared;
 use holdfast_proto::control::{ClusterStatus, NodeStatusRequest, Order, Orders};
 use holdfast_replicator::clock::unix_ms;
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -28,8 +27,6 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 pub(crate) struct Failure {
     pub(crate) why: String,
     pub(crate) unix_ms: u64,
-    /// The revision of the last success before it.
-    revision: u64,
 }
 
 pub(super) enum Turn<'a> {
@@ -41,7 +38,12 @@ fn key(name: &str) -> String {
     format!("{SNAPSHOT_PREFIX}{name}")
 }
 
-fn last_success(shared: &Shared, name: &str) -> Option<Order> {
+/// The rest of such a key is the job's name. The value is the revision of the success before it, a space and the reason.
+fn failure_prefix(shared: &Shared) -> String {
+    format!("snapshot-failed/{}/", shared.node().name)
+}
+
+pub(crate) fn last_success(shared: &Shared, name: &str) -> Option<Order> {
     shared.orders.current().by_key.remove(&key(name))
 }
 
@@ -104,11 +106,12 @@ pub(super) async fn wait_for_turn<'a>(
 }
 
 /// Call it before the reservation is dropped, or a waiting node would run the job again.
-pub(super) fn record(shared: &Shared, name: &str, outcome: Result<(), String>) {
+pub(crate) fn record(shared: &Shared, name: &str, outcome: Result<(), String>) {
     let (revision, unix_ms) = (revision(shared, name), unix_ms());
     match outcome {
         Ok(()) => {
             let success = Order {
+                value: String::new(),
                 revision: revision.saturating_add(1),
                 node: shared.node().name.clone(),
                 on: true,
@@ -118,18 +121,28 @@ pub(super) fn record(shared: &Shared, name: &str, outcome: Result<(), String>) {
             shared.orders.merge(&Orders { by_key });
         }
         Err(why) => {
-            let mut failures = shared.snapshots.failures.lock().unwrap_or_else(PoisonError::into_inner);
-            failures.insert(name.to_owned(), Failure { why, unix_ms, revision });
+            let key = failure_prefix(shared) + name;
+            crate::backup::set_anew(shared, key, &format!("{revision} {why}"));
         }
     }
 }
 
 /// Returns the jobs that failed on this node, unless they have since succeeded on any node or were cleared.
 pub(crate) fn unresolved_failures(shared: &Shared) -> BTreeMap<String, Failure> {
-    let failures = &shared.snapshots.failures;
-    let mut failures = failures.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    failures.retain(|name, it| it.revision == revision(shared, name) && !shared.orders.is_cleared(it.unix_ms));
-    failures
+    let prefix = failure_prefix(shared);
+    let unresolved = |(key, Order { value, unix_ms, .. }): (String, Order)| {
+        let (name, (after, why)) = (key.strip_prefix(&prefix)?, value.split_once(' ')?);
+        let is_open = after.parse() == Ok(revision(shared, name)) && !shared.orders.is_cleared(unix_ms);
+        let why = why.to_owned();
+        is_open.then(|| (name.to_owned(), Failure { why, unix_ms }))
+    };
+    shared
+        .orders
+        .current()
+        .by_key
+        .into_iter()
+        .filter_map(unresolved)
+        .collect()
 }
 
 /// Returns the last success of each job that runs once per cluster, by the job's name.

@@ -1,6 +1,5 @@
 //! This node's snapshots by name, and how other tasks reach the owner of each.
 
-use super::once::Failure;
 use holdfast_proto::control::Snapshot;
 use holdfast_replicator::clock::unix_ms;
 use std::collections::BTreeMap;
@@ -73,8 +72,6 @@ struct State {
 #[derive(Default)]
 pub(crate) struct Registry {
     state: Mutex<State>,
-    /// The last failure on this node of each job that runs once per cluster.
-    pub(super) failures: Mutex<BTreeMap<String, Failure>>,
 }
 
 impl Registry {

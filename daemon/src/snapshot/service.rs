@@ -157,6 +157,10 @@ impl Owner {
                 return Err(Status::aborted(format!("the snapshot was not created, because {}", describe(&stop))));
             }
         };
+        if self.request.once_per_cluster {
+            // Half-restored data must not become the latest backup.
+            crate::backup::refuse_during_restore(&self.shared)?;
+        }
         let view = View::mount(&self.shared, entry, snapshot).await?;
         self.send(Event::Ready(Ready {
             snapshot: Some(entry.state.borrow().clone()),

@@ -62,13 +62,21 @@ impl Node {
         &self.netns
     }
 
-    /// A command that will run in this node's network, with `holdfast` on its PATH and knowing where to ask.
+    /// A command that will run in this node's network and under its host name, with `holdfast` on its PATH.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Result<Command> {
         let mut command = Command::new(program);
         command
             .env("HOLDFAST_SOCKET", self.files.socket())
             .env("PATH", path_with(&self.binaries));
         self.netns.enter(&mut command)?;
+        let name = self.name.clone();
+        // SAFETY: between fork and exec, the closure makes two system calls and allocates nothing.
+        unsafe {
+            command.pre_exec(move || {
+                rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWUTS)?;
+                Ok(rustix::system::sethostname(name.as_bytes())?)
+            });
+        }
         Ok(command)
     }
 

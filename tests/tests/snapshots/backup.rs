@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use super::{roles, sh, text, try_sh, without_agent};
-use crate::common::{PATIENCE, assert_same, lab, lab_for, ready, seconds, start};
+use crate::common::{PATIENCE, assert_same, lab, lab_for, ready, seconds, start, status, wait_status};
 use crate::postgres::{amcheck, sql, unit};
 use holdfast_tests::clock::wait_for;
 use holdfast_tests::demo::client::{Client, Place};
@@ -18,13 +18,13 @@ const RECORDINGS: usize = 200;
 const SIZES: &str = "find pbx/recordings -type f -printf '%p %s\\n'";
 
 /// The absolute path of the shipped backup script.
-fn script() -> String {
+pub(super) fn script() -> String {
     let path = fs::canonicalize("../deploy/backup/holdfast-backup").unwrap();
     path.display().to_string()
 }
 
 /// The settings that /etc/holdfast/backup.env holds on a server, as a line of shell.
-fn settings(directory: &Path) -> String {
+pub(super) fn settings(directory: &Path) -> String {
     let directory = directory.display();
     format!(
         "export RESTIC_REPOSITORY={directory}/repository RESTIC_CACHE_DIR={directory}/cache RESTIC_PASSWORD=test \
@@ -32,7 +32,7 @@ fn settings(directory: &Path) -> String {
     )
 }
 
-fn place(lab: &Lab) -> Place {
+pub(super) fn place(lab: &Lab) -> Place {
     Place {
         netns: lab.client_netns(),
         vip: lab.vip(),
@@ -131,8 +131,11 @@ fn a_backup_under_pgbench_and_200_recordings_restores_into_a_new_cluster() {
     let new = lab_for(options, seconds(600));
     sql(&place(&new), seconds(120), "SELECT 1");
     let active = ready(&new);
-    sh(&active, &active.mnt(), "holdfast pbx stop; find . -mindepth 1 -delete");
-    sh(&active, &restored, "holdfast import . --final; holdfast pbx start");
+    sh(
+        &active,
+        work,
+        &format!("{restic} holdfast backup restore --yes --work-dir ."),
+    );
     assert!(history(&new) >= transactions);
     let finding = verify::transactions(&place(&new), &acks);
     assert!(finding.holds, "{}", finding.sentence);
@@ -187,4 +190,72 @@ fn one_file_can_be_restored_and_a_backup_whose_snapshot_ended_is_not_marked_comp
     let restore = "restic restore latest --tag complete --target restored --include /backup/prompts/welcome";
     sh(&active, work, &format!("{restic} {restore}"));
     assert_eq!(sh(&active, work, "cat restored/backup/prompts/welcome"), "second\n");
+}
+
+#[test]
+fn a_dead_nodes_lock_does_not_block_the_takeover_and_the_failed_prune_is_reported() {
+    let work = tempfile::tempdir_in("/var/tmp").unwrap();
+    let (work, restic) = (work.path(), settings(work.path()));
+    let lab = lab(without_agent());
+    let (active, victim) = roles(&lab);
+    assert_eq!(sh(&victim, work, "uname -n").trim(), victim.name());
+    sh(
+        &active,
+        &active.mnt(),
+        &format!("{restic} restic init; head -c 5M /dev/urandom >data"),
+    );
+    let job = format!("{restic} {}", script());
+    let until_locked = "until ls repository/locks | grep -qx '[0-9a-f]*'; do sleep 0.1; done";
+    sh(
+        &victim,
+        work,
+        &format!("{job} --limit-upload 10 >/dev/null 2>&1 & {until_locked}"),
+    );
+    victim.kill().unwrap();
+    assert!(!try_sh(&active, work, &job).status.success());
+    assert_eq!(tags(&active, work), ["complete"]);
+    wait_status(&active, &["! [backup-failed]", "restic forget"]);
+}
+
+#[test]
+fn health_degrades_until_backups_start_succeed_and_are_recent() {
+    let lab = lab(without_agent());
+    let (active, standby) = roles(&lab);
+    let run = |node: &Node, script: &str| try_sh(node, &node.dir(), script).status.success();
+    let wait_gone = |id: &str| wait_for(id, PATIENCE, || Ok((!status(&active).contains(id)).then_some(()))).unwrap();
+    wait_gone("[backup-");
+    assert!(run(&standby, "touch backup.env"));
+    wait_status(&active, &["! [backup-overdue]", "none has ever succeeded"]);
+    assert!(!run(&active, "holdfast health"));
+
+    // The same failure is reported again after it was cleared.
+    for _ in 0..2 {
+        assert!(run(&active, "holdfast clear"));
+        wait_gone("[backup-failed]");
+        assert!(!run(&active, &script()));
+        wait_status(&active, &["! [backup-failed]", "cannot start"]);
+    }
+    let succeed = "holdfast snapshot run --name backup --once-per-cluster true";
+    assert!(run(&standby, succeed));
+    wait_gone("[backup-overdue]");
+    assert!(status(&active).contains("cannot start"));
+    assert!(run(&active, &format!("{} {}", settings(&active.dir()), script())));
+    wait_gone("[backup-failed]");
+
+    // The snapshot's name is taken, so the job fails before its turn.
+    let blocked = format!(
+        "holdfast snapshot create backup; {} {}",
+        settings(&standby.dir()),
+        script()
+    );
+    assert!(!run(&standby, &blocked));
+    wait_status(&active, &["! [backup-failed]", "exited with 125"]);
+    standby.kill().unwrap();
+    standby.start().unwrap();
+    wait_status(&standby, &["! [backup-failed]", "exited with 125"]);
+
+    assert!(run(&standby, &format!("{succeed}; holdfast backup expect 1s")));
+    wait_status(&active, &["! [backup-overdue]", "in the last"]);
+    assert!(run(&active, "holdfast backup expect never"));
+    wait_gone("[backup-");
 }

@@ -1,0 +1,143 @@
+//! `holdfast backup restore` on a running cluster.
+
+use std::fs;
+
+use super::backup::{place, script, settings};
+use super::{roles, sh, text, try_sh, without_agent};
+use crate::common::{PATIENCE, assert_same, lab, lab_for, ready, seconds, start, wait_other, wait_status};
+use crate::postgres::{amcheck, sql, unit};
+use holdfast_tests::clock::{pause, wait_for};
+use holdfast_tests::lab::{LabOptions, Node};
+
+#[test]
+fn a_restore_after_a_broken_schema_survives_a_cut_and_keeps_newer_recordings() {
+    let work = tempfile::tempdir_in("/var/tmp").unwrap();
+    let (work, restic) = (work.path(), settings(work.path()));
+    let options = LabOptions {
+        units: unit(),
+        log_mib: 256,
+        ..LabOptions::default()
+    };
+    let lab = lab_for(options, seconds(600));
+    let query = |statement| sql(&place(&lab), seconds(180), statement);
+    query(
+        "CREATE TABLE calls (id int PRIMARY KEY, caller int); INSERT INTO calls SELECT n, n FROM generate_series(1, 9000) n",
+    );
+    let first = ready(&lab);
+    let before =
+        "mkdir -p pbx/recordings many; echo old >pbx/recordings/old; for n in $(seq 900); do echo $n >many/$n; done";
+    sh(&first, &first.mnt(), before);
+    sh(&first, work, &format!("{restic} restic init; {}", script()));
+    query("ALTER TABLE calls DROP caller; DELETE FROM calls WHERE id > 9; CREATE TABLE upgraded (); CHECKPOINT");
+    sh(
+        &first,
+        &first.mnt(),
+        "rm -r many; mkdir pbx/recordings/day; echo new >pbx/recordings/day/new",
+    );
+
+    let restore = format!("{restic} holdfast backup restore --yes --work-dir .");
+    let (node, directory, command) = (first.clone(), work.to_owned(), restore.clone());
+    let interrupted = start(move || try_sh(&node, &directory, &command));
+    let copied = |node: &Node| fs::read_dir(node.mnt().join("many")).map_or(0, Iterator::count);
+    wait_for("the copy to begin", seconds(180), || {
+        Ok((copied(&first) > 20).then_some(()))
+    })
+    .unwrap();
+    lab.cut(first.name()).unwrap();
+    let second = wait_other(&lab, &first);
+    assert!((1..900).contains(&copied(&second)), "the cut did not come halfway");
+    wait_status(&second, &["[restore-unfinished]"]);
+    for refused in [
+        "holdfast pbx start",
+        "holdfast pbx restart",
+        "holdfast snapshot run --name job --once-per-cluster true",
+    ] {
+        assert!(
+            text(&try_sh(&second, work, refused).stderr).contains("is unfinished"),
+            "{refused}"
+        );
+    }
+    lab.heal().unwrap();
+    assert!(text(&interrupted.within(seconds(120)).unwrap().stderr).contains("To resume"));
+
+    // Even nodes that know nothing of the stop order leave the PBX stopped.
+    for node in lab.nodes() {
+        node.kill().unwrap();
+        fs::remove_file(node.files().store().join("orders.json")).unwrap();
+    }
+    for node in lab.nodes() {
+        node.start().unwrap();
+    }
+    let third = lab.node(&lab.wait_active(PATIENCE).unwrap());
+    wait_status(third, &["[restore-unfinished]"]);
+    pause(seconds(5));
+    wait_status(third, &["[unit-not-running]", "stopped"]);
+
+    assert!(sh(third, work, &restore).contains("Resuming"));
+    assert_eq!(
+        query("SELECT count(caller) FROM calls WHERE to_regclass('upgraded') IS NULL").trim(),
+        "9000"
+    );
+    amcheck(&lab);
+    assert_eq!(
+        sh(third, &third.mnt(), "cd pbx/recordings; cat old day/new"),
+        "old\nnew\n"
+    );
+    assert_eq!(copied(third), 900);
+    assert_same(&lab);
+}
+
+#[test]
+fn a_restore_asks_first_and_takes_only_a_complete_backup_of_its_own_cluster() {
+    let work = tempfile::tempdir_in("/var/tmp").unwrap();
+    let (work, restic) = (work.path(), settings(work.path()));
+    let lab = lab(without_agent());
+    let (active, standby) = roles(&lab);
+    let change = |script: &str| {
+        sh(
+            &active,
+            &active.mnt(),
+            &format!("mkdir -p pbx/storage; cd pbx/storage; {script}"),
+        )
+    };
+    let files = || change("grep -r . .. | sort");
+    change("echo 1 >../ini; echo RIFF0 >open.wav; echo 1 >reused.wav; echo 1 >deleted");
+    let saved = files();
+    sh(&standby, work, &format!("{restic} restic init; {}", script()));
+    let others = "mkdir backup; touch backup/wrong; restic backup --host other --tag complete backup; \
+                  restic backup --host lab --tag incomplete backup";
+    sh(&standby, work, &format!("{restic} {others}"));
+    let foreign = sh(&standby, work, &format!("{restic} holdfast backup list --host other"));
+    change(
+        "echo 2 >../ini; ln ../ini linked; echo RIFF5audio >open.wav; echo 2 >reused.wav; rm deleted; \
+            echo 2 >../junk; echo 2 >../moved; mv ../moved .",
+    );
+    let changed = files();
+
+    let restore = |answer: &str, options: &str| {
+        format!("{restic} echo {answer} | holdfast backup restore --work-dir . {options}")
+    };
+    for (node, command, error) in [
+        (&standby, restore("yes", ""), "active node"),
+        (&active, restore("yes", &foreign[..8]), "not a complete backup"),
+        (&active, restore("no", ""), "not confirmed"),
+    ] {
+        let output = try_sh(node, work, &command);
+        assert!(
+            !output.status.success() && text(&output.stderr).contains(error),
+            "{output:?}"
+        );
+    }
+    assert!(sh(&active, work, &restore("yes", "--dry-run")).contains("Delete 1 file:\n       1  pbx/junk"));
+    assert_eq!(files(), changed);
+
+    sh(&active, work, &restore("yes", ""));
+    assert_eq!(
+        files().replace("../storage/", ""),
+        "../ini:1\ndeleted:1\nlinked:2\nmoved:2\nopen.wav:RIFF5audio\nreused.before-restore-1.wav:2\nreused.wav:1\n"
+    );
+    sh(&active, work, "holdfast pbx stop");
+    sh(&active, work, &restore("yes", "--delete-newer-recordings"));
+    assert_eq!(files(), saved);
+    assert_eq!(lab.status().unwrap()["intended"]["pbx_stopped"], true);
+}
