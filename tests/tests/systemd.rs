@@ -184,3 +184,28 @@ fn systemd_runs_the_daemons_and_the_agent_runs_the_pbx() {
     let fourth = machines.wait_active_other_than(&third).unwrap();
     wait_lines(fourth, 8);
 }
+
+#[test]
+fn a_backup_job_that_cannot_start_or_is_killed_degrades_health() {
+    const SCRIPT: &str = "/usr/libexec/holdfast/holdfast-backup";
+    let unit = include_str!("../../deploy/systemd/holdfast-backup.service");
+    let machines = Machines::boot(
+        CONFIGURATION,
+        &[("pbx.service", PBX), ("holdfast-backup.service", unit)],
+    )
+    .unwrap();
+    let machine = machines.wait_active_other_than("nobody").unwrap();
+    let install = format!("printf '#!/bin/sh\\nkill -9 $$' >/root/job; install -D /root/job {SCRIPT}");
+    for (prepare, reason) in [(format!("rm -f {SCRIPT}"), "status 203"), (install, "reports signal")] {
+        machine
+            .try_run(&format!("{prepare}; holdfast clear; ! systemctl start holdfast-backup"))
+            .unwrap();
+        wait_for(reason, PATIENCE, || {
+            Ok(machines.status()?["problems"]
+                .to_string()
+                .contains(reason)
+                .then_some(()))
+        })
+        .unwrap();
+    }
+}

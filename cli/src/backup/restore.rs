@@ -139,7 +139,8 @@ impl Restore {
         self.apply(&root, &trees, &mut marker).map_err(|error| {
             anyhow::anyhow!(
                 "{error:#}\nThe restore is unfinished, and no node starts the PBX. To resume, run `holdfast backup \
-                 restore` on the active node. If that is another node, delete {} here.",
+                 restore {:.8}` on the active node. If that is another node, delete {} here.",
+                marker.backup,
                 escape::path(&work)
             )
         })?;
@@ -205,7 +206,7 @@ fn active_here(cluster: &ClusterStatus) -> Result<&NodeStatus> {
     let heard = cluster
         .nodes
         .iter()
-        .filter(|it| !it.removed && (it.reachable || it.last_heard_unix_ms > 0));
+        .filter(|it| !it.removed && it.last_heard_unix_ms > 0);
     let mut nodes = heard.filter_map(|it| it.status.as_ref());
     // A node that is being resynced reports little else.
     if let Some(older) = nodes.clone().find(|it| !it.guards_restores && it.copy.is_none()) {
