@@ -35,6 +35,9 @@ impl Operator for OperatorService {
         }
         let (book, set) = (&self.shared.orders, request.into_inner().set);
         self.refuse_older_release()?;
+        if set.get(orders::STOP) == Some(&false) {
+            crate::backup::refuse_during_restore(&self.shared)?;
+        }
         let (count, missing) = self.exchange().await;
         // A held node has no quorum to ask, and its operator must still be able to stop the PBX.
         let is_stop = set.len() == 1 && set.get(orders::STOP) == Some(&true);
