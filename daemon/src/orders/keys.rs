@@ -29,6 +29,11 @@ pub(crate) fn below<'a>(orders: &'a Orders, prefix: &'a str) -> impl Iterator<It
         .filter_map(move |(key, order)| Some((key.strip_prefix(prefix)?.to_owned(), order)))
 }
 
+/// Returns true for an operator's command, as opposed to something that a node has recorded.
+pub(super) fn is_command(key: &str) -> bool {
+    !key.contains('/') || key.starts_with(DRAIN_PREFIX) || key.starts_with(RESTART_PREFIX)
+}
+
 pub fn drain(node: &str) -> String {
     format!("{DRAIN_PREFIX}{node}")
 }

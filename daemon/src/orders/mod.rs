@@ -65,18 +65,18 @@ impl OrderBook {
         self.current.send_if_modified(|own| {
             let before = own.clone();
             let is_changed = merge(own, theirs);
-            for (key, order) in own.by_key.iter().filter(|(key, order)| {
-                before.by_key.get(*key) != Some(order)
-                    && !key.starts_with(SNAPSHOT_PREFIX)
-                    && !key.starts_with(RECORD_PREFIX)
-            }) {
+            for (key, order) in own
+                .by_key
+                .iter()
+                .filter(|(key, order)| before.by_key.get(*key) != Some(order) && is_command(key))
+            {
                 tracing::info!(order = key, on = order.on, given_on = order.node, "operator's order");
             }
             is_changed
         });
     }
 
-    /// Sets a value that only the active node writes. The peers learn it from this node's status.
+    /// Sets a value without waiting for a quorum. The peers learn it from this node's status.
     pub(crate) fn set_value(&self, key: String, value: String, node: &str) {
         self.current.send_if_modified(|own| {
             let order = own.by_key.entry(key).or_default();

@@ -180,11 +180,11 @@ fn an_edited_file_waits_for_a_restart(cluster: &Cluster, active: &Node) {
     wait_status(active, &["pbx:absent"]);
     active.restart_agent().unwrap();
     wait_whole(active);
-    wait_status(active, &["has other services"]);
+    wait_status(active, &["unit-misconfigured", "pbx:absent"]);
     assert!(refusal(active, &["pbx", "restart"]).contains("load it first"));
     assert_eq!(events(active, active, "start").len(), 17);
     save(&renamed);
-    wait(active, "the corrected file", || !status(active).contains("pbx:absent"));
+    wait_status(active, &["has other services"]);
     holdfast(active, &["pbx", "restart"]);
     wait_whole(active);
 }
