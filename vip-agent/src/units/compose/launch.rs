@@ -26,6 +26,9 @@ const HEALTH_CHECK_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A non-critical service leaves the machine to the critical ones for at most this long.
 const CRITICAL_FIRST_FOR: Duration = Duration::from_secs(5);
 
+/// The programs in the critical containers get this long to load.
+const CRITICAL_HEAD_START: Duration = Duration::from_millis(500);
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Stage {
     Waiting,
@@ -132,10 +135,14 @@ impl Compose {
                 .launches
                 .wait(|stages| critical.iter().all(|it| stages.get(*it) != Some(&Stage::Waiting)));
             let _ = timeout(CRITICAL_FIRST_FOR, are_started).await;
+            sleep(CRITICAL_HEAD_START).await;
             // One run of Compose serves them all. If it fails, each service is created separately below.
             let _ = self.create(project, &project.names(false), mode).await;
         }
-        self.create(project, &[name], mode).await?;
+        // `start` has created the critical containers.
+        if mode != Mode::Start || !project.services[name].critical {
+            self.create(project, &[name], mode).await?;
+        }
         match self.start_containers(project, name, mode).await {
             // The container may refer to a network or another container that has been removed since its creation.
             Err(error) if is_refusal(&error) => {
@@ -176,6 +183,7 @@ impl Compose {
             State::Running
         };
         loop {
+            sleep(POLL).await;
             let containers = self.containers().await.unwrap_or_default();
             let states = Vec::from_iter(of_service(&containers, name).map(|it| it.state));
             if !states.is_empty() && states.iter().all(|state| *state == goal) {
@@ -186,7 +194,6 @@ impl Compose {
             {
                 self.launches.set(name, Stage::NotReady);
             }
-            sleep(POLL).await;
         }
     }
 
@@ -195,17 +202,17 @@ impl Compose {
     async fn pass_health_check(&self, name: &str) {
         let began = clock::now().boot;
         loop {
-            sleep((clock::now().boot.since(began) / 10).clamp(HEALTH_CHECK_PAUSE_MIN, HEALTH_CHECK_PAUSE_MAX)).await;
-            let containers = self.containers().await.unwrap_or_default();
-            let checks: Vec<_> = of_service(&containers, name).map(|it| self.passes(it)).collect();
+            let ids = lock(&self.roster).ids(name);
+            let checks: Vec<_> = ids.iter().map(|id| self.passes(id)).collect();
             if !checks.is_empty() && try_join_all(checks).await.is_ok_and(|passed| !passed.contains(&false)) {
                 return;
             }
+            sleep((clock::now().boot.since(began) / 10).clamp(HEALTH_CHECK_PAUSE_MIN, HEALTH_CHECK_PAUSE_MAX)).await;
         }
     }
 
-    async fn passes(&self, container: &Container) -> Result<bool> {
-        let command = self.details(&container.id).await?.health_check;
-        Ok(!command.is_empty() && self.engine.exec(&container.id, &command).await?)
+    async fn passes(&self, id: &str) -> Result<bool> {
+        let command = self.details(id).await?.health_check;
+        Ok(!command.is_empty() && self.engine.exec(id, &command).await?)
     }
 }

@@ -136,8 +136,17 @@ impl Compose {
         let project = self.project_for_start().await?;
         // Docker mounts a volume once for all its users. One surviving container would hand the dead mount of an earlier
         // role to every container that starts after it.
-        self.kill().await?;
-        self.release(|_| true).await?;
+        self.launches.cancel();
+        if self.engine.is_starting()
+            || self
+                .containers()
+                .await?
+                .iter()
+                .any(|it| it.state.runs() || it.state == State::Vanished)
+        {
+            self.kill().await?;
+            self.release(|_| true).await?;
+        }
         self.started.send_replace(Some(Project::clone(&project)));
         self.create(&project, &project.names(true), Mode::Start).await?;
         self.launch(&project, project.services.keys().cloned().collect(), Mode::Start);

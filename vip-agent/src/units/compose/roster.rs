@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use walkdir::WalkDir;
 
-use super::container::{Container, State};
+use super::container::{Container, State, of_service};
 
 use crate::units::cgroup;
 
@@ -66,6 +66,13 @@ impl Roster {
             }
         }
         Some(containers)
+    }
+
+    /// Returns the containers of a service from the last list, which spares a request to Docker.
+    pub(super) fn ids(&self, service: &str) -> Vec<String> {
+        of_service(self.listed.borrow().as_deref().unwrap_or_default(), service)
+            .map(|it| it.id.clone())
+            .collect()
     }
 
     /// Returns the cgroups of the chosen containers that have processes.
