@@ -64,6 +64,9 @@ impl Default for Mount {
     }
 }
 
+/// The directories in which a profile's PBX keeps prompts and logos among its recordings.
+pub(crate) const MIXED_DIRECTORIES: [&str; 1] = ["pbx/storage"];
+
 /// What PortSIP PBX keeps where. NATS and ClickHouse acknowledge before they call fsync: they need the default class.
 pub fn classes() -> Vec<ClassRule> {
     [

@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
+use glob::Pattern;
 use serde::Deserialize;
 use toml::Value;
 
@@ -46,6 +47,14 @@ pub(crate) struct RawArchive {
     metadata_endpoint: Option<String>,
     mib_s: Option<u64>,
     delete_after_s: Option<u64>,
+    delete_include: Option<Vec<String>>,
+    mixed: Option<Vec<String>>,
+    virtual_hosted: Option<bool>,
+    credentials_profile: Option<String>,
+    proxy: Option<String>,
+    storage_class: Option<String>,
+    server_side_encryption: Option<String>,
+    kms_key_id: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,8 +102,18 @@ pub struct Archive {
     pub metadata_endpoint: Option<String>,
     /// The most bytes that are uploaded in a second.
     pub rate: u64,
-    /// How long the local file stays after a verified upload. `None` means for ever.
+    /// How long the local file stays after a verified upload and its last use. `None` means for ever.
     pub delete_after: Option<Duration>,
+    /// The paths in mixed directories that may be deleted.
+    pub delete_include: Vec<Pattern>,
+    /// The mixed directories in addition to those of the profiles.
+    pub mixed: Vec<String>,
+    pub virtual_hosted: bool,
+    pub credentials_profile: Option<String>,
+    pub proxy: Option<String>,
+    pub storage_class: Option<String>,
+    pub server_side_encryption: Option<String>,
+    pub kms_key_id: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -158,17 +177,26 @@ impl AccessKey {
         })
     }
 
-    /// Reads lines of `NAME=value`, or the profile `[default]` of an AWS credentials file.
-    fn parse(text: &str) -> Option<Self> {
-        let mut is_default = true;
-        let mut pairs = Vec::new();
-        for line in text.lines().map(str::trim) {
-            if line.starts_with('[') {
-                is_default = line == "[default]";
-            } else if is_default && let Some((name, value)) = line.trim_start_matches("export ").split_once('=') {
-                pairs.push((name.trim(), value.trim().trim_matches(['"', '\''])));
+    /// Reads lines of `NAME=value`, or a profile of an AWS credentials file: the named one, the only one or `[default]`.
+    fn parse(text: &str, profile: Option<&str>) -> Option<Self> {
+        let (mut section, mut profiles) = ("default", std::collections::BTreeMap::<_, Vec<_>>::new());
+        let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+        for line in lines.filter(|line| !line.starts_with(['#', ';'])) {
+            if let Some(rest) = line.strip_prefix('[') {
+                section = rest.split(']').next()?.trim().trim_start_matches("profile ").trim();
+            } else if let Some((name, value)) = line.trim_start_matches("export ").split_once('=') {
+                let value = match value.trim().split_once(char::is_whitespace) {
+                    Some((value, comment)) if comment.trim_start().starts_with(['#', ';']) => value,
+                    _ => value.trim(),
+                };
+                profiles
+                    .entry(section)
+                    .or_default()
+                    .push((name.trim(), value.trim_matches(['"', '\''])));
             }
         }
+        let only = profiles.keys().next().copied().filter(|_| profiles.len() == 1);
+        let pairs = profiles.get(profile.or(only).unwrap_or("default"))?;
         Self::from_variables(|wanted| {
             let found = pairs.iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted));
             found.map(|(_, value)| (*value).to_owned())
@@ -177,13 +205,46 @@ impl AccessKey {
 }
 
 impl Archive {
+    /// The default settings for an archive. Returns `None` if the URL is not valid.
+    pub fn at(url: &str) -> Option<Self> {
+        Some(Self {
+            location: Location::parse(url)?,
+            endpoint: None,
+            region: None,
+            ca: None,
+            credentials_file: None,
+            instance_metadata: false,
+            metadata_endpoint: None,
+            rate: ARCHIVE_MIB_S * MIB,
+            delete_after: None,
+            delete_include: Vec::new(),
+            mixed: Vec::new(),
+            virtual_hosted: false,
+            credentials_profile: None,
+            proxy: None,
+            storage_class: None,
+            server_side_encryption: None,
+            kms_key_id: None,
+        })
+    }
+
+    /// The directories in which only the files that match `delete_include` are deleted.
+    pub fn mixed_directories(&self) -> Vec<String> {
+        [&crate::defaults::MIXED_DIRECTORIES.map(str::to_owned)[..], &self.mixed].concat()
+    }
+
     /// Reads `credentials_file`, if there is one.
     pub fn access_key(&self) -> Result<Option<AccessKey>, FileError> {
         let key = "archive.credentials_file";
         let read = |path: &PathBuf| {
-            let problem = "expected the lines AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=...";
+            let problem = format!(
+                "expected the lines AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=... for the profile {:?}; \
+                 archive.credentials_profile selects another profile",
+                self.credentials_profile.as_deref().unwrap_or("default")
+            );
             let text = String::from_utf8(read_private(key, path)?).unwrap_or_default();
-            AccessKey::parse(&text).ok_or_else(|| FileError::new(key, path, problem))
+            AccessKey::parse(&text, self.credentials_profile.as_deref())
+                .ok_or_else(|| FileError::new(key, path, problem))
         };
         self.credentials_file.as_ref().map(read).transpose()
     }
@@ -241,7 +302,43 @@ fn check_archive(document: &Document, raw: RawArchive) -> Option<Archive> {
         30 * DAY_S,
         1..=DURATION_S_MAX,
     );
+    let word = |text: &str| crate::check::is_word(text, 2048, |c| c.is_ascii_graphic()).then(|| text.to_owned());
     let archive = Archive {
+        delete_include: relative_paths(
+            document,
+            "archive.delete_include",
+            raw.delete_include,
+            "patterns for paths below the mount point, such as \"pbx/storage/**/call-*.wav\"",
+            |text| Pattern::new(text).ok().filter(|_| text.contains('/')),
+        ),
+        mixed: relative_paths(
+            document,
+            "archive.mixed",
+            raw.mixed,
+            "directories below the mount point, such as \"pbx/storage\"",
+            |text| Some(text.to_owned()),
+        ),
+        virtual_hosted: raw.virtual_hosted.unwrap_or(false),
+        credentials_profile: document.optional(
+            "archive.credentials_profile",
+            raw.credentials_profile,
+            "the name of a profile",
+            word,
+        ),
+        proxy: endpoint(document, "archive.proxy", raw.proxy),
+        storage_class: document.optional(
+            "archive.storage_class",
+            raw.storage_class,
+            "a class whose objects can be read back at once, such as \"STANDARD_IA\" or \"GLACIER_IR\"",
+            |text| word(text).filter(|_| !["GLACIER", "DEEP_ARCHIVE"].contains(&text)),
+        ),
+        server_side_encryption: document.optional(
+            "archive.server_side_encryption",
+            raw.server_side_encryption,
+            "\"AES256\", \"aws:kms\" or \"aws:kms:dsse\"",
+            |text| word(text).filter(|_| ["AES256", "aws:kms", "aws:kms:dsse"].contains(&text)),
+        ),
+        kms_key_id: document.optional("archive.kms_key_id", raw.kms_key_id, "the id or ARN of a key", word),
         endpoint: endpoint(document, "archive.endpoint", raw.endpoint),
         region: document.optional("archive.region", raw.region, "a region such as \"eu-west-1\"", region),
         ca: file("archive.ca", raw.ca),
@@ -260,7 +357,30 @@ fn check_archive(document: &Document, raw: RawArchive) -> Option<Archive> {
         let (problem, advice) = ("has no effect", "set `instance_metadata = true`, or remove it");
         document.report(document.wrong("archive.metadata_endpoint", problem, advice));
     }
+    if archive.kms_key_id.is_some() && matches!(archive.server_side_encryption.as_deref(), None | Some("AES256")) {
+        let advice = "set `server_side_encryption = \"aws:kms\"`, or remove it";
+        document.report(document.wrong("archive.kms_key_id", "has no effect", advice));
+    }
+    if archive.credentials_profile.is_some() && archive.credentials_file.is_none() {
+        let advice = "set `credentials_file`, or remove it";
+        document.report(document.wrong("archive.credentials_profile", "has no effect", advice));
+    }
     Some(archive)
+}
+
+fn relative_paths<T>(
+    document: &Document,
+    key: &str,
+    texts: Option<Vec<String>>,
+    what: &str,
+    parse: impl Fn(&str) -> Option<T>,
+) -> Vec<T> {
+    let parse = |text: &str| parse(text).filter(|_| text.split('/').all(|part| !["", ".", ".."].contains(&part)));
+    texts
+        .into_iter()
+        .flatten()
+        .filter_map(|text| document.optional(key, Some(text), what, parse))
+        .collect()
 }
 
 fn endpoint(document: &Document, key: &str, url: Option<String>) -> Option<String> {
@@ -318,6 +438,7 @@ pub(crate) fn render(out: &mut String, recordings: &Recordings) {
         section("recordings", &keys);
     }
     if let Some(archive) = &recordings.archive {
+        let list = |texts: Vec<String>| (!texts.is_empty()).then(|| Value::from(texts));
         let delete_after_s = archive.delete_after.and_then(|after| number(after.as_secs()));
         let keys = [
             ("url", Some(archive.location.url().into())),
@@ -329,6 +450,17 @@ pub(crate) fn render(out: &mut String, recordings: &Recordings) {
             ("metadata_endpoint", text(&archive.metadata_endpoint)),
             ("mib_s", number(archive.rate / MIB)),
             ("delete_after_s", delete_after_s),
+            (
+                "delete_include",
+                list(archive.delete_include.iter().map(Pattern::to_string).collect()),
+            ),
+            ("mixed", list(archive.mixed.clone())),
+            ("virtual_hosted", archive.virtual_hosted.then_some(true.into())),
+            ("credentials_profile", text(&archive.credentials_profile)),
+            ("proxy", text(&archive.proxy)),
+            ("storage_class", text(&archive.storage_class)),
+            ("server_side_encryption", text(&archive.server_side_encryption)),
+            ("kms_key_id", text(&archive.kms_key_id)),
         ];
         section("archive", &keys);
     }
@@ -339,8 +471,8 @@ mod tests {
     use super::AccessKey;
 
     #[test]
-    fn credentials_are_read_from_variables_or_from_the_default_profile() {
-        let parsed = |text| AccessKey::parse(text).map(|key| [key.id.0, key.secret.0]);
+    fn credentials_are_read_from_variables_or_from_a_profile() {
+        let parsed = |text| AccessKey::parse(text, None).map(|key| [key.id.0, key.secret.0]);
         let expected = Some(["id".to_owned(), "a=b".to_owned()]);
         assert_eq!(
             parsed("export AWS_ACCESS_KEY_ID=id\r\nAWS_SECRET_ACCESS_KEY=\"a=b\"\n"),
@@ -349,6 +481,13 @@ mod tests {
         let profiles =
             "[other]\naws_access_key_id = no\n[default]\naws_access_key_id = id\naws_secret_access_key = a=b";
         assert_eq!(parsed(profiles), expected);
+        let named =
+            "; calls\n[profile pbx] # site 1\naws_access_key_id = id ; old\naws_secret_access_key = 'a=b' # new";
+        assert_eq!(parsed(named), expected);
+        let all = format!("{named}\n[default]\naws_access_key_id = no\naws_secret_access_key = #no");
+        assert_eq!(AccessKey::parse(&all, Some("pbx")).unwrap().id.0, "id");
+        assert_eq!(AccessKey::parse(&all, None).unwrap().secret.0, "#no");
+        assert!(AccessKey::parse(&all, Some("absent")).is_none());
         assert_eq!(parsed("AWS_ACCESS_KEY_ID=id\n#AWS_SECRET_ACCESS_KEY=x"), None);
         assert_eq!(parsed("AWS_ACCESS_KEY_ID=i\u{7}d\nAWS_SECRET_ACCESS_KEY=x"), None);
     }

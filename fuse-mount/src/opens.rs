@@ -3,12 +3,14 @@
 
 use crate::opening::{Access, Handle, Way};
 use holdfast_storage::types::Ino;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard};
 
 #[derive(Default)]
 pub(crate) struct Opens {
     known: Mutex<HashMap<Ino, Known>>,
+    /// The files that were opened or closed since the daemon last asked. It is `None` while the daemon does not ask.
+    used: Mutex<Option<HashSet<Ino>>>,
 }
 
 /// Where a million files are open each of them is open once, as a rule, and takes 24 bytes here instead of 40.
@@ -108,6 +110,16 @@ impl Opens {
         self.known.lock().expect("no panic under the lock")
     }
 
+    pub(crate) fn used(&self) -> MutexGuard<'_, Option<HashSet<Ino>>> {
+        self.used.lock().expect("no panic under the lock")
+    }
+
+    fn note_use(&self, ino: Ino) {
+        if let Some(used) = &mut *self.used() {
+            used.insert(ino);
+        }
+    }
+
     fn get(&self, ino: Ino) -> Counts {
         Counts::of(self.known().get(&ino))
     }
@@ -125,6 +137,7 @@ impl Opens {
 
     /// With the way that it goes: who has the file open already decides.
     pub(crate) fn opened(&self, ino: Ino, access: Access, wanted: Way) -> Handle {
+        self.note_use(ino);
         self.change(ino, |counts| {
             let way = match wanted {
                 Way::Direct => Way::Direct,
@@ -158,6 +171,7 @@ impl Opens {
 
     /// How many writers are left.
     pub(crate) fn closed(&self, ino: Ino, handle: Handle) -> u32 {
+        self.note_use(ino);
         self.change(ino, |counts| {
             counts.close(handle);
             counts.writers

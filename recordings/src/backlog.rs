@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, HashSet};
 
 use holdfast_proto::control::RecordingsStatus;
-use holdfast_storage::types::Ino;
 
 /// The most files that are listed, in about 8 MiB. Further files are only counted, and a later scan finds them again.
 const FILES_MAX: usize = 100_000;
@@ -23,15 +22,15 @@ struct Waiting {
 }
 
 #[derive(Default)]
-pub(super) struct Backlog {
-    files: BTreeMap<Ino, Waiting>,
+pub struct Backlog {
+    files: BTreeMap<u64, Waiting>,
     bytes: u64,
     /// The number and the size of the files that did not fit.
     unlisted: (u64, u64),
     /// The files whose archived copies somebody is working on.
-    claimed: HashSet<Ino>,
+    claimed: HashSet<u64>,
     /// Files are taken in turn, so that one that keeps failing holds up no other.
-    last_taken: Ino,
+    last_taken: u64,
     /// The last error, and the wall time of the first.
     failure: Option<(String, u64)>,
     failures_in_a_row: u32,
@@ -41,7 +40,7 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    pub(super) fn add(&mut self, ino: Ino, size: u64, now_ms: u64) {
+    pub fn add(&mut self, ino: u64, size: u64, now_ms: u64) {
         if let Some(waiting) = self.files.get_mut(&ino) {
             self.bytes = self.bytes - waiting.size + size;
             (waiting.size, waiting.has_changed) = (size, true);
@@ -61,15 +60,15 @@ impl Backlog {
     }
 
     /// Forgets the files that did not fit, because a scan is about to count them again.
-    pub(super) fn begin_scan(&mut self) {
+    pub fn begin_scan(&mut self) {
         self.unlisted = (0, 0);
     }
 
-    pub(super) fn needs_scan(&self) -> bool {
+    pub fn needs_scan(&self) -> bool {
         self.unlisted.0 > 0 && self.files.len() < FILES_MAX / 2
     }
 
-    pub(super) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         *self = Self {
             claimed: std::mem::take(&mut self.claimed),
             counts: std::mem::take(&mut self.counts),
@@ -77,17 +76,17 @@ impl Backlog {
         };
     }
 
-    pub(super) fn claim(&mut self, ino: Ino) -> bool {
+    pub fn claim(&mut self, ino: u64) -> bool {
         self.claimed.insert(ino)
     }
 
-    pub(super) fn release(&mut self, ino: Ino) {
+    pub fn release(&mut self, ino: u64) {
         self.claimed.remove(&ino);
     }
 
     /// Claims the next file that is due.
-    pub(super) fn take(&mut self, now_ms: u64) -> Option<Ino> {
-        let next = Ino(self.last_taken.0 + 1);
+    pub fn take(&mut self, now_ms: u64) -> Option<u64> {
+        let next = self.last_taken + 1;
         let mut in_turn = self.files.range(next..).chain(self.files.range(..next));
         let (&ino, _) = in_turn.find(|(ino, waiting)| waiting.due_ms <= now_ms && !self.claimed.contains(*ino))?;
         self.files.get_mut(&ino)?.has_changed = false;
@@ -97,7 +96,7 @@ impl Backlog {
     }
 
     /// The file is archived, or need not be. `sent` is its size if this node uploaded it.
-    pub(super) fn finished(&mut self, ino: Ino, sent: Option<u64>) {
+    pub fn finished(&mut self, ino: u64, sent: Option<u64>) {
         if let Some(bytes) = sent {
             self.counts.uploaded_files += 1;
             self.counts.uploaded_bytes += bytes;
@@ -118,7 +117,7 @@ impl Backlog {
     }
 
     /// Returns true if this is the first failure after a time without any.
-    pub(super) fn failed(&mut self, ino: Ino, why: String, now_ms: u64, unix_ms: u64) -> bool {
+    pub fn failed(&mut self, ino: u64, why: String, now_ms: u64, unix_ms: u64) -> bool {
         self.counts.failures += 1;
         let Some(waiting) = self.files.get_mut(&ino) else {
             return false;
@@ -131,17 +130,17 @@ impl Backlog {
         self.failure.replace((why, since)).is_none()
     }
 
-    pub(super) fn failure(&self) -> Option<(String, u64)> {
+    pub fn failure(&self) -> Option<(String, u64)> {
         let is_lasting = self.failures_in_a_row >= FAILURES_REPORTED || self.failing_files > 0;
         self.failure.clone().filter(|_| is_lasting)
     }
 
-    pub(super) fn age_ms(&self, now_ms: u64) -> u64 {
+    pub fn age_ms(&self, now_ms: u64) -> u64 {
         let oldest = self.files.values().map(|waiting| waiting.since_ms).min();
         oldest.map_or(0, |since_ms| now_ms.saturating_sub(since_ms))
     }
 
-    pub(super) fn status(&self) -> RecordingsStatus {
+    pub fn status(&self) -> RecordingsStatus {
         RecordingsStatus {
             backlog_files: self.files.len() as u64 + self.unlisted.0,
             backlog_bytes: self.bytes + self.unlisted.1,
@@ -157,9 +156,9 @@ mod tests {
     #[test]
     fn a_file_that_keeps_failing_is_reported_and_holds_up_no_other() {
         let mut backlog = Backlog::default();
-        backlog.add(Ino(2), 10, 0);
+        backlog.add(2, 10, 0);
         for round in 1..=3 {
-            let (now_ms, other) = (round * 60_000, Ino(10 + round));
+            let (now_ms, other) = (round * 60_000, 10 + round);
             backlog.add(other, 5, 0);
             while let Some(ino) = backlog.take(now_ms) {
                 if ino == other {
@@ -176,32 +175,29 @@ mod tests {
             (status.backlog_bytes, status.uploaded_files, status.failures),
             (10, 3, 3)
         );
-        backlog.finished(Ino(2), Some(10));
+        backlog.finished(2, Some(10));
         assert_eq!(backlog.failure(), None);
     }
 
     #[test]
     fn a_change_during_the_upload_keeps_the_file_waiting() {
         let mut backlog = Backlog::default();
-        backlog.add(Ino(2), 10, 0);
-        assert_eq!(backlog.take(WAIT_MS), Some(Ino(2)));
-        backlog.add(Ino(2), 20, WAIT_MS);
+        backlog.add(2, 10, 0);
+        assert_eq!(backlog.take(WAIT_MS), Some(2));
+        backlog.add(2, 20, WAIT_MS);
         assert_eq!(backlog.take(WAIT_MS), None);
-        backlog.finished(Ino(2), Some(10));
-        backlog.release(Ino(2));
-        assert_eq!(
-            (backlog.status().backlog_bytes, backlog.take(WAIT_MS)),
-            (20, Some(Ino(2)))
-        );
+        backlog.finished(2, Some(10));
+        backlog.release(2);
+        assert_eq!((backlog.status().backlog_bytes, backlog.take(WAIT_MS)), (20, Some(2)));
     }
 
     #[test]
     fn files_beyond_the_limit_are_counted_and_found_again_by_a_scan() {
         let mut backlog = Backlog::default();
         let count = FILES_MAX as u64 + 5;
-        (0..count).for_each(|ino| backlog.add(Ino(ino), 1, 0));
+        (0..count).for_each(|ino| backlog.add(ino, 1, 0));
         assert_eq!((backlog.status().backlog_files, backlog.needs_scan()), (count, false));
-        (0..count).for_each(|ino| backlog.finished(Ino(ino), None));
+        (0..count).for_each(|ino| backlog.finished(ino, None));
         assert_eq!((backlog.status().backlog_files, backlog.needs_scan()), (5, true));
     }
 }

@@ -2,12 +2,15 @@
 //!
 //! WAV libraries trust the sizes in the header and do not tell where they are stored, so they cannot do this.
 
-use anyhow::Result;
 use bytes::Bytes;
 use holdfast_proto::recordings::Patch;
 
+use crate::Result;
+
 /// PCM, floating point, A-law and µ-law: every block is one sample of each channel.
 const UNCOMPRESSED: [u16; 4] = [1, 3, 6, 7];
+/// Microsoft ADPCM, IMA ADPCM and GSM 6.10: the format chunk has the number of samples in a block.
+const FIXED_BLOCKS: [u16; 3] = [2, 0x11, 0x31];
 const EXTENSIBLE: u16 = 0xfffe;
 /// In RF64, a size with this value is in the chunk `ds64`.
 const IN_DS64: u32 = u32::MAX;
@@ -22,20 +25,21 @@ const TRAILING: [&[u8; 4]; 12] = [
 ];
 
 #[derive(Debug, PartialEq)]
-pub(super) struct Wav {
+pub struct Wav {
     /// The offset of the audio, which is the length of the header.
-    pub(super) audio_at: u64,
-    pub(super) duration_ms: Option<u64>,
+    pub audio_at: u64,
+    pub duration_ms: Option<u64>,
     /// What must be written to correct the header, or why that is not possible. It is empty if the header is correct.
-    pub(super) patches: Result<Vec<Patch>, &'static str>,
+    pub patches: Result<Vec<Patch>, &'static str>,
 }
 
 /// Reads up to so many bytes at an offset. It returns fewer only at the end of the file.
-pub(super) type Read<'a> = &'a dyn Fn(u64, usize) -> Result<Bytes>;
+pub type Read<'a> = &'a dyn Fn(u64, usize) -> Result<Bytes>;
 
 #[derive(Clone, Copy)]
 struct Format {
-    is_uncompressed: bool,
+    /// `None` if the blocks of this format have no fixed length.
+    samples_per_block: Option<u64>,
     bytes_per_second: u64,
     block: u64,
 }
@@ -67,8 +71,11 @@ fn format(content: &[u8]) -> Option<Format> {
     } else {
         number(&content[8..12])
     };
+    let declared = content
+        .get(18..20)
+        .filter(|_| FIXED_BLOCKS.contains(&(number(&content[..2]) as u16)));
     (block > 0).then_some(Format {
-        is_uncompressed,
+        samples_per_block: if is_uncompressed { Some(1) } else { declared.map(number) },
         bytes_per_second,
         block,
     })
@@ -140,7 +147,13 @@ fn find_end(read: Read<'_>, audio_at: u64, size: u64) -> Result<u64> {
 }
 
 /// Returns `None` if the file is not a WAV file, or ends before its audio begins.
-pub(super) fn inspect(read: Read<'_>, size: u64) -> Result<Option<Wav>> {
+pub fn inspect(read: Read<'_>, size: u64) -> Result<Option<Wav>> {
+    // Each read verifies a whole block, so the usual header is read only once.
+    let first = read(0, 4096)?;
+    let read: Read<'_> = &|offset, len| match first.get(offset as usize..).and_then(|rest| rest.get(..len)) {
+        Some(part) => Ok(first.slice_ref(part)),
+        None => read(offset, len),
+    };
     let start = read(0, 12)?;
     if start.len() < 12 || &start[8..] != b"WAVE" || ![&b"RIFF"[..], b"RF64", b"BW64"].contains(&&start[..4]) {
         return Ok(None);
@@ -171,8 +184,14 @@ pub(super) fn inspect(read: Read<'_>, size: u64) -> Result<Option<Wav>> {
     let covers_audio = (header.audio_at + audio_len - 8..=size - 7).contains(&riff_len);
     let patches = if is_audio_right && (is_riff_right || covers_audio) {
         Ok(Vec::new())
-    } else if format.is_uncompressed {
-        sizes(&header, is_rf64, size, audio_len, audio_len / format.block)
+    } else if let Some(samples) = format.samples_per_block {
+        sizes(
+            &header,
+            is_rf64,
+            size,
+            audio_len,
+            (audio_len / format.block).saturating_mul(samples),
+        )
     } else {
         Err("its audio is compressed")
     };
@@ -211,7 +230,7 @@ fn sizes(header: &Header, is_rf64: bool, size: u64, audio_len: u64, samples: u64
 }
 
 /// Applies the patches to a piece of the file that begins at `offset`.
-pub(super) fn apply(patches: &[Patch], offset: u64, piece: &mut [u8]) {
+pub fn apply(patches: &[Patch], offset: u64, piece: &mut [u8]) {
     for patch in patches {
         for (at, byte) in (patch.offset..).zip(&patch.data) {
             if let Some(target) = at.checked_sub(offset).and_then(|at| piece.get_mut(at as usize)) {
@@ -293,6 +312,24 @@ mod tests {
         assert_eq!(number(&bytes[40..44]), 1600);
         let odd = repaired(&file(b"RIFF", 0, &[fmt(6, 1), chunk(b"data", 0, &[0xd5; 1601])]));
         assert_eq!(number(&odd[40..44]), 1601);
+    }
+
+    #[test]
+    fn an_unfinished_gsm_voicemail_is_repaired() {
+        let format = [0x31, 1, 8000, 0, 1625, 0, 65, 0, 2, 320]
+            .map(u16::to_le_bytes)
+            .concat();
+        let chunks = |samples: u32, len| {
+            [
+                chunk(b"fmt ", 20, &format),
+                chunk(b"fact", 4, &samples.to_le_bytes()),
+                chunk(b"data", len, &[1; 650]),
+            ]
+        };
+        assert_eq!(
+            repaired(&file(b"RIFF", 52, &chunks(0, 0))),
+            finished(&chunks(3200, 650))
+        );
     }
 
     #[test]

@@ -46,7 +46,8 @@ fn unfinished_wav(format: u16, bytes_per_sample: u16, samples: usize) -> Vec<u8>
 }
 
 fn try_run(node: &Node, words: &[&str], path: &Path) -> Output {
-    let words = [&["holdfast", "recordings"], words, &[path.to_str().unwrap()]].concat();
+    let mut words = [&["holdfast", "recordings"], words, &[path.to_str().unwrap()]].concat();
+    words.retain(|word| !word.is_empty());
     node.exec_within(&words, seconds(120)).unwrap()
 }
 

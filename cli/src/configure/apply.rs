@@ -1,5 +1,6 @@
 //! `holdfast config apply`: validates a configuration on all nodes, distributes it and reports what took effect.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -111,6 +112,17 @@ fn report(answer: &ApplyAnswer) -> String {
         .iter()
         .map(|(names, body)| format!("{}:\n{body}", names.join(", ")));
     let mut text: String = paragraphs.collect();
+    let mut notes = BTreeMap::<&String, Vec<&str>>::new();
+    for node in &answer.nodes {
+        for note in node.prepared.iter().flat_map(|prepared| &prepared.notes) {
+            notes.entry(note).or_default().push(&node.node);
+        }
+    }
+    text.extend(
+        notes
+            .iter()
+            .map(|(note, names)| format!("{}: {}\n", names.join(", "), printable(note))),
+    );
     if !answer.committed {
         return text + "All nodes accept the configuration. Nothing was changed, because this was a dry run.\n";
     }

@@ -1,7 +1,8 @@
 //! `holdfast doctor`: checks a node before and after set-up, and says what to change.
 //!
-//! It changes nothing, and the only other machines that it contacts are the nodes in the configuration.
+//! It changes nothing, and the only other machines that it contacts are the nodes and the archive in the configuration.
 
+mod archive;
 mod bundle;
 mod disk;
 mod docker;
@@ -114,6 +115,7 @@ impl Doctor {
         }
         findings.extend(network::check(node, self.wait.unwrap_or_default()).await);
         findings.extend(docker::check(config).await);
+        findings.extend(archive::check(config).await);
         findings.extend(timers::check(node).await);
         findings.extend(node.cluster_findings());
         Report {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use holdfast_proto::control::{NodeStatusRequest, Role};
 use holdfast_proto::recordings::recordings_client::RecordingsClient;
-use holdfast_proto::recordings::{Item, ListRequest, PurgeRequest, RepairRequest, State};
+use holdfast_proto::recordings::{Item, ListRequest, PurgeRequest, ReindexRequest, RepairRequest, State};
 use tonic::Streaming;
 use tonic::transport::Channel;
 
@@ -81,7 +81,7 @@ Examples:
     ///
     /// No content is overwritten. If the file exists and is not empty, or is open, the content is restored next to it as
     /// NAME.restored-ID.EXT. For a directory, every file below it that has a kept version or is only in the archive is
-    /// restored.
+    /// restored, except those that a user or the PBX has deleted.
     #[command(after_help = "\
 Examples:
   holdfast recordings restore /srv/holdfast/recordings/call.wav
@@ -89,7 +89,8 @@ Examples:
     Restore(restore::Restore),
     /// Remove recordings for good, with their kept versions, saved headers and archived copies
     ///
-    /// This cannot be undone. Without --yes, it only shows what it would remove, and exits with 1.
+    /// This cannot be undone. Without --yes, it only shows what it would remove, and exits with 1. If a recording is
+    /// refused, for example because it is open, nothing is removed.
     #[command(after_help = "Example:\n  holdfast recordings purge --yes /srv/holdfast/recordings/call.wav")]
     Purge {
         /// Files or directories on the mount of the active node; they need not exist any more
@@ -98,6 +99,20 @@ Examples:
         /// Remove them
         #[arg(long)]
         yes: bool,
+        /// Leave the copies in earlier archives that cannot be reached, and stop listing them
+        #[arg(long)]
+        forget_unreachable: bool,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Read the archive, and list the recordings in it that the cluster does not know
+    ///
+    /// The daemon does this automatically when it first uses an archive. Nothing is deleted.
+    #[command(after_help = "Example:\n  holdfast recordings reindex")]
+    Reindex {
+        /// Accept that the archive was replaced, although its address is the same; the local files are uploaded again
+        #[arg(long)]
+        new_archive: bool,
         #[command(flatten)]
         target: Target,
     },
@@ -116,7 +131,13 @@ impl Recordings {
                     target,
                 } => repair(&Active::connect(&target).await?, &paths, dry_run, undo).await,
                 Self::Restore(restore) => restore.run().await,
-                Self::Purge { paths, yes, target } => purge(&Active::connect(&target).await?, &paths, yes).await,
+                Self::Purge {
+                    paths,
+                    yes,
+                    forget_unreachable,
+                    target,
+                } => purge(&Active::connect(&target).await?, &paths, yes, forget_unreachable).await,
+                Self::Reindex { new_archive, target } => reindex(&Active::connect(&target).await?, new_archive).await,
             }
         })?;
         Ok(ExitCode::from(u8::from(!has_succeeded)))
@@ -256,7 +277,8 @@ async fn repair(active: &Active, paths: &[PathBuf], dry_run: bool, undo: bool) -
             is_named.then(|| if undo { "has no saved header" } else { "needs no repair" }.to_owned())
         } else {
             skipped += 1;
-            (is_named || item.state() == State::Interrupted).then(|| format!("left alone, because {}", item.skipped))
+            (is_named || item.needs_repair || item.state() == State::Interrupted)
+                .then(|| format!("left alone, because {}", item.skipped))
         };
         if let Some(outcome) = outcome {
             print(&format!("{}: {outcome}\n", active.shown(&item)))?;
@@ -270,17 +292,41 @@ async fn repair(active: &Active, paths: &[PathBuf], dry_run: bool, undo: bool) -
     Ok(has_succeeded)
 }
 
-async fn purge(active: &Active, paths: &[PathBuf], yes: bool) -> Result<bool> {
+async fn reindex(active: &Active, new_archive: bool) -> Result<bool> {
+    let mut client = active.client();
+    let mut answers = active
+        .daemon
+        .answer(ANSWER_WITHIN, client.reindex(ReindexRequest { new_archive }))
+        .await?;
+    let answer = active
+        .next(&mut answers)
+        .await?
+        .ok_or(Error::Incomplete("the result"))?;
+    answer
+        .failures
+        .iter()
+        .for_each(|failure| complain(&escape::printable(failure)));
+    print(&format!(
+        "Added {} from the archive to the list.\n",
+        words::count(answer.added, "recording")
+    ))?;
+    Ok(answer.failures.is_empty())
+}
+
+async fn purge(active: &Active, paths: &[PathBuf], yes: bool, forget_unreachable: bool) -> Result<bool> {
     let request = PurgeRequest {
         paths: active.all_relative(paths)?,
         dry_run: !yes,
+        forget_unreachable,
     };
     let mut items = active
         .daemon
         .answer(ANSWER_WITHIN, active.client().purge(request))
         .await?;
     let (verb, mut has_succeeded) = (if yes { "removed" } else { "would remove" }, true);
+    let mut is_refused = false;
     while let Some(item) = active.next(&mut items).await? {
+        is_refused |= item.refused;
         if active.has_failed(&item) {
             has_succeeded = false;
         } else {
@@ -288,6 +334,7 @@ async fn purge(active: &Active, paths: &[PathBuf], yes: bool) -> Result<bool> {
         }
     }
     match (yes, has_succeeded) {
+        _ if is_refused => complain("The purge is refused. Nothing was removed."),
         (false, _) => complain("Nothing was removed. Add --yes to remove all of this for good."),
         (true, false) => complain("The purge is incomplete. Fix the causes above, then run it again."),
         (true, true) => {}

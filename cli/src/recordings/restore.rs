@@ -2,7 +2,7 @@
 //!
 //! The file gets its name only when it is complete and its hash has matched.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::{self, File, FileTimes, Permissions};
 use std::io::{self, Write as _};
@@ -14,6 +14,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use clap::Args;
 use holdfast_proto::recordings::{Attributes, FetchRequest, Item, ListRequest, State};
+use holdfast_recordings::is_within;
 use holdfast_storage::error::chain;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 use tempfile::{NamedTempFile, TempPath};
@@ -36,6 +37,9 @@ pub struct Restore {
     /// The version or archived copy, as `holdfast recordings list --all` shows it [default: the newest]
     #[arg(long)]
     id: Option<String>,
+    /// For a directory, also bring back the files that a user or the PBX has deleted
+    #[arg(long)]
+    deleted: bool,
     /// Write to this new file instead, which may be outside the mount
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
@@ -91,6 +95,7 @@ impl Restore {
     /// Returns the paths that have something to restore, and whether all could be looked at.
     async fn find(&self, active: &Active, paths: &[Bytes]) -> Result<(BTreeMap<Bytes, Found>, bool)> {
         let (mut found, mut has_succeeded) = (BTreeMap::<Bytes, Found>::new(), true);
+        let mut left_out = BTreeSet::new();
         for path in paths {
             let request = ListRequest {
                 paths: vec![path.clone()],
@@ -102,7 +107,9 @@ impl Restore {
                 if item.state() == State::Unspecified {
                     continue;
                 }
-                if item.id.is_empty() {
+                if item.deleted && item.path != path && !self.deleted && self.id.is_none() {
+                    left_out.insert(item.path);
+                } else if item.id.is_empty() {
                     // The current file matters only if it could be replaced.
                     if item.state() != State::Open && item.attributes.is_some_and(|found| found.size == 0) {
                         let entry = found.entry(item.path.clone()).or_default();
@@ -119,12 +126,17 @@ impl Restore {
             }
         }
         found.retain(|_, found| found.newest.is_some());
+        left_out.retain(|path| !found.contains_key(path));
+        if !left_out.is_empty() {
+            let files = crate::words::count(left_out.len() as u64, "deleted file");
+            complain(&format!("Left out {files}. Add --deleted to restore those too."));
+        }
         Ok((found, has_succeeded))
     }
 
     /// `empty` is the file at the item's path, if that is closed and empty.
     async fn restore(&self, active: &Active, item: &Item, empty: Option<&Item>) -> Result<String> {
-        let attributes = item.attributes.ok_or(Error::Incomplete("the file's owner and mode"))?;
+        let mut attributes = item.attributes.ok_or(Error::Incomplete("the file's owner and mode"))?;
         let original = active.absolute(&item.path);
         let replaces = empty.is_some() && self.to.is_none();
         let path = match &self.to {
@@ -144,6 +156,10 @@ impl Restore {
         let directory = path.parent().unwrap_or(Path::new("/"));
         if self.to.is_none() {
             create_directories(directory).map_err(failed)?;
+        }
+        if item.archived.as_ref().is_some_and(|copy| copy.attributes_unknown) {
+            let like = directory.metadata().map_err(failed)?;
+            (attributes.uid, attributes.gid) = (like.uid(), like.gid());
         }
         let mut new = Unnamed::create(directory).map_err(failed)?;
         let request = FetchRequest {
@@ -172,11 +188,6 @@ impl Restore {
             escape::path(&path)
         ))
     }
-}
-
-fn is_within(path: &[u8], selected: &[u8]) -> bool {
-    let rest = path.strip_prefix(selected);
-    selected.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest[0] == b'/')
 }
 
 /// Orders contents by their modification time, with empty ones first.

@@ -53,6 +53,13 @@ pub(super) fn kind(item: &Item) -> String {
     }
 }
 
+fn is_missing(item: &Item) -> bool {
+    item.archive_matches
+        .map_or(item.archived.as_ref().is_some_and(|copy| copy.missing), |matches| {
+            !matches
+        })
+}
+
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -72,6 +79,7 @@ fn document(item: &Item, path: &str) -> Value {
         "state": state(item.state()),
         "id": (!item.id.is_empty()).then_some(&item.id),
         "local": item.local,
+        "deleted": item.deleted,
         "size": item.attributes.map(|it| it.size),
         "modified_unix_ms": item.attributes.map(modified_ms),
         "duration_ms": item.duration_ms,
@@ -93,6 +101,7 @@ fn document(item: &Item, path: &str) -> Value {
             "object": copy.object,
             "verified_unix_ms": copy.verified_unix_ms,
             "matches_seal": item.archive_matches,
+            "missing": is_missing(item),
         })),
         "error": (!item.failure.is_empty()).then_some(&item.failure),
     });
@@ -190,10 +199,11 @@ impl Listing {
         } else if !item.local {
             notes.push(format!("id {}, only in the archive", item.id));
         }
+        notes.extend((item.deleted && !item.local).then(|| "deleted or replaced on the mount".to_owned()));
         notes.extend(item.interrupted_by.as_ref().map(|failover| self.failover(failover)));
         notes.extend((item.repair.as_ref()).map(|repair| format!("repaired at {}", at(repair.unix_ms))));
         notes.extend(item.needs_repair.then(|| "the header is wrong".to_owned()));
-        if item.archive_matches == Some(false) {
+        if is_missing(item) {
             notes.push("the archived copy is missing or corrupt".to_owned());
         }
         notes

@@ -9,12 +9,13 @@ use holdfast::generate;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
-const PRODUCT: [&str; 8] = [
+const PRODUCT: [&str; 9] = [
     "cli",
     "config",
     "daemon",
     "fuse-mount",
     "logging",
+    "recordings",
     "replicator",
     "storage",
     "vip-agent",

@@ -116,6 +116,14 @@ impl ParticipantService {
                 prepared.edits = changes(&settings::of(draft, before.monitoring()), &after);
             }
             prepared.changes = self.in_effect.pending(&self.shared, config);
+            if let Some(archive) = config
+                .recordings
+                .archive
+                .as_ref()
+                .filter(|_| prepared.refusal.is_empty())
+            {
+                crate::recordings::preview(&self.shared, archive, request.force, &mut prepared);
+            }
         }
         if prepared.refusal.is_empty() {
             let replacement = (text != present).then(|| Replacement::prepare(file, original, &text));

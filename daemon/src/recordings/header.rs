@@ -3,6 +3,8 @@
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use holdfast_proto::recordings::{HeaderRepair, Patch};
+use holdfast_recordings::Volume as _;
+use holdfast_recordings::wav::{self, Wav};
 use holdfast_replicator::api::Failure;
 use holdfast_replicator::clock::unix_ms;
 use holdfast_storage::meta::record::Inode;
@@ -11,7 +13,6 @@ use holdfast_storage::plan::op::{Op, Refusal, Step};
 use holdfast_storage::types::Ino;
 
 use super::records::{put, unchanged};
-use super::wav::{self, Wav};
 use super::{Session, lock};
 
 /// The most bytes of a header that are kept. The changed ranges are always kept.
@@ -27,7 +28,10 @@ pub(super) enum Outcome {
 
 impl Session {
     pub(super) fn wav(&self, ino: Ino, inode: &Inode) -> Result<Option<Wav>> {
-        wav::inspect(&|offset, len| self.read(ino, offset, len), inode.size)
+        Ok(wav::inspect(
+            &|offset, len| self.content(ino.0, offset, len),
+            inode.size,
+        )?)
     }
 
     /// Corrects the sizes and seals the file. An interrupted file whose sizes are correct is only sealed.

@@ -2,20 +2,21 @@
 
 use std::collections::HashMap;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use bytes::Bytes;
-use holdfast_fuse_mount::recordings::{Place, is_recording};
-use holdfast_proto::recordings::{ArchivedCopy, Item, State};
-use holdfast_storage::meta::key::Key;
+use holdfast_fuse_mount::recordings::Place;
+use holdfast_proto::recordings::{Item, State};
+use holdfast_recordings::archive::holds;
+use holdfast_recordings::catalog::{self, Listed};
+use holdfast_recordings::{Hash, hex, is_within};
 use holdfast_storage::meta::record::{Child, Inode};
 use holdfast_storage::meta::recordings::Version;
 use holdfast_storage::plan::op::Refusal;
 use holdfast_storage::store::ReadError;
 use holdfast_storage::types::{Ino, Time};
-use prost::Message as _;
 
 use super::Session;
-use super::records::{COPIES, Hash, PAGE, attributes, hex, split_copy_key};
+use super::records::{PAGE, attributes};
 
 /// A recording on the mount.
 pub(super) struct File {
@@ -24,22 +25,9 @@ pub(super) struct File {
     pub(super) place: Place,
 }
 
-/// The record of an archived copy.
-pub(super) struct Listed {
-    pub(super) key: Key,
-    pub(super) path: Bytes,
-    pub(super) hash: Hash,
-    pub(super) copy: ArchivedCopy,
-}
-
 /// The current paths of recordings by their birth times, which their kept versions share. This finds the versions of a
 /// file that was renamed.
 pub(super) type Births = HashMap<Time, Bytes>;
-
-pub(super) fn is_within(path: &[u8], selected: &[u8]) -> bool {
-    let rest = path.strip_prefix(selected);
-    selected.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest[0] == b'/')
-}
 
 pub(super) fn version_id(version: &Version) -> String {
     format!("v{}", version.ino)
@@ -59,19 +47,22 @@ pub(super) struct Walk<'a> {
 
 struct Level {
     directory: Ino,
+    holds_recordings: bool,
     path: Bytes,
     after: u64,
     page: std::vec::IntoIter<(u64, Child)>,
 }
 
 impl Walk<'_> {
-    fn enter(&mut self, directory: Ino, path: Bytes) {
+    fn enter(&mut self, directory: Ino, path: Bytes) -> Result<()> {
         self.levels.push(Level {
             directory,
+            holds_recordings: self.session.files.holds_recordings(directory)?,
             path,
             after: 0,
             page: Vec::new().into_iter(),
         });
+        Ok(())
     }
 
     pub(super) fn next(&mut self) -> Result<Option<File>> {
@@ -96,8 +87,11 @@ impl Walk<'_> {
                 Bytes::from([&level.path[..], slash, &name[..]].concat()),
             );
             if kind == libc::S_IFDIR {
-                self.enter(ino, path);
-            } else if let Some(inode) = self.session.inode(ino)?.filter(is_recording) {
+                self.enter(ino, path)?;
+            } else if level.holds_recordings
+                && let Some(inode) = self.session.inode(ino)?.filter(Inode::is_file)
+            {
+                self.session.note_name(ino, &inode, parent, &name)?;
                 let place = Place { parent, name, path };
                 return Ok(Some(File { ino, inode, place }));
             }
@@ -131,23 +125,25 @@ impl Session {
             levels: Vec::new(),
         };
         match self.find(path)? {
-            Some(found) if found.inode.is_dir() => walk.enter(found.ino, path.clone()),
-            found => walk.single = found.filter(|found| is_recording(&found.inode)),
+            Some(found) if found.inode.is_dir() => walk.enter(found.ino, path.clone())?,
+            Some(found) if found.inode.is_file() && self.files.holds_recordings(found.place.parent)? => {
+                walk.single = Some(found)
+            }
+            _ => {}
         }
         Ok(walk)
     }
 
-    /// The archived copies at or below the path, including unfinished uploads.
-    pub(super) fn copies(&self, selected: &[u8]) -> impl Iterator<Item = Result<Listed>> {
-        let endings: &[&[u8]] = if selected.is_empty() { &[b""] } else { &[b"\0", b"/"] };
-        let prefixes = Vec::from_iter(endings.iter().map(|ending| [COPIES, selected, ending].concat()));
-        let records = prefixes.into_iter().flat_map(|prefix| self.records(&prefix));
-        records.map(|record| {
-            let (key, value) = record?;
-            let (path, hash) = split_copy_key(&key)?;
-            let copy = ArchivedCopy::decode(value).context("the record of an archived copy is corrupt")?;
-            Ok(Listed { key, path, hash, copy })
-        })
+    /// The verified copy of the file's current content. If an archive is configured, only a copy there counts.
+    pub(super) fn archived(&self, file: &holdfast_recordings::File) -> Result<Option<Listed>> {
+        let mut copies = catalog::owned(self, file)?;
+        copies.retain(|listed| Some(listed.hash) == file.seal && listed.copy.verified_unix_ms > 0);
+        if !copies.is_empty()
+            && let Some(archive) = self.configured_archive()?
+        {
+            copies.retain(|listed| holds(&archive, &listed.copy));
+        }
+        Ok(copies.into_iter().max_by_key(Listed::is_intact))
     }
 
     /// The version's inode and the path under which it is shown, if it is selected.
@@ -176,7 +172,7 @@ impl Session {
         let mut read = || -> Result<()> {
             if let Some(wav) = self.wav(ino, inode)? {
                 item.duration_ms = wav.duration_ms;
-                item.needs_repair = wav.patches.is_ok_and(|patches| !patches.is_empty());
+                item.needs_repair = !wav.patches.is_ok_and(|patches| patches.is_empty());
             }
             if verify && let Some(seal) = inode.seal {
                 item.matches_seal = Some(self.hash(ino, inode.size, &[])?.0 == seal);
@@ -196,12 +192,11 @@ impl Session {
 
     pub(super) fn describe(&self, file: &File, verify: bool) -> Result<Item> {
         let mut item = self.describe_content(file.ino, &file.inode, verify)?;
-        let url = self.settings().archive.map(|archive| archive.location.url());
-        item.archived = (self.archived(file.ino, &file.inode, url.as_deref())?).map(|(_, copy)| copy);
+        item.archived = self.archived(&self.as_file(file, true))?.map(|listed| listed.copy);
         item.path = file.place.path.clone();
         item.set_state(if self.files.is_written(file.ino) {
             State::Open
-        } else if item.archived.is_some() {
+        } else if item.archived.as_ref().is_some_and(|copy| !copy.missing) {
             State::Archived
         } else if item.interrupted_by.is_some() && item.repair.is_none() {
             State::Interrupted
@@ -213,8 +208,10 @@ impl Session {
     }
 
     pub(super) fn describe_version(&self, version: &Version, inode: &Inode, path: Bytes, verify: bool) -> Result<Item> {
+        let has_file = self.find(&path)?.is_some_and(|file| file.inode.btime == inode.btime);
         Ok(Item {
             path,
+            deleted: !has_file,
             state: State::Kept.into(),
             id: version_id(version),
             kept_because: version.reason.name().to_owned(),
@@ -230,6 +227,7 @@ pub(super) fn describe_copy(Listed { path, hash, copy, .. }: &Listed) -> Item {
         path: path.clone(),
         state: State::Archived.into(),
         id: copy_id(hash),
+        deleted: copy.left_to_user,
         attributes: copy.attributes,
         duration_ms: copy.duration_ms,
         seal: Bytes::copy_from_slice(hash),

@@ -1,43 +1,50 @@
 //! Looks after the recordings on the active node: notes interruptions, repairs headers, expires versions and archives.
 //!
+//! The crate `holdfast-recordings` decides what is uploaded and deleted. This module schedules that work.
+//!
 //! Whatever must survive a failover is in the replicated metadata (`records`). The lists of pending work are in memory,
 //! and a scan of the inodes rebuilds them. Nothing here uses the daemon's own mount, which could deadlock it.
 
 mod archiver;
-mod backlog;
 mod header;
 mod inventory;
-mod objects;
+mod preview;
 mod purge;
 mod records;
 mod renames;
 mod service;
 mod upkeep;
-mod wav;
+mod volume;
 
+pub(crate) use preview::preview;
 pub(crate) use service::RecordingsService;
 
+use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use holdfast_config::recordings::Recordings as Settings;
+use bytes::Bytes;
+use holdfast_config::recordings::{Archive, Recordings as Settings};
 use holdfast_fuse_mount::recordings::{RecordingRules, Recordings};
 use holdfast_proto::control::{Notice, RecordingsStatus};
 use holdfast_proto::recordings::Interruption;
+use holdfast_recordings::backlog::Backlog;
 use holdfast_replicator::Handle;
 use holdfast_replicator::clock::{boottime_ms, unix_ms};
 use holdfast_replicator::roles::{Reign, Role};
 use holdfast_replicator::view::View;
+use holdfast_storage::types::Ino;
 use tokio::sync::watch;
 
 use crate::live::Live;
 use crate::report::catalog;
 use crate::shared::{MountKind, Shared};
 use crate::{background, words};
-use backlog::Backlog;
 
 /// A recording that has waited this long for the archive is a problem.
 const BACKLOG_AGE_MS_MAX: u64 = 3_600_000;
+/// A shorter outage of the archive is not reported.
+const OUTAGE_MS: u64 = 6000;
 /// A version that could not be kept is reported for this long, or until `holdfast clear`.
 const NOT_KEPT_MS: u64 = 24 * 3_600_000;
 
@@ -59,6 +66,13 @@ struct Session {
     unscanned_below: AtomicU64,
     /// Held from reading a record until its change is sequenced.
     editing: Mutex<()>,
+    /// A purge or a reindex holds this alone. All other work on archived copies shares it.
+    catalog: tokio::sync::RwLock<()>,
+    attaching: tokio::sync::Mutex<()>,
+    /// A directory and a name for each recording that has or had several names.
+    links: Mutex<HashMap<Ino, (Ino, Bytes)>>,
+    /// The keys of the copies that were found missing.
+    missing: Mutex<BTreeSet<Bytes>>,
     backlog: Mutex<Backlog>,
     report: Mutex<Report>,
     ended: watch::Sender<bool>,
@@ -71,8 +85,11 @@ struct Report {
     kept_bytes: u64,
     backlog_age_ms: u64,
     is_scan_done: bool,
+    protected_files: u64,
+    reindex_failure: Option<String>,
     /// Each with its message and its wall time.
     not_kept: Option<(String, u64)>,
+    outage: Option<(String, u64)>,
     expiry_failure: Option<(String, u64)>,
 }
 
@@ -123,6 +140,11 @@ pub(crate) fn rules(settings: &Settings) -> RecordingRules {
     }
 }
 
+fn protected(files: u64, archive: &Archive) -> String {
+    let (files, mixed) = (words::count(files, "file"), archive.mixed_directories().join(", "));
+    format!("archive.delete_after_s does not delete {files} in {mixed}, where the PBX also keeps prompts and logos")
+}
+
 /// The current session, if this node is active.
 #[derive(Default)]
 pub(crate) struct Sessions(Mutex<Option<Arc<Session>>>);
@@ -170,6 +192,10 @@ impl Sessions {
             began_ms: boottime_ms(),
             unscanned_below: AtomicU64::new(u64::MAX),
             editing: Mutex::default(),
+            catalog: tokio::sync::RwLock::default(),
+            attaching: tokio::sync::Mutex::default(),
+            links: Mutex::default(),
+            missing: Mutex::default(),
             backlog: Mutex::default(),
             report: Mutex::default(),
             ended: watch::channel(false).0,
@@ -208,11 +234,12 @@ impl Sessions {
                 what,
                 advice: advice.to_owned(),
                 since_unix_ms,
-                serious: true,
+                serious: ![catalog::ARCHIVE_MIXED_DIRECTORY, catalog::ARCHIVE_NOT_INDEXED].contains(&id),
                 ..Notice::default()
             });
         };
-        if let Some((why, since)) = upload_failure.or(report.expiry_failure) {
+        let outage = report.outage.filter(|(_, since)| unix_ms() > since + OUTAGE_MS);
+        if let Some((why, since)) = outage.or(upload_failure).or(report.expiry_failure) {
             let advice = "Check the archive and the settings in [archive]. The recordings stay on the cluster, and the \
                           daemon keeps retrying.";
             alarm(
@@ -226,6 +253,36 @@ impl Sessions {
             let what = format!("the archive lacks {files}, the oldest for {}", words::duration(age));
             let advice = "If the backlog does not shrink, raise archive.mib_s or check the network to the archive.";
             alarm(catalog::ARCHIVE_BACKLOG, what, advice, 0);
+        }
+        let missing = lock(&session.missing);
+        if let Some(path) = missing.first().and_then(holdfast_recordings::catalog::path_in) {
+            let (files, path) = (
+                words::count(missing.len() as u64, "recording"),
+                crate::escape::escape(path),
+            );
+            let what = format!("the archived copy of {files} is missing or corrupt, such as {path}");
+            let advice = "Files that are still on the cluster are uploaded again. For the others, put the objects back \
+                          and run `holdfast recordings verify --archive --all`, or purge them.";
+            alarm(catalog::ARCHIVE_COPY_MISSING, what, advice, 0);
+        }
+        drop(missing);
+        if let Some(archive) = session.settings().archive.filter(|_| report.protected_files > 0) {
+            let advice = "To delete the recordings there, name them with patterns in archive.delete_include.";
+            alarm(
+                catalog::ARCHIVE_MIXED_DIRECTORY,
+                protected(report.protected_files, &archive),
+                advice,
+                0,
+            );
+        }
+        if let Some(why) = report.reindex_failure {
+            let what = format!("the archive may have recordings that the cluster does not list: {why}");
+            alarm(
+                catalog::ARCHIVE_NOT_INDEXED,
+                what,
+                "Fix the cause, then run `holdfast recordings reindex`.",
+                0,
+            );
         }
         let is_recent = |at: u64| unix_ms() < at + NOT_KEPT_MS && !shared.orders.is_cleared(at);
         if let Some((why, at)) = report.not_kept.filter(|(_, at)| is_recent(*at)) {

@@ -3,7 +3,8 @@
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use holdfast_fuse_mount::recordings::is_recording;
-use holdfast_proto::recordings::{ArchivedCopy, Attributes, FileRecord, Patch};
+use holdfast_proto::recordings::{Attributes, FileRecord, Patch};
+use holdfast_recordings::{Hash, PIECE, catalog, wav};
 use holdfast_replicator::api::Wait;
 use holdfast_storage::meta::Meta as _;
 use holdfast_storage::meta::key::{self, Key};
@@ -16,45 +17,8 @@ use prost::Message;
 
 use super::{Session, lock};
 
-/// Followed by the path, a NUL and the hash. The value is an `ArchivedCopy`.
-pub(super) const COPIES: &[u8] = b"mrec/copy/";
-/// Followed by the time of the verification and the inode. The value is empty.
-pub(super) const DUE: &[u8] = b"mrec/due/";
-
-/// The bytes that are read at once.
-pub(super) const PIECE: usize = 1 << 20;
 /// The keys that are read at once.
 pub(super) const PAGE: usize = 256;
-
-pub(super) type Hash = [u8; 32];
-
-pub(super) fn hex(hash: &Hash) -> String {
-    blake3::Hash::from_bytes(*hash).to_hex().to_string()
-}
-
-pub(super) fn copy_key(path: &[u8], hash: &Hash) -> Key {
-    [COPIES, path, &[0], hash].concat().into()
-}
-
-/// The path and the hash in the key of an archived copy.
-pub(super) fn split_copy_key(key: &Key) -> Result<(Bytes, Hash)> {
-    ensure!(key.len() > COPIES.len() + 33, "the key of an archived copy is corrupt");
-    let hash = key[key.len() - 32..].try_into()?;
-    Ok((key.slice(COPIES.len()..key.len() - 33), hash))
-}
-
-pub(super) fn due_key(verified_unix_ms: u64, ino: Ino) -> Key {
-    [DUE, &verified_unix_ms.to_be_bytes(), &ino.0.to_be_bytes()]
-        .concat()
-        .into()
-}
-
-pub(super) fn split_due_key(key: &[u8]) -> Result<(u64, Ino)> {
-    let tail = &key[DUE.len()..];
-    ensure!(tail.len() == 16, "the key of a pending deletion is corrupt");
-    let number = |bytes: &[u8]| bytes.try_into().map(u64::from_be_bytes);
-    Ok((number(&tail[..8])?, Ino(number(&tail[8..])?)))
-}
 
 /// The least key after this one.
 pub(super) fn after(key: &[u8]) -> Key {
@@ -170,18 +134,8 @@ impl Session {
         Ok(value.map(|value| Inode::decode(&value)).transpose()?)
     }
 
-    /// The inode, if it is a recording on the mount and not a kept version.
-    pub(super) fn recording(&self, ino: Ino) -> Result<Option<Inode>> {
-        let Some(inode) = self.inode(ino)?.filter(is_recording) else {
-            return Ok(None);
-        };
-        let is_version = self.kept()?.is_some_and(|kept| kept.directory == inode.parent);
-        Ok((!is_version).then_some(inode))
-    }
-
     pub(super) fn record(&self, ino: Ino) -> Result<FileRecord> {
-        let value = self.value(&file_key(ino))?.unwrap_or_default();
-        FileRecord::decode(value).with_context(|| format!("the record of inode {ino} is corrupt"))
+        Ok(catalog::record(self, ino.0)?)
     }
 
     /// The file's record, without what was true only of an earlier content.
@@ -191,50 +145,14 @@ impl Session {
             return Ok(record);
         }
         let is_unscanned = ino.0 < self.unscanned_below.load(std::sync::atomic::Ordering::Relaxed);
-        let is_interrupted = is_unscanned && inode.seal.is_none() && !self.files.is_written(ino);
+        // A file that was created in another class is not sealed when it is closed.
+        let is_interrupted = is_unscanned && is_recording(inode) && inode.seal.is_none() && !self.files.is_written(ino);
         Ok(FileRecord {
             copies: record.copies,
+            opened_unix_ms: record.opened_unix_ms,
             interrupted_by: is_interrupted.then(|| self.takeover.clone()),
             ..FileRecord::default()
         })
-    }
-
-    pub(super) fn copy(&self, key: &Key) -> Result<Option<ArchivedCopy>> {
-        let copy = self.value(key)?.map(ArchivedCopy::decode).transpose();
-        copy.context("the record of an archived copy is corrupt")
-    }
-
-    /// The verified copy of the file's current content. With a `url`, only a copy in that archive counts.
-    pub(super) fn archived(&self, ino: Ino, inode: &Inode, url: Option<&str>) -> Result<Option<(Key, ArchivedCopy)>> {
-        let Some(seal) = &inode.seal else { return Ok(None) };
-        for key in self.record(ino)?.copies.into_iter().filter(|key| key.ends_with(seal)) {
-            if let Some(copy) = self.copy(&key)?
-                && copy.verified_unix_ms > 0
-                && url.is_none_or(|url| copy.url == url)
-            {
-                return Ok(Some((key, copy)));
-            }
-        }
-        Ok(None)
-    }
-
-    /// The steps that list the file's archived copies under this path. Hold `editing` until they are carried out.
-    pub(super) fn move_copies(&self, ino: Ino, path: &[u8]) -> Result<Vec<Step>> {
-        let (mut record, mut steps) = (self.record(ino)?, Vec::new());
-        for key in &mut record.copies {
-            let moved = copy_key(path, &split_copy_key(key)?.1);
-            // A copy that is listed there already must not be forgotten, or a purge would miss its object.
-            if self.value(&moved)?.is_none()
-                && let Some(copy) = self.copy(key)?
-            {
-                steps.extend([delete(key.clone()), put(moved.clone(), &copy)]);
-                *key = moved;
-            }
-        }
-        if !steps.is_empty() {
-            steps.push(put(file_key(ino), &record));
-        }
-        Ok(steps)
     }
 
     pub(super) fn read(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes> {
@@ -250,7 +168,7 @@ impl Session {
             plain.update(&piece);
             if !patches.is_empty() {
                 let mut piece = piece.to_vec();
-                super::wav::apply(patches, offset, &mut piece);
+                wav::apply(patches, offset, &mut piece);
                 patched.update(&piece);
             }
         }

@@ -2,20 +2,23 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use holdfast_proto::recordings::recordings_server::Recordings;
-use holdfast_proto::recordings::{FetchRequest, Item, ListRequest, Piece, PurgeRequest, RepairRequest};
+use holdfast_proto::recordings::{
+    FetchRequest, Item, ListRequest, Piece, PurgeRequest, ReindexRequest, Reindexed, RepairRequest,
+};
+use holdfast_recordings::archive::Archive;
+use holdfast_recordings::catalog::{self, Listed};
+use holdfast_recordings::{PIECE, store};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::header::Outcome;
 use super::inventory::{Births, copy_id, describe_copy, version_id};
-use super::objects::{self, Objects};
-use super::records::PIECE;
-use super::{Session, purge};
+use super::{Session, lock, purge};
 use crate::shared::Shared;
 
 pub(crate) struct RecordingsService(pub(crate) Arc<Shared>);
@@ -26,13 +29,13 @@ async fn send<T>(sender: &mpsc::Sender<T>, message: T) -> Result<()> {
     sender.send(message).await.map_err(|_| anyhow!("the command has ended"))
 }
 
-pub(super) struct Output {
+struct Output {
     sender: mpsc::Sender<Item>,
     count: u64,
 }
 
 impl Output {
-    pub(super) async fn send(&mut self, item: Item) -> Result<()> {
+    async fn send(&mut self, item: Item) -> Result<()> {
         self.count += 1;
         send(&self.sender, item).await
     }
@@ -44,7 +47,7 @@ impl Output {
         }
         let failure = match session.find(path)? {
             Some(found) if found.inode.is_dir() => return Ok(()),
-            Some(_) => "it is not a file in the class recordings; see `holdfast classes`",
+            Some(_) => "it is not a file in a directory of the class recordings; see `holdfast classes`",
             None => "there is no such recording",
         };
         let item = Item {
@@ -56,28 +59,19 @@ impl Output {
     }
 }
 
-/// Opens the archive when it is first needed.
-#[derive(Default)]
-pub(super) struct LazyObjects(Option<Objects>);
-
-impl LazyObjects {
-    pub(super) async fn get(&mut self, session: &Session) -> Result<&Objects> {
-        let objects = match self.0.take() {
-            Some(objects) => objects,
-            None => {
-                let archive = session.settings().archive;
-                Objects::open(&archive.context("it is in an archive, but [archive] is not configured")?).await?
-            }
-        };
-        Ok(self.0.insert(objects))
-    }
-
-    async fn verify(&mut self, session: &Session, item: &mut Item) {
-        let Some(copy) = &item.archived else { return };
-        match async { self.get(session).await?.hash(&copy.object).await }.await {
-            Ok(found) => item.archive_matches = Some(found.is_some_and(|hash| item.seal == hash[..])),
-            Err(error) => item.failure = format!("cannot read the archived copy: {error:#}"),
-        }
+/// Downloads a copy and compares it. `archive` is opened when it is first needed.
+async fn verify(session: &Session, archive: &mut Option<Result<Archive>>, listed: &Listed, item: &mut Item) {
+    let opened = match archive {
+        Some(opened) => opened,
+        None => archive.insert(session.attach(false).await),
+    };
+    let outcome = match opened {
+        Ok(archive) => session.audit(archive, listed, true).await,
+        Err(error) => Err(anyhow!("{error:#}")),
+    };
+    match outcome {
+        Ok(matches) => item.archive_matches = Some(matches),
+        Err(error) => item.failure = format!("cannot read the archived copy: {error:#}"),
     }
 }
 
@@ -89,7 +83,7 @@ impl RecordingsService {
     ) -> Result<Response<Answers<T>>, Status> {
         let session = self.0.recordings.current();
         let session = session.ok_or_else(|| Status::failed_precondition("this node is not active"))?;
-        let (sender, receiver) = mpsc::channel(4);
+        let (sender, receiver) = mpsc::channel(32);
         let (done, outcome) = oneshot::channel();
         session.spawn("hf-rec-command", |session| async move {
             let _ = done.send(work(session, sender).await);
@@ -112,6 +106,7 @@ impl Recordings for RecordingsService {
     type ListStream = Answers<Item>;
     type RepairStream = Answers<Item>;
     type PurgeStream = Answers<Item>;
+    type ReindexStream = Answers<Reindexed>;
     type FetchStream = Answers<Piece>;
 
     async fn list(&self, request: Request<ListRequest>) -> Result<Response<Answers<Item>>, Status> {
@@ -141,12 +136,26 @@ impl Recordings for RecordingsService {
     async fn purge(&self, request: Request<PurgeRequest>) -> Result<Response<Answers<Item>>, Status> {
         let request = request.into_inner();
         self.answer(move |session, sender| async move {
-            let mut out = Output { sender, count: 0 };
-            for path in &request.paths {
-                purge::purge(&session, path, request.dry_run, &mut out).await?;
-                out.end_path(&session, path).await?;
+            for item in purge::purge(&session, &request).await? {
+                send(&sender, item).await?;
             }
             Ok(())
+        })
+    }
+
+    async fn reindex(&self, request: Request<ReindexRequest>) -> Result<Response<Answers<Reindexed>>, Status> {
+        let is_replaced = request.into_inner().new_archive;
+        self.answer(move |session, sender| async move {
+            let _exclusive = session.catalog.write().await;
+            let (added, failures) = session.attach(is_replaced).await?.reindex(&*session).await?;
+            let failures = Vec::from_iter(
+                failures
+                    .iter()
+                    .take(100)
+                    .map(|(name, error)| format!("{name}: {error}")),
+            );
+            lock(&session.report).reindex_failure = failures.first().cloned();
+            send(&sender, Reindexed { added, failures }).await
         })
     }
 
@@ -163,28 +172,31 @@ impl Recordings for RecordingsService {
 }
 
 async fn list(session: &Session, request: &ListRequest, path: &Bytes, out: &mut Output) -> Result<()> {
-    let (mut objects, mut births) = (LazyObjects::default(), Births::new());
+    let (mut archive, mut births) = (None, Births::new());
     let mut walk = session.walk(path)?;
     while let Some(file) = walk.next()? {
         let mut item = session.describe(&file, request.verify)?;
-        if request.verify_archive {
-            objects.verify(session, &mut item).await;
+        if request.verify_archive
+            && let Some(listed) = session.archived(&session.as_file(&file, true))?
+        {
+            verify(session, &mut archive, &listed, &mut item).await;
         }
         if file.place.path == path {
             births.insert(file.inode.btime, path.clone());
         }
         out.send(item).await?;
     }
-    for listed in session.copies(path) {
-        let listed = listed?;
-        let is_listed = match session.find(&listed.path)? {
-            Some(file) => request.earlier && file.inode.seal != Some(listed.hash),
-            None => true,
-        };
-        if is_listed && listed.copy.verified_unix_ms > 0 {
+    let (configured, mut copies) = (session.configured_archive()?, catalog::within(session, path).peekable());
+    while let Some(first) = copies.next() {
+        let mut same_path = vec![first?];
+        while let Some(next) = copies.next_if(|next| next.as_ref().is_ok_and(|next| next.path == same_path[0].path)) {
+            same_path.push(next?);
+        }
+        let seal = session.find(&same_path[0].path)?.map(|file| file.inode.seal);
+        for listed in catalog::shown(same_path, seal, configured.as_ref(), request.earlier) {
             let mut item = describe_copy(&listed);
             if request.verify_archive {
-                objects.verify(session, &mut item).await;
+                verify(session, &mut archive, &listed, &mut item).await;
             }
             out.send(item).await?;
         }
@@ -243,32 +255,40 @@ async fn fetch_version(session: &Session, request: &FetchRequest, sender: &mpsc:
 }
 
 async fn fetch_copy(session: &Session, request: &FetchRequest, sender: &mpsc::Sender<Piece>) -> Result<()> {
-    let mut lazy = LazyObjects::default();
-    for listed in session.copies(&request.path) {
-        let listed = listed?;
-        if listed.path != request.path || copy_id(&listed.hash) != request.id {
-            continue;
+    let mut failure = None;
+    for listed in catalog::at(session, &request.path)?
+        .iter()
+        .filter(|listed| copy_id(&listed.hash) == request.id)
+    {
+        let object = &listed.copy.object;
+        let origins = session.origins(&listed.copy)?.into_iter().map(|(_, settings)| settings);
+        // The hash shows whether the content is right, so any archive will do, even one without its marker.
+        for settings in session.settings().archive.into_iter().chain(origins) {
+            match async { store::open(&settings)?.read_labelled(object, &listed.hash).await }.await {
+                Ok(Some(pieces)) => return send_copy(pieces, listed, sender).await,
+                Ok(None) => {
+                    let (url, origin) = (settings.location.url(), &listed.copy.url);
+                    failure.get_or_insert(anyhow!("{object} is not in {url}; it was uploaded to {origin}"))
+                }
+                Err(error) => failure.get_or_insert(error.into()),
+            };
         }
-        let (objects, object) = (lazy.get(session).await?, &listed.copy.object);
-        let Some(mut pieces) = objects.read(object).await? else {
-            bail!(
-                "{object} is not in {}; it was uploaded to {}",
-                objects.url,
-                listed.copy.url
-            );
-        };
-        let mut hasher = blake3::Hasher::new();
-        while let Some(data) = objects::next(&mut pieces).await? {
-            hasher.update(&data);
-            for data in data.chunks(PIECE).map(|part| data.slice_ref(part)) {
-                send(sender, Piece { data }).await?;
-            }
-        }
-        ensure!(
-            hasher.finalize() == listed.hash,
-            "the archived copy {object} is corrupt: it does not match its hash"
-        );
-        return Ok(());
     }
-    bail!("the archived copy has been purged")
+    Err(failure.context("the archived copy has been purged, or [archive] is not configured")?)
+}
+
+async fn send_copy(mut pieces: store::Pieces<'_>, listed: &Listed, sender: &mpsc::Sender<Piece>) -> Result<()> {
+    let mut hasher = blake3::Hasher::new();
+    while let Some(data) = pieces.next().await.transpose()? {
+        hasher.update(&data);
+        for data in data.chunks(PIECE).map(|part| data.slice_ref(part)) {
+            send(sender, Piece { data }).await?;
+        }
+    }
+    let object = &listed.copy.object;
+    ensure!(
+        hasher.finalize() == listed.hash,
+        "the archived copy {object} is corrupt: it does not match its hash"
+    );
+    Ok(())
 }

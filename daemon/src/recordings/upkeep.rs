@@ -8,13 +8,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use holdfast_config::recordings::Recordings as Settings;
 use holdfast_fuse_mount::recordings::{Changed, is_recording};
+use holdfast_proto::recordings::ArchivedCopy;
+use holdfast_recordings::{Volume as _, archive, catalog, retention};
 use holdfast_replicator::api::Wait;
 use holdfast_replicator::clock::{boottime_ms, unix_ms};
 use holdfast_storage::meta::Meta as _;
+use holdfast_storage::meta::class::Class;
 use holdfast_storage::meta::key::{self, Key};
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::meta::recordings::{FILES, VERSIONS, Version, file_key};
@@ -35,7 +38,9 @@ const SCAN_EVERY_MS: u64 = 24 * 3_600_000;
 const SCAN_STEP: u64 = 1024;
 /// How long a closed file may take to get its seal before it counts as having none.
 const SEAL_MS: u64 = 3000;
-const RETRY_MS: u64 = 10_000;
+const RETRY_MS: u64 = 3000;
+/// The release af2807b queued its deletions under this prefix. A scan removes those keys.
+const DUE: &[u8] = b"mrec/due/";
 /// A PBX that is killed before a failover leaves sealed files with wrong headers. This is how far back they are sought.
 const BEFORE_TAKEOVER_S: i64 = 300;
 /// The most files that wait in `Upkeep::later`. A later scan finds the others.
@@ -78,8 +83,11 @@ struct Upkeep {
     /// When the disks were last seen to have room.
     had_room_ms: u64,
     later: BTreeMap<Ino, (u64, Cause)>,
-    /// The directories that have a new path, each with the cookie after which its files are still to be looked at.
-    renamed: Vec<(Ino, u64)>,
+    /// The directories whose files are to be looked at, each with the cookie from which to go on.
+    directories: Vec<(Ino, u64, Cause)>,
+    /// The identity of the archive that was used last. It is empty if there has never been one.
+    archive_id: String,
+    missing_from: Key,
     renames: Renames,
 }
 
@@ -92,7 +100,9 @@ pub(super) async fn run(session: Arc<Session>) {
         has_dropped: false,
         had_room_ms: boottime_ms(),
         later: BTreeMap::new(),
-        renamed: Vec::new(),
+        directories: Vec::new(),
+        archive_id: String::new(),
+        missing_from: Key::new(),
         renames: Renames::default(),
     };
     let mut last_error = String::new();
@@ -114,10 +124,18 @@ impl Upkeep {
         let settings = self.session.settings();
         self.session.files.set_rules(super::rules(&settings));
         let before = std::mem::replace(&mut self.settings, settings);
-        let is_new_archive = before.archive != self.settings.archive;
+        let mut is_new_archive = before.archive != self.settings.archive;
+        if let Ok(Some(current)) = archive::current(&*self.session) {
+            let last_id = std::mem::replace(&mut self.archive_id, current.id);
+            is_new_archive |= !last_id.is_empty() && last_id != self.archive_id;
+        }
         if is_new_archive {
             lock(&self.session.backlog).clear();
-            lock(&self.session.report).expiry_failure = None;
+            lock(&self.session.missing).clear();
+            let mut report = lock(&self.session.report);
+            (report.outage, report.expiry_failure, report.reindex_failure) = (None, None, None);
+            (report.protected_files, report.is_scan_done) = (0, false);
+            drop(report);
             self.archiver = self.settings.archive.clone().map(|archive| {
                 let (running, stopped) = oneshot::channel();
                 (self.session).spawn("hf-archive", move |session| archiver::run(session, archive, stopped));
@@ -132,12 +150,15 @@ impl Upkeep {
     fn tick(&mut self) -> Result<()> {
         self.take_changes();
         self.look_again();
-        let outcome = (self.expire_versions().and(self.scan())).and(self.follow_renamed_directories());
+        let outcome = (self.expire_versions().and(self.scan())).and(self.walk_directories());
+        let outcome = outcome.and(self.take_used()).and(self.review_missing());
         let outcome = outcome.and(self.renames.apply(&self.session));
         let age_ms = lock(&self.session.backlog).age_ms(boottime_ms());
         let mut report = lock(&self.session.report);
         report.backlog_age_ms = age_ms;
-        report.is_scan_done = matches!(self.scan, Scan::Done { .. } | Scan::Records(_)) && self.later.is_empty();
+        report.is_scan_done = matches!(self.scan, Scan::Done { .. } | Scan::Records(_))
+            && self.later.is_empty()
+            && self.directories.is_empty();
         outcome
     }
 
@@ -155,38 +176,109 @@ impl Upkeep {
         for changed in changes.files {
             match changed {
                 Changed::Name(..) if !follows_renames => {}
+                Changed::File(ino) if self.session.inode(ino).is_ok_and(|it| it.is_some_and(|it| it.is_dir())) => {
+                    self.directories.push((ino, 0, Cause::Change));
+                }
                 Changed::File(ino) => self.look(ino, Cause::Change),
-                Changed::Name(parent, name) => match self.session.handle.store().lookup(parent, &name) {
-                    Ok((ino, inode)) if inode.is_dir() => self.renamed.push((ino, 0)),
-                    Ok((ino, _)) => self.look_at_renamed(ino),
-                    // The name has gone again.
-                    Err(_) => {}
-                },
-            }
-        }
-    }
-
-    fn look_at_renamed(&mut self, ino: Ino) {
-        if let Err(error) = self.renames.note(&self.session, ino) {
-            tracing::debug!(%ino, "cannot follow the rename of a recording: {error:#}");
-        }
-        self.look(ino, Cause::Change);
-    }
-
-    /// Looks at the files below renamed directories, whose versions and copies are listed under their old paths.
-    fn follow_renamed_directories(&mut self) -> Result<()> {
-        let until_ms = boottime_ms() + WORK_MS;
-        while boottime_ms() < until_ms
-            && let Some((directory, after)) = self.renamed.pop()
-        {
-            let page = self.session.handle.store().readdir(directory, after, PAGE)?;
-            self.renamed.extend(page.last().map(|(last, _)| (directory, *last)));
-            for (_, child) in page {
-                match child.kind {
-                    libc::S_IFDIR => self.renamed.push((child.ino, 0)),
-                    _ => self.look_at_renamed(child.ino),
+                Changed::Name(parent, name) => {
+                    // The name may have gone again.
+                    if let Ok((ino, _)) = self.session.handle.store().lookup(parent, &name) {
+                        self.has_dropped |= self.look_at_name(ino, parent, &name, Cause::Change).is_err();
+                    }
                 }
             }
+        }
+    }
+
+    /// Records the use of archived files, and looks at closed recordings that the mount does not seal.
+    fn take_used(&mut self) -> Result<()> {
+        let session = Arc::clone(&self.session);
+        // The lock keeps a file from being deleted while neither the mount nor its record shows the use.
+        let editing = lock(&session.editing);
+        let used = session
+            .files
+            .take_used(!self.archive_id.is_empty() || self.settings.archive.is_some());
+        let note = |inos: &[Ino]| retention::note_use(&*session, inos.iter().map(|ino| ino.0));
+        used.chunks(PAGE)
+            .try_for_each(note)
+            .inspect_err(|_| session.files.return_used(&used))?;
+        drop(editing);
+        for ino in used {
+            let is_unsealed = session
+                .recording(ino)?
+                .is_some_and(|it| it.seal.is_none() && !is_recording(&it));
+            if is_unsealed && !self.later.contains_key(&ino) {
+                self.look(ino, Cause::Change);
+            }
+        }
+        Ok(())
+    }
+
+    fn look_at_name(&mut self, ino: Ino, parent: Ino, name: &[u8], cause: Cause) -> Result<()> {
+        let Some(inode) = self.session.inode(ino)? else {
+            return Ok(());
+        };
+        if inode.is_dir() {
+            // A scan starts from every directory that was given the class `recordings`.
+            self.directories
+                .extend((cause != Cause::Scan || !inode.own_class).then_some((ino, 0, cause)));
+            return Ok(());
+        }
+        self.session.note_name(ino, &inode, parent, name)?;
+        if cause != Cause::Scan {
+            self.renames.note(&self.session, ino)?;
+        }
+        // The scan of the inodes finds the files that were created as recordings.
+        if cause != Cause::Scan || !is_recording(&inode) || inode.parent != parent {
+            self.look(ino, cause);
+        }
+        Ok(())
+    }
+
+    fn walk_directories(&mut self) -> Result<()> {
+        let until_ms = boottime_ms() + WORK_MS;
+        while boottime_ms() < until_ms
+            && let Some((directory, after, cause)) = self.directories.pop()
+        {
+            let page = self.session.handle.store().readdir(directory, after, PAGE)?;
+            self.directories
+                .extend(page.last().map(|(last, _)| (directory, *last, cause)));
+            for (_, child) in page {
+                self.has_dropped |= self.look_at_name(child.ino, directory, &child.name, cause).is_err();
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops reporting copies that have been repaired or purged. A tick checks one page of them.
+    fn review_missing(&mut self) -> Result<()> {
+        let session = &*self.session;
+        let keys = Vec::from_iter(
+            lock(&session.missing)
+                .range(self.missing_from.clone()..)
+                .take(PAGE)
+                .cloned(),
+        );
+        self.missing_from = keys.get(PAGE - 1).cloned().unwrap_or_default();
+        for key in keys {
+            let is_needed =
+                |copy: &ArchivedCopy| !copy.left_to_user || ["", &self.archive_id].contains(&&*copy.archive);
+            if !catalog::get(session, &key)?.is_some_and(|listed| listed.copy.missing && is_needed(&listed.copy)) {
+                lock(&session.missing).remove(&key);
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists the file's archived copies under its current path.
+    fn follow_rename(&self, ino: Ino) -> Result<()> {
+        let session = &*self.session;
+        if !session.record(ino)?.copies.is_empty()
+            && let Some(file) = session.file(ino.0)?
+        {
+            let _shared = session.catalog.try_read()?;
+            let _claim = archiver::Claim::try_new(session, ino.0).context("its archived copy is in use")?;
+            catalog::follow(session, &file)?;
         }
         Ok(())
     }
@@ -216,7 +308,7 @@ impl Upkeep {
         if self.later.get(&ino).is_some_and(|(_, cause)| *cause == Cause::Settled) {
             return;
         }
-        if let Err(error) = self.try_look(ino, cause) {
+        if let Err(error) = self.follow_rename(ino).and(self.try_look(ino, cause)) {
             tracing::debug!(%ino, "cannot look after a recording; retrying: {error:#}");
             self.defer(ino, boottime_ms() + RETRY_MS, cause);
         }
@@ -252,14 +344,19 @@ impl Upkeep {
             let path = session.files.place_of(ino)?.map(|place| escape(place.path));
             tracing::info!(path, "repaired and sealed an interrupted recording");
         }
-        let Some(archive) = &self.settings.archive else {
+        if self.settings.archive.is_none() {
             return Ok(());
-        };
-        let inode = session.inode(ino)?.unwrap_or(inode);
-        if session.archived(ino, &inode, Some(&archive.location.url()))?.is_none() {
-            lock(&session.backlog).add(ino, inode.size, boottime_ms());
-        } else if cause == Cause::Change {
-            archiver::follow_rename(&session, ino)?;
+        }
+        let is_archived = !session.record(ino)?.copies.is_empty()
+            && match session.file(ino.0)? {
+                // The audit writes the first index entry for a copy of the release af2807b.
+                Some(file) => session.archived(&file)?.is_some_and(|it| {
+                    it.is_intact() && (it.copy.indexed_path == file.path || it.copy.archive.is_empty())
+                }),
+                None => true,
+            };
+        if !is_archived {
+            lock(&session.backlog).add(ino.0, inode.size, boottime_ms());
         }
         Ok(())
     }
@@ -310,6 +407,19 @@ impl Upkeep {
         self.session.unscanned_below.fetch_min(end, Ordering::Relaxed);
         self.has_dropped = false;
         lock(&self.session.backlog).begin_scan();
+        let links = lock(&self.session.links).clone();
+        for (ino, _) in links
+            .into_iter()
+            .filter(|(ino, (parent, name))| !self.session.has_name(*ino, *parent, name))
+        {
+            lock(&self.session.links).remove(&ino);
+        }
+        self.directories.retain(|(.., cause)| *cause != Cause::Scan);
+        if self.settings.archive.is_some() {
+            let roots = self.session.handle.store().class_roots()?.into_iter();
+            let roots = roots.filter(|(_, root)| root.class == Class::Recordings);
+            self.directories.extend(roots.map(|(ino, _)| (ino, 0, Cause::Scan)));
+        }
         // The scan reads only the applied keys, so the newest inodes are looked up one by one.
         let mut ino = end;
         while ino > Ino::ROOT.0
@@ -354,7 +464,12 @@ impl Upkeep {
 
     fn remove_obsolete_records(&self, from: &Key) -> Result<Scan> {
         let page = self.session.page(FILES, from, PAGE)?;
-        let mut steps = Vec::new();
+        let mut steps = Vec::from_iter(
+            self.session
+                .page(DUE, DUE, PAGE)?
+                .into_iter()
+                .map(|(key, _)| delete(key)),
+        );
         for (key, _) in &page {
             let ino = Ino(u64::from_be_bytes(key[FILES.len()..].try_into()?));
             if self.session.inode(ino)?.is_none() {

@@ -112,6 +112,9 @@ problem_ids! {
     // Recordings.
     ARCHIVE_FAILING = "archive-failing",
     ARCHIVE_BACKLOG = "archive-backlog",
+    ARCHIVE_COPY_MISSING = "archive-copy-missing",
+    ARCHIVE_MIXED_DIRECTORY = "archive-mixed-directory",
+    ARCHIVE_NOT_INDEXED = "archive-not-indexed",
     RECORDING_NOT_KEPT = "recording-not-kept",
 
     // Monitoring.

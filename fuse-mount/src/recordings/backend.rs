@@ -53,28 +53,53 @@ impl<B: Backend> Keeping<B> {
         request
     }
 
+    /// Reports new names and classes once they exist, because the daemon looks them up.
+    fn report_when_done(&self, mut request: Request) -> Request {
+        let named = |parent: &Ino, name: &Bytes| Some(Changed::Name(*parent, name.clone()));
+        let changes = match &request.op {
+            Op::SetClass { ino, .. } => [Some(Changed::File(*ino)), None],
+            Op::Link { ino, parent, name } => [Some(Changed::File(*ino)), named(parent, name)],
+            Op::Rename {
+                from,
+                from_name,
+                to,
+                to_name,
+                how,
+                ..
+            } if lock(&self.recordings.rules).report_renames => [
+                named(to, to_name),
+                named(from, from_name).filter(|_| *how == Rename::Exchange),
+            ],
+            _ => return request,
+        };
+        let (recordings, done) = (Arc::clone(&self.recordings), request.done);
+        request.done = Box::new(move |outcome| {
+            changes
+                .into_iter()
+                .flatten()
+                .for_each(|changed| recordings.report(changed));
+            done(outcome);
+        });
+        request
+    }
+
     /// Reports what the daemon must know of the operation. Returns the reason to keep a version, if there may be one.
     fn observe(&self, op: &Op) -> Option<Reason> {
         let recordings = &self.recordings;
         let rules = || *lock(&recordings.rules);
         match op {
-            Op::Seal { ino, .. } | Op::SetClass { ino, .. } => recordings.report(Changed::File(*ino)),
+            Op::Seal { ino, .. } => recordings.report(Changed::File(*ino)),
             Op::Link { ino, parent, name } => {
                 recordings.names.remember(*ino, *parent, name);
-                recordings.report(Changed::File(*ino));
             }
             Op::SetAttr { ino, set } if set.size.is_some() => {
                 recordings.report(Changed::File(*ino));
                 return (set.size == Some(0) && rules().keep_truncated).then_some(Reason::Truncated);
             }
             Op::Unlink { .. } => return rules().keep_deleted.then_some(Reason::Deleted),
-            Op::Rename { to, to_name, how, .. } => {
-                let rules = rules();
-                if rules.report_renames {
-                    recordings.report(Changed::Name(*to, to_name.clone()));
-                }
-                return (*how == Rename::Replace && rules.keep_replaced).then_some(Reason::Replaced);
-            }
+            Op::Rename {
+                how: Rename::Replace, ..
+            } => return rules().keep_replaced.then_some(Reason::Replaced),
             _ => {}
         }
         None
@@ -107,6 +132,7 @@ impl<B: Backend> Backend for Keeping<B> {
         if self.recordings.aliases.is_used() {
             request = self.translate(request);
         }
+        request = self.report_when_done(request);
         match self.observe(&request.op) {
             Some(reason) => keep::submit(&self.recordings, &self.reads, request, reason),
             None => self.inner.submit(request),

@@ -87,7 +87,14 @@ impl Recordings {
             }
             _ => return None,
         };
-        if !is_recording(&inode) || inode.size == 0 || (name.is_some() && inode.nlink > 1) {
+        if !inode.is_file() || inode.nlink == 0 || inode.size == 0 || (name.is_some() && inode.nlink > 1) {
+            return None;
+        }
+        // After `link`, the inode's parent may not be the directory of the name that makes it a recording.
+        let linked = self.names.remembered(&*self.backend, ino).map(|(parent, _)| parent);
+        let directories = name.map_or([Some(inode.parent), linked], |(parent, _)| [Some(parent), None]);
+        let holds = |directory| self.holds_recordings(directory).unwrap_or(is_recording(&inode));
+        if !directories.into_iter().flatten().any(holds) {
             return None;
         }
         let place = match name {

@@ -17,11 +17,12 @@ use crate::opens::Opens;
 use crate::orphans::Orphans;
 use aliases::Aliases;
 use bytes::Bytes;
-use holdfast_replicator::api::{Failure, Request, Wait};
+use holdfast_recordings::Directory;
+use holdfast_replicator::api::{Failure, Request, Scope, Wait};
 use holdfast_storage::meta::class::Class;
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::meta::recordings::{Reason, Version};
-use holdfast_storage::plan::op::{Caller, Op, Reply, Step};
+use holdfast_storage::plan::op::{Caller, Op, Refusal, Reply, Step};
 use holdfast_storage::types::Ino;
 use names::Names;
 use std::collections::HashSet;
@@ -82,6 +83,7 @@ pub struct Recordings {
     changes: Mutex<Changes>,
 }
 
+/// True if the file has the class `recordings`, which it keeps when it is moved. See `Recordings::holds_recordings`.
 pub fn is_recording(inode: &Inode) -> bool {
     inode.is_file() && inode.class == Class::Recordings && inode.nlink > 0
 }
@@ -143,6 +145,43 @@ impl Recordings {
         self.opens.writers_of(self.aliases.in_kernel(ino)) > 0
     }
 
+    /// True while a program has the file open, and afterwards until `take_used` has returned it.
+    pub fn is_in_use(&self, ino: Ino) -> bool {
+        let ino = self.aliases.in_kernel(ino);
+        self.opens.is_open(ino) || self.opens.used().as_ref().is_some_and(|used| used.contains(&ino))
+    }
+
+    /// Returns the files that were opened or closed since the last call, and sets whether to go on collecting them.
+    pub fn take_used(&self, goes_on: bool) -> Vec<Ino> {
+        let used = std::mem::replace(&mut *self.opens.used(), goes_on.then(HashSet::new));
+        used.into_iter()
+            .flatten()
+            .map(|ino| self.aliases.in_store(ino))
+            .collect()
+    }
+
+    /// Hands back files whose use could not be recorded.
+    pub fn return_used(&self, inos: &[Ino]) {
+        let known_as = Vec::from_iter(inos.iter().map(|ino| self.aliases.in_kernel(*ino)));
+        self.opens.used().get_or_insert_default().extend(known_as);
+    }
+
+    /// True if the files that are in this directory now are recordings.
+    pub fn holds_recordings(&self, directory: Ino) -> Result<bool, Failure> {
+        holdfast_recordings::holds_recordings(directory, |ino| match self.backend.getattr(ino) {
+            Ok(inode) if inode.own_class || inode.parent == ino => Ok(Directory::Classified {
+                is_recordings: inode.class == Class::Recordings,
+            }),
+            Err(Failure::Refused(Refusal::NotFound)) => Ok(Directory::Classified { is_recordings: false }),
+            found => Ok(Directory::Below(found?.parent)),
+        })
+    }
+
+    /// The place of a name in a directory. Returns `None` if no path leads to the directory.
+    pub fn place_at(&self, parent: Ino, name: Bytes) -> Result<Option<Place>, Failure> {
+        self.names.place_at(&*self.backend, parent, name)
+    }
+
     /// Finds a name of the file. Returns `None` if it has none below the root.
     pub fn place_of(&self, ino: Ino) -> Result<Option<Place>, Failure> {
         self.names.place_anywhere(&*self.backend, ino)
@@ -176,6 +215,15 @@ impl Recordings {
     pub fn commit(&self, steps: Vec<Step>, wait: Wait) -> Result<Reply, Failure> {
         let deadline_ms = self.backend.now_ms().saturating_add(self.deadline_ms);
         self.submit_and_wait(Op::Steps(steps), wait, deadline_ms)
+    }
+
+    /// Waits until all changes so far are committed.
+    pub fn sync(&self) -> Result<(), Failure> {
+        let (done, outcome) = channel();
+        let deadline_ms = self.backend.now_ms().saturating_add(self.deadline_ms);
+        self.backend
+            .sync(Scope::All, deadline_ms, Box::new(move |result| _ = done.send(result)));
+        outcome.recv().unwrap_or(Err(Failure::Lost))
     }
 
     fn tell_kernel(&self, tell: impl FnOnce(&Kernel) -> std::io::Result<()>) {

@@ -63,12 +63,14 @@ impl Names {
         found.map_or(Ok(None), |(parent, name)| self.place_at(backend, parent, name))
     }
 
-    fn name_of(&self, backend: &dyn Backend, ino: Ino) -> Result<Option<(Ino, Bytes)>, Failure> {
+    pub(super) fn remembered(&self, backend: &dyn Backend, ino: Ino) -> Option<(Ino, Bytes)> {
         let remembered = lock(&self.0).get(&ino).cloned();
-        if let Some((parent, name)) = remembered
-            && backend.lookup(parent, &name).is_ok_and(|(found, _)| found == ino)
-        {
-            return Ok(Some((parent, name)));
+        remembered.filter(|(parent, name)| backend.lookup(*parent, name).is_ok_and(|(found, _)| found == ino))
+    }
+
+    fn name_of(&self, backend: &dyn Backend, ino: Ino) -> Result<Option<(Ino, Bytes)>, Failure> {
+        if let Some(found) = self.remembered(backend, ino) {
+            return Ok(Some(found));
         }
         let parent = backend.getattr(ino)?.parent;
         let mut end = match backend.getattr(parent) {

@@ -1,124 +1,92 @@
-//! The archive: an S3 bucket or a directory. Every access has a time limit, and no error contains credentials.
+//! An archive in an S3 bucket.
 
-use std::fmt::Write as _;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
+use std::cell::Cell;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
-use bytes::Bytes;
-use futures::stream::{self, BoxStream, StreamExt as _};
-use holdfast_config::recordings::{AccessKey, Archive, Location};
-use object_store::aws::AmazonS3Builder;
-use object_store::local::LocalFileSystem;
+use async_trait::async_trait;
+use futures::stream::{self, BoxStream, LocalBoxStream, StreamExt as _, TryStreamExt as _};
+use holdfast_config::recordings::{AccessKey, Archive as Settings};
+use holdfast_logging::escape::printable;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AwsAuthorizer, Checksum};
+use object_store::client::{HttpRequest, HttpRequestBody, HttpService as _};
 use object_store::path::Path;
+use object_store::signer::Signer as _;
 use object_store::{
-    Attribute, Attributes, Certificate, ClientOptions, GetResultPayload, MultipartUpload, ObjectStore,
-    ObjectStoreExt as _, PutPayload, RetryConfig,
+    Attribute, Attributes, GetOptions, GetResult, ObjectStore as _, ObjectStoreExt as _, PutMode, PutOptions,
+    PutPayload, RetryConfig,
 };
-use tokio::io::AsyncReadExt as _;
+use reqwest::Method;
 
-use super::records::{Hash, PIECE, hex};
-use crate::escape::{self, printable};
+use super::http::{Client, Rejection};
+use super::{Mode, Pieces, Stat, Store, parse_label, tls, within};
+use crate::{Error, Hash, Result, hex};
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(20);
-/// An upload may take `ANSWER_WITHIN`, and a second more for each of so many bytes.
-const SLOWEST_BYTES_PER_S: usize = 64 << 10;
-/// In a directory, the hash of `NAME` is in `NAME.blake3`, in the format of `b3sum`.
-const HASH_SUFFIX: &str = ".blake3";
-/// This leaves room in a file name for the hash, its suffix and the suffix of an unfinished upload.
-const NAME_MAX: usize = 200;
-/// S3 allows 1024 bytes, including the prefix.
-const OBJECT_MAX: usize = 800;
+/// S3's least size of a part, and the most parts that it allows.
+const PART_MIN: u64 = 5 << 20;
+const PARTS_MAX: u64 = 10_000;
+const LABEL: Attribute = Attribute::Metadata(std::borrow::Cow::Borrowed("blake3"));
 
-pub(super) struct Objects {
-    store: Box<dyn ObjectStore>,
+pub(super) struct Bucket {
+    store: AmazonS3,
+    client: Client,
+    region: String,
     prefix: String,
-    directory: Option<PathBuf>,
-    /// The inode number that the directory had when it was opened.
-    directory_inode: u64,
-    key: Option<AccessKey>,
-    pub(super) url: String,
+    storage_class: Option<String>,
+    /// This is true until the server has refused a conditional put as not implemented.
+    has_conditions: Cell<bool>,
 }
 
-/// The objects in which a content may be stored: its path, and, if another content is there, a name with its hash.
-pub(super) fn names(path: &[u8], hash: &Hash) -> Vec<String> {
-    let mut plain = Vec::from_iter(path.split(|byte| *byte == b'/').map(encode)).join("/");
-    if plain.len() > OBJECT_MAX {
-        plain = format!("long-paths/{}", blake3::hash(path).to_hex());
-    }
-    let name_at = plain.rfind('/').map_or(0, |slash| slash + 1);
-    let dot = plain
-        .rfind('.')
-        .filter(|dot| *dot > name_at && !plain.ends_with(HASH_SUFFIX));
-    let (stem, extension) = plain.split_at(dot.unwrap_or(plain.len()));
-    let unique = format!("{stem}.{}{extension}", &hex(hash)[..16]);
-    if plain.ends_with(HASH_SUFFIX) {
-        vec![unique]
-    } else {
-        vec![plain, unique]
-    }
-}
-
-/// Percent-encodes what an object's name cannot contain, and shortens a long name.
-fn encode(name: &[u8]) -> String {
-    let mut encoded = String::new();
-    let percent = |encoded: &mut String, bytes: &[u8]| {
-        for byte in bytes {
-            let _ = write!(encoded, "%{byte:02X}");
+fn failed(error: impl std::error::Error + 'static) -> Error {
+    let mut cause: &(dyn std::error::Error + 'static) = &error;
+    loop {
+        if let Some(rejection) = cause.downcast_ref::<Rejection>() {
+            return Error::Rejected(rejection.clone());
         }
-    };
-    for chunk in name.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            if c.is_control() || "%#\\".contains(c) {
-                percent(&mut encoded, c.encode_utf8(&mut [0; 4]).as_bytes());
-            } else {
-                encoded.push(c);
-            }
+        match (tls::explain(cause), cause.source()) {
+            (Some(explanation), _) => return Error::Unreachable(explanation),
+            (None, Some(source)) => cause = source,
+            (None, None) => return Error::Unreachable(printable(&format!("cannot use the S3 server: {cause}"))),
         }
-        percent(&mut encoded, chunk.invalid());
     }
-    if encoded.len() > NAME_MAX {
-        let end = (0..NAME_MAX - 20).rfind(|end| encoded.is_char_boundary(*end));
-        encoded.truncate(end.unwrap_or(0));
-        let _ = write!(encoded, "-{}", &blake3::hash(name).to_hex()[..16]);
-    }
-    encoded
 }
 
-/// Reduces a server's error document, which may repeat the request's credentials, to its error code.
-fn without_secrets(message: &str, key: Option<&AccessKey>) -> String {
-    let mut text = message.to_owned();
-    if let Some((start, body)) = message.split_once("status code: ") {
-        let status = body.split(':').next().unwrap_or_default();
-        let code = body.split_once("<Code>").and_then(|(_, rest)| rest.split('<').next());
-        text = format!("{start}status code: {status} {}", code.unwrap_or_default());
-    }
-    for secret in key
-        .into_iter()
-        .flat_map(|key| [Some(&key.secret), key.token.as_ref(), Some(&key.id)])
-        .flatten()
+async fn call<T>(bytes: u64, call: impl Future<Output = object_store::Result<T>>) -> Result<T> {
+    within(bytes, call).await?.map_err(failed)
+}
+
+/// Limits the time for each item.
+fn timed<T: 'static>(items: BoxStream<'static, object_store::Result<T>>) -> LocalBoxStream<'static, Result<T>> {
+    stream::try_unfold(items, |mut items| async {
+        Ok(call(0, items.try_next()).await?.map(|item| (item, items)))
+    })
+    .boxed_local()
+}
+
+/// Takes at least `len` bytes, or all that is left.
+async fn take(content: &mut Pieces<'_>, len: u64) -> Result<PutPayload> {
+    let (mut pieces, mut taken) = (Vec::new(), 0);
+    while taken < len
+        && let Some(piece) = content.try_next().await?
     {
-        text = text.replace(secret.expose(), "<secret>");
+        taken += piece.len() as u64;
+        pieces.push(piece);
     }
-    printable(text.trim_end())
-}
-
-async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Result<T> {
-    let outcome = tokio::time::timeout(limit, work).await;
-    outcome.map_err(|_| anyhow!("the archive did not answer within {} s", limit.as_secs()))
+    Ok(pieces.into_iter().collect())
 }
 
 /// Returns the builder with the configured credentials. Without any it would ask the instance metadata service.
-fn with_credentials(builder: AmazonS3Builder, archive: &Archive) -> Result<(AmazonS3Builder, Option<AccessKey>)> {
+fn with_credentials(
+    builder: AmazonS3Builder,
+    archive: &Settings,
+) -> Result<AmazonS3Builder, Box<dyn std::error::Error>> {
     if archive.instance_metadata {
         return Ok(match &archive.metadata_endpoint {
-            Some(endpoint) => (builder.with_metadata_endpoint(endpoint), None),
-            None => (builder, None),
+            Some(endpoint) => builder.with_metadata_endpoint(endpoint),
+            None => builder,
         });
     }
     let key = (archive.access_key()?).or_else(|| AccessKey::from_variables(|name| std::env::var(name).ok()));
-    let key = key.context(
+    let key = key.ok_or(
         "there are no credentials; set archive.credentials_file, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the \
          daemon's environment",
     )?;
@@ -126,253 +94,190 @@ fn with_credentials(builder: AmazonS3Builder, archive: &Archive) -> Result<(Amaz
     if let Some(token) = &key.token {
         builder = builder.with_token(token.expose());
     }
-    Ok((builder, Some(key)))
+    Ok(builder)
 }
 
-fn s3(archive: &Archive, bucket: &str) -> Result<(Box<dyn ObjectStore>, Option<AccessKey>)> {
-    // The HTTP client needs a default for the whole process. This fails only if there is one already.
-    let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
-    let is_plain = (archive.endpoint.as_ref()).is_some_and(|endpoint| endpoint.starts_with("http://"));
-    let mut options = (ClientOptions::new().with_timeout_disabled())
-        .with_allow_http(is_plain)
-        .with_no_system_certificates(is_plain || archive.ca.is_some());
-    for authority in archive.authorities()?.into_iter().flatten() {
-        options = options.with_root_certificate(Certificate::from_der(&authority)?);
+impl Bucket {
+    pub(super) fn open(settings: &Settings, bucket: &str, prefix: &str) -> Result<Self> {
+        Self::build(settings, bucket, prefix).map_err(|error| Error::Settings(error.to_string()))
     }
-    // The library would log each failure that it retries, and a repeated upload could send a file twice.
-    let no_retries = RetryConfig {
-        max_retries: 0,
-        ..RetryConfig::default()
-    };
-    let mut builder = (AmazonS3Builder::new().with_bucket_name(bucket))
-        .with_client_options(options)
-        .with_retry(no_retries)
-        .with_disable_bulk_delete(true);
-    if let Some(endpoint) = &archive.endpoint {
-        builder = builder.with_endpoint(endpoint);
-    }
-    if let Some(region) = &archive.region {
-        builder = builder.with_region(region);
-    }
-    let (builder, key) = with_credentials(builder, archive)?;
-    Ok((Box::new(builder.build()?), key))
-}
 
-impl Objects {
-    pub(super) async fn open(archive: &Archive) -> Result<Self> {
-        let archive = archive.clone();
-        let open = move || -> Result<Self> {
-            let url = archive.location.url();
-            Ok(match &archive.location {
-                Location::Directory(path) => {
-                    ensure!(path.is_dir(), "the directory {} does not exist", escape::path(path));
-                    Self {
-                        store: Box::new(LocalFileSystem::new_with_prefix(path)?.with_fsync(true)),
-                        prefix: String::new(),
-                        directory: Some(path.clone()),
-                        directory_inode: path.metadata()?.ino(),
-                        key: None,
-                        url,
-                    }
-                }
-                Location::S3 { bucket, prefix } => {
-                    let (store, key) = s3(&archive, bucket)?;
-                    Self {
-                        store,
-                        prefix: prefix.clone(),
-                        directory: None,
-                        directory_inode: 0,
-                        key,
-                        url,
-                    }
-                }
-            })
+    fn build(settings: &Settings, bucket: &str, prefix: &str) -> Result<Self, Box<dyn std::error::Error>> {
+        let client = Client::new(settings)?;
+        let region = settings.region.as_deref().unwrap_or("us-east-1");
+        // The library would log each failure that it retries, and a repeated upload could send a file twice.
+        let no_retries = RetryConfig {
+            max_retries: 0,
+            ..RetryConfig::default()
         };
-        within(ANSWER_WITHIN, tokio::task::spawn_blocking(open)).await??
-    }
-
-    fn path(&self, object: &str) -> Result<Path> {
-        Ok(Path::parse(format!("{}/{object}", self.prefix))?)
-    }
-
-    fn failed(&self, error: &object_store::Error) -> anyhow::Error {
-        let mut message = error.to_string();
-        let causes = std::iter::successors(std::error::Error::source(error), |&cause| cause.source());
-        if let Some(cause) = causes
-            .last()
-            .map(ToString::to_string)
-            .filter(|cause| !message.contains(cause))
-        {
-            message = format!("{message}: {cause}");
+        let mut builder = (AmazonS3Builder::new().with_bucket_name(bucket))
+            .with_region(region)
+            .with_http_connector(client.clone())
+            .with_retry(no_retries)
+            .with_checksum_algorithm(Checksum::SHA256)
+            .with_virtual_hosted_style_request(settings.virtual_hosted)
+            .with_disable_bulk_delete(true);
+        if let Some(endpoint) = &settings.endpoint {
+            // The library expects the bucket in the host name of a virtual-hosted endpoint.
+            let host = format!("://{bucket}.");
+            builder = builder.with_endpoint(match settings.virtual_hosted && !endpoint.contains(&host) {
+                true => endpoint.replacen("://", &host, 1),
+                false => endpoint.clone(),
+            });
         }
-        anyhow!(without_secrets(&message, self.key.as_ref()))
-    }
-
-    async fn call<T>(&self, bytes: usize, call: impl Future<Output = object_store::Result<T>>) -> Result<T> {
-        let limit = ANSWER_WITHIN + Duration::from_secs((bytes / SLOWEST_BYTES_PER_S) as u64);
-        within(limit, call).await?.map_err(|error| self.failed(&error))
-    }
-
-    /// Like `call`, with `None` for an object that does not exist in an archive that does.
-    async fn find<T>(&self, call: impl Future<Output = object_store::Result<T>>) -> Result<Option<T>> {
-        match within(ANSWER_WITHIN, call).await? {
-            Err(error @ object_store::Error::NotFound { .. }) if !error.to_string().contains("NoSuchBucket") => {
-                self.ensure_directory().await.map(|()| None)
+        for (key, value) in [
+            ("server_side_encryption", &settings.server_side_encryption),
+            ("sse_kms_key_id", &settings.kms_key_id),
+        ] {
+            if let Some(value) = value {
+                builder = builder.with_config(key.parse()?, value);
             }
-            found => found.map(Some).map_err(|error| self.failed(&error)),
+        }
+        Ok(Self {
+            store: with_credentials(builder, settings)?.build()?,
+            client,
+            region: region.to_owned(),
+            prefix: prefix.to_owned(),
+            storage_class: settings.storage_class.clone(),
+            has_conditions: Cell::new(true),
+        })
+    }
+
+    fn path(&self, name: &str) -> Result<Path> {
+        Path::parse(format!("{}/{name}", self.prefix)).map_err(failed)
+    }
+
+    async fn get(&self, name: &str, head: bool) -> Result<Option<GetResult>> {
+        match call(
+            0,
+            self.store
+                .get_opts(&self.path(name)?, GetOptions::new().with_head(head)),
+        )
+        .await
+        {
+            Err(Error::Rejected(why)) if why.status == 404 && why.wrong_setting().is_none() => Ok(None),
+            found => found.map(Some),
         }
     }
 
-    /// The library would create a missing directory, and so fill the local disk while the archive is not mounted.
-    async fn ensure_directory(&self) -> Result<()> {
-        if let Some(directory) = &self.directory {
-            let found = within(ANSWER_WITHIN, tokio::fs::metadata(directory)).await?;
-            let shown = escape::path(directory);
-            let found = found.with_context(|| format!("cannot use the directory {shown}"))?;
-            ensure!(
-                found.ino() == self.directory_inode,
-                "the directory {shown} was replaced"
-            );
-        }
-        Ok(())
-    }
-
-    /// Deletes the object and the directories above it if the archive went away during the upload, and the library has
-    /// created it again.
-    async fn undo_if_recreated(&self, object: &str) -> Result<()> {
-        let outcome = self.ensure_directory().await;
-        if let (Some(directory), Err(_)) = (&self.directory, &outcome) {
-            let (directory, path) = (directory.clone(), directory.join(object));
-            let undo = move || {
-                if std::fs::remove_file(&path).is_ok() {
-                    for above in path
-                        .ancestors()
-                        .skip(1)
-                        .take_while(|above| above.starts_with(&directory))
-                    {
-                        let _ = std::fs::remove_dir(above);
-                    }
-                }
+    async fn put_whole(&self, path: &Path, attributes: Attributes, content: PutPayload, mode: Mode) -> Result<()> {
+        let size = content.content_length() as u64;
+        if mode == Mode::Create && self.has_conditions.get() {
+            let options = PutOptions {
+                mode: PutMode::Create,
+                ..attributes.clone().into()
             };
-            let _ = within(ANSWER_WITHIN, tokio::task::spawn_blocking(undo)).await;
+            match call(size, self.store.put_opts(path, content.clone(), options)).await {
+                Err(Error::Rejected(why)) if why.status == 501 || why.code == "NotImplemented" => {
+                    self.has_conditions.set(false)
+                }
+                Err(Error::Rejected(why)) if why.status == 412 => return Err(Error::NameTaken),
+                outcome => return outcome.map(drop),
+            }
+        }
+        call(size, self.store.put_opts(path, content, attributes.into()))
+            .await
+            .map(drop)
+    }
+
+    /// The library cannot delete a version, so this signs the request itself.
+    async fn delete_version(&self, path: &Path, version: &str) -> Result<()> {
+        let mut url = call(0, self.store.signed_url(Method::DELETE, path, Duration::from_secs(1))).await?;
+        url.query_pairs_mut().clear().append_pair("versionId", version);
+        let mut request = HttpRequest::new(HttpRequestBody::empty());
+        *request.method_mut() = Method::DELETE;
+        *request.uri_mut() = url.as_str().parse().map_err(failed)?;
+        let credential = call(0, self.store.credentials().get_credential()).await?;
+        AwsAuthorizer::new(&credential, "s3", &self.region)
+            .try_authorize(&mut request, None)
+            .map_err(failed)?;
+        within(0, self.client.call(request)).await?.map(drop).map_err(failed)
+    }
+}
+
+#[async_trait(?Send)]
+impl Store for Bucket {
+    async fn stat(&self, name: &str) -> Result<Option<Stat>> {
+        Ok(self.get(name, true).await?.map(|found| Stat {
+            size: found.meta.size,
+            modified_unix_s: found.meta.last_modified.timestamp(),
+            label: found
+                .attributes
+                .get(&LABEL)
+                .and_then(|text| parse_label(text.as_bytes())),
+        }))
+    }
+
+    async fn read(&self, name: &str) -> Result<Option<Pieces<'static>>> {
+        Ok(self.get(name, false).await?.map(|found| timed(found.into_stream())))
+    }
+
+    async fn put(&self, name: &str, label: Option<&Hash>, size: u64, content: Pieces<'_>, mode: Mode) -> Result<()> {
+        let (path, mut content) = (self.path(name)?, content.fuse().boxed_local());
+        let class = label
+            .and(self.storage_class.clone())
+            .map(|class| (Attribute::StorageClass, class));
+        let attributes = Attributes::from_iter(label.map(|hash| (LABEL, hex(hash))).into_iter().chain(class));
+        let part_len = PART_MIN.max(size.div_ceil(PARTS_MAX));
+        if size <= part_len {
+            return self
+                .put_whole(&path, attributes, take(&mut content, u64::MAX).await?, mode)
+                .await;
+        }
+        let mut upload = call(0, self.store.put_multipart_opts(&path, attributes.into())).await?;
+        let send = async {
+            while let part = take(&mut content, part_len).await?
+                && part.content_length() > 0
+            {
+                call(part_len, upload.put_part(part)).await?;
+            }
+            // The library has no condition for an upload in parts.
+            if mode == Mode::Create && self.stat(name).await?.is_some() {
+                return Err(Error::NameTaken);
+            }
+            call(size / 16, upload.complete()).await.map(drop)
+        };
+        let outcome = send.await;
+        if outcome.is_err() {
+            // The failure that led here is the one to report.
+            let _ = call(0, upload.abort()).await;
         }
         outcome
     }
 
-    /// Deletes what a node that failed during an upload has left in a directory.
-    async fn delete_unfinished(&self, object: &str) -> Result<()> {
-        let Some(directory) = &self.directory else {
-            return Ok(());
-        };
-        for name in [object.to_owned(), format!("{object}{HASH_SUFFIX}")] {
-            for number in 1.. {
-                let removal = tokio::fs::remove_file(directory.join(format!("{name}#{number}")));
-                if within(ANSWER_WITHIN, removal).await?.is_err() {
-                    break;
+    /// With versioning, a plain DELETE would only hide the object, and would succeed even under Object Lock.
+    async fn delete(&self, name: &str) -> Result<()> {
+        let (path, mut deleted) = (self.path(name)?, None);
+        while let Some(found) = self.get(name, true).await? {
+            let (label, version) = (found.attributes.get(&LABEL).cloned(), found.meta.version);
+            match (&deleted, &version) {
+                (Some((other, _)), _) if *other != label => break,
+                (Some((_, last)), _) if *last == version => {
+                    return Err(Error::Unreachable(
+                        "the S3 server still has the object after deleting it".into(),
+                    ));
                 }
+                (_, Some(version)) => self.delete_version(&path, version).await?,
+                (_, None) => call(0, self.store.delete(&path)).await?,
             }
+            deleted = Some((label, version));
         }
         Ok(())
     }
 
-    fn attributes(&self, hash: &Hash) -> Attributes {
-        let mut attributes = Attributes::new();
-        if self.directory.is_none() {
-            attributes.insert(Attribute::Metadata("blake3".into()), hex(hash).into());
-        }
-        attributes
-    }
-
-    pub(super) async fn size(&self, object: &str) -> Result<Option<u64>> {
-        let found = self.find(self.store.head(&self.path(object)?)).await?;
-        Ok(found.map(|found| found.size))
-    }
-
-    /// Returns `None` if the object does not exist. Read the stream with `next`.
-    pub(super) async fn read(&self, object: &str) -> Result<Option<BoxStream<'_, Result<Bytes>>>> {
-        let Some(found) = self.find(self.store.get(&self.path(object)?)).await? else {
-            return Ok(None);
+    fn list(&self, directory: &str) -> LocalBoxStream<'_, Result<String>> {
+        let found = stream::iter([self.path(directory)]).map_ok(|path| timed(self.store.list(Some(&path))));
+        let relative = |name: &str| {
+            name.strip_prefix(&self.prefix)
+                .unwrap_or(name)
+                .trim_start_matches('/')
+                .to_owned()
         };
-        Ok(Some(match found.payload {
-            GetResultPayload::Stream(pieces) => pieces.map(|piece| piece.map_err(|error| self.failed(&error))).boxed(),
-            GetResultPayload::File(file, _) => {
-                // A verification must read what the storage has, not what this machine has cached.
-                let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
-                let next = |mut file: tokio::fs::File| async move {
-                    let mut piece = Vec::with_capacity(PIECE);
-                    let len = file.read_buf(&mut piece).await?;
-                    Ok((len > 0).then(|| (Bytes::from(piece), file)))
-                };
-                stream::try_unfold(tokio::fs::File::from_std(file), next).boxed()
-            }
-        }))
+        found
+            .try_flatten()
+            .map_ok(move |found| relative(found.location.as_ref()))
+            .boxed_local()
     }
-
-    /// Reads the object back. Returns `None` if it does not exist.
-    pub(super) async fn hash(&self, object: &str) -> Result<Option<Hash>> {
-        let Some(mut pieces) = self.read(object).await? else {
-            return Ok(None);
-        };
-        let mut hasher = blake3::Hasher::new();
-        while let Some(piece) = next(&mut pieces).await? {
-            hasher.update(&piece);
-        }
-        Ok(Some(hasher.finalize().into()))
-    }
-
-    pub(super) async fn put(&self, object: &str, hash: &Hash, content: PutPayload) -> Result<()> {
-        self.delete_unfinished(object).await?;
-        self.ensure_directory().await?;
-        let (path, bytes) = (self.path(object)?, content.content_length());
-        let put = self.store.put_opts(&path, content, self.attributes(hash).into());
-        self.call(bytes, put).await?;
-        self.undo_if_recreated(object).await
-    }
-
-    pub(super) async fn begin_parts(&self, object: &str, hash: &Hash) -> Result<Box<dyn MultipartUpload>> {
-        self.delete_unfinished(object).await?;
-        self.ensure_directory().await?;
-        let path = self.path(object)?;
-        self.call(0, self.store.put_multipart_opts(&path, self.attributes(hash).into()))
-            .await
-    }
-
-    pub(super) async fn put_part(&self, upload: &mut dyn MultipartUpload, part: PutPayload) -> Result<()> {
-        self.call(part.content_length(), upload.put_part(part)).await
-    }
-
-    pub(super) async fn complete(&self, upload: &mut dyn MultipartUpload, size: u64) -> Result<()> {
-        // A directory is synced only now, which is much faster than the slowest upload.
-        self.call(size as usize / 16, upload.complete()).await.map(drop)
-    }
-
-    pub(super) async fn abort(&self, upload: &mut dyn MultipartUpload) {
-        // The failure that led here is the one to report.
-        let _ = self.call(0, upload.abort()).await;
-    }
-
-    /// Stores the hash next to the object in a directory. In S3 it is part of the object's metadata.
-    pub(super) async fn put_hash(&self, object: &str, hash: &Hash) -> Result<()> {
-        if self.directory.is_none() {
-            return Ok(());
-        }
-        let line = format!("{}  {}\n", hex(hash), object.rsplit('/').next().unwrap_or(object));
-        self.put(&format!("{object}{HASH_SUFFIX}"), hash, line.into()).await
-    }
-
-    pub(super) async fn delete(&self, object: &str) -> Result<()> {
-        self.delete_unfinished(object).await?;
-        self.find(self.store.delete(&self.path(object)?)).await?;
-        if self.directory.is_some() {
-            self.find(self.store.delete(&self.path(&format!("{object}{HASH_SUFFIX}"))?))
-                .await?;
-        }
-        Ok(())
-    }
-}
-
-pub(super) async fn next(pieces: &mut BoxStream<'_, Result<Bytes>>) -> Result<Option<Bytes>> {
-    within(ANSWER_WITHIN, pieces.next()).await?.transpose()
 }
 
 #[cfg(test)]
@@ -382,25 +287,6 @@ mod tests {
     use std::sync::mpsc::{Receiver, channel};
 
     use super::*;
-
-    #[test]
-    fn every_path_gets_valid_names_of_its_own() {
-        let hash = [0xab; 32];
-        assert_eq!(
-            names(b"a.b/c d.wav", &hash),
-            ["a.b/c d.wav", "a.b/c d.abababababababab.wav"]
-        );
-        assert_eq!(names(b"a.b/.c", &hash)[1], "a.b/.c.abababababababab");
-        assert_eq!(names(b"x.blake3", &hash), ["x.blake3.abababababababab"]);
-        assert_eq!(names(b"\xff\n%#1", &hash)[0], "%FF%0A%25%231");
-        let long = |last: u8| names(&["ä".repeat(127).as_bytes(), &[last]].concat(), &hash);
-        assert_ne!(long(b'1'), long(b'2'));
-        assert!(
-            long(b'1')
-                .iter()
-                .all(|name| name.len() < 240 && Path::parse(name).is_ok())
-        );
-    }
 
     /// Serves as both the metadata service and an S3 server that refuses the key. It reports each request's head.
     fn mock_server() -> (String, Receiver<String>) {
@@ -438,28 +324,19 @@ mod tests {
     #[tokio::test]
     async fn the_metadata_service_is_asked_only_if_configured_and_no_error_shows_credentials() {
         let (url, requests) = mock_server();
-        let mut archive = Archive {
-            location: Location::S3 {
-                bucket: "calls".into(),
-                prefix: String::new(),
-            },
+        let mut archive = Settings {
             endpoint: Some(url.clone()),
-            region: None,
-            ca: None,
-            credentials_file: None,
-            instance_metadata: false,
             metadata_endpoint: Some(url),
-            rate: 1,
-            delete_after: None,
+            ..Settings::at("s3://calls").unwrap()
         };
         // With credentials in the environment this opens the archive, and without them it is an error.
-        if let Ok(objects) = Objects::open(&archive).await {
-            assert!(objects.key.is_some());
+        if let Ok(bucket) = Bucket::open(&archive, "calls", "") {
+            bucket.store.credentials().get_credential().await.unwrap();
         }
         assert_eq!(requests.try_iter().count(), 0);
 
         archive.instance_metadata = true;
-        let objects = Objects::open(&archive).await.unwrap();
+        let objects = crate::store::open(&archive).unwrap();
         let error = format!("{:#}", objects.hash("a.wav").await.unwrap_err());
         assert!(
             error.contains("InvalidAccessKeyId") && !error.contains("MOCK"),

@@ -64,11 +64,12 @@ fn wait_archived(node: &Node, count: u64) {
 }
 
 /// Adds `[archive]` to this node's file and applies it to all nodes.
-fn configure(node: &Node, keys: &str) {
+fn configure(node: &Node, keys: &str) -> String {
     let mut file = fs::File::options().append(true).open(node.files().config()).unwrap();
     writeln!(file, "\n[archive]\nmib_s = 2\n{keys}").unwrap();
     let output = node.exec_within(&["holdfast", "config", "apply"], seconds(60)).unwrap();
     assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
 }
 
 fn all_arrive_once_through_a_failover_and_an_outage(lab: &Lab, keys: &str, store: &mut impl Store) {
@@ -214,7 +215,11 @@ impl Store for Minio<'_> {
 
     /// The bucket keeps versions, so an object that was uploaded twice is listed twice.
     fn objects(&self) -> Vec<(String, String)> {
-        let listing = String::from_utf8(self.curl(&[], ["calls?versions=".to_owned()]).unwrap()).unwrap();
+        let listing = String::from_utf8(
+            self.curl(&[], ["calls?prefix=site%2Frecordings&versions=".to_owned()])
+                .unwrap(),
+        )
+        .unwrap();
         let between = |text: &str, start| text.split_once(start).unwrap().1.split('<').next().unwrap().to_owned();
         let versions = listing.split("<Version>").skip(1);
         Vec::from_iter(versions.map(|text| (between(text, "<Key>site/recordings/"), between(text, "<VersionId>"))))
@@ -271,6 +276,11 @@ fn five_hundred_recordings_reach_an_s3_server_through_a_failover_and_an_outage()
     let active = ready(&lab);
     run(&active, &["purge", "--yes"], &calls(&active).join(name(1)));
     assert_eq!(store.curl(&[], [format!("calls/site/recordings/{}", name(1))]), None);
+    assert!(
+        store.objects().iter().all(|(other, _)| *other != name(1)),
+        "a version is left"
+    );
+    assert!(run(&active, &["reindex"], Path::new("")).contains("Added 0"));
 }
 
 #[test]
@@ -323,6 +333,68 @@ fn the_copies_of_a_renamed_directory_are_listed_under_its_new_name() {
     });
     let path = directory.join("earlier/pcaps/call");
     fs::remove_file(&path).unwrap();
+    run(&active, &["restore"], &path);
+    assert!(content(&path) == recording(1));
+}
+
+#[test]
+fn only_unused_recordings_are_deleted_and_a_new_cluster_finds_them() {
+    let root = tempfile::tempdir().unwrap();
+    let first = lab(options());
+    let active = ready(&first);
+    let (directory, outside) = (directory_of("recordings", &active.mnt()), active.mnt().join("tmp"));
+    fs::create_dir_all(outside.join("day")).unwrap();
+    fs::create_dir(directory.join("mixed")).unwrap();
+    let inside = ["played", "out", "mixed/logo", "mixed/call", "mixed/unwanted"].map(|name| directory.join(name));
+    for (number, path) in (1..).zip(
+        ["day/call", "linked"]
+            .map(|name| outside.join(name))
+            .iter()
+            .chain(&inside),
+    ) {
+        fs::write(path, recording(number)).unwrap();
+    }
+    fs::rename(outside.join("day"), directory.join("day")).unwrap();
+    fs::rename(directory.join("out"), outside.join("out")).unwrap();
+    fs::hard_link(outside.join("linked"), directory.join("linked")).unwrap();
+    fs::remove_file(outside.join("linked")).unwrap();
+    let rule = "delete_after_s = 3\nmixed = ['recordings/mixed']\ndelete_include = ['**/call']";
+    let printed = configure(&active, &format!("url = {:?}\n{rule}", root.path()));
+    assert!(
+        printed.contains("removes 4 files") && printed.contains("no longer play"),
+        "{printed}"
+    );
+    let mut late = fs::File::create(outside.join("late")).unwrap();
+    fs::rename(outside.join("late"), directory.join("late")).unwrap();
+    let play_until_gone = |names: &[&str]| {
+        wait_until("the deletion", || {
+            assert!(content(&directory.join("played")) == recording(3));
+            names.iter().all(|name| !directory.join(name).exists())
+        });
+    };
+    play_until_gone(&["day/call", "linked", "mixed/call"]);
+    late.write_all(b"late").unwrap();
+    drop(late);
+    play_until_gone(&["late"]);
+    wait_status(&active, &["does not delete 2 files"]);
+    assert_eq!(names_in(&outside), ["out"]);
+
+    fs::remove_file(directory.join("mixed/unwanted")).unwrap();
+    run(&active, &["restore"], &directory.join("mixed"));
+    assert_eq!(names_in(&directory.join("mixed")), ["call", "logo"]);
+    fs::remove_file(root.path().join("recordings/late")).unwrap();
+    assert!(!try_run(&active, &["verify", "--archive"], &directory).status.success());
+    wait_status(&active, &["[archive-copy-missing]", "late"]);
+    run(&active, &["purge", "--yes"], &directory.join("late"));
+    wait_until("the end of the problem", || {
+        !status(&active).contains("archive-copy-missing")
+    });
+    drop(first);
+
+    let second = lab(options().set("archive.url", root.path().to_str().unwrap()));
+    let active = ready(&second);
+    let path = directory_of("recordings", &active.mnt()).join("day/call");
+    wait_archived(&active, 6);
     run(&active, &["restore"], &path);
     assert!(content(&path) == recording(1));
 }

@@ -1,0 +1,227 @@
+//! The store and the mount as the `Volume` on which the crate `holdfast-recordings` works.
+
+use std::collections::BTreeSet;
+use std::sync::MutexGuard;
+
+use bytes::Bytes;
+use holdfast_fuse_mount::recordings::Place;
+use holdfast_recordings::{Change, Error, File, RecordingId, Result, Version, Volume, catalog};
+use holdfast_replicator::api::{Failure, Wait};
+use holdfast_storage::meta::record::Inode;
+use holdfast_storage::meta::{Meta as _, key, recordings as stored};
+use holdfast_storage::plan::op::{Refusal, Step};
+use holdfast_storage::types::{Ino, Time};
+
+use super::records::{attributes, unchanged};
+use super::{Session, inventory, lock};
+
+fn failed(error: impl Into<anyhow::Error>) -> Error {
+    Error::Volume(error.into().into())
+}
+
+fn not_committed(failure: Failure) -> Error {
+    match failure {
+        Failure::Refused(Refusal::Invalid | Refusal::NotFound) => Error::Changed,
+        failure => failed(failure),
+    }
+}
+
+fn nanoseconds(time: Time) -> u64 {
+    (time.secs as u64)
+        .wrapping_mul(1_000_000_000)
+        .wrapping_add(time.nanos.into())
+}
+
+fn identity(inode: &Inode) -> RecordingId {
+    RecordingId(nanoseconds(inode.btime))
+}
+
+impl Session {
+    /// The inode, if it is a regular file on the mount and not a kept version.
+    fn on_mount(&self, ino: Ino) -> anyhow::Result<Option<Inode>> {
+        let inode = self.inode(ino)?.filter(|inode| inode.is_file() && inode.nlink > 0);
+        let versions = self.kept()?.map(|kept| kept.directory);
+        Ok(inode.filter(|inode| Some(inode.parent) != versions))
+    }
+
+    /// The inode, if the file may be a recording. Unlike `Volume::file`, this does not search for its name.
+    pub(super) fn recording(&self, ino: Ino) -> anyhow::Result<Option<Inode>> {
+        let Some(inode) = self.on_mount(ino)? else {
+            return Ok(None);
+        };
+        let may_be = self.files.holds_recordings(inode.parent)? || self.linked_place(ino)?.is_some();
+        Ok(may_be.then_some(inode))
+    }
+
+    /// Remembers the name of a recording to which the parent in its inode may not lead.
+    pub(super) fn note_name(&self, ino: Ino, inode: &Inode, parent: Ino, name: &[u8]) -> anyhow::Result<()> {
+        if (inode.parent != parent || inode.nlink > 1) && self.files.holds_recordings(parent)? {
+            lock(&self.links).insert(ino, (parent, Bytes::copy_from_slice(name)));
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_name(&self, ino: Ino, parent: Ino, name: &[u8]) -> bool {
+        self.handle
+            .store()
+            .lookup(parent, name)
+            .is_ok_and(|(found, _)| found == ino)
+    }
+
+    fn linked_place(&self, ino: Ino) -> anyhow::Result<Option<Place>> {
+        let link = lock(&self.links).get(&ino).cloned();
+        match link.filter(|(parent, name)| self.has_name(ino, *parent, name)) {
+            Some((parent, name)) => Ok(self.files.place_at(parent, name)?),
+            None => Ok(None),
+        }
+    }
+
+    fn locate(&self, ino: Ino) -> anyhow::Result<Option<File>> {
+        let Some(inode) = self.on_mount(ino)? else {
+            return Ok(None);
+        };
+        // The path of a copy is usually still right, and spares the search through a large directory.
+        if let Some(path) = self.record(ino)?.copies.last().and_then(catalog::path_in)
+            && let Some(found) = self.find(&path)?.filter(|found| found.ino == ino)
+            && self.files.holds_recordings(found.place.parent)?
+        {
+            return Ok(Some(self.as_file(&found, true)));
+        }
+        let place = match self.linked_place(ino)? {
+            None => self.files.place_of(ino)?,
+            linked => linked,
+        };
+        // A search can miss a file that is being renamed, and that file must not count as deleted.
+        let place = place.ok_or(Error::Changed)?;
+        let is_recording = self.files.holds_recordings(place.parent)?;
+        Ok(Some(self.as_file(&inventory::File { ino, inode, place }, is_recording)))
+    }
+
+    pub(super) fn as_file(&self, inventory::File { ino, inode, place }: &inventory::File, is_recording: bool) -> File {
+        File {
+            ino: ino.0,
+            id: identity(inode),
+            path: place.path.clone(),
+            changed_ns: nanoseconds(inode.ctime),
+            seal: inode.seal,
+            attributes: attributes(inode),
+            links: inode.nlink,
+            is_recording,
+            is_written: self.files.is_written(*ino),
+            is_in_use: self.files.is_in_use(*ino),
+        }
+    }
+
+    fn steps(&self, file: Option<&File>, changes: Vec<Change>) -> Result<Vec<Step>> {
+        let mut steps = Vec::new();
+        if let Some(file) = file {
+            let inode = self.inode(Ino(file.ino)).map_err(failed)?;
+            let inode = inode.filter(|inode| nanoseconds(inode.ctime) == file.changed_ns);
+            steps.push(unchanged(Ino(file.ino), &inode.ok_or(Error::Changed)?));
+        }
+        steps.extend(changes.into_iter().map(|(key, value)| Step::Record { key, value }));
+        Ok(steps)
+    }
+}
+
+impl Volume for Session {
+    fn unix_ms(&self) -> u64 {
+        holdfast_replicator::clock::unix_ms()
+    }
+
+    fn edit(&self) -> MutexGuard<'_, ()> {
+        lock(&self.editing)
+    }
+
+    fn get(&self, key: &Bytes) -> Result<Option<Bytes>> {
+        self.value(key).map_err(failed)
+    }
+
+    fn scan(&self, prefix: Bytes) -> impl Iterator<Item = Result<(Bytes, Bytes)>> {
+        self.records(&prefix).map(|found| found.map_err(failed))
+    }
+
+    fn commit(&self, unchanged: Option<&File>, changes: Vec<Change>) -> Result<()> {
+        self.files
+            .commit(self.steps(unchanged, changes)?, Wait::Sequenced)
+            .map(drop)
+            .map_err(not_committed)
+    }
+
+    fn sync(&self) -> Result<()> {
+        self.files.sync().map_err(failed)
+    }
+
+    fn file(&self, ino: u64) -> Result<Option<File>> {
+        self.locate(Ino(ino)).map_err(failed)
+    }
+
+    fn recordings(&self, path: &Bytes) -> Result<Option<Vec<File>>> {
+        let (mut walk, mut files) = (self.walk(path).map_err(failed)?, Vec::new());
+        while let Some(found) = walk.next().map_err(failed)? {
+            files.push(self.as_file(&found, true));
+        }
+        let is_directory = self
+            .find(path)
+            .map_err(failed)?
+            .is_some_and(|found| found.inode.is_dir());
+        Ok((is_directory || !files.is_empty()).then_some(files))
+    }
+
+    fn existing(&self, among: &BTreeSet<RecordingId>) -> Result<BTreeSet<RecordingId>> {
+        let (mut inos, mut ids) = (Vec::new(), BTreeSet::new());
+        if among.is_empty() {
+            return Ok(ids);
+        }
+        let mut each = |key: &[u8], value: &[u8]| {
+            let inode = Inode::decode(&Bytes::copy_from_slice(value));
+            inos.extend(key::owner(key).filter(|_| inode.is_ok_and(|inode| among.contains(&identity(&inode)))));
+            true
+        };
+        let store = self.handle.store();
+        for (key, value) in store.overlay.pending_range(b"i", b"i") {
+            each(&key, &value.unwrap_or_default());
+        }
+        store.meta.scan(b"i", b"i", &mut each).map_err(failed)?;
+        for ino in inos {
+            ids.extend(self.on_mount(ino).map_err(failed)?.as_ref().map(identity));
+        }
+        Ok(ids)
+    }
+
+    fn content(&self, ino: u64, offset: u64, len: usize) -> Result<Bytes> {
+        self.read(Ino(ino), offset, len).map_err(failed)
+    }
+
+    fn unlink(&self, file: &File, changes: Vec<Change>) -> Result<()> {
+        let place = self.find(&file.path).map_err(failed)?.ok_or(Error::Changed)?.place;
+        self.files
+            .commit_unlink(Ino(file.ino), &place, self.steps(Some(file), changes)?)
+            .map_err(not_committed)
+    }
+
+    fn kept_versions(&self) -> Result<Vec<Version>> {
+        let mut versions = Vec::new();
+        for version in self.versions() {
+            let version = version.map_err(failed)?;
+            versions.extend(self.inode(version.ino).map_err(failed)?.map(|inode| Version {
+                ino: version.ino.0,
+                key: version.key(),
+                of: identity(&inode),
+                path: version.path,
+            }));
+        }
+        Ok(versions)
+    }
+
+    fn release(&self, version: &Version) -> Result<()> {
+        // The version may have expired meanwhile.
+        let Some(value) = self.get(&version.key)? else {
+            return Ok(());
+        };
+        let version = stored::Version::decode(&version.key, &value).map_err(failed)?;
+        self.files
+            .commit_release(&version, Vec::new(), Wait::Committed)
+            .map_err(failed)
+    }
+}

@@ -1,0 +1,196 @@
+//! The replicated list of archived copies (rule 1). `docs/formats.md` lists the keys.
+//!
+//! A copy belongs to one recording and one archive. The path in its key only says where it is listed, and lags behind
+//! a rename. While the file exists, the file's record says which copies it owns.
+
+use bytes::Bytes;
+use holdfast_proto::recordings::{ArchivedCopy, FileRecord, KnownArchive};
+use prost::Message;
+
+use crate::{Change, Error, File, Hash, Result, Volume};
+
+const COPIES: &[u8] = b"mrec/copy/";
+const FILES: &[u8] = b"mrec/file/";
+
+/// The record of an archived copy.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Listed {
+    pub key: Bytes,
+    pub path: Bytes,
+    pub hash: Hash,
+    pub copy: ArchivedCopy,
+}
+
+impl Listed {
+    fn decode(key: Bytes, value: Bytes) -> Result<Self> {
+        let corrupt = || Error::Corrupt("the record of an archived copy");
+        let (path, hash) = (
+            path_in(&key).ok_or_else(corrupt)?,
+            *key.last_chunk().ok_or_else(corrupt)?,
+        );
+        let copy = ArchivedCopy::decode(value).map_err(|_| corrupt())?;
+        Ok(Self { key, path, hash, copy })
+    }
+
+    /// True if the upload was verified, and the object has not been found missing since.
+    pub fn is_intact(&self) -> bool {
+        self.copy.verified_unix_ms > 0 && !self.copy.missing
+    }
+}
+
+/// The path in the key of an archived copy.
+pub fn path_in(key: &Bytes) -> Option<Bytes> {
+    Some(key.slice_ref(key.strip_prefix(COPIES)?.split(|byte| *byte == 0).next()?))
+}
+
+pub(crate) fn put(key: Bytes, record: &impl Message) -> Change {
+    (key, Some(record.encode_to_vec().into()))
+}
+
+pub(crate) fn file_key(ino: u64) -> Bytes {
+    [FILES, &ino.to_be_bytes()].concat().into()
+}
+
+/// A key that is neither stored nor among the changes. Copies with the same path and hash are numbered.
+pub(crate) fn free_key(volume: &impl Volume, path: &[u8], hash: &Hash, changes: &[Change]) -> Result<Bytes> {
+    let mut key = Bytes::from([COPIES, path, &[0], hash].concat());
+    let mut number = 0;
+    while volume.get(&key)?.is_some() || changes.iter().any(|(other, _)| *other == key) {
+        number += 1;
+        key = [COPIES, path, format!("\0{number}\0").as_bytes(), hash].concat().into();
+    }
+    Ok(key)
+}
+
+fn decode_record(value: Bytes) -> Result<FileRecord> {
+    FileRecord::decode(value).map_err(|_| Error::Corrupt("the record of a recording"))
+}
+
+pub fn record(volume: &impl Volume, ino: u64) -> Result<FileRecord> {
+    decode_record(volume.get(&file_key(ino))?.unwrap_or_default())
+}
+
+/// The records of all files, with their inode numbers. Some of the files may have been deleted.
+pub fn records(volume: &impl Volume) -> impl Iterator<Item = Result<(u64, FileRecord)>> {
+    volume.scan(FILES.into()).map(|found| {
+        let (key, value) = found?;
+        let ino = key.last_chunk().ok_or(Error::Corrupt("the key of a recording"))?;
+        Ok((u64::from_be_bytes(*ino), decode_record(value)?))
+    })
+}
+
+pub fn get(volume: &impl Volume, key: &Bytes) -> Result<Option<Listed>> {
+    volume
+        .get(key)?
+        .map(|value| Listed::decode(key.clone(), value))
+        .transpose()
+}
+
+fn scan(volume: &impl Volume, prefix: Vec<u8>) -> impl Iterator<Item = Result<Listed>> {
+    volume
+        .scan(prefix.into())
+        .map(|found| found.and_then(|(key, value)| Listed::decode(key, value)))
+}
+
+/// The copies that are listed under exactly this path.
+pub fn at(volume: &impl Volume, path: &[u8]) -> Result<Vec<Listed>> {
+    scan(volume, [COPIES, path, b"\0"].concat()).collect()
+}
+
+/// The copies that are listed at or below the path, including unfinished uploads.
+pub fn within(volume: &impl Volume, path: &[u8]) -> impl Iterator<Item = Result<Listed>> {
+    let endings: &[&[u8]] = if path.is_empty() { &[b""] } else { &[b"\0", b"/"] };
+    endings
+        .iter()
+        .flat_map(move |ending| scan(volume, [COPIES, path, ending].concat()))
+}
+
+/// Chooses which copies of one path a listing shows in addition to the file there: one for each other content.
+///
+/// `seal` is `None` if there is no such file. Contents that a user has replaced are shown only with `earlier`.
+pub fn shown(
+    mut copies: Vec<Listed>,
+    seal: Option<Option<Hash>>,
+    archive: Option<&KnownArchive>,
+    earlier: bool,
+) -> Vec<Listed> {
+    copies.retain(|Listed { hash, copy, .. }| {
+        let was_moved_to_archive = !copy.left_to_user && copy.recording != 0;
+        copy.verified_unix_ms > 0 && seal.is_none_or(|seal| seal != Some(*hash) && (earlier || was_moved_to_archive))
+    });
+    let is_elsewhere = |copy: &ArchivedCopy| archive.is_some_and(|archive| !crate::archive::holds(archive, copy));
+    copies.sort_by_key(|Listed { hash, copy, .. }| (*hash, copy.left_to_user, is_elsewhere(copy)));
+    copies.dedup_by_key(|listed| listed.hash);
+    copies
+}
+
+/// The copies of the file's current and earlier contents.
+pub fn owned(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
+    let mut copies = Vec::new();
+    for key in record(volume, file.ino)?.copies {
+        // The release af2807b recorded no identity.
+        copies.extend(get(volume, &key)?.filter(|listed| [0, file.id.0].contains(&listed.copy.recording)));
+    }
+    Ok(copies)
+}
+
+/// The copies of the recording from which this file was restored: it has the same path, content and modification time.
+fn inherited(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
+    let mut copies = at(volume, &file.path)?;
+    let modified = (file.attributes.mtime_s, file.attributes.mtime_ns);
+    let is_source = |listed: &&Listed| {
+        let known = listed.copy.attributes.filter(|_| !listed.copy.attributes_unknown);
+        Some(listed.hash) == file.seal && known.is_none_or(|it| (it.mtime_s, it.mtime_ns) == modified)
+    };
+    let Some(source) = copies.iter().find(is_source).cloned() else {
+        return Ok(Vec::new());
+    };
+    let id = source.copy.recording;
+    copies.retain(|listed| listed.key == source.key || (id != 0 && listed.copy.recording == id));
+    Ok(copies)
+}
+
+/// Lists the file's copies under its current path, and returns them. The objects keep their names.
+pub fn follow(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
+    let _editing = volume.edit();
+    let mut copies = owned(volume, file)?;
+    let mut record = record(volume, file.ino)?;
+    if copies.is_empty() && file.is_recording {
+        copies = inherited(volume, file)?;
+        record.opened_unix_ms = volume.unix_ms();
+    }
+    let mut changes = Vec::new();
+    for listed in &mut copies {
+        let before = listed.clone();
+        listed.copy.left_to_user |= listed.copy.recording == 0 || Some(listed.hash) == file.seal;
+        listed.copy.recording = file.id.0;
+        if listed.path != file.path {
+            changes.push((listed.key.clone(), None));
+            listed.key = free_key(volume, &file.path, &listed.hash, &changes)?;
+            listed.path = file.path.clone();
+        }
+        if *listed != before {
+            changes.push(put(listed.key.clone(), &listed.copy));
+        }
+    }
+    if !changes.is_empty() {
+        record.copies = copies.iter().map(|listed| listed.key.clone()).collect();
+        changes.push(put(file_key(file.ino), &record));
+        volume.commit(Some(file), changes)?;
+    }
+    Ok(copies)
+}
+
+/// Changes the record of a copy. It fails with `Error::Changed` if the record is no longer as it was read.
+pub(crate) fn update(volume: &impl Volume, listed: &mut Listed, change: impl FnOnce(&mut ArchivedCopy)) -> Result<()> {
+    let before = listed.clone();
+    change(&mut listed.copy);
+    if *listed == before {
+        return Ok(());
+    }
+    let _editing = volume.edit();
+    if get(volume, &listed.key)? != Some(before) {
+        return Err(Error::Changed);
+    }
+    volume.commit(None, vec![put(listed.key.clone(), &listed.copy)])
+}

@@ -1,0 +1,49 @@
+//! The errors of this crate. Each message includes its cause, and none contains credentials.
+
+use crate::store::Rejection;
+
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{0:#}")]
+    Volume(Box<dyn std::error::Error + Send + Sync>),
+    #[error("{0} is corrupt")]
+    Corrupt(&'static str),
+    #[error("{0}")]
+    Settings(String),
+    #[error("{0}")]
+    Unreachable(String),
+    #[error("cannot use {0}: {1}")]
+    Io(String, std::io::Error),
+    #[error(transparent)]
+    Rejected(Rejection),
+    #[error(
+        "{0} does not have the archive's marker; mount the share, or run `holdfast recordings reindex --new-archive` \
+         if the archive was replaced"
+    )]
+    WrongMarker(String),
+    #[error("another upload has taken the object's name")]
+    NameTaken,
+    #[error("the archive returned other content than was uploaded")]
+    NotStored,
+    #[error("it does not match its seal; run `holdfast check`")]
+    SealMismatch,
+    #[error("it has changed meanwhile")]
+    Changed,
+    #[error("it is open for writing; run the command again when the call has ended")]
+    Open,
+    #[error("it has other names, which would keep its content; delete those first")]
+    Linked,
+    #[error("it was archived, but is no longer in a directory of recordings; delete it or move it back first")]
+    MovedOut,
+    #[error("there is no such recording; `holdfast classes` shows the directories of the class recordings")]
+    NoSuchRecording,
+    #[error(
+        "it has a copy in the earlier archive {0}, which cannot be reached; make that available, or add \
+         --forget-unreachable to leave the copy there"
+    )]
+    EarlierArchive(String),
+    #[error("the object {0} has unknown content; inspect it, and delete it from the archive if it is this recording")]
+    UnknownContent(String),
+}

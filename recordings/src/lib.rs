@@ -1,0 +1,38 @@
+//! Decides what happens to call recordings: what is uploaded, which local files are deleted, and what a purge removes.
+//!
+//! The core has no clock, thread or I/O of its own. It reaches the cluster through [`Volume`] and the archive through
+//! [`Store`]. The test in `model` checks these rules over random histories:
+//!
+//! 1. A recording keeps its identity through every rename. An object is known by its archive and its hash (`catalog`).
+//! 2. An archive is known by the marker in it, and not by its address (`archive`).
+//! 3. Where a file is now decides whether it is a recording ([`holds_recordings`]).
+//! 4. A local file is deleted only if it is an unused recording whose copy has just been verified (`retention`).
+//! 5. An object is deleted only if it has a named recording's hash and no other recording needs it (`purge`).
+//! 6. One bad object blocks nothing else, and a missing copy is reported and uploaded again (`audit`, `upload`).
+
+pub mod archive;
+mod audit;
+pub mod backlog;
+pub mod catalog;
+mod error;
+mod index;
+#[cfg(test)]
+mod model;
+mod names;
+pub mod purge;
+pub mod retention;
+pub mod store;
+mod upload;
+mod volume;
+pub mod wav;
+
+pub use error::{Error, Result};
+pub use names::{hex, is_within};
+pub use store::Store;
+pub use volume::{Change, Directory, File, RecordingId, Version, Volume, holds_recordings};
+
+/// The BLAKE3 hash of a content.
+pub type Hash = [u8; 32];
+
+/// The bytes that are read at once.
+pub const PIECE: usize = 1 << 20;

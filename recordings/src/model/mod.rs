@@ -1,0 +1,401 @@
+//! Runs the core through random histories, and checks the crate's rules after each step.
+//!
+//! `HOLDFAST_MODEL_SEEDS=FROM..TO` selects other seeds than the default ones.
+
+mod seams;
+mod world;
+
+use std::cell::{Cell, RefCell, RefMut};
+use std::rc::Rc;
+use std::sync::Mutex;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use holdfast_proto::recordings::{ArchivedCopy, FileRecord, KnownArchive};
+
+use crate::archive::{self, Archive};
+use crate::catalog::{self, Listed, put};
+use crate::purge::{Outcome, Purge};
+use crate::retention::{Retention, note_use};
+use crate::{Result, Volume as _, is_within};
+use seams::{Cluster, Share};
+use world::{DIRECTORIES, Node, Object, PERIOD_MS, World};
+
+const SEEDS: u64 = 400;
+const STEPS: usize = 150;
+
+/// The faults of the release af2807b, which a test can put back.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Mutation {
+    PurgeByName,
+    DeletePrompts,
+    IgnoreRenamedIn,
+    TrustTheAddress,
+}
+
+thread_local!(static MUTATION: Cell<Option<Mutation>> = const { Cell::new(None) });
+
+impl Mutation {
+    pub(crate) fn is_on(self) -> bool {
+        MUTATION.get() == Some(self)
+    }
+}
+
+fn now<T>(work: impl Future<Output = T>) -> T {
+    work.now_or_never().expect("the simulated world never waits")
+}
+
+impl Cluster {
+    fn world(&self) -> RefMut<'_, World> {
+        self.0.borrow_mut()
+    }
+
+    fn copies(&self) -> Vec<Listed> {
+        catalog::within(self, b"").map(Result::unwrap).collect()
+    }
+
+    fn attach(&self) -> Result<Archive> {
+        let address = self.world().address;
+        let known = KnownArchive {
+            id: self.world().below(usize::MAX).to_string(),
+            url: address.to_string(),
+            ..KnownArchive::default()
+        };
+        now(Archive::attach(
+            self,
+            Box::new(Share(Rc::clone(&self.0), address)),
+            known,
+            false,
+        ))
+    }
+
+    /// Runs `work` without faults. An operator configures an archive only while it is mounted.
+    fn calmly(&self, work: impl FnOnce(&Archive)) {
+        let mut world = self.world();
+        (world.is_calm, world.is_unmounted, world.fuel) = (true, false, u32::MAX);
+        drop(world);
+        work(&self.attach().expect("rule 2: the archive is recognized"));
+        self.world().is_calm = false;
+    }
+
+    fn upload(&self, archive: &Archive, ino: usize) -> Result<()> {
+        let Some(file) = self.file(ino as u64)? else {
+            return Ok(());
+        };
+        now(archive.upload(self, &file, ArchivedCopy::default(), &async |_| {})).map(drop)
+    }
+
+    fn expire(&self, archive: &Archive, ino: usize) -> Result<()> {
+        let retention = Retention {
+            period_ms: PERIOD_MS,
+            mixed: vec!["mixed".into()],
+            include: vec!["mixed/**/call.*".parse().unwrap()],
+        };
+        now(archive.expire(self, &retention, ino as u64)).map(drop)
+    }
+
+    fn record_use(&self) -> Result<()> {
+        let mut used = self.world().files();
+        used.retain(|ino| self.world().nodes[*ino].is_use_unrecorded);
+        note_use(self, used.iter().map(|ino| *ino as u64))?;
+        self.sync()?;
+        self.world()
+            .nodes
+            .iter_mut()
+            .for_each(|node| node.is_use_unrecorded = false);
+        Ok(())
+    }
+
+    /// Archives some files as the release af2807b did: without a marker, an identity or an index entry.
+    fn begin_with_the_old_release(&self) {
+        (0..6).for_each(|_| self.world().act());
+        for file in self.recordings(&Bytes::new()).unwrap().unwrap() {
+            let Some(hash) = file.seal else { continue };
+            let copy = ArchivedCopy {
+                url: "0".into(),
+                object: String::from_utf8(file.path.to_vec()).unwrap(),
+                verified_unix_ms: self.unix_ms(),
+                attributes: Some(file.attributes),
+                ..ArchivedCopy::default()
+            };
+            let key = catalog::free_key(self, &file.path, &hash, &[]).unwrap();
+            let record = FileRecord {
+                copies: vec![key.clone()],
+                ..FileRecord::default()
+            };
+            self.commit(None, vec![put(key, &copy), put(catalog::file_key(file.ino), &record)])
+                .unwrap();
+            let world = &mut *self.world();
+            let node = &mut world.nodes[file.ino as usize];
+            world.disks[1].insert(
+                copy.object,
+                Object {
+                    content: node.content.clone(),
+                    label: Some(hash),
+                    is_frozen: false,
+                },
+            );
+            if file.ino % 2 == 0 {
+                (node.place, node.entrusted) = (None, Some((file.path, 1)));
+            }
+        }
+        if !self.copies().is_empty() {
+            self.world().is_unmounted = true;
+            assert!(
+                self.attach().is_err(),
+                "rule 2: an empty mount point became the archive"
+            );
+        }
+        self.calmly(|_| {});
+    }
+
+    fn restore(&self) {
+        let world = &mut *self.world();
+        let place = world.any_place();
+        let path = world.path_of(place);
+        let is_there = |node: &&mut Node| node.entrusted.as_ref().is_some_and(|(at, _)| *at == path);
+        if let Some(node) = world.nodes.iter_mut().find(is_there) {
+            node.entrusted = None;
+            let like = node.clone();
+            world.create(place, like);
+        }
+    }
+
+    /// Restores the cluster from a backup, which has the files but none of the records.
+    fn lose_records(&self) {
+        let mut world = self.world();
+        let disk = world.disk();
+        for ino in 0..world.nodes.len() {
+            world.nodes[ino].entrusted.take_if(|(_, other)| *other != disk);
+            if let Some(place) = world.nodes[ino].place {
+                let like = world.nodes[ino].clone();
+                world.create(place, like);
+            }
+        }
+        world.records.clear();
+        world.versions.clear();
+        (world.addresses, world.address) = (vec![disk], 0);
+        drop(world);
+        self.calmly(|archive| assert!(now(archive.reindex(self)).unwrap().1.is_empty()));
+    }
+
+    fn purge(&self) -> Result<()> {
+        let mut world = self.world();
+        let place = world.any_place();
+        let path = if world.below(4) == 0 {
+            DIRECTORIES[place.0 % 3].into()
+        } else {
+            world.path_of(place)
+        };
+        // `is_certain` leaves out the files that users have deleted, whose last rename the daemon may have missed.
+        let is_certain = |node: &Node| node.place.is_some() || node.entrusted.is_some();
+        let named = Vec::from_iter((0..world.nodes.len()).filter(|ino| match world.path(*ino) {
+            Some(at) => is_within(&at, &path) && world.is_recording(*ino),
+            None => world.nodes[*ino].all_paths.iter().any(|at| is_within(at, &path)),
+        }));
+        let is_elsewhere = |node: &Node| node.entrusted.as_ref().is_some_and(|(at, _)| !is_within(at, &path));
+        let certain = Vec::from_iter(
+            named
+                .iter()
+                .copied()
+                .filter(|ino| is_certain(&world.nodes[*ino]) && !is_elsewhere(&world.nodes[*ino])),
+        );
+        world.named = Some(named.clone());
+        let dry_run = world.below(8) == 0;
+        drop(world);
+        let mut archives = vec![self.attach()?];
+        for known in archive::all_known(self)?
+            .into_iter()
+            .filter(|_| self.world().below(4) > 0)
+        {
+            archives.extend(now(Archive::open(
+                Box::new(Share(Rc::clone(&self.0), known.url.parse().unwrap())),
+                known,
+            )));
+        }
+        let state = |world: &World| {
+            (
+                world.records.clone(),
+                world.disks.clone(),
+                world.files(),
+                world.versions.len(),
+            )
+        };
+        let before = state(&self.world());
+        let outcome = now(Purge::select(self, &[path])?.run(self, &Vec::from_iter(&archives), false, dry_run));
+        let world = &mut *self.world();
+        if dry_run || matches!(outcome, Ok(Err(_))) {
+            assert!(before == state(world), "rule 5: a refused purge changed something");
+            return Ok(());
+        }
+        certain.iter().for_each(|ino| world.nodes[*ino].entrusted = None);
+        if !matches!(outcome, Ok(Ok(done)) if !done.iter().any(|it| matches!(it, Outcome::Failed(..)))) {
+            world
+                .damaged
+                .extend(named.iter().flat_map(|ino| world.nodes[*ino].all_contents.clone()));
+            return Ok(());
+        }
+        for ino in certain {
+            assert!(
+                world.path(ino).is_none(),
+                "rule 3: the purge left {:?}",
+                world.path(ino)
+            );
+            for content in &world.nodes[ino].all_contents {
+                let is_shared = world
+                    .nodes
+                    .iter()
+                    .filter(|node| node.all_contents.contains(content))
+                    .count()
+                    > 1;
+                let is_left = world.addresses.iter().any(|disk| world.has(*disk, content));
+                assert!(is_shared || !is_left, "rule 5: the purge left {content:?}");
+            }
+        }
+        Ok(())
+    }
+
+    fn step(&self) -> Result<()> {
+        let mut world = self.world();
+        let (choice, ino) = (world.below(100), world.any_file().unwrap_or(0));
+        world.is_unmounted &= world.below(6) > 0;
+        world.fuel = if world.below(4) == 0 {
+            world.below(16) as u32
+        } else {
+            u32::MAX
+        };
+        drop(world);
+        match choice {
+            0..22 => self.world().act(),
+            22..50 => self.upload(&self.attach()?, ino)?,
+            50..68 => self.expire(&self.attach()?, ino)?,
+            68..78 => self.record_use().map(|()| self.world().now_ms += PERIOD_MS * 3 / 4)?,
+            78..86 => self.purge()?,
+            86..92 => self.restore(),
+            92..95 => {
+                let archive = self.attach()?;
+                self.copies()
+                    .iter_mut()
+                    .for_each(|listed| drop(now(archive.audit(self, listed, choice == 92))));
+            }
+            95..97 => self.world().damage(),
+            97..99 => {
+                self.world().change_archive();
+                self.calmly(|archive| drop(now(archive.reindex(self))));
+            }
+            _ => self.lose_records(),
+        }
+        Ok(())
+    }
+
+    /// Each file that Holdfast deleted can be restored from its last path, and each intact copy is in an archive.
+    fn check(&self) {
+        let (copies, world) = (self.copies(), self.world());
+        let is_in = |disk: usize, it: &Listed| {
+            world.disks[disk]
+                .get(&it.copy.object)
+                .is_some_and(|found| found.label == Some(it.hash))
+        };
+        for node in world.nodes.iter().filter(|node| !world.damaged.contains(&node.content)) {
+            if let Some((path, disk)) = &node.entrusted {
+                assert!(
+                    world.has(*disk, &node.content),
+                    "rule 5: the only copy of {path:?} is gone"
+                );
+                let is_its =
+                    |it: &Listed| it.path == path && blake3::hash(&node.content) == it.hash && !it.copy.left_to_user;
+                assert!(
+                    copies.iter().any(|it| is_its(it) && is_in(*disk, it)),
+                    "rule 1: {path:?} is not listed"
+                );
+            }
+        }
+        for listed in copies.iter().filter(|listed| listed.is_intact()) {
+            let is_stored = world.addresses.iter().any(|disk| is_in(*disk, listed));
+            assert!(
+                is_stored || world.damaged.iter().any(|it| blake3::hash(it) == listed.hash),
+                "rule 2: no archive has {listed:?}"
+            );
+        }
+    }
+
+    /// Without further faults, every closed recording is archived and then deleted, unless its own object is frozen.
+    fn settle(&self, archive: &Archive) {
+        self.copies()
+            .iter_mut()
+            .for_each(|listed| drop(now(archive.audit(self, listed, true))));
+        self.record_use().unwrap();
+        let files = self.world().files();
+        for ino in files {
+            self.upload(archive, ino).expect("rule 6: an upload is blocked");
+            self.world().now_ms += PERIOD_MS;
+            let outcome = self.expire(archive, ino);
+            let world = self.world();
+            let node = &world.nodes[ino];
+            let is_frozen = |it: &Object| it.is_frozen && it.label == Some(blake3::hash(&node.content).into());
+            if world.is_recording(ino) && !node.is_written && !world.disks[world.disk()].values().any(is_frozen) {
+                assert!(
+                    world.has(world.disk(), &node.content),
+                    "rule 3: {:?} is not archived",
+                    world.path(ino)
+                );
+                assert!(
+                    !world.may_expire(ino),
+                    "rule 6: {:?} stays: {outcome:?}",
+                    world.path(ino)
+                );
+            }
+        }
+    }
+}
+
+/// Returns the violation that the history of this seed finds.
+fn run(seed: u64) -> Option<String> {
+    let history = || {
+        let cluster = Cluster(Rc::new(RefCell::new(World::new(seed))), Mutex::default());
+        cluster.begin_with_the_old_release();
+        for _ in 0..STEPS {
+            // A step may fail. The rules must hold all the same.
+            let _ = cluster.step();
+            let mut world = cluster.world();
+            if world.fuel == 0 && world.below(2) == 0 {
+                world.records = world.durable.clone();
+            }
+            world.named = None;
+            drop(world);
+            cluster.check();
+        }
+        cluster.calmly(|archive| cluster.settle(archive));
+        cluster.check();
+    };
+    let panic = std::panic::catch_unwind(history).err()?;
+    Some(format!(
+        "seed {seed}: {}",
+        panic.downcast_ref::<String>().map_or("see above", String::as_str)
+    ))
+}
+
+#[test]
+fn the_rules_hold_in_random_histories() {
+    let seeds = std::env::var("HOLDFAST_MODEL_SEEDS").unwrap_or(format!("0..{SEEDS}"));
+    let (from, to) = seeds.split_once("..").expect("expected FROM..TO");
+    let violations = Vec::from_iter((from.parse().unwrap()..to.parse().unwrap()).filter_map(run).take(10));
+    assert!(violations.is_empty(), "{violations:#?}");
+}
+
+#[test]
+fn each_fault_is_found_when_it_is_put_back() {
+    for (mutation, violation) in [
+        (Mutation::PurgeByName, "rule 5: the only copy"),
+        (Mutation::DeletePrompts, "rule 4: deleted"),
+        (Mutation::IgnoreRenamedIn, "rule 3"),
+        (Mutation::TrustTheAddress, "rule 2"),
+    ] {
+        MUTATION.set(Some(mutation));
+        let found = (0..SEEDS).filter_map(run).find(|found| found.contains(violation));
+        println!(
+            "{mutation:?}: {}",
+            found.unwrap_or_else(|| panic!("{mutation:?} was not found"))
+        );
+    }
+}

@@ -1,0 +1,247 @@
+//! The simulated file system and archives, what users and faults do to them, and what is really true of each file.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use crate::{Version, is_within};
+
+pub(super) const PERIOD_MS: u64 = 20;
+/// The first three directories are at the top, and the others move between them.
+pub(super) const DIRECTORIES: [&str; 5] = ["calls", "mixed", "tmp", "inbox", "old"];
+const NAMES: [&str; 2] = ["call.wav", "prompt.wav"];
+/// The disk below an empty mount point. The other disks are real archives.
+pub(super) const SYSTEM_DISK: usize = 0;
+
+/// A file that exists or has existed. Its position is its inode number.
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct Node {
+    pub(super) place: Option<(usize, &'static str)>,
+    pub(super) content: Bytes,
+    pub(super) modified_ms: u64,
+    pub(super) changed_ms: u64,
+    pub(super) used_ms: u64,
+    pub(super) is_use_unrecorded: bool,
+    pub(super) is_written: bool,
+    pub(super) is_linked: bool,
+    pub(super) was_created_as_recording: bool,
+    pub(super) all_paths: BTreeSet<Bytes>,
+    pub(super) all_contents: BTreeSet<Bytes>,
+    /// The path and the archive's disk at the time when Holdfast deleted the file.
+    pub(super) entrusted: Option<(Bytes, usize)>,
+}
+
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct Object {
+    pub(super) content: Bytes,
+    pub(super) label: Option<crate::Hash>,
+    /// It can be neither read nor deleted.
+    pub(super) is_frozen: bool,
+}
+
+pub(super) struct World {
+    pub(super) rng: StdRng,
+    pub(super) now_ms: u64,
+    pub(super) parents: [Option<usize>; 5],
+    pub(super) nodes: Vec<Node>,
+    pub(super) versions: Vec<Version>,
+    pub(super) records: BTreeMap<Bytes, Bytes>,
+    /// The records that survive a crash.
+    pub(super) durable: BTreeMap<Bytes, Bytes>,
+    pub(super) disks: Vec<BTreeMap<String, Object>>,
+    /// The disk of each address, and the address that is configured.
+    pub(super) addresses: Vec<usize>,
+    pub(super) address: usize,
+    pub(super) is_unmounted: bool,
+    /// The accesses that are left before the daemon crashes.
+    pub(super) fuel: u32,
+    pub(super) is_calm: bool,
+    /// The files that the running purge names.
+    pub(super) named: Option<Vec<usize>>,
+    /// The contents of which a fault or an unfinished purge has removed a copy.
+    pub(super) damaged: BTreeSet<Bytes>,
+}
+
+impl World {
+    pub(super) fn new(seed: u64) -> Self {
+        Self {
+            rng: StdRng::seed_from_u64(seed),
+            now_ms: 1000,
+            parents: [None, None, None, Some(0), Some(0)],
+            nodes: vec![Node::default()],
+            versions: Vec::new(),
+            records: BTreeMap::new(),
+            durable: BTreeMap::new(),
+            disks: vec![BTreeMap::new(); 2],
+            addresses: vec![1],
+            address: 0,
+            is_unmounted: false,
+            fuel: u32::MAX,
+            is_calm: false,
+            named: None,
+            damaged: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn below(&mut self, end: usize) -> usize {
+        self.rng.random_range(0..end)
+    }
+
+    pub(super) fn disk(&self) -> usize {
+        self.addresses[self.address]
+    }
+
+    pub(super) fn any_place(&mut self) -> (usize, &'static str) {
+        (self.below(DIRECTORIES.len()), NAMES[self.below(NAMES.len())])
+    }
+
+    pub(super) fn path_of(&self, (directory, name): (usize, &str)) -> Bytes {
+        let above = self.parents[directory].map(|parent| format!("{}/", DIRECTORIES[parent]));
+        format!("{}{}/{name}", above.unwrap_or_default(), DIRECTORIES[directory]).into()
+    }
+
+    pub(super) fn path(&self, ino: usize) -> Option<Bytes> {
+        self.nodes[ino].place.map(|place| self.path_of(place))
+    }
+
+    pub(super) fn files(&self) -> Vec<usize> {
+        (0..self.nodes.len())
+            .filter(|ino| self.nodes[*ino].place.is_some())
+            .collect()
+    }
+
+    pub(super) fn any_file(&mut self) -> Option<usize> {
+        let files = self.files();
+        files.get(self.below(files.len().max(1))).copied()
+    }
+
+    pub(super) fn is_recording(&self, ino: usize) -> bool {
+        self.path(ino).is_some_and(|path| !is_within(&path, b"tmp"))
+    }
+
+    pub(super) fn may_expire(&self, ino: usize) -> bool {
+        let (node, path) = (&self.nodes[ino], self.path(ino).unwrap_or_default());
+        let is_prompt = path.starts_with(b"mixed") && path.ends_with(b"prompt.wav");
+        let is_unused = !node.is_written && node.used_ms + PERIOD_MS <= self.now_ms;
+        self.is_recording(ino) && !is_prompt && !node.is_linked && is_unused
+    }
+
+    pub(super) fn has(&self, disk: usize, content: &Bytes) -> bool {
+        self.disks[disk].values().any(|object| object.content == content)
+    }
+
+    fn vacate(&mut self, place: (usize, &str)) {
+        self.nodes
+            .iter_mut()
+            .filter(|node| node.place == Some(place))
+            .for_each(|node| node.place = None);
+    }
+
+    /// Creates a file, which replaces any other of that name.
+    pub(super) fn create(&mut self, place: (usize, &'static str), like: Node) {
+        self.vacate(place);
+        let was_created_as_recording = !self.path_of(place).starts_with(b"tmp");
+        self.nodes.push(Node {
+            place: Some(place),
+            was_created_as_recording,
+            used_ms: self.now_ms,
+            is_use_unrecorded: true,
+            ..like
+        });
+        self.remember();
+    }
+
+    /// One action of a user or the PBX.
+    pub(super) fn act(&mut self) {
+        self.now_ms += 1;
+        let (place, now_ms, choice) = (self.any_place(), self.now_ms, self.below(15));
+        let content = Bytes::from(if self.below(4) == 0 {
+            "mute".into()
+        } else {
+            now_ms.to_string()
+        });
+        let Some(ino) = self.any_file().filter(|_| choice < 10) else {
+            return self.create(
+                place,
+                Node {
+                    content,
+                    modified_ms: now_ms,
+                    ..Node::default()
+                },
+            );
+        };
+        let path = self.path(ino).unwrap();
+        let node = &mut self.nodes[ino];
+        if choice < 4 {
+            (node.used_ms, node.is_use_unrecorded, node.is_written) = (now_ms, true, choice == 0);
+        }
+        if !matches!(choice, 2 | 3 | 9) {
+            node.changed_ms = now_ms;
+        }
+        match choice {
+            0 => (node.content, node.modified_ms) = ([&node.content[..], &content].concat().into(), now_ms),
+            1 => {
+                (node.content, node.modified_ms) = (content, now_ms);
+                self.versions.push(Version {
+                    ino: now_ms,
+                    key: Bytes::new(),
+                    of: crate::RecordingId(ino as u64),
+                    path,
+                });
+            }
+            // The file is played and closed.
+            2 | 3 => {}
+            4 => node.is_linked ^= true,
+            5 => node.place = None,
+            6..9 => {
+                self.vacate(place);
+                self.nodes[ino].place = Some(place);
+            }
+            _ => self.parents[3 + ino % 2] = Some(self.below(3)),
+        }
+        self.remember();
+    }
+
+    fn remember(&mut self) {
+        for ino in self.files() {
+            let path = self.path(ino);
+            let node = &mut self.nodes[ino];
+            node.all_paths.extend(path);
+            node.all_contents.insert(node.content.clone());
+        }
+        // There is one log, so a user's acknowledged change preserves all earlier ones.
+        self.durable = self.records.clone();
+    }
+
+    /// Loses, corrupts or freezes the object of a recording.
+    pub(super) fn damage(&mut self) {
+        let (disk, choice, skipped) = (self.disk(), self.below(3), self.below(6));
+        let mut objects = self.disks[disk].iter_mut().filter(|(_, object)| object.label.is_some());
+        let Some((name, object)) = objects.nth(skipped) else {
+            return;
+        };
+        let name = name.clone();
+        self.damaged.extend((choice > 0).then(|| object.content.clone()));
+        match choice {
+            0 => object.is_frozen = true,
+            1 => object.content = "????".into(),
+            _ => drop(self.disks[disk].remove(&name)),
+        }
+    }
+
+    /// Configures an earlier address, a new address of the same archive, or a new archive.
+    pub(super) fn change_archive(&mut self) {
+        let (disk, choice) = (self.disk(), self.below(3));
+        self.address = self.addresses.len();
+        match choice {
+            0 => self.address = self.below(self.address),
+            1 => self.addresses.push(disk),
+            _ => {
+                self.addresses.push(self.disks.len());
+                self.disks.push(BTreeMap::new());
+            }
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Deletes the local files of archived recordings (rule 4).
+
+use glob::{MatchOptions, Pattern};
+use holdfast_config::recordings::Archive as Settings;
+
+use crate::archive::{Archive, holds};
+use crate::catalog::{self, Listed, file_key, put};
+use crate::{File, Result, Volume, is_within};
+
+/// Which local files may be deleted, and when.
+pub struct Retention {
+    pub(crate) period_ms: u64,
+    /// The directories in which the PBX keeps other files among its recordings.
+    pub(crate) mixed: Vec<String>,
+    pub(crate) include: Vec<Pattern>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expiry {
+    Deleted,
+    Stays,
+    /// The file is in a mixed directory, and no pattern includes it.
+    Protected,
+    /// The file must be uploaded again.
+    CopyMissing,
+}
+
+impl Retention {
+    /// Returns `None` if the settings delete nothing.
+    pub fn new(settings: &Settings) -> Option<Self> {
+        Some(Self {
+            period_ms: settings.delete_after?.as_millis() as u64,
+            mixed: settings.mixed_directories(),
+            include: settings.delete_include.clone(),
+        })
+    }
+
+    pub fn protects(&self, path: &[u8]) -> bool {
+        #[cfg(test)]
+        if crate::model::Mutation::DeletePrompts.is_on() {
+            return false;
+        }
+        let options = MatchOptions {
+            require_literal_separator: true,
+            ..MatchOptions::new()
+        };
+        let is_included = |pattern: &Pattern| pattern.matches_with(&String::from_utf8_lossy(path), options);
+        self.mixed.iter().any(|mixed| is_within(path, mixed.as_bytes())) && !self.include.iter().any(is_included)
+    }
+
+    /// True if the file is deleted once its time has come. A file with several names stays, because `restore` could
+    /// bring back only one.
+    pub fn covers(&self, file: &File) -> bool {
+        file.is_recording && file.links == 1 && !self.protects(&file.path)
+    }
+
+    /// True if the file may be deleted as soon as this copy has been verified again.
+    pub fn is_due(&self, volume: &impl Volume, file: &File, listed: &Listed) -> Result<bool> {
+        let since_ms = catalog::record(volume, file.ino)?
+            .opened_unix_ms
+            .max(listed.copy.verified_unix_ms);
+        let is_unused = !file.is_in_use && since_ms.saturating_add(self.period_ms) <= volume.unix_ms();
+        Ok(self.covers(file) && is_unused && listed.is_intact() && file.seal == Some(listed.hash))
+    }
+}
+
+/// Records that programs have just opened or closed these files. The caller holds `Volume::edit`.
+pub fn note_use(volume: &impl Volume, inos: impl Iterator<Item = u64>) -> Result<()> {
+    let mut changes = Vec::new();
+    for ino in inos {
+        let mut record = catalog::record(volume, ino)?;
+        record.opened_unix_ms = volume.unix_ms();
+        // The period of a file without a copy begins only with its upload.
+        changes.extend((!record.copies.is_empty()).then(|| put(file_key(ino), &record)));
+    }
+    if changes.is_empty() {
+        Ok(())
+    } else {
+        volume.commit(None, changes)
+    }
+}
+
+impl Archive {
+    /// Deletes the local file if the rule allows it.
+    pub async fn expire(&self, volume: &impl Volume, retention: &Retention, ino: u64) -> Result<Expiry> {
+        let Some(file) = volume.file(ino)?.filter(|file| file.is_recording) else {
+            return Ok(Expiry::Stays);
+        };
+        if retention.protects(&file.path) {
+            return Ok(Expiry::Protected);
+        }
+        for mut listed in catalog::follow(volume, &file)? {
+            if !holds(&self.known, &listed.copy) || !retention.is_due(volume, &file, &listed)? {
+                continue;
+            }
+            self.confirm().await?;
+            if !self.audit(volume, &mut listed, true).await? {
+                return Ok(Expiry::CopyMissing);
+            }
+            // The file may have been opened, changed or moved during the download.
+            let _editing = volume.edit();
+            if volume.file(ino)?.as_ref() == Some(&file)
+                && catalog::get(volume, &listed.key)?.as_ref() == Some(&listed)
+                && retention.is_due(volume, &file, &listed)?
+            {
+                let mut copy = listed.copy;
+                (copy.attributes, copy.attributes_unknown) = (Some(file.attributes), false);
+                copy.left_to_user = false;
+                volume.unlink(&file, vec![put(listed.key, &copy), (file_key(ino), None)])?;
+                return Ok(Expiry::Deleted);
+            }
+        }
+        Ok(Expiry::Stays)
+    }
+}

@@ -1,0 +1,144 @@
+//! Uploads a recording. The upload is recorded before it begins, so that a purge finds its object whatever happens.
+
+use futures::stream::{self, StreamExt as _};
+use holdfast_proto::recordings::ArchivedCopy;
+
+use crate::archive::Archive;
+use crate::catalog::{self, Listed, file_key, put};
+use crate::store::{Mode, Pieces};
+use crate::{Error, File, Hash, PIECE, Result, Volume, names};
+
+/// Keeps other uploads from choosing an object's name.
+struct Reservation<'a>(&'a Archive, String);
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        self.0.reserved.borrow_mut().remove(&self.1);
+    }
+}
+
+impl Archive {
+    /// Makes sure that the archive has the content of a sealed recording. Returns true if it had to be sent.
+    ///
+    /// `details` has the duration and the interruption. `pace` is awaited before so many bytes are read.
+    pub async fn upload(
+        &self,
+        volume: &impl Volume,
+        file: &File,
+        details: ArchivedCopy,
+        pace: &impl AsyncFn(u64),
+    ) -> Result<bool> {
+        let copies = catalog::follow(volume, file)?;
+        let Some(hash) = file.seal.filter(|_| file.is_recording) else {
+            return Ok(false);
+        };
+        let mut own = None;
+        for mut listed in copies.into_iter().filter(|listed| listed.hash == hash) {
+            if listed.is_intact() {
+                self.audit(volume, &mut listed, false).await?;
+            }
+            if crate::archive::holds(&self.known, &listed.copy) {
+                if listed.is_intact() {
+                    return Ok(false);
+                }
+                own = Some(listed);
+            }
+        }
+        self.confirm().await?;
+        let (name, mode) = self.choose_object(file, &hash, own.as_ref()).await?;
+        let mut copy = ArchivedCopy {
+            object: name.1.clone(),
+            attributes: Some(file.attributes),
+            attributes_unknown: false,
+            recording: file.id.0,
+            left_to_user: true,
+            ..own.as_ref().map_or(details, |own| own.copy.clone())
+        };
+        self.assign(&mut copy, &hash);
+        let mut listed = match own {
+            Some(mut own) => catalog::update(volume, &mut own, |old| *old = copy).map(|()| own)?,
+            None => add(volume, file, hash, copy)?,
+        };
+        volume.sync()?;
+        if let Some(mode) = mode {
+            let content = content(volume, file, pace);
+            self.store
+                .put(&name.1, Some(&hash), file.attributes.size, content, mode)
+                .await?;
+            if self.store.hash(&name.1).await? != Some(hash) {
+                return Err(Error::NotStored);
+            }
+        }
+        self.publish(volume, &mut listed, volume.unix_ms()).await?;
+        Ok(mode.is_some())
+    }
+
+    /// Chooses the object and how to write it. The mode is `None` if the object has the content already.
+    async fn choose_object(
+        &self,
+        file: &File,
+        hash: &Hash,
+        own: Option<&Listed>,
+    ) -> Result<(Reservation<'_>, Option<Mode>)> {
+        let own = own.map(|own| &own.copy.object);
+        for name in own.into_iter().chain(&names::names(&file.path, hash)) {
+            if !self.reserved.borrow_mut().insert(name.clone()) {
+                if own == Some(name) {
+                    break;
+                }
+                continue;
+            }
+            let reservation = Reservation(self, name.clone());
+            let Some(found) = self.store.stat(name).await? else {
+                return Ok((reservation, Some(Mode::Create)));
+            };
+            let has_label = found.label == Some(*hash);
+            if !has_label && (found.label.is_some() || found.size != file.attributes.size) {
+                continue;
+            }
+            match self.store.hash(name).await {
+                Ok(content) if content == Some(*hash) => return Ok((reservation, None)),
+                Err(Error::Rejected(why)) if why.is_cold() => {}
+                other => drop(other?),
+            }
+            // The object was uploaded with this hash, so it is a corrupt or unreadable copy of this content.
+            if has_label {
+                return Ok((reservation, Some(Mode::Replace)));
+            }
+        }
+        Err(Error::NameTaken)
+    }
+}
+
+fn add(volume: &impl Volume, file: &File, hash: Hash, copy: ArchivedCopy) -> Result<Listed> {
+    let _editing = volume.edit();
+    let (key, path) = (catalog::free_key(volume, &file.path, &hash, &[])?, file.path.clone());
+    let mut record = catalog::record(volume, file.ino)?;
+    record.copies.retain(|other| *other != key);
+    record.copies.push(key.clone());
+    volume.commit(
+        Some(file),
+        vec![put(key.clone(), &copy), put(file_key(file.ino), &record)],
+    )?;
+    Ok(Listed { key, path, hash, copy })
+}
+
+/// The stream ends with an error unless all that was read matches the seal, and then no object appears.
+fn content<'a>(volume: &'a impl Volume, file: &'a File, pace: &'a impl AsyncFn(u64)) -> Pieces<'a> {
+    let next = move |mut hasher: blake3::Hasher| async move {
+        let len = (file.attributes.size - hasher.count()).min(PIECE as u64);
+        if len == 0 {
+            let is_intact = file.seal == Some(hasher.finalize().into());
+            return is_intact.then_some(None).ok_or(Error::SealMismatch);
+        }
+        pace(len).await;
+        let piece = volume.content(file.ino, hasher.count(), len as usize);
+        if volume.file(file.ino)?.is_none_or(|now| now.seal != file.seal) {
+            return Err(Error::Changed);
+        }
+        let piece = piece?;
+        hasher.update(&piece);
+        Ok(Some((piece, hasher)))
+    };
+    stream::try_unfold(blake3::Hasher::new(), next).boxed_local()
+}

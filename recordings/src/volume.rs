@@ -1,0 +1,90 @@
+//! What the core needs from the replicated file system. Paths are relative to the mount.
+
+use std::collections::BTreeSet;
+use std::sync::MutexGuard;
+
+use bytes::Bytes;
+use holdfast_proto::recordings::Attributes;
+
+use crate::{Hash, Result};
+
+/// The identity of a recording: its birth time in nanoseconds. Unlike the inode number, it survives a truncation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RecordingId(pub u64);
+
+/// A regular file on the mount, as it was when it was looked up.
+#[derive(Clone, Debug, PartialEq)]
+pub struct File {
+    pub ino: u64,
+    pub id: RecordingId,
+    pub path: Bytes,
+    /// The ctime in nanoseconds, which differs after every change of the file or its names.
+    pub changed_ns: u64,
+    pub seal: Option<Hash>,
+    pub attributes: Attributes,
+    pub links: u32,
+    /// The answer of [`holds_recordings`] for the file's directory.
+    pub is_recording: bool,
+    pub is_written: bool,
+    /// The file is open, or was so recently that its record does not have the time yet.
+    pub is_in_use: bool,
+}
+
+/// The kept previous content of a recording.
+#[derive(Clone, Debug)]
+pub struct Version {
+    pub ino: u64,
+    pub key: Bytes,
+    pub of: RecordingId,
+    pub path: Bytes,
+}
+
+/// A key and its new value. `None` deletes the key.
+pub type Change = (Bytes, Option<Bytes>);
+
+pub trait Volume {
+    fn unix_ms(&self) -> u64;
+    /// The guard is held from reading a record until its change is committed.
+    fn edit(&self) -> MutexGuard<'_, ()>;
+    fn get(&self, key: &Bytes) -> Result<Option<Bytes>>;
+    /// The records with this prefix, in the order of their keys.
+    fn scan(&self, prefix: Bytes) -> impl Iterator<Item = Result<(Bytes, Bytes)>>;
+    /// Makes all changes or none. It fails if `unchanged` has changed.
+    fn commit(&self, unchanged: Option<&File>, changes: Vec<Change>) -> Result<()>;
+    /// Waits until all commits so far would survive a failover.
+    fn sync(&self) -> Result<()>;
+
+    fn file(&self, ino: u64) -> Result<Option<File>>;
+    /// The recordings at or below a path. Returns `None` if that is neither a recording nor a directory.
+    fn recordings(&self, path: &Bytes) -> Result<Option<Vec<File>>>;
+    /// Those of the recordings that still have a file anywhere on the mount.
+    fn existing(&self, among: &BTreeSet<RecordingId>) -> Result<BTreeSet<RecordingId>>;
+    fn content(&self, ino: u64, offset: u64, len: usize) -> Result<Bytes>;
+    /// Deletes the file and makes the changes, atomically and durably. It fails if the file has changed or moved.
+    fn unlink(&self, file: &File, changes: Vec<Change>) -> Result<()>;
+
+    fn kept_versions(&self) -> Result<Vec<Version>>;
+    fn release(&self, version: &Version) -> Result<()>;
+}
+
+/// Where a directory gets its class from.
+pub enum Directory<D> {
+    /// It was given a class, or it is the root.
+    Classified {
+        is_recordings: bool,
+    },
+    Below(D),
+}
+
+/// Rule 3: the nearest directory that was given a class decides. The class that a file or directory inherited when it
+/// was created does not count, because it may have been moved since.
+pub fn holds_recordings<D, E>(mut directory: D, look_up: impl Fn(D) -> Result<Directory<D>, E>) -> Result<bool, E> {
+    // A longer chain of parents is a loop in a corrupt store.
+    for _ in 0..4096 {
+        match look_up(directory)? {
+            Directory::Classified { is_recordings } => return Ok(is_recordings),
+            Directory::Below(parent) => directory = parent,
+        }
+    }
+    Ok(false)
+}
