@@ -17,8 +17,6 @@ const MARKER_START: &str = "holdfast archive ";
 pub(crate) const CURRENT: Bytes = Bytes::from_static(b"mrec/archive");
 /// Followed by the URL, a NUL and the endpoint.
 const ADDRESSES: &str = "mrec/address/";
-/// The most objects that are looked for to recognize an archive that has no marker yet.
-const SAMPLES_MAX: usize = 1000;
 
 /// An archive whose marker has been read.
 pub struct Archive {
@@ -71,20 +69,17 @@ pub async fn marker(store: &dyn Store) -> Result<Option<String>> {
 
 /// True if the release af2807b uploaded to this URL, and none of those objects is there.
 async fn lacks_old_objects(volume: &impl Volume, store: &dyn Store, url: &str) -> Result<bool> {
-    let mut absent = 0;
+    let mut has_uploaded = false;
     for listed in catalog::within(volume, b"") {
         let listed = listed?;
         if listed.is_intact() && listed.copy.archive.is_empty() && listed.copy.url == url {
             if store.stat(&listed.copy.object).await?.is_some() {
                 return Ok(false);
             }
-            absent += 1;
-            if absent == SAMPLES_MAX {
-                break;
-            }
+            has_uploaded = true;
         }
     }
-    Ok(absent > 0)
+    Ok(has_uploaded)
 }
 
 impl Archive {
@@ -104,7 +99,9 @@ impl Archive {
             (_, Some(expected)) => expected.id,
             (Some(found), None) => found,
             (None, None) => {
-                if !is_replaced && last.is_none() && lacks_old_objects(volume, &*store, &address.url).await? {
+                // An upgrade may happen while a share is not mounted.
+                let may_be_unmounted = !is_replaced && !address.url.starts_with("s3://");
+                if may_be_unmounted && last.is_none() && lacks_old_objects(volume, &*store, &address.url).await? {
                     return Err(Error::WrongMarker(address.url));
                 }
                 let content = format!("{MARKER_START}{}\n", address.id);

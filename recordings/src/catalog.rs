@@ -38,6 +38,11 @@ impl Listed {
     }
 }
 
+/// The id by which the operator selects a content.
+pub fn copy_id(hash: &Hash) -> String {
+    crate::hex(hash)[..12].to_owned()
+}
+
 /// The path in the key of an archived copy.
 pub fn path_in(key: &Bytes) -> Option<Bytes> {
     Some(key.slice_ref(key.strip_prefix(COPIES)?.split(|byte| *byte == 0).next()?))
@@ -147,6 +152,9 @@ fn inherited(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
     };
     let id = source.copy.recording;
     copies.retain(|listed| listed.key == source.key || (id != 0 && listed.copy.recording == id));
+    for Listed { copy, .. } in &mut copies {
+        copy.left_to_user |= copy.attributes.is_some_and(|it| (it.mtime_s, it.mtime_ns) < modified);
+    }
     Ok(copies)
 }
 

@@ -27,6 +27,8 @@ pub enum Error {
     NameTaken,
     #[error("the archive returned other content than was uploaded")]
     NotStored,
+    #[error("cannot delete the object {0}, which may be under Object Lock or read-only: {1}")]
+    NotDeleted(String, Box<Error>),
     #[error("it does not match its seal; run `holdfast check`")]
     SealMismatch,
     #[error("it has changed meanwhile")]
@@ -39,6 +41,8 @@ pub enum Error {
     MovedOut,
     #[error("there is no such recording; `holdfast classes` shows the directories of the class recordings")]
     NoSuchRecording,
+    #[error("several recordings have had this name: {0}; select one with --id, or add --all")]
+    Ambiguous(String),
     #[error(
         "it has a copy in the earlier archive {0}, which cannot be reached; make that available, or add \
          --forget-unreachable to leave the copy there"

@@ -1,6 +1,6 @@
 //! The index in the archive: one small entry for each copy, from which a restored cluster rebuilds its list.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
@@ -63,6 +63,7 @@ impl Archive {
             known.extend(archive::holds(&self.known, &copy).then(|| digest(&copy.object, b"")));
         }
         let (mut added, mut failures) = (0, Vec::new());
+        let mut nested = HashMap::new();
         // The second pass finds the objects of the release af2807b, which have no entries.
         for directory in [INDEX, ""] {
             let mut names = self.store.list(directory);
@@ -70,7 +71,7 @@ impl Archive {
                 let found = match directory {
                     _ if known.contains(&digest(&name, b"")) => continue,
                     INDEX => self.read_entry(&name).await,
-                    _ if name.starts_with(names::RESERVED) => continue,
+                    _ if name.starts_with(names::RESERVED) || self.is_nested(&name, &mut nested).await? => continue,
                     _ => self
                         .read_label(&name)
                         .await
@@ -96,6 +97,20 @@ impl Archive {
         }
         volume.sync()?;
         Ok((added, failures))
+    }
+
+    /// True if the object belongs to another archive inside this one. `known` has the answers for directories so far.
+    async fn is_nested(&self, name: &str, known: &mut HashMap<String, bool>) -> Result<bool> {
+        for directory in name.match_indices('/').map(|(end, _)| &name[..end]) {
+            if !known.contains_key(directory) {
+                let marker = self.store.stat(&format!("{directory}/{}", archive::MARKER)).await?;
+                known.insert(directory.to_owned(), marker.is_some());
+            }
+            if known[directory] {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     async fn read_entry(&self, name: &str) -> Result<Option<(Bytes, Hash, ArchivedCopy)>> {

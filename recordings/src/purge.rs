@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::archive::{Archive, holds};
-use crate::catalog::{self, Listed, file_key};
+use crate::catalog::{self, Listed, copy_id, file_key};
 use crate::{Error, File, Hash, RecordingId, Result, Version, Volume, is_within};
 
 /// What was removed, or would be, or what stands in the way.
@@ -18,6 +18,15 @@ pub enum Outcome {
     Version(Version),
     Copy(Box<Listed>),
     Failed(Bytes, Error),
+}
+
+/// Which of the recordings that have had a file's name are meant.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Choice<'a> {
+    /// The purge is refused if there are several, not counting those that users have deleted.
+    Only,
+    All,
+    Id(&'a str),
 }
 
 /// All that there is of one recording.
@@ -31,6 +40,33 @@ struct Parts {
     objects: Vec<(usize, String)>,
     /// An object could not be identified, so this recording stays as it is.
     failure: Option<Error>,
+}
+
+impl Parts {
+    fn has_content(&self, id: &str) -> bool {
+        let seal = self.file.as_ref().and_then(|file| file.seal);
+        self.copies
+            .iter()
+            .map(|listed| listed.hash)
+            .chain(seal)
+            .any(|hash| copy_id(&hash) == id)
+    }
+
+    /// The id of the recording's last content and where that is, unless a user has deleted it.
+    fn last_content(&self) -> Option<(String, &'static str)> {
+        let archived = || {
+            self.copies
+                .iter()
+                .find(|it| !it.copy.left_to_user && it.copy.verified_unix_ms > 0)
+        };
+        match &self.file {
+            Some(file) => Some((
+                file.seal.as_ref().map_or("one without an id yet".into(), copy_id),
+                "on the mount",
+            )),
+            None => Some((copy_id(&archived()?.hash), "only in the archive")),
+        }
+    }
 }
 
 #[derive(Default)]
@@ -55,15 +91,12 @@ fn refusal(file: &File) -> Option<Error> {
 
 impl Purge {
     /// Finds what the paths name. This changes nothing.
-    pub fn select(volume: &impl Volume, paths: &[Bytes]) -> Result<Self> {
+    pub fn select(volume: &impl Volume, paths: &[Bytes], choice: Choice<'_>) -> Result<Self> {
         let (mut purge, mut absent) = (Self::default(), Vec::new());
         for path in paths {
             let files = volume.recordings(path)?;
-            absent.extend(files.is_none().then_some(path));
+            absent.extend((files.is_none() || matches!(choice, Choice::Id(_))).then_some(path));
             for file in files.into_iter().flatten() {
-                purge
-                    .refusals
-                    .extend(refusal(&file).map(|why| Outcome::Failed(file.path.clone(), why)));
                 let parts = purge.parts(file.id, &Bytes::new(), &file.path);
                 if parts.file.as_ref().is_some_and(|other| other.ino != file.ino) {
                     return Err(Error::Changed);
@@ -74,6 +107,15 @@ impl Purge {
         let is_named = |path: &[u8]| paths.iter().any(|named| is_within(path, named));
         purge.select_copies(volume, paths, is_named)?;
         purge.select_versions(volume, is_named)?;
+        match choice {
+            Choice::Only => purge.refuse_ambiguous(paths),
+            Choice::All => {}
+            Choice::Id(id) => purge.recordings.retain(|_, parts| parts.has_content(id)),
+        }
+        let files = purge.recordings.values().filter_map(|parts| parts.file.as_ref());
+        purge
+            .refusals
+            .extend(files.filter_map(|file| Some(Outcome::Failed(file.path.clone(), refusal(file)?))));
         for path in absent {
             if purge.refusals.is_empty() && !purge.recordings.values().any(|parts| is_within(&parts.path, path)) {
                 purge
@@ -93,6 +135,18 @@ impl Purge {
             }
         }
         Ok(purge)
+    }
+
+    fn refuse_ambiguous(&mut self, paths: &[Bytes]) {
+        for path in paths {
+            let here = self.recordings.values().filter(|parts| parts.path == path);
+            let contents = BTreeMap::from_iter(here.filter_map(Parts::last_content));
+            if contents.len() > 1 {
+                let ids = Vec::from_iter(contents.iter().map(|(id, place)| format!("{id} ({place})")));
+                self.refusals
+                    .push(Outcome::Failed(path.clone(), Error::Ambiguous(ids.join(", "))));
+            }
+        }
     }
 
     fn parts(&mut self, id: RecordingId, key: &Bytes, path: &Bytes) -> &mut Parts {
@@ -299,7 +353,8 @@ async fn remove(
             .chain(entries)
             .filter(|name| !name.is_empty())
         {
-            archive.store.delete(name).await?;
+            let deleted = archive.store.delete(name).await;
+            deleted.map_err(|why| Error::NotDeleted(name.clone(), why.into()))?;
         }
         archive.confirm().await?;
     }

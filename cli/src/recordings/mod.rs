@@ -12,7 +12,7 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use holdfast_proto::control::{NodeStatusRequest, Role};
 use holdfast_proto::recordings::recordings_client::RecordingsClient;
-use holdfast_proto::recordings::{Item, ListRequest, PurgeRequest, ReindexRequest, RepairRequest, State};
+use holdfast_proto::recordings::{FetchRequest, Item, ListRequest, PurgeRequest, ReindexRequest, RepairRequest, State};
 use tonic::Streaming;
 use tonic::transport::Channel;
 
@@ -99,6 +99,12 @@ Examples:
         /// Remove them
         #[arg(long)]
         yes: bool,
+        /// If several recordings have had the name: only the one with this id
+        #[arg(long, conflicts_with = "all")]
+        id: Option<String>,
+        /// If several recordings have had the name: all of them
+        #[arg(long)]
+        all: bool,
         /// Leave the copies in earlier archives that cannot be reached, and stop listing them
         #[arg(long)]
         forget_unreachable: bool,
@@ -134,9 +140,25 @@ impl Recordings {
                 Self::Purge {
                     paths,
                     yes,
+                    id,
+                    all,
                     forget_unreachable,
                     target,
-                } => purge(&Active::connect(&target).await?, &paths, yes, forget_unreachable).await,
+                } => {
+                    let active = Active::connect(&target).await?;
+                    let (paths, dry_run) = (active.all_relative(&paths)?, !yes);
+                    purge(
+                        &active,
+                        PurgeRequest {
+                            paths,
+                            dry_run,
+                            forget_unreachable,
+                            id,
+                            all,
+                        },
+                    )
+                    .await
+                }
                 Self::Reindex { new_archive, target } => reindex(&Active::connect(&target).await?, new_archive).await,
             }
         })?;
@@ -313,12 +335,15 @@ async fn reindex(active: &Active, new_archive: bool) -> Result<bool> {
     Ok(answer.failures.is_empty())
 }
 
-async fn purge(active: &Active, paths: &[PathBuf], yes: bool, forget_unreachable: bool) -> Result<bool> {
-    let request = PurgeRequest {
-        paths: active.all_relative(paths)?,
-        dry_run: !yes,
-        forget_unreachable,
-    };
+async fn purge(active: &Active, request: PurgeRequest) -> Result<bool> {
+    let yes = !request.dry_run;
+    if request.id.is_some() {
+        // An older daemon would ignore the id and remove everything. It lacks this call, which has no effect here.
+        active
+            .daemon
+            .answer(ANSWER_WITHIN, active.client().restored(FetchRequest::default()))
+            .await?;
+    }
     let mut items = active
         .daemon
         .answer(ANSWER_WITHIN, active.client().purge(request))

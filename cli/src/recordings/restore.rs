@@ -168,7 +168,7 @@ impl Restore {
         };
         let mut pieces = active
             .daemon
-            .answer(ANSWER_WITHIN, active.client().fetch(request))
+            .answer(ANSWER_WITHIN, active.client().fetch(request.clone()))
             .await?;
         while let Some(piece) = active.next(&mut pieces).await? {
             new.file.write_all(&piece.data).map_err(failed)?;
@@ -178,6 +178,16 @@ impl Restore {
             fs::remove_file(&path).map_err(failed)?;
         }
         new.name(&path).map_err(failed)?;
+        // If this fails, the daemon finds the file's copies a few seconds later.
+        if !item.local
+            && path == active.absolute(&item.path)
+            && let Ok(mut done) = active
+                .daemon
+                .answer(ANSWER_WITHIN, active.client().restored(request))
+                .await
+        {
+            let _ = active.next(&mut done).await;
+        }
         let advice = match item.needs_repair {
             true => "; its header needs `holdfast recordings repair`",
             false => "",

@@ -17,7 +17,9 @@ pub(crate) fn load(text: &str) -> Result<Config, String> {
 fn the_sections_survive_rendering_and_reach_the_other_nodes() {
     let text = format!(
         "{GOOD}\n[recordings]\nkeep_s = \"2d\"\nkeep_mib = \"1GiB\"\n\
-         [archive]\nurl = \"s3://calls/site/\"\ndelete_after_s = \"30d\"\n"
+         [archive]\nurl = \"s3://calls/site/\"\ndelete_after_s = \"30d\"\n\
+         delete_include = ['a/**/*.wav']\nmixed = ['a']\nproxy = 'http://127.0.0.1:3128'\nvirtual_hosted = true\n\
+         storage_class = 'STANDARD_IA'\nserver_side_encryption = 'aws:kms'\nkms_key_id = 'alias/calls'\n"
     );
     let recordings = load(&text).unwrap().recordings;
     let archive = recordings.archive.as_ref().unwrap();
@@ -40,6 +42,12 @@ fn a_wrong_archive_is_refused_without_quoting_a_password() {
     let mount = load(GOOD).unwrap().mount.path.join("archive");
     for (keys, key) in [
         ("", "archive.url"),
+        (
+            "url = 's3://calls'\ndelete_include = ['/a/*']",
+            "archive.delete_include",
+        ),
+        ("url = 's3://calls'\nstorage_class = 'GLACIER'", "archive.storage_class"),
+        ("url = 's3://calls'\nkms_key_id = 'a'", "archive.kms_key_id"),
         ("url = 'archive'", "archive.url"),
         ("url = 's3://id:hunter2@calls'", "archive.url"),
         (format!("url = {mount:?}").as_str(), "mount.path"),

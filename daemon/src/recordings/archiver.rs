@@ -286,7 +286,8 @@ impl Archiver {
             pause = (period / 20).clamp(2 * IDLE, CHECK_EVERY);
             while let Some(outcome) = outcomes.next().await {
                 // The pause grows with the work, which bounds the CPU time and the requests that fail.
-                pause += Duration::from_millis(if outcome.is_ok() { 1 } else { 200 });
+                let hours = period.as_secs() / 3600;
+                pause += Duration::from_millis(if outcome.is_ok() { hours.clamp(1, 20) } else { 200 });
                 protected += u64::from(outcome == Ok(Expiry::Protected));
                 failure = outcome.err().or(failure);
             }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use holdfast_fuse_mount::recordings::Place;
 use holdfast_proto::recordings::{Item, State};
 use holdfast_recordings::archive::holds;
-use holdfast_recordings::catalog::{self, Listed};
-use holdfast_recordings::{Hash, hex, is_within};
+use holdfast_recordings::catalog::{self, Listed, copy_id};
+use holdfast_recordings::is_within;
 use holdfast_storage::meta::record::{Child, Inode};
 use holdfast_storage::meta::recordings::Version;
 use holdfast_storage::plan::op::Refusal;
@@ -31,10 +31,6 @@ pub(super) type Births = HashMap<Time, Bytes>;
 
 pub(super) fn version_id(version: &Version) -> String {
     format!("v{}", version.ino)
-}
-
-pub(super) fn copy_id(hash: &Hash) -> String {
-    hex(hash)[..12].to_owned()
 }
 
 /// Walks through a tree, with one page of entries in memory for each level.

@@ -1,4 +1,4 @@
-//! Tells `holdfast config apply` whether a changed archive works, and what a changed deletion rule would remove.
+//! Tells `holdfast config apply` whether the archive works, and what the deletion rule would remove.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use holdfast_config::recordings::{Archive as Settings, Location};
 use holdfast_proto::configure::Prepared;
 use holdfast_recordings::retention::Retention;
-use holdfast_recordings::{Error, catalog, store};
+use holdfast_recordings::{Error, archive, catalog, store};
 use holdfast_replicator::clock::boottime;
 
 use super::Session;
@@ -20,15 +20,18 @@ const WITHIN: Duration = Duration::from_secs(4);
 
 /// Call this on a blocking thread of the runtime.
 pub(crate) fn preview(shared: &Shared, settings: &Settings, force: bool, prepared: &mut Prepared) {
-    // A broken archive must not prevent a change of other settings.
-    let is_changed = shared.live.now().config.recordings.archive.as_ref() != Some(settings);
+    let known = || archive::all_known(&*shared.recordings.current()?).ok();
+    let is_unknown = |id: &str| known().is_some_and(|all| all.iter().all(|known| known.id != id));
     match tokio::runtime::Handle::current().block_on(store::probe(settings, WITHIN)) {
-        Err(Error::Rejected(why)) if why.wrong_setting().is_some() && is_changed && !force => {
+        Err(Error::Rejected(why)) if why.wrong_setting().is_some() && !force => {
             prepared.refusal = format!("the archive cannot be used: {why}; --force applies the settings anyway");
         }
         Err(error) => prepared.notes.push(format!("Warning: the archive cannot be used now: {error}.")),
         Ok(None) if is_on_system_disk(&settings.location) => prepared.notes.push(
             "Warning: the archive's directory has no marker and is on the root file system. Check that the share is mounted.".into(),
+        ),
+        Ok(Some(id)) if is_unknown(&id) => prepared.notes.push(
+            "Another cluster has used this archive. This cluster will list its recordings, and can purge them.".into(),
         ),
         Ok(_) => {}
     }

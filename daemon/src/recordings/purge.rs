@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, Result};
 use holdfast_proto::recordings::{Item, PurgeRequest, State};
 use holdfast_recordings::archive::{Archive, holds};
-use holdfast_recordings::purge::{Outcome, Purge};
+use holdfast_recordings::purge::{Choice, Outcome, Purge};
 use holdfast_recordings::store;
 
 use super::Session;
@@ -13,7 +13,11 @@ use super::inventory::describe_copy;
 
 pub(super) async fn purge(session: &Session, request: &PurgeRequest) -> Result<impl Iterator<Item = Item>> {
     let _exclusive = session.catalog.write().await;
-    let purge = Purge::select(session, &request.paths)?;
+    let choice = request
+        .id
+        .as_deref()
+        .map_or(if request.all { Choice::All } else { Choice::Only }, Choice::Id);
+    let purge = Purge::select(session, &request.paths, choice)?;
     let archives = archives(session, &purge).await.context("nothing was removed")?;
     let outcomes = purge
         .run(

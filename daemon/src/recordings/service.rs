@@ -10,14 +10,14 @@ use holdfast_proto::recordings::{
     FetchRequest, Item, ListRequest, Piece, PurgeRequest, ReindexRequest, Reindexed, RepairRequest,
 };
 use holdfast_recordings::archive::Archive;
-use holdfast_recordings::catalog::{self, Listed};
-use holdfast_recordings::{PIECE, store};
+use holdfast_recordings::catalog::{self, Listed, copy_id};
+use holdfast_recordings::{PIECE, Volume as _, store};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::header::Outcome;
-use super::inventory::{Births, copy_id, describe_copy, version_id};
+use super::inventory::{Births, describe_copy, version_id};
 use super::{Session, lock, purge};
 use crate::shared::Shared;
 
@@ -107,6 +107,7 @@ impl Recordings for RecordingsService {
     type RepairStream = Answers<Item>;
     type PurgeStream = Answers<Item>;
     type ReindexStream = Answers<Reindexed>;
+    type RestoredStream = Answers<Item>;
     type FetchStream = Answers<Piece>;
 
     async fn list(&self, request: Request<ListRequest>) -> Result<Response<Answers<Item>>, Status> {
@@ -156,6 +157,24 @@ impl Recordings for RecordingsService {
             );
             lock(&session.report).reindex_failure = failures.first().cloned();
             send(&sender, Reindexed { added, failures }).await
+        })
+    }
+
+    async fn restored(&self, request: Request<FetchRequest>) -> Result<Response<Answers<Item>>, Status> {
+        let path = request.into_inner().path;
+        self.answer(move |session, _| async move {
+            let _shared = session.catalog.read().await;
+            let found = session
+                .find(&path)?
+                .filter(|found| found.inode.is_file())
+                .context("there is no such file")?;
+            if found.inode.seal.is_none() {
+                session.seal(found.ino, &found.inode)?;
+            }
+            if let Some(file) = session.file(found.ino.0)? {
+                catalog::follow(&*session, &file)?;
+            }
+            Ok(())
         })
     }
 

@@ -6,6 +6,7 @@ mod seams;
 mod world;
 
 use std::cell::{Cell, RefCell, RefMut};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Mutex;
 
@@ -15,7 +16,7 @@ use holdfast_proto::recordings::{ArchivedCopy, FileRecord, KnownArchive};
 
 use crate::archive::{self, Archive};
 use crate::catalog::{self, Listed, put};
-use crate::purge::{Outcome, Purge};
+use crate::purge::{Choice, Outcome, Purge};
 use crate::retention::{Retention, note_use};
 use crate::{Result, Volume as _, is_within};
 use seams::{Cluster, Share};
@@ -163,10 +164,18 @@ impl Cluster {
 
     /// Restores the cluster from a backup, which has the files but none of the records.
     fn lose_records(&self) {
+        let is_migrated = self
+            .copies()
+            .iter()
+            .all(|it| !it.is_intact() || !(it.copy.indexed_path.is_empty() || it.copy.attributes_unknown));
         let mut world = self.world();
         let disk = world.disk();
         for ino in 0..world.nodes.len() {
-            world.nodes[ino].entrusted.take_if(|(_, other)| *other != disk);
+            // Without an index entry, nothing tells two recordings with the same path and content apart.
+            let is_ambiguous = !is_migrated && world.nodes[ino].content.starts_with(b"mute");
+            world.nodes[ino]
+                .entrusted
+                .take_if(|(_, other)| *other != disk || is_ambiguous);
             if let Some(place) = world.nodes[ino].place {
                 let like = world.nodes[ino].clone();
                 world.create(place, like);
@@ -194,12 +203,35 @@ impl Cluster {
             None => world.nodes[*ino].all_paths.iter().any(|at| is_within(at, &path)),
         }));
         let is_elsewhere = |node: &Node| node.entrusted.as_ref().is_some_and(|(at, _)| !is_within(at, &path));
-        let certain = Vec::from_iter(
+        let mut certain = Vec::from_iter(
             named
                 .iter()
                 .copied()
                 .filter(|ino| is_certain(&world.nodes[*ino]) && !is_elsewhere(&world.nodes[*ino])),
         );
+        let is_unique = |ino: &&usize| {
+            world
+                .nodes
+                .iter()
+                .filter(|it| it.all_contents.contains(&world.nodes[**ino].content))
+                .count()
+                == 1
+                && !world.nodes[**ino].is_written
+        };
+        let chosen = certain.iter().find(is_unique).copied().filter(|_| world.below(3) == 0);
+        let id = chosen.map(|ino| catalog::copy_id(blake3::hash(&world.nodes[ino].content).as_bytes()));
+        let choice = id
+            .as_deref()
+            .map_or([Choice::All, Choice::Only][world.below(2)], Choice::Id);
+        certain.retain(|ino| chosen.is_none_or(|chosen| chosen == *ino));
+        let contents = BTreeSet::from_iter(
+            certain
+                .iter()
+                .map(|ino| &world.nodes[*ino])
+                .filter(|it| it.all_contents.len() == 1)
+                .map(|it| &it.content),
+        );
+        let is_ambiguous = choice == Choice::Only && path.ends_with(b".wav") && contents.len() > 1;
         world.named = Some(named.clone());
         let dry_run = world.below(8) == 0;
         drop(world);
@@ -222,12 +254,13 @@ impl Cluster {
             )
         };
         let before = state(&self.world());
-        let outcome = now(Purge::select(self, &[path])?.run(self, &Vec::from_iter(&archives), false, dry_run));
+        let outcome = now(Purge::select(self, &[path], choice)?.run(self, &Vec::from_iter(&archives), false, dry_run));
         let world = &mut *self.world();
         if dry_run || matches!(outcome, Ok(Err(_))) {
             assert!(before == state(world), "rule 5: a refused purge changed something");
             return Ok(());
         }
+        assert!(!is_ambiguous, "rule 5: one name purged several recordings");
         certain.iter().for_each(|ino| world.nodes[*ino].entrusted = None);
         if !matches!(outcome, Ok(Ok(done)) if !done.iter().any(|it| matches!(it, Outcome::Failed(..)))) {
             world
@@ -386,7 +419,7 @@ fn the_rules_hold_in_random_histories() {
 #[test]
 fn each_fault_is_found_when_it_is_put_back() {
     for (mutation, violation) in [
-        (Mutation::PurgeByName, "rule 5: the only copy"),
+        (Mutation::PurgeByName, "rule 5: deleted"),
         (Mutation::DeletePrompts, "rule 4: deleted"),
         (Mutation::IgnoreRenamedIn, "rule 3"),
         (Mutation::TrustTheAddress, "rule 2"),

@@ -385,7 +385,17 @@ fn only_unused_recordings_are_deleted_and_a_new_cluster_finds_them() {
     fs::remove_file(root.path().join("recordings/late")).unwrap();
     assert!(!try_run(&active, &["verify", "--archive"], &directory).status.success());
     wait_status(&active, &["[archive-copy-missing]", "late"]);
-    run(&active, &["purge", "--yes"], &directory.join("late"));
+    // A new recording takes the name, so the purge must be told which one is meant.
+    let newer = fs::File::create(directory.join("late")).unwrap();
+    assert!(
+        !try_run(&active, &["purge", "--yes"], &directory.join("late"))
+            .status
+            .success()
+    );
+    let id = &blake3::hash(b"late").to_hex()[..12];
+    run(&active, &["purge", "--yes", "--id", id], &directory.join("late"));
+    fs::remove_file(directory.join("late")).unwrap();
+    drop(newer);
     wait_until("the end of the problem", || {
         !status(&active).contains("archive-copy-missing")
     });
