@@ -89,6 +89,11 @@ impl Archive {
         if retention.protects(&file.path) {
             return Ok(Expiry::Protected);
         }
+        if file.is_in_use {
+            // A file that stays open until a failover is never closed, so its use is recorded here too.
+            let _editing = volume.edit();
+            return note_use(volume, [ino].into_iter()).map(|()| Expiry::Stays);
+        }
         for mut listed in catalog::follow(volume, &file)? {
             if !holds(&self.known, &listed.copy) || !retention.is_due(volume, &file, &listed)? {
                 continue;

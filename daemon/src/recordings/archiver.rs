@@ -280,7 +280,7 @@ impl Archiver {
                 }
             };
             let mut outcomes = stream::iter(catalog::records(&*self.session))
-                .map(|found| expire(found))
+                .map(expire)
                 .buffer_unordered(PARALLEL);
             let (mut protected, mut failure) = (0, None);
             pause = (period / 20).clamp(2 * IDLE, CHECK_EVERY);

@@ -123,7 +123,7 @@ impl Session {
         match self.find(path)? {
             Some(found) if found.inode.is_dir() => walk.enter(found.ino, path.clone())?,
             Some(found) if found.inode.is_file() && self.files.holds_recordings(found.place.parent)? => {
-                walk.single = Some(found)
+                walk.single = Some(found);
             }
             _ => {}
         }

@@ -419,7 +419,7 @@ fn the_rules_hold_in_random_histories() {
 #[test]
 fn each_fault_is_found_when_it_is_put_back() {
     for (mutation, violation) in [
-        (Mutation::PurgeByName, "rule 5: deleted"),
+        (Mutation::PurgeByName, "the object of another recording"),
         (Mutation::DeletePrompts, "rule 4: deleted"),
         (Mutation::IgnoreRenamedIn, "rule 3"),
         (Mutation::TrustTheAddress, "rule 2"),

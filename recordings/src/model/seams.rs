@@ -242,7 +242,12 @@ impl Store for Share {
         {
             let mut named = world.named.iter().flatten();
             let is_named = named.any(|ino| world.nodes[*ino].all_contents.contains(&object.content));
-            assert!(is_named, "rule 5: deleted {name}, which has {:?}", object.content);
+            let is_known = world
+                .nodes
+                .iter()
+                .any(|node| node.all_contents.contains(&object.content));
+            assert!(is_known, "rule 5: deleted {name}, which has unknown content");
+            assert!(is_named, "rule 5: deleted {name}, the object of another recording");
         }
         Ok(())
     }

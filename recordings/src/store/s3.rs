@@ -169,7 +169,7 @@ impl Bucket {
             };
             match call(size, self.store.put_opts(path, content.clone(), options)).await {
                 Err(Error::Rejected(why)) if why.status == 501 || why.code == "NotImplemented" => {
-                    self.has_conditions.set(false)
+                    self.has_conditions.set(false);
                 }
                 Err(Error::Rejected(why)) if why.status == 412 => return Err(Error::NameTaken),
                 outcome => return outcome.map(drop),
@@ -304,6 +304,7 @@ mod tests {
                         200,
                         r#"{"AccessKeyId":"MOCKID","SecretAccessKey":"MOCKSECRET","Token":"MOCKTOKEN","Expiration":"2200-01-01T00:00:00Z"}"#,
                     ),
+                    _ if head.contains("if-none-match: *") => (501, ""),
                     _ => (
                         403,
                         "<Error><Code>InvalidAccessKeyId</Code><AWSAccessKeyId>MOCKID</AWSAccessKeyId></Error>",
@@ -319,6 +320,29 @@ mod tests {
             }
         });
         (url, requests)
+    }
+
+    #[tokio::test]
+    async fn a_put_has_a_checksum_and_the_settings_and_drops_a_condition_that_the_server_lacks() {
+        let (url, requests) = mock_server();
+        let settings = Settings {
+            endpoint: Some(url.clone()),
+            instance_metadata: true,
+            metadata_endpoint: Some(url),
+            storage_class: Some("STANDARD_IA".into()),
+            server_side_encryption: Some("AES256".into()),
+            ..Settings::at("s3://calls").unwrap()
+        };
+        let store = crate::store::open(&settings).unwrap();
+        let outcome = store
+            .put("a.wav", Some(&[0; 32]), 0, stream::empty().boxed_local(), Mode::Create)
+            .await;
+        assert!(matches!(outcome, Err(Error::Rejected(why)) if why.wrong_setting().is_some()));
+        let puts = Vec::from_iter(requests.try_iter().filter(|head| head.starts_with("PUT /calls")));
+        assert_eq!(puts.len(), 2);
+        for header in ["x-amz-checksum-sha256: ", "class: STANDARD_IA", "encryption: AES256"] {
+            assert!(puts.iter().all(|head| head.contains(header)), "{header}");
+        }
     }
 
     #[tokio::test]

@@ -84,3 +84,38 @@ pub(super) fn explain(mut error: &(dyn std::error::Error + 'static)) -> Option<S
         _ => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_self_signed_certificate_must_be_the_configured_one_and_have_the_name_and_date() {
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let mut params = rcgen::CertificateParams::new(["s3.test".to_owned()]).unwrap();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let [own, other] = [(); 2].map(|()| {
+            params
+                .self_signed(&rcgen::KeyPair::generate().unwrap())
+                .unwrap()
+                .der()
+                .clone()
+        });
+        let mut roots = RootCertStore::empty();
+        roots.add(own.clone()).unwrap();
+        let verifier = Verifier {
+            trusted: vec![own.clone()],
+            standard: WebPkiServerVerifier::builder(roots.into()).build().unwrap(),
+        };
+        let accepts = |certificate, name: &str, unix_s| {
+            let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(unix_s));
+            verifier
+                .verify_server_cert(certificate, &[], &name.try_into().unwrap(), &[], now)
+                .is_ok()
+        };
+        assert!(accepts(&own, "s3.test", 1 << 30));
+        assert!(!accepts(&other, "s3.test", 1 << 30));
+        assert!(!accepts(&own, "other.test", 1 << 30));
+        assert!(!accepts(&own, "s3.test", 1 << 40));
+    }
+}
