@@ -134,6 +134,13 @@ impl Archive {
         archive.confirm().await.map(|()| archive)
     }
 
+    /// True if the release af2807b uploaded the copy to a URL that is not known to be another archive. If the object is
+    /// in this archive, it has then been moved here.
+    pub(crate) fn may_claim(&self, volume: &impl Volume, copy: &ArchivedCopy) -> Result<bool> {
+        let is_other = |known: &KnownArchive| known.url == copy.url && known.id != self.known.id;
+        Ok(copy.archive.is_empty() && !all_known(volume)?.iter().any(is_other))
+    }
+
     /// Takes over from an earlier connection, whose uploads may still be running.
     #[must_use]
     pub fn succeeding(self, earlier: Option<&Self>) -> Self {

@@ -26,7 +26,7 @@ impl Archive {
         if must_read || !is_settled {
             self.confirm().await?;
         }
-        if is_there && !is_settled && (is_here || copy.archive.is_empty()) {
+        if is_there && !is_settled && (is_here || self.may_claim(volume, &copy)?) {
             let hash = listed.hash;
             catalog::update(volume, listed, |copy| self.assign(copy, &hash))?;
             if copy.index_entry.is_empty() {

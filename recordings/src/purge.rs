@@ -235,7 +235,7 @@ impl Purge {
                     let found = identify(archive, listed, &self.expected[&listed.copy.object]).await;
                     archive.confirm().await?;
                     is_reached |= holds(&archive.known, &listed.copy)
-                        || (listed.copy.archive.is_empty() && matches!(found, Ok(Found::Own)));
+                        || (archive.may_claim(volume, &listed.copy)? && matches!(found, Ok(Found::Own)));
                     match found {
                         Ok(Found::Own | Found::Nothing) => parts.objects.push((position, listed.copy.object.clone())),
                         Ok(Found::Other) => {}

@@ -99,6 +99,13 @@ impl Archive {
                 continue;
             }
             self.confirm().await?;
+            // The owner and the mode may have changed since the upload. The audit then writes the index entry again.
+            if listed.copy.attributes != Some(file.attributes) || listed.copy.attributes_unknown {
+                catalog::update(volume, &mut listed, |copy| {
+                    (copy.attributes, copy.attributes_unknown) = (Some(file.attributes), false);
+                    copy.indexed_path.clear();
+                })?;
+            }
             if !self.audit(volume, &mut listed, true).await? {
                 return Ok(Expiry::CopyMissing);
             }
@@ -109,7 +116,6 @@ impl Archive {
                 && retention.is_due(volume, &file, &listed)?
             {
                 let mut copy = listed.copy;
-                (copy.attributes, copy.attributes_unknown) = (Some(file.attributes), false);
                 copy.left_to_user = false;
                 volume.unlink(&file, vec![put(listed.key, &copy), (file_key(ino), None)])?;
                 return Ok(Expiry::Deleted);

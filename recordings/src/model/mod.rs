@@ -23,6 +23,8 @@ use seams::{Cluster, Share};
 use world::{DIRECTORIES, Node, Object, PERIOD_MS, World};
 
 const SEEDS: u64 = 400;
+/// These seeds have found faults.
+const KEPT_SEEDS: [u64; 4] = [2354, 3287, 5882, 7842];
 const STEPS: usize = 150;
 
 /// The faults of the release af2807b, which a test can put back.
@@ -228,7 +230,7 @@ impl Cluster {
             certain
                 .iter()
                 .map(|ino| &world.nodes[*ino])
-                .filter(|it| it.all_contents.len() == 1)
+                .filter(|it| it.all_contents.len() == 1 && !world.damaged.contains(&it.content))
                 .map(|it| &it.content),
         );
         let is_ambiguous = choice == Choice::Only && path.ends_with(b".wav") && contents.len() > 1;
@@ -412,7 +414,12 @@ fn run(seed: u64) -> Option<String> {
 fn the_rules_hold_in_random_histories() {
     let seeds = std::env::var("HOLDFAST_MODEL_SEEDS").unwrap_or(format!("0..{SEEDS}"));
     let (from, to) = seeds.split_once("..").expect("expected FROM..TO");
-    let violations = Vec::from_iter((from.parse().unwrap()..to.parse().unwrap()).filter_map(run).take(10));
+    let violations = Vec::from_iter(
+        (from.parse().unwrap()..to.parse().unwrap())
+            .chain(KEPT_SEEDS)
+            .filter_map(run)
+            .take(10),
+    );
     assert!(violations.is_empty(), "{violations:#?}");
 }
 
