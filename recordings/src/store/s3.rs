@@ -1,0 +1,375 @@
+//! An archive in an S3 bucket.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::stream::{self, BoxStream, LocalBoxStream, StreamExt as _, TryStreamExt as _};
+use holdfast_config::recordings::{AccessKey, Archive as Settings};
+use holdfast_logging::escape::printable;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AwsAuthorizer, Checksum};
+use object_store::client::{HttpRequest, HttpRequestBody, HttpService as _};
+use object_store::path::Path;
+use object_store::signer::Signer as _;
+use object_store::{
+    Attribute, Attributes, GetOptions, GetResult, ObjectStore as _, ObjectStoreExt as _, PutMode, PutOptions,
+    PutPayload, RetryConfig,
+};
+use reqwest::Method;
+
+use super::http::{Client, Rejection};
+use super::{Mode, Pieces, Stat, Store, parse_label, tls, within};
+use crate::{Error, Hash, Result, hex};
+
+/// S3's least size of a part, and the most parts that it allows.
+const PART_MIN: u64 = 5 << 20;
+const PARTS_MAX: u64 = 10_000;
+const LABEL: Attribute = Attribute::Metadata(std::borrow::Cow::Borrowed("blake3"));
+
+pub(super) struct Bucket {
+    store: AmazonS3,
+    client: Client,
+    region: String,
+    prefix: String,
+    storage_class: Option<String>,
+    /// This is true until the server has refused a conditional put as not implemented.
+    has_conditions: Cell<bool>,
+}
+
+fn failed(error: impl std::error::Error + 'static) -> Error {
+    let mut cause: &(dyn std::error::Error + 'static) = &error;
+    loop {
+        if let Some(rejection) = cause.downcast_ref::<Rejection>() {
+            return Error::Rejected(rejection.clone());
+        }
+        match (tls::explain(cause), cause.source()) {
+            (Some(explanation), _) => return Error::Unreachable(explanation),
+            (None, Some(source)) => cause = source,
+            (None, None) => return Error::Unreachable(printable(&format!("cannot use the S3 server: {cause}"))),
+        }
+    }
+}
+
+async fn call<T>(bytes: u64, call: impl Future<Output = object_store::Result<T>>) -> Result<T> {
+    within(bytes, call).await?.map_err(failed)
+}
+
+/// Limits the time for each item.
+fn timed<T: 'static>(items: BoxStream<'static, object_store::Result<T>>) -> LocalBoxStream<'static, Result<T>> {
+    stream::try_unfold(items, |mut items| async {
+        Ok(call(0, items.try_next()).await?.map(|item| (item, items)))
+    })
+    .boxed_local()
+}
+
+/// Takes at least `len` bytes, or all that is left.
+async fn take(content: &mut Pieces<'_>, len: u64) -> Result<PutPayload> {
+    let (mut pieces, mut taken) = (Vec::new(), 0);
+    while taken < len
+        && let Some(piece) = content.try_next().await?
+    {
+        taken += piece.len() as u64;
+        pieces.push(piece);
+    }
+    Ok(pieces.into_iter().collect())
+}
+
+/// Returns the builder with the configured credentials. Without any it would ask the instance metadata service.
+fn with_credentials(
+    builder: AmazonS3Builder,
+    archive: &Settings,
+) -> Result<AmazonS3Builder, Box<dyn std::error::Error>> {
+    if archive.instance_metadata {
+        return Ok(match &archive.metadata_endpoint {
+            Some(endpoint) => builder.with_metadata_endpoint(endpoint),
+            None => builder,
+        });
+    }
+    let key = (archive.access_key()?).or_else(|| AccessKey::from_variables(|name| std::env::var(name).ok()));
+    let key = key.ok_or(
+        "there are no credentials; set archive.credentials_file, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the \
+         daemon's environment",
+    )?;
+    let mut builder = (builder.with_access_key_id(key.id.expose())).with_secret_access_key(key.secret.expose());
+    if let Some(token) = &key.token {
+        builder = builder.with_token(token.expose());
+    }
+    Ok(builder)
+}
+
+impl Bucket {
+    pub(super) fn open(settings: &Settings, bucket: &str, prefix: &str) -> Result<Self> {
+        Self::build(settings, bucket, prefix).map_err(|error| Error::Settings(error.to_string()))
+    }
+
+    fn build(settings: &Settings, bucket: &str, prefix: &str) -> Result<Self, Box<dyn std::error::Error>> {
+        let client = Client::new(settings)?;
+        let region = settings.region.as_deref().unwrap_or("us-east-1");
+        // The library would log each failure that it retries, and a repeated upload could send a file twice.
+        let no_retries = RetryConfig {
+            max_retries: 0,
+            ..RetryConfig::default()
+        };
+        let mut builder = (AmazonS3Builder::new().with_bucket_name(bucket))
+            .with_region(region)
+            .with_http_connector(client.clone())
+            .with_retry(no_retries)
+            .with_checksum_algorithm(Checksum::SHA256)
+            .with_virtual_hosted_style_request(settings.virtual_hosted)
+            .with_disable_bulk_delete(true);
+        if let Some(endpoint) = &settings.endpoint {
+            // The library expects the bucket in the host name of a virtual-hosted endpoint.
+            let host = format!("://{bucket}.");
+            builder = builder.with_endpoint(match settings.virtual_hosted && !endpoint.contains(&host) {
+                true => endpoint.replacen("://", &host, 1),
+                false => endpoint.clone(),
+            });
+        }
+        for (key, value) in [
+            ("server_side_encryption", &settings.server_side_encryption),
+            ("sse_kms_key_id", &settings.kms_key_id),
+        ] {
+            if let Some(value) = value {
+                builder = builder.with_config(key.parse()?, value);
+            }
+        }
+        Ok(Self {
+            store: with_credentials(builder, settings)?.build()?,
+            client,
+            region: region.to_owned(),
+            prefix: prefix.to_owned(),
+            storage_class: settings.storage_class.clone(),
+            has_conditions: Cell::new(true),
+        })
+    }
+
+    fn path(&self, name: &str) -> Result<Path> {
+        Path::parse(format!("{}/{name}", self.prefix)).map_err(failed)
+    }
+
+    async fn get(&self, name: &str, head: bool) -> Result<Option<GetResult>> {
+        match call(
+            0,
+            self.store
+                .get_opts(&self.path(name)?, GetOptions::new().with_head(head)),
+        )
+        .await
+        {
+            Err(Error::Rejected(why)) if why.status == 404 && why.wrong_setting().is_none() => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    async fn put_whole(&self, path: &Path, attributes: Attributes, content: PutPayload, mode: Mode) -> Result<()> {
+        let size = content.content_length() as u64;
+        if mode == Mode::Create && self.has_conditions.get() {
+            let options = PutOptions {
+                mode: PutMode::Create,
+                ..attributes.clone().into()
+            };
+            match call(size, self.store.put_opts(path, content.clone(), options)).await {
+                Err(Error::Rejected(why)) if why.status == 501 || why.code == "NotImplemented" => {
+                    self.has_conditions.set(false);
+                }
+                Err(Error::Rejected(why)) if why.status == 412 => return Err(Error::NameTaken),
+                outcome => return outcome.map(drop),
+            }
+        }
+        call(size, self.store.put_opts(path, content, attributes.into()))
+            .await
+            .map(drop)
+    }
+
+    /// The library cannot delete a version, so this signs the request itself.
+    async fn delete_version(&self, path: &Path, version: &str) -> Result<()> {
+        let mut url = call(0, self.store.signed_url(Method::DELETE, path, Duration::from_secs(1))).await?;
+        url.query_pairs_mut().clear().append_pair("versionId", version);
+        let mut request = HttpRequest::new(HttpRequestBody::empty());
+        *request.method_mut() = Method::DELETE;
+        *request.uri_mut() = url.as_str().parse().map_err(failed)?;
+        let credential = call(0, self.store.credentials().get_credential()).await?;
+        AwsAuthorizer::new(&credential, "s3", &self.region)
+            .try_authorize(&mut request, None)
+            .map_err(failed)?;
+        within(0, self.client.call(request)).await?.map(drop).map_err(failed)
+    }
+}
+
+#[async_trait(?Send)]
+impl Store for Bucket {
+    async fn stat(&self, name: &str) -> Result<Option<Stat>> {
+        Ok(self.get(name, true).await?.map(|found| Stat {
+            size: found.meta.size,
+            modified_unix_s: found.meta.last_modified.timestamp(),
+            label: found
+                .attributes
+                .get(&LABEL)
+                .and_then(|text| parse_label(text.as_bytes())),
+        }))
+    }
+
+    async fn read(&self, name: &str) -> Result<Option<Pieces<'static>>> {
+        Ok(self.get(name, false).await?.map(|found| timed(found.into_stream())))
+    }
+
+    async fn put(&self, name: &str, label: Option<&Hash>, size: u64, content: Pieces<'_>, mode: Mode) -> Result<()> {
+        let (path, mut content) = (self.path(name)?, content.fuse().boxed_local());
+        let class = label
+            .and(self.storage_class.clone())
+            .map(|class| (Attribute::StorageClass, class));
+        let attributes = Attributes::from_iter(label.map(|hash| (LABEL, hex(hash))).into_iter().chain(class));
+        let part_len = PART_MIN.max(size.div_ceil(PARTS_MAX));
+        if size <= part_len {
+            return self
+                .put_whole(&path, attributes, take(&mut content, u64::MAX).await?, mode)
+                .await;
+        }
+        let mut upload = call(0, self.store.put_multipart_opts(&path, attributes.into())).await?;
+        let send = async {
+            while let part = take(&mut content, part_len).await?
+                && part.content_length() > 0
+            {
+                call(part_len, upload.put_part(part)).await?;
+            }
+            // The library has no condition for an upload in parts.
+            if mode == Mode::Create && self.stat(name).await?.is_some() {
+                return Err(Error::NameTaken);
+            }
+            call(size / 16, upload.complete()).await.map(drop)
+        };
+        let outcome = send.await;
+        if outcome.is_err() {
+            // The failure that led here is the one to report.
+            let _ = call(0, upload.abort()).await;
+        }
+        outcome
+    }
+
+    /// With versioning, a plain DELETE would only hide the object, and would succeed even under Object Lock.
+    async fn delete(&self, name: &str) -> Result<()> {
+        let (path, mut deleted) = (self.path(name)?, None);
+        while let Some(found) = self.get(name, true).await? {
+            let (label, version) = (found.attributes.get(&LABEL).cloned(), found.meta.version);
+            match (&deleted, &version) {
+                (Some((other, _)), _) if *other != label => break,
+                (Some((_, last)), _) if *last == version => {
+                    return Err(Error::Unreachable(
+                        "the S3 server still has the object after deleting it".into(),
+                    ));
+                }
+                (_, Some(version)) => self.delete_version(&path, version).await?,
+                (_, None) => call(0, self.store.delete(&path)).await?,
+            }
+            deleted = Some((label, version));
+        }
+        Ok(())
+    }
+
+    fn list(&self, directory: &str) -> LocalBoxStream<'_, Result<String>> {
+        let found = stream::iter([self.path(directory)]).map_ok(|path| timed(self.store.list(Some(&path))));
+        let relative = |name: &str| {
+            name.strip_prefix(&self.prefix)
+                .unwrap_or(name)
+                .trim_start_matches('/')
+                .to_owned()
+        };
+        found
+            .try_flatten()
+            .map_ok(move |found| relative(found.location.as_ref()))
+            .boxed_local()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::net::TcpListener;
+    use std::sync::mpsc::{Receiver, channel};
+
+    use super::*;
+
+    /// Serves as both the metadata service and an S3 server that refuses the key. It reports each request's head.
+    fn mock_server() -> (String, Receiver<String>) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let (seen, requests) = channel();
+        std::thread::spawn(move || {
+            for mut connection in listener.incoming().flatten() {
+                let lines = BufReader::new(&connection).lines().map(Result::unwrap);
+                let head = Vec::from_iter(lines.take_while(|line| !line.is_empty())).join("\n");
+                let (status, body) = match head.split(' ').nth(1).unwrap() {
+                    "/latest/api/token" => (200, "session"),
+                    "/latest/meta-data/iam/security-credentials/" => (200, "role"),
+                    "/latest/meta-data/iam/security-credentials/role" => (
+                        200,
+                        r#"{"AccessKeyId":"MOCKID","SecretAccessKey":"MOCKSECRET","Token":"MOCKTOKEN","Expiration":"2200-01-01T00:00:00Z"}"#,
+                    ),
+                    _ if head.contains("if-none-match: *") => (501, ""),
+                    _ => (
+                        403,
+                        "<Error><Code>InvalidAccessKeyId</Code><AWSAccessKeyId>MOCKID</AWSAccessKeyId></Error>",
+                    ),
+                };
+                let _ = seen.send(head);
+                let len = body.len();
+                write!(
+                    connection,
+                    "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {len}\r\n\r\n{body}"
+                )
+                .unwrap();
+            }
+        });
+        (url, requests)
+    }
+
+    #[tokio::test]
+    async fn a_put_has_a_checksum_and_the_settings_and_drops_a_condition_that_the_server_lacks() {
+        let (url, requests) = mock_server();
+        let settings = Settings {
+            endpoint: Some(url.clone()),
+            instance_metadata: true,
+            metadata_endpoint: Some(url),
+            storage_class: Some("STANDARD_IA".into()),
+            server_side_encryption: Some("AES256".into()),
+            ..Settings::at("s3://calls").unwrap()
+        };
+        let store = crate::store::open(&settings).unwrap();
+        let outcome = store
+            .put("a.wav", Some(&[0; 32]), 0, stream::empty().boxed_local(), Mode::Create)
+            .await;
+        assert!(matches!(outcome, Err(Error::Rejected(why)) if why.wrong_setting().is_some()));
+        let puts = Vec::from_iter(requests.try_iter().filter(|head| head.starts_with("PUT /calls")));
+        assert_eq!(puts.len(), 2);
+        for header in ["x-amz-checksum-sha256: ", "class: STANDARD_IA", "encryption: AES256"] {
+            assert!(puts.iter().all(|head| head.contains(header)), "{header}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_metadata_service_is_asked_only_if_configured_and_no_error_shows_credentials() {
+        let (url, requests) = mock_server();
+        let mut archive = Settings {
+            endpoint: Some(url.clone()),
+            metadata_endpoint: Some(url),
+            ..Settings::at("s3://calls").unwrap()
+        };
+        // With credentials in the environment this opens the archive, and without them it is an error.
+        if let Ok(bucket) = Bucket::open(&archive, "calls", "") {
+            bucket.store.credentials().get_credential().await.unwrap();
+        }
+        assert_eq!(requests.try_iter().count(), 0);
+
+        archive.instance_metadata = true;
+        let objects = crate::store::open(&archive).unwrap();
+        let error = format!("{:#}", objects.hash("a.wav").await.unwrap_err());
+        assert!(
+            error.contains("InvalidAccessKeyId") && !error.contains("MOCK"),
+            "{error}"
+        );
+        let last = requests.try_iter().last().unwrap();
+        assert!(
+            last.starts_with("GET /calls/a.wav") && last.contains("Credential=MOCKID/"),
+            "{last}"
+        );
+    }
+}
