@@ -90,6 +90,11 @@ pub enum Error {
     },
 }
 
+/// Names a command in a message. Messages reach alerts and the status page, and the arguments may hold a password.
+pub(crate) fn program_of(words: &[String]) -> String {
+    words.first().cloned().unwrap_or_default()
+}
+
 impl Error {
     pub(crate) fn command_failed(command: String, status: ExitStatus, last_line: Option<String>) -> Self {
         Self::CommandFailed {

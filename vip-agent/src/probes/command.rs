@@ -10,7 +10,7 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, program_of};
 use crate::units::{Environment, spawn};
 
 /// How much of the end of the output is kept, and how much of its last line is reported.
@@ -28,7 +28,7 @@ pub(crate) async fn run(words: &[String], environment: &Environment, within: Dur
 /// Runs a command like `run`, and returns its standard output.
 pub(crate) async fn output_of(words: &[String], environment: &Environment, within: Duration) -> Result<String> {
     let failed = |source| Error::Io {
-        doing: format!("reading the output of `{}`", words.join(" ")),
+        doing: format!("reading the output of `{}`", program_of(words)),
         source,
     };
     // A file in memory never blocks the command, as a full pipe would.
@@ -41,7 +41,7 @@ pub(crate) async fn output_of(words: &[String], environment: &Environment, withi
 }
 
 async fn run_with(words: &[String], environment: &Environment, within: Duration, stdout: Option<File>) -> Result<()> {
-    let text = words.join(" ");
+    let text = program_of(words);
     let spawn_failed = |source| Error::Spawn {
         command: text.clone(),
         source,

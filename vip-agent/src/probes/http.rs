@@ -8,16 +8,27 @@ use tokio::net::TcpStream;
 
 use crate::error::{Error, Result};
 
+/// Names only the server, because any other part of the URL may hold a password or a token.
+pub(super) fn describe(url: &str) -> String {
+    let uri = url.parse::<Uri>().unwrap_or_default();
+    format!(
+        "GET from {}:{}",
+        uri.host().unwrap_or("?"),
+        uri.port_u16().unwrap_or(80)
+    )
+}
+
 pub(super) async fn get(url: &str) -> Result<()> {
+    let shown = describe(url);
     let unhealthy = |what: String| Error::Unhealthy {
-        what: format!("GET {url}: {what}"),
+        what: format!("{shown}: {what}"),
     };
     let uri: Uri = url.parse().map_err(|error| unhealthy(format!("{error}")))?;
     let host = uri.host().ok_or_else(|| unhealthy("the URL has no host".to_owned()))?;
     let port = uri.port_u16().unwrap_or(80);
     let stream = TcpStream::connect((host.trim_matches(['[', ']']), port)).await;
     let stream = stream.map_err(|source| Error::Io {
-        doing: format!("GET {url}: connecting"),
+        doing: format!("{shown}: connecting"),
         source,
     })?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream))

@@ -32,7 +32,7 @@ async fn probe(health: &Health, environment: &Environment, within: Duration) -> 
         Health::Command(words) => run(words, environment, within).await,
         Health::Sip(target) => limited(within, &sip::describe(target), sip::options(target)).await,
         Health::Tcp(address) => limited(within, &format!("connecting to {address}"), tcp::connect(*address)).await,
-        Health::Http(url) => limited(within, &format!("GET {url}"), http::get(url)).await,
+        Health::Http(url) => limited(within, &http::describe(url), http::get(url)).await,
     }
 }
 
@@ -97,6 +97,22 @@ mod tests {
             check(["false", "test $HOLDFAST_NODE = n2"]).await[..],
             [Err(_), Ok(())]
         ));
+    }
+
+    #[tokio::test]
+    async fn no_failure_shows_the_arguments_or_the_url() {
+        let mut probes = Vec::from(["/bin/false s3cret", "/absent s3cret"].map(|line| Health::Command(words(line))));
+        probes.push(Health::Command(shell("sleep 5 # s3cret")));
+        for answer in ["", "HTTP/1.1 500 No\r\n\r\n"] {
+            probes.push(Health::Http(format!(
+                "http://user:s3cret@{}/s3cret?key=s3cret",
+                answering(answer).await
+            )));
+        }
+        for result in probe_all(&probes, &Environment::default(), WITHIN).await {
+            let why = result.unwrap_err().sentence();
+            assert!(!why.contains("s3cret"), "{why}");
+        }
     }
 
     async fn answering(answer: &'static str) -> std::net::SocketAddr {

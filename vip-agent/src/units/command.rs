@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::Environment;
 use super::sandbox::Sandbox;
 use super::setting::Setting;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, program_of};
 use crate::probes::run;
 
 pub(super) const KILL_WITHIN: Duration = Duration::from_secs(5);
@@ -78,7 +78,7 @@ impl Command {
         match ended {
             Ok(()) if self.sandbox.cgroup.populated() => Ok(()),
             Ok(()) => Err(Error::Unhealthy {
-                what: format!("`{}` exited and left no process running", self.start.join(" ")),
+                what: format!("`{}` exited and left no process running", program_of(&self.start)),
             }),
             Err(error) => self.sandbox.cgroup.kill().and(Err(error)),
         }

@@ -8,7 +8,7 @@ use tokio::process::Child;
 use super::cgroup::Cgroup;
 use super::output::Output;
 use super::{Environment, spawn};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, program_of};
 
 /// Both are named after the unit, so a unit and the one that replaces it share them.
 pub(super) struct Sandbox {
@@ -19,7 +19,7 @@ pub(super) struct Sandbox {
 impl Sandbox {
     /// Runs a command in the unit's cgroup until it exits. Once it has started, cancelling the caller does not kill it.
     pub(super) async fn run_inside(self: &Arc<Self>, words: &[String], environment: &Environment) -> Result<()> {
-        let (mut command, sandbox, text) = (environment.command(words)?, self.clone(), words.join(" "));
+        let (mut command, sandbox, text) = (environment.command(words)?, self.clone(), program_of(words));
         let child = spawn::off_runtime(move || {
             sandbox.output.attach(&mut command)?;
             sandbox.cgroup.attach(&mut command)?;
@@ -39,7 +39,7 @@ impl Sandbox {
         environment: &Environment,
         within: Duration,
     ) -> Result<()> {
-        let (mut command, sandbox, text) = (environment.command(words)?, self.clone(), words.join(" "));
+        let (mut command, sandbox, text) = (environment.command(words)?, self.clone(), program_of(words));
         let child = spawn::off_runtime(move || {
             sandbox.output.attach(&mut command)?;
             spawn::child(&mut command, &text)
@@ -52,7 +52,7 @@ impl Sandbox {
         });
         ended.await.unwrap_or_else(|_| {
             Err(Error::CommandSlow {
-                command: words.join(" "),
+                command: program_of(words),
                 after: within,
             })
         })
@@ -60,12 +60,16 @@ impl Sandbox {
 
     async fn wait(&self, words: &[String], mut child: Child) -> Result<()> {
         let status = child.wait().await.map_err(|source| Error::Io {
-            doing: format!("waiting for `{}`", words.join(" ")),
+            doing: format!("waiting for `{}`", program_of(words)),
             source,
         })?;
         if status.success() {
             return Ok(());
         }
-        Err(Error::command_failed(words.join(" "), status, self.output.last_line()))
+        Err(Error::command_failed(
+            program_of(words),
+            status,
+            self.output.last_line(),
+        ))
     }
 }
