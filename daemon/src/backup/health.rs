@@ -28,10 +28,9 @@ fn set(shared: &Shared, key: String, value: &str) {
     shared.orders.set_value(key, value, &shared.node().name);
 }
 
-/// Renews the time even if the value is the same, so that a failure is reported again after `holdfast clear`.
-pub(crate) fn set_anew(shared: &Shared, key: String, value: &str) {
-    set(shared, key.clone(), "");
-    set(shared, key, value);
+/// Stores a failure, which counts until the next `holdfast clear`.
+pub(crate) fn set_failure(shared: &Shared, key: String, value: &str) {
+    set(shared, key, &shared.orders.until_cleared(value));
 }
 
 pub(super) fn mark_set_up(shared: &Shared) {
@@ -41,8 +40,14 @@ pub(super) fn mark_set_up(shared: &Shared) {
 /// Returns the job's name and why it cannot start here. Another node's success does not resolve that.
 pub(crate) fn start_failure(shared: &Shared) -> Option<(String, Failure)> {
     let order = shared.orders.current().by_key.remove(&cannot_start_key(shared))?;
-    let (why, unix_ms) = (format!("it cannot start: {}", order.value), order.unix_ms);
-    (order.on && !shared.orders.is_cleared(unix_ms)).then(|| (JOB.into(), Failure { why, unix_ms }))
+    let why = format!("it cannot start: {}", shared.orders.unless_cleared(&order.value)?);
+    Some((
+        JOB.into(),
+        Failure {
+            why,
+            unix_ms: order.unix_ms,
+        },
+    ))
 }
 
 /// Describes the problem if backups are set up and none is recent enough.
@@ -72,7 +77,7 @@ impl Backups for BackupService {
         let (shared, fact) = (&*self.0, request.into_inner().fact);
         match fact.ok_or_else(|| Status::invalid_argument("the request is empty"))? {
             Fact::Started(_) => set(shared, cannot_start_key(shared), ""),
-            Fact::CannotStart(why) => set_anew(shared, cannot_start_key(shared), &why),
+            Fact::CannotStart(why) => set_failure(shared, cannot_start_key(shared), &why),
             // The daemon's own record of a failure has the more exact reason.
             Fact::Failed(_) if snapshot::unresolved_failures(shared).contains_key(JOB) => {}
             Fact::Failed(why) => snapshot::record(shared, JOB, Err(why)),

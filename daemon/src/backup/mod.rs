@@ -3,7 +3,7 @@
 mod health;
 mod restore;
 
-pub(crate) use health::{overdue, server, set_anew, start_failure};
+pub(crate) use health::{overdue, server, set_failure, start_failure};
 pub use restore::RESTORE_MARKER;
 pub(crate) use restore::{HOW_TO_RESUME, RestoreGuard, refuse_during_restore};
 

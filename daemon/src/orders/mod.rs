@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use holdfast_proto::control::Order;
 use holdfast_proto::control::Orders;
-use holdfast_replicator::clock::unix_ms;
+use holdfast_replicator::clock::{boottime_ms, unix_ms};
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 
 use super::shared::Shared;
@@ -29,6 +30,8 @@ pub(crate) struct OrderBook {
     current: watch::Sender<Orders>,
     /// What is on its disk.
     stored: watch::Sender<Orders>,
+    /// When this node learned of the last `holdfast clear`, on `CLOCK_BOOTTIME`.
+    clear_heard_ms: AtomicU64,
 }
 
 impl OrderBook {
@@ -41,6 +44,7 @@ impl OrderBook {
             store,
             current: watch::Sender::new(orders.clone()),
             stored: watch::Sender::new(orders),
+            clear_heard_ms: boottime_ms().into(),
         }
     }
 
@@ -52,9 +56,22 @@ impl OrderBook {
         in_force(&self.current.borrow(), key).is_some()
     }
 
-    /// Whether `holdfast clear` has acknowledged an event that happened at this time.
-    pub(crate) fn is_cleared(&self, unix_ms: u64) -> bool {
-        in_force(&self.current.borrow(), CLEAR).is_some_and(|clear| unix_ms <= clear.unix_ms)
+    /// Whether `holdfast clear` has acknowledged an event that happened at this time. The clock of the node that gave the
+    /// command may have been ahead, so nothing counts that happened after this node learned of it.
+    pub(crate) fn is_cleared(&self, event_unix_ms: u64) -> bool {
+        let heard_unix_ms =
+            unix_ms().saturating_sub(boottime_ms().saturating_sub(self.clear_heard_ms.load(Ordering::Relaxed)));
+        in_force(&self.current.borrow(), CLEAR).is_some_and(|clear| event_unix_ms <= clear.unix_ms.min(heard_unix_ms))
+    }
+
+    /// Marks a failure that is about to be stored with the revision of the last `holdfast clear`.
+    pub(crate) fn until_cleared(&self, text: &str) -> String {
+        format!("{} {text}", revision(&self.current.borrow(), CLEAR))
+    }
+
+    /// Returns the text that was given to `until_cleared`, unless there has been a `holdfast clear` since.
+    pub(crate) fn unless_cleared<'a>(&self, value: &'a str) -> Option<&'a str> {
+        value.strip_prefix(&self.until_cleared(""))
     }
 
     pub(crate) fn changes(&self) -> watch::Receiver<Orders> {
@@ -65,6 +82,9 @@ impl OrderBook {
         self.current.send_if_modified(|own| {
             let before = own.clone();
             let is_changed = merge(own, theirs);
+            if revision(own, CLEAR) != revision(&before, CLEAR) {
+                self.clear_heard_ms.store(boottime_ms(), Ordering::Relaxed);
+            }
             for (key, order) in own
                 .by_key
                 .iter()
@@ -136,5 +156,29 @@ pub(crate) async fn persist(shared: Arc<Shared>) {
         if changes.changed().await.is_err() {
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clear_from_a_clock_that_is_ahead_hides_nothing_later() {
+        let store = tempfile::tempdir().unwrap();
+        let (book, now) = (OrderBook::open(store.path().into()), unix_ms());
+        let earlier = book.until_cleared("earlier");
+        let clear = Order {
+            revision: 1,
+            on: true,
+            unix_ms: now + 8 * 3_600_000,
+            ..Order::default()
+        };
+        book.merge(&Orders {
+            by_key: [(CLEAR.into(), clear)].into(),
+        });
+        assert!(book.is_cleared(now - 1000) && !book.is_cleared(now + 3_600_000));
+        assert_eq!(book.unless_cleared(&earlier), None);
+        assert_eq!(book.unless_cleared(&book.until_cleared("later")), Some("later"));
     }
 }

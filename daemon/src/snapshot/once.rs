@@ -38,7 +38,7 @@ fn key(name: &str) -> String {
     format!("{SNAPSHOT_PREFIX}{name}")
 }
 
-/// The rest of such a key is the job's name. The value is the revision of the success before it, a space and the reason.
+/// The rest of such a key is the job's name. docs/formats.md describes the value.
 fn failure_prefix(shared: &Shared) -> String {
     format!("snapshot-failed/{}/", shared.node().name)
 }
@@ -122,7 +122,7 @@ pub(crate) fn record(shared: &Shared, name: &str, outcome: Result<(), String>) {
         }
         Err(why) => {
             let key = failure_prefix(shared) + name;
-            crate::backup::set_anew(shared, key, &format!("{revision} {why}"));
+            crate::backup::set_failure(shared, key, &format!("{revision} {why}"));
         }
     }
 }
@@ -131,8 +131,11 @@ pub(crate) fn record(shared: &Shared, name: &str, outcome: Result<(), String>) {
 pub(crate) fn unresolved_failures(shared: &Shared) -> BTreeMap<String, Failure> {
     let prefix = failure_prefix(shared);
     let unresolved = |(key, Order { value, unix_ms, .. }): (String, Order)| {
-        let (name, (after, why)) = (key.strip_prefix(&prefix)?, value.split_once(' ')?);
-        let is_open = after.parse() == Ok(revision(shared, name)) && !shared.orders.is_cleared(unix_ms);
+        let (name, (after, why)) = (
+            key.strip_prefix(&prefix)?,
+            shared.orders.unless_cleared(&value)?.split_once(' ')?,
+        );
+        let is_open = after.parse() == Ok(revision(shared, name));
         let why = why.to_owned();
         is_open.then(|| (name.to_owned(), Failure { why, unix_ms }))
     };
