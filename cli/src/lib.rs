@@ -30,7 +30,7 @@ pub mod output;
 mod progress;
 pub mod recordings;
 pub mod recover;
-mod restart_part;
+
 pub mod scrub;
 pub mod serve;
 pub mod snapshot;

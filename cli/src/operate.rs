@@ -1,5 +1,7 @@
 //! The commands that give standing orders: `pbx`, `maintenance`, `node drain`, `node undrain` and `clear`.
 
+mod restart_part;
+
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -92,7 +94,7 @@ impl Pbx {
                     name: Some(name),
                     idle,
                     target,
-                } => crate::restart_part::run(&target, &name, &idle).await,
+                } => restart_part::run(&target, &name, &idle).await,
                 Self::RestartWhen {
                     name: None,
                     idle,

@@ -1,5 +1,6 @@
-//! Checks that the modules of `storage` and `replicator` have no import cycles: each uses only those before it.
+//! Checks that no crate gains an import cycle, and that the modules of `storage` and `replicator` keep their order.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 fn sources(path: &Path) -> Vec<PathBuf> {
@@ -44,4 +45,95 @@ fn the_replicator_has_no_import_cycles() {
     let layers = "raft write node membership integrity resync exchange runtime compat";
     let layers: Vec<_> = layers.split(' ').collect();
     assert_eq!(upward_imports("replicator", &layers), [""; 0]);
+}
+
+/// Returns the first segment of each path that follows `prefix`, including those in a group such as `{a, b::c}`.
+fn first_segments(code: &str, prefix: &str) -> Vec<String> {
+    let word = |text: &str| {
+        String::from_iter(
+            text.trim_start()
+                .chars()
+                .take_while(|c| c.is_alphanumeric() || *c == '_'),
+        )
+    };
+    let mut found = Vec::new();
+    for rest in code.split(prefix).skip(1) {
+        found.push(word(rest));
+        let mut depth = 0;
+        for (at, c) in rest.char_indices() {
+            depth += i32::from(c == '{') - i32::from(c == '}');
+            match depth {
+                ..=0 => break,
+                1 if "{,".contains(c) => found.push(word(&rest[at + 1..])),
+                _ => {}
+            }
+        }
+    }
+    found
+}
+
+/// Returns the top-level modules of a crate that import themselves through others.
+fn modules_in_cycles(root: &Path) -> Vec<String> {
+    let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    let is_product = |name: &str| name.ends_with(".rs") && !name.ends_with("tests.rs") && !name.ends_with("fuzzing.rs");
+    for file in sources(root).iter().filter(|file| is_product(file.to_str().unwrap())) {
+        let path = file.strip_prefix(root).unwrap().with_extension("");
+        let parts = Vec::from_iter(
+            path.iter()
+                .filter(|part| *part != "mod")
+                .map(|part| part.to_str().unwrap()),
+        );
+        let text = std::fs::read_to_string(file).unwrap();
+        let lines = text.split("#[cfg(test)]\nmod tests {").next().unwrap().lines();
+        let code = String::from_iter(lines.filter(|line| !line.trim_start().starts_with("//")));
+        let named = [
+            first_segments(&code, "crate::"),
+            first_segments(&code, &"super::".repeat(parts.len())),
+        ]
+        .concat();
+        imports
+            .entry(parts[0].to_owned())
+            .or_default()
+            .extend(named.into_iter().filter(|other| other != parts[0]));
+    }
+    // This is the model test of `recordings`, whose mutations are switches in the product's code.
+    imports.remove("model");
+    let is_in_cycle = |module: &&String| {
+        let (mut reached, mut next) = (BTreeSet::new(), vec![*module]);
+        while let Some(from) = next.pop() {
+            next.extend(imports.get(from).into_iter().flatten().filter(|to| reached.insert(*to)));
+        }
+        reached.contains(module)
+    };
+    imports.keys().filter(is_in_cycle).cloned().collect()
+}
+
+#[test]
+fn the_list_of_modules_in_import_cycles_only_shrinks() {
+    let manifest: toml::Table = std::fs::read_to_string("../Cargo.toml").unwrap().parse().unwrap();
+    let mut found = BTreeSet::new();
+    for member in manifest["workspace"]["members"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|it| it.as_str().unwrap())
+    {
+        found.extend(
+            modules_in_cycles(&Path::new("..").join(member).join("src"))
+                .iter()
+                .map(|module| format!("{member}/{module}")),
+        );
+    }
+    let listed = std::fs::read_to_string("import-cycles.txt").unwrap();
+    let listed = BTreeSet::from_iter(listed.lines().filter(|line| !line.starts_with('#')).map(str::to_owned));
+    assert!(
+        found.is_subset(&listed),
+        "break the new cycle through {:?}",
+        &found - &listed
+    );
+    assert!(
+        listed.is_subset(&found),
+        "remove {:?} from tests/import-cycles.txt",
+        &listed - &found
+    );
 }

@@ -6,10 +6,10 @@ use holdfast_daemon::orders;
 use holdfast_daemon::report::view::Cluster;
 use holdfast_proto::control::{AgentReport, UnitStatus};
 
+use super::{POLL, check_images, cluster, give, say};
 use crate::error::{Error, Result};
 use crate::idle::{Interrupts, WhenIdle};
 use crate::local::{Daemon, Target};
-use crate::operate::{POLL, check_images, cluster, give, say};
 
 /// The agent's own timeouts usually end the wait much earlier, but they do not apply during maintenance.
 const HEALTHY_WITHIN: Duration = Duration::from_secs(20 * 60);
