@@ -4,7 +4,7 @@ use super::shared::{MountKind, Shared};
 use super::{links, notices, report};
 use holdfast_proto::control::{ClusterStatus, Failover, NodeStatus, PeerView, Role};
 use holdfast_replicator::clock::{boottime_ms, unix_ms};
-use holdfast_replicator::fitness::PLANNED;
+use holdfast_replicator::node::eligibility::PLANNED;
 use holdfast_replicator::view;
 use holdfast_storage::disk::io_uring_refusal;
 use std::collections::HashMap;

@@ -55,6 +55,23 @@ fn a_restart_of_the_agent_keeps_the_pbx_and_a_stop_switches_over() {
 }
 
 #[test]
+fn a_reboot_by_the_manual_records_no_warning() {
+    let lab = lab(with_pbx());
+    let (first, _) = settled(&lab);
+    holdfast(&first, &format!("node drain {}", first.name())).unwrap();
+    let second = wait_other(&lab, &first);
+    wait_event(&second, "switchover");
+    stop_agent(&first);
+    crate::common::stop(&first);
+    holdfast_tests::clock::pause(seconds(8));
+    first.start().unwrap();
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    let events: Vec<Value> = serde_json::from_str(&holdfast(&second, "events --json").unwrap()).unwrap();
+    assert!(events.iter().any(|event| event["problem"]["id"] == "node-unreachable"));
+    assert!(events.iter().all(|event| event["severity"] == "info"), "{events:#?}");
+}
+
+#[test]
 fn planned_work_waits_for_zero_calls_and_a_fault_does_not() {
     let mut options = with_pbx();
     options.units += "calls_command = ['/bin/cat', '{dir}/../calls']\n";

@@ -5,6 +5,7 @@
 
 mod command;
 mod schedule;
+mod text;
 mod webhook;
 
 use std::sync::Arc;
@@ -156,6 +157,7 @@ async fn deliver(monitor: &Monitor, target: Target, alerts: Alerts, entry: Arc<E
             let notice = Notice {
                 id: catalog::ALERT_FAILED.into(),
                 subject: name.into(),
+                serious: true,
                 what: format!("the last alert could not be delivered to the {name}: {why}"),
                 advice: format!("Check `alerts.{name}` and its receiver. `holdfast events` shows what was missed."),
                 ..Notice::default()

@@ -29,8 +29,7 @@ pub(super) async fn post(webhook: &Webhook, entry: &Entry, sender: &str) -> anyh
     let mut event = entry.event();
     event.details.insert("sent_by".into(), sender.into());
     // Slack, Mattermost and similar services show this key.
-    let text = format!("[{}] {}: {}", event.cluster, event.severity.as_str(), event.message);
-    let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    let text = super::text::for_chat(&event);
     event.details.insert("text".into(), text.into());
     let mut request = Request::post(uri)
         .header(CONTENT_TYPE, "application/json")

@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use crate::report::intended::is_intended;
+use crate::report::{Severity, catalog};
 use serde_json::Value;
 
 use super::{Draft, Event, kind};
@@ -24,6 +26,23 @@ pub(crate) struct Observation<'a> {
     pub(crate) has_quorum: bool,
     pub(crate) unreachable: Vec<&'a str>,
     pub(crate) problems: &'a [Problem],
+}
+
+impl Observation<'_> {
+    /// What an operator has asked for is no alarm, and neither is the absence of a drained node.
+    fn severity_of(&self, problem: &Problem) -> Severity {
+        let is_drained = self
+            .problems
+            .iter()
+            .any(|other| other.id == catalog::NODE_DRAINED && other.node == problem.node);
+        let is_away = !problem.needs_action
+            || [catalog::NODE_UNREACHABLE, catalog::AGENT_DISCONNECTED].contains(&problem.id.as_str());
+        if is_intended(problem) || (is_drained && is_away && problem.severity < Severity::Critical) {
+            Severity::Info
+        } else {
+            problem.severity
+        }
+    }
 }
 
 struct Seen {
@@ -67,7 +86,7 @@ impl Tracker {
             let key = problem.key();
             let Some(seen) = self.seen.get_mut(&key) else { continue };
             let mut known = by_key.get(key.as_str()).into_iter().flatten();
-            if known.any(|event| event.severity >= problem.severity) {
+            if known.any(|event| event.severity >= observation.severity_of(problem)) {
                 // When a partition heals, the other side may clear the problem a moment before this node sees it end.
                 seen.since_ms = observation.now_ms;
             }
@@ -102,7 +121,7 @@ fn raised(observation: &Observation<'_>, problem: &Problem, lasted_ms: u64) -> D
             observation.own
         );
     }
-    Draft::new(kind::PROBLEM_RAISED, problem.severity, message)
+    Draft::new(kind::PROBLEM_RAISED, observation.severity_of(problem), message)
         .at(observation.now_unix_ms.saturating_sub(lasted_ms))
         .about(problem.node.clone())
         .with("key", problem.key())
@@ -131,7 +150,6 @@ mod tests {
 
     use super::*;
     use crate::events::journal::Journal;
-    use crate::report::Severity;
 
     fn problem(severity: Severity) -> Problem {
         Problem {
@@ -191,6 +209,20 @@ mod tests {
         let mut next = Tracker::default();
         assert!(run(&mut next, &journal, 9, &full, &[]).is_empty());
         assert_eq!(run(&mut next, &journal, 9, &[], &[]), [kind::PROBLEM_CLEARED]);
+    }
+
+    #[test]
+    fn a_node_that_is_away_raises_an_alarm_only_once_it_is_no_longer_drained() {
+        let (mut tracker, journal) = (Tracker::default(), Journal::new());
+        let problems = [catalog::NODE_UNREACHABLE, catalog::NODE_DRAINED].map(|id| Problem {
+            id: id.into(),
+            ..problem(Severity::Warning)
+        });
+        let worst = || journal.open_problems().iter().map(|event| event.severity).max();
+        run(&mut tracker, &journal, 9, &problems, &["n3"]);
+        assert_eq!(worst(), Some(Severity::Info));
+        run(&mut tracker, &journal, 9, &problems[..1], &["n3"]);
+        assert_eq!(worst(), Some(Severity::Warning));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use holdfast_proto::control::Failover;
 use holdfast_proto::events::Handover;
 use holdfast_replicator::clock::boottime_ms;
-use holdfast_replicator::fitness::PLANNED;
+use holdfast_replicator::node::eligibility::{DRAINED, PLANNED};
 use holdfast_replicator::roles::Role;
 use holdfast_replicator::view::{self, View};
 
@@ -216,7 +216,7 @@ fn record_promotion(shared: &Shared, view: &View, recorded: &mut Option<Recorded
         return;
     }
     let failover = status::failover_of(shared, raw);
-    let is_planned = moments.given_away.as_deref() == Some(PLANNED);
+    let is_planned = matches!(moments.given_away.as_deref(), Some(PLANNED | DRAINED));
     let mut draft = promotion(&shared.node().name, &failover, is_planned).with("term", moments.term);
     let revision = earlier.map_or(0, |earlier| earlier.revision + 1);
     if let Some(earlier) = earlier {

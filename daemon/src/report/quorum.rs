@@ -99,17 +99,36 @@ fn no_active_node(cluster: &Cluster<'_>, links: &Links<'_>) -> Option<Problem> {
     })
 }
 
+/// A node that answers does so once a second. This is shorter than the time after which a problem raises an alert.
+const CLAIM_VALID_MS: u64 = 1400;
+
 fn conflicting_claims(cluster: &Cluster<'_>) -> Vec<Problem> {
     const ASK_AGAIN: &str = "One answer may be older than the other, so run `holdfast status` again. If it persists,";
     let mut problems = Vec::new();
-    let active = cluster.nodes.iter().filter(|node| node.role == Role::Active);
-    let active: Vec<&str> = active.map(|node| node.name).collect();
+    // A node that has handed over and then fallen silent still counts as reachable for a while, with its old answer.
+    let newest = cluster
+        .nodes
+        .iter()
+        .filter(|node| node.reachable)
+        .map(|node| node.last_heard_unix_ms)
+        .max()
+        .unwrap_or(0);
+    let current = cluster
+        .nodes
+        .iter()
+        .filter(|node| newest.saturating_sub(node.last_heard_unix_ms) <= CLAIM_VALID_MS);
+    let active = Vec::from_iter(
+        current
+            .clone()
+            .filter(|node| node.role == Role::Active)
+            .map(|node| node.name),
+    );
     if active.len() > 1 {
         let summary = format!("{} each report that they are active", words::list(&active));
         let advice = format!("{ASK_AGAIN} disconnect the node with the lower term.");
         problems.push(Problem::warning(catalog::MULTIPLE_ACTIVE, summary, advice));
     }
-    let holders = cluster.vip_holders();
+    let holders = Vec::from_iter(current.filter(|node| node.holds_vip()).map(|node| node.name));
     if holders.len() > 1 {
         let summary = format!("{} each report that they hold the VIP", words::list(&holders));
         let advice = format!("{ASK_AGAIN} stop vip-agent on the node that is not active.");

@@ -351,3 +351,16 @@ fn a_notice_from_an_older_release_is_kept_and_made_printable() {
         r"n2: bad\n\x1b[2J"
     );
 }
+
+#[test]
+fn only_current_answers_show_two_active_nodes() {
+    let mut scene = Scene::asked_on("n1");
+    scene.node("n2").set_role(Role::Active);
+    scene.agent("n2").vip_held = true;
+    for (age_ms, expected) in [(1000, 2), (2000, 0)] {
+        scene.peer("n2").last_heard_unix_ms = NOW - age_ms;
+        let problems = super::assess(&scene.0).problems.into_iter();
+        let conflicts = problems.filter(|it| [MULTIPLE_ACTIVE, VIP_DUPLICATE].contains(&it.id.as_str()));
+        assert_eq!(conflicts.count(), expected);
+    }
+}

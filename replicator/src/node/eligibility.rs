@@ -22,7 +22,8 @@ const AGENT_OBJECTS: &str = "its PBX or its address doesn't come up";
 /// The reason given if the role had already come to this node because of `AGENT_OBJECTS`.
 const AGENT_OBJECTS_TOO: &str = "its PBX or its address doesn't come up either";
 const PBX_FAILED: &str = "the PBX failed on it, and restarts did not help";
-const DRAINED: &str = "it is drained";
+/// The reason for a switchover from a drained node. Nodes of other releases compare this value.
+pub const DRAINED: &str = "it is drained";
 const OUT_OF_ROOM: &str = "its disk is out of space, and both standbys have room";
 /// The largest backlog of unapplied entries on an eligible node: twice what an active node allows. A slow disk may fall
 /// behind by the whole log, all of which must be applied before the node can serve.
