@@ -39,7 +39,7 @@ pub mod preflight;
 mod recordings;
 mod reload;
 mod repair;
-pub mod report;
+
 mod resync;
 mod shared;
 pub mod snapshot;
@@ -49,9 +49,9 @@ mod status;
 mod stop;
 mod switchover;
 mod web;
-pub mod words;
 
 pub use holdfast_logging::escape;
+pub use holdfast_status::{self as report, words};
 
 use agent::AgentService;
 use anyhow::Context as _;

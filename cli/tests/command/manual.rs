@@ -9,7 +9,7 @@ use holdfast::generate;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
-const PRODUCT: [&str; 9] = [
+const PRODUCT: [&str; 10] = [
     "cli",
     "config",
     "daemon",
@@ -17,6 +17,7 @@ const PRODUCT: [&str; 9] = [
     "logging",
     "recordings",
     "replicator",
+    "status",
     "storage",
     "vip-agent",
 ];

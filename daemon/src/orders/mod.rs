@@ -5,7 +5,7 @@
 //! that missed it learns it from the status of a peer, which it asks for every second.
 
 mod file;
-mod keys;
+
 mod service;
 
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 
 use super::shared::Shared;
-pub use keys::*;
+pub use holdfast_status::orders::*;
 pub(crate) use service::OperatorService;
 
 const RETRY_WRITE: Duration = Duration::from_secs(5);

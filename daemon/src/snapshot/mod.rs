@@ -13,23 +13,8 @@ mod view;
 
 pub(crate) use barrier::server as barrier_server;
 pub(crate) use directories::remove_leftovers;
-pub use once::last_successes;
+pub use holdfast_status::snapshot::{is_readable, last_successes, state};
 pub(crate) use once::{Failure, last_success, record, unresolved_failures};
 pub(crate) use registry::Registry;
 pub use registry::check_name;
 pub(crate) use service::server;
-
-use holdfast_proto::control::Snapshot;
-
-pub fn is_readable(snapshot: &Snapshot) -> bool {
-    snapshot.index > 0 && snapshot.ended.is_empty()
-}
-
-/// Also the value of `state` in the JSON output.
-pub fn state(snapshot: &Snapshot) -> &'static str {
-    match (is_readable(snapshot), snapshot.ended.is_empty()) {
-        (true, _) => "ready",
-        (false, true) => "creating",
-        (false, false) => "ended",
-    }
-}

@@ -9,7 +9,7 @@ use super::registry::Reservation;
 use crate::orders::{self, SNAPSHOT_PREFIX};
 use crate::peers::Peers;
 use crate::shared::Shared;
-use holdfast_proto::control::{ClusterStatus, NodeStatusRequest, Order, Orders};
+use holdfast_proto::control::{NodeStatusRequest, Order, Orders};
 use holdfast_replicator::clock::unix_ms;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -145,15 +145,5 @@ pub(crate) fn unresolved_failures(shared: &Shared) -> BTreeMap<String, Failure> 
         .by_key
         .into_iter()
         .filter_map(unresolved)
-        .collect()
-}
-
-/// Returns the last success of each job that runs once per cluster, by the job's name.
-pub fn last_successes(status: &ClusterStatus) -> BTreeMap<&str, &Order> {
-    let nodes = status.nodes.iter().filter_map(|node| node.status.as_ref());
-    let asked = nodes.filter(|node| node.name == status.asked);
-    let orders = asked.flat_map(|node| &node.orders).flat_map(|orders| &orders.by_key);
-    orders
-        .filter_map(|(key, order)| Some((key.strip_prefix(SNAPSHOT_PREFIX)?, order)))
         .collect()
 }

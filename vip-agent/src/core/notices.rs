@@ -6,32 +6,7 @@ use crate::clock::{Now, UnixMs};
 
 const KEPT_MS: u64 = 10 * 60 * 1000;
 
-/// The problem ids of this agent. The daemon's catalogue and docs/troubleshooting.md list each of them.
-pub(crate) mod id {
-    pub(crate) const VIP_ACQUIRE_FAILED: &str = "vip-acquire-failed";
-    pub(crate) const VIP_CONFLICT: &str = "vip-conflict";
-    pub(crate) const VIP_ERROR: &str = "vip-error";
-    pub(crate) const VIP_LINK_DOWN: &str = "vip-link-down";
-    pub(crate) const VIP_NETWORK_SILENT: &str = "vip-network-silent";
-    pub(crate) const VIP_NO_INTERFACE: &str = "vip-no-interface";
-    pub(crate) const VIP_NO_ROUTE: &str = "vip-no-route";
-    pub(crate) const VIP_RELEASE_FAILED: &str = "vip-release-failed";
-    pub(crate) const VIP_SOURCE_ERROR: &str = "vip-source-error";
-    pub(crate) const VIP_STRAY: &str = "vip-stray";
-    pub(crate) const VIP_UNREACHABLE: &str = "vip-unreachable";
-    pub(crate) const VIP_VANISHED: &str = "vip-vanished";
-    pub(crate) const WATCHDOG_UNAVAILABLE: &str = "watchdog-unavailable";
-    pub(crate) const UNIT_ENGINE_DOWN: &str = "unit-engine-down";
-    pub(crate) const UNIT_PROBE_SUSPECT: &str = "unit-probe-suspect";
-    pub(crate) const UNIT_FAILED: &str = "unit-failed";
-    pub(crate) const UNIT_KILL_FAILED: &str = "unit-kill-failed";
-    pub(crate) const UNIT_MISCONFIGURED: &str = "unit-misconfigured";
-    pub(crate) const UNIT_RELOAD_FAILED: &str = "unit-reload-failed";
-    pub(crate) const UNIT_RESTARTED: &str = "unit-restarted";
-    pub(crate) const UNIT_STATE_UNKNOWN: &str = "unit-state-unknown";
-    pub(crate) const UNIT_STOP_TIMEOUT: &str = "unit-stop-timeout";
-    pub(crate) const UNIT_STRAY: &str = "unit-stray";
-}
+pub(crate) use holdfast_status::catalog as id;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {

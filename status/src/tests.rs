@@ -359,7 +359,7 @@ fn only_current_answers_show_two_active_nodes() {
     scene.agent("n2").vip_held = true;
     for (age_ms, expected) in [(1000, 2), (2000, 0)] {
         scene.peer("n2").last_heard_unix_ms = NOW - age_ms;
-        let problems = super::assess(&scene.0).problems.into_iter();
+        let problems = assess(&scene.0).problems.into_iter();
         let conflicts = problems.filter(|it| [MULTIPLE_ACTIVE, VIP_DUPLICATE].contains(&it.id.as_str()));
         assert_eq!(conflicts.count(), expected);
     }

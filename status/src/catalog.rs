@@ -1,6 +1,6 @@
 //! The stable ids of all problems. Monitors and alert rules match on them, so an id is never renamed or reused.
 //!
-//! Each id has an entry in `docs/troubleshooting.md`. vip-agent cannot depend on this crate and spells its ids out.
+//! Each id has an entry in `docs/troubleshooting.md`.
 
 macro_rules! problem_ids {
     ($($name:ident = $id:literal,)*) => {

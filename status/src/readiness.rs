@@ -6,7 +6,7 @@ use holdfast_proto::control::{ClusterStatus, Link, NodeStatus, Role};
 
 use super::view::{Cluster, LAG_UNKNOWN};
 
-pub(crate) fn correct_readiness(status: &mut ClusterStatus) {
+pub fn correct_readiness(status: &mut ClusterStatus) {
     let cluster = Cluster::of(status);
     let answering = || cluster.nodes.iter().filter(|node| node.reachable);
     let committed = answering().map(|node| node.status.committed).max().unwrap_or(0);

@@ -243,7 +243,7 @@ fn notice(notice: &Notice) -> Value {
 }
 
 /// Returns `last_failover`, which failover events carry too.
-pub(crate) fn failover(to: &str, failover: &Failover) -> Value {
+pub fn failover(to: &str, failover: &Failover) -> Value {
     let mut document = json!({
         "to": to,
         "from": (!failover.from.is_empty()).then_some(&failover.from),

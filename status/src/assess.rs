@@ -6,8 +6,8 @@ use holdfast_proto::control::{ClusterStatus, Role};
 
 use super::view::Cluster;
 use super::{Assessment, Health, Problem, Severity, catalog, intended, network, node, quorum, service};
-use crate::escape::printable;
 use crate::words;
+use holdfast_logging::escape::printable;
 
 /// Each cause, with the problems of the same node that follow from it and are not reported next to it.
 const CONSEQUENCES: &[(&str, &[&str])] = {

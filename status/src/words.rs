@@ -86,7 +86,7 @@ pub fn refusal(status: &tonic::Status) -> String {
             )
         }
         None if status.message().is_empty() => status.code().description().to_owned(),
-        None => crate::escape::printable(status.message()),
+        None => holdfast_logging::escape::printable(status.message()),
     }
 }
 

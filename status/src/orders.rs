@@ -14,15 +14,15 @@ pub const SNAPSHOT_PREFIX: &str = "snapshot/";
 /// The rest of such a key is a unit, or `UNIT/SERVICE`.
 pub const RESTART_PREFIX: &str = "restart/";
 /// These keys are no orders. They hold what vip-agent needs to remember across nodes.
-pub(crate) const RECORD_PREFIX: &str = "record/";
+pub const RECORD_PREFIX: &str = "record/";
 
 /// Lets a node whose software differs take over. The value is the term in which the switchover was requested.
-pub(crate) fn force(node: &str) -> String {
+pub fn force(node: &str) -> String {
     format!("force/{node}")
 }
 
 /// Returns the orders with this prefix, each with the rest of its key.
-pub(crate) fn below<'a>(orders: &'a Orders, prefix: &'a str) -> impl Iterator<Item = (String, &'a Order)> {
+pub fn below<'a>(orders: &'a Orders, prefix: &'a str) -> impl Iterator<Item = (String, &'a Order)> {
     orders
         .by_key
         .iter()
@@ -30,7 +30,7 @@ pub(crate) fn below<'a>(orders: &'a Orders, prefix: &'a str) -> impl Iterator<It
 }
 
 /// Returns true for an operator's command, as opposed to something that a node has recorded.
-pub(super) fn is_command(key: &str) -> bool {
+pub fn is_command(key: &str) -> bool {
     !key.contains('/') || key.starts_with(DRAIN_PREFIX) || key.starts_with(RESTART_PREFIX)
 }
 

@@ -8,16 +8,19 @@ pub mod intended;
 mod json;
 mod network;
 mod node;
+pub mod orders;
 mod problem;
 mod quorum;
 mod readiness;
 mod service;
+pub mod snapshot;
 #[cfg(test)]
 mod tests;
 pub mod view;
+pub mod words;
 
 pub use assess::{assess, daemon_unreachable, headline};
-pub(crate) use json::failover as failover_json;
+pub use json::failover as failover_json;
 pub use json::{json, json_without_daemon, problem as problem_json, snapshot as snapshot_json};
 pub use problem::{Assessment, Health, Problem, Severity};
-pub(crate) use readiness::correct_readiness;
+pub use readiness::correct_readiness;

@@ -1,0 +1,30 @@
+//! What the status says about snapshots and the jobs that use them.
+
+use std::collections::BTreeMap;
+
+use holdfast_proto::control::{ClusterStatus, Order, Snapshot};
+
+use crate::orders::SNAPSHOT_PREFIX;
+
+pub fn is_readable(snapshot: &Snapshot) -> bool {
+    snapshot.index > 0 && snapshot.ended.is_empty()
+}
+
+/// Also the value of `state` in the JSON output.
+pub fn state(snapshot: &Snapshot) -> &'static str {
+    match (is_readable(snapshot), snapshot.ended.is_empty()) {
+        (true, _) => "ready",
+        (false, true) => "creating",
+        (false, false) => "ended",
+    }
+}
+
+/// Returns the last success of each job that runs once per cluster, by the job's name.
+pub fn last_successes(status: &ClusterStatus) -> BTreeMap<&str, &Order> {
+    let nodes = status.nodes.iter().filter_map(|node| node.status.as_ref());
+    let asked = nodes.filter(|node| node.name == status.asked);
+    let orders = asked.flat_map(|node| &node.orders).flat_map(|orders| &orders.by_key);
+    orders
+        .filter_map(|(key, order)| Some((key.strip_prefix(SNAPSHOT_PREFIX)?, order)))
+        .collect()
+}
