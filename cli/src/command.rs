@@ -51,6 +51,9 @@ Example:
     Health(health::Health),
     /// Show the cluster's history: failovers, problems, restarts of units, repairs and commands
     Events(crate::events::Events),
+    /// Test the delivery of alerts
+    #[command(subcommand, after_help = "Example:\n  holdfast alerts test")]
+    Alerts(crate::alerts::Alerts),
     /// Compare the three replicas while they are in use, or verify the store of a stopped node
     Check(check::Check),
     /// Verify this node's data and repair corruption from a peer; a slower scrub runs daily
@@ -167,6 +170,7 @@ impl Command {
             Self::Status(status) => return Ok(status.run()?),
             Self::Health(health) => return Ok(health.run()?),
             Self::Events(events) => events.run()?,
+            Self::Alerts(alerts) => alerts.run()?,
             Self::Check(check) => return check.run(),
             Self::Recover(recover) => recover.run()?,
             Self::Scrub(scrub) => return Ok(scrub.run()?),

@@ -2,6 +2,7 @@
 //!
 //! The state of the cluster comes from the daemon, which is the crate `holdfast-daemon`.
 
+mod alerts;
 pub mod authority;
 mod backup;
 pub mod check;

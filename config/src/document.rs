@@ -236,7 +236,9 @@ impl Document {
     pub(crate) fn syntax_error(&self, line: usize, key: &str, message: &str) {
         // The path of a webhook's URL may be an access token.
         let message = match message.split_once("; got ") {
-            Some((expected, _)) if key == "alerts.webhook" => &format!("{expected}; got another value"),
+            Some((expected, _)) if key == "alerts.webhook" || key == "alerts.more_webhooks" => {
+                &format!("{expected}; got another value")
+            }
             _ => message,
         };
         self.report(ConfigError::Syntax {

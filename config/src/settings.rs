@@ -73,7 +73,7 @@ fn flatten(key: &str, value: Value, settings: &mut Settings) {
     }
 }
 
-fn of_monitoring(monitoring: &Monitoring, directory: &Path) -> [(&'static str, Option<Value>); 12] {
+fn of_monitoring(monitoring: &Monitoring, directory: &Path) -> [(&'static str, Option<Value>); 14] {
     let (web, alerts) = (monitoring.web.as_ref(), &monitoring.alerts);
     let (tls, webhook) = (web.and_then(|web| web.tls.as_ref()), alerts.webhook.as_ref());
     let path = |path: Option<&PathBuf>| {
@@ -106,6 +106,12 @@ fn of_monitoring(monitoring: &Monitoring, directory: &Path) -> [(&'static str, O
             "alerts.webhook_ca",
             path(webhook.and_then(|webhook| webhook.ca.as_ref())),
         ),
+        (
+            "alerts.more_webhooks",
+            (!alerts.more_webhooks.is_empty())
+                .then(|| Vec::from_iter(alerts.more_webhooks.iter().map(|it| disguise(it.url.expose()))).into()),
+        ),
+        ("alerts.proxy", alerts.proxy.clone().map(Value::from)),
         ("alerts.timeout_ms", number(crate::check::to_ms(alerts.timeout))),
         ("alerts.attempts", number(alerts.attempts)),
     ]

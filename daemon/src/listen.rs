@@ -51,6 +51,7 @@ pub(crate) async fn start(
 ) -> anyhow::Result<Servers> {
     let live = monitor.live.clone();
     let history = events::service::server(monitor);
+    let local_doors = local_doors.add_service(crate::alerts::server(monitor));
     let local_doors = events::commands::recorded(local_doors.add_service(history.clone()), monitor);
     let remote_doors = remote_doors.add_service(history);
     let now = live.now();

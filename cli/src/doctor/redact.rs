@@ -145,8 +145,11 @@ impl Redactor {
             Value::String(text) if HARMLESS.contains(&key) || key.starts_with("classes.") || is_duration(text) => {
                 *text = scrub_patterns(text);
             }
-            Value::String(url) if matches!(key, "alerts.webhook" | "unit.health_http") && url.contains("://") => {
-                *url = self.url(url, key == "alerts.webhook");
+            Value::String(url)
+                if matches!(key, "alerts.webhook" | "alerts.more_webhooks" | "unit.health_http")
+                    && url.contains("://") =>
+            {
+                *url = self.url(url, key.starts_with("alerts."));
             }
             Value::String(_) => self.remove(key, value),
             _ if key.starts_with("unit.parameters") || NAMES_SECRET.is_match(key) => self.remove(key, value),

@@ -19,6 +19,8 @@ pub(crate) struct RawAlerts {
     webhook: Option<String>,
     webhook_token_file: Option<String>,
     webhook_ca: Option<String>,
+    more_webhooks: Option<Vec<String>>,
+    proxy: Option<String>,
     timeout_ms: Option<u64>,
     attempts: Option<u64>,
 }
@@ -29,10 +31,18 @@ pub struct Alerts {
     /// A program and its arguments, run without a shell.
     pub command: Option<Vec<String>>,
     pub webhook: Option<Webhook>,
+    /// Further receivers. They get no token, and are verified with the system's CA certificates.
+    pub more_webhooks: Vec<Webhook>,
+    /// The proxy for all webhooks.
+    pub proxy: Option<String>,
     /// The limit for one attempt.
     pub timeout: Duration,
     /// How often a node tries to deliver one event.
     pub attempts: u64,
+}
+
+impl Alerts {
+    pub const MORE_WEBHOOKS_MAX: usize = 3;
 }
 
 impl Default for Alerts {
@@ -41,6 +51,8 @@ impl Default for Alerts {
             min_severity: MinSeverity::Warning,
             command: None,
             webhook: None,
+            more_webhooks: Vec::new(),
+            proxy: None,
             timeout: Duration::from_secs(10),
             attempts: 10,
         }
@@ -99,7 +111,27 @@ pub(super) fn check(document: &Document, raw: RawAlerts) -> Alerts {
     if let Some(Err(got)) = raw.webhook.as_deref().map(check_url) {
         document.report(document.expected("alerts.webhook", what, got));
     }
+    let (key, more) = ("alerts.more_webhooks", raw.more_webhooks.unwrap_or_default());
+    let what = &format!("a list of at most {} URLs", Alerts::MORE_WEBHOOKS_MAX);
+    document.describe(key, what);
+    let too_many = (more.len() > Alerts::MORE_WEBHOOKS_MAX).then_some("more");
+    if let Some(got) = too_many.or(more.iter().find_map(|url| check_url(url).err())) {
+        document.report(document.expected(key, what, got));
+    }
+    if raw.proxy.as_deref().is_some_and(|url| check_url(url).is_err()) {
+        document.report(document.expected(
+            "alerts.proxy",
+            "a URL without a user name, such as \"http://proxy:3128\"",
+            "another value",
+        ));
+    }
     Alerts {
+        more_webhooks: Vec::from_iter(more.into_iter().map(|url| Webhook {
+            url: Secret(url),
+            token_file: None,
+            ca: None,
+        })),
+        proxy: raw.proxy,
         min_severity: min_severity.unwrap_or(default.min_severity),
         command: raw.command,
         webhook: raw.webhook.map(|url| Webhook {

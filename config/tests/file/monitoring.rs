@@ -87,6 +87,15 @@ fn errors_name_the_key_and_never_quote_the_webhook() {
             "alerts.webhook",
         ),
         ("[alerts]\nwebhook = 'https:///hunter2'", "alerts.webhook"),
+        (
+            "[alerts]\nmore_webhooks = 'https://host.test/hunter2'",
+            "alerts.more_webhooks",
+        ),
+        (
+            "[alerts]\nmore_webhooks = ['ftp://host.test/hunter2']",
+            "alerts.more_webhooks",
+        ),
+        ("[alerts]\nproxy = 'http://me:hunter2@host.test'", "alerts.proxy"),
     ] {
         let refused = load(&folder, sections).unwrap_err();
         assert!(refused.contains(key) && !refused.contains("hunter2"), "{refused}");

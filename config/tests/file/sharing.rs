@@ -133,7 +133,8 @@ proptest! {
 #[test]
 fn the_settings_cover_every_key_of_web_and_alerts_and_hide_the_webhook() {
     let more = "[web]\nlisten = '127.0.0.1:1'\ncert = 'c'\nkey = 'k'\ntoken_file = 't'\npassword_file = 'p'\n\
-        [alerts]\ncommand = ['/bin/true']\nwebhook = 'https://a.test/hunter2'\nwebhook_token_file = 't'\nwebhook_ca = 'c'";
+        [alerts]\ncommand = ['/bin/true']\nwebhook = 'https://a.test/hunter2'\nwebhook_token_file = 't'\nwebhook_ca = 'c'\n\
+        more_webhooks = ['https://b.test/hunter2']\nproxy = 'http://p.test'";
     let settings = settings_of(&format!("{GOOD}{more}"));
     for key in holdfast_config::keys() {
         assert!(

@@ -8,7 +8,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
 
 use crate::escape::printable;
-use crate::events::journal::Entry;
+use crate::events::Event;
 
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
@@ -24,8 +24,7 @@ impl Drop for Running {
     }
 }
 
-pub(super) async fn run(words: &[String], entry: &Entry, sender: &str) -> anyhow::Result<()> {
-    let event = entry.event();
+pub(super) async fn run(words: &[String], event: &Event, sender: &str) -> anyhow::Result<()> {
     let problem = event.details.get("problem").and_then(|problem| problem["id"].as_str());
     let variables = [
         ("HOLDFAST_EVENT_ID", event.id.as_str()),
@@ -55,7 +54,9 @@ pub(super) async fn run(words: &[String], entry: &Entry, sender: &str) -> anyhow
     let mut running = started.with_context(|| format!("cannot start {program}"))?;
     if let Some(mut input) = running.0.stdin.take() {
         // The command does not have to read its input.
-        let _ = input.write_all(format!("{}\n", entry.record.event).as_bytes()).await;
+        let _ = input
+            .write_all(format!("{}\n", serde_json::to_string(event)?).as_bytes())
+            .await;
     }
     let status = running.0.wait().await?;
     ensure!(status.success(), "{program} ended with {status}");

@@ -5,6 +5,7 @@
 
 mod command;
 mod schedule;
+mod service;
 mod text;
 mod webhook;
 
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use anyhow::Context as _;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use holdfast_config::monitoring::{Alerts, MinSeverity};
@@ -19,27 +21,41 @@ use holdfast_proto::control::Notice;
 use holdfast_proto::events::Subscription;
 use holdfast_replicator::clock::boottime_ms;
 
+use crate::events::Event;
 use crate::events::journal::Entry;
 use crate::monitor::Monitor;
 use crate::monitor::duty::{self, Duty};
 use crate::report::{Severity, catalog};
 use schedule::Schedule;
 
+pub(crate) use service::server;
+
+const MORE_NAMES: [&str; Alerts::MORE_WEBHOOKS_MAX] = ["webhook-2", "webhook-3", "webhook-4"];
 const TICK: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Target {
     Command,
     Webhook,
+    /// A position in `more_webhooks`.
+    MoreWebhook(usize),
 }
 
 impl Target {
-    pub(crate) const ALL: [Self; 2] = [Self::Command, Self::Webhook];
+    /// All webhooks share one set of counters.
+    pub(crate) const COUNTED: [Self; 2] = [Self::Command, Self::Webhook];
+
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        Self::COUNTED
+            .into_iter()
+            .chain((0..MORE_NAMES.len()).map(Self::MoreWebhook))
+    }
 
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Command => "command",
             Self::Webhook => "webhook",
+            Self::MoreWebhook(position) => MORE_NAMES[position],
         }
     }
 
@@ -47,13 +63,14 @@ impl Target {
         match self {
             Self::Command => alerts.command.is_some(),
             Self::Webhook => alerts.webhook.is_some(),
+            Self::MoreWebhook(position) => position < alerts.more_webhooks.len(),
         }
     }
 
     pub(crate) fn counters(self, monitor: &Monitor) -> &Counters {
         match self {
             Self::Command => &monitor.counters.command,
-            Self::Webhook => &monitor.counters.webhook,
+            Self::Webhook | Self::MoreWebhook(_) => &monitor.counters.webhook,
         }
     }
 }
@@ -76,7 +93,7 @@ pub(crate) fn subscriptions(alerts: &Alerts) -> Vec<Subscription> {
         target: target.name().into(),
         min_severity: min_severity.as_str().into(),
     };
-    let set = Target::ALL.into_iter().filter(|target| target.is_set(alerts));
+    let set = Target::all().filter(|target| target.is_set(alerts));
     set.map(subscription).collect()
 }
 
@@ -85,7 +102,7 @@ pub(crate) fn targets_for(severity: Severity, subscriptions: &[Subscription]) ->
     let wants = |subscription: &Subscription| {
         serde_json::from_value(subscription.min_severity.as_str().into()).is_ok_and(|min: Severity| severity >= min)
     };
-    let names = Target::ALL.into_iter().map(Target::name);
+    let names = Target::all().map(Target::name);
     let wanted = names.filter(|name| subscriptions.iter().any(|one| one.target == *name && wants(one)));
     wanted.map(Into::into).collect()
 }
@@ -131,18 +148,24 @@ pub(crate) async fn run(monitor: &Monitor, target: Target) {
     }
 }
 
-/// Makes one attempt. Returns the event's id and whether it was delivered.
-async fn deliver(monitor: &Monitor, target: Target, alerts: Alerts, entry: Arc<Entry>) -> (String, bool) {
+/// Makes one attempt.
+async fn send(target: Target, alerts: &Alerts, event: &Event, sender: &str) -> anyhow::Result<()> {
     let attempt = async {
-        match (target, &alerts.command, &alerts.webhook) {
-            (Target::Command, Some(words), _) => command::run(words, &entry, &monitor.node).await,
-            (Target::Webhook, _, Some(hook)) => webhook::post(hook, &entry, &monitor.node).await,
-            _ => anyhow::bail!("it is no longer configured"),
-        }
+        let gone = "it is no longer configured";
+        let hook = match target {
+            Target::Command => return command::run(alerts.command.as_ref().context(gone)?, event, sender).await,
+            Target::Webhook => alerts.webhook.as_ref(),
+            Target::MoreWebhook(position) => alerts.more_webhooks.get(position),
+        };
+        webhook::post(hook.context(gone)?, alerts.proxy.as_deref(), event, sender).await
     };
     let result = tokio::time::timeout(alerts.timeout, attempt).await;
-    let late = || anyhow::anyhow!("it did not finish within {} ms", alerts.timeout.as_millis());
-    let result = result.unwrap_or_else(|_| Err(late()));
+    result.unwrap_or_else(|_| anyhow::bail!("it did not finish within {} ms", alerts.timeout.as_millis()))
+}
+
+/// Makes one attempt and records its outcome. Returns the event's id and whether it was delivered.
+async fn deliver(monitor: &Monitor, target: Target, alerts: Alerts, entry: Arc<Entry>) -> (String, bool) {
+    let result = send(target, &alerts, &entry.event(), &monitor.node).await;
     let (name, counters) = (target.name(), target.counters(monitor));
     match &result {
         Ok(()) => {
@@ -159,7 +182,7 @@ async fn deliver(monitor: &Monitor, target: Target, alerts: Alerts, entry: Arc<E
                 subject: name.into(),
                 serious: true,
                 what: format!("the last alert could not be delivered to the {name}: {why}"),
-                advice: format!("Check `alerts.{name}` and its receiver. `holdfast events` shows what was missed."),
+                advice: "Repair the receiver, then run `holdfast alerts test` on this node. `holdfast events` shows what was missed.".into(),
                 ..Notice::default()
             };
             monitor.set_fault(name, Some(notice));

@@ -65,7 +65,7 @@ pub(crate) struct Counters {
 pub(crate) struct Monitor {
     pub(crate) live: Arc<Live>,
     pub(crate) node: String,
-    cluster: String,
+    pub(crate) cluster: String,
     pub(crate) started_unix_ms: u64,
     pub(crate) journal: Arc<Journal>,
     pub(crate) roles: Roles,
@@ -117,8 +117,7 @@ impl Monitor {
                 shared.follow_settings(),
                 peers::follow(&shared),
                 recorder::run(&shared),
-                alerts::run(&shared, Target::Command),
-                alerts::run(&shared, Target::Webhook),
+                futures::future::join_all(Target::all().map(|target| alerts::run(&shared, target))),
             );
         })?;
         spawn("hf-web", web::run(monitor.clone()))?;

@@ -529,7 +529,7 @@ impl Scrape {
         )?;
         let per_target = |counter: fn(&alerts::Counters) -> &AtomicU64| {
             let count = |target: Target| counter(target.counters(&self.monitor)).load(Ordering::Relaxed);
-            Target::ALL.map(|target| (labels([("target", target.name())]), count(target)))
+            Target::COUNTED.map(|target| (labels([("target", target.name())]), count(target)))
         };
         out.counter(
             "alerts_delivered",

@@ -163,3 +163,42 @@ fn an_alert_outlives_its_sender_and_retries_are_bounded() {
         assert!(!output.contains(SECRET_PATH) && !output.contains(TOKEN), "{output}");
     }
 }
+
+#[test]
+fn a_test_alert_reaches_each_receiver_through_the_proxy_and_only_the_first_gets_the_token() {
+    let lab = lab(LabOptions::default());
+    let node = ready(&lab);
+    let proxy = node.netns().run(|| Ok(TcpListener::bind("127.0.0.1:3128")?)).unwrap();
+    let settings = "more_webhooks = ['http://127.0.0.1:1/second']\nproxy = 'http://127.0.0.1:3128'";
+    let direct = Receiver::start(&lab, settings, |_| Some(200));
+    let (seen, deliveries) = std::sync::mpsc::channel();
+    thread::spawn(move || {
+        for mut stream in proxy.incoming().flatten() {
+            let delivery = read(&stream).unwrap();
+            let is_second = delivery.head.contains("/second");
+            if delivery.event["kind"] == "test" {
+                seen.send((is_second, delivery.head.contains(TOKEN))).unwrap();
+            }
+            write!(
+                stream,
+                "HTTP/1.1 {} X\r\ncontent-length: 0\r\n\r\n",
+                if is_second { 500 } else { 200 }
+            )
+            .unwrap();
+        }
+    });
+    let output = node
+        .exec_within(&["holdfast", "alerts", "test"], crate::common::PATIENCE)
+        .unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        printed.starts_with("webhook: delivered\nwebhook-2: 127.0.0.1 answered 500"),
+        "{output:?}"
+    );
+    assert_eq!(output.status.code(), Some(1));
+    assert_eq!(
+        std::collections::BTreeSet::from_iter(deliveries.try_iter()),
+        [(false, true), (true, false)].into()
+    );
+    assert!(direct.of_kind("test").is_empty());
+}

@@ -1,0 +1,49 @@
+//! `holdfast alerts`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::ensure;
+use clap::Subcommand;
+use holdfast_proto::events::TestRequest;
+use holdfast_proto::events::alerts_client::AlertsClient;
+
+use crate::local::{Daemon, Target, block_on};
+use crate::output;
+
+/// Longer than the highest `alerts.timeout_ms`.
+const ANSWER_WITHIN: Duration = Duration::from_secs(310);
+
+#[derive(Subcommand)]
+pub enum Alerts {
+    /// Send a test alert from this node to each receiver, and exit with 1 unless all accept it
+    #[command(after_help = "Example:\n  holdfast alerts test")]
+    Test(Target),
+}
+
+impl Alerts {
+    pub(crate) fn run(self) -> anyhow::Result<()> {
+        let Self::Test(target) = self;
+        let answer = block_on(async {
+            let daemon = Daemon::connect(target.resolve()?).await?;
+            daemon
+                .answer(ANSWER_WITHIN, AlertsClient::new(daemon.channel()).test(TestRequest {}))
+                .await
+        })?;
+        ensure!(
+            !answer.errors.is_empty(),
+            "no receiver is configured; set `command` or `webhook` in [alerts]"
+        );
+        for (name, error) in BTreeMap::from_iter(&answer.errors) {
+            output::print(&format!(
+                "{name}: {}\n",
+                if error.is_empty() { "delivered" } else { error }
+            ))?;
+        }
+        ensure!(
+            answer.errors.values().all(String::is_empty),
+            "the test alert did not reach every receiver"
+        );
+        Ok(())
+    }
+}
