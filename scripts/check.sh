@@ -61,6 +61,9 @@ if ((${#python[@]} > 0)); then
     fi
 fi
 
+echo "check: actionlint"
+if_installed actionlint .github/workflows/*.yml
+
 # Advisories are left out, because they need the internet.
 echo "check: licences, bans and sources"
 if_installed cargo-deny --locked check --hide-inclusion-graph licenses bans sources

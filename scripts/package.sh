@@ -31,7 +31,7 @@ install -D deploy/backup/holdfast-backup "$source/libexec/holdfast-backup"
 # The manual keeps the layout of the source tree, so that its links work. It is not in /usr/share/doc, because minimal
 # installations omit that directory, and error messages refer to the manual.
 mkdir "$source/manual"
-cp --recursive --parents README.md docs deploy proto/proto "$source/manual"
+cp --recursive --parents README.md CONTRIBUTING.md docs deploy proto/proto "$source/manual"
 rm --recursive "$source"/manual/deploy/{debian,needrestart.conf}
 cat >"$source/debian/changelog" <<END
 holdfast ($version) unstable; urgency=medium
