@@ -105,8 +105,11 @@ async fn send(shared: Arc<Shared>, facts: mpsc::Sender<Result<LeaseFacts, Status
 }
 
 fn lease_facts(shared: &Shared, view: &View) -> LeaseFacts {
+    // This is read first, so that the orders are at least as new.
+    let orders_unconfirmed = !shared.orders.is_confirmed_in(view.role.term());
     let given = shared.orders.current();
     LeaseFacts {
+        orders_unconfirmed,
         node: shared.node().name.clone(),
         active: shared.active().unwrap_or_default(),
         mount_path: shared.config.mount.path.display().to_string(),

@@ -279,6 +279,7 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
         tokio::spawn(last_heard::follow(shared.clone())),
         tokio::spawn(shared.live.clone().follow()),
         tokio::spawn(backup::watch(shared.clone())),
+        tokio::spawn(orders::confirm_at_promotion(shared.clone(), peers.clone())),
         tokio::spawn(orders::obey(shared.clone())),
         tokio::spawn(orders::persist(shared.clone())),
         tokio::spawn(peers.follow()),

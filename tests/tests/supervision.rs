@@ -264,3 +264,21 @@ fn fencing_finds_a_pbx_that_was_started_by_hand_and_spares_the_process_of_a_stal
     unrelated.kill().unwrap();
     unrelated.wait().unwrap();
 }
+
+#[test]
+fn a_node_that_has_missed_the_stop_does_not_start_the_pbx_when_it_takes_over() {
+    let (lab, first) = lab_with(PBX);
+    let away = lab.others(first.name())[0];
+    let nft = |rules| assert!(away.exec_within(&["nft", rules], PATIENCE).unwrap().status.success());
+    nft(
+        "table inet late { chain in { type filter hook input priority 0; tcp dport 7401 drop; tcp sport 7401 drop; }; }",
+    );
+    holdfast(&first, "pbx stop").unwrap();
+    let (from, command) = (first.clone(), format!("switchover {}", away.name()));
+    let _switchover = crate::common::start(move || holdfast(&from, &command));
+    lab.wait_writable(away.name(), PATIENCE).unwrap();
+    pause(seconds(3));
+    nft("delete table inet late");
+    wait_status(away, &["holdfast pbx start"]);
+    assert_eq!(starts(away), [""; 0]);
+}

@@ -44,6 +44,8 @@ impl From<WireRole> for Role {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Orders {
     pub stopped: bool,
+    /// This node may have missed an order, so no unit starts yet.
+    pub unconfirmed: bool,
     pub maintenance: bool,
     pub stop_revision: u64,
     pub restart_revision: u64,
@@ -99,6 +101,7 @@ impl Facts {
             heard,
             orders: Orders {
                 stopped: wire.pbx_stopped,
+                unconfirmed: wire.orders_unconfirmed,
                 maintenance: wire.maintenance,
                 stop_revision: wire.stop_revision,
                 restart_revision: wire.restart_revision,

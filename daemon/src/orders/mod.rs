@@ -6,6 +6,7 @@
 
 mod file;
 
+mod promotion;
 mod service;
 
 use std::path::PathBuf;
@@ -20,6 +21,7 @@ use tokio::sync::watch;
 
 use super::shared::Shared;
 pub use holdfast_status::orders::*;
+pub(crate) use promotion::confirm_at_promotion;
 pub(crate) use service::OperatorService;
 
 const RETRY_WRITE: Duration = Duration::from_secs(5);
@@ -32,6 +34,8 @@ pub(crate) struct OrderBook {
     stored: watch::Sender<Orders>,
     /// When this node learned of the last `holdfast clear`, on `CLOCK_BOOTTIME`.
     clear_heard_ms: AtomicU64,
+    /// The last term in which this node has read the orders as the active node.
+    confirmed_term: AtomicU64,
 }
 
 impl OrderBook {
@@ -45,6 +49,7 @@ impl OrderBook {
             current: watch::Sender::new(orders.clone()),
             stored: watch::Sender::new(orders),
             clear_heard_ms: boottime_ms().into(),
+            confirmed_term: AtomicU64::new(0),
         }
     }
 
@@ -72,6 +77,15 @@ impl OrderBook {
     /// Returns the text that was given to `until_cleared`, unless there has been a `holdfast clear` since.
     pub(crate) fn unless_cleared<'a>(&self, value: &'a str) -> Option<&'a str> {
         value.strip_prefix(&self.until_cleared(""))
+    }
+
+    pub(crate) fn is_confirmed_in(&self, term: u64) -> bool {
+        self.confirmed_term.load(Ordering::Acquire) >= term
+    }
+
+    fn confirm_in(&self, term: u64) {
+        self.current
+            .send_modify(|_| self.confirmed_term.store(term, Ordering::Release));
     }
 
     pub(crate) fn changes(&self) -> watch::Receiver<Orders> {

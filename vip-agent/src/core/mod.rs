@@ -285,6 +285,7 @@ impl Core {
             vip_missing: !self.address_ready(),
             maintenance: orders.maintenance,
             stopped: orders.stopped,
+            orders_unconfirmed: orders.unconfirmed,
             daemon_gone: !self.continuous,
         });
         self.pbx.duties(now, goal, &mut self.notices, &mut duties);

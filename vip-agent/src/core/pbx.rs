@@ -38,6 +38,7 @@ pub(super) struct Limits {
     pub(super) vip_missing: bool,
     pub(super) maintenance: bool,
     pub(super) stopped: bool,
+    pub(super) orders_unconfirmed: bool,
     /// The connection to the daemon has ended, and probably the file system with it.
     pub(super) daemon_gone: bool,
 }
@@ -199,6 +200,9 @@ impl Pbx {
             }
             _ if self.goal == Goal::Stop => "active: stopping the PBX at an operator's request".to_owned(),
             None => "active: the PBX is healthy".to_owned(),
+            Some(_) if self.limits.orders_unconfirmed => {
+                "starting the PBX: asking the peers whether an operator has stopped it".to_owned()
+            }
             Some(unit) if unit.state == State::Failed => {
                 format!("active, but unit {} has failed: {}", unit.policy.name, unit.detail)
             }
@@ -295,7 +299,7 @@ impl Pbx {
                     dependencies_up: dependencies().all(|unit| unit.state == State::Healthy),
                     dependency_suspect: dependencies().any(Track::is_suspect),
                     maintenance: self.limits.maintenance,
-                    may_start: !self.limits.stopped,
+                    may_start: !self.limits.stopped && !self.limits.orders_unconfirmed,
                 };
                 self.units[index].run(context, step);
             }
