@@ -28,7 +28,7 @@ pub(crate) fn of_new(
     for rule in rules {
         if let Some((last, above)) = rule.path.split_last()
             && last == name
-            && leads_to(backend, above, parent)?
+            && resolve(backend, above)? == Some(parent)
         {
             return Ok(Some(rule.class));
         }
@@ -36,16 +36,16 @@ pub(crate) fn of_new(
     Ok(None)
 }
 
-fn leads_to(backend: &impl Backend, path: &[Bytes], directory: Ino) -> Result<bool, Failure> {
+pub(crate) fn resolve(backend: &dyn Backend, path: &[Bytes]) -> Result<Option<Ino>, Failure> {
     let mut at = Ino::ROOT;
     for name in path {
         at = match backend.lookup(at, name) {
             Ok((ino, _)) => ino,
-            Err(Failure::Refused(Refusal::NotFound | Refusal::NotDirectory)) => return Ok(false),
+            Err(Failure::Refused(Refusal::NotFound | Refusal::NotDirectory)) => return Ok(None),
             Err(failure) => return Err(failure),
         };
     }
-    Ok(at == directory)
+    Ok(Some(at))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,6 +12,8 @@ pub(crate) const NOT_ACTIVE_HERE: Errno = Errno::EAGAIN;
 pub(crate) const NO_SUCH_NAME: Errno = Errno::ENOENT;
 /// The kernel stops asking and does the operation its own way, or refuses it.
 pub(crate) const LEFT_TO_KERNEL: Errno = Errno::ENOSYS;
+/// The kernel resolves the path again and repeats the operation.
+pub(crate) const LOOK_UP_AGAIN: Errno = Errno::ESTALE;
 pub(crate) const NO_IOCTL: Errno = Errno::ENOTTY;
 /// The value of an extended attribute, or the list of them, is larger than the caller's buffer.
 pub(crate) const BUFFER_TOO_SMALL: Errno = Errno::ERANGE;

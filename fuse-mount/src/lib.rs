@@ -8,6 +8,7 @@ pub mod backend;
 mod block;
 mod class;
 mod connection;
+mod deletions;
 mod directory;
 mod doubt;
 mod errno;

@@ -1,6 +1,7 @@
 //! How each inode is open: by how many that may write, for the last one to be closed is the end of a recording; through
 //! the page cache or around it; and of which inodes something was lost that the kernel took for written.
 
+use crate::deletions::Deletions;
 use crate::opening::{Access, Handle, Way};
 use holdfast_storage::types::Ino;
 use std::collections::{HashMap, HashSet};
@@ -11,6 +12,7 @@ pub(crate) struct Opens {
     known: Mutex<HashMap<Ino, Known>>,
     /// The files that were opened or closed since the daemon last asked. It is `None` while the daemon does not ask.
     used: Mutex<Option<HashSet<Ino>>>,
+    pub(crate) deletions: Deletions,
 }
 
 /// Where a million files are open each of them is open once, as a rule, and takes 24 bytes here instead of 40.

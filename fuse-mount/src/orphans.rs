@@ -150,6 +150,7 @@ fn reap_unless_held<B: Backend>(ino: Ino, kernel: &Kernel, desk: &Desk<B>) -> io
     }
     // Brought into memory here: the loop would have to ask for them, and plan twice.
     let _ = desk.backend.xattrs(ino);
+    desk.opens.deletions.forget(ino);
     desk.reap(ino);
     Ok(())
 }

@@ -357,8 +357,14 @@ impl<B: Backend> Filesystem for Active<B> {
         };
         // O_TRUNC comes as a setattr of its own.
         self.desk.ask(reply, find, move |desk, (way, more), reply| {
-            let handle = handle(desk, ino, flags, way);
-            reply.opened(handle.number(), opening.flags(handle) | more);
+            let count = || handle(desk, ino, flags, way);
+            let admitted = match Access::of(flags).writes() {
+                true => desk.opens.deletions.admit(ino, reply, count),
+                false => Some((count(), reply)),
+            };
+            if let Some((handle, reply)) = admitted {
+                reply.opened(handle.number(), opening.flags(handle) | more);
+            }
         });
     }
 

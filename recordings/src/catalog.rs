@@ -176,6 +176,8 @@ pub fn follow(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
             changes.push((listed.key.clone(), None));
             listed.key = free_key(volume, &file.path, &listed.hash, &changes)?;
             listed.path = file.path.clone();
+            // A move counts as a use. Otherwise a mixed directory that is set aside would lose its prompts at once.
+            record.opened_unix_ms = volume.unix_ms();
         }
         if *listed != before {
             changes.push(put(listed.key.clone(), &listed.copy));

@@ -17,6 +17,8 @@ pub enum Outcome {
     File(File),
     Version(Version),
     Copy(Box<Listed>),
+    /// A copy that is no longer listed, but whose object another recording needs.
+    Shared(Box<Listed>),
     Failed(Bytes, Error),
 }
 
@@ -264,7 +266,12 @@ impl Purge {
             }
             outcomes.extend(parts.versions.into_iter().map(Outcome::Version));
             outcomes.extend(parts.file.map(Outcome::File));
-            outcomes.extend(parts.copies.into_iter().map(Box::new).map(Outcome::Copy));
+            for listed in parts.copies.into_iter().map(Box::new) {
+                outcomes.push(match self.expected[&listed.copy.object].get(&listed.hash) {
+                    Some(true) => Outcome::Shared(listed),
+                    _ => Outcome::Copy(listed),
+                });
+            }
         }
         if !dry_run {
             volume.sync()?;

@@ -355,7 +355,11 @@ async fn purge(active: &Active, request: PurgeRequest) -> Result<bool> {
         if active.has_failed(&item) {
             has_succeeded = false;
         } else {
-            print(&format!("{}: {verb} {}\n", active.shown(&item), text::kind(&item)))?;
+            let (path, kind) = (active.shown(&item), text::kind(&item));
+            print(&match item.skipped.as_str() {
+                "" => format!("{path}: {verb} {kind}\n"),
+                why => format!("{path}: {verb} {kind} from the list; {why}\n"),
+            })?;
         }
     }
     match (yes, has_succeeded) {

@@ -52,6 +52,8 @@ pub struct Restore {
 struct Found {
     current: Option<Item>,
     newest: Option<Item>,
+    /// The ids of the contents that are only in the archive, and that no user has deleted.
+    archived: BTreeSet<String>,
 }
 
 impl Restore {
@@ -79,8 +81,19 @@ impl Restore {
             ));
             has_succeeded = false;
         }
-        for Found { current, newest } in found.into_values() {
+        for Found {
+            current,
+            newest,
+            archived,
+        } in found.into_values()
+        {
             let Some(item) = newest else { continue };
+            for id in archived.iter().filter(|id| **id != item.id) {
+                let path = active.shown(&item);
+                complain(&format!(
+                    "{path}: left out an earlier recording of this name; restore it with --id {id}"
+                ));
+            }
             match self.restore(&active, &item, current.as_ref()).await {
                 Ok(line) => drop(print(&line)?),
                 Err(error) => {
@@ -117,7 +130,8 @@ impl Restore {
                     }
                 } else if self.id.as_ref().is_none_or(|id| *id == item.id) {
                     has_succeeded &= !active.has_failed(&item);
-                    let newest = &mut found.entry(item.path.clone()).or_default().newest;
+                    let Found { newest, archived, .. } = found.entry(item.path.clone()).or_default();
+                    archived.extend((!item.local && !item.deleted).then(|| item.id.clone()));
                     // Versions come last, so they win against an archived copy of the same content.
                     if newest.as_ref().is_none_or(|newest| age(newest) <= age(&item)) {
                         *newest = Some(item);

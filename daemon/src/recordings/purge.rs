@@ -73,6 +73,10 @@ fn describe(outcome: Outcome) -> Item {
             changed: true,
             ..describe_copy(&listed)
         },
+        Outcome::Shared(listed) => Item {
+            skipped: "its object stays for another recording with the same content".into(),
+            ..describe(Outcome::Copy(listed))
+        },
         Outcome::Failed(path, error) => Item {
             path,
             failure: error.to_string(),

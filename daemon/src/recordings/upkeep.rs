@@ -416,8 +416,10 @@ impl Upkeep {
         }
         self.directories.retain(|(.., cause)| *cause != Cause::Scan);
         if self.settings.archive.is_some() {
-            let roots = self.session.handle.store().class_roots()?.into_iter();
-            let roots = roots.filter(|(_, root)| root.class == Class::Recordings);
+            let mut roots = self.session.files.configured()?;
+            let given = self.session.handle.store().class_roots()?.into_iter();
+            roots.extend(given.map(|(ino, root)| (ino, root.class)));
+            let roots = roots.into_iter().filter(|(_, class)| *class == Class::Recordings);
             self.directories.extend(roots.map(|(ino, _)| (ino, 0, Cause::Scan)));
         }
         // The scan reads only the applied keys, so the newest inodes are looked up one by one.

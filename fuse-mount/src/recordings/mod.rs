@@ -11,6 +11,7 @@ pub(crate) use backend::Keeping;
 pub use names::Place;
 
 use crate::backend::Backend;
+use crate::class::{self, ClassRule};
 use crate::doubt::WHOLE;
 use crate::kernel::Kernel;
 use crate::opens::Opens;
@@ -25,7 +26,7 @@ use holdfast_storage::meta::recordings::{Reason, Version};
 use holdfast_storage::plan::op::{Caller, Op, Refusal, Reply, Step};
 use holdfast_storage::types::Ino;
 use names::Names;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::mpsc::{Sender, channel};
@@ -78,6 +79,8 @@ pub struct Recordings {
     kernel: OnceLock<Weak<Kernel>>,
     deadline_ms: u64,
     rules: Mutex<RecordingRules>,
+    /// The entries of `[classes]` for recordings, and those below them.
+    classes: Vec<ClassRule>,
     aliases: Aliases,
     names: Names,
     changes: Mutex<Changes>,
@@ -99,6 +102,8 @@ impl Recordings {
         (orphans, forgotten): (Arc<Orphans>, Sender<Ino>),
         options: &crate::Options,
     ) -> Self {
+        let roots = || options.classes.iter().filter(|rule| rule.class == Class::Recordings);
+        let matters = |rule: &&ClassRule| roots().any(|root| rule.path.starts_with(&root.path));
         Self {
             backend,
             opens,
@@ -107,6 +112,7 @@ impl Recordings {
             kernel: OnceLock::new(),
             deadline_ms: u64::try_from(options.deadline.as_millis()).unwrap_or(u64::MAX),
             rules: Mutex::new(options.recordings),
+            classes: options.classes.iter().filter(matters).cloned().collect(),
             aliases: Aliases::default(),
             names: Names::default(),
             changes: Mutex::default(),
@@ -166,11 +172,25 @@ impl Recordings {
         self.opens.used().get_or_insert_default().extend(known_as);
     }
 
-    /// True if the files that are in this directory now are recordings.
+    /// What is now at the paths in `[classes]` that concern recordings, with the configured class.
+    pub fn configured(&self) -> Result<HashMap<Ino, Class>, Failure> {
+        let mut found = HashMap::new();
+        for rule in &self.classes {
+            found.extend(class::resolve(&*self.backend, &rule.path)?.map(|ino| (ino, rule.class)));
+        }
+        Ok(found)
+    }
+
+    /// True if the files that are in this directory now are recordings. A directory that was moved to a path in
+    /// `[classes]` counts as having that class, unless it has one of its own.
     pub fn holds_recordings(&self, directory: Ino) -> Result<bool, Failure> {
+        let configured = self.configured()?;
         holdfast_recordings::holds_recordings(directory, |ino| match self.backend.getattr(ino) {
             Ok(inode) if inode.own_class || inode.parent == ino => Ok(Directory::Classified {
                 is_recordings: inode.class == Class::Recordings,
+            }),
+            Ok(_) if configured.contains_key(&ino) => Ok(Directory::Classified {
+                is_recordings: configured[&ino] == Class::Recordings,
             }),
             Err(Failure::Refused(Refusal::NotFound)) => Ok(Directory::Classified { is_recordings: false }),
             found => Ok(Directory::Below(found?.parent)),
@@ -242,7 +262,7 @@ impl Recordings {
         outcome.map(drop)
     }
 
-    /// Carries out the steps and deletes the file, without keeping a version of it.
+    /// Carries out the steps and deletes the file, without keeping a version of it. It refuses while `is_written`.
     pub fn commit_unlink(&self, ino: Ino, place: &Place, mut steps: Vec<Step>) -> Result<(), Failure> {
         let (parent, name, caller) = (place.parent, place.name.clone(), ROOT);
         steps.push(Step::Named {
@@ -251,7 +271,13 @@ impl Recordings {
             ino,
         });
         steps.push(Step::Op(Op::Unlink { parent, name, caller }));
+        let known_as = self.aliases.in_kernel(ino);
+        if !self.opens.deletions.begin(known_as, || self.is_written(ino)) {
+            return Err(Refusal::Invalid.into());
+        }
         let outcome = self.commit(steps, Wait::Committed);
+        let is_deleted = self.backend.getattr(ino).is_ok_and(|inode| inode.nlink == 0);
+        self.opens.deletions.end(known_as, is_deleted);
         // This waits for lookups in the directory, so the kernel cannot learn of the inode again after it is reaped.
         self.tell_kernel(|kernel| kernel.forget_name(parent, OsStr::from_bytes(&place.name)));
         self.reap_when_closed(ino);

@@ -3,6 +3,7 @@
 mod attributes;
 mod classes;
 mod data;
+mod deletions;
 mod directories;
 mod fixture;
 mod killed;

@@ -424,6 +424,31 @@ fn the_rules_hold_in_random_histories() {
 }
 
 #[test]
+fn a_prompt_that_leaves_a_mixed_directory_stays_for_a_whole_period() {
+    let cluster = Cluster(Rc::new(RefCell::new(World::new(0))), Mutex::default());
+    let place_in = |is_wanted: fn(&[u8]) -> bool| loop {
+        let mut world = cluster.world();
+        let place = (world.any_place().0, "prompt.wav");
+        if is_wanted(&world.path_of(place)) {
+            break place;
+        }
+    };
+    let mixed = place_in(|path| path.starts_with(b"mixed"));
+    let aside = place_in(|path| !path.starts_with(b"mixed") && !path.starts_with(b"tmp"));
+    cluster.world().create(mixed, Node::default());
+    let ino = cluster.world().nodes.len() - 1;
+    cluster.calmly(|archive| {
+        cluster.settle(archive);
+        cluster.world().nodes[ino].place = Some(aside);
+        for expected in [Some(aside), None] {
+            cluster.expire(archive, ino).unwrap();
+            assert_eq!(cluster.world().nodes[ino].place, expected);
+            cluster.world().now_ms += PERIOD_MS;
+        }
+    });
+}
+
+#[test]
 fn each_fault_is_found_when_it_is_put_back() {
     for (mutation, violation) in [
         (Mutation::PurgeByName, "the object of another recording"),

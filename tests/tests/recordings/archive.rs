@@ -331,10 +331,36 @@ fn the_copies_of_a_renamed_directory_are_listed_under_its_new_name() {
     wait_until("a single entry", || {
         listed(&active, &directory, "recordings").len() == 1
     });
+    // A restored backup brings the same content back under the old path, and the two recordings share an object.
+    fs::create_dir_all(directory.join("current/pcaps")).unwrap();
+    fs::write(directory.join("current/pcaps/call"), recording(1)).unwrap();
+    wait_archived(&active, 2);
+    assert!(run(&active, &["purge", "--yes"], &directory.join("current")).contains("its object stays"));
     let path = directory.join("earlier/pcaps/call");
     fs::remove_file(&path).unwrap();
     run(&active, &["restore"], &path);
     assert!(content(&path) == recording(1));
+}
+
+#[test]
+fn a_directory_moved_to_a_configured_path_is_archived_and_restore_names_what_it_leaves_out() {
+    let root = tempfile::tempdir().unwrap();
+    let lab = lab(options());
+    let active = ready(&lab);
+    fs::create_dir_all(active.mnt().join("new/recordings")).unwrap();
+    fs::write(active.mnt().join("new/recordings/call"), recording(1)).unwrap();
+    fs::rename(active.mnt().join("new"), active.mnt().join("pbx")).unwrap();
+    configure(&active, &format!("url = {:?}\ndelete_after_s = 1", root.path()));
+    let directory = active.mnt().join("pbx/recordings");
+    wait_until("the first deletion", || names_in(&directory).is_empty());
+    fs::write(directory.join("call"), recording(2)).unwrap();
+    wait_until("the second deletion", || names_in(&directory).is_empty());
+    let output = try_run(&active, &["restore"], &directory);
+    let hint = format!("--id {}", &blake3::hash(&recording(1)).to_hex()[..12]);
+    assert!(
+        output.status.success() && String::from_utf8_lossy(&output.stderr).contains(&hint),
+        "{output:?}"
+    );
 }
 
 #[test]

@@ -1,0 +1,59 @@
+//! Keeps programs from opening a file for writing while the daemon deletes it, because their bytes would be lost.
+//!
+//! Either the open comes first and the deletion is refused, or the open waits for the outcome and then gets `ESTALE`.
+//! The kernel answers that by looking the path up again, so the program sees what it would have seen a moment later.
+
+use crate::errno;
+use fuser::ReplyOpen;
+use holdfast_storage::types::Ino;
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard};
+
+enum Deletion {
+    Running(Vec<ReplyOpen>),
+    /// An open may have looked the name up before, so this stays until the kernel has forgotten the inode.
+    Done,
+}
+
+/// By the kernel's inode numbers.
+#[derive(Default)]
+pub(crate) struct Deletions(Mutex<HashMap<Ino, Deletion>>);
+
+impl Deletions {
+    fn all(&self) -> MutexGuard<'_, HashMap<Ino, Deletion>> {
+        self.0.lock().expect("no panic under the lock")
+    }
+
+    /// Calls `count` and returns the reply if the file may be opened. No deletion begins meanwhile.
+    pub(crate) fn admit<T>(&self, ino: Ino, reply: ReplyOpen, count: impl FnOnce() -> T) -> Option<(T, ReplyOpen)> {
+        match self.all().get_mut(&ino) {
+            None => return Some((count(), reply)),
+            Some(Deletion::Running(waiting)) => waiting.push(reply),
+            Some(Deletion::Done) => reply.error(errno::LOOK_UP_AGAIN),
+        }
+        None
+    }
+
+    /// Returns false if the file must stay.
+    pub(crate) fn begin(&self, ino: Ino, is_written: impl FnOnce() -> bool) -> bool {
+        let mut all = self.all();
+        let may_begin = !all.contains_key(&ino) && !is_written();
+        all.extend(may_begin.then(|| (ino, Deletion::Running(Vec::new()))));
+        may_begin
+    }
+
+    pub(crate) fn end(&self, ino: Ino, is_deleted: bool) {
+        let before = match is_deleted {
+            true => self.all().insert(ino, Deletion::Done),
+            false => self.all().remove(&ino),
+        };
+        if let Some(Deletion::Running(waiting)) = before {
+            waiting.into_iter().for_each(|reply| reply.error(errno::LOOK_UP_AGAIN));
+        }
+    }
+
+    /// Call this when the kernel has forgotten the inode.
+    pub(crate) fn forget(&self, ino: Ino) {
+        self.all().remove(&ino);
+    }
+}

@@ -1,0 +1,35 @@
+//! Files that the daemon deletes while a program opens them.
+
+use crate::fixture::{Fixture, eventually};
+use holdfast_storage::types::Ino;
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::MetadataExt;
+
+#[test]
+fn no_appended_byte_goes_to_a_file_that_the_daemon_deletes() {
+    let fixture = Fixture::new();
+    let (recordings, backend) = (
+        fixture.mounted.as_ref().unwrap().recordings().unwrap(),
+        &fixture.backend,
+    );
+    let path = fixture.path("call");
+    let open = || File::options().append(true).create(true).open(&path).unwrap();
+    let file = open();
+    let ino = Ino(file.metadata().unwrap().ino());
+    let place = recordings.place_of(ino).unwrap().unwrap();
+    let delete = || recordings.commit_unlink(ino, &place, Vec::new());
+    assert!(delete().is_err() && path.exists());
+    drop(file);
+    eventually("the close", || !recordings.is_written(ino));
+
+    backend.suspend();
+    std::thread::scope(|scope| {
+        scope.spawn(|| open().write_all(b"late").unwrap());
+        eventually("the open", || backend.held() == 1);
+        scope.spawn(|| delete().unwrap());
+        eventually("the deletion", || backend.held() == 2);
+        backend.resume();
+    });
+    assert_eq!(fs::read(&path).unwrap(), b"late");
+}
