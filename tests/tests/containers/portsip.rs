@@ -173,7 +173,7 @@ fn an_edited_file_waits_for_a_restart(cluster: &Cluster, active: &Node) {
             .lab
             .nodes()
             .iter()
-            .for_each(|node| fs::write(node.dir().join("pbx/compose.yml"), text).unwrap())
+            .for_each(|node| fs::write(node.dir().join("pbx/compose.yml"), text).unwrap());
     };
     let renamed = containers::PORTSIP_FILE.replace("  mediaserver:", "  media:");
     save(&renamed.replace("pbx:22", "pbx:absent"));

@@ -64,7 +64,7 @@ pub(super) fn scan(vips: &[IpAddr]) -> Scan {
             add(Some(Connection {
                 has_listener: listeners.accept(found.vip),
                 ..found
-            }))
+            }));
         })
     });
     let mut problem = listed.err().map(|error| format!("listing the sockets failed: {error}"));
@@ -114,7 +114,7 @@ fn sockets(states: u32, mut each: impl FnMut(Connection)) -> io::Result<()> {
         request.extend(states.to_ne_bytes());
         request.resize(56, 0);
         dump(libc::NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, &request, |it| {
-            socket_of(it).into_iter().for_each(&mut each)
+            socket_of(it).into_iter().for_each(&mut each);
         })?;
     }
     Ok(())

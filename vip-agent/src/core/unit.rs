@@ -80,8 +80,7 @@ pub enum Verb {
     Kill,
     /// Kills a unit that is dead or hung, then runs its stop action to clean up. Answers with `Outcome::Stopped`.
     Abort,
-    /// The core never asks for this.
-    #[doc(hidden)]
+    /// The core never asks for this. It stays for programs that name it.
     RestartBroken,
     /// Kills the faulty service with this id and those that cannot outlast it, and starts them again.
     RestartService(u16),

@@ -367,14 +367,14 @@ impl Runner {
         match (&check.seen, &self.control) {
             // Evidence outranks an unknown state, so the probes decide.
             (Seen::Unclear(_), _) if do_all_pass || errors().any(|error| !error.says_nothing()) => {
-                check.seen = Seen::Healthy
+                check.seen = Seen::Healthy;
             }
             // A `status` command may fail for reasons of its own. While the probes pass, it counts as one failed check.
             (Seen::Unhealthy(_), Control::Command(_)) if do_all_pass => {}
             (Seen::Unhealthy(_), Control::Command(_) | Control::Systemd(_))
                 if matches!(self.runs().await, Ok(false)) =>
             {
-                check.seen = Seen::NotRunning
+                check.seen = Seen::NotRunning;
             }
             (Seen::Healthy, _) if errors().next().is_none() => self.has_failed_to_start.store(false, Ordering::Relaxed),
             _ => {}

@@ -50,7 +50,7 @@ impl Track {
             State::Stopped if context.maintenance => self.ask(Verb::Look, PATROL_ACTIVE, step),
             State::Stopped => {}
             State::Starting | State::Healthy | State::Failed if is_restart_ordered => {
-                self.begin_stop(Verb::Stop, "being restarted at an operator's request", step)
+                self.begin_stop(Verb::Stop, "being restarted at an operator's request", step);
             }
             State::Starting | State::Healthy | State::Failed => self.supervise(context, step),
             State::Stopping | State::Killing => self.finish(step),

@@ -70,8 +70,9 @@ impl Launches {
     }
 
     fn set(&self, name: &str, stage: Stage) {
-        self.stages
-            .send_modify(|all| all.get_mut(name).into_iter().for_each(|own| own.clone_from(&stage)));
+        self.stages.send_modify(|all| {
+            all.entry(name.to_owned()).and_modify(|own| *own = stage);
+        });
     }
 
     async fn wait(&self, holds: impl FnMut(&BTreeMap<String, Stage>) -> bool) {
