@@ -63,6 +63,7 @@ fn messages() -> Vec<(&'static str, PeerMessage)> {
         disk_stalled: false,
         store_headroom: None,
         store_total: None,
+        stop_order: 0,
         second_best: false,
     };
     let part = stream::CheckPart {

@@ -277,7 +277,7 @@ fn a_node_that_has_missed_the_stop_does_not_start_the_pbx_when_it_takes_over() {
     let (from, command) = (first.clone(), format!("switchover {}", away.name()));
     let _switchover = crate::common::start(move || holdfast(&from, &command));
     lab.wait_writable(away.name(), PATIENCE).unwrap();
-    pause(seconds(3));
+    pause(seconds(6));
     nft("delete table inet late");
     wait_status(away, &["holdfast pbx start"]);
     assert_eq!(starts(away), [""; 0]);

@@ -12,8 +12,9 @@ use tokio::time::{sleep, timeout};
 use crate::peers::{Control, Peers};
 use crate::shared::Shared;
 
-/// A firewall that blocks only the control port must not keep the PBX down for ever.
-const WAIT_MAX: Duration = Duration::from_secs(15);
+/// A firewall that blocks only the control port must not keep the PBX down. By then the replication stream has told
+/// whether a peer knows of a newer stop, and only that prolongs the wait.
+const WAIT_MAX: Duration = Duration::from_secs(3);
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(50);
 
@@ -24,17 +25,22 @@ pub(crate) async fn confirm_at_promotion(shared: Arc<Shared>, peers: Arc<Peers>)
         if matches!(role, Role::Promoting { .. } | Role::Active { .. }) && !shared.orders.is_confirmed_in(role.term()) {
             // An order is stored on two nodes, so this node or any one peer has it.
             let mut reads = FuturesUnordered::from_iter(peers.clients().into_iter().map(|peer| read(&shared, peer)));
-            if timeout(WAIT_MAX, reads.next()).await.is_err() {
-                tracing::warn!(
-                    "no peer answers on the control port; following the operator's orders as this node knows them"
-                );
-            }
+            while timeout(WAIT_MAX, reads.next()).await.is_err() && has_missed_stop(&shared) {}
             shared.orders.confirm_in(role.term());
         }
         if !views.changed().await {
             return;
         }
     }
+}
+
+fn has_missed_stop(shared: &Shared) -> bool {
+    let known = super::revision(&shared.orders.current(), super::STOP);
+    shared
+        .view()
+        .peers
+        .values()
+        .any(|peer| peer.up && peer.stop_order > known)
 }
 
 async fn read(shared: &Shared, mut peer: Control) {

@@ -88,10 +88,12 @@ impl Shared {
             self.is_drained(),
             !self.software_differences().is_empty() && !self.is_forced(),
         );
+        let stop_order = orders::in_force(&self.orders.current(), orders::STOP).map_or(0, |order| order.revision);
         let mountable = self.mount_state().mount_fault.is_none();
         let state = self.agent_state();
         let facts = AgentFacts {
             software_differs: software_differs && state.agent.is_some(),
+            stop_order,
             drained,
             ..AgentFacts::of(state.agent.as_ref(), mountable)
         };

@@ -27,6 +27,8 @@ pub struct AgentFacts {
     pub software_differs: bool,
     /// An operator has drained this node. It gives the role away and does not take it.
     pub drained: bool,
+    /// The revision of `holdfast pbx stop` if that is in force, and otherwise 0. The node only passes it on to its peers.
+    pub stop_order: u64,
     /// The sum of the units' stop timeouts, which a reload may have raised since the daemon started. 0: not reported.
     pub units_stop_ms: u64,
     /// The agent is being stopped, and stops the PBX.
@@ -38,7 +40,7 @@ pub struct AgentFacts {
 }
 
 impl AgentFacts {
-    /// `report` is `None` while the agent is not connected. The caller adds `software_differs` and `drained`.
+    /// `report` is `None` while the agent is not connected. The caller adds `software_differs` and the orders.
     pub fn of(report: Option<&AgentReport>, can_mount: bool) -> Self {
         let Some(report) = report else {
             return Self {

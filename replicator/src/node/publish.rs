@@ -75,6 +75,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             view.stall = self.core.stall(*id);
             if let Some(state) = peer.state {
                 (view.last_index, view.eligible, view.forgetful) = (state.last_index, state.eligible, state.forgetful);
+                view.stop_order = state.stop_order;
             }
         }
     }

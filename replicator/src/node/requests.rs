@@ -139,6 +139,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
     }
 
     fn on_agent(&mut self, facts: AgentFacts) {
+        self.core.stop_order = facts.stop_order;
         if facts.vip_held && !self.agent.vip_held {
             self.mark_failover(|failover| &mut failover.vip_ms);
         }

@@ -102,6 +102,8 @@ pub struct PeerView {
     /// Set if this node leads and its entries do not reach the peer.
     pub stall: Option<crate::raft::core::Stall>,
     pub last_index: u64,
+    /// See `AgentFacts::stop_order`.
+    pub stop_order: u64,
     pub eligible: bool,
     pub forgetful: bool,
     /// How many entries the peer had confirmed as durable but lacked after a restart, and the CLOCK_BOOTTIME at which

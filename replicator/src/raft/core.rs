@@ -204,6 +204,7 @@ pub struct Core<O: OldEntries> {
     pub store_spare: u64,
     pub(crate) store_headroom: Option<u64>,
     pub(crate) store_total: Option<u64>,
+    pub(crate) stop_order: u64,
     /// The bytes that entries may use in the log, excluding the space reserved for votes.
     pub log_room: u64,
     /// The bytes of entries that were accepted but are not in `node.store()` yet.
@@ -313,6 +314,7 @@ impl<O: OldEntries> Core<O> {
             store_spare: 0,
             store_headroom: None,
             store_total: None,
+            stop_order: 0,
             log_room: u64::MAX,
             stepped_bytes: 0,
             is_log_full: false,

@@ -195,6 +195,7 @@ impl<O: OldEntries> Core<O> {
             store_spare: self.store_spare,
             store_headroom: self.store_headroom,
             store_total: self.store_total,
+            stop_order: self.stop_order,
         };
         let (sent, at) = &self.state_sent;
         // A change that affects elections is sent at once, and so is a change between full and not full. Everything
