@@ -67,6 +67,8 @@ impl Node {
         let mut command = Command::new(program);
         command
             .env("HOLDFAST_SOCKET", self.files.socket())
+            // The lab has no name server. A program that looks up its own host name must not wait for one.
+            .env("RES_OPTIONS", "attempts:0")
             .env("PATH", path_with(&self.binaries));
         self.netns.enter(&mut command)?;
         let name = self.name.clone();
