@@ -9,8 +9,7 @@ use crate::document::Document;
 use crate::error::ConfigError;
 pub use crate::merge::with_shared;
 pub use crate::replacement::Replacement;
-use crate::replacement::{sync_directory, with_suffix, write_like};
-use crate::{Cluster, Config, check, defaults};
+use crate::{Cluster, Config, atomic_file, check, defaults};
 
 /// The text of this file with these addresses, ports and removals.
 pub fn with_places(file: &Path, cluster: &Cluster) -> Result<String, ConfigError> {
@@ -79,14 +78,7 @@ pub fn for_node(text: &str, node: &str, file: &Path, paths: &Elsewhere) -> Resul
 
 /// Puts the text in the file's place at once, or leaves the file as it is. Owner and mode stay; a link stays one.
 pub fn replace(file: &Path, text: &str) -> io::Result<()> {
-    let file = &std::fs::canonicalize(file)?;
-    let new = with_suffix(file, ".new");
-    let write = || {
-        write_like(file, &new, text.as_bytes())?;
-        std::fs::rename(&new, file)?;
-        sync_directory(file)
-    };
-    write().inspect_err(|_| drop(std::fs::remove_file(&new)))
+    atomic_file::rewrite(file, text.as_bytes())
 }
 
 fn parse(document: &Document) -> Result<DocumentMut, ConfigError> {

@@ -1,10 +1,9 @@
 //! Replaces a file in steps, so that several nodes can agree before any of them changes its file.
 
-use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
+use crate::atomic_file::{sync_directory, with_suffix, write_like};
 use crate::text;
 
 /// New contents for a file, and a copy of its old contents, both already on disk. Every later step is one rename.
@@ -75,25 +74,4 @@ impl Drop for Replacement {
             let _ = fs::remove_file(self.sibling(".bak.staged"));
         }
     }
-}
-
-pub(crate) fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
-    let mut name = file.as_os_str().to_owned();
-    name.push(suffix);
-    name.into()
-}
-
-/// Writes and syncs a new file that has the owner and the mode of `model`.
-pub(crate) fn write_like(model: &Path, path: &Path, contents: &[u8]) -> io::Result<()> {
-    let model = fs::metadata(model)?;
-    let _ = fs::remove_file(path);
-    let mut out = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    fchown(&out, Some(model.uid()), Some(model.gid()))?;
-    out.set_permissions(Permissions::from_mode(model.mode() & 0o7777))?;
-    out.write_all(contents)?;
-    out.sync_all()
-}
-
-pub(crate) fn sync_directory(file: &Path) -> io::Result<()> {
-    File::open(file.parent().unwrap_or(Path::new("/")))?.sync_all()
 }

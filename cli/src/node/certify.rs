@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use clap::Args;
-use holdfast_config::tls_files;
+use holdfast_config::{atomic_file, tls_files};
 
 use super::change::Here;
 use crate::authority::{Authority, Pair};
@@ -67,26 +67,9 @@ impl Certify {
 
 /// Both are written before either takes its place. Between the two the daemon finds that they don't fit, and looks again.
 fn in_place(cert: &Path, key: &Path, pair: &Pair) -> anyhow::Result<()> {
-    let beside = |path: &Path| {
-        let mut name = path.as_os_str().to_owned();
-        name.push(".new");
-        PathBuf::from(name)
-    };
-    let (new_key, new_cert) = (beside(key), beside(cert));
-    for left_over in [&new_key, &new_cert] {
-        let _ = std::fs::remove_file(left_over);
-    }
-    file(&new_key, 0o600, &pair.key)?;
-    file(&new_cert, 0o644, &pair.certificate)?;
-    let take = |new: &Path, place: &Path| {
-        std::fs::rename(new, place).with_context(|| format!("replacing {}", place.display()))
-    };
-    take(&new_key, key)?;
-    take(&new_cert, cert)?;
-    for path in [key, cert] {
-        let folder = path.parent().unwrap_or(Path::new("/"));
-        let synced = std::fs::File::open(folder).and_then(|folder| folder.sync_all());
-        synced.with_context(|| format!("syncing {}", folder.display()))?;
-    }
-    Ok(())
+    atomic_file::write_all(&[
+        (key, pair.key.as_bytes(), 0o600),
+        (cert, pair.certificate.as_bytes(), 0o644),
+    ])
+    .with_context(|| format!("replacing {} and {}", key.display(), cert.display()))
 }
