@@ -1,7 +1,7 @@
 //! Decides what happens to call recordings: what is uploaded, which local files are deleted, and what a purge removes.
 //!
 //! The core has no clock, thread or I/O of its own. It reaches the cluster through [`Volume`] and the archive through
-//! [`Store`]. The test in `model` checks these rules over random histories:
+//! [`Store`], and `archiver` schedules it. The test in `model` checks these rules over random histories:
 //!
 //! 1. A recording keeps its identity through every rename. An object is known by its archive and its hash (`catalog`).
 //! 2. An archive is known by the marker in it, and not by its address (`archive`).
@@ -10,7 +10,9 @@
 //! 5. An object is deleted only if it has a named recording's hash and no other recording needs it (`purge`).
 //! 6. One bad object blocks nothing else, and a missing copy is reported and uploaded again (`audit`, `upload`).
 
+pub mod active;
 pub mod archive;
+pub mod archiver;
 mod audit;
 pub mod backlog;
 pub mod catalog;

@@ -6,23 +6,37 @@ use std::time::Duration;
 use anyhow::Result;
 use bytes::Bytes;
 use holdfast_config::recordings::{Archive as Settings, Location};
+use holdfast_fuse_mount::recordings::session::Session;
 use holdfast_proto::configure::Prepared;
 use holdfast_recordings::retention::Retention;
 use holdfast_recordings::{Error, archive, catalog, store};
 use holdfast_replicator::clock::boottime;
+use holdfast_status::words;
 
-use super::Session;
-use crate::shared::Shared;
-use crate::words;
+use super::Sessions;
+use super::threads::Threads;
 
 /// The time for each of the two checks. The coordinator waits 15 seconds for a node.
 const WITHIN: Duration = Duration::from_secs(4);
 
-/// Call this on a blocking thread of the runtime.
-pub(crate) fn preview(shared: &Shared, settings: &Settings, force: bool, prepared: &mut Prepared) {
-    let known = || archive::all_known(&*shared.recordings.current()?).ok();
-    let is_unknown = |id: &str| known().is_some_and(|all| all.iter().all(|known| known.id != id));
-    match tokio::runtime::Handle::current().block_on(store::probe(settings, WITHIN)) {
+/// Adds notes or a refusal to `prepared`. This blocks.
+pub(crate) fn preview(sessions: &Sessions, settings: &Settings, force: bool, prepared: &mut Prepared) {
+    let (session, settings, mut checked) = (sessions.current(), settings.clone(), prepared.clone());
+    let (threads, (done, outcome)) = (Threads::new(&sessions.on_panic), std::sync::mpsc::channel());
+    threads.run_once("archive-check", async move || {
+        check(session.as_deref(), &settings, force, &mut checked).await;
+        let _ = done.send(checked);
+    });
+    match outcome.recv() {
+        Ok(checked) => *prepared = checked,
+        Err(_) => prepared
+            .notes
+            .push("Warning: the check of the archive failed; see the daemon's log.".into()),
+    }
+}
+
+async fn check(session: Option<&Session>, settings: &Settings, force: bool, prepared: &mut Prepared) {
+    match store::probe(settings, WITHIN).await {
         Err(Error::Rejected(why)) if why.wrong_setting().is_some() && !force => {
             prepared.refusal = format!("the archive cannot be used: {why}; --force applies the settings anyway");
         }
@@ -30,13 +44,19 @@ pub(crate) fn preview(shared: &Shared, settings: &Settings, force: bool, prepare
         Ok(None) if is_on_system_disk(&settings.location) => prepared.notes.push(
             "Warning: the archive's directory has no marker and is on the root file system. Check that the share is mounted.".into(),
         ),
-        Ok(Some(id)) if is_unknown(&id) => prepared.notes.push(
-            "Another cluster has used this archive. This cluster will list its recordings, and can purge them.".into(),
-        ),
-        Ok(_) => {}
+        Ok(None) => {}
+        Ok(Some(id)) => match session.map(archive::all_known) {
+            Some(Ok(all)) if all.iter().all(|known| known.id != id) => prepared.notes.push(
+                "Another cluster has used this archive. This cluster will list its recordings, and can purge them.".into(),
+            ),
+            Some(Err(error)) => {
+                prepared.notes.push(format!("Warning: cannot tell whether another cluster uses this archive: {error}."));
+            }
+            _ => {}
+        },
     }
-    if let Some((session, retention)) = shared.recordings.current().zip(Retention::new(settings)) {
-        let note = deletions(&session, &retention, settings);
+    if let Some((session, retention)) = session.zip(Retention::new(settings)) {
+        let note = deletions(session, &retention, settings);
         prepared
             .notes
             .push(note.unwrap_or_else(|error| format!("Warning: cannot count the files to delete: {error:#}.")));
@@ -51,12 +71,15 @@ fn is_on_system_disk(location: &Location) -> bool {
 fn deletions(session: &Session, retention: &Retention, settings: &Settings) -> Result<String> {
     let (mut walk, until) = (session.walk(&Bytes::new())?, boottime() + WITHIN);
     let (mut covered, mut due, mut protected, mut at_least) = (0, 0, 0, "");
-    while let Some(found) = walk.next()? {
+    while let Some(found) = walk.next_file()? {
         let file = session.as_file(&found, true);
         covered += u64::from(retention.covers(&file));
         protected += u64::from(retention.protects(&file.path));
-        let is_due = |listed| retention.is_due(session, &file, &listed).is_ok_and(|is_due| is_due);
-        due += u64::from(catalog::owned(session, &file)?.into_iter().any(is_due));
+        let mut is_due = false;
+        for listed in catalog::owned(session, &file)? {
+            is_due |= retention.is_due(session, &file, &listed)?;
+        }
+        due += u64::from(is_due);
         if boottime() > until {
             at_least = "at least ";
             break;
@@ -68,7 +91,7 @@ fn deletions(session: &Session, retention: &Retention, settings: &Settings) -> R
         words::count(covered, "file")
     );
     if protected > 0 {
-        note += &format!(" {}.", super::protected(protected, settings));
+        note += &format!(" {}.", super::notices::protected(protected, settings));
     }
     Ok(note)
 }

@@ -3,16 +3,15 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result};
+use holdfast_fuse_mount::recordings::session::{Session, describe_copy};
 use holdfast_proto::recordings::{Item, PurgeRequest, State};
+use holdfast_recordings::active::Active as _;
 use holdfast_recordings::archive::{Archive, holds};
 use holdfast_recordings::purge::{Choice, Outcome, Purge};
 use holdfast_recordings::store;
 
-use super::Session;
-use super::inventory::describe_copy;
-
 pub(super) async fn purge(session: &Session, request: &PurgeRequest) -> Result<impl Iterator<Item = Item>> {
-    let _exclusive = session.catalog.write().await;
+    let _exclusive = session.work().catalog.write().await;
     let choice = request
         .id
         .as_deref()

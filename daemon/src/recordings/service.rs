@@ -5,23 +5,22 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
+use holdfast_fuse_mount::recordings::session::{Births, Outcome, Session, describe_copy, version_id};
 use holdfast_proto::recordings::recordings_server::Recordings;
 use holdfast_proto::recordings::{
     FetchRequest, Item, ListRequest, Piece, PurgeRequest, ReindexRequest, Reindexed, RepairRequest,
 };
+use holdfast_recordings::active::{Active as _, lock};
 use holdfast_recordings::archive::Archive;
 use holdfast_recordings::catalog::{self, Listed, copy_id};
-use holdfast_recordings::{PIECE, Volume as _, store};
+use holdfast_recordings::{Error, PIECE, Volume as _, store};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::header::Outcome;
-use super::inventory::{Births, describe_copy, version_id};
-use super::{Session, lock, purge};
-use crate::shared::Shared;
+use super::{Sessions, purge};
 
-pub(crate) struct RecordingsService(pub(crate) Arc<Shared>);
+pub(crate) struct RecordingsService(pub(crate) Arc<Sessions>);
 
 type Answers<T> = BoxStream<'static, Result<T, Status>>;
 
@@ -60,13 +59,13 @@ impl Output {
 }
 
 /// Downloads a copy and compares it. `archive` is opened when it is first needed.
-async fn verify(session: &Session, archive: &mut Option<Result<Archive>>, listed: &Listed, item: &mut Item) {
+async fn verify(session: &Session, archive: &mut Option<Result<Archive, Error>>, listed: &Listed, item: &mut Item) {
     let opened = match archive {
         Some(opened) => opened,
         None => archive.insert(session.attach(false).await),
     };
     let outcome = match opened {
-        Ok(archive) => session.audit(archive, listed, true).await,
+        Ok(archive) => session.audit(archive, listed, true).await.map_err(Into::into),
         Err(error) => Err(anyhow!("{error:#}")),
     };
     match outcome {
@@ -81,22 +80,30 @@ impl RecordingsService {
         &self,
         work: impl FnOnce(Arc<Session>, mpsc::Sender<T>) -> F + Send + 'static,
     ) -> Result<Response<Answers<T>>, Status> {
-        let session = self.0.recordings.current();
-        let session = session.ok_or_else(|| Status::failed_precondition("this node is not active"))?;
+        let running = lock(&self.0.running);
+        let running = running
+            .as_ref()
+            .ok_or_else(|| Status::failed_precondition("this node is not active"))?;
         let (sender, receiver) = mpsc::channel(32);
         let (done, outcome) = oneshot::channel();
-        session.spawn("hf-rec-command", |session| async move {
+        let (session, watched) = (Arc::clone(&running.session), Arc::downgrade(&running.session));
+        running.threads.run_once("recordings-command", async move || {
             let _ = done.send(work(session, sender).await);
         });
-        let failure = stream::once(outcome).filter_map(|outcome| async move {
-            let why = match outcome {
+        let is_active = move || watched.upgrade().is_some_and(|session| !session.has_ended());
+        let failure = stream::once(async move {
+            let why = match outcome.await {
                 Ok(outcome) => format!("{:#}", outcome.err()?),
+                Err(_) if is_active() => "the command failed unexpectedly; see the daemon's log".to_owned(),
                 Err(_) => "this node is no longer active; run the command again on the active node".to_owned(),
             };
             Some(Err(Status::aborted(why)))
         });
         Ok(Response::new(
-            ReceiverStream::new(receiver).map(Ok).chain(failure).boxed(),
+            ReceiverStream::new(receiver)
+                .map(Ok)
+                .chain(failure.flat_map(stream::iter))
+                .boxed(),
         ))
     }
 }
@@ -147,7 +154,7 @@ impl Recordings for RecordingsService {
     async fn reindex(&self, request: Request<ReindexRequest>) -> Result<Response<Answers<Reindexed>>, Status> {
         let is_replaced = request.into_inner().new_archive;
         self.answer(move |session, sender| async move {
-            let _exclusive = session.catalog.write().await;
+            let _exclusive = session.work().catalog.write().await;
             let (added, failures) = session.attach(is_replaced).await?.reindex(&*session).await?;
             let failures = Vec::from_iter(
                 failures
@@ -155,7 +162,7 @@ impl Recordings for RecordingsService {
                     .take(100)
                     .map(|(name, error)| format!("{name}: {error}")),
             );
-            lock(&session.report).reindex_failure = failures.first().cloned();
+            lock(&session.work().report).reindex_failure = failures.first().cloned();
             send(&sender, Reindexed { added, failures }).await
         })
     }
@@ -163,7 +170,7 @@ impl Recordings for RecordingsService {
     async fn restored(&self, request: Request<FetchRequest>) -> Result<Response<Answers<Item>>, Status> {
         let path = request.into_inner().path;
         self.answer(move |session, _| async move {
-            let _shared = session.catalog.read().await;
+            let _shared = session.work().catalog.read().await;
             let found = session
                 .find(&path)?
                 .filter(|found| found.inode.is_file())
@@ -193,7 +200,7 @@ impl Recordings for RecordingsService {
 async fn list(session: &Session, request: &ListRequest, path: &Bytes, out: &mut Output) -> Result<()> {
     let (mut archive, mut births) = (None, Births::new());
     let mut walk = session.walk(path)?;
-    while let Some(file) = walk.next()? {
+    while let Some(file) = walk.next_file()? {
         let mut item = session.describe(&file, request.verify)?;
         if request.verify_archive
             && let Some(listed) = session.archived(&session.as_file(&file, true))?
@@ -232,7 +239,7 @@ async fn list(session: &Session, request: &ListRequest, path: &Bytes, out: &mut 
 
 async fn repair(session: &Session, request: &RepairRequest, path: &Bytes, out: &mut Output) -> Result<()> {
     let mut walk = session.walk(path)?;
-    while let Some(mut file) = walk.next()? {
+    while let Some(mut file) = walk.next_file()? {
         let outcome = match request.undo {
             true => session.undo_repair(file.ino, &file.inode, request.dry_run),
             false => session.repair(file.ino, &file.inode, request.dry_run),

@@ -6,6 +6,7 @@ mod aliases;
 mod backend;
 mod keep;
 mod names;
+pub mod session;
 
 pub(crate) use backend::Keeping;
 pub use names::Place;
@@ -19,6 +20,7 @@ use crate::orphans::Orphans;
 use aliases::Aliases;
 use bytes::Bytes;
 use holdfast_recordings::Directory;
+use holdfast_recordings::active::lock;
 use holdfast_replicator::api::{Failure, Request, Scope, Wait};
 use holdfast_storage::meta::class::Class;
 use holdfast_storage::meta::record::Inode;
@@ -30,7 +32,7 @@ use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::mpsc::{Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use tracing::{debug, warn};
 
 /// The most changes that wait for the daemon. Beyond it, the daemon scans all inodes instead.
@@ -89,10 +91,6 @@ pub struct Recordings {
 /// True if the file has the class `recordings`, which it keeps when it is moved. See `Recordings::holds_recordings`.
 pub fn is_recording(inode: &Inode) -> bool {
     inode.is_file() && inode.class == Class::Recordings && inode.nlink > 0
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no panic under the lock")
 }
 
 impl Recordings {

@@ -25,7 +25,10 @@ async fn access<T: Send + 'static>(
     let shown = escape::path(&path);
     let outcome = within(bytes, tokio::task::spawn_blocking(move || work(&path))).await?;
     outcome
-        .unwrap_or_else(|error| Err(error.into()))
+        .unwrap_or_else(|error| match error.try_into_panic() {
+            Ok(panic) => std::panic::resume_unwind(panic),
+            Err(cancelled) => Err(cancelled.into()),
+        })
         .map_err(|error| Error::Io(shown, error))
 }
 

@@ -19,7 +19,7 @@ use super::{Session, lock};
 const HEADER_MAX: u64 = 16 << 10;
 const IS_OPEN: &str = "it is open for writing";
 
-pub(super) enum Outcome {
+pub enum Outcome {
     Changed,
     /// The file needs nothing.
     Unchanged,
@@ -35,7 +35,7 @@ impl Session {
     }
 
     /// Corrects the sizes and seals the file. An interrupted file whose sizes are correct is only sealed.
-    pub(super) fn repair(&self, ino: Ino, inode: &Inode, dry_run: bool) -> Result<Outcome> {
+    pub fn repair(&self, ino: Ino, inode: &Inode, dry_run: bool) -> Result<Outcome> {
         if self.files.is_written(ino) {
             return Ok(Outcome::Skipped(IS_OPEN));
         }
@@ -63,7 +63,7 @@ impl Session {
     }
 
     /// Writes the original header back.
-    pub(super) fn undo_repair(&self, ino: Ino, inode: &Inode, dry_run: bool) -> Result<Outcome> {
+    pub fn undo_repair(&self, ino: Ino, inode: &Inode, dry_run: bool) -> Result<Outcome> {
         match self.current_record(ino, inode)?.repair {
             None => Ok(Outcome::Unchanged),
             Some(_) if self.files.is_written(ino) => Ok(Outcome::Skipped(IS_OPEN)),

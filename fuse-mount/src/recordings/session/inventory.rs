@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use anyhow::Result;
 use bytes::Bytes;
-use holdfast_fuse_mount::recordings::Place;
 use holdfast_proto::recordings::{Item, State};
+use holdfast_recordings::active::Active as _;
 use holdfast_recordings::archive::holds;
 use holdfast_recordings::catalog::{self, Listed, copy_id};
 use holdfast_recordings::is_within;
@@ -17,24 +17,25 @@ use holdfast_storage::types::{Ino, Time};
 
 use super::Session;
 use super::records::{PAGE, attributes};
+use crate::recordings::Place;
 
 /// A recording on the mount.
-pub(super) struct File {
-    pub(super) ino: Ino,
-    pub(super) inode: Inode,
-    pub(super) place: Place,
+pub struct File {
+    pub ino: Ino,
+    pub inode: Inode,
+    pub place: Place,
 }
 
 /// The current paths of recordings by their birth times, which their kept versions share. This finds the versions of a
 /// file that was renamed.
-pub(super) type Births = HashMap<Time, Bytes>;
+pub type Births = HashMap<Time, Bytes>;
 
-pub(super) fn version_id(version: &Version) -> String {
+pub fn version_id(version: &Version) -> String {
     format!("v{}", version.ino)
 }
 
 /// Walks through a tree, with one page of entries in memory for each level.
-pub(super) struct Walk<'a> {
+pub struct Walk<'a> {
     session: &'a Session,
     /// The selected path, if it is a recording.
     single: Option<File>,
@@ -61,7 +62,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    pub(super) fn next(&mut self) -> Result<Option<File>> {
+    pub fn next_file(&mut self) -> Result<Option<File>> {
         while let Some(level) = self.levels.last_mut() {
             if level.page.len() == 0 {
                 self.session.ensure_active()?;
@@ -98,7 +99,7 @@ impl Walk<'_> {
 
 impl Session {
     /// Whatever has this path on the mount. Symbolic links are not followed.
-    pub(super) fn find(&self, path: &Bytes) -> Result<Option<File>> {
+    pub fn find(&self, path: &Bytes) -> Result<Option<File>> {
         let store = self.handle.store();
         let (mut ino, mut inode) = (Ino::ROOT, store.inode(Ino::ROOT)?);
         let (mut parent, mut name) = (Ino::ROOT, Bytes::new());
@@ -114,7 +115,7 @@ impl Session {
         Ok(Some(File { ino, inode, place }))
     }
 
-    pub(super) fn walk(&self, path: &Bytes) -> Result<Walk<'_>> {
+    pub fn walk(&self, path: &Bytes) -> Result<Walk<'_>> {
         let mut walk = Walk {
             session: self,
             single: None,
@@ -131,7 +132,7 @@ impl Session {
     }
 
     /// The verified copy of the file's current content. If an archive is configured, only a copy there counts.
-    pub(super) fn archived(&self, file: &holdfast_recordings::File) -> Result<Option<Listed>> {
+    pub fn archived(&self, file: &holdfast_recordings::File) -> Result<Option<Listed>> {
         let mut copies = catalog::owned(self, file)?;
         copies.retain(|listed| Some(listed.hash) == file.seal && listed.copy.verified_unix_ms > 0);
         if !copies.is_empty()
@@ -143,7 +144,7 @@ impl Session {
     }
 
     /// The version's inode and the path under which it is shown, if it is selected.
-    pub(super) fn select(&self, version: &Version, path: &[u8], births: &Births) -> Result<Option<(Inode, Bytes)>> {
+    pub fn select(&self, version: &Version, path: &[u8], births: &Births) -> Result<Option<(Inode, Bytes)>> {
         let is_selected = is_within(&version.path, path);
         if !is_selected && births.is_empty() {
             return Ok(None);
@@ -186,7 +187,7 @@ impl Session {
         Ok(item)
     }
 
-    pub(super) fn describe(&self, file: &File, verify: bool) -> Result<Item> {
+    pub fn describe(&self, file: &File, verify: bool) -> Result<Item> {
         let mut item = self.describe_content(file.ino, &file.inode, verify)?;
         item.archived = self.archived(&self.as_file(file, true))?.map(|listed| listed.copy);
         item.path = file.place.path.clone();
@@ -203,7 +204,7 @@ impl Session {
         Ok(item)
     }
 
-    pub(super) fn describe_version(&self, version: &Version, inode: &Inode, path: Bytes, verify: bool) -> Result<Item> {
+    pub fn describe_version(&self, version: &Version, inode: &Inode, path: Bytes, verify: bool) -> Result<Item> {
         let has_file = self.find(&path)?.is_some_and(|file| file.inode.btime == inode.btime);
         Ok(Item {
             path,
@@ -218,7 +219,7 @@ impl Session {
     }
 }
 
-pub(super) fn describe_copy(Listed { path, hash, copy, .. }: &Listed) -> Item {
+pub fn describe_copy(Listed { path, hash, copy, .. }: &Listed) -> Item {
     Item {
         path: path.clone(),
         state: State::Archived.into(),

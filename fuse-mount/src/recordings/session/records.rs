@@ -2,8 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
-use holdfast_fuse_mount::recordings::is_recording;
-use holdfast_proto::recordings::{Attributes, FileRecord, Patch};
+use holdfast_proto::recordings::{ArchivedCopy, Attributes, FileRecord, Patch};
 use holdfast_recordings::{Hash, PIECE, catalog, wav};
 use holdfast_replicator::api::Wait;
 use holdfast_storage::meta::Meta as _;
@@ -16,6 +15,7 @@ use holdfast_storage::types::Ino;
 use prost::Message;
 
 use super::{Session, lock};
+use crate::recordings::is_recording;
 
 /// The keys that are read at once.
 pub(super) const PAGE: usize = 256;
@@ -119,7 +119,7 @@ impl Session {
     }
 
     /// The kept versions, oldest first.
-    pub(super) fn versions(&self) -> impl Iterator<Item = Result<Version>> {
+    pub fn versions(&self) -> impl Iterator<Item = Result<Version>> {
         let decode = |(key, value): (Key, Bytes)| Ok(Version::decode(&key, &value)?);
         self.records(VERSIONS).map(move |record| record.and_then(decode))
     }
@@ -129,7 +129,7 @@ impl Session {
         Ok(value.map(|value| Kept::decode(&value)).transpose()?)
     }
 
-    pub(super) fn inode(&self, ino: Ino) -> Result<Option<Inode>> {
+    pub fn inode(&self, ino: Ino) -> Result<Option<Inode>> {
         let value = self.value(&key::inode(ino))?;
         Ok(value.map(|value| Inode::decode(&value)).transpose()?)
     }
@@ -155,7 +155,7 @@ impl Session {
         })
     }
 
-    pub(super) fn read(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes> {
+    pub fn read(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes> {
         self.ensure_active()?;
         Ok(self.files.read(ino, offset, len)?)
     }
@@ -183,8 +183,26 @@ impl Session {
         ))
     }
 
+    /// See `Active::prepare_upload`.
+    pub(super) fn seal_for_upload(&self, ino: Ino) -> Result<Option<ArchivedCopy>> {
+        // The mount reports an open file again when it is closed.
+        let is_finished = |inode: &Inode| inode.seal.is_some() || !self.files.is_written(ino);
+        let Some(inode) = self.recording(ino)?.filter(is_finished) else {
+            return Ok(None);
+        };
+        let details = ArchivedCopy {
+            duration_ms: self.wav(ino, &inode)?.and_then(|wav| wav.duration_ms),
+            interrupted_by: self.current_record(ino, &inode)?.interrupted_by,
+            ..ArchivedCopy::default()
+        };
+        if inode.seal.is_none() {
+            self.seal(ino, &inode)?;
+        }
+        Ok(Some(details))
+    }
+
     /// Seals a closed recording with its content as it is.
-    pub(super) fn seal(&self, ino: Ino, inode: &Inode) -> Result<Hash> {
+    pub fn seal(&self, ino: Ino, inode: &Inode) -> Result<Hash> {
         let (hash, _) = self.hash(ino, inode.size, &[])?;
         let _editing = lock(&self.editing);
         let mut record = self.current_record(ino, inode)?;

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
-use holdfast_config::recordings::Recordings as Settings;
-use holdfast_fuse_mount::recordings::{Changed, is_recording};
+use holdfast_config::recordings::{Archive, Recordings as Settings};
+use holdfast_logging::escape::escape;
 use holdfast_proto::recordings::ArchivedCopy;
+use holdfast_recordings::active::{Active as _, Claim};
 use holdfast_recordings::{Volume as _, archive, catalog, retention};
 use holdfast_replicator::api::Wait;
 use holdfast_replicator::clock::{boottime_ms, unix_ms};
@@ -22,15 +22,13 @@ use holdfast_storage::meta::key::{self, Key};
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::meta::recordings::{FILES, VERSIONS, Version, file_key};
 use holdfast_storage::types::Ino;
-use tokio::sync::oneshot;
 
 use super::header::Outcome;
 use super::records::{PAGE, after, attributes, delete, put, unchanged};
 use super::renames::Renames;
-use super::{Session, archiver, lock};
-use crate::escape::escape;
+use super::{Session, lock};
+use crate::recordings::{Changed, is_recording};
 
-const TICK: Duration = Duration::from_millis(500);
 /// Each kind of work stops after this long in one tick.
 const WORK_MS: u64 = 150;
 const SCAN_EVERY_MS: u64 = 24 * 3_600_000;
@@ -72,11 +70,9 @@ enum Scan {
     Wanted,
 }
 
-struct Upkeep {
+pub struct Upkeep {
     session: Arc<Session>,
     settings: Settings,
-    /// The archiver runs until this is dropped.
-    archiver: Option<oneshot::Sender<()>>,
     scan: Scan,
     /// Some files were dropped from a full list, so another scan must follow.
     has_dropped: bool,
@@ -91,36 +87,24 @@ struct Upkeep {
     renames: Renames,
 }
 
-pub(super) async fn run(session: Arc<Session>) {
-    let mut upkeep = Upkeep {
-        session,
-        settings: Settings::default(),
-        archiver: None,
-        scan: Scan::Wanted,
-        has_dropped: false,
-        had_room_ms: boottime_ms(),
-        later: BTreeMap::new(),
-        directories: Vec::new(),
-        archive_id: String::new(),
-        missing_from: Key::new(),
-        renames: Renames::default(),
-    };
-    let mut last_error = String::new();
-    loop {
-        upkeep.follow_settings();
-        if upkeep.session.is_serving()
-            && let Err(error) = upkeep.tick()
-            && upkeep.session.is_serving()
-            && std::mem::replace(&mut last_error, format!("{error:#}")) != last_error
-        {
-            tracing::warn!(error = last_error, "cannot look after the recordings; retrying");
-        }
-        tokio::time::sleep(TICK).await;
-    }
-}
-
 impl Upkeep {
-    fn follow_settings(&mut self) {
+    pub fn new(session: Arc<Session>) -> Self {
+        Self {
+            session,
+            settings: Settings::default(),
+            scan: Scan::Wanted,
+            has_dropped: false,
+            had_room_ms: boottime_ms(),
+            later: BTreeMap::new(),
+            directories: Vec::new(),
+            archive_id: String::new(),
+            missing_from: Key::new(),
+            renames: Renames::default(),
+        }
+    }
+
+    /// Calls `replace_archiver` if the archive or its settings have changed.
+    pub fn follow_settings(&mut self, replace_archiver: impl FnOnce(Option<Archive>)) {
         let settings = self.session.settings();
         self.session.files.set_rules(super::rules(&settings));
         let before = std::mem::replace(&mut self.settings, settings);
@@ -130,31 +114,28 @@ impl Upkeep {
             is_new_archive |= !last_id.is_empty() && last_id != self.archive_id;
         }
         if is_new_archive {
-            lock(&self.session.backlog).clear();
-            lock(&self.session.missing).clear();
-            let mut report = lock(&self.session.report);
+            lock(&self.session.work.backlog).clear();
+            lock(&self.session.work.missing).clear();
+            let mut report = lock(&self.session.work.report);
             (report.outage, report.expiry_failure, report.reindex_failure) = (None, None, None);
             (report.protected_files, report.is_scan_done) = (0, false);
             drop(report);
-            self.archiver = self.settings.archive.clone().map(|archive| {
-                let (running, stopped) = oneshot::channel();
-                (self.session).spawn("hf-archive", move |session| archiver::run(session, archive, stopped));
-                running
-            });
+            replace_archiver(self.settings.archive.clone());
         }
         if is_new_archive || before.repair_after_failover != self.settings.repair_after_failover {
             self.scan = Scan::Wanted;
         }
     }
 
-    fn tick(&mut self) -> Result<()> {
+    /// Does a limited amount of each kind of work.
+    pub fn tick(&mut self) -> Result<()> {
         self.take_changes();
         self.look_again();
         let outcome = (self.expire_versions().and(self.scan())).and(self.walk_directories());
         let outcome = outcome.and(self.take_used()).and(self.review_missing());
         let outcome = outcome.and(self.renames.apply(&self.session));
-        let age_ms = lock(&self.session.backlog).age_ms(boottime_ms());
-        let mut report = lock(&self.session.report);
+        let age_ms = lock(&self.session.work.backlog).age_ms(boottime_ms());
+        let mut report = lock(&self.session.work.report);
         report.backlog_age_ms = age_ms;
         report.is_scan_done = matches!(self.scan, Scan::Done { .. } | Scan::Records(_))
             && self.later.is_empty()
@@ -166,7 +147,7 @@ impl Upkeep {
         let changes = self.session.files.take_changes();
         self.has_dropped |= changes.overflowed;
         if let Some(why) = changes.not_kept {
-            lock(&self.session.report).not_kept = Some((why, unix_ms()));
+            lock(&self.session.work.report).not_kept = Some((why, unix_ms()));
         }
         let has_versions = self
             .session
@@ -254,7 +235,7 @@ impl Upkeep {
     fn review_missing(&mut self) -> Result<()> {
         let session = &*self.session;
         let keys = Vec::from_iter(
-            lock(&session.missing)
+            lock(&session.work.missing)
                 .range(self.missing_from.clone()..)
                 .take(PAGE)
                 .cloned(),
@@ -264,7 +245,7 @@ impl Upkeep {
             let is_needed =
                 |copy: &ArchivedCopy| !copy.left_to_user || ["", &self.archive_id].contains(&&*copy.archive);
             if !catalog::get(session, &key)?.is_some_and(|listed| listed.copy.missing && is_needed(&listed.copy)) {
-                lock(&session.missing).remove(&key);
+                lock(&session.work.missing).remove(&key);
             }
         }
         Ok(())
@@ -276,8 +257,8 @@ impl Upkeep {
         if !session.record(ino)?.copies.is_empty()
             && let Some(file) = session.file(ino.0)?
         {
-            let _shared = session.catalog.try_read()?;
-            let _claim = archiver::Claim::try_new(session, ino.0).context("its archived copy is in use")?;
+            let _shared = session.work.catalog.try_read()?;
+            let _claim = Claim::try_new(&session.work, ino.0).context("its archived copy is in use")?;
             catalog::follow(session, &file)?;
         }
         Ok(())
@@ -356,7 +337,7 @@ impl Upkeep {
                 None => true,
             };
         if !is_archived {
-            lock(&session.backlog).add(ino.0, inode.size, boottime_ms());
+            lock(&session.work.backlog).add(ino.0, inode.size, boottime_ms());
         }
         Ok(())
     }
@@ -386,7 +367,10 @@ impl Upkeep {
             self.scan = match &self.scan {
                 Scan::Done { at_ms } => {
                     let has_room = self.has_dropped && self.later.len() < LATER_MAX / 2;
-                    if !has_room && boottime_ms() < at_ms + SCAN_EVERY_MS && !lock(&self.session.backlog).needs_scan() {
+                    if !has_room
+                        && boottime_ms() < at_ms + SCAN_EVERY_MS
+                        && !lock(&self.session.work.backlog).needs_scan()
+                    {
                         break;
                     }
                     Scan::Wanted
@@ -406,7 +390,7 @@ impl Upkeep {
         let end = next.map_or(0, u64::from_le_bytes);
         self.session.unscanned_below.fetch_min(end, Ordering::Relaxed);
         self.has_dropped = false;
-        lock(&self.session.backlog).begin_scan();
+        lock(&self.session.work.backlog).begin_scan();
         let links = lock(&self.session.links).clone();
         for (ino, _) in links
             .into_iter()
@@ -508,7 +492,7 @@ impl Upkeep {
             }
         }
         while let Some(kept) = session.kept()? {
-            let mut report = lock(&session.report);
+            let mut report = lock(&session.work.report);
             (report.kept_versions, report.kept_bytes) = (kept.count, kept.bytes);
             drop(report);
             if kept.count == 0 || boottime_ms() > until_ms {

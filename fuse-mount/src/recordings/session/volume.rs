@@ -2,11 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::sync::MutexGuard;
+use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_fuse_mount::recordings::Place;
+use holdfast_config::recordings::Recordings as Settings;
+use holdfast_proto::recordings::ArchivedCopy;
+use holdfast_recordings::active::{Active, Work};
 use holdfast_recordings::{Change, Error, File, RecordingId, Result, Version, Volume, catalog};
 use holdfast_replicator::api::{Failure, Wait};
+use holdfast_replicator::roles::Role;
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::meta::{Meta as _, key, recordings as stored};
 use holdfast_storage::plan::op::{Refusal, Step};
@@ -14,6 +18,7 @@ use holdfast_storage::types::{Ino, Time};
 
 use super::records::{attributes, unchanged};
 use super::{Session, inventory, lock};
+use crate::recordings::Place;
 
 fn failed(error: impl Into<anyhow::Error>) -> Error {
     Error::Volume(error.into().into())
@@ -97,7 +102,7 @@ impl Session {
         Ok(Some(self.as_file(&inventory::File { ino, inode, place }, is_recording)))
     }
 
-    pub(super) fn as_file(&self, inventory::File { ino, inode, place }: &inventory::File, is_recording: bool) -> File {
+    pub fn as_file(&self, inventory::File { ino, inode, place }: &inventory::File, is_recording: bool) -> File {
         File {
             ino: ino.0,
             id: identity(inode),
@@ -121,6 +126,28 @@ impl Session {
         }
         steps.extend(changes.into_iter().map(|(key, value)| Step::Record { key, value }));
         Ok(steps)
+    }
+}
+
+impl Active for Session {
+    fn work(&self) -> &Work {
+        &self.work
+    }
+
+    fn settings(&self) -> Settings {
+        (self.settings)()
+    }
+
+    fn boottime(&self) -> Duration {
+        holdfast_replicator::clock::boottime()
+    }
+
+    fn is_serving(&self) -> bool {
+        matches!(self.handle.view().latest().role, Role::Active { .. })
+    }
+
+    fn prepare_upload(&self, ino: u64) -> Result<Option<ArchivedCopy>> {
+        self.seal_for_upload(Ino(ino)).map_err(failed)
     }
 }
 
@@ -158,7 +185,7 @@ impl Volume for Session {
 
     fn recordings(&self, path: &Bytes) -> Result<Option<Vec<File>>> {
         let (mut walk, mut files) = (self.walk(path).map_err(failed)?, Vec::new());
-        while let Some(found) = walk.next().map_err(failed)? {
+        while let Some(found) = walk.next_file().map_err(failed)? {
             files.push(self.as_file(&found, true));
         }
         let is_directory = self

@@ -1,0 +1,88 @@
+//! The recordings as the active node works on them: through the store, and never through the kernel, which could
+//! deadlock the daemon. Nothing here runs on a thread of the mount.
+//!
+//! Whatever must survive a failover is in the replicated metadata (`records`). The lists of pending work are in memory,
+//! and a scan of the inodes rebuilds them.
+
+mod header;
+mod inventory;
+mod records;
+mod renames;
+mod upkeep;
+mod volume;
+
+pub use header::Outcome;
+pub use inventory::{Births, File, Walk, describe_copy, version_id};
+pub use upkeep::Upkeep;
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use holdfast_config::recordings::Recordings as Settings;
+use holdfast_proto::recordings::Interruption;
+use holdfast_recordings::active::Work;
+use holdfast_replicator::Handle;
+use holdfast_replicator::clock::boottime_ms;
+use holdfast_storage::types::Ino;
+
+use super::{RecordingRules, Recordings, lock};
+
+/// Returns the settings that are in effect now.
+pub type ReadSettings = Arc<dyn Fn() -> Settings + Send + Sync>;
+
+/// The state of one period as the active node.
+pub struct Session {
+    files: Arc<Recordings>,
+    handle: Handle,
+    settings: ReadSettings,
+    /// The change of roles with which this period began.
+    takeover: Interruption,
+    /// `CLOCK_BOOTTIME`.
+    began_ms: u64,
+    /// The first scan has not yet reached the inodes below this number.
+    unscanned_below: AtomicU64,
+    /// Held from reading a record until its change is sequenced.
+    editing: Mutex<()>,
+    /// A directory and a name for each recording that has or had several names.
+    links: Mutex<HashMap<Ino, (Ino, Bytes)>>,
+    work: Work,
+    has_ended: AtomicBool,
+}
+
+impl Session {
+    pub fn new(files: Arc<Recordings>, handle: Handle, settings: ReadSettings, takeover: Interruption) -> Self {
+        Self {
+            files,
+            handle,
+            settings,
+            takeover,
+            began_ms: boottime_ms(),
+            unscanned_below: AtomicU64::new(u64::MAX),
+            editing: Mutex::default(),
+            links: Mutex::default(),
+            work: Work::default(),
+            has_ended: AtomicBool::new(false),
+        }
+    }
+
+    /// Makes the scans and reads that are still running fail.
+    pub fn end(&self) {
+        self.has_ended.store(true, Ordering::Release);
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::Acquire)
+    }
+}
+
+pub fn rules(settings: &Settings) -> RecordingRules {
+    RecordingRules {
+        keep_truncated: settings.keep_truncated,
+        keep_replaced: settings.keep_replaced,
+        keep_deleted: settings.keep_deleted,
+        keep_bytes: settings.keep_bytes,
+        report_renames: settings.archive.is_some() || settings.keep_truncated,
+    }
+}
