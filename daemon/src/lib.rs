@@ -248,7 +248,9 @@ async fn serve(shared: Arc<Shared>, replica: &Replica, stop: &Stop) -> anyhow::R
         .add_service(operator.clone())
         .add_service(backup::server(&shared))
         .add_service(snapshot::server(&shared, &peers))
-        .add_service(RecordingsServer::new(recordings::RecordingsService(shared.clone())))
+        .add_service(RecordingsServer::new(recordings::RecordingsService(
+            shared.recordings.clone(),
+        )))
         .add_service(AgentServer::new(AgentService(shared.clone())))
         .add_service(PlacesServer::new(MembershipService {
             shared: shared.clone(),

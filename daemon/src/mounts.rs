@@ -37,7 +37,15 @@ pub(crate) async fn follow(shared: Arc<Shared>) {
             check_reach(&shared).await;
         }
         let now = view.take();
-        shared.recordings.follow(&shared, &now);
+        let files = || {
+            let (kind, mount) = shared.mount_state().mount.clone()?;
+            mount
+                .recordings()
+                .filter(|_| kind == MountKind::Active(now.reign))
+                .cloned()
+        };
+        let failover = || Some(crate::status::failover_of(&shared, now.failover.as_ref()?));
+        shared.recordings.follow(&now, files, failover);
         // Each role has a mount of its own, also where two follow each other in one term.
         let (role, active) = (now.role, MountKind::Active(now.reign));
         match role {

@@ -239,6 +239,8 @@ pub(crate) fn of(
     notices.snapshots();
     notices.configuration();
     notices.dropped_log_lines(agent);
-    notices.found.extend(shared.recordings.notices(shared));
+    notices
+        .found
+        .extend(shared.recordings.notices(|at| shared.orders.is_cleared(at)));
     notices.finish()
 }

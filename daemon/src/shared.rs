@@ -47,7 +47,7 @@ pub(crate) struct Shared {
     pub(crate) is_restoring: std::sync::atomic::AtomicBool,
     pub(crate) space: crate::space::Warnings,
     pub(crate) snapshots: crate::snapshot::Registry,
-    pub(crate) recordings: crate::recordings::Sessions,
+    pub(crate) recordings: Arc<crate::recordings::Sessions>,
     pub(crate) integrity: Integrity,
     pub(crate) resync_refusal: resync::Refusal,
 }
@@ -59,6 +59,13 @@ impl Shared {
         handle: Handle,
         protocol: u32,
     ) -> Result<Self, StoreError> {
+        let live = monitor.live.clone();
+        let recordings = crate::recordings::Sessions::new(
+            handle.clone(),
+            config.cluster.nodes[config.this].name.clone(),
+            Arc::new(move || live.now().config.recordings.clone()),
+            Arc::new(|part| tracing::error!(part, "a part of the daemon has panicked")),
+        );
         Ok(Self {
             integrity: Integrity::open(&handle, NodeId(config.this as u64 + 1))?,
             orders: OrderBook::open(config.store.path.clone()),
@@ -78,7 +85,7 @@ impl Shared {
             is_restoring: false.into(),
             space: crate::space::Warnings::default(),
             snapshots: crate::snapshot::Registry::default(),
-            recordings: crate::recordings::Sessions::default(),
+            recordings: Arc::new(recordings),
             resync_refusal: resync::Refusal::default(),
         })
     }

@@ -122,7 +122,7 @@ impl ParticipantService {
                 .as_ref()
                 .filter(|_| prepared.refusal.is_empty())
             {
-                crate::recordings::preview(&self.shared, archive, request.force, &mut prepared);
+                crate::recordings::preview(&self.shared.recordings, archive, request.force, &mut prepared);
             }
         }
         if prepared.refusal.is_empty() {
