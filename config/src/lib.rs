@@ -31,6 +31,7 @@ mod replacement;
 mod review;
 mod schema;
 pub mod settings;
+pub mod summary;
 mod syntax;
 pub mod text;
 mod timers;

@@ -1,6 +1,6 @@
 //! Which directories have a class of their own, as this node's replica has it.
 
-use super::shared::Shared;
+use crate::local::LocalNode;
 use crate::paths::path;
 use bytes::Bytes;
 use holdfast_config::Config;
@@ -25,8 +25,8 @@ pub(crate) fn rules(config: &Config) -> Arc<[ClassRule]> {
     config.classes.iter().map(rule).collect()
 }
 
-pub(crate) fn list(shared: &Shared) -> Result<Classes, ReadError> {
-    let store = shared.handle.store();
+pub(crate) fn list(local: &LocalNode) -> Result<Classes, ReadError> {
+    let store = local.handle.store();
     let mut given = Vec::new();
     for (ino, root) in store.class_roots()? {
         match path(store, ino) {
@@ -44,7 +44,7 @@ pub(crate) fn list(shared: &Shared) -> Result<Classes, ReadError> {
     }
     given.sort_by(|one, other| one.path.cmp(&other.path));
     let mut configured = Vec::new();
-    for (rule, found) in shared.config.classes.iter().zip(rules(&shared.config).iter()) {
+    for (rule, found) in local.config.classes.iter().zip(rules(&local.config).iter()) {
         let is = match at(store, &found.path) {
             Ok(class) => class.name().to_owned(),
             Err(ReadError::Refused(_)) => String::new(),
@@ -57,11 +57,11 @@ pub(crate) fn list(shared: &Shared) -> Result<Classes, ReadError> {
         });
     }
     Ok(Classes {
-        mount_path: shared.config.mount.path.display().to_string(),
+        mount_path: local.config.mount.path.display().to_string(),
         given,
         configured,
-        active: shared.active().unwrap_or_default(),
-        asked: shared.node().name.clone(),
+        active: local.active().unwrap_or_default(),
+        asked: local.node().name.clone(),
     })
 }
 

@@ -6,6 +6,8 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use holdfast_monitoring::panics::restarting;
+use holdfast_proto::connections::connections_client::ConnectionsClient;
 use holdfast_proto::connections::connections_server::Connections;
 use holdfast_proto::connections::{ConnectionList, InheritRequest, Published, WatchRequest};
 use tokio::sync::{mpsc, watch};
@@ -13,8 +15,11 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
 
-use crate::peers::{Peers, asking};
-use crate::shared::Shared;
+use crate::local::LocalNode;
+use crate::peers::PeerError;
+use crate::peers::Peers;
+use crate::peers::asking;
+use crate::sync::lock;
 
 const RETRY: Duration = Duration::from_millis(500);
 /// A peer of an older release lacks the service until it is upgraded.
@@ -22,7 +27,7 @@ const RETRY_OLDER: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
 pub(crate) struct ConnectionsService {
-    shared: Arc<Shared>,
+    local: Arc<LocalNode>,
     /// `None` until the agent has published. A restarted daemon must not erase the list that its peers still need.
     own: watch::Sender<Option<ConnectionList>>,
     /// The last list of each peer, by name. It is kept when the peer fails.
@@ -31,33 +36,29 @@ pub(crate) struct ConnectionsService {
 
 impl ConnectionsService {
     /// Starts to follow the lists of both peers. The tasks end with the runtime.
-    pub(crate) fn start(shared: &Arc<Shared>, peers: &Arc<Peers>) -> Self {
+    pub(crate) fn start(local: &Arc<LocalNode>, peers: &Arc<Peers>) -> Self {
         let service = Self {
-            shared: shared.clone(),
+            local: local.clone(),
             own: watch::Sender::new(None),
             inherited: Arc::default(),
         };
-        let others = shared.config.cluster.nodes.iter();
-        for peer in others.filter(|peer| shared.config.vip.is_some() && peer.name != shared.node().name) {
-            tokio::spawn(service.clone().follow(peers.clone(), peer.name.clone()));
+        let others = local.config.cluster.nodes.iter();
+        for peer in others.filter(|peer| local.config.vip.is_some() && peer.name != local.node().name) {
+            let (service, peers, name) = (service.clone(), peers.clone(), peer.name.clone());
+            tokio::spawn(restarting(move || service.clone().follow(peers.clone(), name.clone())));
         }
         service
     }
 
     async fn follow(self, peers: Arc<Peers>, name: String) {
         loop {
-            let is_older = match self.receive(&peers, &name).await {
-                Ok(()) => false,
-                Err(status) => status.code() == Code::Unimplemented,
-            };
+            let is_older = matches!(self.receive(&peers, &name).await, Err(PeerError::Unsupported));
             tokio::time::sleep(if is_older { RETRY_OLDER } else { RETRY }).await;
         }
     }
 
-    async fn receive(&self, peers: &Peers, name: &str) -> Result<(), Status> {
-        let Some(mut client) = peers.connections_client(name) else {
-            return Ok(());
-        };
+    async fn receive(&self, peers: &Peers, name: &str) -> Result<(), PeerError> {
+        let mut client = ConnectionsClient::new(peers.client.channel(name)?);
         let mut lists = client.watch(WatchRequest {}).await?.into_inner();
         while let Some(list) = lists.message().await? {
             self.inherited().insert(name.to_owned(), list);
@@ -66,7 +67,7 @@ impl ConnectionsService {
     }
 
     fn inherited(&self) -> MutexGuard<'_, BTreeMap<String, ConnectionList>> {
-        self.inherited.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inherited)
     }
 }
 
@@ -98,7 +99,7 @@ impl Connections for ConnectionsService {
     }
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        asking(&self.shared, &request, None)?;
+        asking(&self.local, &request, None)?;
         let (mut own, (lists, stream)) = (self.own.subscribe(), mpsc::channel(1));
         tokio::spawn(async move {
             // A slow peer skips lists, because the newest one is read only when there is room for it.

@@ -1,9 +1,13 @@
 //! The operator's questions and orders.
 
-use super::peers::{Peers, admit, asking};
-use super::repair::Repairer;
-use super::shared::Shared;
-use super::{check, classes, status};
+use crate::local::LocalNode;
+use crate::orders::Register;
+use crate::peers::forward;
+use crate::peers::{Peers, admit, asking};
+use crate::repair::Repairer;
+use crate::status::Sources;
+use crate::sync::blocking;
+use crate::{check, classes, status};
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::control_server::Control;
 use holdfast_proto::control::{
@@ -17,9 +21,11 @@ use tonic::{Request, Response, Status};
 
 #[derive(Clone)]
 pub(crate) struct ControlService {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) local: Arc<LocalNode>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) repairer: Arc<Repairer>,
+    pub(crate) register: Arc<Register>,
+    pub(crate) status: Arc<Sources>,
 }
 
 type Events<T> = ReceiverStream<Result<T, Status>>;
@@ -28,24 +34,18 @@ impl ControlService {
     /// A client of the active node, if that is another one.
     fn elsewhere(&self) -> Result<Option<ControlClient<tonic::transport::Channel>>, Status> {
         let active = self
-            .shared
+            .local
             .active()
             .ok_or_else(|| Status::unavailable("no node is active; `holdfast status` shows why"))?;
-        if active == self.shared.node().name {
+        if active == self.local.node().name {
             return Ok(None);
         }
-        let client = self.peers.client(&active);
-        let client = client.ok_or_else(|| Status::internal("the active node is not in this node's configuration"))?;
-        Ok(Some(client))
-    }
-
-    /// Off the runtime's own threads: some of what status says lies on the disk, which may not answer, and what ends a lost role's mount runs
-    /// there.
-    async fn look<T: Send + 'static>(&self, look: fn(&Shared) -> T) -> Result<Response<T>, Status> {
-        let shared = self.shared.clone();
-        let seen = tokio::task::spawn_blocking(move || look(&shared)).await;
-        seen.map(Response::new)
-            .map_err(|panic| Status::internal(panic.to_string()))
+        let channel = self
+            .peers
+            .client
+            .channel(&active)
+            .map_err(|why| why.forwarded_to(&active))?;
+        Ok(Some(ControlClient::new(channel)))
     }
 }
 
@@ -56,19 +56,17 @@ impl Control for ControlService {
     type SwitchoverStream = Events<SwitchoverEvent>;
 
     async fn get_node_status(&self, _: Request<NodeStatusRequest>) -> Result<Response<NodeStatus>, Status> {
-        self.look(status::node).await
+        let sources = self.status.clone();
+        blocking(move || status::node(&sources)).await.map(Response::new)
     }
 
     async fn get_cluster_status(&self, _: Request<ClusterStatusRequest>) -> Result<Response<ClusterStatus>, Status> {
-        self.peers.refresh(&self.shared).await;
-        let status = status::current(&self.shared).await;
-        status
-            .map(Response::new)
-            .map_err(|panic| Status::internal(panic.to_string()))
+        self.peers.refresh().await;
+        status::current(&self.status).await.map(Response::new)
     }
 
     async fn check(&self, request: Request<CheckRequest>) -> Result<Response<Self::CheckStream>, Status> {
-        admit(&self.shared.live, &request)?;
+        admit(&self.local.live, &request)?;
         let (events, stream) = mpsc::channel(64);
         match self.elsewhere()? {
             None => {
@@ -81,17 +79,16 @@ impl Control for ControlService {
 
     /// As the active node has it; without one, as this node has it.
     async fn list_classes(&self, request: Request<ListClassesRequest>) -> Result<Response<Classes>, Status> {
-        admit(&self.shared.live, &request)?;
+        admit(&self.local.live, &request)?;
         if let Ok(Some(mut active)) = self.elsewhere() {
             let answer = active.list_classes(request.into_inner()).await?.into_inner();
             return Ok(Response::new(Classes {
-                mount_path: self.shared.config.mount.path.display().to_string(),
+                mount_path: self.local.config.mount.path.display().to_string(),
                 ..answer
             }));
         }
-        let shared = self.shared.clone();
-        let listed = tokio::task::spawn_blocking(move || classes::list(&shared)).await;
-        let listed = listed.map_err(|panic| Status::internal(panic.to_string()))?;
+        let local = self.local.clone();
+        let listed = blocking(move || classes::list(&local)).await?;
         listed
             .map(Response::new)
             .map_err(|error| Status::data_loss(holdfast_storage::error::chain(&error)))
@@ -101,22 +98,22 @@ impl Control for ControlService {
         &self,
         request: Request<ConfigurationRequest>,
     ) -> Result<Response<Configuration>, Status> {
-        asking(&self.shared, &request, None)?;
-        let file = self.shared.config.file.clone();
+        asking(&self.local, &request, None)?;
+        let file = self.local.config.file.clone();
         let text = tokio::fs::read(&file)
             .await
             .map(|bytes| holdfast_config::text::decode(&bytes));
         let text = text.map_err(|error| Status::internal(format!("reading {}: {error}", file.display())))?;
-        let revision = self.shared.live.now().cluster.revision;
+        let revision = self.local.live.now().cluster.revision;
         Ok(Response::new(Configuration { text, revision }))
     }
 
     /// This node's own disk, whoever is active.
     async fn scrub(&self, request: Request<ScrubRequest>) -> Result<Response<Self::ScrubStream>, Status> {
-        admit(&self.shared.live, &request)?;
+        admit(&self.local.live, &request)?;
         let (events, stream) = mpsc::channel(4);
         let repairer = self.repairer.clone();
-        tokio::spawn(async move { repairer.shared().scrubber.run_now(&repairer, events).await });
+        tokio::spawn(async move { repairer.scrubber.run_now(&repairer, events).await });
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 
@@ -124,8 +121,8 @@ impl Control for ControlService {
         &self,
         request: Request<SwitchoverRequest>,
     ) -> Result<Response<Self::SwitchoverStream>, Status> {
-        admit(&self.shared.live, &request)?;
-        let (to, names) = (&request.get_ref().to, self.shared.members());
+        admit(&self.local.live, &request)?;
+        let (to, names) = (&request.get_ref().to, self.local.members());
         if !to.is_empty() && !names.contains(to) {
             let names = names.join(", ");
             let why = format!("there is no node {to:?} in this cluster; expected one of {names}. Nothing was changed");
@@ -134,28 +131,17 @@ impl Control for ControlService {
         let (events, stream) = mpsc::channel(64);
         match self.elsewhere()? {
             None => {
-                let (shared, peers) = (self.shared.clone(), self.peers.clone());
-                tokio::spawn(crate::switchover::run(shared, peers, request.into_inner(), events));
+                let (local, peers) = (self.local.clone(), self.peers.clone());
+                tokio::spawn(crate::switchover::run(
+                    local,
+                    peers,
+                    self.register.clone(),
+                    request.into_inner(),
+                    events,
+                ));
             }
             Some(mut active) => forward(active.switchover(request.into_inner()).await?.into_inner(), events),
         }
         Ok(Response::new(ReceiverStream::new(stream)))
     }
-}
-
-/// Passes on what the active node says.
-pub(crate) fn forward<T: Send + 'static>(mut from: tonic::Streaming<T>, to: mpsc::Sender<Result<T, Status>>) {
-    tokio::spawn(async move {
-        loop {
-            let event = match from.message().await {
-                Ok(Some(event)) => Ok(event),
-                Ok(None) => return,
-                Err(status) => Err(status),
-            };
-            let last = event.is_err();
-            if to.send(event).await.is_err() || last {
-                return;
-            }
-        }
-    });
 }

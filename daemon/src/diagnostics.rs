@@ -7,12 +7,13 @@ use holdfast_proto::diagnostics::diagnostics_server::Diagnostics;
 use holdfast_proto::diagnostics::{Attempt, ConnectBackAnswer, ConnectBackRequest, LocateRequest, Location};
 use tonic::{Request, Response, Status};
 
-use crate::peers::{admit, asking};
+use crate::local::LocalNode;
+use crate::peers::admit;
+use crate::peers::asking;
 use crate::preflight::network::{connect, route_mtu};
-use crate::shared::Shared;
 
 #[derive(Clone)]
-pub(crate) struct DiagnosticsService(pub(crate) Arc<Shared>);
+pub(crate) struct DiagnosticsService(pub(crate) Arc<LocalNode>);
 
 #[tonic::async_trait]
 impl Diagnostics for DiagnosticsService {

@@ -2,9 +2,12 @@
 //!
 //! The daemon survives the isolation, so the drill needs no service manager and ends even if its caller is gone.
 
-use crate::control::forward;
-use crate::peers::{Peers, admit, channel};
-use crate::shared::Shared;
+use crate::local::LocalNode;
+use crate::orders::Register;
+use crate::peers::PeerError;
+use crate::peers::Peers;
+use crate::peers::admit;
+use crate::peers::forward;
 use crate::{escape, orders, words};
 use holdfast_proto::control::{Failover, NodeStatus, NodeStatusRequest};
 use holdfast_proto::failover::drill_client::DrillClient;
@@ -22,15 +25,17 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 const MARKER_WITHIN: Duration = Duration::from_secs(30);
 /// How long the new active node may take to mount and to add the VIP. The units have their own timeouts on top.
 const SERVING_WITHIN: Duration = Duration::from_secs(30);
 
 type Events = mpsc::Sender<Result<DrillEvent, Status>>;
 
+#[derive(Clone)]
 pub(crate) struct DrillService {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) register: Arc<Register>,
+    pub(crate) local: Arc<LocalNode>,
     pub(crate) peers: Arc<Peers>,
 }
 
@@ -39,38 +44,43 @@ impl Drill for DrillService {
     type RunStream = ReceiverStream<Result<DrillEvent, Status>>;
 
     async fn run(&self, request: Request<DrillRequest>) -> Result<Response<Self::RunStream>, Status> {
-        let shared = &self.shared;
-        admit(&shared.live, &request)?;
+        let local = &self.local;
+        admit(&local.live, &request)?;
         let mut request = request.into_inner();
-        let active = shared.active().ok_or_else(|| refusal("no node is active"))?;
+        let active = local.active().ok_or_else(|| refusal("no node is active"))?;
         if !request.active.is_empty() && request.active != active {
             return Err(refusal(format!("the active node is now {active}")));
         }
         let (events, stream) = mpsc::channel(16);
-        if active == shared.node().name {
-            shared.handle.drill(true).await.map_err(refusal)?;
-            tokio::spawn(conduct(shared.clone(), self.peers.clone(), request.dry_run, events));
+        if active == local.node().name {
+            local.handle.drill(true).await.map_err(refusal)?;
+            tokio::spawn(conduct(self.clone(), request.dry_run, events));
         } else {
             // A node that no longer takes itself for the active one refuses, instead of forwarding the call again.
             request.active.clone_from(&active);
-            let answer = DrillClient::new(channel_to(shared, &active)?).run(request).await;
-            let answer = answer.map_err(|status| match status.code() {
-                Code::Unimplemented => refusal(format!("{active} runs a release without drills; upgrade it first")),
-                Code::FailedPrecondition => status,
-                _ => Status::unavailable(format!("asking {active}: {}", words::refusal(&status))),
+            let answer = self
+                .peers
+                .client
+                .call(&active, ANSWER_WITHIN, |to| async {
+                    DrillClient::new(to).run(request).await
+                })
+                .await;
+            let answer = answer.map_err(|why| match why {
+                PeerError::Unsupported => refusal(format!("{active} runs a release without drills; upgrade it first")),
+                why => why.forwarded_to(&active),
             });
-            forward(answer?.into_inner(), events);
+            forward(answer?, events);
         }
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 
     async fn take_marker(&self, request: Request<Marker>) -> Result<Response<MarkerAnswer>, Status> {
-        admit(&self.shared.live, &request)?;
+        admit(&self.local.live, &request)?;
         // A standby's mount has no files, which must not count as a loss.
-        if !self.shared.is_active() {
+        if !self.local.is_active() {
             return Err(Status::failed_precondition("this node is not active"));
         }
-        let intact = on_mount(&self.shared, request.into_inner(), take_marker).await;
+        let intact = on_mount(&self.local, request.into_inner(), take_marker).await;
         Ok(Response::new(MarkerAnswer {
             intact: intact.map_err(Status::internal)?,
         }))
@@ -81,25 +91,23 @@ fn refusal(why: impl std::fmt::Display) -> Status {
     Status::failed_precondition(format!("{why}; nothing was changed. See `holdfast status`"))
 }
 
-fn channel_to(shared: &Shared, name: &str) -> Result<Channel, Status> {
-    let current = shared.live.now();
-    let node = current.node(name);
-    let node = node.ok_or_else(|| Status::internal(format!("{name} is not in this node's configuration")))?;
-    channel(&current, node).map_err(|error| Status::internal(format!("{error:#}")))
-}
-
-async fn conduct(shared: Arc<Shared>, peers: Arc<Peers>, dry_run: bool, events: Events) {
+async fn conduct(DrillService { local, peers, register }: DrillService, dry_run: bool, events: Events) {
     let mut drill = Run {
         result: DrillResult {
-            from: shared.node().name.clone(),
+            from: local.node().name.clone(),
             ..DrillResult::default()
         },
         marker: Marker { token: rand::random() },
-        shared,
+        local,
         peers,
+        register,
         events,
     };
     let ended = if dry_run { Ok(()) } else { drill.run().await };
+    if !dry_run && drill.result.to.is_empty() {
+        // A later failover of this node is a real one.
+        drill.register.set_value(orders::DRILL, String::new());
+    }
     let last = ended.map(|()| DrillEvent {
         step: String::new(),
         result: Some(drill.result),
@@ -108,7 +116,8 @@ async fn conduct(shared: Arc<Shared>, peers: Arc<Peers>, dry_run: bool, events: 
 }
 
 struct Run {
-    shared: Arc<Shared>,
+    register: Arc<Register>,
+    local: Arc<LocalNode>,
     peers: Arc<Peers>,
     events: Events,
     marker: Marker,
@@ -118,11 +127,11 @@ struct Run {
 impl Run {
     /// An error means that the drill did not begin. Once it has, its outcome is in `result`.
     async fn run(&mut self) -> Result<(), Status> {
-        let (from, term) = (self.result.from.clone(), self.shared.view().term);
+        let (from, term) = (self.result.from.clone(), self.local.view().term);
         let isolated_ms = match self.begin().await {
             Ok(isolated_ms) => isolated_ms,
             Err(why) => {
-                let _ = on_mount(&self.shared, self.marker, take_marker).await;
+                let _ = on_mount(&self.local, self.marker, take_marker).await;
                 return Err(refusal(why));
             }
         };
@@ -145,8 +154,11 @@ impl Run {
     }
 
     async fn begin(&self) -> Result<u64, String> {
-        on_mount(&self.shared, self.marker, write_marker).await?;
-        self.shared.handle.drill(false).await.map_err(|why| why.to_string())
+        on_mount(&self.local, self.marker, write_marker).await?;
+        self.register
+            .announce(orders::DRILL, self.local.view().term.to_string())
+            .await;
+        self.local.handle.drill(false).await.map_err(|why| why.to_string())
     }
 
     fn say(&self, step: String) {
@@ -157,14 +169,14 @@ impl Run {
     /// Waits until a node that was elected after `term` has been through all phases. The first winner may pass the role
     /// on, so this follows whichever node leads.
     async fn follow(&mut self, term: u64, isolated_ms: u64) -> Result<(), String> {
-        let config = self.shared.live.now().config.clone();
+        let config = self.local.live.now().config.clone();
         let starts: Duration = config.units.iter().map(|unit| unit.start_timeout).sum();
         let (began_ms, limit) = (boottime_ms(), SERVING_WITHIN + starts);
-        let expects_pbx = !config.units.is_empty() && !self.shared.orders.is_on(orders::STOP);
+        let expects_pbx = !config.units.is_empty() && !self.register.is_on(orders::STOP);
         let mut missing = "no node was elected";
         while boottime_ms() < began_ms + isolated_ms + limit.as_millis() as u64 {
             tokio::time::sleep(LOOK_EVERY).await;
-            if self.shared.is_active() && boottime_ms() > began_ms + isolated_ms {
+            if self.local.is_active() && boottime_ms() > began_ms + isolated_ms {
                 return Err(format!(
                     "no other node took over, and {} is active again",
                     self.result.from
@@ -194,26 +206,23 @@ impl Run {
     }
 
     async fn successor_status(&self) -> Option<NodeStatus> {
-        let leader = self.shared.active().filter(|name| *name != self.result.from)?;
-        let mut client = self.peers.client(&leader)?;
-        let answer = tokio::time::timeout(ANSWER_WITHIN, client.get_node_status(NodeStatusRequest {})).await;
-        Some(answer.ok()?.ok()?.into_inner())
+        let leader = self.local.active().filter(|name| *name != self.result.from)?;
+        self.peers.fresh(&leader).await
     }
 
     async fn verify_marker(&self) -> Result<bool, String> {
-        if self.shared.is_active() {
-            return on_mount(&self.shared, self.marker, take_marker).await;
+        if self.local.is_active() {
+            return on_mount(&self.local, self.marker, take_marker).await;
         }
-        let active = self.shared.active().ok_or("no node is active")?;
-        let channel = channel_to(&self.shared, &active).map_err(|status| words::refusal(&status))?;
-        match tokio::time::timeout(MARKER_WITHIN, DrillClient::new(channel).take_marker(self.marker)).await {
-            Ok(Ok(answer)) => Ok(answer.into_inner().intact),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => Err(format!(
+        let active = self.local.active().ok_or("no node is active")?;
+        let request = |to| async { DrillClient::new(to).take_marker(self.marker).await };
+        match self.peers.client.call(&active, MARKER_WITHIN, request).await {
+            Ok(answer) => Ok(answer.intact),
+            Err(PeerError::Unsupported) => Err(format!(
                 "{active} runs a release without drills; remove {} there",
-                escape::path(marker_path(&self.shared.config.mount.path, self.marker))
+                escape::path(marker_path(&self.local.config.mount.path, self.marker))
             )),
-            Ok(Err(status)) => Err(format!("{active}: {}", words::refusal(&status))),
-            Err(_) => Err(format!("{active} does not answer")),
+            Err(why) => Err(format!("{active}: {why}")),
         }
     }
 }
@@ -234,11 +243,11 @@ fn marker_path(mount: &Path, marker: Marker) -> PathBuf {
 
 /// The marker goes through the mount, as the PBX's data does.
 async fn on_mount<T: Send + 'static>(
-    shared: &Shared,
+    local: &LocalNode,
     marker: Marker,
     work: fn(&Path, &[u8]) -> io::Result<T>,
 ) -> Result<T, String> {
-    let path = marker_path(&shared.config.mount.path, marker);
+    let path = marker_path(&local.config.mount.path, marker);
     let content = format!("This file belongs to failover drill {:016x}.\n", marker.token);
     let shown = escape::path(&path);
     let done = tokio::task::spawn_blocking(move || work(&path, content.as_bytes())).await;

@@ -1,7 +1,5 @@
 //! Receives a peer's report that its daemon has exited. The consensus core decides whether the report still applies.
 
-use crate::peers::asking;
-use crate::shared::Shared;
 use holdfast_proto::failover::exits_server::Exits;
 use holdfast_proto::failover::{ExitAnswer, ExitNotice};
 use holdfast_replicator::NodeId;
@@ -9,7 +7,10 @@ use holdfast_replicator::raft::core::Leadership;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
-pub(crate) struct ExitService(pub(crate) Arc<Shared>);
+use crate::local::LocalNode;
+use crate::peers::asking;
+
+pub(crate) struct ExitService(pub(crate) Arc<LocalNode>);
 
 #[tonic::async_trait]
 impl Exits for ExitService {

@@ -1,10 +1,10 @@
 //! Entry points for `fuzz/`: what peers send during checks, resyncs, repairs and membership changes, and the scrub's
 //! state file.
 
-use super::check::fuzzing::compare;
-use super::live::fuzzing::members;
-use super::repair::fuzzing::{record, requests};
-use super::resync::fuzzing::blocks;
+use crate::check::fuzzing::compare;
+use crate::live::fuzzing::members;
+use crate::repair::fuzzing::{record, requests};
+use crate::resync::fuzzing::blocks;
 use holdfast_proto::{control, copy, repair};
 use prost::Message as _;
 

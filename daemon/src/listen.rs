@@ -1,11 +1,15 @@
 //! Opens the two doors of control: the Unix socket for this machine, the control port for the peers.
 
-use super::access;
-use super::events;
-use super::live::Live;
-use super::monitor::Monitor;
+use crate::access;
+use crate::events;
+use crate::live::Live;
+use crate::peers::Client;
+use crate::sync::blocking;
 use anyhow::Context as _;
 use holdfast_config::{Config, defaults};
+use holdfast_monitoring::Monitor;
+use holdfast_monitoring::panics::restarting;
+use holdfast_proto::events::events_server::EventsServer;
 use std::io;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::Path;
@@ -44,15 +48,44 @@ impl Servers {
     }
 }
 
+/// Starts what runs both while the node serves and during its resync. The tasks end with the runtime.
+fn start_common_tasks(live: &Arc<Live>, monitor: &Arc<Monitor>, client: &Arc<Client>) {
+    let current = live.now();
+    for peer in current
+        .config
+        .cluster
+        .nodes
+        .iter()
+        .filter(|node| *node != current.own())
+    {
+        let (monitor, client, name) = (monitor.clone(), client.clone(), peer.name.clone());
+        tokio::spawn(restarting(move || {
+            events::pull(monitor.clone(), client.clone(), name.clone())
+        }));
+    }
+    let (mut changes, live, monitor) = (live.changes(), live.clone(), monitor.clone());
+    tokio::spawn(restarting(move || live.clone().follow()));
+    changes.mark_changed();
+    tokio::spawn(async move {
+        while changes.changed().await.is_ok() {
+            let (current, monitor) = (changes.borrow_and_update().clone(), monitor.clone());
+            let end = current.certificate_end.as_ref().map(|end| end.unix_s);
+            let _ = blocking(move || monitor.reconfigure(&current.config, end)).await;
+        }
+    });
+}
+
 pub(crate) async fn start(
+    live: &Arc<Live>,
     monitor: &Arc<Monitor>,
+    client: &Arc<Client>,
     local_doors: Routes,
     remote_doors: Routes,
 ) -> anyhow::Result<Servers> {
-    let live = monitor.live.clone();
-    let history = events::service::server(monitor);
-    let local_doors = local_doors.add_service(crate::alerts::server(monitor));
-    let local_doors = events::commands::recorded(local_doors.add_service(history.clone()), monitor);
+    start_common_tasks(live, monitor, client);
+    let history = EventsServer::new(events::EventsService(live.clone(), monitor.clone()));
+    let local_doors = local_doors.add_service(holdfast_monitoring::alerts::server(monitor));
+    let local_doors = holdfast_monitoring::commands::recorded(local_doors.add_service(history.clone()), monitor);
     let remote_doors = remote_doors.add_service(history);
     let now = live.now();
     let socket = now.config.socket.clone();
@@ -88,7 +121,7 @@ pub(crate) async fn start(
     let tasks = vec![
         tokio::spawn(async move { run("Unix socket", local.await) }),
         tokio::spawn(access::admit_group(socket.clone())),
-        tokio::spawn(accept(remote, live, accepted)),
+        tokio::spawn(accept(remote, live.clone(), accepted)),
         tokio::spawn(async move { run("control port", remote_server.await) }),
     ];
     Ok(Servers { tasks, socket })

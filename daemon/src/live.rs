@@ -17,6 +17,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
+use crate::sync::lock;
+
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const ADOPT_AGAIN: Duration = Duration::from_secs(10);
 
@@ -163,16 +165,16 @@ impl Live {
 
     /// Why what the files say isn't in use, and since when.
     pub(crate) fn fault(&self) -> Option<(String, u64)> {
-        self.fault.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.fault).clone()
     }
 
     /// Why what a peer says of the nodes' places isn't taken over, and since when.
     pub(crate) fn deaf(&self) -> Option<(String, u64)> {
-        self.deaf.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.deaf).clone()
     }
 
     fn seen(&self) -> MutexGuard<'_, Stamp> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.seen)
     }
 
     /// Looks at the files from time to time, for as long as the daemon lives.

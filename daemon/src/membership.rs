@@ -1,17 +1,19 @@
 //! The `Places` service, which changes the membership: it asks `holdfast_replicator::membership` whether the change is
 //! allowed, writes it to this node's configuration file, and waits until the peers have adopted it.
 
-use crate::peers::{Control, Peers};
-use crate::shared::Shared;
-use crate::words;
+use crate::local::LocalNode;
+use crate::peers::Peers;
+use crate::peers::within;
+use crate::sync::blocking;
 use holdfast_proto::control::change_request::Change;
+use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::places_server::Places;
 use holdfast_proto::control::{
     ChangeAnswer, ChangeRequest, ClusterStatusRequest, Members, NodeStatus, NodeStatusRequest, PeerView,
 };
 use holdfast_replicator::NodeId;
 use holdfast_replicator::clock::boottime_ms;
-use holdfast_replicator::membership::{self, ChangeRefusal, Snapshot, Spread};
+use holdfast_replicator::membership::{self, ChangeRefusal, Spread};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
@@ -23,31 +25,17 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// A follower hears of a new leader within this time.
 const SETTLED_AFTER: Duration = Duration::from_millis(500);
 
-impl Shared {
-    pub(crate) fn membership(&self) -> Snapshot {
-        self.local(&self.view()).membership(|node| {
-            let (name, state) = (self.name_of(node.0), self.peer_state());
-            let status = state.peers.get(&name).map(|heard| heard.status.clone());
-            (status, state.silent.contains_key(&name))
-        })
-    }
-
-    pub(crate) fn is_of_another_history(&self, status: &NodeStatus) -> bool {
-        membership::is_of_another_history(self.handle.lineage().history(), status)
-    }
-
-    /// Adopts the membership in a peer's status if it counts.
-    pub(crate) fn hear_members(self: &Arc<Self>, from: NodeId, status: &NodeStatus) {
-        if let (Some(why), Some(theirs)) = (self.membership().adoption(from, status), &status.members) {
-            let (live, from, theirs) = (self.live.clone(), self.name_of(from.0), theirs.clone());
-            tokio::task::spawn_blocking(move || live.adopt(&from, &theirs, why));
-        }
+/// Adopts the membership in a peer's status if it counts.
+pub(crate) fn hear(local: &LocalNode, peers: &Peers, from: NodeId, status: &NodeStatus) {
+    if let (Some(why), Some(theirs)) = (peers.membership().adoption(from, status), &status.members) {
+        let (live, from, theirs) = (local.live.clone(), local.name_of(from.0), theirs.clone());
+        tokio::task::spawn_blocking(move || live.adopt(&from, &theirs, why));
     }
 }
 
 #[derive(Clone)]
 pub(crate) struct MembershipService {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) local: Arc<LocalNode>,
     pub(crate) peers: Arc<Peers>,
 }
 
@@ -60,20 +48,25 @@ impl Places for MembershipService {
         let permitted = self.permits(&member.name, change).await;
         permitted.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
         // These clients have the old addresses, where a node that moves must hear of it.
-        let mut peers = self.peers.controls();
+        let client = &self.peers.client;
+        let mut peers = Vec::from_iter(
+            client
+                .names()
+                .into_iter()
+                .filter_map(|name| Some((name.clone(), ControlClient::new(client.channel(&name).ok()?)))),
+        );
         peers.retain(|(name, _)| *name != member.name || change == Change::Move);
-        let (live, newest) = (self.shared.live.clone(), self.shared.membership().newest_revision());
+        let (live, newest) = (self.local.live.clone(), self.peers.membership().newest_revision());
         let changing = move || live.change(|ours| membership::changed(ours, &member, change, newest));
-        let changed = tokio::task::spawn_blocking(changing).await;
-        let changed = changed.map_err(|panic| Status::internal(panic.to_string()))?;
+        let changed = blocking(changing).await?;
         changed.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
-        let members = self.shared.live.now().members();
+        let members = self.local.live.now().members();
         tracing::info!(
             revision = members.revision,
             ?change,
             "an operator changed the membership"
         );
-        let (mut took, mut not_yet) = (vec![self.shared.node().name.clone()], Vec::new());
+        let (mut took, mut not_yet) = (vec![self.local.node().name.clone()], Vec::new());
         let until_ms = boottime_ms() + SPREADS_WITHIN_MS;
         for (name, client) in peers {
             match wait_for_adoption(client, &members, until_ms).await {
@@ -91,13 +84,13 @@ impl Places for MembershipService {
 
 impl MembershipService {
     async fn permits(&self, name: &str, change: Change) -> Result<(), ChangeRefusal> {
-        self.peers.refresh(&self.shared).await;
-        if self.shared.membership().permits(name, change, false).is_err() {
+        self.peers.refresh().await;
+        if self.peers.membership().permits(name, change, false).is_err() {
             // Just after a switchover the peers may still name the former active node.
             tokio::time::sleep(SETTLED_AFTER).await;
-            self.peers.refresh(&self.shared).await;
+            self.peers.refresh().await;
             let is_idle = change == Change::Move && self.stays_idle().await;
-            self.shared.membership().permits(name, change, is_idle)?;
+            self.peers.membership().permits(name, change, is_idle)?;
         }
         if change != Change::Move
             && let Some(other) = self.reached_by(name).await
@@ -112,10 +105,11 @@ impl MembershipService {
     async fn reached_by(&self, name: &str) -> Option<String> {
         let until_ms = boottime_ms() + SPREADS_WITHIN_MS;
         let is_reached = |view: &PeerView| view.reachable && view.status.as_ref().is_some_and(|of| of.name == name);
-        let (other, mut client) = self.peers.controls().into_iter().find(|(other, _)| other != name)?;
+        let other = self.peers.client.names().into_iter().find(|other| other != name)?;
         loop {
-            let answer = tokio::time::timeout(ANSWER_WITHIN, client.get_cluster_status(ClusterStatusRequest {})).await;
-            if !answer.ok()?.ok()?.get_ref().nodes.iter().any(is_reached) {
+            let request = |to| async { ControlClient::new(to).get_cluster_status(ClusterStatusRequest {}).await };
+            let answer = self.peers.client.call(&other, ANSWER_WITHIN, request).await;
+            if !answer.ok()?.nodes.iter().any(is_reached) {
                 return None;
             }
             if boottime_ms() >= until_ms {
@@ -128,7 +122,7 @@ impl MembershipService {
     /// True if no node leads for longer than an election takes.
     async fn stays_idle(&self) -> bool {
         let until_ms = boottime_ms() + SPREADS_WITHIN_MS;
-        while self.shared.membership().nobody_leads() {
+        while self.peers.membership().nobody_leads() {
             if boottime_ms() >= until_ms {
                 return true;
             }
@@ -139,11 +133,15 @@ impl MembershipService {
 }
 
 /// Returns why the peer has not adopted the change, if it has not.
-async fn wait_for_adoption(mut client: Control, members: &Members, until_ms: u64) -> Option<String> {
+async fn wait_for_adoption(
+    mut client: ControlClient<tonic::transport::Channel>,
+    members: &Members,
+    until_ms: u64,
+) -> Option<String> {
     const LATER: &str = "it adopts the change when it reaches a node that has it";
     loop {
-        let why = match tokio::time::timeout(ANSWER_WITHIN, client.get_node_status(NodeStatusRequest {})).await {
-            Ok(Ok(status)) => match membership::spread(status.get_ref().members.as_ref(), members) {
+        let why = match within(ANSWER_WITHIN, client.get_node_status(NodeStatusRequest {})).await {
+            Ok(status) => match membership::spread(status.get_ref().members.as_ref(), members) {
                 Spread::Adopted => return None,
                 Spread::Conflict => {
                     return Some("it has another change that was made at the same time: run the command again".into());
@@ -153,8 +151,7 @@ async fn wait_for_adoption(mut client: Control, members: &Members, until_ms: u64
                 }
                 Spread::NotYet => "it has not adopted the change yet; if this persists, see `holdfast status`".into(),
             },
-            Ok(Err(status)) => format!("{}; {LATER}", words::refusal(&status)),
-            Err(_) => format!("no answer; {LATER}"),
+            Err(why) => format!("{why}; {LATER}"),
         };
         if boottime_ms() >= until_ms {
             return Some(why);

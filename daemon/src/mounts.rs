@@ -1,13 +1,20 @@
 //! The mount point follows the role: the real file system where this node is active, a notice elsewhere.
 //! A role always ends by aborting its FUSE connection and begins on a new one.
 
-use super::shared::{MountKind, Shared, end};
+use crate::agent::AgentLink;
+use crate::local::LocalNode;
+use crate::recordings::Sessions;
+use crate::sync::lock;
 use anyhow::bail;
 use holdfast_fuse_mount::{MountError, Mounted, Options, Reach};
+use holdfast_monitoring::Monitor;
 use holdfast_replicator::clock::{boottime_ms, unix_ms};
+use holdfast_replicator::roles::Reign;
 use holdfast_replicator::roles::Role;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::Mutex;
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 /// How long a lost role waits for the agent to say that the PBX is dead.
@@ -15,6 +22,53 @@ const FENCE_MS: u64 = 5_000;
 /// How often the mount path is checked. The loop turns at least every `RETRY`, so a loss is noticed within a second.
 const REACH_EVERY_MS: u64 = 400;
 const RETRY: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+pub(crate) struct MountState {
+    pub(crate) mount: Option<(MountKind, Arc<Mounted>)>,
+    /// Why mounting fails, and since when.
+    pub(crate) mount_fault: Option<(String, u64)>,
+    /// When something else last took the active mount away (CLOCK_BOOTTIME).
+    pub(crate) mount_lost_ms: Option<u64>,
+    /// The directories below the mount on which another file system is mounted.
+    pub(crate) foreign_mounts: Vec<std::path::PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MountKind {
+    /// The read-write mount of this role epoch.
+    Active(Reign),
+    Standby,
+}
+
+pub(crate) struct Mounts {
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) agent: Arc<AgentLink>,
+    pub(crate) recordings: Arc<Sessions>,
+    pub(crate) monitor: Arc<Monitor>,
+    pub(crate) state: Mutex<MountState>,
+}
+
+impl Mounts {
+    pub(crate) fn state(&self) -> MutexGuard<'_, MountState> {
+        lock(&self.state)
+    }
+
+    pub(crate) async fn end_mount(&self) {
+        self.recordings.end();
+        let mount = self.state().mount.take();
+        if let Some((_, mount)) = mount {
+            let _ = tokio::task::spawn_blocking(move || end(mount)).await;
+        }
+    }
+}
+
+/// Ends a mount that nobody else holds any more.
+fn end(mount: Arc<Mounted>) {
+    if let Some(mount) = Arc::into_inner(mount) {
+        mount.end();
+    }
+}
 
 /// Before anything is started: the path must be absolute, and the device there.
 pub(crate) fn check_path(path: &Path) -> anyhow::Result<()> {
@@ -27,50 +81,57 @@ pub(crate) fn check_path(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(crate) async fn follow(shared: Arc<Shared>) {
-    let mut view = shared.handle.view();
+pub(crate) async fn follow(mounts: Arc<Mounts>) {
+    let mut view = mounts.local.handle.view();
     let mut lost_since = None;
     let mut checked_ms = 0;
     loop {
         if boottime_ms() >= checked_ms + REACH_EVERY_MS {
             checked_ms = boottime_ms();
-            check_reach(&shared).await;
+            check_reach(&mounts).await;
         }
         let now = view.take();
         let files = || {
-            let (kind, mount) = shared.mount_state().mount.clone()?;
+            let (kind, mount) = mounts.state().mount.clone()?;
             mount
                 .recordings()
                 .filter(|_| kind == MountKind::Active(now.reign))
                 .cloned()
         };
-        let failover = || Some(crate::status::failover_of(&shared, now.failover.as_ref()?));
-        shared.recordings.follow(&now, files, failover);
+        let failover = || {
+            Some(
+                mounts
+                    .monitor
+                    .roles
+                    .describe(&mounts.local.config, now.failover.as_ref()?),
+            )
+        };
+        mounts.recordings.follow(&now, files, failover);
         // Each role has a mount of its own, also where two follow each other in one term.
         let (role, active) = (now.role, MountKind::Active(now.reign));
         match role {
             Role::Promoting { term } => {
                 lost_since = None;
-                if ensure(&shared, active).await {
-                    shared.handle.mounted(now.reign, term);
+                if ensure(&mounts, active).await {
+                    mounts.local.handle.mounted(now.reign, term);
                 }
             }
-            Role::Active { term } | Role::HandOver { term } if !has(&shared, active) => {
-                shared.handle.mount_ended(term);
+            Role::Active { term } | Role::HandOver { term } if !has(&mounts, active) => {
+                mounts.local.handle.mount_ended(term);
             }
             Role::Active { .. } | Role::Suspended { .. } | Role::HandOver { .. } => {}
             Role::Lost { term } => {
                 let since = *lost_since.get_or_insert_with(boottime_ms);
-                if has_active(&shared) {
-                    shared.end_mount().await;
+                if has_active(&mounts) {
+                    mounts.end_mount().await;
                 }
-                if fenced(&shared, term) || boottime_ms() >= since + FENCE_MS {
-                    shared.handle.fenced(term);
+                if fenced(&mounts, term) || boottime_ms() >= since + FENCE_MS {
+                    mounts.local.handle.fenced(term);
                 }
             }
             Role::None => {
                 lost_since = None;
-                ensure(&shared, MountKind::Standby).await;
+                ensure(&mounts, MountKind::Standby).await;
             }
         }
         // Also without a change: a mount that failed is tried again.
@@ -82,8 +143,8 @@ pub(crate) async fn follow(shared: Arc<Shared>) {
 
 /// Ends a mount to which the path no longer leads. On the active node that ends the role, because the PBX would otherwise
 /// fail to open files, or write to a file system that is not replicated.
-async fn check_reach(shared: &Shared) {
-    let Some((kind, mount)) = shared.mount_state().mount.clone() else {
+async fn check_reach(mounts: &Mounts) {
+    let Some((kind, mount)) = mounts.state().mount.clone() else {
         return;
     };
     let reach = if mount.is_alive() {
@@ -93,64 +154,64 @@ async fn check_reach(shared: &Shared) {
     };
     drop(mount);
     match reach {
-        Ok(Reach::Reached { foreign }) => shared.mount_state().foreign_mounts = foreign,
+        Ok(Reach::Reached { foreign }) => mounts.state().foreign_mounts = foreign,
         Ok(Reach::Lost) => {
-            shared.mount_state().foreign_mounts.clear();
+            mounts.state().foreign_mounts.clear();
             if matches!(kind, MountKind::Active(_)) {
-                shared.mount_state().mount_lost_ms = Some(boottime_ms());
+                mounts.state().mount_lost_ms = Some(boottime_ms());
             }
-            shared.end_mount().await;
+            mounts.end_mount().await;
         }
         Err(error) => tracing::warn!(%error, "cannot check the mount path"),
     }
 }
 
 /// The PBX of the role's term is dead, or there is none.
-fn fenced(shared: &Shared, term: u64) -> bool {
-    !shared.needs_agent()
-        || shared
-            .agent_state()
+fn fenced(mounts: &Mounts, term: u64) -> bool {
+    !mounts.local.needs_agent()
+        || mounts
+            .agent
+            .state()
             .agent
             .as_ref()
             .is_some_and(|report| report.released_term >= term)
 }
 
 /// Of whichever role.
-fn has_active(shared: &Shared) -> bool {
-    let state = shared.mount_state();
+fn has_active(mounts: &Mounts) -> bool {
+    let state = mounts.state();
     let mut mount = state.mount.iter();
     mount.any(|(is, mount)| matches!(is, MountKind::Active(_)) && mount.is_alive())
 }
 
-fn has(shared: &Shared, kind: MountKind) -> bool {
-    shared
-        .mount_state()
+fn has(mounts: &Mounts, kind: MountKind) -> bool {
+    mounts
+        .state()
         .mount
         .as_ref()
         .is_some_and(|(is, mount)| *is == kind && mount.is_alive())
 }
 
 /// Brings up the mount of this kind in place of another; false: it failed, and status says why.
-async fn ensure(shared: &Arc<Shared>, kind: MountKind) -> bool {
-    if has(shared, kind) {
+async fn ensure(mounts: &Arc<Mounts>, kind: MountKind) -> bool {
+    if has(mounts, kind) {
         return true;
     }
-    let begin = shared.clone();
+    let begin = mounts.clone();
     let begun = tokio::task::spawn_blocking(move || {
-        let old = begin.mount_state().mount.take();
+        let old = begin.state().mount.take();
         if let Some((_, old)) = old {
             end(old);
         }
-        mount(&begin, kind)
+        mount(&begin.local, kind)
     });
     let outcome = match begun.await {
         Ok(outcome) => outcome,
-        Err(panic) => {
-            tracing::error!(%panic, "mounting panicked");
-            return false;
-        }
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime is shutting down.
+        Err(_) => return false,
     };
-    let mut state = shared.mount_state();
+    let mut state = mounts.state();
     let fault = match outcome {
         Ok(mounted) => {
             state.mount = Some((kind, Arc::new(mounted)));
@@ -171,36 +232,36 @@ async fn ensure(shared: &Arc<Shared>, kind: MountKind) -> bool {
     let mounted = fault.is_none();
     state.mount_fault = fault;
     drop(state);
-    shared.tell_agent_facts();
+    mounts.agent.set_mountable(mounted);
     mounted
 }
 
-fn mount(shared: &Arc<Shared>, kind: MountKind) -> Result<Mounted, MountError> {
-    let path = &shared.config.mount.path;
+fn mount(local: &Arc<LocalNode>, kind: MountKind) -> Result<Mounted, MountError> {
+    let path = &local.config.mount.path;
     match kind {
         MountKind::Active(reign) => {
             let options = Options {
-                deadline: shared.config.mount.request_deadline,
-                classes: super::classes::rules(&shared.config),
-                recordings: super::recordings::rules(&shared.live.now().config.recordings),
+                deadline: local.config.mount.request_deadline,
+                classes: super::classes::rules(&local.config),
+                recordings: super::recordings::rules(&local.live.now().config.recordings),
                 ..Options::default()
             };
-            Mounted::active(path, Arc::new(shared.handle.of(reign)), options)
+            Mounted::active(path, Arc::new(local.handle.of(reign)), options)
         }
         MountKind::Standby => {
-            let asked = Arc::downgrade(shared);
+            let asked = Arc::downgrade(local);
             Mounted::standby(
                 path,
-                Arc::new(move || asked.upgrade().map_or_else(String::new, |shared| notice(&shared))),
+                Arc::new(move || asked.upgrade().map_or_else(String::new, |local| notice(&local))),
             )
         }
     }
 }
 
 /// What the mount of a standby says.
-fn notice(shared: &Shared) -> String {
-    let here = &shared.node().name;
-    match shared.active().filter(|active| active != here) {
+fn notice(local: &LocalNode) -> String {
+    let here = &local.node().name;
+    match local.active().filter(|active| active != here) {
         Some(active) => format!(
             "not active here ({here}); active is {active}: use the files there, or through the virtual address\n"
         ),

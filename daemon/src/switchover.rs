@@ -3,20 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_proto::control::{NodeStatus, NodeStatusRequest, SwitchoverEvent, SwitchoverRequest};
+use holdfast_proto::control::{NodeStatus, SwitchoverEvent, SwitchoverRequest};
 use holdfast_replicator::clock::boottime_ms;
+use holdfast_status::software;
 use tokio::sync::mpsc;
 use tonic::Status;
 
+use crate::local::LocalNode;
+use crate::orders;
+use crate::orders::Register;
 use crate::peers::Peers;
-use crate::shared::Shared;
-use crate::{orders, software};
 
 /// How long a new active node may take until it serves.
 const SERVING_MS_MAX: u64 = 30_000;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// A standby has heard by then that the switchover is forced.
-const FORCED_WITHIN: Duration = Duration::from_secs(5);
 
 type Events = mpsc::Sender<Result<SwitchoverEvent, Status>>;
 
@@ -30,17 +30,23 @@ async fn report_step(events: &Events, step: String) {
         .await;
 }
 
-pub(crate) async fn run(shared: Arc<Shared>, peers: Arc<Peers>, request: SwitchoverRequest, events: Events) {
-    let last = match differing_target(&shared, &request.to) {
-        None => switch_over(&shared, &peers, request.to, &events).await,
-        Some(target) => switch_to_differing(&shared, &peers, target, request.force, &events).await,
+pub(crate) async fn run(
+    local: Arc<LocalNode>,
+    peers: Arc<Peers>,
+    register: Arc<Register>,
+    request: SwitchoverRequest,
+    events: Events,
+) {
+    let last = match differing_target(&peers, &register, &request.to) {
+        None => switch_over(&local, &peers, request.to, &events).await,
+        Some(target) => switch_to_differing(&local, &peers, &register, target, request.force, &events).await,
     };
     let _ = events.send(last).await;
 }
 
 /// Returns the standby that would take over, if its software differs or is incomplete.
-fn differing_target(shared: &Shared, to: &str) -> Option<NodeStatus> {
-    let state = shared.peer_state();
+fn differing_target(peers: &Peers, register: &Register, to: &str) -> Option<NodeStatus> {
+    let state = peers.state();
     let asked = state
         .peers
         .iter()
@@ -48,7 +54,7 @@ fn differing_target(shared: &Shared, to: &str) -> Option<NodeStatus> {
     let candidates = asked
         .map(|(_, heard)| &heard.status)
         .filter(|it| it.could_take_over || !it.software_differences.is_empty());
-    let is_drained = |status: &NodeStatus| shared.orders.is_on(&orders::drain(&status.name));
+    let is_drained = |status: &NodeStatus| register.is_on(&orders::drain(&status.name));
     let best = candidates
         .filter(|it| !is_drained(it))
         .min_by_key(|it| (lacks_required(it), it.software_differences.len()))?;
@@ -60,8 +66,9 @@ fn lacks_required(status: &NodeStatus) -> bool {
 }
 
 async fn switch_to_differing(
-    shared: &Shared,
+    local: &LocalNode,
     peers: &Peers,
+    register: &Register,
     target: NodeStatus,
     is_forced: bool,
     events: &Events,
@@ -83,37 +90,22 @@ async fn switch_to_differing(
         ));
     }
     report_step(events, format!("Warning: {warning}")).await;
-    let (key, own) = (orders::force(&target.name), &shared.node().name);
-    shared
-        .orders
-        .set_value(key.clone(), shared.view().term.to_string(), own);
-    let revision = orders::revision(&shared.orders.current(), &key);
-    let has_heard = || {
-        shared
-            .heard(&target.name)
-            .and_then(|it| it.orders)
-            .is_some_and(|it| orders::revision(&it, &key) >= revision)
-    };
-    // If the standby has not become eligible, the switchover is refused below.
-    let _ = tokio::time::timeout(FORCED_WITHIN, async {
-        while !has_heard() {
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-    })
-    .await;
-    let timers = &shared.config.timers;
+    let key = orders::force(&target.name);
+    register.announce(&key, local.view().term.to_string()).await;
+    // If the standby has not become eligible by then, the switchover is refused below.
+    let timers = &local.config.timers;
     tokio::time::sleep(timers.tick * timers.heartbeat_ticks * 3).await;
-    let last = switch_over(shared, peers, target.name, events).await;
-    shared.orders.set_value(key, String::new(), own);
+    let last = switch_over(local, peers, target.name, events).await;
+    register.set_value(&key, String::new());
     last
 }
 
-async fn switch_over(shared: &Shared, peers: &Peers, to: String, events: &Events) -> Result<SwitchoverEvent, Status> {
-    let from = shared.node().name.clone();
+async fn switch_over(local: &LocalNode, peers: &Peers, to: String, events: &Events) -> Result<SwitchoverEvent, Status> {
+    let from = local.node().name.clone();
     let to = Some(to).filter(|to| !to.is_empty());
-    let mut handing_over = std::pin::pin!(shared.handle.switch_over(to));
+    let mut handing_over = std::pin::pin!(local.handle.switch_over(to));
     // The first step is announced only when the switchover has begun, because the request may be refused.
-    let has_begun = || shared.view().handover.is_some();
+    let has_begun = || local.view().handover.is_some();
     let is_anothers = has_begun();
     let ended = loop {
         match tokio::time::timeout(LOOK_EVERY, &mut handing_over).await {
@@ -132,28 +124,23 @@ async fn switch_over(shared: &Shared, peers: &Peers, to: String, events: &Events
     };
     let active = outcome.map_err(|why| Status::failed_precondition(why.to_string()))?;
     report_step(events, format!("{active} has taken the active role")).await;
-    serving(shared, peers, active).await
+    serving(local, peers, active).await
 }
 
 /// Says so when the new active node serves the files and has the address: who asked for it would go there now. The PBX's units
 /// may take longer.
-async fn serving(shared: &Shared, peers: &Peers, active: String) -> Result<SwitchoverEvent, Status> {
+async fn serving(local: &LocalNode, peers: &Peers, active: String) -> Result<SwitchoverEvent, Status> {
     let until_ms = boottime_ms() + SERVING_MS_MAX;
     let is_serving = |status: &NodeStatus| {
-        status.writable && (shared.config.vip.is_none() || status.agent.as_ref().is_some_and(|report| report.vip_held))
+        status.writable && (local.config.vip.is_none() || status.agent.as_ref().is_some_and(|report| report.vip_held))
     };
     while boottime_ms() < until_ms {
-        if let Some(mut client) = peers.client(&active) {
-            let answer = tokio::time::timeout(LOOK_EVERY * 20, client.get_node_status(NodeStatusRequest {})).await;
-            if let Ok(Ok(status)) = answer
-                && is_serving(status.get_ref())
-            {
-                return Ok(SwitchoverEvent {
-                    step: String::new(),
-                    done: true,
-                    active,
-                });
-            }
+        if peers.fresh(&active).await.as_ref().is_some_and(is_serving) {
+            return Ok(SwitchoverEvent {
+                step: String::new(),
+                done: true,
+                active,
+            });
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }

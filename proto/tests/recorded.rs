@@ -87,6 +87,8 @@ fn status() -> control::NodeStatus {
         mount_path: "/var/lib/pbx".into(),
         agent: Some(report()),
         last_failover: Some(control::Failover {
+            planned: false,
+            drill: false,
             calls: None,
             began_unix_ms: 1,
             detected_ms: 2,

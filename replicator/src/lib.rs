@@ -7,6 +7,7 @@
 //! - [`node`]: the state machine of one node and its disk workers, which the daemon and the simulator both run;
 //! - [`membership`], [`integrity`] and [`resync`]: the decisions of membership changes, checks, repairs and resyncs;
 //! - [`exchange`]: what nodes learn from each other's status for those decisions;
+//! - [`register`]: the state that the nodes share outside the log;
 //! - [`runtime`]: the clock, the sockets and the threads that drive a node in the daemon.
 //!
 //! This crate knows nothing about FUSE or the virtual IP.
@@ -23,6 +24,7 @@ pub mod integrity;
 pub mod membership;
 pub mod node;
 pub mod raft;
+pub mod register;
 pub mod resync;
 pub mod runtime;
 pub mod write;

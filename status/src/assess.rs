@@ -5,42 +5,39 @@ use std::collections::HashSet;
 use holdfast_proto::control::{ClusterStatus, Role};
 
 use super::view::Cluster;
-use super::{Assessment, Health, Problem, Severity, catalog, intended, network, node, quorum, service};
+use super::{Assessment, Health, Kind, Problem, Severity, intended, network, node, quorum, service};
 use crate::words;
 use holdfast_logging::escape::printable;
 
 /// Each cause, with the problems of the same node that follow from it and are not reported next to it.
-const CONSEQUENCES: &[(&str, &[&str])] = {
-    use catalog::*;
-    const OUT_OF_SERVICE: &[&str] = &[
-        NO_LEADER,
-        ROLE_LOST,
-        REPLICATION_LAG,
-        REPLICATION_STALLED,
-        UNCLEAN_SHUTDOWN,
-        RESYNC_NEEDED,
-        STORE_CHANGED,
-        DISK_SLOW,
-        DISK_ERROR,
+const CONSEQUENCES: &[(Kind, &[Kind])] = {
+    use Kind::*;
+    const OUT_OF_SERVICE: &[Kind] = &[
+        NoLeader,
+        RoleLost,
+        ReplicationLag,
+        ReplicationStalled,
+        UncleanShutdown,
+        ResyncNeeded,
+        StoreChanged,
+        DiskSlow,
+        DiskError,
     ];
-    const RECEIVES_NOTHING: &[&str] = &[NO_LEADER, REPLICATION_LAG, REPLICATION_STALLED, UNCLEAN_SHUTDOWN];
+    const RECEIVES_NOTHING: &[Kind] = &[NoLeader, ReplicationLag, ReplicationStalled, UncleanShutdown];
     &[
-        (NO_QUORUM, &[NO_LEADER, LEASE_EXPIRED, ROLE_LOST, UNCLEAN_SHUTDOWN]),
+        (NoQuorum, &[NoLeader, LeaseExpired, RoleLost, UncleanShutdown]),
         // A pulled cable takes the VIP's network away too.
-        (
-            NO_QUORUM,
-            &[VIP_LINK_DOWN, VIP_NO_ROUTE, VIP_UNREACHABLE, VIP_NETWORK_SILENT],
-        ),
-        (STORE_OBSOLETE, &[NODE_HALTED, NO_LEADER, STORE_CHANGED]),
-        (NODE_HALTED, OUT_OF_SERVICE),
-        (RESYNC_RUNNING, OUT_OF_SERVICE),
-        (RESYNC_BLOCKED, OUT_OF_SERVICE),
-        (RESYNC_NEEDED, RECEIVES_NOTHING),
-        (STORE_CHANGED, RECEIVES_NOTHING),
-        (REPLICATION_STALLED, &[NO_LEADER, REPLICATION_LAG, UNCLEAN_SHUTDOWN]),
-        (DISK_SLOW, &[REPLICATION_STALLED]),
-        (DISK_FULL, &[REPLICATION_LAG, REPLICATION_STALLED]),
-        (VIP_DUPLICATE, &[VIP_STRAY]),
+        (NoQuorum, &[VipLinkDown, VipNoRoute, VipUnreachable, VipNetworkSilent]),
+        (StoreObsolete, &[NodeHalted, NoLeader, StoreChanged]),
+        (NodeHalted, OUT_OF_SERVICE),
+        (ResyncRunning, OUT_OF_SERVICE),
+        (ResyncBlocked, OUT_OF_SERVICE),
+        (ResyncNeeded, RECEIVES_NOTHING),
+        (StoreChanged, RECEIVES_NOTHING),
+        (ReplicationStalled, &[NoLeader, ReplicationLag, UncleanShutdown]),
+        (DiskSlow, &[ReplicationStalled]),
+        (DiskFull, &[ReplicationLag, ReplicationStalled]),
+        (VipDuplicate, &[VipStray]),
     ]
 };
 
@@ -79,8 +76,7 @@ fn drop_consequences(problems: &mut Vec<Problem>) {
         let causes = problems.iter().filter(|problem| problem.id == *cause);
         let nodes: Vec<_> = causes.map(|problem| problem.node.clone()).collect();
         let follows = |problem: &Problem| {
-            consequences.contains(&problem.id.as_str())
-                && nodes.iter().any(|node| node.is_none() || *node == problem.node)
+            problem.is_any(consequences) && nodes.iter().any(|node| node.is_none() || *node == problem.node)
         };
         // A critical problem gives way only to another one, so the verdict stays true.
         let is_critical = |problem: &Problem| problem.severity == Severity::Critical;
@@ -107,7 +103,8 @@ fn add_unexplained(cluster: &Cluster<'_>, links: &network::Links<'_>, problems: 
         let summary = format!("{} could not take over: {}", node.name, node.why_not_ready());
         let advice = "This normally ends within seconds. If it lasts, read the node's journal.";
         problems.push(
-            Problem::warning(catalog::NODE_NOT_READY, summary, advice)
+            Problem::new(Kind::NodeNotReady, summary)
+                .advice(advice)
                 .on(node.name)
                 .passing(),
         );
@@ -131,9 +128,7 @@ pub fn headline(status: &ClusterStatus, assessment: &Assessment) -> String {
 /// Returns the assessment for a local daemon that does not answer, with the error as its only problem.
 pub fn daemon_unreachable(error: &str) -> Assessment {
     let advice = "Run `holdfast status` on another node to see whether the cluster serves.";
-    Assessment::of(vec![Problem::critical(
-        catalog::DAEMON_UNREACHABLE,
-        printable(error),
-        advice,
-    )])
+    Assessment::of(vec![
+        Problem::new(Kind::DaemonUnreachable, printable(error)).advice(advice),
+    ])
 }

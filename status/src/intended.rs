@@ -4,7 +4,7 @@ use holdfast_proto::control::Order;
 use serde_json::{Value, json};
 
 use super::view::Cluster;
-use super::{Problem, Severity, catalog};
+use super::{Kind, Problem};
 use crate::orders;
 
 impl Cluster<'_> {
@@ -20,38 +20,26 @@ impl Cluster<'_> {
 
 /// True if the problem is a state that an operator has set.
 pub fn is_intended(problem: &Problem) -> bool {
-    [catalog::PBX_STOPPED, catalog::MAINTENANCE_ON, catalog::NODE_DRAINED].contains(&problem.id.as_str())
+    problem.is_any(&[Kind::PbxStopped, Kind::MaintenanceOn, Kind::NodeDrained])
 }
 
 pub(super) fn problems(cluster: &Cluster<'_>) -> Vec<Problem> {
-    let problem = |id, severity, order: &Order, what: &str, command: &str| {
+    let problem = |kind, order: &Order, what: &str, command: &str| {
         let advice = format!("This was set on {}. End it with `holdfast {command}`.", order.node);
-        Problem::new(id, severity, what, advice).since(order.unix_ms).passing()
+        Problem::new(kind, what).advice(advice).since(order.unix_ms)
     };
     let mut problems = Vec::new();
     if let Some(order) = cluster.order(orders::STOP) {
         let what = "the PBX is kept stopped";
-        problems.push(problem(
-            catalog::PBX_STOPPED,
-            Severity::Critical,
-            order,
-            what,
-            "pbx start",
-        ));
+        problems.push(problem(Kind::PbxStopped, order, what, "pbx start"));
     }
     if let Some(order) = cluster.order(orders::MAINTENANCE) {
         let what = "maintenance is on: a PBX that fails is neither restarted nor moved";
-        problems.push(problem(
-            catalog::MAINTENANCE_ON,
-            Severity::Warning,
-            order,
-            what,
-            "maintenance off",
-        ));
+        problems.push(problem(Kind::MaintenanceOn, order, what, "maintenance off"));
     }
     for (node, order) in cluster.drained() {
         let (what, command) = (format!("{node} is drained"), format!("node undrain {node}"));
-        problems.push(problem(catalog::NODE_DRAINED, Severity::Warning, order, &what, &command).on(node));
+        problems.push(problem(Kind::NodeDrained, order, &what, &command).on(node));
     }
     problems
 }

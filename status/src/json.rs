@@ -248,6 +248,7 @@ pub fn failover(to: &str, failover: &Failover) -> Value {
         "to": to,
         "from": (!failover.from.is_empty()).then_some(&failover.from),
         "reason": failover.reason,
+        "drill": failover.drill,
         "began_unix_ms": failover.began_unix_ms,
         "calls": failover.calls,
     });

@@ -5,7 +5,9 @@
 mod assess;
 pub mod catalog;
 pub mod intended;
+pub mod jobs;
 mod json;
+pub mod leadership;
 mod network;
 mod node;
 pub mod orders;
@@ -14,13 +16,15 @@ mod quorum;
 mod readiness;
 mod service;
 pub mod snapshot;
+pub mod software;
 #[cfg(test)]
 mod tests;
 pub mod view;
 pub mod words;
 
 pub use assess::{assess, daemon_unreachable, headline};
+pub use catalog::{Kind, Severity};
 pub use json::failover as failover_json;
 pub use json::{json, json_without_daemon, problem as problem_json, snapshot as snapshot_json};
-pub use problem::{Assessment, Health, Problem, Severity};
+pub use problem::{Assessment, Health, Problem};
 pub use readiness::correct_readiness;

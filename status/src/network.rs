@@ -3,7 +3,7 @@
 use holdfast_proto::control::Connection;
 
 use super::view::{Cluster, Node};
-use super::{Problem, catalog};
+use super::{Kind, Problem};
 use crate::words;
 
 /// A node that returns needs this long to reopen all its connections. Until then their errors mean nothing.
@@ -146,7 +146,7 @@ impl<'a> Links<'a> {
             } else {
                 "Nodes that cannot reach each other cannot elect a new active node."
             };
-            problems.push(self.problem(catalog::REPLICATION_LINK_DOWN, &replication, effect));
+            problems.push(self.problem(Kind::ReplicationLinkDown, &replication, effect));
         }
         if !control.is_empty() {
             let effect = match self.cluster.leader().filter(|leader| !leader.reachable) {
@@ -156,17 +156,17 @@ impl<'a> Links<'a> {
                 ),
                 None => "Replication works, but status, commands, resync and repair need this port.".to_owned(),
             };
-            problems.push(self.problem(catalog::CONTROL_LINK_DOWN, &control, &effect));
+            problems.push(self.problem(Kind::ControlLinkDown, &control, &effect));
         }
         problems
     }
 
-    fn problem(&self, id: &str, failures: &[&Failure<'_>], effect: &str) -> Problem {
+    fn problem(&self, kind: Kind, failures: &[&Failure<'_>], effect: &str) -> Problem {
         let summary: Vec<String> = failures.iter().map(|failure| failure.describe()).collect();
         let advice = format!(
             "{effect} Unless the error names another cause, check the firewalls and the network between these nodes."
         );
-        let mut problem = Problem::warning(id, summary.join("; "), advice);
+        let mut problem = Problem::new(kind, summary.join("; ")).advice(advice);
         // The problem belongs to the node that all failures have in common, and to the standby if there are two.
         let is_common = |node: &&Node<'_>| failures.iter().all(|failure| failure.touches(node.name));
         let common = self.cluster.nodes.iter().filter(is_common);

@@ -6,45 +6,39 @@ use holdfast_proto::control::{Notice, Role};
 
 use super::network::Links;
 use super::view::{Cluster, Node};
-use super::{Problem, Severity, catalog};
+use super::{Kind, Problem, Severity};
 use crate::words;
 
 /// A standby at which nothing has arrived for this long is an alarm.
 const STALLED_MS: u64 = 5_000;
 
 /// Notices that are derived here from the state of all nodes, and that a node keeps for its journal and older commands.
-const DERIVED: &[&str] = &[
-    catalog::REPLICATION_LINK_DOWN,
-    catalog::REPLICATION_STALLED,
-    catalog::REPLICATION_LAG,
-    catalog::AGENT_DISCONNECTED,
-    catalog::LEASE_EXPIRED,
-    catalog::PBX_HELD,
-    catalog::SWITCHOVER_IN_PROGRESS,
+const DERIVED: &[Kind] = &[
+    Kind::ReplicationLinkDown,
+    Kind::ReplicationStalled,
+    Kind::ReplicationLag,
+    Kind::AgentDisconnected,
+    Kind::LeaseExpired,
+    Kind::PbxHeld,
+    Kind::SwitchoverInProgress,
 ];
 
 /// Notices in which a node reports the problem of the peer that the subject names.
-const ABOUT_A_PEER: &[&str] = &[
-    catalog::RESYNC_NEEDED,
-    catalog::STORE_CHANGED,
-    catalog::DISK_LOST_WRITES,
-    catalog::CONFIG_DIFFERS,
-    catalog::MEMBERSHIP_DIFFERS,
+const ABOUT_A_PEER: &[Kind] = &[
+    Kind::ResyncNeeded,
+    Kind::StoreChanged,
+    Kind::DiskLostWrites,
+    Kind::ConfigDiffers,
+    Kind::MembershipDiffers,
 ];
 
-/// Notices that need no action and still reduce redundancy.
-const DEGRADING: &[&str] = &[
-    catalog::UNCLEAN_SHUTDOWN,
-    catalog::RESYNC_NEEDED,
-    catalog::RESYNC_RUNNING,
-    catalog::STORE_CHANGED,
-    catalog::DISK_SLOW,
-];
+/// These reduce redundancy even while they need no action.
+const DEGRADING: &[Kind] = &[Kind::StoreChanged, Kind::DiskSlow];
 
 pub(super) fn problems(cluster: &Cluster<'_>, links: &Links<'_>, node: &Node<'_>) -> Vec<Problem> {
     let mut problems: Vec<Problem> = node.notices().filter_map(|notice| of_notice(node, notice)).collect();
     if links.is_cut_from_leader(node.name) {
-        problems.retain(|problem| problem.id != catalog::UNCLEAN_SHUTDOWN);
+        problems.retain(|problem| problem.id != Kind::UncleanShutdown);
     } else {
         problems.extend(of_replication(cluster, links, node).map(|problem| problem.on(node.name)));
     }
@@ -53,15 +47,14 @@ pub(super) fn problems(cluster: &Cluster<'_>, links: &Links<'_>, node: &Node<'_>
 }
 
 fn of_notice(node: &Node<'_>, notice: &Notice) -> Option<Problem> {
-    let id = match notice.id.as_str() {
-        // A node that runs an older release reports its links only in this form.
-        "" if notice.what.starts_with("no replication to ") => return None,
-        "" => catalog::UNCLASSIFIED,
-        id if DERIVED.contains(&id) => return None,
-        id => id,
-    };
+    // A release without problem ids reports its links only in this form.
+    let is_old_link = notice.id.is_empty() && notice.what.starts_with("no replication to ");
+    let kind = Kind::from_id(&notice.id).unwrap_or(Kind::Unclassified);
+    if is_old_link || DERIVED.contains(&kind) {
+        return None;
+    }
     let what = notice.what.trim_end_matches('.');
-    let is_about_peer = ABOUT_A_PEER.contains(&id) && !notice.subject.is_empty();
+    let is_about_peer = ABOUT_A_PEER.contains(&kind) && !notice.subject.is_empty();
     let (owner, summary, subject) = if is_about_peer {
         (notice.subject.as_str(), what.to_owned(), "")
     } else if notice.id.is_empty() {
@@ -71,8 +64,13 @@ fn of_notice(node: &Node<'_>, notice: &Notice) -> Option<Problem> {
     } else {
         (node.name, format!("{}: {what}", node.name), notice.subject.as_str())
     };
-    let is_warning = notice.serious || DEGRADING.contains(&id);
-    let problem = Problem::warning(id, summary, &notice.advice);
+    let is_passing = !kind.needs_action() && kind.severity() > Severity::Info;
+    let is_warning = notice.serious || is_passing || DEGRADING.contains(&kind);
+    let mut problem = Problem::new(kind, summary).advice(&notice.advice);
+    if !notice.id.is_empty() {
+        // The id may be one of a newer release.
+        problem.id.clone_from(&notice.id);
+    }
     Some(Problem {
         severity: if is_warning { Severity::Warning } else { Severity::Info },
         needs_action: notice.serious,
@@ -92,50 +90,46 @@ fn of_role(cluster: &Cluster<'_>, node: &Node<'_>) -> Option<Problem> {
     Some(match node.role {
         Role::Unspecified | Role::Starting => {
             let advice = format!("It joins the cluster automatically. If this lasts, {journal}.");
-            Problem::warning(
-                catalog::NODE_STARTING,
-                format!("{name} is starting and recovers its store"),
-                advice,
-            )
-            .passing()
+            Problem::new(Kind::NodeStarting, format!("{name} is starting and recovers its store"))
+                .advice(advice)
+                .passing()
         }
         Role::Promoting => {
             let advice = format!("It serves in a moment. If this lasts, {journal}.");
             let summary = format!("{name} won the election and is taking over");
-            Problem::new(catalog::SWITCHOVER_IN_PROGRESS, severity, summary, advice).passing()
+            Problem::new(Kind::SwitchoverInProgress, summary)
+                .severity(severity)
+                .advice(advice)
+                .passing()
         }
         Role::Handover => {
             let advice = "Wait. The PBX is stopped gracefully and then starts on the new active node.";
             let summary = format!("{name} is handing the active role over");
-            Problem::new(catalog::SWITCHOVER_IN_PROGRESS, severity, summary, advice).passing()
+            Problem::new(Kind::SwitchoverInProgress, summary)
+                .severity(severity)
+                .advice(advice)
+                .passing()
         }
         Role::Suspended => {
-            if let Some(held) = node.notices().find(|notice| notice.id == catalog::PBX_HELD) {
-                return Some(Problem::new(
-                    catalog::PBX_HELD,
-                    severity,
-                    format!("{name}: {}", held.what),
-                    &held.advice,
-                ));
+            if let Some(held) = node.notices().find(|notice| notice.id == Kind::PbxHeld) {
+                return Some(
+                    Problem::new(Kind::PbxHeld, format!("{name}: {}", held.what))
+                        .severity(severity)
+                        .advice(&held.advice),
+                );
             }
             let summary = format!("the lease of {name} has expired: it has released the VIP, and requests wait");
-            let advice = "If a standby answers within the grace period, the calls continue. Otherwise this node holds \
-                          or kills its PBX. Check the network between the nodes.";
-            Problem::new(catalog::LEASE_EXPIRED, severity, summary, advice)
+            Problem::new(Kind::LeaseExpired, summary).severity(severity)
         }
         Role::Lost => {
             let summary = format!("{name} has lost the active role and is killing its PBX");
             let advice = format!("It becomes a standby within seconds. If it does not, reboot {name}.");
-            Problem::warning(catalog::ROLE_LOST, summary, advice)
+            Problem::new(Kind::RoleLost, summary).advice(advice)
         }
         // A node's own notice gives the reason and takes precedence.
         Role::Halted => {
             let advice = format!("For the reason, {journal}. Fix it, then restart holdfast there.");
-            Problem::warning(
-                catalog::NODE_HALTED,
-                format!("{name} has halted to protect its data"),
-                advice,
-            )
+            Problem::new(Kind::NodeHalted, format!("{name} has halted to protect its data")).advice(advice)
         }
         Role::Candidate | Role::Standby | Role::CatchingUp | Role::Active | Role::Down => return None,
     })
@@ -161,13 +155,13 @@ fn of_replication(cluster: &Cluster<'_>, links: &Links<'_>, node: &Node<'_>) -> 
              it with `ping -M do -s 1472 {}` on {leader}. Also check the firewalls and the disk of {name}.",
             node.address
         );
-        return Some(Problem::warning(catalog::REPLICATION_STALLED, summary, advice));
+        return Some(Problem::new(Kind::ReplicationStalled, summary).advice(advice));
     }
     match node.role {
         Role::Candidate if cluster.active().is_some() => {
             let summary = format!("{name} does not follow the leader {}", leader.name);
             let advice = format!("If this lasts, check the network and read `journalctl -u holdfast` on {name}.");
-            Some(Problem::warning(catalog::NO_LEADER, summary, advice))
+            Some(Problem::new(Kind::NoLeader, summary).advice(advice))
         }
         // The notice of an unclean shutdown explains a node that lacks nothing.
         Role::CatchingUp if status.forgetful && status.lag_bytes == 0 => None,
@@ -185,20 +179,20 @@ fn lag(node: &Node<'_>) -> Problem {
             words::duration(status.lag_still_ms / 1000)
         );
         let advice = format!("{name} cannot keep up with the writes. Check its disk (`iostat -x 1`) and its network.");
-        return Problem::warning(catalog::REPLICATION_LAG, summary, advice);
+        return Problem::new(Kind::ReplicationLag, summary).advice(advice);
     }
     let summary = match status.lag_left_ms {
         0 => behind,
         ms => format!("{behind}, about {} left", words::seconds(ms)),
     };
     let advice = "It catches up automatically. If the lag grows, check its disk and its network.";
-    Problem::warning(catalog::REPLICATION_LAG, summary, advice).passing()
+    Problem::new(Kind::ReplicationLag, summary).advice(advice).passing()
 }
 
 /// Keeps one problem where several nodes report the same cause.
 pub(super) fn merge_shared_causes(cluster: &Cluster<'_>, problems: &mut Vec<Problem>) {
     let active = cluster.active().map(|active| active.name);
-    for id in [catalog::CONFIG_DIFFERS, catalog::MEMBERSHIP_DIFFERS] {
+    for id in [Kind::ConfigDiffers, Kind::MembershipDiffers] {
         // Each node names the peers that differ from it, so the odd node is named most often.
         let is_report = |problem: &Problem| problem.id == id;
         let named = |node: &Node<'_>| {
@@ -215,13 +209,11 @@ pub(super) fn merge_shared_causes(cluster: &Cluster<'_>, problems: &mut Vec<Prob
     }
     // The active node reports that writes fail. The table of standbys shows which of them are full.
     if let Some(active) = active
-        && problems
-            .iter()
-            .any(|it| it.id == catalog::DISK_FULL && it.is_on(active))
+        && problems.iter().any(|it| it.id == Kind::DiskFull && it.is_on(active))
     {
-        problems.retain(|problem| problem.id != catalog::DISK_FULL || problem.is_on(active));
+        problems.retain(|problem| problem.id != Kind::DiskFull || problem.is_on(active));
     }
     // All nodes that were elected after one crash report it. A second report adds something only if it names other files.
     let mut advices = std::collections::HashSet::new();
-    problems.retain(|problem| problem.id != catalog::UNSYNCED_WRITES_LOST || advices.insert(problem.advice.clone()));
+    problems.retain(|problem| problem.id != Kind::UnsyncedWritesLost || advices.insert(problem.advice.clone()));
 }

@@ -16,6 +16,9 @@ pub const RESTART_PREFIX: &str = "restart/";
 /// These keys are no orders. They hold what vip-agent needs to remember across nodes.
 pub const RECORD_PREFIX: &str = "record/";
 
+/// The value is the term whose active node `holdfast drill` has isolated.
+pub const DRILL: &str = "drill/term";
+
 /// Lets a node whose software differs take over. The value is the term in which the switchover was requested.
 pub fn force(node: &str) -> String {
     format!("force/{node}")
@@ -48,6 +51,22 @@ pub fn revision(orders: &Orders, key: &str) -> u64 {
     orders.by_key.get(key).map_or(0, |order| order.revision)
 }
 
+/// Returns true if the last `holdfast clear`, of which this node learned at `heard_unix_ms`, covers an event. The clock
+/// of the node that gave the command may have been ahead, so nothing counts that happened after this node learned of it.
+pub fn is_cleared(orders: &Orders, heard_unix_ms: u64, event_unix_ms: u64) -> bool {
+    in_force(orders, CLEAR).is_some_and(|clear| event_unix_ms <= clear.unix_ms.min(heard_unix_ms))
+}
+
+/// Marks a failure that is about to be stored with the revision of the last `holdfast clear`.
+pub fn until_cleared(orders: &Orders, text: &str) -> String {
+    format!("{} {text}", revision(orders, CLEAR))
+}
+
+/// Returns the text that was given to `until_cleared`, unless there has been a `holdfast clear` since.
+pub fn unless_cleared<'a>(orders: &Orders, value: &'a str) -> Option<&'a str> {
+    value.strip_prefix(&until_cleared(orders, ""))
+}
+
 /// Takes over each of their orders that is newer, and returns whether there was one.
 pub fn merge(own: &mut Orders, theirs: &Orders) -> bool {
     // An older release passes an order on without its value. The complete copy wins.
@@ -66,6 +85,10 @@ pub fn merge(own: &mut Orders, theirs: &Orders) -> bool {
             own.by_key.insert(key.clone(), order.clone());
             is_changed = true;
         }
+    }
+    if own.configuration.as_ref().map(rank) < theirs.configuration.as_ref().map(rank) {
+        own.configuration.clone_from(&theirs.configuration);
+        is_changed = true;
     }
     is_changed
 }
@@ -87,7 +110,18 @@ mod tests {
         };
         Orders {
             by_key: rows.iter().map(row).collect(),
+            configuration: None,
         }
+    }
+
+    #[test]
+    fn a_clear_from_a_clock_that_is_ahead_hides_nothing_later() {
+        let (now, earlier) = (5000, until_cleared(&Orders::default(), "earlier"));
+        let mut given = orders(&[(CLEAR, 1, "n1", true)]);
+        given.by_key.get_mut(CLEAR).unwrap().unix_ms = now + 8 * 3_600_000;
+        assert!(is_cleared(&given, now, now - 1000) && !is_cleared(&given, now, now + 3_600_000));
+        assert_eq!(unless_cleared(&given, &earlier), None);
+        assert_eq!(unless_cleared(&given, &until_cleared(&given, "later")), Some("later"));
     }
 
     #[test]

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::catalog::{Kind, Severity, Topic};
+
 /// The verdict on the whole cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -25,28 +27,7 @@ impl Health {
     }
 }
 
-/// How much one problem affects the service.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Severity {
-    /// The problem is worth knowing and leaves the cluster healthy.
-    Info,
-    /// The problem makes the cluster degraded.
-    Warning,
-    /// The problem interrupts the service.
-    Critical,
-}
-
 impl Severity {
-    /// Returns the value of `severity` in JSON.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Info => "info",
-            Self::Warning => "warning",
-            Self::Critical => "critical",
-        }
-    }
-
     fn health(self) -> Health {
         match self {
             Self::Info => Health::Ok,
@@ -77,25 +58,41 @@ pub struct Problem {
 }
 
 impl Problem {
-    pub(super) fn new(id: &str, severity: Severity, summary: impl Into<String>, advice: impl Into<String>) -> Self {
+    pub(super) fn new(kind: Kind, summary: impl Into<String>) -> Self {
         Self {
-            id: id.to_owned(),
-            severity,
+            id: kind.id().to_owned(),
+            severity: kind.severity(),
             node: None,
             subject: String::new(),
             since: 0,
             summary: summary.into(),
-            advice: advice.into(),
-            needs_action: true,
+            advice: kind.advice(),
+            needs_action: kind.needs_action(),
         }
     }
 
-    pub(super) fn warning(id: &str, summary: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self::new(id, Severity::Warning, summary, advice)
+    /// Returns `None` for a problem of a newer release.
+    pub fn kind(&self) -> Option<Kind> {
+        Kind::from_id(&self.id)
     }
 
-    pub(super) fn critical(id: &str, summary: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self::new(id, Severity::Critical, summary, advice)
+    pub fn is_any(&self, kinds: &[Kind]) -> bool {
+        kinds.iter().any(|kind| self.id == *kind)
+    }
+
+    pub(super) fn concerns(&self, topic: Topic) -> bool {
+        self.kind().is_some_and(|kind| kind.topic() == topic)
+    }
+
+    pub(super) fn severity(self, severity: Severity) -> Self {
+        Self { severity, ..self }
+    }
+
+    pub(super) fn advice(self, advice: impl Into<String>) -> Self {
+        Self {
+            advice: advice.into(),
+            ..self
+        }
     }
 
     pub(super) fn on(mut self, node: &str) -> Self {
@@ -125,7 +122,7 @@ impl Problem {
     /// Returns a key that is unique within an assessment and stays the same for as long as the problem lasts.
     pub fn key(&self) -> String {
         // There is one link problem of each kind. Its node changes as more of the failing connections are noticed.
-        let is_link = [super::catalog::CONTROL_LINK_DOWN, super::catalog::REPLICATION_LINK_DOWN].contains(&&*self.id);
+        let is_link = self.is_any(&[Kind::ControlLinkDown, Kind::ReplicationLinkDown]);
         let node = self.node.as_deref().filter(|_| !is_link);
         format!("{}/{}/{}", self.id, node.unwrap_or(""), self.subject)
     }

@@ -4,7 +4,7 @@ use holdfast_proto::control::Role;
 
 use super::network::Links;
 use super::view::{Cluster, Node};
-use super::{Problem, catalog};
+use super::{Kind, Problem};
 use crate::words;
 
 pub(super) fn problems(cluster: &Cluster<'_>, links: &Links<'_>) -> Vec<Problem> {
@@ -33,7 +33,8 @@ fn no_quorum(cluster: &Cluster<'_>, down: &[&Node<'_>]) -> Problem {
         advice += &format!(" If only {asked} is disconnected, run `holdfast status` on another node.");
     }
     let since = down.iter().map(|node| node.last_heard_unix_ms).max().unwrap_or(0);
-    Problem::critical(catalog::NO_QUORUM, summary, advice)
+    Problem::new(Kind::NoQuorum, summary)
+        .advice(advice)
         .on(asked)
         .since(since)
 }
@@ -42,7 +43,8 @@ fn removed_node(node: &Node<'_>) -> Problem {
     let name = node.name;
     let summary = format!("{name} was removed from the cluster, so both remaining nodes are required");
     let advice = format!("Add a machine in its place with `holdfast node replace {name} --ca DIR`.");
-    Problem::warning(catalog::NODE_REMOVED, summary, advice)
+    Problem::new(Kind::NodeRemoved, summary)
+        .advice(advice)
         .on(name)
         .passing()
 }
@@ -60,13 +62,10 @@ fn unreachable(cluster: &Cluster<'_>, node: &Node<'_>) -> Problem {
     if cluster.active().is_some() {
         advice += " Until then, do not stop either of the other nodes.";
     }
-    Problem::warning(
-        catalog::NODE_UNREACHABLE,
-        format!("{name} is unreachable ({history})"),
-        advice,
-    )
-    .on(name)
-    .since(node.last_heard_unix_ms)
+    Problem::new(Kind::NodeUnreachable, format!("{name} is unreachable ({history})"))
+        .advice(advice)
+        .on(name)
+        .since(node.last_heard_unix_ms)
 }
 
 fn no_active_node(cluster: &Cluster<'_>, links: &Links<'_>) -> Option<Problem> {
@@ -84,18 +83,16 @@ fn no_active_node(cluster: &Cluster<'_>, links: &Links<'_>) -> Option<Problem> {
             "Start the third node if its store still exists. Otherwise {source} becomes active after the resync, unless \
              {target} has a new disk: then follow \"Two nodes are lost\" in docs/troubleshooting.md."
         );
-        Problem::critical(catalog::SINGLE_REPLICA, summary, advice)
+        Problem::new(Kind::SingleReplica, summary).advice(advice)
     } else if let Some((last, others)) = cluster.last_with_data() {
         let summary = format!("only {last} has the data: the stores of {others} are empty or partly resynced");
         let advice = format!(
             "No node becomes active until two have the data. Bring one of the old stores back if you can. Otherwise follow \
              \"Two nodes are lost\" in docs/troubleshooting.md, on {last}."
         );
-        Problem::critical(catalog::SINGLE_REPLICA, summary, advice)
+        Problem::new(Kind::SingleReplica, summary).advice(advice)
     } else {
-        let advice = "An election takes about two seconds, or up to 30 after an unclean shutdown of several nodes. If this \
-                      lasts, fix what keeps the nodes from taking over.";
-        Problem::critical(catalog::NO_ACTIVE_NODE, "no node is active", advice)
+        Problem::new(Kind::NoActiveNode, "no node is active")
     })
 }
 
@@ -126,13 +123,13 @@ fn conflicting_claims(cluster: &Cluster<'_>) -> Vec<Problem> {
     if active.len() > 1 {
         let summary = format!("{} each report that they are active", words::list(&active));
         let advice = format!("{ASK_AGAIN} disconnect the node with the lower term.");
-        problems.push(Problem::warning(catalog::MULTIPLE_ACTIVE, summary, advice));
+        problems.push(Problem::new(Kind::MultipleActive, summary).advice(advice));
     }
     let holders = Vec::from_iter(current.filter(|node| node.holds_vip()).map(|node| node.name));
     if holders.len() > 1 {
         let summary = format!("{} each report that they hold the VIP", words::list(&holders));
         let advice = format!("{ASK_AGAIN} stop vip-agent on the node that is not active.");
-        problems.push(Problem::warning(catalog::VIP_DUPLICATE, summary, advice));
+        problems.push(Problem::new(Kind::VipDuplicate, summary).advice(advice));
     }
     problems
 }

@@ -1,9 +1,10 @@
 //! Whether a node does what its role requires: the mount, the VIP and the PBX's units.
 
-use holdfast_proto::control::{AgentReport, Role, UnitStatus};
+use crate::catalog::Topic;
+use holdfast_proto::control::{AgentReport, Notice, Role, UnitStatus};
 
 use super::view::{Cluster, Node};
-use super::{Problem, Severity, catalog};
+use super::{Kind, Problem, Severity};
 use crate::orders;
 
 /// Adds to the node's `problems`. Where a notice already names the cause of an outage, it is made critical instead.
@@ -34,10 +35,8 @@ pub(super) fn has_failed_there_too(cluster: &Cluster<'_>, node: &Node<'_>) -> bo
     let (Some(active), Some(agent)) = (cluster.active(), node.agent()) else {
         return false;
     };
-    let failed = active.notices().filter(|notice| notice.id == catalog::UNIT_FAILED);
-    let prefixes: Vec<String> = failed.map(|notice| format!("unit {} ", notice.subject)).collect();
-    let names_one = |reason: &String| prefixes.iter().any(|prefix| reason.starts_with(prefix));
-    node.reachable && agent.last_resort && agent.not_eligible_because.iter().all(names_one)
+    let is_that_unit = |notice: &Notice| notice.id == Kind::UnitFailed && notice.subject == agent.failed_unit;
+    node.reachable && agent.last_resort && agent.not_eligible_because.len() == 1 && active.notices().any(is_that_unit)
 }
 
 struct Review<'a> {
@@ -83,7 +82,7 @@ impl Review<'_> {
         let (name, status) = (self.node.name, &self.node.status);
         let is_missing = !status.mounted && matches!(self.node.role, Role::Active | Role::Standby | Role::CatchingUp);
         let is_failing = is_missing || (self.is_active && !status.writable);
-        if !is_failing || self.escalate(self.severity(), |problem| problem.id == catalog::MOUNT_FAILED) {
+        if !is_failing || self.escalate(self.severity(), |problem| problem.id == Kind::MountFailed) {
             return;
         }
         let summary = if is_missing {
@@ -92,7 +91,11 @@ impl Review<'_> {
             format!("{name} is active, but its file system does not serve")
         };
         let advice = format!("If this lasts for ten seconds, read {}.", self.journal("holdfast"));
-        self.add(Problem::new(catalog::MOUNT_FAILED, self.severity(), summary, advice));
+        self.add(
+            Problem::new(Kind::MountFailed, summary)
+                .severity(self.severity())
+                .advice(advice),
+        );
     }
 
     fn missing_agent(&mut self) {
@@ -104,18 +107,22 @@ impl Review<'_> {
         };
         let summary = format!("vip-agent is not connected on {name}, so {effect}");
         let advice = format!("Run `systemctl start vip-agent` on {name}. If that fails, read its journal.");
-        let notice = self
-            .node
-            .notices()
-            .find(|notice| notice.id == catalog::AGENT_DISCONNECTED);
+        let notice = self.node.notices().find(|notice| notice.id == Kind::AgentDisconnected);
         let since = notice.map_or(0, |notice| notice.since_unix_ms);
-        self.add(Problem::new(catalog::AGENT_DISCONNECTED, self.severity(), summary, advice).since(since));
+        self.add(
+            Problem::new(Kind::AgentDisconnected, summary)
+                .severity(self.severity())
+                .advice(advice)
+                .since(since),
+        );
     }
 
     fn vip(&mut self, agent: &AgentReport) {
         let vip = &self.cluster.status.vip;
-        let names_cause = |it: &Problem| it.id.starts_with("vip-") && it.id != catalog::VIP_STRAY && it.needs_action;
-        self.escalate(Severity::Critical, |problem| problem.id == catalog::VIP_LINK_DOWN);
+        let names_cause = |it: &Problem| {
+            it.concerns(Topic::Vip) && !it.is_any(&[Kind::VipStray, Kind::WatchdogUnavailable]) && it.needs_action
+        };
+        self.escalate(Severity::Critical, |problem| problem.id == Kind::VipLinkDown);
         // An agent that gives up although no unit has failed finds its address useless.
         let is_useless = !agent.vip_held || (agent.gives_up && !agent.pbx_failed);
         if vip.is_empty() || !is_useless || self.has_outage() || self.escalate(Severity::Critical, names_cause) {
@@ -129,12 +136,12 @@ impl Review<'_> {
                 "vip-agent reports: {state}. If this lasts, read {}.",
                 self.journal("vip-agent")
             );
-            self.add(Problem::critical(catalog::VIP_NOT_HELD, summary, advice));
+            self.add(Problem::new(Kind::VipNotHeld, summary).advice(advice));
         }
     }
 
     fn unit(&mut self, agent: &AgentReport, unit: &UnitStatus) {
-        let has_notice = |id: &'static str| move |problem: &Problem| problem.id == id && problem.subject == unit.name;
+        let has_notice = |id: Kind| move |problem: &Problem| problem.id == id && problem.subject == unit.name;
         let is_stopped_by_order = self.cluster.order(orders::STOP).is_some();
         if unit.state == "healthy" || (is_stopped_by_order && matches!(unit.state.as_str(), "stopped" | "stopping")) {
             return;
@@ -144,15 +151,15 @@ impl Review<'_> {
         } else {
             Severity::Critical
         };
-        if self.escalate(severity, has_notice(catalog::UNIT_FAILED)) {
+        if self.escalate(severity, has_notice(Kind::UnitFailed)) {
             self.problems
-                .retain(|problem| !has_notice(catalog::UNIT_RESTARTED)(problem));
+                .retain(|problem| !has_notice(Kind::UnitRestarted)(problem));
             return;
         }
-        if unit.state == "unhealthy" && self.problems.iter().any(has_notice(catalog::UNIT_STATE_UNKNOWN)) {
+        if unit.state == "unhealthy" && self.problems.iter().any(has_notice(Kind::UnitStateUnknown)) {
             return;
         }
-        if unit.state == "unhealthy" && self.escalate(severity, has_notice(catalog::UNIT_PROBE_SUSPECT)) {
+        if unit.state == "unhealthy" && self.escalate(severity, has_notice(Kind::UnitProbeSuspect)) {
             return;
         }
         let is_in_transition = matches!(unit.state.as_str(), "starting" | "stopping" | "held");
@@ -165,29 +172,25 @@ impl Review<'_> {
             return;
         }
         let id = match unit.state.as_str() {
-            "failed" => catalog::UNIT_FAILED,
-            "unhealthy" => catalog::UNIT_UNHEALTHY,
-            _ => catalog::UNIT_NOT_RUNNING,
+            "failed" => Kind::UnitFailed,
+            "unhealthy" => Kind::UnitUnhealthy,
+            _ => Kind::UnitNotRunning,
         };
         let (summary, journal) = (self.describe(unit), self.journal("vip-agent"));
         let problem = if self.cluster.order(orders::MAINTENANCE).is_some() {
-            Problem::new(
-                id,
-                severity,
-                summary,
-                "Maintenance is on, so Holdfast does nothing about it.",
-            )
-            .passing()
+            Problem::new(id, summary)
+                .severity(severity)
+                .advice("Maintenance is on, so Holdfast does nothing about it.")
+                .passing()
         } else if is_in_transition {
-            Problem::new(
-                id,
-                severity,
-                summary,
-                "Wait. The unit's timeouts are in the configuration.",
-            )
-            .passing()
+            Problem::new(id, summary)
+                .severity(severity)
+                .advice("Wait. The unit's timeouts are in the configuration.")
+                .passing()
         } else {
-            Problem::new(id, severity, summary, format!("Read the unit's own log and {journal}."))
+            Problem::new(id, summary)
+                .severity(severity)
+                .advice(format!("Read the unit's own log and {journal}."))
         };
         self.add(problem.about(&unit.name));
     }
@@ -214,7 +217,11 @@ impl Review<'_> {
         };
         let summary = format!("{} is active but unfit to serve: {}", self.node.name, reasons(agent));
         let advice = format!("Fix the cause. {} has the details.", self.journal("vip-agent"));
-        self.add(Problem::new(catalog::NODE_NOT_READY, severity, summary, advice));
+        self.add(
+            Problem::new(Kind::NodeNotReady, summary)
+                .severity(severity)
+                .advice(advice),
+        );
     }
 
     fn standby_agent(&mut self, agent: &AgentReport) {
@@ -223,11 +230,9 @@ impl Review<'_> {
             return;
         }
         if agent.vip_held {
-            let advice = "The address expires within two seconds. If it stays, remove it with `ip address del`.";
-            self.add(Problem::warning(
-                catalog::VIP_STRAY,
+            self.add(Problem::new(
+                Kind::VipStray,
                 format!("{name} holds the VIP but is not active"),
-                advice,
             ));
         }
         for unit in agent
@@ -236,20 +241,20 @@ impl Review<'_> {
             .filter(|unit| !matches!(unit.state.as_str(), "stopped" | "stopping"))
         {
             let summary = format!("{}, although this node is not active", self.describe(unit));
-            let advice = "vip-agent kills it. Disable what starts it, such as a systemd unit or a restart policy.";
-            self.add(Problem::warning(catalog::UNIT_STRAY, summary, advice).about(&unit.name));
+            self.add(Problem::new(Kind::UnitStray, summary).about(&unit.name));
         }
         if agent.eligible || self.problems.iter().any(is_agent_alarm) || has_failed_there_too(self.cluster, self.node) {
             return;
         }
         let summary = format!("{name} may not become active: {}", reasons(agent));
         let advice = "It still replicates and votes. It becomes eligible again when the cause is fixed.";
-        self.add(Problem::warning(catalog::NODE_NOT_READY, summary, advice));
+        self.add(Problem::new(Kind::NodeNotReady, summary).advice(advice));
     }
 }
 
 fn is_agent_alarm(problem: &Problem) -> bool {
-    problem.needs_action && (problem.id.starts_with("vip-") || problem.id.starts_with("unit-"))
+    let is_unrelated = problem.is_any(&[Kind::WatchdogUnavailable, Kind::SoftwareDiffers]);
+    problem.needs_action && !is_unrelated && (problem.concerns(Topic::Vip) || problem.concerns(Topic::Pbx))
 }
 
 fn reasons(agent: &AgentReport) -> String {

@@ -238,7 +238,8 @@ fn a_unit_that_fails_everywhere_is_one_critical_problem() {
         scene.node(standby).could_take_over = false;
         let agent = scene.agent(standby);
         (agent.eligible, agent.last_resort) = (false, true);
-        agent.not_eligible_because = vec!["unit db failed here".into()];
+        agent.not_eligible_because = vec!["any words".into()];
+        agent.failed_unit = "db".into();
     }
     for state in ["failed", "starting", "unhealthy"] {
         scene.agent("n1").units[0].state = state.into();
@@ -296,6 +297,7 @@ fn what_an_operator_has_set_counts_and_needs_no_action() {
             ..Order::default()
         };
         scene.node("n3").orders = Some(Orders {
+            configuration: None,
             by_key: [(key.to_owned(), order)].into_iter().collect(),
         });
         scene.node("n2").could_take_over = id != NODE_DRAINED;

@@ -64,6 +64,7 @@ impl Reporter {
             records: core.changed_records(),
             part_restarts: core.part_restarts(),
             restarts_parts: true,
+            failed_unit: core.unit_that_failed_here().unwrap_or_default().to_owned(),
             phase: core.phase(now.boot),
             vip_since_unix_ms: millis(core.vip_since()),
             vip: self.vips.first().cloned().unwrap_or_default(),

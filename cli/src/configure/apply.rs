@@ -89,9 +89,7 @@ fn problems(answer: &ApplyAnswer) -> Vec<String> {
             uncertain.join(" and ")
         ));
     } else if !problems.is_empty() && answer.committed {
-        problems.push(
-            "All nodes have the new file, but it is not in effect everywhere. See `holdfast config diff`.".into(),
-        );
+        problems.push("The change is decided, but it is not in effect everywhere yet. See `holdfast status`.".into());
     } else if !problems.is_empty() {
         problems.push("Nothing was changed on any node.".into());
     }
@@ -101,7 +99,8 @@ fn problems(answer: &ApplyAnswer) -> Vec<String> {
 fn report(answer: &ApplyAnswer) -> String {
     // Nodes with the same changes share one paragraph.
     let mut paragraphs: Vec<(Vec<&str>, String)> = Vec::new();
-    for node in &answer.nodes {
+    let (present, absent): (Vec<_>, Vec<_>) = answer.nodes.iter().partition(|node| node.absent_because.is_empty());
+    for node in present {
         let body = changes(node, answer.committed);
         match paragraphs.iter_mut().find(|(_, other)| *other == body) {
             Some((names, _)) => names.push(&node.node),
@@ -123,8 +122,21 @@ fn report(answer: &ApplyAnswer) -> String {
             .iter()
             .map(|(note, names)| format!("{}: {}\n", names.join(", "), printable(note))),
     );
+    for node in &absent {
+        text += &format!(
+            "{} takes no part, because {}. It installs an applied change when it returns.\n",
+            node.node,
+            printable(&node.absent_because)
+        );
+    }
     if !answer.committed {
-        return text + "All nodes accept the configuration. Nothing was changed, because this was a dry run.\n";
+        return text
+            + if absent.is_empty() {
+                "All nodes"
+            } else {
+                "The other nodes"
+            }
+            + " accept the configuration. Nothing was changed, because this was a dry run.\n";
     }
     let mut needs_restart = false;
     for (node, activated) in answer
@@ -136,6 +148,9 @@ fn report(answer: &ApplyAnswer) -> String {
             text += &format!("The previous file of {node} is {}.\n", printable(&activated.backup));
         }
         needs_restart |= activated.pending.iter().any(|change| change.needs_restart);
+    }
+    if needs_restart && !absent.is_empty() {
+        text += "Restart nothing until all three nodes are back, or the cluster loses its quorum.\n";
     }
     if needs_restart {
         text += "To finish, run `systemctl restart holdfast vip-agent` on one node at a time, the active one last.\n\

@@ -58,6 +58,8 @@ fn node(id: u64, role: Role) -> PeerView {
 fn healthy() -> ClusterStatus {
     let mut nodes = vec![node(1, Role::Active), node(2, Role::Standby), node(3, Role::Standby)];
     nodes[0].status.as_mut().unwrap().last_failover = Some(Failover {
+        planned: false,
+        drill: false,
         calls: None,
         began_unix_ms: CLOCK.now_unix_ms - 60_000,
         detected_ms: 610,

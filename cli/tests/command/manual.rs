@@ -353,7 +353,7 @@ fn no_page_or_shipped_file_uses_a_withdrawn_word() {
         &root().join("deploy"),
         &["toml", "service", "conf", "yml", "json"],
     ));
-    files.extend(files_below(&root().join("daemon/src"), &["html"]));
+    files.extend(files_below(&root().join("monitoring/src"), &["html"]));
     let mut findings = Vec::new();
     for path in files {
         let text = read(&path);

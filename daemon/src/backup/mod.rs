@@ -3,30 +3,31 @@
 mod health;
 mod restore;
 
-pub(crate) use health::{overdue, server, set_failure, start_failure};
+pub(crate) use health::{record_outcome, server};
 pub use restore::RESTORE_MARKER;
-pub(crate) use restore::{HOW_TO_RESUME, RestoreGuard, refuse_during_restore};
+pub(crate) use restore::{RestoreGuard, refuse_during_restore};
 
-use crate::shared::Shared;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+
+use crate::local::LocalNode;
+use crate::orders::Register;
 
 /// The backup job's settings. The file lies next to the configuration.
 pub const SETTINGS_FILE: &str = "backup.env";
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Reads what the notices need from the disks, so that a status query does not wait for them.
-pub(crate) async fn watch(shared: Arc<Shared>) {
+pub(crate) async fn watch(local: Arc<LocalNode>, register: Arc<Register>, is_restoring: Arc<AtomicBool>) {
     loop {
-        let shared = shared.clone();
+        let (local, register, is_restoring) = (local.clone(), register.clone(), is_restoring.clone());
         let look = move || {
-            if shared.config.file.with_file_name(SETTINGS_FILE).exists() {
-                health::mark_set_up(&shared);
+            if local.config.file.with_file_name(SETTINGS_FILE).exists() {
+                health::mark_set_up(&register);
             }
-            shared
-                .is_restoring
-                .store(restore::is_unfinished(&shared), Ordering::Relaxed);
+            is_restoring.store(restore::is_unfinished(&local), Ordering::Relaxed);
         };
         let _ = tokio::task::spawn_blocking(look).await;
         tokio::time::sleep(LOOK_EVERY).await;

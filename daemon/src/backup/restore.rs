@@ -3,26 +3,28 @@
 //! A node can miss the order to stop the PBX. The marker is in the replicated log ahead of the restore's first change,
 //! so every node that has one of those changes also has the marker.
 
-use crate::shared::Shared;
 use holdfast_proto::control::LeaseFacts;
+use holdfast_status::Kind;
 use holdfast_storage::types::Ino;
 use tonic::Status;
+
+use crate::local::LocalNode;
 
 /// The extended attribute that the root directory has during `holdfast backup restore`.
 pub const RESTORE_MARKER: &str = "trusted.holdfast.restore";
 
-pub(crate) const HOW_TO_RESUME: &str =
-    "Wait for it. If it was interrupted, run `holdfast backup restore` on the active node.";
-
 /// Attributes that cannot be read may hold the marker.
-pub(super) fn is_unfinished(shared: &Shared) -> bool {
-    let attributes = shared.handle.store().xattrs(Ino::ROOT);
+pub(super) fn is_unfinished(local: &LocalNode) -> bool {
+    let attributes = local.handle.store().xattrs(Ino::ROOT);
     !attributes.is_ok_and(|all| !all.0.contains_key(RESTORE_MARKER.as_bytes()))
 }
 
-pub(crate) fn refuse_during_restore(shared: &Shared) -> Result<(), Status> {
-    if is_unfinished(shared) {
-        let why = format!("a restore from a backup is unfinished. {HOW_TO_RESUME}");
+pub(crate) fn refuse_during_restore(local: &LocalNode) -> Result<(), Status> {
+    if is_unfinished(local) {
+        let why = format!(
+            "a restore from a backup is unfinished. {}",
+            Kind::RestoreUnfinished.advice()
+        );
         return Err(Status::failed_precondition(why));
     }
     Ok(())
@@ -38,10 +40,10 @@ pub(crate) struct RestoreGuard {
 }
 
 impl RestoreGuard {
-    pub(crate) fn apply(&mut self, shared: &Shared, mut facts: LeaseFacts) -> LeaseFacts {
+    pub(crate) fn apply(&mut self, local: &LocalNode, mut facts: LeaseFacts) -> LeaseFacts {
         let now = Some((facts.term, facts.stop_revision));
         if facts.writable && (self.is_unfinished || self.read_at != now) {
-            (self.read_at, self.is_unfinished) = (now, is_unfinished(shared));
+            (self.read_at, self.is_unfinished) = (now, is_unfinished(local));
         }
         if self.is_unfinished {
             (facts.pbx_stopped, facts.maintenance) = (true, false);

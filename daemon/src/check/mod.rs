@@ -4,9 +4,8 @@
 pub(crate) mod fuzzing;
 mod words;
 
-use crate::integrity;
+use crate::local::LocalNode;
 use crate::repair::Repairer;
-use crate::shared::Shared;
 use bytes::Bytes;
 use holdfast_proto::control::{
     CheckDifference, CheckEvent, CheckProgress, CheckRequest, CheckVerdict, check_event::Event,
@@ -30,7 +29,7 @@ const LOGGED_MAX: u64 = 100;
 type Events = mpsc::Sender<Result<CheckEvent, Status>>;
 
 struct Operator {
-    shared: Arc<Shared>,
+    local: Arc<LocalNode>,
     events: Events,
     progress: watch::Sender<Progress>,
     differences: AtomicU64,
@@ -39,7 +38,7 @@ struct Operator {
 
 pub(crate) async fn run(repairer: Arc<Repairer>, request: CheckRequest, events: Events) {
     let operator = Operator {
-        shared: repairer.shared().clone(),
+        local: repairer.local.clone(),
         events,
         progress: watch::Sender::default(),
         differences: AtomicU64::new(0),
@@ -53,10 +52,10 @@ pub(crate) async fn run(repairer: Arc<Repairer>, request: CheckRequest, events: 
     let checking = async {
         // A peer may know of a resync that this node missed, and that resync may since have been confirmed.
         if scope.repair {
-            repairer.refresh_peers().await;
+            repairer.peers.refresh().await;
         }
-        if operator.shared.integrity.trust().resynced.node.is_some() {
-            integrity::compare_now(&repairer).await;
+        if repairer.integrity.trust().resynced.node.is_some() {
+            crate::repair::compare_now(&repairer).await;
         }
         check::run(&*repairer, &operator, scope).await
     };
@@ -69,7 +68,7 @@ pub(crate) async fn run(repairer: Arc<Repairer>, request: CheckRequest, events: 
         }
     };
     let last = match done {
-        Ok(summary) => event(Event::Verdict(verdict(&operator.shared, &summary))),
+        Ok(summary) => event(Event::Verdict(verdict(&operator.local, &summary))),
         Err(error) => Err(Status::unavailable(error.to_string())),
     };
     let _ = operator.events.send(last).await;
@@ -87,9 +86,9 @@ fn progress_event(progress: Progress) -> Result<CheckEvent, Status> {
     }))
 }
 
-fn verdict(shared: &Shared, summary: &Summary) -> CheckVerdict {
+fn verdict(local: &LocalNode, summary: &Summary) -> CheckVerdict {
     let missing = summary.missing.iter();
-    let missing = missing.map(|(node, why)| format!("{}: {why}", shared.name_of(node.0)));
+    let missing = missing.map(|(node, why)| format!("{}: {why}", local.name_of(node.0)));
     let stopped = (summary.stopped_after).map(|ranges| format!("data after the first {ranges} ranges, as requested"));
     CheckVerdict {
         same: summary.differences == summary.repaired,
@@ -108,7 +107,7 @@ impl Observer for Operator {
     }
 
     async fn list_files(&self, from: Bytes, most: usize) -> Result<Listed, IntegrityError> {
-        let store = self.shared.handle.store().clone();
+        let store = self.local.handle.store().clone();
         let listed = tokio::task::spawn_blocking(move || files(&store, &from, most)).await;
         let listed = listed.map_err(|panic| IntegrityError::Reported(panic.to_string()))?;
         listed.map_err(|error| IntegrityError::Reported(chain(&error)))
@@ -120,20 +119,20 @@ impl Observer for Operator {
     }
 
     async fn difference(&self, report: Report) {
-        let (shared, paths) = (self.shared.clone(), self.paths.clone());
-        let (what, ino) = words::subject(&shared, &report.subject);
+        let (local, paths) = (self.local.clone(), self.paths.clone());
+        let (what, ino) = words::subject(&local, &report.subject);
         // Finding a path reads directories, which can be long.
-        let path = tokio::task::spawn_blocking(move || paths.of(&shared, ino?)).await;
+        let path = tokio::task::spawn_blocking(move || paths.of(&local, ino?)).await;
         let path = path.ok().flatten().unwrap_or_default();
-        let outcome = words::outcome(&self.shared, &report.outcome);
+        let outcome = words::outcome(&self.local, &report.outcome);
         if self.differences.fetch_add(1, Ordering::Relaxed) < LOGGED_MAX && !outcome.is_empty() {
             tracing::warn!(what, path, "the replicas differed: {outcome}");
         }
-        let divergent = report.divergent.map(|node| self.shared.name_of(node.0));
+        let divergent = report.divergent.map(|node| self.local.name_of(node.0));
         let difference = CheckDifference {
             what,
             path,
-            groups: self.shared.group_names(&report.groups),
+            groups: self.local.group_names(&report.groups),
             odd_one_out: divergent.unwrap_or_default(),
             mended: outcome,
         };

@@ -1,7 +1,7 @@
 //! Describes differences and repairs to the operator.
 
 use crate::escape;
-use crate::shared::Shared;
+use crate::local::LocalNode;
 use holdfast_replicator::NodeId;
 use holdfast_replicator::integrity::IntegrityError;
 use holdfast_replicator::integrity::check::{Outcome, Subject};
@@ -11,7 +11,7 @@ use holdfast_storage::types::{BLOCK, Ino};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// What differs, and the inode to which it belongs.
-pub(super) fn subject(shared: &Shared, subject: &Subject) -> (String, Option<Ino>) {
+pub(super) fn subject(local: &LocalNode, subject: &Subject) -> (String, Option<Ino>) {
     match subject {
         Subject::Digest => ("the digest of all metadata and checksums".into(), None),
         Subject::Key(key) => of_key(key),
@@ -22,7 +22,7 @@ pub(super) fn subject(shared: &Shared, subject: &Subject) -> (String, Option<Ino
                 first.1 * BLOCK,
                 count * BLOCK
             );
-            for node in shared.names_of(corrupt) {
+            for node in local.names_of(corrupt) {
                 what += &format!("; {node}: checksum mismatch");
             }
             (what, Some(first.0))
@@ -59,8 +59,8 @@ fn list(errors: &[IntegrityError]) -> String {
     errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 
-pub(super) fn outcome(shared: &Shared, outcome: &Outcome) -> String {
-    let names = |nodes: &[NodeId]| shared.names_of(nodes).join(" and ");
+pub(super) fn outcome(local: &LocalNode, outcome: &Outcome) -> String {
+    let names = |nodes: &[NodeId]| local.names_of(nodes).join(" and ");
     match outcome {
         Outcome::NotAttempted => String::new(),
         Outcome::Repaired(wrong, _) if wrong.is_empty() => "repaired".into(),
@@ -85,8 +85,8 @@ pub(super) struct Paths {
 
 impl Paths {
     /// A path to the inode, found through its parents.
-    pub(super) fn of(&self, shared: &Shared, ino: Ino) -> Option<String> {
-        let store = shared.handle.store();
+    pub(super) fn of(&self, local: &LocalNode, ino: Ino) -> Option<String> {
+        let store = local.handle.store();
         let mut parts = Vec::new();
         let mut at = ino;
         while at != Ino::ROOT && parts.len() < 256 {

@@ -13,12 +13,18 @@ use holdfast_proto::configure::participant_server::Participant as _;
 use holdfast_proto::configure::{
     ApplyAnswer, ApplyRequest, DiffAnswer, DiffRequest, NodeOutcome, NodeSettings, PrepareRequest, Transaction,
 };
+use holdfast_replicator::register::configuration::{self, Decision, Verdict, Vote};
 use rand::RngExt as _;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 use super::participant::{ParticipantService, RELOAD_WAIT_MAX};
-use crate::shared::Shared;
+use crate::local::LocalNode;
+use crate::orders::Register;
+use crate::peers::PeerError;
+use crate::peers::Peers;
+use crate::peers::within;
+use crate::sync::blocking;
 use crate::{escape, peers, words};
 
 /// The time for a step that only reads or writes the file. Three of them fit into a transaction's lifetime.
@@ -26,8 +32,10 @@ const STEP_WITHIN: Duration = Duration::from_secs(15);
 
 #[derive(Clone)]
 pub(crate) struct CoordinatorService {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) local: ParticipantService,
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) register: Arc<Register>,
+    pub(crate) participant: ParticipantService,
 }
 
 enum Member {
@@ -35,7 +43,7 @@ enum Member {
     Peer(ParticipantClient<Channel>),
 }
 
-/// Calls a method of `Participant` on this node or on a peer. The error is a sentence about that node.
+/// Calls a method of `Participant` on this node or on a peer.
 macro_rules! call {
     ($member:expr, $method:ident($message:expr), $within:expr) => {
         answer($within, async {
@@ -47,40 +55,41 @@ macro_rules! call {
     };
 }
 
-async fn answer<T>(within: Duration, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, String> {
-    match tokio::time::timeout(within, call).await {
-        Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) if status.code() == Code::Unimplemented => {
-            Err("it runs an older release or is being resynced; upgrade it, or wait for the resync".to_owned())
-        }
-        Ok(Err(status)) if std::error::Error::source(&status).is_some() => {
-            Err(format!("it cannot be reached ({})", words::refusal(&status)))
-        }
-        Ok(Err(status)) => Err(words::refusal(&status)),
-        Err(_) => Err(format!("it did not answer within {} s", within.as_secs())),
+async fn answer<T>(limit: Duration, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, PeerError> {
+    within(limit, call).await.map(Response::into_inner)
+}
+
+fn explain(error: &PeerError) -> String {
+    match error {
+        PeerError::Unsupported => format!("{error}; upgrade it, or wait for the resync"),
+        PeerError::Unreachable(_) | PeerError::Timeout(_) => format!("it cannot be reached ({error})"),
+        PeerError::NotAMember | PeerError::Refused(_) => error.to_string(),
     }
 }
 
 impl CoordinatorService {
     /// The nodes that were not removed, in the order of the configuration.
     fn members(&self) -> Result<Vec<(String, Member)>, Status> {
-        let current = self.shared.live.now();
+        let current = self.local.live.now();
         let nodes = current.config.cluster.nodes.iter().filter(|node| !node.removed);
         let member = |node: &holdfast_config::Node| {
             if node.name == current.own().name {
-                return Ok((node.name.clone(), Member::Local(self.local.clone())));
+                return Ok((node.name.clone(), Member::Local(self.participant.clone())));
             }
-            let channel = peers::channel(&current, node).map_err(|error| Status::internal(format!("{error:#}")))?;
+            let channel = self
+                .peers
+                .client
+                .channel(&node.name)
+                .map_err(|why| why.forwarded_to(&node.name))?;
             Ok((node.name.clone(), Member::Peer(ParticipantClient::new(channel))))
         };
         nodes.map(member).collect()
     }
 
     async fn own_text(&self) -> Result<String, Status> {
-        let file = self.shared.config.file.clone();
+        let file = self.local.config.file.clone();
         let name = escape::path(&file);
-        let read = tokio::task::spawn_blocking(move || text::read(&file)).await;
-        let read = read.map_err(|panic| Status::internal(panic.to_string()))?;
+        let read = blocking(move || text::read(&file)).await?;
         read.map_err(|error| Status::failed_precondition(format!("cannot read {name}: {error}")))
     }
 }
@@ -92,18 +101,36 @@ struct Part {
 }
 
 impl Part {
-    fn is_ready(&self) -> bool {
-        let prepared = self.outcome.prepared.as_ref();
-        self.outcome.error.is_empty() && prepared.is_some_and(|prepared| prepared.refusal.is_empty())
+    fn vote(&self) -> Vote {
+        match &self.outcome.prepared {
+            None if !self.outcome.absent_because.is_empty() => Vote::Absent,
+            Some(prepared) if self.outcome.error.is_empty() && prepared.refusal.is_empty() => {
+                if prepared.follows_decisions {
+                    Vote::Accepts
+                } else {
+                    Vote::AcceptsAsOlderRelease
+                }
+            }
+            _ => Vote::Refuses,
+        }
     }
 
-    fn note<T>(&mut self, result: Result<T, String>) -> Option<T> {
-        result.map_err(|why| self.outcome.error = why).ok()
+    fn note<T>(&mut self, result: Result<T, PeerError>) -> Option<T> {
+        result.map_err(|why| self.outcome.error = explain(&why)).ok()
     }
 
-    async fn prepare(&mut self, request: &PrepareRequest) {
+    async fn prepare(&mut self, request: &PrepareRequest, peers: &Peers) {
+        let is_resyncing = peers
+            .heard(&self.outcome.node)
+            .is_some_and(|status| status.copy.is_some());
         let prepared = call!(&self.member, prepare(request.clone()), STEP_WITHIN).await;
-        self.outcome.prepared = self.note(prepared);
+        match prepared {
+            Err(why @ (PeerError::Unreachable(_) | PeerError::Timeout(_))) => {
+                self.outcome.absent_because = explain(&why)
+            }
+            Err(PeerError::Unsupported) if is_resyncing => self.outcome.absent_because = "it is being resynced".into(),
+            prepared => self.outcome.prepared = self.note(prepared),
+        }
     }
 
     async fn commit(&mut self, transaction: Transaction) {
@@ -119,12 +146,20 @@ impl Part {
     }
 
     async fn activate(&mut self, transaction: Transaction) {
+        if self.outcome.prepared.is_none() {
+            return;
+        }
         let activated = call!(&self.member, activate(transaction), RELOAD_WAIT_MAX + STEP_WITHIN).await;
         self.outcome.activated = self.note(activated);
     }
 }
 
-async fn apply(mut parts: Vec<Part>, request: PrepareRequest, dry_run: bool) -> ApplyAnswer {
+async fn apply(
+    service: CoordinatorService,
+    mut parts: Vec<Part>,
+    request: PrepareRequest,
+    dry_run: bool,
+) -> Result<ApplyAnswer, Status> {
     let transaction = Transaction {
         id: request.transaction,
     };
@@ -133,25 +168,44 @@ async fn apply(mut parts: Vec<Part>, request: PrepareRequest, dry_run: bool) -> 
         .iter_mut()
         .partition(|part| matches!(part.member, Member::Local(_)));
     for mut group in [local, peers] {
-        join_all(group.iter_mut().map(|part| part.prepare(&request))).await;
-        if !group.iter().all(|part| part.is_ready()) {
+        join_all(group.iter_mut().map(|part| part.prepare(&request, &service.peers))).await;
+        if !group.iter().all(|part| part.vote() == Vote::Accepts) {
             break;
         }
     }
-    let commits = !dry_run && parts.iter().all(Part::is_ready);
-    if commits {
-        join_all(parts.iter_mut().map(|part| part.commit(transaction))).await;
-    }
-    let committed = commits && parts.iter().all(Part::is_ready);
-    if committed {
+    let verdict = configuration::verdict(&Vec::from_iter(parts.iter().map(Part::vote)));
+    let commits = !dry_run && verdict == Verdict::CommitEach;
+    let outcome = match verdict {
+        Verdict::Abort => {
+            for part in &mut parts {
+                part.outcome.error += &std::mem::take(&mut part.outcome.absent_because);
+            }
+            Ok(false)
+        }
+        _ if dry_run => Ok(false),
+        Verdict::Decide => configuration::decide(
+            &*service.register,
+            &Decision {
+                id: transaction.id,
+                text: request.text,
+            },
+        )
+        .await
+        .map(|()| true),
+        Verdict::CommitEach => {
+            join_all(parts.iter_mut().map(|part| part.commit(transaction))).await;
+            Ok(parts.iter().all(|part| part.outcome.error.is_empty()))
+        }
+    };
+    if outcome == Ok(true) {
         join_all(parts.iter_mut().map(|part| part.activate(transaction))).await;
     } else {
         join_all(parts.iter_mut().map(|part| part.abort(transaction, commits))).await;
     }
-    ApplyAnswer {
-        committed,
+    Ok(ApplyAnswer {
+        committed: outcome.map_err(|error| Status::unavailable(error.to_string()))?,
         nodes: parts.into_iter().map(|part| part.outcome).collect(),
-    }
+    })
 }
 
 #[tonic::async_trait]
@@ -161,7 +215,7 @@ impl Coordinator for CoordinatorService {
             let described = call!(&member, describe(DiffRequest {}), STEP_WITHIN).await;
             described.unwrap_or_else(|error| NodeSettings {
                 node,
-                error,
+                error: explain(&error),
                 ..NodeSettings::default()
             })
         };
@@ -176,7 +230,7 @@ impl Coordinator for CoordinatorService {
             None => self.own_text().await?,
         };
         let request = PrepareRequest {
-            transaction: rand::rng().random(),
+            transaction: rand::random_range(1..=u64::MAX),
             text,
             force,
         };
@@ -189,9 +243,9 @@ impl Coordinator for CoordinatorService {
         };
         let parts = self.members()?.into_iter().map(part).collect();
         // A task of its own completes the transaction even if the operator presses Ctrl-C.
-        let answer = tokio::spawn(apply(parts, request, dry_run)).await;
+        let answer = tokio::spawn(apply(self.clone(), parts, request, dry_run)).await;
         answer
+            .map_err(|panic| Status::internal(panic.to_string()))?
             .map(Response::new)
-            .map_err(|panic| Status::internal(panic.to_string()))
     }
 }

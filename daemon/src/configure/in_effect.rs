@@ -1,28 +1,40 @@
 //! Compares a configuration with the settings that this node's daemon and agent use.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Arc;
+use std::sync::Mutex;
 
 use holdfast_config::monitoring::Monitoring;
 use holdfast_config::settings::{self, Settings};
 use holdfast_config::{Config, Unit, units_fingerprint};
 use holdfast_proto::configure::Change;
 
-use crate::shared::Shared;
+use crate::agent::AgentLink;
+use crate::local::LocalNode;
+use crate::sync::lock;
 
 /// The agent reports only a fingerprint of its units. This remembers the last list that matched it.
-#[derive(Default)]
 pub(super) struct InEffect {
+    local: Arc<LocalNode>,
+    agent: Arc<AgentLink>,
     units: Mutex<Vec<Unit>>,
 }
 
 impl InEffect {
+    pub(super) fn new(local: Arc<LocalNode>, agent: Arc<AgentLink>) -> Self {
+        Self {
+            local,
+            agent,
+            units: Mutex::default(),
+        }
+    }
+
     /// The configuration that is in use, and whether its units are known. `candidate` helps to recognize the units.
-    pub(super) fn config(&self, shared: &Shared, candidate: &Config) -> (Config, bool) {
-        let mut config = shared.live.now().config.clone();
-        let Some(reported) = shared.units_config() else {
+    pub(super) fn config(&self, candidate: &Config) -> (Config, bool) {
+        let mut config = self.local.live.now().config.clone();
+        let Some(reported) = self.agent.units_config() else {
             return (config, true);
         };
-        let mut remembered = self.units.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut remembered = lock(&self.units);
         let lists = [&candidate.units, &*remembered, &config.units];
         let matching = lists
             .into_iter()
@@ -38,8 +50,8 @@ impl InEffect {
 
     /// What would have to change for `wanted` to be in effect. The daemon follows `[web]` and `[alerts]` in the file,
     /// so they are never pending.
-    pub(super) fn pending(&self, shared: &Shared, wanted: &Config) -> Vec<Change> {
-        let (running, knows_units) = self.config(shared, wanted);
+    pub(super) fn pending(&self, wanted: &Config) -> Vec<Change> {
+        let (running, knows_units) = self.config(wanted);
         // It follows `[recordings]` and `[archive]` too.
         let running = Config {
             recordings: wanted.recordings.clone(),
@@ -57,13 +69,14 @@ impl InEffect {
             });
         }
         // A daemon that started without a VIP and units does not wait for an agent. An older agent cannot reload.
-        let has_old_agent = shared
-            .agent_state()
+        let has_old_agent = self
+            .agent
+            .state()
             .agent
             .as_ref()
             .is_some_and(|agent| agent.units_config.is_none());
-        let reloads_units = shared.needs_agent() && !has_old_agent;
-        let own = format!("cluster.nodes.{}.", shared.node().name);
+        let reloads_units = self.local.needs_agent() && !has_old_agent;
+        let own = format!("cluster.nodes.{}.", self.local.node().name);
         for change in &mut pending {
             change.needs_restart = match settings::section(&change.key) {
                 "unit" => !reloads_units,

@@ -1,6 +1,8 @@
 //! One node's part in a change of the configuration.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+mod install;
+
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use holdfast_config::edit::{self, Replacement};
@@ -12,8 +14,13 @@ use holdfast_storage::error::chain;
 use tonic::{Request, Response, Status};
 
 use super::in_effect::{InEffect, changes};
+use crate::agent::AgentLink;
+use crate::local::LocalNode;
+use crate::orders::Register;
 use crate::peers::admit;
-use crate::shared::Shared;
+use crate::recordings::Sessions;
+use crate::sync::blocking;
+use crate::sync::lock;
 use crate::{escape, preflight};
 
 /// A transaction whose coordinator has gone ends after this time.
@@ -26,22 +33,37 @@ const POLL_EVERY: Duration = Duration::from_millis(50);
 
 #[derive(Clone)]
 pub(crate) struct ParticipantService {
-    shared: Arc<Shared>,
+    local: Arc<LocalNode>,
+    agent: Arc<AgentLink>,
+    register: Arc<Register>,
+    recordings: Arc<Sessions>,
+    installs: Arc<install::State>,
     in_effect: Arc<InEffect>,
     open: Arc<Mutex<Option<Open>>>,
 }
 
 struct Open {
     id: u64,
+    /// The coordinator has sent `Commit`, as it does when a node runs an older release.
+    is_committed: bool,
     /// `None` if the file stays as it is.
     replacement: Option<Replacement>,
 }
 
 impl ParticipantService {
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(
+        local: Arc<LocalNode>,
+        agent: Arc<AgentLink>,
+        register: Arc<Register>,
+        recordings: Arc<Sessions>,
+    ) -> Self {
         Self {
-            shared,
-            in_effect: Arc::default(),
+            in_effect: Arc::new(InEffect::new(local.clone(), agent.clone())),
+            local,
+            agent,
+            register,
+            recordings,
+            installs: Arc::default(),
             open: Arc::default(),
         }
     }
@@ -52,33 +74,31 @@ impl ParticipantService {
         step: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static,
     ) -> Result<Response<T>, Status> {
         let this = self.clone();
-        let done = tokio::task::spawn_blocking(move || step(&this)).await;
-        done.map_err(|panic| Status::internal(panic.to_string()))?
-            .map(Response::new)
+        blocking(move || step(&this)).await?.map(Response::new)
     }
 
     fn open(&self) -> MutexGuard<'_, Option<Open>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.open)
     }
 
     fn file_error(&self, attempt: &str, error: &std::io::Error) -> Status {
-        let file = escape::path(&self.shared.config.file);
+        let file = escape::path(&self.local.config.file);
         Status::failed_precondition(format!("cannot {attempt} {file}: {error}"))
     }
 
     fn line(&self, finding: &Finding) -> String {
-        format!("{}:{finding}", escape::path(&self.shared.config.file))
+        format!("{}:{finding}", escape::path(&self.local.config.file))
     }
 
     fn describe_now(&self) -> NodeSettings {
         let mut described = NodeSettings {
-            node: self.shared.node().name.clone(),
+            node: self.local.node().name.clone(),
             ..NodeSettings::default()
         };
-        match holdfast_config::load_with_monitoring(&self.shared.config.file) {
+        match holdfast_config::load_with_monitoring(&self.local.config.file) {
             Ok((config, monitoring)) => {
                 described.file = settings::of(&config, &monitoring).into_iter().collect();
-                described.pending = self.in_effect.pending(&self.shared, &config);
+                described.pending = self.in_effect.pending(&config);
             }
             Err(error) => (described.error, described.invalid) = (chain(&error), true),
         }
@@ -92,13 +112,13 @@ impl ParticipantService {
                 "another `holdfast config apply` is in progress; try again in a minute",
             ));
         }
-        let file = &self.shared.config.file;
+        let file = &self.local.config.file;
         let original = text::read_bytes(file).map_err(|error| self.file_error("read", &error))?;
         let present = text::decode(&original);
         let source = Review::of_text(file, &request.text);
         let is_for_this_node = source
             .draft()
-            .is_none_or(|source| source.this == self.shared.config.this);
+            .is_none_or(|source| source.this == self.local.config.this);
         let text = match is_for_this_node || !source.is_valid("node") {
             true => request.text.clone(),
             false => edit::with_shared(file, &present, &request.text)
@@ -111,24 +131,32 @@ impl ParticipantService {
             let before = Review::of_text(file, &present);
             if let Some(draft) = before.draft() {
                 // This lets `in_effect` recognize the agent's units before the file that has them is replaced.
-                self.in_effect.config(&self.shared, draft);
+                self.in_effect.config(draft);
                 let after = settings::of(config, review.monitoring());
                 prepared.edits = changes(&settings::of(draft, before.monitoring()), &after);
             }
-            prepared.changes = self.in_effect.pending(&self.shared, config);
+            prepared.changes = self.in_effect.pending(config);
             if let Some(archive) = config
                 .recordings
                 .archive
                 .as_ref()
                 .filter(|_| prepared.refusal.is_empty())
             {
-                crate::recordings::preview(&self.shared.recordings, archive, request.force, &mut prepared);
+                crate::recordings::preview(&self.recordings, archive, request.force, &mut prepared);
             }
         }
         if prepared.refusal.is_empty() {
+            if text != present {
+                // A decision is never rolled back, so an immutable file must be noticed now.
+                std::fs::OpenOptions::new()
+                    .write(true)
+                    .open(file)
+                    .map_err(|error| self.file_error("replace", &error))?;
+            }
             let replacement = (text != present).then(|| Replacement::prepare(file, original, &text));
             *open = Some(Open {
                 id: request.transaction,
+                is_committed: false,
                 replacement: replacement
                     .transpose()
                     .map_err(|error| self.file_error("write a copy of", &error))?,
@@ -142,12 +170,11 @@ impl ParticipantService {
         let mut findings = review.findings();
         let refusal = match review.config() {
             None => "the new configuration has errors",
-            Some(config) if !crate::live::is_same_member(config, &self.shared.config) => {
+            Some(config) if !crate::live::is_same_member(config, &self.local.config) => {
                 "the cluster's id, the nodes' names and their order, and this node's name cannot be changed"
             }
             Some(config) => {
-                let mut running =
-                    Review::of_text(&config.file, &render(&self.in_effect.config(&self.shared, config).0));
+                let mut running = Review::of_text(&config.file, &render(&self.in_effect.config(config).0));
                 preflight::check(&mut running);
                 let known = running.findings();
                 findings.retain(|found| !known.iter().any(|known| known.message == found.message));
@@ -161,6 +188,7 @@ impl ParticipantService {
         Prepared {
             findings: findings.iter().map(|finding| self.line(finding)).collect(),
             refusal: refusal.to_owned(),
+            follows_decisions: true,
             ..Prepared::default()
         }
     }
@@ -179,12 +207,12 @@ impl ParticipantService {
 
     /// Asks vip-agent to reload its units, and waits until it has.
     async fn reload(&self) -> Result<(), String> {
-        let shared = &self.shared;
-        let within = (shared.units_stop_timeout() + RELOAD_WITHIN).min(RELOAD_WAIT_MAX);
-        let (revision, until_ms) = (shared.request_reload(), boottime_ms() + within.as_millis() as u64);
+        let within = (self.agent.units_stop_timeout() + RELOAD_WITHIN).min(RELOAD_WAIT_MAX);
+        let (revision, until_ms) = (self.agent.request_reload(), boottime_ms() + within.as_millis() as u64);
         loop {
-            let agent = shared
-                .agent_state()
+            let agent = self
+                .agent
+                .state()
                 .agent
                 .as_ref()
                 .map(|agent| agent.units_config.clone());
@@ -206,12 +234,12 @@ impl ParticipantService {
 #[tonic::async_trait]
 impl Participant for ParticipantService {
     async fn describe(&self, request: Request<DiffRequest>) -> Result<Response<NodeSettings>, Status> {
-        admit(&self.shared.live, &request)?;
+        admit(&self.local.live, &request)?;
         self.blocking(|this| Ok(this.describe_now())).await
     }
 
     async fn prepare(&self, request: Request<PrepareRequest>) -> Result<Response<Prepared>, Status> {
-        admit(&self.shared.live, &request)?;
+        admit(&self.local.live, &request)?;
         self.blocking(move |this| {
             let prepared = this.prepare_now(request.get_ref())?;
             let (this, id) = (this.clone(), request.get_ref().transaction);
@@ -230,7 +258,7 @@ impl Participant for ParticipantService {
     }
 
     async fn commit(&self, request: Request<Transaction>) -> Result<Response<Done>, Status> {
-        admit(&self.shared.live, &request)?;
+        admit(&self.local.live, &request)?;
         self.blocking(move |this| {
             let mut open = this.open();
             let open = open.as_mut().filter(|open| open.id == request.get_ref().id);
@@ -241,13 +269,14 @@ impl Participant for ParticipantService {
                     .map_err(|error| this.file_error("replace", &error))?;
                 tracing::info!("`holdfast config apply` replaced the configuration file");
             }
+            open.is_committed = true;
             Ok(Done {})
         })
         .await
     }
 
     async fn abort(&self, request: Request<Transaction>) -> Result<Response<Done>, Status> {
-        admit(&self.shared.live, &request)?;
+        admit(&self.local.live, &request)?;
         self.blocking(move |this| {
             let open = this.take(request.get_ref().id);
             let open = open.ok_or_else(|| Status::not_found("the change has expired, or the daemon was restarted"))?;
@@ -260,18 +289,28 @@ impl Participant for ParticipantService {
     }
 
     async fn activate(&self, request: Request<Transaction>) -> Result<Response<Activated>, Status> {
-        admit(&self.shared.live, &request)?;
+        admit(&self.local.live, &request)?;
         let id = request.get_ref().id;
-        let backup = self.blocking(move |this| this.finish(id)).await;
+        let is_committed = self
+            .open()
+            .as_ref()
+            .is_some_and(|open| open.id == id && open.is_committed);
+        let backup = match is_committed {
+            true => self
+                .blocking(move |this| this.finish(id))
+                .await
+                .map(Response::into_inner),
+            false => Ok(self.install_now(id).await?),
+        };
         let reloaded = self.reload().await;
         let described = self.blocking(|this| {
-            this.shared.live.look();
+            this.local.live.look();
             Ok(this.describe_now())
         });
         let described = described.await?.into_inner();
         let waits_for_agent = described.pending.iter().any(|change| !change.needs_restart);
         Ok(Response::new(Activated {
-            backup: backup?.into_inner(),
+            backup: backup?,
             problem: reloaded.err().filter(|_| waits_for_agent).unwrap_or(described.error),
             pending: described.pending,
         }))

@@ -24,10 +24,7 @@ impl LastHeard {
     }
 
     pub fn write(&self, store: &Path) -> io::Result<()> {
-        let new = store.join("last-heard.json.new");
-        std::fs::write(&new, serde_json::to_vec_pretty(self)?)?;
-        std::fs::File::open(&new)?.sync_all()?;
-        std::fs::rename(new, path(store))
+        holdfast_config::atomic_file::write(&path(store), &serde_json::to_vec_pretty(self)?, 0o644)
     }
 
     /// Somebody leads again.

@@ -2,7 +2,7 @@
 
 mod file;
 
-use super::shared::Shared;
+use crate::local::LocalNode;
 pub use file::LastHeard;
 use holdfast_replicator::clock::unix_ms;
 use std::sync::Arc;
@@ -10,17 +10,17 @@ use std::time::Duration;
 
 const EVERY: Duration = Duration::from_secs(1);
 
-pub(crate) async fn follow(shared: Arc<Shared>) {
+pub(crate) async fn follow(local: Arc<LocalNode>) {
     let mut heard = None;
     // From an earlier life, perhaps.
     let mut is_noted = true;
     loop {
         tokio::time::sleep(EVERY).await;
-        let view = shared.view();
+        let view = local.view();
         let note = match view.leader {
             Some(leader) => {
                 heard = Some(LastHeard {
-                    leader: shared.name_of(leader),
+                    leader: local.name_of(leader),
                     unix_ms: unix_ms(),
                     lacked: view.lag.bytes,
                 });
@@ -35,7 +35,7 @@ pub(crate) async fn follow(shared: Arc<Shared>) {
             },
         };
         is_noted = note.is_some();
-        let store = shared.config.store.path.clone();
+        let store = local.config.store.path.clone();
         // The disk may be what fails.
         let written = tokio::task::spawn_blocking(move || match note {
             Some(note) => note.write(&store),

@@ -14,4 +14,4 @@ pub(crate) use record::forget as forget_scrub;
 pub(crate) use repairer::Repairer;
 pub(crate) use scrub::{Scrubber, follow as follow_scrub};
 pub(crate) use service::RepairService;
-pub(crate) use tasks::follow;
+pub(crate) use tasks::{compare_now, follow, watch_digests};

@@ -103,11 +103,8 @@ impl Record {
         }
     }
 
-    /// Whole or not at all; not synced, for to lose it costs a part of one reading.
     pub(super) fn write(&self, store: &Path) -> io::Result<()> {
-        let (path, new) = (path(store), store.join("scrub.json.new"));
-        std::fs::write(&new, serde_json::to_vec_pretty(self)?)?;
-        std::fs::rename(new, path)
+        holdfast_config::atomic_file::write(&path(store), &serde_json::to_vec_pretty(self)?, 0o644)
     }
 }
 

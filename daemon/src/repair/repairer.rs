@@ -1,10 +1,13 @@
 //! Connects check and repair to this node's replica, its clock and its peers.
 
 use super::wire;
+use crate::integrity::Integrity;
+use crate::local::LocalNode;
+use crate::peers::PeerError;
 use crate::peers::Peers;
-use crate::shared::Shared;
 use crate::{background, words};
 use bytes::Bytes;
+use holdfast_monitoring::Monitor;
 use holdfast_proto::repair::repair_client::RepairClient;
 use holdfast_proto::repair::{BlockNumber, BlockRequest, ExamineRequest, ValueRequest};
 use holdfast_replicator::NodeId;
@@ -36,33 +39,36 @@ const INSPECT_WITHIN: Duration = Duration::from_secs(30);
 pub(super) const READER_WAITS: Duration = Duration::from_secs(4);
 
 pub(crate) struct Repairer {
-    shared: Arc<Shared>,
-    peers: Arc<Peers>,
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) integrity: Arc<Integrity>,
+    pub(crate) scrubber: Arc<super::Scrubber>,
+    monitor: Arc<Monitor>,
     /// Two tasks that find the same digest wrong must not both correct it.
     verifying: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Repairer {
-    pub(crate) fn new(shared: Arc<Shared>, peers: Arc<Peers>) -> Self {
+    pub(crate) fn new(
+        local: Arc<LocalNode>,
+        peers: Arc<Peers>,
+        integrity: Arc<Integrity>,
+        monitor: Arc<Monitor>,
+    ) -> Self {
         Self {
-            shared,
+            local,
             peers,
+            integrity,
+            scrubber: Arc::default(),
+            monitor,
             verifying: Arc::default(),
         }
-    }
-
-    pub(crate) fn shared(&self) -> &Arc<Shared> {
-        &self.shared
-    }
-
-    pub(crate) async fn refresh_peers(&self) {
-        self.peers.refresh(&self.shared).await;
     }
 
     /// Repairs those of the blocks that are corrupt, and records the result for status.
     pub(super) async fn repair(&self, blocks: &[BlockId]) -> Repaired {
         let repaired = integrity::repair(self, blocks).await;
-        self.shared.damage().note(blocks, &repaired, unix_ms());
+        self.integrity.damage().note(blocks, &repaired, unix_ms());
         repaired
     }
 
@@ -70,7 +76,7 @@ impl Repairer {
     pub(crate) async fn repair_for_reader(&self, blocks: &[BlockId]) -> bool {
         let repaired = timeout(READER_WAITS, self.repair(blocks)).await;
         if repaired.is_err() {
-            self.shared.damage().defer(blocks);
+            self.integrity.damage().defer(blocks);
         }
         repaired.is_ok_and(|repaired| repaired.is_complete())
     }
@@ -78,11 +84,12 @@ impl Repairer {
     /// Returns whether the stored metadata matches the digest. If it does not, the digest is corrected, so that the
     /// next comparison with the peers shows the difference. `rest` is called between batches of keys.
     pub(super) async fn verify_at_pace(&self, mut rest: impl FnMut() + Send + 'static) -> Result<bool, StoreError> {
-        let (handle, turn) = (self.shared.handle.clone(), self.verifying.clone());
+        let (handle, turn) = (self.local.handle.clone(), self.verifying.clone());
         let verify = async move {
             let _one_at_a_time = turn.lock().await;
             let store = handle.store().clone();
-            let verified = background::run("hf-verify", move || digest::verify_at_pace(&store.meta, &mut rest)).await;
+            let verified =
+                background::run("hf-side-verify", move || digest::verify_at_pace(&store.meta, &mut rest)).await;
             let Some(mismatch) = verified.ok_or_else(no_thread)?? else {
                 return Ok(true);
             };
@@ -99,8 +106,11 @@ impl Repairer {
     }
 
     fn client(&self, peer: NodeId) -> Result<RepairClient<Channel>, IntegrityError> {
-        let client = self.peers.repair_client(&self.name(peer));
-        client.ok_or(IntegrityError::NotAMember)
+        self.peers
+            .client
+            .channel(&self.name(peer))
+            .map(RepairClient::new)
+            .map_err(integrity_error)
     }
 }
 
@@ -108,32 +118,41 @@ async fn answer<T>(
     within: Duration,
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T, IntegrityError> {
-    let answer = timeout(within, call).await.map_err(|_| IntegrityError::NoAnswer)?;
-    let answer = answer.map_err(|status| IntegrityError::Reported(words::refusal(&status)))?;
-    Ok(answer.into_inner())
+    crate::peers::within(within, call)
+        .await
+        .map(tonic::Response::into_inner)
+        .map_err(integrity_error)
+}
+
+fn integrity_error(error: PeerError) -> IntegrityError {
+    match error {
+        PeerError::NotAMember => IntegrityError::NotAMember,
+        PeerError::Timeout(_) => IntegrityError::NoAnswer,
+        other => IntegrityError::Reported(other.to_string()),
+    }
 }
 
 impl Environment for Repairer {
     type Answers = mpsc::UnboundedReceiver<(NodeId, Part)>;
 
     fn id(&self) -> NodeId {
-        self.shared.id()
+        self.local.id()
     }
 
     fn members(&self) -> Vec<NodeId> {
-        self.shared.live.now().member_ids()
+        self.local.live.now().member_ids()
     }
 
     fn name(&self, node: NodeId) -> String {
-        self.shared.name_of(node.0)
+        self.local.name_of(node.0)
     }
 
     fn view(&self) -> Arc<View> {
-        self.shared.view()
+        self.local.view()
     }
 
     fn distrust(&self) -> Distrust {
-        self.shared.integrity.trust().distrust()
+        self.integrity.trust().distrust()
     }
 
     fn now_ms(&self) -> u64 {
@@ -145,7 +164,7 @@ impl Environment for Repairer {
     }
 
     async fn ask(&self, part: CheckPart) -> Result<(LogIndex, Self::Answers), IntegrityError> {
-        let asked = self.shared.handle.begin_check(part).await;
+        let asked = self.local.handle.begin_check(part).await;
         asked.map_err(|error| IntegrityError::Reported(error.to_string()))
     }
 
@@ -158,16 +177,16 @@ impl Environment for Repairer {
     }
 
     async fn inspect(&self, blocks: Vec<BlockId>) -> Result<Vec<State>, IntegrityError> {
-        let states = timeout(INSPECT_WITHIN, self.shared.handle.look(blocks)).await;
+        let states = timeout(INSPECT_WITHIN, self.local.handle.look(blocks)).await;
         states
             .map_err(|_| IntegrityError::Stalled)?
             .ok_or(IntegrityError::Halted)
     }
 
     async fn write(&self, write: Write) -> Option<Vec<Mended>> {
-        let outcomes = self.shared.handle.write_repair(write).await?;
+        let outcomes = self.local.handle.write_repair(write).await?;
         let done = outcomes.iter().filter(|outcome| **outcome == Mended::Done);
-        self.shared.monitor.repaired(done.count() as u64);
+        self.monitor.repaired(done.count() as u64);
         Some(outcomes)
     }
 
@@ -179,7 +198,7 @@ impl Environment for Repairer {
     }
 
     fn disk_failed(&self, error: &StoreError) {
-        self.shared.handle.read_failed(error);
+        self.local.handle.read_failed(error);
     }
 
     async fn fetch_block(&self, peer: NodeId, (ino, number): BlockId, sum: Sum) -> Option<Bytes> {

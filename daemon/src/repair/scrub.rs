@@ -1,10 +1,10 @@
 //! Reads everything that this node has stored, from time to time and paced, or at once if an operator asks.
 
-use super::super::background;
 use super::Repairer;
 use super::record::Record;
 use super::repairer::no_thread;
-use crate::shared::Shared;
+use crate::background;
+use crate::sync::lock;
 use bytes::Bytes;
 use holdfast_proto::control::{Scrub, ScrubEvent, ScrubResult};
 use holdfast_replicator::clock::{boottime_ms, unix_ms};
@@ -14,7 +14,7 @@ use holdfast_storage::meta::Meta as _;
 use holdfast_storage::meta::digest;
 use holdfast_storage::store::identity::hex;
 use holdfast_storage::types::{BLOCK, Ino};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tonic::Status;
@@ -108,7 +108,7 @@ impl State {
 
 impl Scrubber {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     pub(in super::super) fn message(&self) -> Scrub {
@@ -134,7 +134,7 @@ impl Scrubber {
             let event = match tokio::time::timeout(TELL_EVERY, &mut told).await {
                 Ok(outcome) => Ok(ScrubEvent {
                     scrub: Some(outcome.expect("who waits is told")),
-                    damaged: still_corrupt(repairer.shared()),
+                    damaged: still_corrupt(repairer),
                     done: true,
                 }),
                 Err(_) => self.state().progress(),
@@ -148,10 +148,10 @@ impl Scrubber {
 }
 
 /// One sentence for each block that is still corrupt.
-fn still_corrupt(shared: &Shared) -> Vec<String> {
-    let left = shared.damage().left.clone();
+fn still_corrupt(repairer: &Repairer) -> Vec<String> {
+    let left = repairer.integrity.damage().left.clone();
     let sentences = left.into_iter().take(CORRUPT_NAMED).map(|((ino, number), why)| {
-        let path = crate::paths::path(shared.handle.store(), ino);
+        let path = crate::paths::path(repairer.local.handle.store(), ino);
         let path = path.map_or_else(|_| String::new(), |path| format!(" (/{path})"));
         format!("inode {ino}{path}, block at {}: {why}", number * BLOCK)
     });
@@ -159,9 +159,9 @@ fn still_corrupt(shared: &Shared) -> Vec<String> {
 }
 
 pub(in super::super) async fn follow(repairer: Arc<Repairer>) {
-    let scrubber = &repairer.shared().scrubber;
-    let store = repairer.shared().config.store.path.clone();
-    let every_ms = repairer.shared().config.scrub.every.as_millis() as u64;
+    let scrubber = &repairer.scrubber;
+    let store = repairer.local.config.store.path.clone();
+    let every_ms = repairer.local.config.scrub.every.as_millis() as u64;
     let record = Record::read(&store);
     {
         let mut state = scrubber.state();
@@ -180,7 +180,7 @@ pub(in super::super) async fn follow(repairer: Arc<Repairer>) {
         match through(&repairer).await {
             Ok(()) => scrubber.state().trouble = None,
             Err(error) => {
-                repairer.shared().handle.read_failed(&error);
+                repairer.local.handle.read_failed(&error);
                 let why = format!("reading the store failed: {}", chain(&error));
                 if scrubber.state().trouble.replace(why.clone()).is_none() {
                     tracing::error!(why, "the scrub stopped");
@@ -199,8 +199,8 @@ pub(in super::super) async fn follow(repairer: Arc<Repairer>) {
 
 /// On a thread that may block: the disk may be ill.
 async fn save(repairer: &Repairer) {
-    let record = repairer.shared().scrubber.state().record.clone();
-    let store = repairer.shared().config.store.path.clone();
+    let record = repairer.scrubber.state().record.clone();
+    let store = repairer.local.config.store.path.clone();
     if let Ok(Err(error)) = tokio::task::spawn_blocking(move || record.write(&store)).await {
         tracing::warn!(%error, "could not save the scrub's progress; it starts over after a restart");
     }
@@ -208,20 +208,20 @@ async fn save(repairer: &Repairer) {
 
 /// From where it was to the end, or until a new one is asked for.
 async fn through(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
-    let scrubber = &repairer.shared().scrubber;
-    let store = repairer.shared().handle.store().clone();
-    let rate = repairer.shared().config.scrub.rate;
+    let scrubber = &repairer.scrubber;
+    let store = repairer.local.handle.store().clone();
+    let rate = repairer.local.config.scrub.rate;
     let mut saved_ms = boottime_ms();
     scrubber.state().keys_total = store.meta.count()?;
     let is_to_verify = scrubber.state().record.is_to_verify();
     let mut unverified = None;
     if is_to_verify {
-        let shared = repairer.shared().clone();
+        let asked = scrubber.clone();
         let mut since = boottime_ms();
         // Gone with this future, when the daemon ends: then there is no rest any more.
         let (_here, gone) = std::sync::mpsc::channel::<()>();
         let pause = move || {
-            if !shared.scrubber.state().is_asked() {
+            if !asked.state().is_asked() {
                 let took_ms = boottime_ms().saturating_sub(since);
                 let _ = gone.recv_timeout(rest(0, digest::KEYS_AT_ONCE, rate, took_ms));
             }
@@ -237,7 +237,7 @@ async fn through(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
             }
             // The blocks are looked at all the same.
             Err(error @ StoreError::Meta { .. }) => {
-                repairer.shared().handle.read_failed(&error);
+                repairer.local.handle.read_failed(&error);
                 unverified = Some(error);
             }
             Err(error) => return Err(error),
@@ -255,7 +255,7 @@ async fn through(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
         let from = bytes_of(&from).unwrap_or_default();
         let since = boottime_ms();
         let reading = store.clone();
-        let read = background::run("hf-scrub", move || scrub::step(&reading, &from));
+        let read = background::run("hf-side-scrub", move || scrub::step(&reading, &from));
         let step = read.await.ok_or_else(no_thread)?;
         let Step {
             next,

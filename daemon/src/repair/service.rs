@@ -2,6 +2,7 @@
 
 use super::{Repairer, wire};
 use crate::peers::asking;
+use crate::sync::blocking;
 use bytes::Bytes;
 use holdfast_proto::repair::repair_server::Repair;
 use holdfast_proto::repair::{
@@ -23,9 +24,8 @@ impl RepairService {
         &self,
         read: impl FnOnce(&RealStore) -> Result<Option<Bytes>, StoreError> + Send + 'static,
     ) -> Result<Option<Bytes>, Status> {
-        let store = self.0.shared().handle.store().clone();
-        let read = tokio::task::spawn_blocking(move || read(&store)).await;
-        let read = read.map_err(|panic| Status::internal(panic.to_string()))?;
+        let store = self.0.local.handle.store().clone();
+        let read = blocking(move || read(&store)).await?;
         read.map_err(|error| Status::data_loss(format!("it cannot read its store: {}", chain(&error))))
     }
 }
@@ -33,7 +33,7 @@ impl RepairService {
 #[tonic::async_trait]
 impl Repair for RepairService {
     async fn block(&self, request: Request<BlockRequest>) -> Result<Response<BlockAnswer>, Status> {
-        asking(self.0.shared(), &request, None)?;
+        asking(&self.0.local, &request, None)?;
         let BlockRequest { ino, number, sum } = request.into_inner();
         let ((ino, number), sum) = (wire::block(ino, number)?, wire::sum(&sum)?);
         let found = self.read(move |store| repair::block(store, ino, number, sum)).await?;
@@ -44,7 +44,7 @@ impl Repair for RepairService {
     }
 
     async fn value(&self, request: Request<ValueRequest>) -> Result<Response<ValueAnswer>, Status> {
-        asking(self.0.shared(), &request, None)?;
+        asking(&self.0.local, &request, None)?;
         let ValueRequest { key, hash } = request.into_inner();
         let hash = wire::sum(&hash)?;
         let found = self.read(move |store| repair::value(store, &key, hash)).await?;
@@ -55,8 +55,8 @@ impl Repair for RepairService {
     }
 
     async fn examine(&self, request: Request<ExamineRequest>) -> Result<Response<ExamineAnswer>, Status> {
-        asking(self.0.shared(), &request, None)?;
-        if !self.0.shared().is_active() {
+        asking(&self.0.local, &request, None)?;
+        if !self.0.local.is_active() {
             return Err(Status::failed_precondition("it is not the active node"));
         }
         let ExamineRequest { blocks, differing } = request.into_inner();
@@ -69,11 +69,11 @@ impl Repair for RepairService {
     }
 
     async fn mend(&self, request: Request<MendRequest>) -> Result<Response<MendAnswer>, Status> {
-        let shared = self.0.shared();
-        if shared.view().leader != Some(asking(shared, &request, None)?) {
+        let local = &self.0.local;
+        if local.view().leader != Some(asking(local, &request, None)?) {
             return Err(Status::permission_denied("only the leader may order a repair"));
         }
-        let order = wire::decode(request.get_ref(), |name| shared.id_of(name))?;
+        let order = wire::decode(request.get_ref(), |name| local.id_of(name))?;
         let left = carry_out(&*self.0, order).await;
         let left = left.map_err(|error| Status::failed_precondition(error.to_string()))?;
         let left = left.iter().map(ToString::to_string).collect();

@@ -2,9 +2,14 @@
 
 use super::Repairer;
 use super::repairer::READER_WAITS;
+use crate::sync::lock;
+use holdfast_replicator::integrity::compare_digests;
 use holdfast_replicator::integrity::{Damage, Environment as _, watch_unverified};
+use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_storage::types::BLOCK;
+use holdfast_storage::types::LogIndex;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::Semaphore;
 
 /// The most reads whose blocks are repaired at the same time, and the most that wait for a repair.
@@ -12,12 +17,12 @@ const READS_REPAIRED: usize = 8;
 const READS_WAITING: usize = 256;
 
 pub(crate) async fn follow(repairer: Arc<Repairer>) {
-    let unverified = watch_unverified(&*repairer, &repairer.shared().handle.store().unverified);
+    let unverified = watch_unverified(&*repairer, &repairer.local.handle.store().unverified);
     tokio::join!(reads(&repairer), rounds(&repairer), unverified);
 }
 
 async fn reads(repairer: &Arc<Repairer>) {
-    let mut reads = repairer.shared().handle.mend_reads();
+    let mut reads = repairer.local.handle.mend_reads();
     let turns = Arc::new(Semaphore::new(READS_REPAIRED));
     let waiting = Arc::new(Semaphore::new(READS_WAITING));
     while let Some(read) = reads.recv().await {
@@ -37,7 +42,7 @@ async fn reads(repairer: &Arc<Repairer>) {
             };
             if tokio::time::timeout(READER_WAITS, repair).await.is_err() {
                 // This read fails, and a later repair serves the next one.
-                repairer.shared().damage().defer(&blocks);
+                repairer.integrity.damage().defer(&blocks);
             }
             let _ = tokio::task::spawn_blocking(read.then).await;
             drop(place);
@@ -46,11 +51,49 @@ async fn reads(repairer: &Arc<Repairer>) {
 }
 
 async fn rounds(repairer: &Repairer) {
-    let shared = repairer.shared();
+    let local = &repairer.local;
     loop {
         repairer.pause(Damage::ROUND_MS).await;
-        let blocks = shared.damage().begin_round(shared.handle.store().take_rotten());
+        let blocks = repairer
+            .integrity
+            .damage()
+            .begin_round(local.handle.store().take_rotten());
         let repaired = repairer.repair(&blocks).await;
-        shared.damage().end_round(&repaired);
+        repairer.integrity.damage().end_round(&repaired);
+    }
+}
+
+/// Compares the digests of the replicas every few seconds while this node is active.
+pub(crate) async fn watch_digests(repairer: Arc<Repairer>) {
+    let local = &repairer.local;
+    loop {
+        let pause_ms = lock(&repairer.integrity.digests).pause_ms();
+        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+        let view = local.view();
+        if lock(&repairer.integrity.digests).is_due(view.role, LogIndex(view.committed)) {
+            compare_now(&repairer).await;
+        }
+    }
+}
+
+/// Compares the digests once. Without answers, what was known stays.
+pub(crate) async fn compare_now(repairer: &Repairer) {
+    let Ok(comparison) = compare_digests(repairer).await else {
+        return;
+    };
+    let local = &repairer.local;
+    let mut digests = lock(&repairer.integrity.digests);
+    let did_differ = digests.divergence().is_some();
+    repairer
+        .integrity
+        .update_trust(|trust| digests.observe(&comparison, trust, unix_ms()));
+    match digests.divergence() {
+        None if did_differ => tracing::info!("the replicas are equal again"),
+        Some(found) if !did_differ => tracing::error!(
+            groups = ?local.group_names(&found.groups),
+            divergent = found.divergent.map(|node| local.name_of(node.0)),
+            "the replicas differ; `holdfast check` shows where"
+        ),
+        _ => {}
     }
 }

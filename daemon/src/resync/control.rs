@@ -1,14 +1,14 @@
 //! What a node answers during its resync: the progress. It gets the rest of the status from a peer.
 
-use super::super::alike;
-use super::super::live::Live;
-use super::super::peers::Peers;
-use super::super::status::{resident_bytes, why};
-use super::progress::Shown;
+use crate::describe::{cluster_status, resident_bytes};
+use crate::live::Live;
+use crate::peers::Client;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use holdfast_config::summary;
 use holdfast_config::{Config, Node};
 use holdfast_proto::control::agent_server::Agent;
+use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::control_server::Control;
 use holdfast_proto::control::places_server::Places;
 use holdfast_proto::control::{
@@ -19,6 +19,7 @@ use holdfast_proto::control::{
 use holdfast_replicator::NodeId;
 use holdfast_replicator::clock::unix_ms;
 use holdfast_replicator::exchange::status_during_resync;
+use holdfast_replicator::runtime::resync_progress::Shown;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_stream::wrappers::ReceiverStream;
@@ -31,7 +32,7 @@ const PEER_WITHIN: Duration = Duration::from_secs(2);
 pub(super) struct ReceiverControl {
     pub(super) config: Arc<Config>,
     pub(super) live: Arc<Live>,
-    pub(super) peers: Arc<Peers>,
+    pub(super) peers: Arc<Client>,
     pub(super) progress: Arc<Shown>,
     pub(super) started_ms: u64,
 }
@@ -49,20 +50,18 @@ impl ReceiverControl {
             version: env!("CARGO_PKG_VERSION").into(),
             resident_bytes: resident_bytes(),
             unix_ms: unix_ms(),
-            settings: alike::settings(&self.config),
+            settings: summary::settings(&self.config),
             ..status_during_resync(id, self.live.now().members(), progress.message())
         }
     }
 
     async fn as_a_peer_knows_it(&self) -> Option<ClusterStatus> {
-        let asked = self.peers.clients().into_iter().map(|mut peer| {
-            let answer = async move { peer.get_cluster_status(ClusterStatusRequest {}).await };
-            tokio::time::timeout(PEER_WITHIN, answer)
-        });
-        let mut asked: FuturesUnordered<_> = asked.collect();
+        let request = |to| async { ControlClient::new(to).get_cluster_status(ClusterStatusRequest {}).await };
+        let ask = |name: String| async move { self.peers.call(&name, PEER_WITHIN, request).await };
+        let mut asked = FuturesUnordered::from_iter(self.peers.names().into_iter().map(ask));
         while let Some(answer) = asked.next().await {
-            if let Ok(Ok(answer)) = answer {
-                return Some(answer.into_inner());
+            if answer.is_ok() {
+                return answer.ok();
             }
         }
         None
@@ -81,20 +80,10 @@ impl ReceiverControl {
             removed: node.removed,
             ..PeerView::default()
         };
-        let nodes: Vec<PeerView> = (1..).zip(&current.config.cluster.nodes).map(view).collect();
-        let vip = self.config.vip.as_ref();
-        ClusterStatus {
-            cluster: self.config.cluster.name.clone(),
-            cluster_id: self.config.cluster.id.clone(),
-            why: why(&nodes, None),
-            additional_vips: alike::additional_vips(&self.config),
-            vip: vip
-                .map(|vip| format!("{}/{}", vip.address, vip.prefix))
-                .unwrap_or_default(),
-            nodes,
-            needs_agent: vip.is_some() || !self.config.units.is_empty(),
-            ..ClusterStatus::default()
-        }
+        cluster_status(
+            &self.config,
+            (1..).zip(&current.config.cluster.nodes).map(view).collect(),
+        )
     }
 
     fn refuse<T>(&self) -> Result<T, Status> {

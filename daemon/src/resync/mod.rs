@@ -5,10 +5,10 @@ mod control;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
 mod offer;
-mod progress;
+
 mod receive;
 mod source;
 
-pub(crate) use offer::{Refusal, is_agreed};
+pub(crate) use offer::Offers;
 pub(crate) use receive::{Outcome, receive};
 pub(crate) use source::ResyncService;

@@ -1,16 +1,15 @@
 //! The daemon while it receives a resync: it carries the receiver's requests over gRPC and answers status requests.
 
 use super::control::ReceiverControl;
-use super::progress::Shown;
-use crate::live::{Current, Live};
-use crate::monitor::Monitor;
-use crate::peers::{Peers, channel};
+use crate::live::Live;
+use crate::peers::Client;
 use crate::repair::forget_scrub;
 use crate::stop::Stop;
-use crate::{STOP_WITHIN, listen, notify, words};
+use crate::{STOP_WITHIN, listen, notify};
 use anyhow::Context as _;
 use holdfast_config::Config;
 use holdfast_fuse_mount::Mounted;
+use holdfast_monitoring::Monitor;
 use holdfast_proto::control::ClusterStatusRequest;
 use holdfast_proto::control::agent_server::AgentServer;
 use holdfast_proto::control::control_server::{Control as _, ControlServer};
@@ -20,6 +19,7 @@ use holdfast_proto::copy::{BeginRequest, Begun, BlocksAnswer, Piece};
 use holdfast_replicator::clock::unix_ms;
 use holdfast_replicator::resync::{Action, Event, Failure, Progress, Receiver, ResyncError};
 use holdfast_replicator::runtime::resync;
+use holdfast_replicator::runtime::resync_progress::Shown;
 use holdfast_replicator::{NodeId, Options};
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,15 +40,15 @@ pub(crate) enum Outcome {
 
 /// Runs until the store is complete or the operator stops the daemon. For `sound`, see `resync::Receiver::open`.
 pub(crate) async fn receive(
+    live: Arc<Live>,
     monitor: Arc<Monitor>,
     options: Options,
     sound: bool,
     stop: Stop,
 ) -> anyhow::Result<Outcome> {
-    let live = monitor.live.clone();
     let config = Arc::new(live.now().config.clone());
-    let progress = Arc::new(Shown::new());
-    let peers = Arc::new(Peers::open(live.clone())?);
+    let progress = Arc::new(Shown::default());
+    let peers = Arc::new(Client::new(live.clone()));
     let control = ReceiverControl {
         config: config.clone(),
         live: live.clone(),
@@ -71,15 +71,14 @@ pub(crate) async fn receive(
         .clone()
         .add_service(AgentServer::new(control.clone()))
         .add_service(PlacesServer::new(control));
-    let servers = listen::start(&monitor, local, remote).await?;
-    tokio::spawn(live.clone().follow());
-    tokio::spawn(peers.follow());
+    let servers = listen::start(&live, &monitor, &peers, local, remote).await?;
+
     let mount = standby_mount(&config, &progress);
     notify::send("READY=1");
     tracing::info!("this node is being resynced");
     let mut work = {
         let (progress, runtime, stop) = (progress.clone(), Runtime::current(), stop.clone());
-        tokio::task::spawn_blocking(move || resync(&live, &options, sound, &progress, &stop, &runtime))
+        tokio::task::spawn_blocking(move || resync(&live, &peers, &options, sound, &progress, &stop, &runtime))
     };
     let mut tick = tokio::time::interval(Duration::from_secs(1));
     let outcome = loop {
@@ -116,6 +115,7 @@ fn standby_mount(config: &Config, progress: &Arc<Shown>) -> Option<Mounted> {
 /// Drives the receiver on a thread that may block, so the local disk sets the pace.
 fn resync(
     live: &Live,
+    peers: &Client,
     options: &Options,
     sound: bool,
     shown: &Shown,
@@ -144,7 +144,7 @@ fn resync(
             tokio::select! {
                 biased;
                 () = stop.said() => None,
-                answer = connection.perform(action, &current, options.protocol) => Some(answer),
+                answer = connection.perform(action, peers, &current.config, options.protocol) => Some(answer),
             }
         });
         let Some(answer) = answer else {
@@ -195,12 +195,18 @@ struct Connection {
 }
 
 impl Connection {
-    async fn perform(&mut self, action: Action, current: &Current, protocol: u32) -> Result<Event, ResyncError> {
+    async fn perform(
+        &mut self,
+        action: Action,
+        peers: &Client,
+        config: &Config,
+        protocol: u32,
+    ) -> Result<Event, ResyncError> {
         const BEGUN: &str = "the receiver begins a pass before it asks for anything";
         Ok(match action {
             Action::Begin(peer, request) => {
                 *self = Self::default();
-                let (client, begun) = begin(current, peer, protocol, request, ANSWER_WITHIN).await?;
+                let (client, begun) = begin(peers, config, peer, protocol, request, ANSWER_WITHIN).await?;
                 self.client = Some(client);
                 Event::Begun(begun)
             }
@@ -240,16 +246,17 @@ impl Connection {
 
 /// Connects to a peer and asks it to be the source.
 pub(super) async fn begin(
-    current: &Current,
+    peers: &Client,
+    config: &Config,
     peer: NodeId,
     protocol: u32,
     request: BeginRequest,
     within: Duration,
 ) -> Result<(CopyClient<Channel>, Begun), ResyncError> {
-    let channel = channel(current, &current.config.cluster.nodes[peer.0 as usize - 1]);
+    let channel = peers.bulk_channel(&config.cluster.nodes[peer.0 as usize - 1].name);
     let mut client = CopyClient::new(channel.map_err(|error| ResyncError::Reported(format!("{error:#}")))?);
     let request = BeginRequest {
-        node: current.own().name.clone(),
+        node: config.cluster.nodes[config.this].name.clone(),
         protocol,
         version: env!("CARGO_PKG_VERSION").into(),
         ..request
@@ -263,11 +270,7 @@ async fn answer<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, R
 }
 
 async fn answer_within<T>(within: Duration, call: impl Future<Output = Result<T, Status>>) -> Result<T, ResyncError> {
-    match tokio::time::timeout(within, call).await {
-        Ok(answer) => answer.map_err(|status| ResyncError::Reported(words::refusal(&status))),
-        Err(_) => Err(ResyncError::Reported(format!(
-            "no answer within {} s",
-            within.as_secs()
-        ))),
-    }
+    crate::peers::within(within, call)
+        .await
+        .map_err(|why| ResyncError::Reported(why.to_string()))
 }

@@ -1,9 +1,11 @@
 //! The `Copy` service, with which this node is the source of a resync. It reads on low-priority threads.
 
 use crate::background;
+use crate::local::LocalNode;
 use crate::peers::asking;
 use crate::repair::Repairer;
-use crate::shared::Shared;
+use crate::sync::blocking;
+use crate::sync::lock;
 use holdfast_proto::copy::copy_server::Copy;
 use holdfast_proto::copy::{
     BeginRequest, Begun, BlocksAnswer, BlocksRequest, EndRequest, Ended, KeysAnswer, KeysRequest, Piece, PiecesRequest,
@@ -32,7 +34,7 @@ const STREAMS_MAX: usize = 8;
 
 #[derive(Clone)]
 pub(crate) struct ResyncService {
-    shared: Arc<Shared>,
+    local: Arc<LocalNode>,
     repairer: Arc<Repairer>,
     /// Each receiver's session with its number.
     sessions: Arc<Mutex<BTreeMap<NodeId, (u64, Session)>>>,
@@ -55,10 +57,11 @@ fn unreadable(error: &StoreError) -> Status {
 }
 
 impl ResyncService {
-    pub(crate) fn new(shared: Arc<Shared>, repairer: Arc<Repairer>) -> Self {
+    pub(crate) fn new(repairer: Arc<Repairer>) -> Self {
+        let local = repairer.local.clone();
         Self {
-            reader: Arc::new(Source::new(shared.handle.store().clone())),
-            shared,
+            reader: Arc::new(Source::new(local.handle.store().clone())),
+            local,
             repairer,
             sessions: Arc::default(),
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
@@ -67,16 +70,16 @@ impl ResyncService {
     }
 
     fn sessions(&self) -> MutexGuard<'_, BTreeMap<NodeId, (u64, Session)>> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.sessions)
     }
 
     /// Finds the caller's session, and keeps the log for it a while longer.
     fn session<T>(&self, request: &Request<T>, number: u64) -> Result<Session, Status> {
-        let node = NodeId(asking(&self.shared, request, None)?);
+        let node = NodeId(asking(&self.local, request, None)?);
         let known = self.sessions().get(&node).filter(|known| known.0 == number).cloned();
         let (_, session) =
             known.ok_or_else(|| Status::aborted("it no longer knows this resync, which starts again"))?;
-        self.shared.handle.go_on_copy(node.0, &session.basis);
+        self.local.handle.go_on_copy(node.0, &session.basis);
         Ok(session)
     }
 
@@ -91,7 +94,7 @@ impl ResyncService {
         let (answers, stream) = mpsc::channel(AHEAD);
         let (service, runtime) = (self.clone(), Runtime::current());
         let read = move || {
-            let (_turn, handle) = (turn, &service.shared.handle);
+            let (_turn, handle) = (turn, &service.local.handle);
             loop {
                 let began = boottime();
                 let answer = match next(&service, &session) {
@@ -103,7 +106,7 @@ impl ResyncService {
                     }
                 };
                 handle.go_on_copy(session.receiver.0, &session.basis);
-                let (now, sequenced) = (boottime(), service.shared.view().sequenced);
+                let (now, sequenced) = (boottime(), service.local.view().sequenced);
                 let mut pace = service.pace.lock().unwrap_or_else(PoisonError::into_inner);
                 let rest = pace.rest(now.saturating_sub(began), sequenced, now.as_millis() as u64);
                 drop(pace);
@@ -115,7 +118,7 @@ impl ResyncService {
                 }
             }
         };
-        background::spawn("hf-resync", read)
+        background::spawn("hf-side-resync", read)
             .map_err(|error| Status::unavailable(format!("it cannot start a thread to read its store: {error}")))?;
         Ok(Response::new(ReceiverStream::new(stream)))
     }
@@ -134,12 +137,12 @@ impl Copy for ResyncService {
     type BlocksStream = Answers<BlocksAnswer>;
 
     async fn begin(&self, request: Request<BeginRequest>) -> Result<Response<Begun>, Status> {
-        let shared = &self.shared;
-        let receiver = NodeId(asking(shared, &request, Some(&request.get_ref().node))?);
+        let local = &self.local;
+        let receiver = NodeId(asking(local, &request, Some(&request.get_ref().node))?);
         let request = request.into_inner();
         let own = Speaker {
-            node: &shared.node().name,
-            protocol: shared.protocol,
+            node: &local.node().name,
+            protocol: local.protocol,
             version: env!("CARGO_PKG_VERSION"),
         };
         let theirs = Speaker {
@@ -149,13 +152,17 @@ impl Copy for ResyncService {
             version: &request.version,
         };
         agreed(own, theirs).map_err(refused)?;
-        shared.membership().permits_resync(receiver).map_err(refused)?;
-        let is_divergent = shared.integrity.trust().divergent.node == Some(shared.id());
-        let session = (shared.handle).as_source(|source| source.begin(receiver, &request, is_divergent));
+        self.repairer
+            .peers
+            .membership()
+            .permits_resync(receiver)
+            .map_err(refused)?;
+        let is_divergent = self.repairer.integrity.trust().divergent.node == Some(local.id());
+        let session = (local.handle).as_source(|source| source.begin(receiver, &request, is_divergent));
         let session = session.map_err(refused)?;
         let begun = Begun {
             session: rand::rng().random(),
-            source: shared.node().name.clone(),
+            source: local.node().name.clone(),
             ..resync::begun(&self.reader, &session).map_err(|error| unreadable(&error))?
         };
         let (checkpoint, keys) = (begun.checkpoint, begun.keys);
@@ -174,8 +181,7 @@ impl Copy for ResyncService {
     async fn keys(&self, request: Request<KeysRequest>) -> Result<Response<KeysAnswer>, Status> {
         self.session(&request, request.get_ref().session)?;
         let reader = self.reader.clone();
-        let read = tokio::task::spawn_blocking(move || resync::keys(&reader, request.get_ref())).await;
-        let read = read.map_err(|panic| Status::internal(panic.to_string()))?;
+        let read = blocking(move || resync::keys(&reader, request.get_ref())).await?;
         read.map(Response::new).map_err(|error| unreadable(&error))
     }
 
@@ -199,15 +205,21 @@ impl Copy for ResyncService {
     }
 
     async fn end(&self, request: Request<EndRequest>) -> Result<Response<Ended>, Status> {
-        let (shared, session) = (&self.shared, self.session(&request, request.get_ref().session)?);
-        let (receiver, to) = (session.receiver, shared.name_of(session.receiver.0));
-        shared.membership().permits_resync(receiver).map_err(refused)?;
-        let joint = shared.handle.end_resync(shared.id(), session).await.map_err(refused)?;
+        let (local, session) = (&self.local, self.session(&request, request.get_ref().session)?);
+        let (receiver, to) = (session.receiver, local.name_of(session.receiver.0));
+        self.repairer
+            .peers
+            .membership()
+            .permits_resync(receiver)
+            .map_err(refused)?;
+        let joint = local.handle.end_resync(local.id(), session).await.map_err(refused)?;
         self.sessions().remove(&receiver);
         if let Some(joint) = joint {
-            shared.update_trust(|trust| trust.note_resync(receiver, joint.joined));
+            self.repairer
+                .integrity
+                .update_trust(|trust| trust.note_resync(receiver, joint.joined));
             // The receiver records this too, so a source with a full disk can still finish the resync.
-            shared.save_trust().await;
+            self.repairer.integrity.save_trust().await;
             tracing::info!(to, joined = %joint.joined, "the receiver has read all data of the resync");
         } else {
             tracing::info!(

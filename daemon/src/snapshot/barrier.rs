@@ -5,12 +5,16 @@
 //! digest, because every release understands it and every node applies it without delay.
 
 use super::directories;
-use crate::peers::{Peers, asking};
-use crate::shared::Shared;
-use crate::words;
+use crate::integrity::Integrity;
+use crate::local::LocalNode;
+use crate::peers::Peers;
+use crate::peers::asking;
+use crate::peers::within;
 use bytes::Bytes;
+use holdfast_proto::control::CheckRequest;
 use holdfast_proto::control::check_event::Event;
-use holdfast_proto::control::{CheckRequest, NodeStatusRequest};
+use holdfast_proto::control::control_client::ControlClient;
+use holdfast_proto::snapshot::barrier_client::BarrierClient;
 use holdfast_proto::snapshot::barrier_server::{Barrier, BarrierServer};
 use holdfast_proto::snapshot::{PlaceAnswer, PlaceRequest};
 use holdfast_replicator::clock::boottime_ms;
@@ -30,10 +34,10 @@ const COMMIT_WITHIN: Duration = Duration::from_secs(2);
 const RETRY_EVERY: Duration = Duration::from_millis(200);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-pub(crate) struct BarrierService(Arc<Shared>);
+pub(crate) struct BarrierService(Arc<LocalNode>);
 
-pub(crate) fn server(shared: &Arc<Shared>) -> BarrierServer<BarrierService> {
-    BarrierServer::new(BarrierService(shared.clone()))
+pub(crate) fn server(local: &Arc<LocalNode>) -> BarrierServer<BarrierService> {
+    BarrierServer::new(BarrierService(local.clone()))
 }
 
 #[tonic::async_trait]
@@ -49,16 +53,16 @@ fn no_lease() -> Status {
     Status::unavailable("it does not hold the lease")
 }
 
-async fn place_here(shared: &Shared) -> Result<LogIndex, Status> {
+async fn place_here(local: &LocalNode) -> Result<LogIndex, Status> {
     // Without the lease, another node may already have committed entries beyond the end of this log.
-    if !shared.handle.gate().may_answer(boottime_ms()) {
+    if !local.handle.gate().may_answer(boottime_ms()) {
         return Err(no_lease());
     }
     let digest = CheckPart::Meta {
         from: Bytes::new(),
         limit: 0,
     };
-    let placed = shared.handle.begin_check(digest).await;
+    let placed = local.handle.begin_check(digest).await;
     let (index, mut results) = placed.map_err(|error| Status::unavailable(error.to_string()))?;
     // The standbys are told of the commit at once only while somebody waits for a result.
     let _ = timeout(COMMIT_WITHIN, results.recv()).await;
@@ -66,14 +70,17 @@ async fn place_here(shared: &Shared) -> Result<LogIndex, Status> {
 }
 
 async fn place_on(peers: &Peers, active: &str) -> Result<LogIndex, Status> {
-    let clients = peers.barrier_client(active).zip(peers.client(active));
-    let (mut barrier, mut control) = clients.ok_or_else(|| Status::not_found("it is not a member of the cluster"))?;
+    let channel = peers
+        .client
+        .channel(active)
+        .map_err(|why| Status::not_found(why.to_string()))?;
+    let (mut barrier, mut control) = (BarrierClient::new(channel.clone()), ControlClient::new(channel));
     match barrier.place(PlaceRequest {}).await {
         Err(status) if status.code() == Code::Unimplemented => {}
         answer => return Ok(LogIndex(answer?.into_inner().index)),
     }
     // An older release appends the same entry for a quick check.
-    if !control.get_node_status(NodeStatusRequest {}).await?.get_ref().writable {
+    if !peers.fresh(active).await.is_some_and(|status| status.writable) {
         return Err(no_lease());
     }
     let quick = CheckRequest {
@@ -91,29 +98,23 @@ async fn place_on(peers: &Peers, active: &str) -> Result<LogIndex, Status> {
     Err(Status::unavailable("it did not report a log index"))
 }
 
-async fn place(shared: &Shared, peers: &Peers) -> Result<LogIndex, String> {
-    let active = shared.active().ok_or("it knows no active node")?;
+async fn place(local: &LocalNode, peers: &Peers) -> Result<LogIndex, String> {
+    let active = local.active().ok_or("it knows no active node")?;
     let placed = async {
-        match active == shared.node().name {
-            true => place_here(shared).await,
+        match active == local.node().name {
+            true => place_here(local).await,
             false => place_on(peers, &active).await,
         }
     };
-    let why = match timeout(ANSWER_WITHIN, placed).await {
-        Ok(Ok(index)) => return Ok(index),
-        Ok(Err(status)) => words::refusal(&status),
-        Err(_) => "no answer".to_owned(),
-    };
-    Err(format!(
-        "the active node {active} did not confirm the end of the log ({why})"
-    ))
+    let placed = within(ANSWER_WITHIN, placed).await;
+    placed.map_err(|why| format!("the active node {active} did not confirm the end of the log ({why})"))
 }
 
 /// A backup must not come from a replica that is known to be wrong.
-fn check_replica(shared: &Shared) -> Result<(), Status> {
-    let why = if shared.view().halted.is_some() {
+fn check_replica(local: &LocalNode, integrity: &Integrity) -> Result<(), Status> {
+    let why = if local.view().halted.is_some() {
         "this node has halted"
-    } else if shared.integrity.trust().divergent.node == Some(shared.id()) {
+    } else if integrity.trust().divergent.node == Some(local.id()) {
         "this node's replica differs from the other two"
     } else {
         return Ok(());
@@ -125,21 +126,25 @@ fn check_replica(shared: &Shared) -> Result<(), Status> {
 
 /// `waiting` receives what the request waits for. The function may be cancelled.
 pub(super) async fn take(
-    shared: &Shared,
-    peers: &Peers,
+    super::Context {
+        local,
+        peers,
+        integrity,
+        ..
+    }: &super::Context,
     id: u64,
     waiting: &watch::Sender<String>,
 ) -> Result<Arc<RealSnapshot>, Status> {
-    let store = shared.handle.store();
+    let store = local.handle.store();
     let (mut applied, mut progress_ms) = (store.applied(), boottime_ms());
     // A new leader may have dropped the barrier, so each term needs its own.
     let mut barrier: Option<(u64, LogIndex)> = None;
     loop {
-        check_replica(shared)?;
-        let term = shared.view().term;
+        check_replica(local, integrity)?;
+        let term = local.view().term;
         let why = match barrier {
             Some((_, index)) if store.applied() >= index => {
-                let taken = timeout(ANSWER_WITHIN, shared.handle.snapshot(directories::preserved(id))).await;
+                let taken = timeout(ANSWER_WITHIN, local.handle.snapshot(directories::preserved(id))).await;
                 if let Ok(Some(snapshot)) = taken {
                     return Ok(snapshot);
                 }
@@ -148,7 +153,7 @@ pub(super) async fn take(
             Some((placed_in, index)) if placed_in == term => {
                 format!("it has applied the log up to entry {applied} of {index}")
             }
-            _ => match place(shared, peers).await {
+            _ => match place(local, peers).await {
                 Ok(index) => {
                     (barrier, progress_ms) = (Some((term, index)), boottime_ms());
                     continue;

@@ -1,6 +1,6 @@
 //! The two directories of a snapshot: its mount point, near the socket, and its preserved data, in the store.
 
-use crate::shared::Shared;
+use crate::local::LocalNode;
 use crate::{background, escape};
 use holdfast_config::{Config, defaults};
 use std::fs::{self, DirBuilder, Permissions};
@@ -85,8 +85,8 @@ fn report(path: &Path, removed: io::Result<()>) {
 }
 
 /// Removes what the snapshots of a daemon that crashed have left. Call it before the first snapshot is taken.
-pub(crate) async fn remove_leftovers(shared: &Arc<Shared>) {
-    let config = shared.config.clone();
+pub(crate) async fn remove_leftovers(local: &Arc<LocalNode>) {
+    let config = local.config.clone();
     let remove = move || {
         let entries = |parent: PathBuf| -> Vec<PathBuf> {
             let entries = parent.canonicalize().and_then(fs::read_dir).into_iter().flatten();

@@ -14,7 +14,23 @@ mod view;
 pub(crate) use barrier::server as barrier_server;
 pub(crate) use directories::remove_leftovers;
 pub use holdfast_status::snapshot::{is_readable, last_successes, state};
-pub(crate) use once::{Failure, last_success, record, unresolved_failures};
+
 pub(crate) use registry::Registry;
 pub use registry::check_name;
 pub(crate) use service::server;
+
+use std::sync::Arc;
+
+use crate::integrity::Integrity;
+use crate::local::LocalNode;
+use crate::orders::Register;
+use crate::peers::Peers;
+
+/// What the owner of a snapshot works with.
+pub(crate) struct Context {
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) register: Arc<Register>,
+    pub(crate) integrity: Arc<Integrity>,
+    pub(crate) snapshots: Arc<Registry>,
+}

@@ -3,10 +3,12 @@
 use holdfast_proto::control::Snapshot;
 use holdfast_replicator::clock::unix_ms;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::watch;
 use tonic::Status;
+
+use crate::sync::lock;
 
 /// Each snapshot makes its own copy of a block that is overwritten.
 const SNAPSHOTS_MAX: usize = 16;
@@ -76,7 +78,7 @@ pub(crate) struct Registry {
 
 impl Registry {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     pub(crate) fn list(&self) -> Vec<Snapshot> {

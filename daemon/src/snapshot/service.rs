@@ -1,11 +1,10 @@
 //! The `Snapshots` service, and the task that owns a snapshot from the request to its removal.
 
+use super::Context;
 use super::barrier;
 use super::once::{self, Turn};
 use super::registry::{Entry, Reservation, Stop, check_name};
 use super::view::{Preserved, View};
-use crate::peers::Peers;
-use crate::shared::Shared;
 use holdfast_proto::snapshot::create_event::Event;
 use holdfast_proto::snapshot::snapshots_server::{Snapshots, SnapshotsServer};
 use holdfast_proto::snapshot::{
@@ -22,13 +21,11 @@ const SIGN_OF_LIFE_EVERY: Duration = Duration::from_secs(1);
 const CALLER_GONE: &str = "`holdfast snapshot` was killed";
 
 pub(crate) struct SnapshotService {
-    shared: Arc<Shared>,
-    peers: Arc<Peers>,
+    context: Arc<Context>,
 }
 
-pub(crate) fn server(shared: &Arc<Shared>, peers: &Arc<Peers>) -> SnapshotsServer<SnapshotService> {
-    let (shared, peers) = (shared.clone(), peers.clone());
-    SnapshotsServer::new(SnapshotService { shared, peers })
+pub(crate) fn server(context: Arc<Context>) -> SnapshotsServer<SnapshotService> {
+    SnapshotsServer::new(SnapshotService { context })
 }
 
 #[tonic::async_trait]
@@ -42,8 +39,7 @@ impl Snapshots for SnapshotService {
         }
         let (events, stream) = mpsc::channel(8);
         let owner = Owner {
-            shared: self.shared.clone(),
-            peers: self.peers.clone(),
+            context: self.context.clone(),
             request,
             events,
             waiting: watch::Sender::default(),
@@ -57,15 +53,15 @@ impl Snapshots for SnapshotService {
     }
 
     async fn list(&self, _: Request<ListRequest>) -> Result<Response<ListAnswer>, Status> {
-        let snapshots = self.shared.snapshots.list();
+        let snapshots = self.context.snapshots.list();
         Ok(Response::new(ListAnswer { snapshots }))
     }
 
     async fn delete(&self, request: Request<DeleteRequest>) -> Result<Response<DeleteAnswer>, Status> {
         let DeleteRequest { name, id, exit_code } = request.into_inner();
-        let entry = self.shared.snapshots.find(&name);
+        let entry = self.context.snapshots.find(&name);
         let entry = entry.filter(|entry| id == 0 || id == entry.id).ok_or_else(|| {
-            let node = &self.shared.node().name;
+            let node = &self.context.local.node().name;
             Status::not_found(format!(
                 "{node} has no snapshot {name:?}; `holdfast snapshot list` shows those that it has"
             ))
@@ -78,8 +74,7 @@ impl Snapshots for SnapshotService {
 }
 
 struct Owner {
-    shared: Arc<Shared>,
-    peers: Arc<Peers>,
+    context: Arc<Context>,
     request: CreateRequest,
     events: mpsc::Sender<Result<CreateEvent, Status>>,
     waiting: watch::Sender<String>,
@@ -110,34 +105,37 @@ impl Owner {
     }
 
     async fn run(&self) -> Result<(), Status> {
-        let (shared, request) = (&self.shared, &self.request);
+        let (context, request) = (&self.context, &self.request);
         if !request.once_per_cluster {
-            let reservation = shared.snapshots.reserve(&request.name, request.temporary)?;
+            let reservation = context.snapshots.reserve(&request.name, request.temporary)?;
             return self.own(&reservation).await.map(drop);
         }
-        let turn = once::wait_for_turn(shared, &self.peers, &request.name, &self.waiting);
-        let reservation = match self.attend(turn).await? {
-            Turn::Mine(reservation) => reservation,
+        let turn = once::wait_for_turn(context, &request.name, &self.waiting);
+        let (reservation, turn) = match self.attend(turn).await? {
+            Turn::Mine(reservation, turn) => (reservation, turn),
             Turn::DoneBy(node) => {
                 self.send(Event::DoneBy(node));
                 return Ok(());
             }
         };
-        let owned = self.own(&reservation).await;
+        let owned = tokio::select! {
+            owned = self.own(&reservation) => owned,
+            never = turn.renew() => match never {},
+        };
         let outcome = match &owned {
             Ok(Ok(0)) => Ok(()),
             Ok(Ok(code)) => Err(format!("its command exited with {code}")),
             Ok(Err(why)) => Err(format!("its snapshot ended, because {why}")),
             Err(status) => Err(status.message().to_owned()),
         };
-        once::record(shared, &request.name, outcome);
+        crate::backup::record_outcome(&context.register, &request.name, outcome);
         owned.map(drop)
     }
 
     /// Creates, keeps and removes the snapshot. Returns the exit code of its command, or else why it ended.
     async fn own(&self, reservation: &Reservation<'_>) -> Result<Result<u32, String>, Status> {
         let entry = &*reservation.entry;
-        let preserved = Preserved::create(&self.shared, entry.id).await?;
+        let preserved = Preserved::create(&self.context.local, entry.id).await?;
         let outcome = match self.create(entry).await {
             Ok(view) => Ok(self.keep(entry, view).await),
             Err(status) => Err(status),
@@ -152,27 +150,27 @@ impl Owner {
 
     async fn create(&self, entry: &Entry) -> Result<View, Status> {
         let snapshot = tokio::select! {
-            taken = self.attend(barrier::take(&self.shared, &self.peers, entry.id, &self.waiting)) => taken?,
+            taken = self.attend(barrier::take(&self.context, entry.id, &self.waiting)) => taken?,
             stop = entry.stopped() => {
                 return Err(Status::aborted(format!("the snapshot was not created, because {}", describe(&stop))));
             }
         };
         if self.request.once_per_cluster {
             // Half-restored data must not become the latest backup.
-            crate::backup::refuse_during_restore(&self.shared)?;
+            crate::backup::refuse_during_restore(&self.context.local)?;
         }
-        let view = View::mount(&self.shared, entry, snapshot).await?;
+        let view = View::mount(&self.context.local, entry, snapshot).await?;
         self.send(Event::Ready(Ready {
             snapshot: Some(entry.state.borrow().clone()),
-            cluster: self.shared.config.cluster.name.clone(),
-            node: self.shared.node().name.clone(),
+            cluster: self.context.local.config.cluster.name.clone(),
+            node: self.context.local.node().name.clone(),
         }));
         Ok(view)
     }
 
     async fn keep(&self, entry: &Entry, view: View) -> Result<u32, String> {
         let (outcome, is_wanted) = tokio::select! {
-            why = view.watch(&self.shared, entry) => (Err(why), false),
+            why = view.watch(&self.context.local, &self.context.snapshots, entry) => (Err(why), false),
             () = self.events.closed(), if self.request.temporary => (Err(CALLER_GONE.to_owned()), false),
             stop = entry.stopped() => match (view.ended(), stop) {
                 (Some(why), _) => (Err(why), false),

@@ -2,7 +2,7 @@
 
 use super::directories;
 use super::registry::Entry;
-use crate::shared::Shared;
+use crate::local::LocalNode;
 use crate::{escape, words};
 use holdfast_config::Config;
 use holdfast_fuse_mount::{Mounted, Reach};
@@ -34,12 +34,12 @@ const DELAY_MS_MIN: u64 = 1000;
 pub(super) struct Preserved(PathBuf);
 
 impl Preserved {
-    pub(super) async fn create(shared: &Arc<Shared>, id: u64) -> Result<Self, Status> {
-        let shared = shared.clone();
+    pub(super) async fn create(local: &Arc<LocalNode>, id: u64) -> Result<Self, Status> {
+        let local = local.clone();
         blocking(move || {
-            let space = shared.handle.store().space().map_err(|error| chain(&error))?;
-            let kept = kept_free(&shared).max(shared.handle.log_bytes() + floor(&shared.config, space));
-            if space.above(kept) == 0 || is_below_floor(&shared.config, shared.handle.log_bytes(), space) {
+            let space = local.handle.store().space().map_err(|error| chain(&error))?;
+            let kept = kept_free(&local).max(local.handle.log_bytes() + floor(&local.config, space));
+            if space.above(kept) == 0 || is_below_floor(&local.config, local.handle.log_bytes(), space) {
                 return Err(format!(
                     "the store's volume has {} and {} free, and a snapshot needs more than {} and spare inodes; free \
                      some space, or use another node",
@@ -48,7 +48,7 @@ impl Preserved {
                     words::bytes(kept)
                 ));
             }
-            directories::create_preserved(&shared.config, id).map(Self)
+            directories::create_preserved(&local.config, id).map(Self)
         })
         .await
     }
@@ -59,13 +59,11 @@ impl Preserved {
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, String> + Send + 'static) -> Result<T, Status> {
-    let done = spawn_blocking(work).await;
-    let done = done.map_err(|panic| Status::internal(panic.to_string()))?;
-    done.map_err(Status::failed_precondition)
+    crate::sync::blocking(work).await?.map_err(Status::failed_precondition)
 }
 
-fn kept_free(shared: &Shared) -> u64 {
-    let reserve = shared.handle.log_bytes();
+fn kept_free(local: &LocalNode) -> u64 {
+    let reserve = local.handle.log_bytes();
     reserve + (reserve / 4).max(MARGIN_BYTES_MIN)
 }
 
@@ -86,9 +84,9 @@ pub(super) struct View {
 
 impl View {
     /// Mounts the snapshot and publishes it in `entry`.
-    pub(super) async fn mount(shared: &Shared, entry: &Entry, snapshot: Arc<RealSnapshot>) -> Result<Self, Status> {
-        snapshot.keep_free(kept_free(shared));
-        let (config, handle, name) = (shared.config.clone(), shared.handle.clone(), entry.name.clone());
+    pub(super) async fn mount(local: &LocalNode, entry: &Entry, snapshot: Arc<RealSnapshot>) -> Result<Self, Status> {
+        snapshot.keep_free(kept_free(local));
+        let (config, handle, name) = (local.config.clone(), local.handle.clone(), entry.name.clone());
         let repair = Box::new(move |ino, offset, len| {
             let (done, repaired) = std::sync::mpsc::channel::<()>();
             let then = Box::new(move || drop(done));
@@ -114,10 +112,10 @@ impl View {
     }
 
     /// Returns when the snapshot has ended, with the reason. The function may be cancelled.
-    pub(super) async fn watch(&self, shared: &Shared, entry: &Entry) -> String {
+    pub(super) async fn watch(&self, local: &LocalNode, snapshots: &super::Registry, entry: &Entry) -> String {
         let (mut delay, mut next_reach_ms) = (Delay::default(), 0);
         loop {
-            self.check_space(shared).await;
+            self.check_space(local).await;
             let now_ms = boottime_ms();
             if now_ms >= next_reach_ms {
                 next_reach_ms = now_ms + REACH_EVERY_MS;
@@ -127,10 +125,10 @@ impl View {
             }
             let held_bytes = self.snapshot.held_bytes();
             entry.state.send_modify(|state| state.held_bytes = held_bytes);
-            let held_by_all = shared.snapshots.list().iter().map(|it| it.held_bytes).sum();
+            let held_by_all = snapshots.list().iter().map(|it| it.held_bytes).sum();
             if is_harmful(
-                shared,
-                delay.observe(now_ms, shared.handle.store().applied(), held_by_all),
+                local,
+                delay.observe(now_ms, local.handle.store().applied(), held_by_all),
             ) {
                 let why = "copying the old content of a large file would have delayed the PBX or the replication";
                 self.snapshot.end(End::Requested(why.into()));
@@ -142,8 +140,8 @@ impl View {
         }
     }
 
-    async fn check_space(&self, shared: &Shared) {
-        let (snapshot, config, handle) = (self.snapshot.clone(), shared.config.clone(), shared.handle.clone());
+    async fn check_space(&self, local: &LocalNode) {
+        let (snapshot, config, handle) = (self.snapshot.clone(), local.config.clone(), local.handle.clone());
         let check = move || {
             snapshot.check_space();
             let space = handle.store().space();
@@ -190,19 +188,19 @@ impl Delay {
     }
 }
 
-fn is_harmful(shared: &Shared, delay_ms: u64) -> bool {
+fn is_harmful(local: &LocalNode, delay_ms: u64) -> bool {
     if delay_ms < DELAY_MS_MIN {
         return false;
     }
-    let view = shared.view();
+    let view = local.view();
     // A node whose log is full of unapplied entries no longer counts for the quorum.
-    let fills_the_log = view.unapplied.bytes > shared.handle.log_bytes() / 4;
+    let fills_the_log = view.unapplied.bytes > local.handle.log_bytes() / 4;
     match view.role {
-        Role::None if view.leader != Some(shared.id().0) => fills_the_log,
+        Role::None if view.leader != Some(local.id().0) => fills_the_log,
         Role::Active { .. } => {
             // At three times this timer, the node would report a stalled disk and hand the role over.
-            let looks_stalled = Duration::from_millis(delay_ms) > 2 * shared.config.timers.disk_stall;
-            fills_the_log || looks_stalled || shared.handle.store().overlay.pending_bytes() > PENDING_BYTES_MAX
+            let looks_stalled = Duration::from_millis(delay_ms) > 2 * local.config.timers.disk_stall;
+            fills_the_log || looks_stalled || local.handle.store().overlay.pending_bytes() > PENDING_BYTES_MAX
         }
         // A change of the active node waits for the apply thread.
         _ => true,

@@ -71,6 +71,16 @@ pub struct View {
 }
 
 impl View {
+    /// Returns the newest `holdfast pbx stop` that a connected peer obeys, or 0.
+    pub fn stop_of_peers(&self) -> u64 {
+        self.peers
+            .values()
+            .filter(|peer| peer.up)
+            .map(|peer| peer.stop_order)
+            .max()
+            .unwrap_or(0)
+    }
+
     /// Returns the role as the control protocol reports it.
     pub fn reported_role(&self) -> proto::Role {
         match self.role {

@@ -1,14 +1,15 @@
 //! Runs a node in the daemon. This is the only module of the crate with a clock, sockets, channels or threads.
 
 mod apply_pace;
-mod atomic_file;
 mod channel;
 pub mod clock;
 mod driver;
 pub(crate) mod handle;
 pub mod net;
 pub(crate) mod own_store;
+pub mod register_file;
 pub mod resync;
+pub mod resync_progress;
 pub(crate) mod start;
 mod store_id_file;
 mod threads;

@@ -1,7 +1,7 @@
 //! Keeps the peers' store ids in the file `peers`. A thread of its own writes it, so that the node never waits for the disk.
 
-use super::atomic_file;
 use crate::node::store_ids::{Saver, StoreIds};
+use holdfast_config::atomic_file;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -83,7 +83,7 @@ fn write_revisions(file: &Path, revisions: &Receiver<(u64, String)>, saved: &Ato
         let Some((revision, text)) = revisions.try_iter().last().or(next.ok()).or(unwritten.take()) else {
             return;
         };
-        match atomic_file::write(file, &text) {
+        match atomic_file::write(file, text.as_bytes(), 0o644) {
             Ok(()) => {
                 failures = 0;
                 saved.store(revision, Ordering::Release);

@@ -19,7 +19,7 @@ pub(crate) fn remember(store: &Path, beside: &Path) {
     let text = format!("{}\n", store.display());
     let noted = is_apart(store, beside).and_then(|is_apart| {
         if is_apart && !is_noted(store, &mark) {
-            super::atomic_file::write(&mark, &text)?;
+            holdfast_config::atomic_file::write(&mark, text.as_bytes(), 0o644)?;
         }
         Ok(())
     });

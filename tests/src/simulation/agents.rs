@@ -78,7 +78,8 @@ impl World {
         for (in_us, unit, job, verb) in later {
             self.schedule(in_us, Whom::Agent(id, start), What::AgentUnit(unit, job, verb));
         }
-        if let Some(report) = report {
+        if let Some(mut report) = report {
+            report.stop_order = self.machines[id as usize - 1].register.stop_in_force();
             let arrives_us = now_us + self.random.between(50, 2000);
             let heard_us = &mut self.machines[id as usize - 1].agent_heard_us;
             *heard_us = arrives_us.max(*heard_us + 1);
@@ -105,7 +106,7 @@ impl World {
             return;
         };
         let view = replica.node.view();
-        let mut facts = vip_agent::Facts::new(&view.lease_facts(), vip_agent::BootMs(0));
+        let mut facts = vip_agent::Facts::new(&self.with_orders(id, view.lease_facts()), vip_agent::BootMs(0));
         if self.has_older_daemon(id) {
             facts.gate_needed_after = None;
         }

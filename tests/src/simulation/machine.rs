@@ -110,6 +110,7 @@ pub struct Machine {
     /// Of this role: index, term, and the inodes that it touched, or names.
     pub role_ops: Vec<(u64, u64, Vec<Ino>, bool)>,
     pub memory: Memory,
+    pub register: super::register::Handle,
     /// The membership in its configuration file, which outlasts a new disk.
     pub members: Members,
     /// Its own address at its last start.
@@ -156,6 +157,7 @@ impl Machine {
             sequenced: None,
             role_ops: Vec::new(),
             memory: Memory::default(),
+            register: super::register::Handle::default(),
             members: membership::initial(),
             address: String::new(),
             is_tampered: false,
@@ -185,6 +187,7 @@ impl Machine {
 
     /// What `holdfast serve` does with what it finds: formats, goes on with a copy, or recovers.
     pub fn boot(&mut self, now_us: u64, random: &mut Random) -> Result<(), ReplicaError> {
+        self.register.restart();
         self.start += 1;
         self.address = self.address_of(self.id).to_owned();
         let identity = match Identity::read(&self.disk)? {

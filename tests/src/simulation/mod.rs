@@ -29,6 +29,7 @@ mod procedure;
 mod processes;
 mod promises;
 mod random;
+mod register;
 mod repair;
 mod replica;
 mod resync;

@@ -130,7 +130,7 @@ impl Port {
     }
 
     /// Runs a procedure on a peer, if the network and its process allow it.
-    async fn on_peer<T: Send + 'static, F: Future<Output = Result<T, IntegrityError>> + 'static>(
+    pub(super) async fn on_peer<T: Send + 'static, F: Future<Output = Result<T, IntegrityError>> + 'static>(
         &self,
         peer: NodeId,
         procedure: impl FnOnce(Port) -> F + Send + 'static,

@@ -55,6 +55,7 @@ impl World {
                     self.schedule(in_us, Whom::Daemon(id, start), What::Daemon(poll));
                     self.schedule(SECOND / 10, Whom::Daemon(id, start), What::Exchange);
                     self.watch_integrity(id);
+                    self.start_register(id);
                     self.schedule(SECOND, Whom::Daemon(id, start), What::LookForCopy);
                     self.schedule(SECOND, Whom::Daemon(id, start), What::LookAtMet);
                     // Not drawn: seeds keep their faults' outcomes where this makes no difference.

@@ -116,6 +116,8 @@ pub struct World {
     pub ended_us: u64,
     /// Faults have stopped.
     pub calm: bool,
+    /// The daemons run their tasks for the register. Only its scenarios need them.
+    pub has_register: bool,
 }
 
 impl World {
@@ -149,6 +151,7 @@ impl World {
             plan,
             ended_us: 0,
             calm: false,
+            has_register: false,
         };
         if options.lying_disks {
             world.machines.iter().for_each(|machine| machine.disk.lie());

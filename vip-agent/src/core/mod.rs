@@ -418,6 +418,10 @@ impl Core {
         self.gives_up(now) && self.pbx.has_given_up(now.boot)
     }
 
+    pub(crate) fn unit_that_failed_here(&self) -> Option<&str> {
+        self.pbx.unit_that_failed_here()
+    }
+
     /// Every critical unit has been healthy here for its whole restart window.
     pub fn pbx_stable(&self, now: BootMs) -> bool {
         self.pbx.is_stable(now)

@@ -234,6 +234,10 @@ impl Pbx {
         matches!(standing, Standing::Idle | Standing::Waiting) && self.all_stopped()
     }
 
+    pub(super) fn unit_that_failed_here(&self) -> Option<&str> {
+        self.failure.as_ref().map(|failure| failure.unit.as_str())
+    }
+
     /// A critical unit has failed, so the role should move.
     pub fn has_given_up(&self, now: BootMs) -> bool {
         self.failed_unit(now).is_some()

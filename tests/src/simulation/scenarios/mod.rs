@@ -8,6 +8,7 @@ mod hazards;
 mod holds;
 mod leases;
 mod placement;
+mod register;
 mod reverts;
 mod script;
 mod takeover;
@@ -76,4 +77,8 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     holds::a_stall_of_all_disks_is_held_and_forgiven,
     holds::a_held_pbx_is_killed_when_another_node_has_served_or_the_hold_ends,
     holds::a_deaf_held_node_does_not_block_the_failover,
+    register::a_node_that_missed_a_stop_starts_no_pbx,
+    register::an_acknowledged_order_outranks_every_failed_one,
+    register::a_configuration_reaches_all_nodes_or_none,
+    register::one_node_at_a_time_has_the_turn,
 ];

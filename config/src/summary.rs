@@ -1,0 +1,131 @@
+//! The settings that must be the same on all three nodes, as each goes by them: a node that has another address or lacks a unit
+//! would take the role over and serve nobody.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use crate::defaults::MIB;
+use crate::{Config, Floors, Timers, units_summary};
+
+const NONE: &str = "none";
+
+/// By the section's name, in words that an operator knows from the file. What names a place of this machine alone is left out.
+pub fn settings(config: &Config) -> HashMap<String, String> {
+    let vip = config.vip.as_ref();
+    let all = [
+        ("vip", vip.map(|vip| format!("{}/{}", vip.address, vip.prefix))),
+        ("vip.additional_addresses", list(additional_vips(config).into_iter())),
+        ("unit", Some(units_summary(&config.units))),
+        (
+            "classes",
+            list(
+                config
+                    .classes
+                    .iter()
+                    .map(|rule| format!("{} {}", rule.path.display(), rule.class)),
+            ),
+        ),
+        ("floors", Some(floors(config.floors))),
+        ("timers", Some(timers(&config.timers))),
+    ];
+    let said = all.map(|(name, value)| (name.to_owned(), value.unwrap_or_else(|| NONE.into())));
+    said.into_iter().collect()
+}
+
+/// The VIPs after the first, each as `ADDRESS/PREFIX`.
+pub fn additional_vips(config: &Config) -> Vec<String> {
+    let additional = config.vip.iter().flat_map(|vip| &vip.additional);
+    additional.map(ToString::to_string).collect()
+}
+
+/// In the order of the file.
+fn list(words: impl Iterator<Item = String>) -> Option<String> {
+    let words: Vec<String> = words.collect();
+    (!words.is_empty()).then(|| words.join(", "))
+}
+
+fn floors(floors: Floors) -> String {
+    format!(
+        "snapshots {} MiB, logs {} MiB, recordings {} MiB",
+        floors.snapshots_bytes / MIB,
+        floors.logs_bytes / MIB,
+        floors.recordings_bytes / MIB
+    )
+}
+
+fn timers(timers: &Timers) -> String {
+    let ms = |duration: Duration| duration.as_millis();
+    let Timers {
+        tick,
+        heartbeat_ticks,
+        election_ticks,
+        drift_permille,
+        grace,
+        hold,
+        forgetful_wait,
+        disk_stall,
+    } = timers;
+    // Without a hold, the text must equal that of a release that does not have the key.
+    let hold = match ms(*hold) {
+        0 => String::new(),
+        hold_ms => format!(", hold {hold_ms} ms"),
+    };
+    format!(
+        "tick {} ms, heartbeat {heartbeat_ticks}, election {election_ticks}, drift {drift_permille}, grace {} ms, forgetful {} ms, disk stall {} ms{hold}",
+        ms(*tick),
+        ms(*grace),
+        ms(*forgetful_wait),
+        ms(*disk_stall)
+    )
+}
+
+/// What a peer goes by and this node doesn't; a release that says nothing of a section isn't asked about it.
+pub fn differences(own: &HashMap<String, String>, theirs: &HashMap<String, String>) -> Vec<String> {
+    let mut found: Vec<String> = theirs
+        .iter()
+        .filter_map(|(name, value)| {
+            let here = own.get(name).filter(|here| *here != value)?;
+            Some(format!("[{name}] is {value} there and {here} here"))
+        })
+        .collect();
+    found.sort();
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(pairs: &[(&str, &str)]) -> HashMap<String, String> {
+        pairs
+            .iter()
+            .map(|(name, value)| ((*name).into(), (*value).into()))
+            .collect()
+    }
+
+    #[test]
+    fn the_hold_is_compared_only_if_it_is_set() {
+        let released =
+            "tick 50 ms, heartbeat 2, election 20, drift 10, grace 3000 ms, forgetful 10000 ms, disk stall 3000 ms";
+        assert_eq!(timers(&Timers::default()), released);
+        let holding = Timers {
+            hold: Duration::from_secs(5),
+            ..Timers::default()
+        };
+        assert_eq!(timers(&holding), format!("{released}, hold 5000 ms"));
+    }
+
+    #[test]
+    fn what_differs_is_said_and_what_one_does_not_know_is_not() {
+        let own = of(&[("vip", "10.0.0.130/24"), ("unit", "a, b"), ("newer", "1")]);
+        assert!(differences(&own, &HashMap::new()).is_empty());
+        assert!(differences(&own, &of(&[("vip", "10.0.0.130/24"), ("other", "2")])).is_empty());
+        assert_eq!(
+            differences(&own, &of(&[("vip", "none"), ("unit", "a")])),
+            [
+                "[unit] is a there and a, b here",
+                "[vip] is none there and 10.0.0.130/24 here"
+            ]
+        );
+    }
+}

@@ -1,0 +1,135 @@
+//! vip-agent's last report, and what follows from it for this node's eligibility.
+
+mod reload;
+mod service;
+
+pub(crate) use service::AgentService;
+
+use crate::local::LocalNode;
+use crate::orders;
+use crate::orders::Register;
+use crate::peers::Peers;
+use crate::sync::lock;
+use holdfast_proto::control::{self as proto, AgentReport};
+use holdfast_replicator::AgentFacts;
+use holdfast_replicator::clock::unix_ms;
+use holdfast_replicator::roles::Role;
+use holdfast_status::software;
+use std::sync::Arc;
+use std::sync::Mutex;
+use std::sync::MutexGuard;
+
+pub(crate) struct AgentState {
+    /// The last report, or `None` while the agent is not connected.
+    pub(crate) agent: Option<AgentReport>,
+    pub(crate) agent_gone_since: Option<u64>,
+    /// What the node that was active last would start.
+    active_software: Vec<proto::Software>,
+    is_mountable: bool,
+}
+
+pub(crate) struct AgentLink {
+    local: Arc<LocalNode>,
+    peers: Arc<Peers>,
+    register: Arc<Register>,
+    state: Mutex<AgentState>,
+    reload: reload::Reload,
+}
+
+impl AgentLink {
+    pub(crate) fn new(local: Arc<LocalNode>, peers: Arc<Peers>, register: Arc<Register>) -> Self {
+        let state = Mutex::new(AgentState {
+            agent: None,
+            agent_gone_since: Some(unix_ms()),
+            active_software: Vec::new(),
+            is_mountable: true,
+        });
+        Self {
+            local,
+            peers,
+            register,
+            state,
+            reload: reload::Reload::default(),
+        }
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, AgentState> {
+        lock(&self.state)
+    }
+
+    /// `None` means that the agent has disconnected.
+    fn set_report(&self, report: Option<AgentReport>) {
+        let mut state = self.state();
+        (state.agent_gone_since, state.agent) = (report.is_none().then(unix_ms), report);
+        drop(state);
+        self.tell_agent_facts();
+    }
+
+    pub(crate) fn set_mountable(&self, is_mountable: bool) {
+        self.state().is_mountable = is_mountable;
+        self.tell_agent_facts();
+    }
+
+    /// Passes each change of the orders on to the replicator.
+    pub(crate) async fn obey_orders(self: Arc<Self>) {
+        let mut changes = self.register.changes();
+        changes.mark_changed();
+        while changes.changed().await.is_ok() {
+            self.tell_agent_facts();
+        }
+    }
+
+    pub(crate) fn is_drained(&self) -> bool {
+        self.register.is_on(&orders::drain(&self.local.node().name))
+    }
+
+    pub(crate) fn hear_active(&self, agent: &AgentReport) {
+        self.state().active_software.clone_from(&agent.software);
+    }
+
+    /// What this node would start differently from the node that was active last.
+    pub(crate) fn software_differences(&self) -> Vec<String> {
+        let has_role = self.local.view().role != Role::None;
+        let state = &mut *self.state();
+        let own = state.agent.as_ref().map_or(&[][..], |agent| &agent.software);
+        if has_role {
+            own.clone_into(&mut state.active_software);
+        }
+        software::differences(own, &state.active_software)
+    }
+
+    /// Returns true while `holdfast switchover --force` moves the role here. That takes one election.
+    fn is_forced(&self) -> bool {
+        let term = self
+            .register
+            .value(&orders::force(&self.local.node().name))
+            .and_then(|term| term.parse::<u64>().ok());
+        term.is_some_and(|term| self.local.view().term <= term.saturating_add(1))
+    }
+
+    /// The active node is a peer, and its PBX has been healthy for a whole restart window.
+    fn is_pbx_stable_elsewhere(&self) -> bool {
+        let active = self.local.active().and_then(|name| self.peers.heard(&name));
+        active
+            .and_then(|status| status.agent)
+            .is_some_and(|agent| agent.pbx_stable)
+    }
+
+    /// Tells the loop what the agent says, whether this machine can mount, and whether it is drained.
+    fn tell_agent_facts(&self) {
+        let (drained, software_differs) = (
+            self.is_drained(),
+            !self.software_differences().is_empty() && !self.is_forced(),
+        );
+        let stop_order = holdfast_replicator::register::stop_in_force(&self.register.current());
+        let state = self.state();
+        let facts = AgentFacts {
+            software_differs: software_differs && state.agent.is_some(),
+            stop_order,
+            drained,
+            ..AgentFacts::of(state.agent.as_ref(), state.is_mountable)
+        };
+        // The lock is still held, so that the loop gets the facts in the order of the reports.
+        self.local.handle.agent(facts);
+    }
+}

@@ -1,0 +1,63 @@
+//! The daemon's side of reloading units: it asks vip-agent to read the configuration file again, and follows the units
+//! that the agent then uses.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use holdfast_config::summary;
+use holdfast_proto::control::{AgentReport, UnitsConfig};
+use holdfast_replicator::clock::unix_ms;
+use tokio::sync::watch;
+
+#[derive(Default)]
+pub(crate) struct Reload {
+    revision: watch::Sender<u64>,
+    /// What the agent reported last. It is kept while the agent restarts.
+    units: watch::Sender<Option<UnitsConfig>>,
+}
+
+impl Reload {
+    /// The value of `LeaseFacts.config_revision`.
+    pub(crate) fn revision(&self) -> u64 {
+        *self.revision.borrow()
+    }
+
+    pub(crate) fn requests(&self) -> watch::Receiver<u64> {
+        self.revision.subscribe()
+    }
+
+    pub(crate) fn hear(&self, report: &AgentReport) {
+        self.units.send_replace(report.units_config.clone());
+    }
+}
+
+impl super::AgentLink {
+    /// Makes vip-agent reload its units. The reload is over when the agent reports the returned revision in
+    /// `UnitsConfig.config_revision`. Units whose commands changed are stopped before that, up to their stop timeouts.
+    pub(crate) fn request_reload(&self) -> u64 {
+        // The clock keeps a restarted daemon from repeating a revision that the agent has already seen.
+        let raise = |revision: &mut u64| *revision = unix_ms().max(*revision + 1);
+        self.reload.revision.send_modify(raise);
+        self.reload.revision()
+    }
+
+    /// The units that vip-agent uses. `None` if no agent has reported them, in which case `config.units` applies.
+    pub(crate) fn units_config(&self) -> Option<UnitsConfig> {
+        self.reload.units.borrow().clone()
+    }
+
+    /// The settings in effect that must be equal on all nodes.
+    pub(crate) fn settings(&self) -> HashMap<String, String> {
+        let mut settings = summary::settings(&self.local.config);
+        settings.extend(self.units_config().map(|units| ("unit".to_owned(), units.summary)));
+        settings
+    }
+
+    /// How long the units may take to stop, one after the other.
+    pub(crate) fn units_stop_timeout(&self) -> Duration {
+        match self.units_config() {
+            Some(units) => Duration::from_millis(units.stop_timeout_ms),
+            None => crate::options::units_stop(&self.local.config),
+        }
+    }
+}

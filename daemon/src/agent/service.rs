@@ -1,0 +1,146 @@
+//! vip-agent follows the lease here, and its reports come in.
+
+use super::AgentLink;
+use crate::orders;
+use holdfast_proto::control::agent_server::Agent;
+use holdfast_proto::control::{self, AgentReport, LeaseFacts};
+use holdfast_replicator::roles::Role;
+use holdfast_replicator::view::View;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+pub(crate) struct AgentService(pub(crate) Arc<AgentLink>);
+
+#[tonic::async_trait]
+impl Agent for AgentService {
+    type FollowStream = ReceiverStream<Result<LeaseFacts, Status>>;
+
+    async fn follow(&self, request: Request<Streaming<AgentReport>>) -> Result<Response<Self::FollowStream>, Status> {
+        let (facts, stream) = mpsc::channel(8);
+        tracing::info!("vip-agent is connected");
+        let (here, gone) = oneshot::channel();
+        tokio::spawn(receive(
+            Connection {
+                link: self.0.clone(),
+                _here: here,
+            },
+            request.into_inner(),
+        ));
+        tokio::spawn(send(self.0.clone(), facts, gone));
+        Ok(Response::new(ReceiverStream::new(stream)))
+    }
+}
+
+/// It reports at least once a second.
+const REPORTS_WITHIN_S: u32 = 5;
+
+/// A standby's facts include news of the active node's PBX, which does not show in the view.
+const STANDBY_FACTS_EVERY: Duration = Duration::from_secs(1);
+
+/// The seconds are counted one by one, so that a pause of the whole machine does not disconnect the agent.
+async fn next_report(reports: &mut Streaming<AgentReport>) -> Option<AgentReport> {
+    for _ in 0..REPORTS_WITHIN_S {
+        if let Ok(report) = tokio::time::timeout(Duration::from_secs(1), reports.message()).await {
+            return report.ok().flatten();
+        }
+    }
+    None
+}
+
+async fn receive(connection: Connection, mut reports: Streaming<AgentReport>) {
+    let link = &*connection.link;
+    // One that stands still is as good as gone. If it goes on, it finds the connection cut and makes another one.
+    while let Some(report) = next_report(&mut reports).await {
+        link.reload.hear(&report);
+        if link.local.view().role.accepts() {
+            for (key, value) in &report.records {
+                link.register
+                    .set_value(&format!("{}{key}", orders::RECORD_PREFIX), value.clone());
+            }
+        }
+        link.set_report(Some(report));
+    }
+    tracing::warn!("vip-agent has disconnected");
+}
+
+/// Withdraws the agent's report when the connection ends, even by a panic.
+struct Connection {
+    link: Arc<AgentLink>,
+    _here: oneshot::Sender<()>,
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.link.set_report(None);
+    }
+}
+
+/// Ends when its reports aren't taken any more, so that it connects anew.
+async fn send(link: Arc<AgentLink>, facts: mpsc::Sender<Result<LeaseFacts, Status>>, mut gone: oneshot::Receiver<()>) {
+    let mut view = link.local.handle.view();
+    let mut orders = link.register.changes();
+    let mut reloads = link.reload.requests();
+    let mut told = None;
+    let mut restore = crate::backup::RestoreGuard::default();
+    loop {
+        let latest = view.take();
+        let now = restore.apply(&link.local, lease_facts(&link, &latest));
+        // Most changes of the view do not concern the agent. A role without a lease is repeated, because the agent
+        // counts its grace period from the last message.
+        let lacks_lease = latest.role != Role::None && latest.lease_until_ms == 0;
+        if told.as_ref() != Some(&now) || lacks_lease {
+            told = Some(now.clone());
+            tokio::select! {
+                sent = facts.send(Ok(now)) => if sent.is_err() { return },
+                _ = &mut gone => return,
+            }
+        }
+        tokio::select! {
+            changed = view.changed() => if !changed { return },
+            Ok(()) = orders.changed() => {}
+            Ok(()) = reloads.changed() => {}
+            () = tokio::time::sleep(STANDBY_FACTS_EVERY), if latest.role == Role::None => {}
+            _ = &mut gone => return,
+        }
+    }
+}
+
+fn lease_facts(link: &AgentLink, view: &View) -> LeaseFacts {
+    // This is read first, so that the orders are at least as new.
+    let orders_unconfirmed = !link.register.is_confirmed_in(view.role.term());
+    let facts = LeaseFacts {
+        orders_unconfirmed,
+        node: link.local.node().name.clone(),
+        active: link.local.active().unwrap_or_default(),
+        mount_path: link.local.config.mount.path.display().to_string(),
+
+        pid: std::process::id(),
+
+        pbx_stable_elsewhere: link.is_pbx_stable_elsewhere(),
+        config_revision: link.reload.revision(),
+        vip_served_elsewhere: count_peers(link, |role, agent| {
+            role == control::Role::Active && agent.vip_held && !agent.gives_up
+        }) > 0,
+        vip_unanswered: count_peers(link, |_, agent| agent.vip_unanswered) == 2,
+        ..view.lease_facts()
+    };
+    holdfast_replicator::register::with_orders(facts, &link.register.current())
+}
+
+/// Counts the peers that answer and whose role and agent's report match.
+fn count_peers(link: &AgentLink, matches: impl Fn(control::Role, &AgentReport) -> bool) -> usize {
+    let state = link.peers.state();
+    let answering = state.peers.iter().filter(|(name, _)| !state.silent.contains_key(*name));
+    answering
+        .filter(|(_, heard)| {
+            heard
+                .status
+                .agent
+                .as_ref()
+                .is_some_and(|agent| matches(heard.status.role(), agent))
+        })
+        .count()
+}

@@ -1,0 +1,108 @@
+//! Installs the configuration on which the cluster has decided, with or without the coordinator.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use holdfast_config::edit::Replacement;
+use holdfast_config::{Review, Severity, edit, text};
+use holdfast_replicator::register::configuration::{self, Decision};
+use holdfast_storage::error::chain;
+use tonic::Status;
+
+use super::ParticipantService;
+use crate::escape;
+use crate::sync::lock;
+
+const RETRY_AFTER: Duration = Duration::from_secs(3);
+
+#[derive(Default)]
+pub(super) struct State {
+    /// The id of the decision that was installed last, and the path of its backup. It is locked during an installation.
+    last: tokio::sync::Mutex<(u64, String)>,
+    fault: Mutex<Option<String>>,
+}
+
+impl ParticipantService {
+    /// Returns why the last decision is not installed.
+    pub(crate) fn fault(&self) -> Option<String> {
+        lock(&self.installs.fault).clone()
+    }
+
+    pub(crate) async fn follow_decisions(self) {
+        let mut changes = self.register.changes();
+        loop {
+            // `fault` reports a failure.
+            let _ = self.install_pending().await;
+            let _ = tokio::time::timeout(RETRY_AFTER, changes.changed()).await;
+        }
+    }
+
+    /// Installs the decision of this transaction unless that has happened, and returns the path of the backup.
+    pub(super) async fn install_now(&self, id: u64) -> Result<String, Status> {
+        let read = holdfast_replicator::register::read(&*self.register).await;
+        self.install_pending().await?;
+        match (&*self.installs.last.lock().await, read) {
+            ((installed, backup), _) if *installed == id => Ok(backup.clone()),
+            (_, Err(_)) => Err(Status::unavailable(
+                "it has lost its quorum, and installs the change when that returns",
+            )),
+            (_, Ok(())) => Err(Status::aborted(
+                "its daemon was restarted, or another change has followed",
+            )),
+        }
+    }
+
+    async fn install_pending(&self) -> Result<(), Status> {
+        let mut last = self.installs.last.lock().await;
+        let Ok(Some(decision)) = configuration::pending(&*self.register).await else {
+            return Ok(());
+        };
+        let id = decision.id;
+        let installed = self.blocking(move |this| this.install(&decision)).await;
+        *lock(&self.installs.fault) = installed.as_ref().err().map(|why| why.message().to_owned());
+        if let Some(backup) = installed?.into_inner() {
+            configuration::mark_installed(&*self.register, id);
+            self.agent.request_reload();
+            *last = (id, backup);
+        }
+        Ok(())
+    }
+
+    /// Returns the path of the backup, or `None` if another transaction has staged a file and must end first.
+    fn install(&self, decision: &Decision) -> Result<Option<String>, Status> {
+        let mut open = self.open();
+        let replacement = match open.take_if(|open| open.id == decision.id) {
+            Some(prepared) => prepared.replacement,
+            None if open.is_some() => return Ok(None),
+            None => self.stage_shared_settings(&decision.text)?,
+        };
+        let Some(mut replacement) = replacement else {
+            return Ok(Some(String::new()));
+        };
+        replacement
+            .commit()
+            .map_err(|error| self.file_error("replace", &error))?;
+        tracing::info!("`holdfast config apply` replaced the configuration file");
+        let backup = replacement
+            .finish()
+            .map_err(|error| self.file_error("keep the backup of", &error))?;
+        Ok(Some(backup.map(escape::path).unwrap_or_default()))
+    }
+
+    /// Prepares a change in which this node took no part. Warnings do not stop it, because the cluster has decided.
+    fn stage_shared_settings(&self, source: &str) -> Result<Option<Replacement>, Status> {
+        let file = &self.local.config.file;
+        let original = text::read_bytes(file).map_err(|error| self.file_error("read", &error))?;
+        let present = text::decode(&original);
+        let text =
+            edit::with_shared(file, &present, source).map_err(|error| Status::failed_precondition(chain(&error)))?;
+        let findings = Review::of_text(file, &text).findings();
+        if let Some(error) = findings.iter().find(|found| found.severity == Severity::Error) {
+            return Err(Status::failed_precondition(self.line(error)));
+        }
+        let staged = (text != present).then(|| Replacement::prepare(file, original, &text));
+        staged
+            .transpose()
+            .map_err(|error| self.file_error("write a copy of", &error))
+    }
+}

@@ -1,0 +1,34 @@
+//! The parts of the status that need no replica, which a node also reports during its resync.
+
+use holdfast_config::{Config, summary};
+use holdfast_proto::control::{ClusterStatus, PeerView};
+use holdfast_status::leadership;
+
+pub(crate) fn cluster_status(config: &Config, nodes: Vec<PeerView>) -> ClusterStatus {
+    let active = leadership::active(&nodes);
+    ClusterStatus {
+        cluster: config.cluster.name.clone(),
+        cluster_id: config.cluster.id.clone(),
+        term: nodes[config.this].status.as_ref().map_or(0, |own| own.term),
+        why: leadership::why(&nodes, active),
+        active: active.map(|status| status.name.clone()).unwrap_or_default(),
+        vip: config
+            .vip
+            .as_ref()
+            .map(|vip| format!("{}/{}", vip.address, vip.prefix))
+            .unwrap_or_default(),
+        additional_vips: summary::additional_vips(config),
+        asked: config.cluster.nodes[config.this].name.clone(),
+        needs_agent: config.vip.is_some() || !config.units.is_empty(),
+        nodes,
+    }
+}
+
+pub(crate) fn resident_bytes() -> u64 {
+    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    statm
+        .split(' ')
+        .nth(1)
+        .and_then(|pages| pages.parse::<u64>().ok())
+        .map_or(0, |pages| pages * rustix::param::page_size() as u64)
+}

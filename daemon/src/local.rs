@@ -1,0 +1,98 @@
+//! This node: its settings, its place in the cluster and its replica. It holds no state of its own.
+
+use std::sync::Arc;
+
+use holdfast_config::{Config, Node};
+use holdfast_proto::control::NodeStatus;
+use holdfast_replicator::exchange::Local;
+use holdfast_replicator::node::view::View;
+use holdfast_replicator::roles::Role;
+use holdfast_replicator::{Handle, NodeId, membership};
+use holdfast_storage::disk::real::RealDisk;
+use holdfast_storage::meta::rocks::Rocks;
+
+use crate::live::Live;
+
+pub(crate) struct LocalNode {
+    /// The configuration at the start. `live` has what changes.
+    pub(crate) config: Arc<Config>,
+    pub(crate) live: Arc<Live>,
+    pub(crate) handle: Handle,
+    /// The version of the stream that this daemon speaks.
+    pub(crate) protocol: u32,
+}
+
+impl LocalNode {
+    pub(crate) fn needs_agent(&self) -> bool {
+        self.config.vip.is_some() || !self.config.units.is_empty()
+    }
+
+    pub(crate) fn is_of_another_history(&self, status: &NodeStatus) -> bool {
+        membership::is_of_another_history(self.handle.lineage().history(), status)
+    }
+
+    /// Returns the names of all nodes that were not removed.
+    pub(crate) fn members(&self) -> Vec<String> {
+        let current = self.live.now();
+        let nodes = current.config.cluster.nodes.iter();
+        nodes
+            .filter(|node| !node.removed)
+            .map(|node| node.name.clone())
+            .collect()
+    }
+
+    pub(crate) fn node(&self) -> &Node {
+        &self.config.cluster.nodes[self.config.this]
+    }
+
+    pub(crate) fn id(&self) -> NodeId {
+        NodeId(self.config.this as u64 + 1)
+    }
+
+    pub(crate) fn id_of(&self, name: &str) -> Option<NodeId> {
+        let mut nodes = (1..).map(NodeId).zip(&self.config.cluster.nodes);
+        nodes.find(|(_, node)| node.name == name).map(|(id, _)| id)
+    }
+
+    /// The names of these nodes in alphabetical order.
+    pub(crate) fn names_of(&self, nodes: &[NodeId]) -> Vec<String> {
+        let mut names: Vec<_> = nodes.iter().map(|node| self.name_of(node.0)).collect();
+        names.sort();
+        names
+    }
+
+    /// Each group of nodes as in `n1+n3`.
+    pub(crate) fn group_names(&self, groups: &[Vec<NodeId>]) -> Vec<String> {
+        groups.iter().map(|nodes| self.names_of(nodes).join("+")).collect()
+    }
+
+    pub(crate) fn name_of(&self, id: u64) -> String {
+        let node = usize::try_from(id)
+            .ok()
+            .and_then(|id| self.config.cluster.nodes.get(id.checked_sub(1)?));
+        node.map_or_else(String::new, |node| node.name.clone())
+    }
+
+    pub(crate) fn view(&self) -> Arc<View> {
+        self.handle.view().latest()
+    }
+
+    /// Returns this node as the status exchange sees it.
+    pub(crate) fn for_exchange<'a>(&'a self, view: &'a View) -> Local<'a, RealDisk, Rocks> {
+        Local {
+            id: self.id(),
+            shared: self.handle.shared(),
+            view,
+            members: self.live.now().members(),
+        }
+    }
+
+    pub(crate) fn is_active(&self) -> bool {
+        matches!(self.view().role, Role::Active { .. })
+    }
+
+    /// Name of the node that serves, as far as this one knows.
+    pub(crate) fn active(&self) -> Option<String> {
+        self.view().active(self.id()).map(|id| self.name_of(id.0))
+    }
+}

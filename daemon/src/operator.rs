@@ -1,0 +1,120 @@
+//! The `Operator` service: it takes an order from a local command and stores it on a quorum.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use holdfast_proto::control::operator_server::Operator;
+use holdfast_proto::control::{Order, OrderAnswer, OrderRequest, Orders};
+use holdfast_replicator::node::role::Role;
+use holdfast_replicator::register::{self, Environment as _, WriteError};
+use tonic::{Request, Response, Status};
+
+use crate::local::LocalNode;
+use crate::orders;
+use crate::orders::Register;
+use crate::peers::Peers;
+use crate::peers::asking;
+
+#[derive(Clone)]
+pub(crate) struct OperatorService {
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) register: Arc<Register>,
+}
+
+#[tonic::async_trait]
+impl Operator for OperatorService {
+    async fn give(&self, request: Request<OrderRequest>) -> Result<Response<OrderAnswer>, Status> {
+        if request.peer_certs().is_some() {
+            return Err(Status::permission_denied(
+                "operator commands are accepted only on a node's local socket",
+            ));
+        }
+        let (register, set) = (&*self.register, request.into_inner().set);
+        self.refuse_older_release()?;
+        if set.get(orders::STOP) == Some(&false) {
+            crate::backup::refuse_during_restore(&self.local)?;
+        }
+
+        // A held node has no quorum to ask, and its operator must still be able to stop the PBX.
+        let is_stop = set.len() == 1 && set.get(orders::STOP) == Some(&true);
+        let view = self.local.view();
+        let is_held = view.hold_ms > 0 && matches!(view.role, Role::Suspended { .. });
+        let not_stored = match register::reserve(register).await {
+            Ok(reserved) => register::write(register, &self.changes(set, &reserved)?).await,
+            Err(WriteError::NoQuorum(missing)) if is_stop && is_held => {
+                register.is_stored(&register::stop_without_quorum(register)).await;
+                Ok(missing)
+            }
+            Err(error) => Err(error),
+        };
+        let not_stored = not_stored.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(Response::new(OrderAnswer {
+            orders: Some(register.current()),
+            not_stored,
+        }))
+    }
+
+    async fn merge(&self, request: Request<Orders>) -> Result<Response<Orders>, Status> {
+        let from = self.local.name_of(asking(&self.local, &request, None)?);
+        self.register
+            .check_history(&from)
+            .map_err(Status::failed_precondition)?;
+        let copy = register::accept(&*self.register, request.get_ref()).await;
+        copy.map(Response::new).map_err(Status::unavailable)
+    }
+}
+
+impl OperatorService {
+    /// A node of an older release would ignore the order when it became active.
+    fn refuse_older_release(&self) -> Result<(), Status> {
+        match self
+            .peers
+            .client
+            .names()
+            .iter()
+            .find(|name| self.peers.lacks_register(name))
+        {
+            Some(name) => Err(Status::failed_precondition(format!(
+                "{name} runs an older release that does not know this command. Upgrade it first. Nothing was changed"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks the requested orders, and returns them with the reserved revision.
+    fn changes(&self, set: HashMap<String, bool>, reserved: &Order) -> Result<Orders, Status> {
+        let mut changes = Orders::default();
+        let nodes: Vec<&str> = self
+            .local
+            .config
+            .cluster
+            .nodes
+            .iter()
+            .map(|node| node.name.as_str())
+            .collect();
+        let mut drains = false;
+        for (key, on) in set {
+            match key.strip_prefix(orders::DRAIN_PREFIX) {
+                Some(node) if nodes.contains(&node) => drains |= on,
+                Some(node) => {
+                    let why = format!("there is no node {node:?}; the nodes are {}", nodes.join(", "));
+                    return Err(Status::invalid_argument(why));
+                }
+                None if [orders::STOP, orders::MAINTENANCE, orders::RESTART, orders::CLEAR].contains(&key.as_str()) => {
+                }
+                None if key.starts_with(orders::RESTART_PREFIX) => {}
+                None => return Err(Status::invalid_argument(format!("there is no order {key:?}"))),
+            }
+            changes.by_key.insert(key, Order { on, ..reserved.clone() });
+        }
+        let mut next = self.register.current();
+        orders::merge(&mut next, &changes);
+        let is_drained = |node: &String| orders::in_force(&next, &orders::drain(node)).is_some();
+        if drains && self.local.members().iter().all(is_drained) {
+            let why = "every other node is drained already. Undrain one first, or use `holdfast pbx stop`. Nothing was changed";
+            return Err(Status::failed_precondition(why));
+        }
+        Ok(changes)
+    }
+}

@@ -1,0 +1,52 @@
+//! Turns the configuration into the replicator's options.
+
+use std::path::Path;
+
+use holdfast_config::Config;
+use holdfast_replicator::Options;
+
+use crate::space;
+
+/// Returns how long the units may take to stop, one after the other.
+pub(crate) fn units_stop(config: &Config) -> std::time::Duration {
+    config.units.iter().map(|unit| unit.stop_timeout).sum()
+}
+
+pub(crate) fn options(config: &Config, protocol: u32) -> Options {
+    let timers = &config.timers;
+    Options {
+        protocol,
+        store: config.store.path.clone(),
+        beside: config.file.parent().map_or_else(|| ".".into(), Path::to_path_buf),
+        log_bytes: config.store.log_bytes,
+        floors: space::floors(config),
+        cluster_id: config.cluster.id.clone(),
+        node: config.cluster.nodes[config.this].name.clone(),
+        nodes: (1..)
+            .zip(&config.cluster.nodes)
+            .map(|(id, node)| (id, node.name.clone(), node.replication()))
+            .collect(),
+        removed: (1..)
+            .zip(&config.cluster.nodes)
+            .filter_map(|(id, node)| node.removed.then_some(id))
+            .collect(),
+        ca: config.tls.ca.clone(),
+        cert: config.tls.cert.clone(),
+        key: config.tls.key.clone(),
+        tick: timers.tick,
+        heartbeat_ticks: timers.heartbeat_ticks,
+        election_ticks: timers.election_ticks,
+        lease: timers.lease(),
+        grace: timers.grace,
+        hold: timers.hold,
+        forgetful_wait: timers.forgetful_wait,
+        disk_stall: timers.disk_stall,
+        vip_wait: config
+            .vip
+            .as_ref()
+            .map_or(std::time::Duration::ZERO, holdfast_config::Vip::wait_after_lease),
+        units_stop: units_stop(config),
+        needs_agent: config.vip.is_some() || !config.units.is_empty(),
+        has_vip: config.vip.is_some(),
+    }
+}

@@ -1,0 +1,223 @@
+//! This node's copy of the register, which holds the operator's orders. `holdfast_replicator::register` has the rules.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_proto::control::NodeStatus;
+use holdfast_proto::control::Order;
+use holdfast_proto::control::Orders;
+use holdfast_proto::control::operator_client::OperatorClient;
+use holdfast_replicator::clock::{boottime_ms, unix_ms};
+use holdfast_replicator::register::{self, Environment};
+use holdfast_replicator::roles::Role;
+use holdfast_replicator::runtime::register_file;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::sync::watch;
+
+use crate::local::LocalNode;
+use crate::peers::PeerError;
+use crate::peers::Peers;
+pub use holdfast_status::orders::*;
+
+const STORED_WITHIN: Duration = Duration::from_secs(2);
+const PEER_WITHIN: Duration = Duration::from_millis(2500);
+const RETRY_WRITE: Duration = Duration::from_secs(5);
+
+pub(crate) struct Register {
+    local: Arc<LocalNode>,
+    peers: Arc<Peers>,
+    /// What this node obeys. It does so even if its disk takes nothing.
+    current: watch::Sender<Orders>,
+    /// What is on its disk.
+    stored: watch::Sender<Orders>,
+    /// When this node learned of the last `holdfast clear`, on `CLOCK_BOOTTIME`.
+    clear_heard_ms: AtomicU64,
+    /// The last term in which this node has read the orders as the active node.
+    confirmed_term: AtomicU64,
+}
+
+impl Register {
+    pub(crate) fn open(local: Arc<LocalNode>, peers: Arc<Peers>) -> Self {
+        let orders = register_file::read(&local.config.store.path).unwrap_or_else(|error| {
+            tracing::error!(%error, "cannot read the operator's orders from the store; taking them from the peers");
+            Orders::default()
+        });
+        Self {
+            local,
+            peers,
+            current: watch::Sender::new(orders.clone()),
+            stored: watch::Sender::new(orders),
+            clear_heard_ms: boottime_ms().into(),
+            confirmed_term: AtomicU64::new(0),
+        }
+    }
+
+    /// Returns the copy without the configuration, which may hold secrets.
+    pub(crate) fn current(&self) -> Orders {
+        Orders {
+            by_key: self.current.borrow().by_key.clone(),
+            configuration: None,
+        }
+    }
+
+    pub(crate) fn is_on(&self, key: &str) -> bool {
+        in_force(&self.current.borrow(), key).is_some()
+    }
+
+    /// Returns true if `holdfast clear` has acknowledged an event that happened at this time.
+    pub(crate) fn is_cleared(&self, event_unix_ms: u64) -> bool {
+        let heard_unix_ms =
+            unix_ms().saturating_sub(boottime_ms().saturating_sub(self.clear_heard_ms.load(Ordering::Relaxed)));
+        is_cleared(&self.current.borrow(), heard_unix_ms, event_unix_ms)
+    }
+
+    pub(crate) fn is_confirmed_in(&self, term: u64) -> bool {
+        self.confirmed_term.load(Ordering::Acquire) >= term
+    }
+
+    pub(crate) fn changes(&self) -> watch::Receiver<Orders> {
+        self.current.subscribe()
+    }
+
+    /// Sets a value without waiting for a quorum. The peers learn it from this node's status.
+    pub(crate) fn set_value(&self, key: &str, value: String) {
+        if self.value(key).unwrap_or_default() != value {
+            register::record(self, key, !value.is_empty(), value);
+        }
+    }
+
+    /// Sets a value, and waits until the peers that answer have it.
+    pub(crate) async fn announce(&self, key: &str, value: String) {
+        if let Err(error) = register::write(self, &register::record(self, key, true, value)).await {
+            tracing::warn!(key, %error, "the peers will learn of this value later");
+        }
+    }
+
+    pub(crate) fn hear(self: &Arc<Self>, status: &NodeStatus) {
+        if !self.local.is_of_another_history(status) && register::hear(&**self, status) {
+            let (this, peer) = (self.clone(), status.name.clone());
+            tokio::spawn(async move { register::fetch(&*this, &peer).await });
+        }
+    }
+
+    /// Refuses the copy of a peer that belongs to another file system, such as the one before a forced recovery.
+    pub(crate) fn check_history(&self, peer: &str) -> Result<(), String> {
+        match self.peers.heard(peer) {
+            Some(status) if self.local.is_of_another_history(&status) => Err("it has a different file system".into()),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn value(&self, key: &str) -> Option<String> {
+        in_force(&self.current.borrow(), key).map(|order| order.value.clone())
+    }
+
+    /// Reads the register whenever this node becomes active. vip-agent starts no unit before that.
+    pub(crate) async fn confirm_at_promotion(self: Arc<Self>) {
+        let mut views = self.local.handle.view();
+        loop {
+            let role = views.take().role;
+            if matches!(role, Role::Promoting { .. } | Role::Active { .. }) && !self.is_confirmed_in(role.term()) {
+                if !register::read_before_start(&*self).await {
+                    tracing::warn!("no peer answers on the control port; this node follows the orders that it has");
+                }
+                self.current
+                    .send_modify(|_| self.confirmed_term.store(role.term(), Ordering::Release));
+            }
+            if !views.changed().await {
+                return;
+            }
+        }
+    }
+}
+
+impl Environment for Register {
+    fn own_name(&self) -> String {
+        self.local.node().name.clone()
+    }
+
+    fn peer_names(&self) -> Vec<String> {
+        self.peers.client.names()
+    }
+
+    fn now_ms(&self) -> u64 {
+        boottime_ms()
+    }
+
+    fn unix_ms(&self) -> u64 {
+        unix_ms()
+    }
+
+    async fn pause(&self, ms: u64) {
+        tokio::time::sleep(Duration::from_millis(ms)).await;
+    }
+
+    fn copy(&self) -> Orders {
+        self.current.borrow().clone()
+    }
+
+    fn merge(&self, theirs: &Orders) {
+        self.current.send_if_modified(|own| {
+            let before = own.clone();
+            let is_changed = merge(own, theirs);
+            if revision(own, CLEAR) != revision(&before, CLEAR) {
+                self.clear_heard_ms.store(boottime_ms(), Ordering::Relaxed);
+            }
+            for (key, order) in own
+                .by_key
+                .iter()
+                .filter(|(key, order)| before.by_key.get(*key) != Some(order) && is_command(key))
+            {
+                tracing::info!(order = key, on = order.on, given_on = order.node, "operator's order");
+            }
+            is_changed
+        });
+    }
+
+    async fn is_stored(&self, wanted: &Orders) -> bool {
+        let mut stored = self.stored.subscribe();
+        let covered = stored.wait_for(|stored| !merge(&mut stored.clone(), wanted));
+        tokio::time::timeout(STORED_WITHIN, covered).await.is_ok()
+    }
+
+    async fn send(&self, peer: &str, orders: Orders) -> Result<Orders, String> {
+        self.check_history(peer)?;
+        match self
+            .peers
+            .client
+            .call(peer, PEER_WITHIN, |to| async {
+                OperatorClient::new(to).merge(orders).await
+            })
+            .await
+        {
+            Err(PeerError::Unsupported) if self.peers.lacks_register(peer) => Ok(Orders::default()),
+            answer => answer.map_err(|why| why.to_string()),
+        }
+    }
+
+    fn stop_of_peers(&self) -> u64 {
+        self.local.view().stop_of_peers()
+    }
+}
+
+/// Writes each change to the disk.
+pub(crate) async fn persist(book: Arc<Register>) {
+    let mut changes = book.changes();
+    loop {
+        let orders = changes.borrow_and_update().clone();
+        if orders != *book.stored.borrow() {
+            let (store, copy) = (book.local.config.store.path.clone(), orders.clone());
+            let written = tokio::task::spawn_blocking(move || register_file::write(&store, &copy)).await;
+            if let Err(error) = written.unwrap_or_else(|panic| Err(panic.into())) {
+                tracing::error!(%error, "cannot write the operator's orders to the store; trying again");
+                tokio::time::sleep(RETRY_WRITE).await;
+                continue;
+            }
+            book.stored.send_replace(orders);
+        }
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Every request to a peer's control port goes through here: one channel for each peer, deadlines and typed errors.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use holdfast_config::Node;
+use tokio::sync::mpsc;
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::{Code, Response, Status};
+
+use crate::live::{Current, Live, Pem};
+use crate::sync::lock;
+use crate::words;
+
+const CONNECT_WITHIN: Duration = Duration::from_millis(1500);
+const ECHO_EVERY: Duration = Duration::from_secs(2);
+const ECHO_WITHIN: Duration = Duration::from_secs(3);
+
+/// Each text is a clause about the peer.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PeerError {
+    #[error("it was removed from the cluster")]
+    NotAMember,
+    #[error("no answer within {}", humantime::format_duration(*.0))]
+    Timeout(Duration),
+    #[error("{0}")]
+    Unreachable(String),
+    #[error("it runs an older release or is being resynced")]
+    Unsupported,
+    #[error("{}", words::refusal(.0))]
+    Refused(Status),
+}
+
+impl From<Status> for PeerError {
+    fn from(status: Status) -> Self {
+        match status.code() {
+            Code::Unimplemented => Self::Unsupported,
+            _ if std::error::Error::source(&status).is_some() => Self::Unreachable(words::refusal(&status)),
+            _ => Self::Refused(status),
+        }
+    }
+}
+
+impl PeerError {
+    /// Returns the answer for a caller whose request was forwarded to `peer`.
+    pub(crate) fn forwarded_to(self, peer: &str) -> Status {
+        match self {
+            Self::Refused(status) => status,
+            other => Status::unavailable(format!("asking {peer}: {other}")),
+        }
+    }
+}
+
+/// Waits for an answer, or for the next message of a stream.
+pub(crate) async fn within<T>(
+    limit: Duration,
+    answer: impl Future<Output = Result<T, Status>>,
+) -> Result<T, PeerError> {
+    Ok(tokio::time::timeout(limit, answer)
+        .await
+        .map_err(|_| PeerError::Timeout(limit))??)
+}
+
+pub(crate) struct Client {
+    live: Arc<Live>,
+    /// Each peer's channel, with the addresses and certificates for which it was made.
+    channels: Mutex<BTreeMap<String, (Arc<Current>, Channel)>>,
+}
+
+impl Client {
+    pub(crate) fn new(live: Arc<Live>) -> Self {
+        Self {
+            live,
+            channels: Mutex::default(),
+        }
+    }
+
+    /// Returns the peers that were not removed.
+    pub(crate) fn names(&self) -> Vec<String> {
+        let current = self.live.now();
+        let peers = current
+            .config
+            .cluster
+            .nodes
+            .iter()
+            .filter(|node| !node.removed && node.name != current.own().name);
+        peers.map(|node| node.name.clone()).collect()
+    }
+
+    /// Returns the shared channel to a peer. It keeps its address if the peer moves later.
+    pub(crate) fn channel(&self, name: &str) -> Result<Channel, PeerError> {
+        let (current, mut channels) = (self.live.now(), lock(&self.channels));
+        if channels
+            .get(name)
+            .is_none_or(|(made_for, _)| !Arc::ptr_eq(made_for, &current))
+        {
+            channels.insert(name.to_owned(), (current, self.bulk_channel(name)?));
+        }
+        Ok(channels[name].1.clone())
+    }
+
+    /// Returns a new channel, for a transfer that must not delay other requests.
+    pub(crate) fn bulk_channel(&self, name: &str) -> Result<Channel, PeerError> {
+        let current = self.live.now();
+        let peer = current
+            .node(name)
+            .filter(|peer| !peer.removed)
+            .ok_or(PeerError::NotAMember)?;
+        channel(&current, peer).map_err(|error| PeerError::Unreachable(format!("{error:#}")))
+    }
+
+    pub(crate) async fn call<T, F: Future<Output = Result<Response<T>, Status>>>(
+        &self,
+        name: &str,
+        limit: Duration,
+        request: impl FnOnce(Channel) -> F,
+    ) -> Result<T, PeerError> {
+        let channel = self.channel(name)?;
+        within(limit, request(channel)).await.map(Response::into_inner)
+    }
+}
+
+/// A lazily opened channel to a peer's control port, from the static address.
+fn channel(current: &Current, peer: &Node) -> anyhow::Result<Channel> {
+    let Pem { ca, cert, key } = &current.pem;
+    let tls = ClientTlsConfig::new()
+        .ca_certificate(Certificate::from_pem(ca))
+        .identity(Identity::from_pem(cert, key))
+        .domain_name(&peer.name)
+        // The handshake has no limit of its own, and one that hangs would hold up every later question.
+        .timeout(CONNECT_WITHIN);
+    let endpoint = Endpoint::from_shared(format!("https://{}", peer.control()))?
+        .tls_config(tls)?
+        .local_address(Some(current.own().address))
+        .connect_timeout(CONNECT_WITHIN)
+        // After a cut the same connection would stay silent for as long again.
+        .http2_keep_alive_interval(ECHO_EVERY)
+        .keep_alive_timeout(ECHO_WITHIN)
+        .tcp_nodelay(true);
+    Ok(endpoint.connect_lazy())
+}
+
+/// Passes on what the active node says.
+pub(crate) fn forward<T: Send + 'static>(mut from: tonic::Streaming<T>, to: mpsc::Sender<Result<T, Status>>) {
+    tokio::spawn(async move {
+        loop {
+            let event = match from.message().await {
+                Ok(Some(event)) => Ok(event),
+                Ok(None) => return,
+                Err(status) => Err(status),
+            };
+            let last = event.is_err();
+            if to.send(event).await.is_err() || last {
+                return;
+            }
+        }
+    });
+}

@@ -1,0 +1,9 @@
+//! The other two nodes: the client for requests to them, the one poll of their status, and their requests to this node.
+
+mod callers;
+mod client;
+mod poll;
+
+pub(crate) use callers::{admit, asking};
+pub(crate) use client::{Client, PeerError, forward, within};
+pub(crate) use poll::{Heard, Peers};

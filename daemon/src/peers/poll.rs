@@ -1,0 +1,161 @@
+//! Asks each peer for its status once a second, and sooner when a part of the daemon needs a fresh answer.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use holdfast_proto::control::control_client::ControlClient;
+use holdfast_proto::control::{NodeStatus, NodeStatusRequest};
+use holdfast_replicator::NodeId;
+use holdfast_replicator::exchange::EVERY_MS;
+use holdfast_replicator::membership::Snapshot;
+use holdfast_replicator::runtime::clock::boottime_ms;
+use holdfast_replicator::runtime::clock::unix_ms;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::Client;
+use crate::local::LocalNode;
+use crate::sync::lock;
+
+/// How long an operator's command waits for the peers' answers.
+const REFRESH_WITHIN: Duration = Duration::from_millis(400);
+const ANSWER_WITHIN: Duration = Duration::from_millis(1500);
+
+#[derive(Default)]
+pub(crate) struct PeerState {
+    /// Each peer's last answer, by its name.
+    pub(crate) peers: BTreeMap<String, Heard>,
+    /// Why a peer does not answer, by its name.
+    pub(crate) silent: BTreeMap<String, String>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Heard {
+    pub(crate) status: NodeStatus,
+    /// The time of the answer, for display.
+    pub(crate) unix_ms: u64,
+    /// The same on CLOCK_BOOTTIME, for comparisons, because the wall clock may step.
+    pub(crate) at_ms: u64,
+}
+
+/// Counts the requests for a fresh status of one peer, and those that a poll has served.
+#[derive(Default)]
+struct Demand {
+    requested: watch::Sender<u64>,
+    served: watch::Sender<u64>,
+}
+
+pub(crate) struct Peers {
+    pub(crate) client: Arc<Client>,
+    local: Arc<LocalNode>,
+    state: Mutex<PeerState>,
+    demands: BTreeMap<String, Demand>,
+}
+
+impl Peers {
+    pub(crate) fn new(local: Arc<LocalNode>) -> Self {
+        let others = local.config.cluster.nodes.iter().filter(|node| *node != local.node());
+        Self {
+            client: Arc::new(Client::new(local.live.clone())),
+            state: Mutex::default(),
+            demands: others.map(|node| (node.name.clone(), Demand::default())).collect(),
+            local,
+        }
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, PeerState> {
+        lock(&self.state)
+    }
+
+    /// Returns a peer's status, unless the last request for it has failed.
+    pub(crate) fn heard(&self, peer: &str) -> Option<NodeStatus> {
+        let state = self.state();
+        let known = state.peers.get(peer).filter(|_| !state.silent.contains_key(peer));
+        known.map(|heard| heard.status.clone())
+    }
+
+    /// Returns true if the peer's last status came from a release without the register.
+    pub(crate) fn lacks_register(&self, peer: &str) -> bool {
+        // A node that is being resynced reports no orders either.
+        self.state()
+            .peers
+            .get(peer)
+            .is_some_and(|heard| heard.status.orders.is_none() && heard.status.copy.is_none())
+    }
+
+    pub(crate) fn membership(&self) -> Snapshot {
+        self.local.for_exchange(&self.local.view()).membership(|node| {
+            let (name, state) = (self.local.name_of(node.0), self.state());
+            let status = state.peers.get(&name).map(|heard| heard.status.clone());
+            (status, state.silent.contains_key(&name))
+        })
+    }
+
+    /// Returns a status that the peer has produced after this call.
+    pub(crate) async fn fresh(&self, peer: &str) -> Option<NodeStatus> {
+        let demand = self.demands.get(peer)?;
+        demand.requested.send_modify(|count| *count += 1);
+        let (wanted, mut served) = (*demand.requested.borrow(), demand.served.subscribe());
+        // One request may be under way already.
+        timeout(2 * ANSWER_WITHIN, served.wait_for(|count| *count >= wanted))
+            .await
+            .ok()?
+            .ok()?;
+        self.heard(peer)
+    }
+
+    /// Briefly waits for a fresh status of each peer that is likely to answer.
+    pub(crate) async fn refresh(&self) {
+        let (view, since_ms) = (self.local.view(), boottime_ms().saturating_sub(EVERY_MS));
+        let replicates = |name: &str| {
+            view.peers
+                .iter()
+                .any(|(id, peer)| peer.up && peer.heard_ms > since_ms && self.local.name_of(*id) == name)
+        };
+        let likely = self
+            .demands
+            .keys()
+            .filter(|name| replicates(name) || !self.state().silent.contains_key(*name));
+        let asked = Vec::from_iter(likely.map(|name| self.fresh(name)));
+        let _ = timeout(REFRESH_WITHIN, futures::future::join_all(asked)).await;
+    }
+
+    /// Polls both peers for ever. `hear` gets each answer before anybody else can see it.
+    pub(crate) async fn poll(&self, hear: &(dyn Fn(NodeId, &NodeStatus) + Sync)) {
+        futures::future::join_all(Vec::from_iter(self.demands.iter().map(|(name, demand)| async move {
+            let mut requests = demand.requested.subscribe();
+            loop {
+                let requested = *requests.borrow_and_update();
+                self.ask(name, hear).await;
+                demand.served.send_replace(requested);
+                let _ = timeout(Duration::from_millis(EVERY_MS), requests.changed()).await;
+            }
+        })))
+        .await;
+    }
+
+    async fn ask(&self, peer: &str, hear: &(dyn Fn(NodeId, &NodeStatus) + Sync)) {
+        let request = |to| async { ControlClient::new(to).get_node_status(NodeStatusRequest {}).await };
+        let mut status = match self.client.call(peer, ANSWER_WITHIN, request).await {
+            Ok(status) => status,
+            Err(why) => return drop(self.state().silent.insert(peer.to_owned(), why.to_string())),
+        };
+        if self.local.is_of_another_history(&status) {
+            status.members = None;
+        }
+        if let Some(id) = self.local.id_of(peer) {
+            hear(id, &status);
+        }
+        let mut state = self.state();
+        state.peers.insert(
+            peer.to_owned(),
+            Heard {
+                status,
+                unix_ms: unix_ms(),
+                at_ms: boottime_ms(),
+            },
+        );
+        state.silent.remove(peer);
+    }
+}

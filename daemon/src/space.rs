@@ -1,0 +1,48 @@
+//! Measures the store's volume once a second, and keeps the resulting notices for status.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use holdfast_config::Config;
+use holdfast_proto::control::Notice;
+use holdfast_replicator::clock::boottime_ms;
+use holdfast_replicator::write::space::{Floors, Shortage};
+
+use crate::local::LocalNode;
+use crate::sync::lock;
+
+#[derive(Default)]
+pub(crate) struct Warnings(Mutex<Vec<Notice>>);
+
+impl Warnings {
+    pub(crate) fn notices(&self) -> Vec<Notice> {
+        lock(&self.0).clone()
+    }
+}
+
+pub(crate) fn floors(config: &Config) -> Floors {
+    Floors {
+        snapshots_bytes: config.floors.snapshots_bytes,
+        logs_bytes: config.floors.logs_bytes,
+        recordings_bytes: config.floors.recordings_bytes,
+    }
+}
+
+pub(crate) async fn follow(local: Arc<LocalNode>, warnings: Arc<Warnings>) {
+    let mut watch = holdfast_monitoring::space::Watch::new(floors(&local.config), local.handle.log_bytes());
+    loop {
+        let store = local.handle.store().clone();
+        // A volume that cannot be measured keeps its last notices.
+        if let Ok(Ok(space)) = tokio::task::spawn_blocking(move || store.space()).await {
+            let view = local.view();
+            let shortage = if view.role.accepts() {
+                view.shortage
+            } else {
+                Shortage::None
+            };
+            let notices = watch.observe(boottime_ms(), space, &view.growth, shortage);
+            *lock(&warnings.0) = notices;
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}

@@ -1,0 +1,132 @@
+//! Names the files whose last changes may be lost, for status and the log.
+
+use holdfast_replicator::Handle;
+use holdfast_replicator::dropped::Dropped;
+use holdfast_storage::types::Ino;
+use std::sync::{Mutex, OnceLock};
+
+use crate::sync::lock;
+
+/// The most names in a sentence of status, and in a line of the log.
+const FILES_NAMED: usize = 8;
+const FILES_LOGGED: usize = 50;
+/// The most directory entries that are read to find names.
+const LOOKED_AT: usize = 5_000_000;
+
+const IN_THE_LOG: &str = " (`journalctl -u holdfast` names each)";
+
+pub(crate) struct ChangedFiles {
+    handle: Handle,
+    before_crash: OnceLock<String>,
+    /// The names are looked up once for each set of discarded entries.
+    dropped: Mutex<Option<(Dropped, String)>>,
+    /// The files that the log has yet to name, with the message.
+    unlogged: Mutex<Vec<(&'static str, Vec<Ino>)>>,
+}
+
+impl ChangedFiles {
+    pub(crate) fn new(handle: Handle) -> Self {
+        Self {
+            handle,
+            before_crash: OnceLock::new(),
+            dropped: Mutex::default(),
+            unlogged: Mutex::default(),
+        }
+    }
+
+    /// The files that were changed last before an unclean shutdown. The names are cached once redo is over; until then
+    /// some files have none.
+    pub(crate) fn last_changed_files(&self) -> String {
+        if self.handle.store().applied() < self.handle.last_before() {
+            return self.find_last_changed();
+        }
+        let look = || {
+            self.to_log(
+                "writes to these files just before the crash may be missing",
+                self.handle.last_changed(),
+            );
+            self.find_last_changed()
+        };
+        self.before_crash.get_or_init(look).clone()
+    }
+
+    /// Status names a few files, and `log_files` names them all.
+    fn to_log(&self, what: &'static str, files: &[Ino]) {
+        if files.len() > FILES_NAMED {
+            let mut unlogged = lock(&self.unlogged);
+            unlogged.push((what, files.to_vec()));
+        }
+    }
+
+    /// Logs the names that status has left out. This reads directories and may block.
+    pub(crate) fn log_files(&self) {
+        let unlogged = std::mem::take(&mut *lock(&self.unlogged));
+        for (what, files) in unlogged {
+            let (names, unfound) = crate::paths::of_files(self.handle.store(), &files, LOOKED_AT);
+            for some in names.chunks(FILES_LOGGED) {
+                tracing::warn!(files = %some.join(", "), "{what}");
+            }
+            if unfound > 0 {
+                tracing::warn!(files = unfound, "{what}; their names were not found");
+            }
+        }
+    }
+
+    fn find_last_changed(&self) -> String {
+        self.names(self.handle.last_changed())
+    }
+
+    /// The files that discarded entries changed. A created file is known only by name, because its inode may be reused.
+    pub(crate) fn dropped_files(&self, dropped: &Dropped) -> String {
+        let mut known = lock(&self.dropped);
+        if let Some((_, names)) = known.as_ref().filter(|(of, _)| of == dropped) {
+            return names.clone();
+        }
+        let changed = &dropped.changed;
+        let made = changed.named.values();
+        let made: Vec<String> = made.map(crate::escape::quoted).collect();
+        let files = changed.files.iter().copied();
+        let before: Vec<Ino> = files.filter(|ino| !changed.named.contains_key(ino)).collect();
+        self.to_log("changes to these files were discarded", &before);
+        for some in made.chunks(FILES_LOGGED).filter(|_| made.len() > FILES_NAMED) {
+            tracing::warn!(
+                names = %some.join(", "),
+                "the creation of files with these names was discarded"
+            );
+        }
+        let few = made[..made.len().min(FILES_NAMED)].join(", ");
+        let given = match made.len().saturating_sub(FILES_NAMED) {
+            0 => format!("new names: {few}"),
+            more => format!("new names: {few}, and {more} more{IN_THE_LOG}"),
+        };
+        let names = match (before.is_empty(), made.is_empty()) {
+            (_, true) => self.names(&before),
+            (true, false) => given,
+            (false, false) => format!("{}; {given}", self.names(&before)),
+        };
+        *known = Some((dropped.clone(), names.clone()));
+        names
+    }
+
+    fn is_file(&self, ino: Ino) -> bool {
+        let inode = self.handle.store().inode(ino);
+        inode.is_ok_and(|inode| inode.is_file() && inode.nlink > 0)
+    }
+
+    /// The paths of the first few of these inodes that are files.
+    pub(crate) fn names(&self, files: &[Ino]) -> String {
+        let files: Vec<_> = files.iter().filter(|ino| self.is_file(**ino)).collect();
+        let names: Vec<_> = files
+            .iter()
+            .filter_map(|ino| crate::paths::path(self.handle.store(), **ino).ok())
+            .map(|path| format!("/{path}"))
+            .take(FILES_NAMED)
+            .collect();
+        match (names.len(), files.len() - names.len()) {
+            (0, 0) => "none according to its log".to_owned(),
+            (0, more) => format!("{more}, none of which has a name any more"),
+            (_, 0) => names.join(", "),
+            (_, more) => format!("{}, and {more} more{IN_THE_LOG}", names.join(", ")),
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! Wall clocks that are apart: files get the active node's time, and after a failover another one's.
+
+use crate::peers::Heard;
+use crate::words;
+
+/// The answer that carries a peer's time may have taken half of it. Clocks that are kept right are milliseconds apart.
+const APART_MS: u64 = 3_000;
+
+/// What is wrong, if its clock is apart from all others'. If it is one of theirs, that node says so.
+pub(crate) fn apart<'a>(peers: impl Iterator<Item = (&'a String, &'a Heard)>) -> Option<String> {
+    let by = |heard: &Heard| heard.unix_ms.abs_diff(heard.status.unix_ms);
+    let (peer, heard) = peers.min_by_key(|(_, heard)| by(heard))?;
+    let side = if heard.unix_ms < heard.status.unix_ms {
+        "behind"
+    } else {
+        "ahead of"
+    };
+    (by(heard) >= APART_MS).then(|| format!("its clock is {} {side} {peer}'s", words::duration(by(heard) / 1000)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_proto::control::NodeStatus;
+
+    fn said(own: u64, theirs: [u64; 2]) -> Option<String> {
+        let heard = theirs.map(|unix_ms| Heard {
+            status: NodeStatus {
+                unix_ms,
+                ..NodeStatus::default()
+            },
+            unix_ms: own,
+            at_ms: 0,
+        });
+        let names = ["n2", "n3"].map(str::to_owned);
+        apart(names.iter().zip(&heard))
+    }
+
+    #[test]
+    fn the_odd_clock_out_is_said_by_its_own_node() {
+        const HOUR: u64 = 3_600_000;
+        let now = 1000 * HOUR;
+        assert_eq!(said(now, [now - 1_400, now]), None);
+        assert_eq!(said(now, [now + HOUR, now]), None);
+        let behind = said(now, [now + 2 * HOUR, now + HOUR]);
+        assert_eq!(behind.as_deref(), Some("its clock is 1 h 0 min behind n3's"));
+        let ahead = said(now, [now - 5_000, now - HOUR]);
+        assert_eq!(ahead.as_deref(), Some("its clock is 5 s ahead of n2's"));
+    }
+}

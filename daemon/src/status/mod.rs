@@ -1,0 +1,240 @@
+//! Collects this node's status from the parts of the daemon. It only reads them; `holdfast_status` does the judging.
+
+mod changed_files;
+mod clocks;
+mod links;
+mod notices;
+
+pub(crate) use changed_files::ChangedFiles;
+
+use crate::agent::AgentLink;
+use crate::configure::ParticipantService;
+use crate::describe::{cluster_status, resident_bytes};
+use crate::integrity::Integrity;
+use crate::local::LocalNode;
+use crate::mounts::MountKind;
+use crate::mounts::Mounts;
+use crate::orders::Register;
+use crate::peers::Peers;
+use crate::recordings::Sessions;
+use crate::repair::Scrubber;
+use crate::report;
+use crate::resync::Offers;
+use crate::snapshot::Registry;
+use crate::space::Warnings;
+use crate::sync::blocking;
+use holdfast_monitoring::Monitor;
+use holdfast_monitoring::events::notice_log::Logged;
+use holdfast_monitoring::onsets::Onsets;
+use holdfast_proto::control::{ClusterStatus, Failover, NodeStatus, PeerView, Role};
+use holdfast_replicator::clock::{boottime_ms, unix_ms};
+use holdfast_replicator::node::eligibility::PLANNED;
+use holdfast_replicator::register::{self, Environment as _};
+use holdfast_replicator::view;
+use holdfast_storage::disk::io_uring_refusal;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+use tokio::task::JoinError;
+
+/// A peer's answer older than this doesn't count as reachable.
+const FRESH_MS: u64 = 3_500;
+
+pub(crate) struct Sources {
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) register: Arc<Register>,
+    pub(crate) agent: Arc<AgentLink>,
+    pub(crate) mounts: Arc<Mounts>,
+    pub(crate) integrity: Arc<Integrity>,
+    pub(crate) scrubber: Arc<Scrubber>,
+    pub(crate) offers: Arc<Offers>,
+    pub(crate) snapshots: Arc<Registry>,
+    pub(crate) recordings: Arc<Sessions>,
+    pub(crate) space: Arc<Warnings>,
+    pub(crate) monitor: Arc<Monitor>,
+    pub(crate) is_restoring: Arc<AtomicBool>,
+    pub(crate) installer: ParticipantService,
+    pub(crate) changed_files: ChangedFiles,
+    pub(crate) memory: Memory,
+    pub(crate) started_ms: u64,
+}
+
+/// All that the daemon remembers between status queries.
+#[derive(Default)]
+pub(crate) struct Memory {
+    links: Onsets,
+    notices: Onsets,
+    problems: Onsets,
+    /// Keyed by the number of dropped log lines, so the onset is the time of the last drop.
+    dropped_lines: Onsets,
+}
+
+pub(crate) fn node(sources: &Sources) -> NodeStatus {
+    let view = sources.local.view();
+    let now = boottime_ms();
+    let space = sources.local.handle.store().space().unwrap_or_default();
+    let state = sources.mounts.state();
+    let mount = state
+        .mount
+        .as_ref()
+        .filter(|(_, mount)| mount.is_alive())
+        .map(|(kind, _)| *kind);
+    let mount_fault = state.mount_fault.clone();
+    drop(state);
+    let reported = sources.agent.state();
+    let (agent, agent_gone) = (reported.agent.clone(), reported.agent_gone_since);
+    drop(reported);
+    let offer = sources
+        .offers
+        .sources()
+        .into_iter()
+        .next()
+        .map(|id| sources.local.name_of(id));
+    let role = view.reported_role();
+    let cannot_because = notices::cannot_take_over(sources, &view, agent.as_ref(), mount_fault.as_ref(), offer);
+    let trust = sources.integrity.trust();
+    let mut status = NodeStatus {
+        term: view.term,
+        sequenced: view.sequenced,
+        durable: view.durable,
+        checkpointed: view.checkpointed,
+        first_index: view.first,
+        lag_bytes: view.lag.bytes,
+        lag_ms: view.lag.since_ms.map_or(0, |since| now.saturating_sub(since)),
+        lag_left_ms: view.lag.left_ms(now),
+        lag_still_ms: view.lag.still_ms(now),
+        lag_silent_ms: view.lag.silent_ms(now),
+        lease_left_ms: view.lease_until_ms.saturating_sub(now),
+        mounted: mount.is_some(),
+        writable: matches!(mount, Some(MountKind::Active(_))) && sources.local.handle.gate().may_answer(now),
+        mount_path: sources.local.config.mount.path.display().to_string(),
+        knows_only_gated_vips: view.knows_only_gated_vips,
+        last_failover: view
+            .failover
+            .as_ref()
+            .map(|failover| sources.monitor.roles.describe(&sources.local.config, failover)),
+        notices: notices::of(sources, &view, agent.as_ref(), mount_fault, agent_gone, now),
+        // Who follows nobody doesn't know what it lacks.
+        could_take_over: cannot_because.is_empty() && role == Role::Standby,
+        cannot_because,
+        uptime_ms: unix_ms().saturating_sub(sources.started_ms),
+        version: env!("CARGO_PKG_VERSION").into(),
+        store_free_bytes: space.free,
+        store_total_bytes: space.total,
+        resident_bytes: resident_bytes(),
+        unix_ms: unix_ms(),
+        guards_restores: true,
+        io_engine: io_uring_refusal().map_or("io_uring", |_| "plain").into(),
+        io_uring_refusal: io_uring_refusal().unwrap_or_default().into(),
+
+        snapshots: sources.snapshots.list(),
+
+        software_differences: sources.agent.software_differences(),
+        settings: sources.agent.settings(),
+        scrub: Some(sources.scrubber.message()),
+        recordings: sources.recordings.status(),
+        links: links::of(sources, &view, now),
+        problem_since: HashMap::new(),
+        log_lines_dropped: notices::log_lines_dropped(agent.as_ref()),
+        agent,
+        ..sources.local.for_exchange(&view).status(&trust, now)
+    };
+    // This comes last: whoever no longer sees a snapshot must see the success that its command has recorded.
+    register::publish(sources.register.copy(), &mut status);
+    status
+}
+
+/// Returns the status of the cluster as `holdfast status` gets it, from peers' answers that are up to a second old.
+///
+/// Call `Peers::refresh` first for newer answers. The work runs on a blocking thread because it asks the disk, which may
+/// hang.
+pub(crate) async fn current(sources: &Arc<Sources>) -> Result<ClusterStatus, tonic::Status> {
+    let sources = sources.clone();
+    blocking(move || cluster(&sources)).await
+}
+
+/// Feeds events, alerts and the web server. This also makes a problem's start time independent of when somebody asks.
+pub(crate) async fn track(sources: Arc<Sources>) {
+    let sources = &sources;
+    let status = move || async move { current(sources).await.ok() };
+    sources.monitor.clone().sample(status).await;
+}
+
+/// Logs this node's notices when they begin and when they end.
+pub(crate) async fn log_notices(sources: Arc<Sources>) {
+    let mut logged = Logged::default();
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let sources = sources.clone();
+        let look = move || {
+            let status = node(&sources);
+            sources.changed_files.log_files();
+            status.notices
+        };
+        if let Ok(notices) = blocking(look).await {
+            logged.log(boottime_ms(), notices);
+        }
+    }
+}
+
+/// All three nodes as this one knows them. This may block on the disk.
+pub(crate) fn cluster(sources: &Sources) -> ClusterStatus {
+    let mut status = gather(sources);
+    report::correct_readiness(&mut status);
+    let now = unix_ms();
+    let start = |problem: &report::Problem| (problem.key(), if problem.since > 0 { problem.since } else { now });
+    let problems = report::assess(&status).problems;
+    let onsets = sources
+        .memory
+        .problems
+        .observe(boottime_ms(), problems.iter().map(start));
+    if let Some(own) = &mut status.nodes[sources.local.config.this].status {
+        own.problem_since = onsets.into_iter().map(|(key, onset)| (key, onset.unix_ms)).collect();
+    }
+    status
+}
+
+fn gather(sources: &Sources) -> ClusterStatus {
+    let own = node(sources);
+    let now = unix_ms();
+    let state = sources.peers.state();
+    let mut nodes = Vec::new();
+    let current = sources.local.live.now();
+    for (id, peer) in (1..).zip(&current.config.cluster.nodes) {
+        let view = if peer.name == own.name {
+            PeerView {
+                status: Some(own.clone()),
+                last_heard_unix_ms: now,
+                reachable: true,
+                address: peer.address.to_string(),
+                removed: false,
+            }
+        } else {
+            let known = state.peers.get(&peer.name).cloned();
+            let heard = known.as_ref().map_or(0, |heard| heard.unix_ms);
+            let fresh = known
+                .as_ref()
+                .is_some_and(|heard| heard.at_ms + FRESH_MS > boottime_ms());
+            let reachable = fresh && !state.silent.contains_key(&peer.name);
+            let unheard = NodeStatus {
+                name: peer.name.clone(),
+                id,
+                role: Role::Unspecified.into(),
+                ..NodeStatus::default()
+            };
+            let status = known.map_or(unheard, |heard| heard.status);
+            PeerView {
+                status: Some(status),
+                last_heard_unix_ms: heard,
+                reachable,
+                address: peer.address.to_string(),
+                removed: peer.removed,
+            }
+        };
+        nodes.push(view);
+    }
+    drop(state);
+    cluster_status(&sources.local.config, nodes)
+}

@@ -1,0 +1,222 @@
+//! What this node reports about itself and its peers. `report` turns the notices of all nodes into problems.
+
+mod configuration;
+mod readiness;
+mod replica;
+mod snapshots;
+
+use holdfast_proto::control::{AgentReport, Notice};
+use holdfast_replicator::clock::unix_ms;
+use holdfast_replicator::roles::Role;
+use holdfast_replicator::view::View;
+use std::time::{Duration, UNIX_EPOCH};
+
+use crate::report::Kind;
+use crate::status::Sources;
+use crate::{escape, words};
+
+pub(crate) use readiness::cannot_take_over;
+
+/// A past event is reported for a day, or until `holdfast clear`.
+const KEPT_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// Collects the notices of one status query.
+struct Notices<'a> {
+    sources: &'a Sources,
+    view: &'a View,
+    /// CLOCK_BOOTTIME.
+    now_ms: u64,
+    found: Vec<Notice>,
+}
+
+impl Notices<'_> {
+    fn raise(&mut self, kind: Kind, what: impl Into<String>) -> &mut Notice {
+        self.found.push(kind.notice(what));
+        self.found.last_mut().expect("a notice was just added")
+    }
+
+    /// Raises a problem with advice that is more specific than its kind's.
+    fn advise(&mut self, kind: Kind, what: impl Into<String>, advice: impl Into<String>) -> &mut Notice {
+        let notice = self.raise(kind, what);
+        notice.advice = advice.into();
+        notice
+    }
+
+    /// Converts a moment of CLOCK_BOOTTIME to wall time.
+    fn wall(&self, moment_ms: u64) -> u64 {
+        unix_ms().saturating_sub(self.now_ms.saturating_sub(moment_ms))
+    }
+
+    /// Returns the wall time of a past event that is still to be reported.
+    fn recent(&self, at_ms: u64) -> Option<u64> {
+        let at = self.wall(at_ms);
+        (self.now_ms < at_ms + KEPT_MS && !self.sources.register.is_cleared(at)).then_some(at)
+    }
+
+    fn serves(&self) -> bool {
+        matches!(self.view.role, Role::Active { .. } | Role::Suspended { .. })
+    }
+
+    fn mount(&mut self, fault: Option<(String, u64)>) {
+        if let Some((why, since)) = fault {
+            self.raise(Kind::MountFailed, format!("the mount failed: {why}"))
+                .since_unix_ms = since;
+        }
+        let state = self.sources.mounts.state();
+        let (lost_ms, foreign) = (state.mount_lost_ms, state.foreign_mounts.clone());
+        drop(state);
+        if let Some(at) = lost_ms.and_then(|at_ms| self.recent(at_ms)) {
+            let path = escape::path(&self.sources.local.config.mount.path);
+            let what = format!("the mount was unmounted or covered while this node was active: {path}");
+            self.raise(Kind::MountLost, what).since_unix_ms = at;
+        }
+        for directory in foreign.iter().map(escape::path) {
+            let what =
+                format!("writes to {directory} are not replicated, because another file system is mounted there");
+            self.raise(Kind::ForeignMount, what).subject = directory;
+        }
+    }
+
+    fn role(&mut self) {
+        if let Role::Suspended { grace_until_ms, .. } = self.view.role {
+            self.suspension(grace_until_ms);
+        }
+        if let Some(step) = &self.view.handover {
+            self.raise(Kind::SwitchoverInProgress, format!("a switchover is running: {step}"));
+        }
+    }
+
+    fn suspension(&mut self, until_ms: u64) {
+        let left_ms = until_ms.saturating_sub(self.now_ms);
+        let left = format!("{} s", left_ms.div_ceil(1000));
+        let (why, cure) = if self.view.stalled {
+            (
+                "the disks do not respond or cannot be reached",
+                "Check the storage of all nodes and the network between them",
+            )
+        } else {
+            ("there is no quorum", "Start a standby or fix the network")
+        };
+        if self.view.stalled || left_ms < self.view.hold_ms {
+            let until = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms() + left_ms));
+            let what = format!("the PBX is held because {why}, until {until} ({left} from now)");
+            let advice = format!(
+                "{cure}. The same PBX then continues, unless another node has taken over. At the end of the hold it is killed."
+            );
+            self.advise(Kind::PbxHeld, what, advice);
+        }
+        if !self.view.stalled {
+            let what = format!("{why}: requests wait, the VIP is released, and the PBX is kept for {left} more");
+            self.raise(Kind::LeaseExpired, what);
+        }
+    }
+
+    fn agent(&mut self, agent: Option<&AgentReport>, gone_unix_ms: Option<u64>) {
+        if agent.is_none() && self.sources.local.needs_agent() {
+            let notice = self.raise(Kind::AgentDisconnected, "vip-agent is not connected");
+            notice.since_unix_ms = gone_unix_ms.unwrap_or(0);
+        }
+        let differences = self.sources.agent.software_differences();
+        if !differences.is_empty() {
+            let what = format!("software differs from the active node: {}", differences.join("; "));
+            self.raise(Kind::SoftwareDiffers, what);
+        }
+    }
+
+    fn dropped_log_lines(&mut self, agent: Option<&AgentReport>) {
+        let count = log_lines_dropped(agent);
+        let condition = (count > 0).then(|| (count.to_string(), 0));
+        let onset = self.sources.memory.dropped_lines.observe(self.now_ms, condition);
+        let last_drop_ms = onset.into_values().next().map(|onset| self.now_ms - onset.age_ms);
+        if last_drop_ms.and_then(|at_ms| self.recent(at_ms)).is_some() {
+            let what = format!(
+                "the journal stalled, and {} had to be dropped",
+                words::count(count, "log line")
+            );
+            self.raise(Kind::LogLinesDropped, what);
+        }
+    }
+
+    fn panics(&mut self) {
+        if let Some((place, at_ms)) = holdfast_monitoring::panics::last()
+            && let Some(at) = self.recent(at_ms)
+        {
+            self.raise(
+                Kind::InternalError,
+                format!("a part of the daemon crashed at {place} and is restarted"),
+            )
+            .since_unix_ms = at;
+        }
+    }
+
+    fn replication(&mut self) {
+        let (sources, view) = (self.sources, self.view);
+        for (id, peer) in &view.peers {
+            let name = sources.local.name_of(*id);
+            if let Some((why, since_ms)) = peer
+                .down
+                .as_ref()
+                .filter(|_| !sources.local.live.now().is_removed(&name))
+            {
+                let (what, since) = (format!("no replication to {name}: {why}"), self.wall(*since_ms));
+                let notice = self.raise(Kind::ReplicationLinkDown, what);
+                // The assessment decides whether the link or the peer is down.
+                (notice.subject, notice.since_unix_ms, notice.serious) = (name, since, false);
+            }
+        }
+        if view.leader.is_some() && view.lag.silent_ms(self.now_ms) > 0 {
+            self.raise(Kind::ReplicationStalled, "this node lacks changes, and none arrive");
+        } else if view.lag.is_far() && view.lag.still_ms(self.now_ms) > 0 {
+            self.raise(Kind::ReplicationLag, "this node cannot keep up with the writes");
+        }
+    }
+
+    /// Gives each notice the start time with which it was first reported.
+    fn finish(mut self) -> Vec<Notice> {
+        self.found.extend(self.sources.monitor.notices());
+        let key = |notice: &Notice| format!("{}/{}", notice.id, notice.subject);
+        let now = unix_ms();
+        let start = |notice: &Notice| Some(notice.since_unix_ms).filter(|at| *at > 0).unwrap_or(now);
+        let conditions = self.found.iter().map(|notice| (key(notice), start(notice)));
+        let onsets = self.sources.memory.notices.observe(self.now_ms, conditions);
+        for notice in &mut self.found {
+            notice.since_unix_ms = onsets[&key(notice)].unix_ms;
+        }
+        self.found
+    }
+}
+
+/// Returns the number of log lines that the daemon and its agent have dropped since they started.
+pub(crate) fn log_lines_dropped(agent: Option<&AgentReport>) -> u64 {
+    holdfast_logging::dropped_lines().saturating_add(agent.map_or(0, |agent| agent.log_lines_dropped))
+}
+
+pub(crate) fn of(
+    sources: &Sources,
+    view: &View,
+    agent: Option<&AgentReport>,
+    mount_fault: Option<(String, u64)>,
+    agent_gone: Option<u64>,
+    now_ms: u64,
+) -> Vec<Notice> {
+    let mut notices = Notices {
+        sources,
+        view,
+        now_ms,
+        found: Vec::new(),
+    };
+    notices.replica();
+    notices.found.extend(sources.space.notices());
+    notices.mount(mount_fault);
+    notices.role();
+    notices.agent(agent, agent_gone);
+    notices.replication();
+    notices.snapshots();
+    notices.configuration();
+    notices.panics();
+    notices.dropped_log_lines(agent);
+    notices
+        .found
+        .extend(sources.recordings.notices(|at| sources.register.is_cleared(at)));
+    notices.finish()
+}

@@ -1,0 +1,220 @@
+//! Notices about the stores and disks of this node and its peers.
+
+use holdfast_replicator::clock::unix_ms;
+use holdfast_replicator::disk_health::Fault;
+
+use super::Notices;
+use crate::report::Kind;
+use crate::words;
+
+impl Notices<'_> {
+    pub(super) fn replica(&mut self) {
+        self.store();
+        self.disk();
+        self.unclean_shutdown();
+        self.corruption();
+        self.resync();
+        self.peer_stores();
+    }
+
+    fn store(&mut self) {
+        let handle = &self.sources.local.handle;
+        if let Some(peer) = handle.lineage().outlived() {
+            let what =
+                format!("its data predates a forced recovery: {peer} and another node have continued without it");
+            self.raise(Kind::StoreObsolete, what);
+        } else if let Some(why) = &self.view.halted {
+            self.raise(Kind::NodeHalted, format!("halted to protect its data: {why}"));
+        }
+        if let Some(owner) = handle.lineage().elsewhere().filter(|_| self.view.leader.is_none()) {
+            let what = format!("its store is empty, and {owner} had the data, so no new file system is created");
+            let advice = format!(
+                "Start {owner}, and this node is resynced automatically. To start again with no data, stop holdfast on \
+                 each empty node, delete the directory `store.path` there, and start them."
+            );
+            self.advise(Kind::StoreEmpty, what, advice);
+        }
+        if handle.is_recovering() {
+            let what = "waiting for its first new peer after `holdfast recover`";
+            self.raise(Kind::RecoveryWaiting, what);
+        }
+    }
+
+    fn disk(&mut self) {
+        if let Some(trouble) = &self.view.disk {
+            let (id, advice) = match trouble.fault {
+                Fault::Unreadable(_) => (
+                    Kind::DiskError,
+                    "Check the disk (kernel log, `smartctl`). This node is eligible again after a restart of holdfast.",
+                ),
+                Fault::Full => (
+                    Kind::DiskFull,
+                    "Enlarge the store's volume or remove other data from it (`df`, `df -i`). The node resumes \
+                     automatically. If its log fills up first, it needs a resync.",
+                ),
+                Fault::Mending => (
+                    Kind::DiskSlow,
+                    "The node is eligible again after 30 seconds without trouble.",
+                ),
+                Fault::Stalled | Fault::Mute | Fault::Slow(_) => (
+                    Kind::DiskSlow,
+                    "Check the disk (kernel log, `smartctl`) and what else uses it. An active node hands over \
+                     automatically if both standbys are ready.",
+                ),
+            };
+            let notice = self.advise(id, trouble.fault.to_string(), advice);
+            notice.since_unix_ms = unix_ms().saturating_sub(trouble.for_ms);
+            notice.serious = trouble.fault != Fault::Mending;
+        }
+        if self.serves() && self.view.full {
+            let what = "new writes fail with \"no space left\": its disk, or that of both standbys, is below the reserve of \
+                        bytes or inodes";
+            let advice =
+                "Delete files through the mount, or enlarge the stores' volumes. Check `df` and `df -i` on each node.";
+            self.advise(Kind::DiskFull, what, advice);
+        } else if !self.serves() && !self.view.has_room {
+            let advice = "Enlarge the store's volume or remove files (`df`, `df -i`). Writes fail when neither standby \
+                          has room.";
+            self.advise(
+                Kind::DiskFull,
+                "its disk is below the reserve of bytes or inodes",
+                advice,
+            );
+        }
+    }
+
+    fn unclean_shutdown(&mut self) {
+        let (sources, view) = (self.sources, self.view);
+        if view.forgetful {
+            let what = "not voting after an unclean shutdown, because it may have lost changes that it had received";
+            self.raise(Kind::UncleanShutdown, what);
+        }
+        if let Some(dropped) = sources
+            .local
+            .handle
+            .dropped()
+            .filter(|it| !sources.register.is_cleared(it.at_unix_ms))
+        {
+            let count = words::count(dropped.changed.entries, "change");
+            let what = if dropped.for_a_copy {
+                format!(
+                    "a resync discarded the end of its log ({count} or more), which the other nodes may never have had"
+                )
+            } else {
+                format!("the end of its log ({count} or more) never reached a quorum and was dropped")
+            };
+            let advice = format!(
+                "This happens to an active node that is isolated. Synced data is intact, but a write that waits for less \
+                 (see `holdfast classes`) may have been acknowledged. Affected files: {}.",
+                sources.changed_files.dropped_files(&dropped)
+            );
+            self.advise(Kind::UncommittedWritesDropped, what, advice).since_unix_ms = dropped.at_unix_ms;
+        }
+        let alone = view
+            .durable_alone_ms
+            .map(|at| (at, "two logs decided the election, without the third node", "Writes"));
+        // A node that has crashed does not know which node was active.
+        let together = view.crashed_together_ms.map(|at| {
+            let writes = "If the active node was one of them, writes";
+            (at, "the longest of the three logs decided the election", writes)
+        });
+        if let Some((at_ms, how, writes)) = alone.or(together)
+            && let Some(at) = self.recent(at_ms)
+        {
+            let advice = format!(
+                "{writes} and new files from just before the crash may be missing unless they were synced. Files being \
+                 written then: {}. Check them, then run `holdfast clear`.",
+                sources.changed_files.last_changed_files()
+            );
+            let what = format!("after a crash of several nodes, {how}");
+            self.advise(Kind::UnsyncedWritesLost, what, advice).since_unix_ms = at;
+        }
+    }
+
+    fn corruption(&mut self) {
+        let sources = self.sources;
+        let damage = sources.integrity.damage();
+        if let Some((_, why)) = damage.left.first_key_value() {
+            let blocks = words::count(damage.left.len() as u64, "corrupt block");
+            let what = format!("{blocks} could not be repaired yet: {why}");
+            let mut advice = "Reads of these blocks fail here. Repair is retried twice a minute, and `holdfast scrub` \
+                              names the files."
+                .to_owned();
+            if self.serves() {
+                advice += " Run `holdfast switchover` if a standby is intact.";
+            }
+            self.advise(Kind::CorruptBlocks, what, advice).since_unix_ms = damage.left_since_unix_ms;
+        }
+        if damage.repaired > 0 && !sources.register.is_cleared(damage.repaired_unix_ms) {
+            let what = format!(
+                "repaired {} from a peer",
+                words::count(damage.repaired, "corrupt block")
+            );
+            self.raise(Kind::CorruptionRepaired, what).since_unix_ms = damage.repaired_unix_ms;
+        }
+        drop(damage);
+        if let Some(divergence) = sources.integrity.divergence() {
+            let what = match &divergence.odd_one_out {
+                Some(node) => format!("the replica of {node} differs from the other two"),
+                None => "the replicas differ".to_owned(),
+            };
+            self.raise(Kind::ReplicasDiffer, what).since_unix_ms = divergence.since_unix_ms;
+        }
+        let trouble = sources.scrubber.message().trouble;
+        if !trouble.is_empty() {
+            self.raise(Kind::ScrubFailed, trouble);
+        }
+    }
+
+    fn resync(&mut self) {
+        let (sources, view) = (self.sources, self.view);
+        for name in view.left_behind.iter().map(|id| sources.local.name_of(*id)) {
+            let what = format!("{name} needs a resync, because the log no longer has the changes that it lacks");
+            self.raise(Kind::ResyncNeeded, what).subject = name;
+        }
+        for id in sources.offers.sources() {
+            if view.peers.get(&id).is_some_and(|peer| peer.strange) {
+                let name = sources.local.name_of(id);
+                let what = format!("a resync from {name} is refused, because {name} has a different store than before");
+                let advice = "This node's store is not overwritten. Find out which of the two has the right data, then \
+                              follow \"Disaster recovery\" in docs/troubleshooting.md.";
+                self.advise(Kind::ResyncBlocked, what, advice).subject = name;
+            }
+        }
+        if let Some(why) = sources.offers.refusal() {
+            let what = format!("the resync that it needs cannot start: {why}");
+            self.advise(
+                Kind::ResyncBlocked,
+                what,
+                "Fix the cause. The node retries every second.",
+            );
+        }
+    }
+
+    fn peer_stores(&mut self) {
+        let (sources, view) = (self.sources, self.view);
+        for (id, peer) in &view.peers {
+            let name = sources.local.name_of(*id);
+            if peer.strange {
+                let what = format!(
+                    "{name} returned with a different store, so {} ignores it",
+                    sources.local.node().name
+                );
+                let advice = format!(
+                    "An empty or new disk is resynced automatically from an active node. If `store.path` is wrong on \
+                     {name} or its volume is not mounted, stop holdfast there and fix that. Never restore an old store."
+                );
+                let notice = self.advise(Kind::StoreChanged, what, advice);
+                (notice.subject, notice.serious) = (name.clone(), view.leader.is_none());
+            }
+            if let Some((entries, at_ms)) = peer.forgot.filter(|_| !sources.local.live.now().is_removed(&name))
+                && let Some(at) = self.recent(at_ms)
+            {
+                let changes = words::count(entries, "change");
+                let what = format!("{name} started without {changes} that it had confirmed to be on its disk");
+                let notice = self.raise(Kind::DiskLostWrites, what);
+                (notice.subject, notice.since_unix_ms) = (name, at);
+            }
+        }
+    }
+}

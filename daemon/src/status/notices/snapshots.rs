@@ -1,0 +1,33 @@
+//! Notices about snapshots that ended early, backups and restores.
+
+use super::Notices;
+use crate::report::Kind;
+use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_status::jobs;
+use std::sync::atomic::Ordering;
+
+impl Notices<'_> {
+    pub(super) fn snapshots(&mut self) {
+        let sources = self.sources;
+        for ended in sources.snapshots.list().into_iter().filter(|it| !it.ended.is_empty()) {
+            let (name, why) = (ended.name, ended.ended);
+            let what = format!("the snapshot {name} can no longer be read, because {why}");
+            let advice = format!("The live file system is not affected. Run `holdfast snapshot delete {name}` there.");
+            self.advise(Kind::SnapshotEnded, what, advice).subject = name;
+        }
+        let given = sources.register.current();
+        self.found
+            .extend(jobs::failure_notices(&given, &sources.local.node().name));
+        // The rest concerns the whole cluster, so only one node reports it.
+        if !self.serves() {
+            return;
+        }
+        if let Some(what) = jobs::overdue(&given, unix_ms()) {
+            self.raise(Kind::BackupOverdue, what);
+        }
+        if sources.is_restoring.load(Ordering::Relaxed) {
+            let what = "a restore from a backup is unfinished, so no node starts the PBX";
+            self.raise(Kind::RestoreUnfinished, what);
+        }
+    }
+}

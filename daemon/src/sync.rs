@@ -1,0 +1,15 @@
+//! Locks and blocking calls that outlive a panic in another part of the daemon.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tonic::Status;
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Runs work that may wait for a disk. That must not happen on the runtime's threads, which also end a lost role.
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|_| Status::internal("the daemon hit an internal error; see `journalctl -u holdfast`"))
+}

@@ -1,0 +1,246 @@
+//! Creates the parts of a serving node, and gives each task and service the ones that it needs. No part sees the whole.
+
+use std::sync::Arc;
+use std::sync::Mutex;
+
+use holdfast_monitoring::Monitor;
+use holdfast_monitoring::panics::{essential, restarting};
+use holdfast_monitoring::role_events;
+use holdfast_proto::configure::coordinator_server::CoordinatorServer;
+use holdfast_proto::configure::participant_server::ParticipantServer;
+use holdfast_proto::connections::connections_server::ConnectionsServer;
+use holdfast_proto::control::NodeStatus;
+use holdfast_proto::control::Role;
+use holdfast_proto::control::agent_server::AgentServer;
+use holdfast_proto::control::control_server::ControlServer;
+use holdfast_proto::control::operator_server::OperatorServer;
+use holdfast_proto::control::places_server::PlacesServer;
+use holdfast_proto::copy::copy_server::CopyServer;
+use holdfast_proto::diagnostics::diagnostics_server::DiagnosticsServer;
+use holdfast_proto::failover::drill_server::DrillServer;
+use holdfast_proto::failover::exits_server::ExitsServer;
+use holdfast_proto::recordings::recordings_server::RecordingsServer;
+use holdfast_proto::repair::repair_server::RepairServer;
+use holdfast_replicator::NodeId;
+use holdfast_replicator::net::reach::Reach;
+use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_storage::error::StoreError;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tonic::service::Routes;
+
+use crate::agent::AgentLink;
+use crate::agent::AgentService;
+use crate::configure::CoordinatorService;
+use crate::configure::ParticipantService;
+use crate::connections::ConnectionsService;
+use crate::control::ControlService;
+use crate::diagnostics::DiagnosticsService;
+use crate::drill::DrillService;
+use crate::exits::ExitService;
+use crate::integrity::Integrity;
+use crate::live::Live;
+use crate::local::LocalNode;
+use crate::membership::MembershipService;
+use crate::mounts::Mounts;
+use crate::operator::OperatorService;
+use crate::orders::Register;
+use crate::peers::Peers;
+use crate::recordings::RecordingsService;
+use crate::recordings::Sessions;
+use crate::repair::{RepairService, Repairer};
+use crate::resync::Offers;
+use crate::resync::ResyncService;
+use crate::status::Sources;
+use crate::{backup, integrity, last_heard, membership, mounts, orders, repair, snapshot, space, status};
+
+/// Returns the parts, as the status reads them, and the repairer.
+pub(crate) fn create(
+    local: Arc<LocalNode>,
+    monitor: Arc<Monitor>,
+) -> Result<(Arc<Sources>, Arc<Repairer>), StoreError> {
+    let peers = Arc::new(Peers::new(local.clone()));
+    let register = Arc::new(Register::open(local.clone(), peers.clone()));
+    let agent = Arc::new(AgentLink::new(local.clone(), peers.clone(), register.clone()));
+    let integrity = Arc::new(Integrity::open(local.clone())?);
+    let repairer = Arc::new(Repairer::new(
+        local.clone(),
+        peers.clone(),
+        integrity.clone(),
+        monitor.clone(),
+    ));
+    let live = local.live.clone();
+    let recordings = Arc::new(Sessions::new(
+        local.handle.clone(),
+        local.node().name.clone(),
+        Arc::new(move || live.now().config.recordings.clone()),
+        Arc::new(|part| tracing::error!(part, "restarting this part after a panic")),
+    ));
+    let parts = Sources {
+        mounts: Arc::new(Mounts {
+            local: local.clone(),
+            agent: agent.clone(),
+            recordings: recordings.clone(),
+            monitor: monitor.clone(),
+            state: Mutex::default(),
+        }),
+        installer: ParticipantService::new(local.clone(), agent.clone(), register.clone(), recordings.clone()),
+        offers: Arc::new(Offers::new(local.clone(), peers.clone())),
+        changed_files: status::ChangedFiles::new(local.handle.clone()),
+        scrubber: repairer.scrubber.clone(),
+        snapshots: Arc::default(),
+        space: Arc::default(),
+        is_restoring: Arc::default(),
+        memory: status::Memory::default(),
+        started_ms: unix_ms(),
+        local,
+        peers,
+        register,
+        agent,
+        integrity,
+        recordings,
+        monitor,
+    };
+    Ok((Arc::new(parts), repairer))
+}
+
+/// Returns the services of the Unix socket and those of the control port.
+pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>) -> (Routes, Routes) {
+    let (local, peers, register) = (
+        || parts.local.clone(),
+        || parts.peers.clone(),
+        || parts.register.clone(),
+    );
+    let both = Routes::new(ControlServer::new(ControlService {
+        local: local(),
+        peers: peers(),
+        register: register(),
+        repairer: repairer.clone(),
+        status: parts.clone(),
+    }))
+    .add_service(OperatorServer::new(OperatorService {
+        local: local(),
+        peers: peers(),
+        register: register(),
+    }))
+    .add_service(DrillServer::new(DrillService {
+        local: local(),
+        peers: peers(),
+        register: register(),
+    }))
+    .add_service(DiagnosticsServer::new(DiagnosticsService(local())))
+    .add_service(ConnectionsServer::new(ConnectionsService::start(
+        &parts.local,
+        &parts.peers,
+    )));
+    let socket = both
+        .clone()
+        .add_service(CoordinatorServer::new(CoordinatorService {
+            local: local(),
+            peers: peers(),
+            register: register(),
+            participant: parts.installer.clone(),
+        }))
+        .add_service(snapshot::server(Arc::new(snapshot::Context {
+            local: local(),
+            peers: peers(),
+            register: register(),
+            integrity: parts.integrity.clone(),
+            snapshots: parts.snapshots.clone(),
+        })))
+        .add_service(PlacesServer::new(MembershipService {
+            local: local(),
+            peers: peers(),
+        }))
+        .add_service(backup::server(&parts.register))
+        .add_service(RecordingsServer::new(RecordingsService(parts.recordings.clone())))
+        .add_service(AgentServer::new(AgentService(parts.agent.clone())));
+    let port = both
+        .add_service(ExitsServer::new(ExitService(local())))
+        .add_service(ParticipantServer::new(parts.installer.clone()))
+        .add_service(snapshot::barrier_server(&parts.local))
+        .add_service(CopyServer::new(ResyncService::new(repairer.clone())))
+        .add_service(RepairServer::new(RepairService(repairer.clone())));
+    (socket, port)
+}
+
+/// The background tasks. Dropping this ends them.
+pub(crate) struct Tasks(JoinSet<()>);
+
+impl Tasks {
+    pub(crate) fn start(parts: &Arc<Sources>, repairer: &Arc<Repairer>, reach: &watch::Sender<Arc<Reach>>) -> Self {
+        let mut tasks = Self(JoinSet::new());
+        tasks.0.spawn(essential(mounts::follow(parts.mounts.clone())));
+        tasks
+            .0
+            .spawn(essential(move_peers(parts.local.live.clone(), reach.clone())));
+        tasks.keep(repairer, repair::follow);
+        tasks.keep(repairer, repair::follow_scrub);
+        tasks.keep(repairer, repair::watch_digests);
+        tasks.keep(&parts.integrity, integrity::keep_trust);
+        tasks.keep(&parts.local, last_heard::follow);
+        tasks.keep(&parts.register, orders::persist);
+        tasks.keep(&parts.register, Register::confirm_at_promotion);
+        tasks.keep(&parts.agent, AgentLink::obey_orders);
+        tasks.keep(&parts.installer, ParticipantService::follow_decisions);
+        tasks.keep(parts, status::track);
+        tasks.keep(parts, status::log_notices);
+        tasks.keep(parts, |it| space::follow(it.local.clone(), it.space.clone()));
+        tasks.keep(parts, |it| {
+            backup::watch(it.local.clone(), it.register.clone(), it.is_restoring.clone())
+        });
+        tasks.keep(parts, |it| report_drills(it.register.clone(), it.monitor.clone()));
+        tasks.keep(parts, |it| async move {
+            role_events::follow(&it.monitor, &it.local.config, &it.local.handle).await
+        });
+        tasks.keep(parts, |it| async move {
+            it.peers.poll(&|from, status| hear(&it, from, status)).await
+        });
+        tasks
+    }
+
+    /// Runs a task, and starts it again if it panics.
+    fn keep<P: Clone + Send + Sync + 'static, F: Future<Output = ()> + Send + 'static>(
+        &mut self,
+        part: &P,
+        task: fn(P) -> F,
+    ) {
+        let part = part.clone();
+        self.0.spawn(restarting(move || task(part.clone())));
+    }
+}
+
+/// Passes a peer's status to the parts that learn from it.
+fn hear(parts: &Sources, from: NodeId, status: &NodeStatus) {
+    parts.register.hear(status);
+    parts.integrity.hear_trust(from, status);
+    membership::hear(&parts.local, &parts.peers, from, status);
+    let is_active = status.role() == Role::Active && parts.local.active().as_ref() == Some(&status.name);
+    if let Some(agent) = status.agent.as_ref().filter(|_| is_active) {
+        parts.agent.hear_active(agent);
+        if let Some(count) = agent.calls.as_ref().and_then(|calls| calls.count) {
+            parts.monitor.roles.hear_calls(count);
+        }
+    }
+}
+
+async fn report_drills(register: Arc<Register>, monitor: Arc<Monitor>) {
+    let mut changes = register.changes();
+    while changes.changed().await.is_ok() {
+        monitor
+            .roles
+            .hear_drill(register.value(orders::DRILL).and_then(|term| term.parse().ok()));
+    }
+}
+
+/// Tells the replication stream where the peers are, and what certificates to show.
+async fn move_peers(live: Arc<Live>, reach: watch::Sender<Arc<Reach>>) {
+    let mut changes = live.changes();
+    loop {
+        let now = changes.borrow_and_update().reach();
+        reach.send_replace(Arc::new(now));
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! Groups the events of one failure, so that it gives one alert and one all-clear. The history keeps all of them.
+//!
+//! 1. Failovers and the problems of roles, network, VIP and PBX form one incident if they concern the same node and
+//!    begin within 30 seconds. Problems of data or configuration are never grouped.
+//! 2. An incident's first event is sent, and after that only a failover or a more severe problem.
+//! 3. What a node recorded while it was isolated is not sent if the other two have reported its absence.
+//! 4. The all-clear is the end of the incident's last problem.
+
+use std::cmp::Reverse;
+
+use holdfast_status::Kind;
+use holdfast_status::catalog::Topic;
+use serde_json::Value;
+
+use crate::events::{Event, kind};
+
+const WINDOW_MS: u64 = 30_000;
+/// The events that [`is_covered`] needs from the history.
+pub(super) const KINDS: [&str; 4] = [
+    kind::FAILOVER,
+    kind::UNIT_RESTARTED,
+    kind::PROBLEM_RAISED,
+    kind::PROBLEM_CLEARED,
+];
+
+/// Returns true if another event stands for this one. `has_quorum` is the sender's state.
+pub(super) fn is_covered(event: &Event, history: &[Event], has_quorum: bool) -> bool {
+    let end_of = |raised: &Event| history.iter().find(|other| clears(other, raised));
+    if event.kind == kind::PROBLEM_CLEARED {
+        let ends_later = |other: &Event| {
+            other.kind == kind::PROBLEM_RAISED
+                && other.unix_ms <= event.unix_ms
+                && end_of(other).is_none_or(|end| (end.unix_ms, &end.id) > (event.unix_ms, &event.id))
+        };
+        let mut cleared = history.iter().filter(|raised| clears(event, raised));
+        return cleared.any(|raised| {
+            history
+                .iter()
+                .any(|other| are_related(raised, other) && ends_later(other))
+        });
+    }
+
+    let was_isolated = |event: &Event| has_quorum && detail(event, "quorum") == false;
+    let covers = |first: &Event, next: &Event| {
+        let reports_absence = first.kind == kind::FAILOVER || problem(first) == Some(Kind::NodeUnreachable);
+        are_related(first, next)
+            && next.kind != kind::FAILOVER
+            // A restart asks for no action, so it cannot stand for a problem.
+            && (first.kind != kind::UNIT_RESTARTED || next.kind == kind::UNIT_RESTARTED)
+            && (first.severity >= next.severity || (was_isolated(next) && reports_absence))
+            && end_of(first).is_none_or(|end| end.unix_ms >= next.unix_ms)
+    };
+    // Only an event that is sent can stand for another. The order does not depend on when a node learned of each.
+    let mut ranked = Vec::from_iter(history.iter().filter(|other| is_grouped(other)));
+    ranked.sort_by_key(|other| {
+        (
+            was_isolated(other),
+            Reverse(other.severity),
+            other.kind != kind::FAILOVER,
+            other.unix_ms,
+            &other.id,
+        )
+    });
+    let mut sent: Vec<&Event> = Vec::new();
+    for next in ranked {
+        let is_covered = sent.iter().any(|first| covers(first, next));
+        if next.id == event.id {
+            return is_covered;
+        }
+        sent.extend((!is_covered).then_some(next));
+    }
+    false
+}
+
+fn detail<'a>(event: &'a Event, key: &str) -> &'a Value {
+    event.details.get(key).unwrap_or(&Value::Null)
+}
+
+fn problem(event: &Event) -> Option<Kind> {
+    Kind::from_id(detail(event, "problem")["id"].as_str()?)
+}
+
+fn clears(event: &Event, raised: &Event) -> bool {
+    detail(event, "clears")
+        .as_array()
+        .is_some_and(|ids| ids.iter().any(|id| *id == raised.id))
+}
+
+fn is_grouped(event: &Event) -> bool {
+    match event.kind.as_str() {
+        kind::FAILOVER | kind::UNIT_RESTARTED => true,
+        kind::PROBLEM_RAISED => problem(event).is_some_and(|kind| !matches!(kind.topic(), Topic::Data | Topic::Host)),
+        _ => false,
+    }
+}
+
+/// A failover concerns the node that failed.
+fn node(event: &Event) -> Option<&str> {
+    detail(event, "failover")["from"].as_str().or(event.node.as_deref())
+}
+
+fn are_related(one: &Event, other: &Event) -> bool {
+    one.unix_ms.abs_diff(other.unix_ms) <= WINDOW_MS
+        && node(one).zip(node(other)).is_none_or(|(one, other)| one == other)
+        && is_grouped(one)
+        && is_grouped(other)
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_status::Severity;
+    use serde_json::json;
+
+    use super::*;
+    use crate::events::Draft;
+
+    /// Each row is a second, a node and an event: `failover`, a problem id (`!` if critical), or `-SECOND` for the end
+    /// of that problem. Returns the seconds of those that are sent, if the sender learns of them in this order.
+    fn sent(rows: &[(u64, &str, &str)], has_quorum: bool) -> Vec<u64> {
+        let (mut history, mut sent) = (Vec::new(), Vec::new());
+        for &(second, node, what) in rows {
+            let severity = if what.ends_with('!') {
+                Severity::Critical
+            } else {
+                Severity::Warning
+            };
+            let draft = |kind| Draft::new(kind, severity, String::new());
+            let mut draft = match what.strip_prefix('-') {
+                Some(raised) => draft(kind::PROBLEM_CLEARED).with("clears", vec![raised]),
+                None if what == "failover" => draft(kind::FAILOVER).with("failover", json!({ "from": node })),
+                None if what == "restart" => draft(kind::UNIT_RESTARTED),
+                None => draft(kind::PROBLEM_RAISED)
+                    .with("problem", json!({ "id": what.trim_end_matches('!') }))
+                    .with("quorum", what != "no-quorum!"),
+            };
+            draft.id = second.to_string();
+            history.push(Event::new(draft, "pbx", node, second * 1000));
+            sent.extend((!is_covered(history.last().unwrap(), &history, has_quorum)).then_some(second));
+        }
+        sent
+    }
+
+    #[test]
+    fn a_cut_gives_one_alert_and_one_all_clear() {
+        let rows = [
+            (2, "n1", "failover"),
+            (3, "n1", "node-unreachable"),
+            (1, "n1", "no-quorum!"),
+            (600, "n1", "-3"),
+            (601, "n1", "-1"),
+        ];
+        assert_eq!(sent(&rows, true), [2, 601]);
+    }
+
+    #[test]
+    fn news_is_never_hidden() {
+        let first = (1, "n1", "node-unreachable");
+        for rows in [
+            &[first, (2, "n2", "agent-disconnected")][..],
+            &[first, (2, "n1", "disk-lost-writes")],
+            &[first, (2, "n1", "unit-failed!"), (3, "n1", "failover")],
+            &[first, (32, "n1", "agent-disconnected")],
+            &[first, (5, "n1", "-1"), (9, "n1", "node-unreachable"), (15, "n1", "-9")],
+            &[(1, "n1", "restart"), (2, "n1", "unit-failed")],
+            &[(1, "n1", "vip-stray"), (2, "n1", "no-quorum!")],
+        ] {
+            assert_eq!(sent(rows, true).len(), rows.len(), "{rows:?}");
+        }
+        assert_eq!(sent(&[(1, "n1", "failover"), (20, "n1", "no-quorum!")], false), [1, 20]);
+        assert_eq!(
+            sent(&[first, (25, "n1", "vip-stray"), (50, "n1", "unit-stray")], true),
+            [1, 50]
+        );
+    }
+}

@@ -1,0 +1,143 @@
+//! Sends events to the command and the webhook of `[alerts]`.
+//!
+//! Each record in the shared history lists the targets that still need it. The node on duty removes a target after the
+//! delivery, so if it dies first, its successor sends the event: delivery is at least once.
+
+mod command;
+mod incidents;
+mod schedule;
+mod service;
+mod text;
+mod webhook;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use crate::targets::{Target, min_severity};
+use anyhow::Context as _;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use holdfast_config::monitoring::Alerts;
+use holdfast_proto::control::Notice;
+use holdfast_replicator::clock::boottime_ms;
+
+use crate::duty::{self, Duty};
+use crate::events::Event;
+use crate::events::journal::Entry;
+use crate::monitor::Monitor;
+use holdfast_status::{Kind, Severity};
+use schedule::Schedule;
+
+pub use service::server;
+
+const TICK: Duration = Duration::from_millis(250);
+
+pub(crate) async fn run(monitor: &Monitor, target: Target) {
+    let (mut changes, mut settings) = (monitor.journal.changes(), monitor.settings_changes());
+    let (mut duty, mut schedule) = (Duty::default(), Schedule::default());
+    let mut under_way = FuturesUnordered::new();
+    loop {
+        let alerts = settings.borrow_and_update().alerts.clone();
+        let is_set = target.is_set(&alerts);
+        let (now_ms, snapshot) = (boottime_ms(), monitor.snapshot());
+        let status = snapshot.as_ref().map(|snapshot| &snapshot.status);
+        let is_able = |name: &str| match monitor.peers().get(name) {
+            Some(peer) => peer.subscriptions.iter().any(|one| one.target == target.name()),
+            None => is_set,
+        };
+        if duty.step(now_ms, status, is_able) {
+            let pending =
+                (monitor.journal).select(|entry| entry.record.pending.iter().any(|name| name == target.name()));
+            let step = schedule.step(now_ms, &pending, alerts.attempts, status.is_some_and(duty::has_quorum));
+            for entry in step.give_up {
+                tracing::error!(
+                    event = entry.id,
+                    to = target.name(),
+                    "dropped an alert after its last attempt"
+                );
+                monitor.counters.of(target).dropped.fetch_add(1, Ordering::Relaxed);
+                monitor.journal.settle(&entry.id, target.name());
+            }
+            under_way.extend(step.send.map(|entry| deliver(monitor, target, alerts.clone(), entry)));
+        } else if under_way.is_empty() {
+            // The node on duty reports the state of the target.
+            schedule = Schedule::default();
+            monitor.set_fault(target.name(), None);
+        }
+        tokio::select! {
+            Some((id, is_delivered)) = under_way.next() => schedule.finished(boottime_ms(), &id, is_delivered),
+            _ = changes.changed(), if is_set => {}
+            () = tokio::time::sleep(TICK), if is_set => {}
+            _ = settings.changed() => schedule.retry_now(),
+        }
+    }
+}
+
+/// Makes one attempt.
+async fn send(target: Target, alerts: &Alerts, event: &Event, sender: &str) -> anyhow::Result<()> {
+    let attempt = async {
+        let gone = "it is no longer configured";
+        let hook = match target {
+            Target::Command => return command::run(alerts.command.as_ref().context(gone)?, event, sender).await,
+            Target::Webhook => alerts.webhook.as_ref(),
+            Target::MoreWebhook(position) => alerts.more_webhooks.get(position),
+        };
+        webhook::post(hook.context(gone)?, alerts.proxy.as_deref(), event, sender).await
+    };
+    let result = tokio::time::timeout(alerts.timeout, attempt).await;
+    result.unwrap_or_else(|_| anyhow::bail!("it did not finish within {} ms", alerts.timeout.as_millis()))
+}
+
+/// A receiver that asks for `info` gets every event.
+fn is_covered(monitor: &Monitor, alerts: &Alerts, event: &Event) -> bool {
+    let wanted = min_severity(alerts);
+    if wanted == Severity::Info {
+        return false;
+    }
+    let entries = monitor
+        .journal
+        .select(|entry| incidents::KINDS.contains(&entry.kind.as_str()));
+    let history = Vec::from_iter(
+        entries
+            .iter()
+            .map(|entry| entry.event())
+            .filter(|other| other.severity >= wanted),
+    );
+    incidents::is_covered(
+        event,
+        &history,
+        monitor
+            .snapshot()
+            .is_some_and(|snapshot| duty::has_quorum(&snapshot.status)),
+    )
+}
+
+/// Makes one attempt and records its outcome. Returns the event's id and whether it was delivered.
+async fn deliver(monitor: &Monitor, target: Target, alerts: Alerts, entry: Arc<Entry>) -> (String, bool) {
+    let event = entry.event();
+    if is_covered(monitor, &alerts, &event) {
+        monitor.journal.settle(&entry.id, target.name());
+        return (event.id, true);
+    }
+    let result = send(target, &alerts, &event, &monitor.node).await;
+    let (name, counters) = (target.name(), monitor.counters.of(target));
+    match &result {
+        Ok(()) => {
+            counters.delivered.fetch_add(1, Ordering::Relaxed);
+            monitor.journal.settle(&entry.id, name);
+            monitor.set_fault(name, None);
+        }
+        Err(error) => {
+            let why = holdfast_logging::escape::printable(&format!("{error:#}"));
+            tracing::warn!(event = entry.id, to = name, why, "could not deliver an alert");
+            counters.failed_attempts.fetch_add(1, Ordering::Relaxed);
+            let notice = Notice {
+                subject: name.into(),
+                ..Kind::AlertFailed.notice(format!("the last alert could not be delivered to the {name}: {why}"))
+            };
+            monitor.set_fault(name, Some(notice));
+        }
+    }
+    (entry.id.clone(), result.is_ok())
+}

@@ -1,0 +1,58 @@
+//! The line that a chat service shows for an event. It may quote a unit's output, which must stay text there.
+
+use crate::events::{Event, kind};
+
+/// Returns the cluster, the severity, the message and the advice.
+pub(super) fn plain(event: &Event) -> String {
+    let is_cleared = event.kind == kind::PROBLEM_CLEARED;
+    let label = if is_cleared { "ok" } else { event.severity.as_str() };
+    let advice = event
+        .details
+        .get("advice")
+        .or_else(|| event.details.get("problem")?.get("advice"));
+    let text = format!("[{}] {label}: {}", event.cluster, event.message);
+    match advice.and_then(|advice| advice.as_str()).filter(|_| !is_cleared) {
+        Some(advice) => format!("{}. {advice}", text.trim_end_matches('.')),
+        None => text,
+    }
+}
+
+pub(super) fn for_chat(event: &Event) -> String {
+    // The entities keep Slack from reading links and mentions. A zero-width space does the same in Markdown.
+    let replacements = [
+        ("&", "&amp;"),
+        ("<", "&lt;"),
+        (">", "&gt;"),
+        ("@", "@\u{200b}"),
+        ("](", "]\u{200b}("),
+    ];
+    replacements
+        .iter()
+        .fold(plain(event), |text, (from, to)| text.replace(from, to))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::events::Draft;
+    use holdfast_status::Severity;
+
+    fn text(kind: &'static str, message: &str) -> String {
+        let draft = Draft::new(kind, Severity::Critical, message.to_owned())
+            .with("problem", serde_json::json!({ "advice": "Fix it." }));
+        for_chat(&Event::new(draft, "pbx", "n1", 0))
+    }
+
+    #[test]
+    fn an_alarm_has_its_advice_and_a_recovery_reads_as_one() {
+        assert_eq!(text(kind::PROBLEM_RAISED, "down"), "[pbx] critical: down. Fix it.");
+        assert_eq!(text(kind::PROBLEM_CLEARED, "cleared"), "[pbx] ok: cleared");
+    }
+
+    #[test]
+    fn output_becomes_neither_a_mention_nor_a_disguised_link() {
+        for output in ["<!channel>", "@all", "[here](http://example.com)"] {
+            assert!(!text(kind::PROBLEM_RAISED, output).contains(output));
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! One event, in the form that `holdfast events --json`, `/api/events` and alerts share.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use holdfast_status::Severity;
+
+/// Longer texts, such as the output of a unit, are cut.
+const TEXT_BYTES_MAX: usize = 2000;
+
+/// The values of [`Event::kind`]. Receivers match on them, so they are never renamed.
+pub mod kind {
+    pub const FAILOVER: &str = "failover";
+    pub const SWITCHOVER: &str = "switchover";
+    pub const ELECTION: &str = "election";
+    pub const LEASE_EXPIRED: &str = "lease-expired";
+    pub const LEASE_REGAINED: &str = "lease-regained";
+    pub const ROLE_LOST: &str = "role-lost";
+    pub const PAUSE: &str = "pause";
+    pub const PROBLEM_RAISED: &str = "problem-raised";
+    pub const PROBLEM_CLEARED: &str = "problem-cleared";
+    pub const UNIT_RESTARTED: &str = "unit-restarted";
+    pub const REPAIR: &str = "repair";
+    pub const RESYNC_STARTED: &str = "resync-started";
+    pub const RESYNC_FINISHED: &str = "resync-finished";
+    pub const COMMAND: &str = "command";
+    pub const DAEMON_STARTED: &str = "daemon-started";
+    pub const DAEMON_STOPPED: &str = "daemon-stopped";
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Event {
+    /// The id is the same on every node and in every delivery of the event.
+    pub id: String,
+    /// The same moment as `unix_ms`, in RFC 3339 and UTC.
+    pub time: String,
+    pub unix_ms: u64,
+    pub cluster: String,
+    pub kind: String,
+    pub severity: Severity,
+    /// The node concerned, or `None` for the whole cluster.
+    pub node: Option<String>,
+    pub recorded_by: String,
+    pub message: String,
+    /// The keys that depend on the kind.
+    #[serde(flatten)]
+    pub details: Map<String, Value>,
+}
+
+impl Event {
+    pub(crate) fn new(draft: Draft, cluster: &str, recorded_by: &str, now_unix_ms: u64) -> Self {
+        let unix_ms = draft.unix_ms.unwrap_or(now_unix_ms);
+        let (mut message, mut details) = (draft.message, draft.details);
+        shorten(&mut message);
+        details.values_mut().for_each(shorten_all);
+        Self {
+            id: draft.id,
+            time: super::time::rfc3339(unix_ms),
+            unix_ms,
+            cluster: cluster.to_owned(),
+            kind: draft.kind.to_owned(),
+            severity: draft.severity,
+            node: draft.node.unwrap_or_else(|| Some(recorded_by.to_owned())),
+            recorded_by: recorded_by.to_owned(),
+            message,
+            details,
+        }
+    }
+}
+
+/// What the source of an event knows about it. By default it concerns this node and happens now.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Draft {
+    pub(crate) id: String,
+    pub(crate) kind: &'static str,
+    pub(crate) severity: Severity,
+    pub(crate) message: String,
+    pub(crate) unix_ms: Option<u64>,
+    pub(crate) node: Option<Option<String>>,
+    pub(crate) details: Map<String, Value>,
+}
+
+impl Draft {
+    pub(crate) fn new(kind: &'static str, severity: Severity, message: String) -> Self {
+        Self {
+            id: format!("{:016x}", rand::random::<u64>()),
+            kind,
+            severity,
+            message,
+            unix_ms: None,
+            node: None,
+            details: Map::new(),
+        }
+    }
+
+    pub(crate) fn at(mut self, unix_ms: u64) -> Self {
+        self.unix_ms = Some(unix_ms);
+        self
+    }
+
+    pub(crate) fn about(mut self, node: Option<String>) -> Self {
+        self.node = Some(node);
+        self
+    }
+
+    pub(crate) fn with(mut self, key: &str, value: impl Into<Value>) -> Self {
+        self.details.insert(key.to_owned(), value.into());
+        self
+    }
+}
+
+fn shorten(text: &mut String) {
+    if text.len() > TEXT_BYTES_MAX {
+        let end = (0..=TEXT_BYTES_MAX).rfind(|end| text.is_char_boundary(*end));
+        text.truncate(end.unwrap_or(0));
+        text.push('…');
+    }
+}
+
+fn shorten_all(value: &mut Value) {
+    match value {
+        Value::String(text) => shorten(text),
+        Value::Array(values) => values.iter_mut().for_each(shorten_all),
+        Value::Object(values) => values.values_mut().for_each(shorten_all),
+        _ => {}
+    }
+}

@@ -1,0 +1,293 @@
+//! The events that this node knows, in memory and bounded in number, size and age.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use holdfast_proto::events::{Cursor, Record};
+use tokio::sync::watch;
+
+use super::{Event, kind};
+
+const EVENTS_MAX: usize = 5000;
+pub(super) const BYTES_MAX: usize = 4 << 20;
+const AGE_MAX_MS: u64 = 90 * 24 * 3600 * 1000;
+const RECORD_BYTES_MAX: usize = 64 << 10;
+
+/// A record with the fields of its event that are searched. The event stays JSON, which takes the least memory.
+#[derive(Debug, Clone)]
+pub(crate) struct Entry {
+    pub(crate) id: String,
+    pub(crate) unix_ms: u64,
+    pub(crate) kind: String,
+    /// The ids of the `problem-raised` events that this event ends.
+    clears: Vec<String>,
+    pub(crate) record: Record,
+}
+
+impl Entry {
+    fn parse(record: Record) -> Option<Self> {
+        if record.event.len() > RECORD_BYTES_MAX {
+            return None;
+        }
+        let mut event: Event = serde_json::from_str(&record.event).ok()?;
+        let clears = event.details.remove("clears").unwrap_or_default();
+        Some(Self {
+            id: event.id,
+            unix_ms: event.unix_ms,
+            kind: event.kind,
+            clears: serde_json::from_value(clears).unwrap_or_default(),
+            record,
+        })
+    }
+
+    pub(crate) fn event(&self) -> Event {
+        serde_json::from_str(&self.record.event).expect("the event was parsed before it was stored")
+    }
+}
+
+#[derive(Default)]
+struct State {
+    /// Each entry has the sequence number of its last change.
+    entries: BTreeMap<u64, Arc<Entry>>,
+    by_id: HashMap<String, u64>,
+    bytes: usize,
+    sequence: u64,
+}
+
+pub(crate) struct Journal {
+    process: u64,
+    /// This lock is never held across I/O.
+    state: Mutex<State>,
+    changes: watch::Sender<u64>,
+}
+
+impl Journal {
+    pub(crate) fn new() -> Self {
+        Self {
+            process: rand::random::<u64>().max(1),
+            state: Mutex::default(),
+            changes: watch::channel(0).0,
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The value is the sequence number of the last change.
+    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
+        self.changes.subscribe()
+    }
+
+    fn change(&self, change: impl FnOnce(&mut State)) {
+        let mut state = self.state();
+        change(&mut state);
+        let sequence = state.sequence;
+        self.changes
+            .send_if_modified(|known| std::mem::replace(known, sequence) != sequence);
+    }
+
+    /// Adds the records and drops what exceeds the bounds. The result does not depend on order or repetition. Returns the
+    /// entries that were not known before.
+    pub(crate) fn merge(&self, records: Vec<Record>, now_unix_ms: u64) -> Vec<Arc<Entry>> {
+        let oldest_ms = now_unix_ms.saturating_sub(AGE_MAX_MS);
+        let entries = records.into_iter().filter_map(Entry::parse);
+        let entries: Vec<_> = entries.filter(|entry| entry.unix_ms >= oldest_ms).collect();
+        let mut added = Vec::new();
+        self.change(|state| {
+            added.extend(entries.into_iter().filter_map(|entry| state.merge(entry)));
+            state.trim(oldest_ms);
+        });
+        added
+    }
+
+    /// Notes that no node needs to send this event to this alert target any more.
+    pub(crate) fn settle(&self, id: &str, target: &str) {
+        self.change(|state| {
+            if let Some(known) = state.get(id) {
+                let mut entry = Entry::clone(known);
+                entry.record.pending.retain(|pending| pending != target);
+                state.merge(entry);
+            }
+        });
+    }
+
+    /// Ends the wait of every reader, although there is no new record.
+    pub(crate) fn wake_readers(&self) {
+        self.change(|state| state.sequence += 1);
+    }
+
+    pub(crate) fn sequence_of(&self, cursor: Option<Cursor>) -> u64 {
+        let own = cursor.filter(|cursor| cursor.process == self.process);
+        own.map_or(0, |cursor| cursor.sequence)
+    }
+
+    /// Returns about `bytes_max` of the entries that changed after `sequence`, where to continue, and whether there are more.
+    pub(crate) fn read(&self, sequence: u64, bytes_max: usize) -> (Vec<Arc<Entry>>, Cursor, bool) {
+        let cursor = |sequence| Cursor {
+            process: self.process,
+            sequence,
+        };
+        let state = self.state();
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        for (at, entry) in state.entries.range(sequence.saturating_add(1)..) {
+            if bytes >= bytes_max {
+                return (found, cursor(at - 1), true);
+            }
+            bytes += entry.record.event.len();
+            found.push(entry.clone());
+        }
+        (found, cursor(state.sequence), false)
+    }
+
+    /// Returns the matching entries, oldest first.
+    pub(crate) fn select(&self, is_wanted: impl Fn(&Entry) -> bool) -> Vec<Arc<Entry>> {
+        let state = self.state();
+        let wanted = state.entries.values().filter(|entry| is_wanted(entry));
+        let mut found: Vec<_> = wanted.cloned().collect();
+        drop(state);
+        found.sort_unstable_by(|one, other| (one.unix_ms, &one.id).cmp(&(other.unix_ms, &other.id)));
+        found
+    }
+
+    /// Returns the `problem-raised` events that no event has cleared.
+    pub(crate) fn open_problems(&self) -> Vec<Event> {
+        let all = self.select(|entry| entry.kind == kind::PROBLEM_RAISED || entry.kind == kind::PROBLEM_CLEARED);
+        let cleared: HashSet<&String> = all.iter().flat_map(|entry| &entry.clears).collect();
+        let is_open = |entry: &&Arc<Entry>| entry.kind == kind::PROBLEM_RAISED && !cleared.contains(&entry.id);
+        all.iter().filter(is_open).map(|entry| entry.event()).collect()
+    }
+
+    /// Returns the number of entries and the time of the oldest.
+    pub(crate) fn extent(&self) -> (usize, Option<u64>) {
+        let state = self.state();
+        let oldest = state.entries.values().map(|entry| entry.unix_ms).min();
+        (state.entries.len(), oldest)
+    }
+}
+
+impl State {
+    fn get(&self, id: &str) -> Option<&Arc<Entry>> {
+        self.entries.get(self.by_id.get(id)?)
+    }
+
+    /// Returns the entry if its event is new.
+    fn merge(&mut self, mut entry: Entry) -> Option<Arc<Entry>> {
+        let known = self.get(&entry.id).cloned();
+        if let Some(known) = &known {
+            let mut pending = known.record.pending.clone();
+            pending.retain(|target| entry.record.pending.contains(target));
+            if entry.record.revision <= known.record.revision {
+                entry = Entry::clone(known);
+            }
+            entry.record.pending = pending;
+            if entry.record == known.record {
+                return None;
+            }
+            self.remove(&entry.id);
+        }
+        let entry = Arc::new(entry);
+        self.sequence += 1;
+        self.bytes += entry.record.event.len();
+        self.by_id.insert(entry.id.clone(), self.sequence);
+        self.entries.insert(self.sequence, entry.clone());
+        known.is_none().then_some(entry)
+    }
+
+    fn remove(&mut self, id: &str) {
+        if let Some(entry) = self.by_id.remove(id).and_then(|at| self.entries.remove(&at)) {
+            self.bytes -= entry.record.event.len();
+        }
+    }
+
+    fn trim(&mut self, oldest_ms: u64) {
+        let is_full = |state: &Self| state.entries.len() > EVENTS_MAX || state.bytes > BYTES_MAX;
+        if !is_full(self) && self.entries.values().all(|entry| entry.unix_ms >= oldest_ms) {
+            return;
+        }
+        let mut by_age: Vec<_> = self.entries.values().cloned().collect();
+        by_age.sort_unstable_by(|one, other| (one.unix_ms, &one.id).cmp(&(other.unix_ms, &other.id)));
+        for entry in by_age {
+            if !is_full(self) && entry.unix_ms >= oldest_ms {
+                break;
+            }
+            self.remove(&entry.id);
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::events::Draft;
+    use holdfast_status::Severity;
+
+    pub(crate) fn record(id: &str, unix_ms: u64, message: &str) -> Record {
+        let mut draft = Draft::new(kind::COMMAND, Severity::Info, message.to_owned());
+        id.clone_into(&mut draft.id);
+        Record {
+            event: serde_json::to_string(&Event::new(draft, "pbx", "n1", unix_ms)).unwrap(),
+            pending: vec!["command".into(), "webhook".into()],
+            ..Record::default()
+        }
+    }
+
+    pub(crate) fn records(journal: &Journal) -> Vec<Record> {
+        let all = journal.select(|_| true);
+        all.iter().map(|entry| entry.record.clone()).collect()
+    }
+
+    #[test]
+    fn two_nodes_agree_on_the_newest_revision_and_on_what_was_delivered() {
+        let (one, two) = (Journal::new(), Journal::new());
+        one.merge(vec![record("a", 5, "first")], 5);
+        assert_eq!(two.merge(records(&one), 5).len(), 1);
+        two.settle("a", "webhook");
+        let revised = Record {
+            revision: 1,
+            ..record("a", 5, "second")
+        };
+        assert!(one.merge(vec![revised], 5).is_empty());
+        two.merge(records(&one), 5);
+        one.merge(records(&two), 5);
+        assert_eq!(records(&one), records(&two));
+        let [entry] = &one.select(|_| true)[..] else { panic!() };
+        assert_eq!(entry.event().message, "second");
+        assert_eq!(entry.record.pending, ["command"]);
+
+        // An echo changes nothing, or two nodes would pass it back and forth for ever.
+        let before = *one.changes().borrow();
+        one.merge(records(&two), 5);
+        assert_eq!(*one.changes().borrow(), before);
+    }
+
+    #[test]
+    fn the_oldest_events_are_dropped_by_number_size_and_age() {
+        let journal = Journal::new();
+        let many = |text: &str| (0..6000).map(|at| record(&at.to_string(), at, text)).collect();
+        journal.merge(many("short"), 6000);
+        assert_eq!(journal.extent(), (EVENTS_MAX, Some(1000)));
+        journal.merge(Vec::new(), AGE_MAX_MS + 5990);
+        assert_eq!(journal.extent(), (10, Some(5990)));
+
+        let journal = Journal::new();
+        journal.merge(many(&"é".repeat(5000)), 6000);
+        let bytes: usize = records(&journal).iter().map(|record| record.event.len()).sum();
+        assert!((BYTES_MAX - 3000..=BYTES_MAX).contains(&bytes), "{bytes}");
+    }
+
+    #[test]
+    fn pages_return_each_record_once_and_invalid_records_are_ignored() {
+        let journal = Journal::new();
+        let mut given: Vec<_> = (0..10).map(|at| record(&at.to_string(), at, "text")).collect();
+        given.push(Record::default());
+        journal.merge(given, 10);
+        let (mut cursor, mut times, mut more) = (Some(Journal::new().read(7, 1).1), Vec::new(), true);
+        while more {
+            let (entries, next, has_more) = journal.read(journal.sequence_of(cursor), 400);
+            times.extend(entries.iter().map(|entry| entry.unix_ms));
+            (cursor, more) = (Some(next), has_more);
+        }
+        assert_eq!(times, Vec::from_iter(0..10));
+    }
+}

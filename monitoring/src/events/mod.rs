@@ -1,0 +1,16 @@
+//! The cluster's event history.
+//!
+//! Each event is recorded by one node and pulled by the others, apart from the replicated log. Every node therefore
+//! holds the whole history, and events from both sides of a partition are merged when it ends. See ADR 26.
+
+mod event;
+pub mod file;
+pub(crate) mod journal;
+pub mod notice_log;
+pub(crate) mod own_node;
+pub(crate) mod problems;
+
+pub mod time;
+
+pub(crate) use event::Draft;
+pub use event::{Event, kind};

@@ -1,0 +1,279 @@
+//! Turns the problems of `holdfast status` into `problem-raised` and `problem-cleared` events.
+//!
+//! Every node tracks the problems, but only the one on duty records them. It compares them with the open problems in
+//! the shared history, so a problem that outlasts a failover or a restart is not raised a second time.
+
+use std::collections::{BTreeMap, HashMap};
+
+use holdfast_status::catalog::Topic;
+use holdfast_status::intended::is_intended;
+use holdfast_status::{Kind, Severity};
+use serde_json::Value;
+
+use super::{Draft, Event, kind};
+use holdfast_status::words;
+use holdfast_status::{Problem, problem_json};
+
+/// A shorter problem is part of a failover or a start, which have events of their own.
+const RAISE_AFTER_MS: u64 = 2000;
+const PASSING_MS: u64 = 5 * 60 * 1000;
+/// A problem that returns sooner has not ended.
+const CLEAR_AFTER_MS: u64 = 3000;
+
+/// What this node knows at one moment.
+pub(crate) struct Observation<'a> {
+    pub(crate) now_ms: u64,
+    pub(crate) now_unix_ms: u64,
+    pub(crate) own: &'a str,
+    pub(crate) has_quorum: bool,
+    pub(crate) unreachable: Vec<&'a str>,
+    pub(crate) problems: &'a [Problem],
+}
+
+impl Observation<'_> {
+    /// What an operator has asked for is no alarm, and neither is the absence of a drained node. A problem that ends
+    /// automatically, such as a PBX that is starting, becomes one only if it lasts.
+    fn severity_of(&self, problem: &Problem, age_ms: u64) -> Severity {
+        let is_drained = self
+            .problems
+            .iter()
+            .any(|other| other.id == Kind::NodeDrained && other.node == problem.node);
+        let is_maintained = problem.kind().is_some_and(|kind| kind.topic() == Topic::Pbx)
+            && self.problems.iter().any(|other| other.id == Kind::MaintenanceOn);
+        let is_away = !problem.needs_action
+            || problem.is_any(&[
+                Kind::NodeUnreachable,
+                Kind::AgentDisconnected,
+                Kind::NodeNotReady,
+                Kind::NoLeader,
+            ]);
+        let is_passing = !problem.needs_action && (is_maintained || age_ms < PASSING_MS);
+        if is_intended(problem) || is_passing || (is_drained && is_away && problem.severity < Severity::Critical) {
+            Severity::Info
+        } else {
+            problem.severity
+        }
+    }
+}
+
+struct Seen {
+    first_ms: u64,
+
+    /// The problem has been present without a gap, and without an open event, since this time.
+    since_ms: u64,
+    last_ms: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct Tracker {
+    seen: HashMap<String, Seen>,
+    last_ms: u64,
+}
+
+impl Tracker {
+    pub(crate) fn observe(&mut self, observation: &Observation<'_>) {
+        let now_ms = observation.now_ms;
+        for problem in observation.problems {
+            let seen = self.seen.entry(problem.key()).or_insert(Seen {
+                first_ms: now_ms,
+                since_ms: now_ms,
+                last_ms: now_ms,
+            });
+            if seen.last_ms < self.last_ms {
+                seen.since_ms = now_ms;
+            }
+            seen.last_ms = now_ms;
+        }
+        self.seen.retain(|_, seen| now_ms < seen.last_ms + CLEAR_AFTER_MS);
+        self.last_ms = now_ms;
+    }
+
+    /// Returns the events that bring the `open` problems of the history up to date with the last observation.
+    pub(crate) fn reconcile(&mut self, observation: &Observation<'_>, open: &[Event]) -> Vec<Draft> {
+        let mut by_key: BTreeMap<&str, Vec<&Event>> = BTreeMap::new();
+        for event in open {
+            let key = event.details.get("key").and_then(Value::as_str);
+            by_key.entry(key.unwrap_or_default()).or_default().push(event);
+        }
+        let mut drafts = Vec::new();
+        for problem in observation.problems {
+            let key = problem.key();
+            let Some(seen) = self.seen.get_mut(&key) else { continue };
+            let severity = observation.severity_of(problem, observation.now_ms - seen.first_ms);
+            let mut known = by_key.get(key.as_str()).into_iter().flatten();
+            if known.any(|event| event.severity >= severity) {
+                // When a partition heals, the other side may clear the problem a moment before this node sees it end.
+                seen.since_ms = observation.now_ms;
+            }
+            let lasted_ms = observation.now_ms - seen.since_ms;
+            if lasted_ms >= RAISE_AFTER_MS {
+                drafts.push(raised(observation, problem, severity, lasted_ms));
+            }
+        }
+        for (key, events) in by_key {
+            if !self.seen.contains_key(key) && can_judge(observation, events[0]) {
+                drafts.push(cleared(observation, &events));
+            }
+        }
+        drafts
+    }
+}
+
+/// A problem that has gone out of sight has not necessarily ended.
+fn can_judge(observation: &Observation<'_>, raised: &Event) -> bool {
+    match raised.node.as_deref() {
+        Some(node) => !observation.unreachable.contains(&node),
+        None => observation.has_quorum || raised.recorded_by == observation.own,
+    }
+}
+
+fn raised(observation: &Observation<'_>, problem: &Problem, severity: Severity, lasted_ms: u64) -> Draft {
+    let mut message = problem.summary.clone();
+    if !observation.has_quorum {
+        message = format!(
+            "{} (seen by {}, without a quorum)",
+            message.trim_end_matches('.'),
+            observation.own
+        );
+    }
+    Draft::new(kind::PROBLEM_RAISED, severity, message)
+        .at(observation.now_unix_ms.saturating_sub(lasted_ms))
+        .about(problem.node.clone())
+        .with("key", problem.key())
+        .with("problem", problem_json(problem))
+        .with("quorum", observation.has_quorum)
+}
+
+/// The event has the problem's highest severity, so whoever was alerted also learns of the end.
+fn cleared(observation: &Observation<'_>, raised: &[&Event]) -> Draft {
+    let first = raised[0];
+    let worst = raised.iter().max_by_key(|event| event.severity).unwrap_or(&first);
+    let lasted_ms = observation.now_unix_ms.saturating_sub(first.unix_ms);
+    let message = format!("cleared after {}: {}", words::duration(lasted_ms / 1000), worst.message);
+    let ids: Vec<&str> = raised.iter().map(|event| event.id.as_str()).collect();
+    let mut draft = Draft::new(kind::PROBLEM_CLEARED, worst.severity, message).about(worst.node.clone());
+    draft.details.clone_from(&worst.details);
+    draft
+        .with("clears", ids)
+        .with("duration_ms", lasted_ms)
+        .with("quorum", observation.has_quorum)
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_proto::events::Record;
+
+    use super::*;
+    use crate::events::journal::Journal;
+
+    fn problem(severity: Severity) -> Problem {
+        Problem {
+            id: "disk-full".into(),
+            severity,
+            node: Some("n3".into()),
+            subject: String::new(),
+            since: 0,
+            summary: "the disk of n3 is full".into(),
+            advice: String::new(),
+            needs_action: true,
+        }
+    }
+
+    /// Observes the same problems for some seconds, and returns the kinds of the events that were recorded.
+    fn run(
+        tracker: &mut Tracker,
+        journal: &Journal,
+        seconds: u64,
+        problems: &[Problem],
+        unreachable: &[&str],
+    ) -> Vec<&'static str> {
+        let mut kinds = Vec::new();
+        for _ in 0..seconds * 2 {
+            let now_ms = tracker.last_ms + 500;
+            let observation = Observation {
+                now_ms,
+                now_unix_ms: now_ms,
+                own: "n1",
+                has_quorum: true,
+                unreachable: unreachable.to_vec(),
+                problems,
+            };
+            tracker.observe(&observation);
+            for draft in tracker.reconcile(&observation, &journal.open_problems()) {
+                kinds.push(draft.kind);
+                let record = Record {
+                    event: serde_json::to_string(&Event::new(draft, "pbx", "n1", now_ms)).unwrap(),
+                    ..Record::default()
+                };
+                journal.merge(vec![record], now_ms);
+            }
+        }
+        kinds
+    }
+
+    #[test]
+    fn a_problem_is_raised_once_across_gaps_and_a_change_of_the_node_on_duty() {
+        let (mut tracker, journal, full) = (Tracker::default(), Journal::new(), [problem(Severity::Warning)]);
+        for _ in 0..2 {
+            assert!(run(&mut tracker, &journal, 1, &full, &[]).is_empty());
+            assert!(run(&mut tracker, &journal, 1, &[], &[]).is_empty());
+        }
+        assert_eq!(run(&mut tracker, &journal, 9, &full, &[]), [kind::PROBLEM_RAISED]);
+        assert!(run(&mut tracker, &journal, 2, &[], &[]).is_empty());
+        assert!(run(&mut tracker, &journal, 9, &full, &[]).is_empty());
+        let mut next = Tracker::default();
+        assert!(run(&mut next, &journal, 9, &full, &[]).is_empty());
+        assert_eq!(run(&mut next, &journal, 9, &[], &[]), [kind::PROBLEM_CLEARED]);
+    }
+
+    #[test]
+    fn a_node_that_is_away_raises_an_alarm_only_once_it_is_no_longer_drained() {
+        let (mut tracker, journal) = (Tracker::default(), Journal::new());
+        let problems = [Kind::NodeUnreachable, Kind::NodeDrained].map(|kind| Problem {
+            id: kind.id().into(),
+            ..problem(Severity::Warning)
+        });
+        let worst = || journal.open_problems().iter().map(|event| event.severity).max();
+        run(&mut tracker, &journal, 9, &problems, &["n3"]);
+        assert_eq!(worst(), Some(Severity::Info));
+        run(&mut tracker, &journal, 9, &problems[..1], &["n3"]);
+        assert_eq!(worst(), Some(Severity::Warning));
+    }
+
+    #[test]
+    fn a_problem_that_another_node_has_cleared_is_raised_again_only_if_it_lasts() {
+        let (mut tracker, journal, full) = (Tracker::default(), Journal::new(), [problem(Severity::Warning)]);
+        assert_eq!(run(&mut tracker, &journal, 9, &full, &[]), [kind::PROBLEM_RAISED]);
+        let mut other = Tracker::default();
+        assert_eq!(run(&mut other, &journal, 1, &[], &[]), [kind::PROBLEM_CLEARED]);
+        assert!(run(&mut tracker, &journal, 1, &full, &[]).is_empty());
+        assert_eq!(run(&mut tracker, &journal, 2, &full, &[]), [kind::PROBLEM_RAISED]);
+    }
+
+    #[test]
+    fn a_problem_that_ends_automatically_is_an_alarm_only_if_it_lasts() {
+        let (mut tracker, journal) = (Tracker::default(), Journal::new());
+        let starting = [Problem {
+            needs_action: false,
+            ..problem(Severity::Critical)
+        }];
+        for expected in [Severity::Info, Severity::Critical] {
+            run(&mut tracker, &journal, 200, &starting, &[]);
+            assert_eq!(journal.open_problems().last().unwrap().severity, expected);
+        }
+    }
+
+    #[test]
+    fn a_worse_problem_is_raised_again_and_is_not_cleared_while_its_node_is_unreachable() {
+        let (mut tracker, journal) = (Tracker::default(), Journal::new());
+        for severity in [Severity::Warning, Severity::Critical] {
+            let kinds = run(&mut tracker, &journal, 9, &[problem(severity)], &[]);
+            assert_eq!(kinds, [kind::PROBLEM_RAISED]);
+        }
+        assert!(run(&mut tracker, &journal, 9, &[], &["n3"]).is_empty());
+        assert_eq!(run(&mut tracker, &journal, 9, &[], &[]), [kind::PROBLEM_CLEARED]);
+        let last = journal.select(|_| true).pop().unwrap().event();
+        assert_eq!(last.severity, Severity::Critical);
+        assert!(journal.open_problems().is_empty());
+    }
+}

@@ -1,0 +1,54 @@
+//! What one node's monitor tells another's, and `holdfast events`.
+
+use std::time::Duration;
+
+use holdfast_proto::events::{ReadRequest, ReadResponse};
+use holdfast_replicator::runtime::clock::boottime_ms;
+
+use crate::monitor::{Monitor, Peer};
+use crate::{targets, traffic};
+
+const WAIT_MS_MAX: u32 = 10_000;
+const PAGE_BYTES: usize = 256 << 10;
+
+impl Monitor {
+    /// Returns the events after a cursor, and waits for one if there is none.
+    pub async fn read(&self, ReadRequest { after, wait_ms }: ReadRequest) -> ReadResponse {
+        let after = self.journal.sequence_of(after);
+        let mut changes = self.journal.changes();
+        let changed = async { drop(changes.wait_for(|sequence| *sequence > after).await) };
+        let _ = tokio::time::timeout(Duration::from_millis(wait_ms.min(WAIT_MS_MAX).into()), changed).await;
+        let (entries, next, more) = self.journal.read(after, PAGE_BYTES);
+        ReadResponse {
+            records: entries.iter().map(|entry| entry.record.clone()).collect(),
+            next: Some(next),
+            more,
+            subscriptions: targets::subscriptions(&self.settings().alerts),
+            traffic: Some(traffic::own()),
+            handover: self.roles.own_handover(),
+        }
+    }
+
+    /// Takes in what a peer has returned from `read`.
+    pub fn hear(&self, name: &str, response: ReadResponse) {
+        if let Some(traffic) = response.traffic {
+            if let Some(handover) = response.handover {
+                self.roles.hear_handover(handover, traffic.at_ms, boottime_ms());
+            }
+            self.traffic.hear(name, traffic);
+        }
+        let peer = Peer {
+            has_events: true,
+            subscriptions: response.subscriptions,
+        };
+        self.peers().insert(name.to_owned(), peer);
+        if !response.records.is_empty() {
+            self.merge(response.records);
+        }
+    }
+
+    /// Notes that a peer's release has no events.
+    pub fn hear_older_release(&self, name: &str) {
+        self.peers().insert(name.to_owned(), Peer::default());
+    }
+}

@@ -1,0 +1,230 @@
+//! What events, alerts and the web server share.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use holdfast_config::monitoring::{self, Monitoring};
+use holdfast_config::{Config, Vip};
+use holdfast_proto::control::{ClusterStatus, NodeStatus, Notice};
+use holdfast_proto::events::Record;
+use holdfast_proto::events::Subscription;
+use holdfast_replicator::clock::{boottime_ms, unix_ms};
+use tokio::sync::{Notify, watch};
+
+use crate::events::journal::{Entry, Journal};
+use crate::events::{Draft, Event, file, kind};
+use crate::roles::Roles;
+use crate::targets::{self, Target};
+use crate::traffic;
+use holdfast_status::{self as report, Assessment, Severity};
+
+const SAMPLE_EVERY: Duration = Duration::from_millis(500);
+/// An older status is no longer served or acted on.
+const FRESH_MS: u64 = 5000;
+/// A hung disk delays the end of the daemon by at most this long.
+const FLUSH_WITHIN_MS: u64 = 1000;
+
+/// The cluster's status at one moment.
+pub(crate) struct Snapshot {
+    /// `CLOCK_BOOTTIME`.
+    pub(crate) at_ms: u64,
+    pub(crate) status: ClusterStatus,
+    pub(crate) assessment: Assessment,
+}
+
+impl Snapshot {
+    pub(crate) fn own(&self) -> Option<&NodeStatus> {
+        let mut nodes = self.status.nodes.iter().filter_map(|node| node.status.as_ref());
+        nodes.find(|node| node.name == self.status.asked)
+    }
+}
+
+/// Counts since the process started.
+#[derive(Default)]
+pub(crate) struct Counters {
+    /// These two count for the whole cluster.
+    pub(crate) failovers: AtomicU64,
+    pub(crate) switchovers: AtomicU64,
+    pub(crate) unit_restarts: AtomicU64,
+    pub(crate) repaired_blocks: AtomicU64,
+    pub(crate) command: targets::Counters,
+    pub(crate) webhook: targets::Counters,
+}
+
+impl Counters {
+    pub(crate) fn of(&self, target: Target) -> &targets::Counters {
+        match target {
+            Target::Command => &self.command,
+            Target::Webhook | Target::MoreWebhook(_) => &self.webhook,
+        }
+    }
+}
+
+/// What a peer said last. It is kept when the peer becomes unreachable.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Peer {
+    /// A peer of an older release neither records events nor sends alerts.
+    pub(crate) has_events: bool,
+    pub(crate) subscriptions: Vec<Subscription>,
+}
+
+pub struct Monitor {
+    pub(crate) vip: Option<Vip>,
+    pub(crate) certificate_end_unix_s: watch::Sender<Option<i64>>,
+    pub(crate) node: String,
+    pub(crate) cluster: String,
+    pub(crate) started_unix_ms: u64,
+    pub(crate) journal: Arc<Journal>,
+    pub roles: Roles,
+    pub(crate) counters: Counters,
+    pub(crate) traffic: traffic::History,
+    settings: watch::Sender<Arc<Monitoring>>,
+    pub(crate) snapshot: watch::Sender<Option<Arc<Snapshot>>>,
+    sample_now: Notify,
+    peers: Mutex<BTreeMap<String, Peer>>,
+    /// The faults of monitoring itself, by the name of the part.
+    faults: Mutex<BTreeMap<&'static str, Notice>>,
+    /// The last change of the journal that was written, or could not be.
+    pub(crate) stored: watch::Sender<u64>,
+}
+
+impl Monitor {
+    pub(crate) fn open(config: &Config) -> Self {
+        let settings = monitoring::load(config).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read [web] and [alerts]; the web server and alerts are off");
+            Monitoring::default()
+        });
+        let journal = Arc::new(Journal::new());
+        journal.merge(file::load(&config.store.path), unix_ms());
+
+        let monitor = Self {
+            node: config.cluster.nodes[config.this].name.clone(),
+            cluster: config.cluster.name.clone(),
+            vip: config.vip.clone(),
+            certificate_end_unix_s: watch::Sender::default(),
+            started_unix_ms: unix_ms(),
+            journal,
+            roles: Roles::default(),
+            counters: Counters::default(),
+            traffic: traffic::History::default(),
+            settings: watch::channel(Arc::new(settings)).0,
+            snapshot: watch::channel(None).0,
+            sample_now: Notify::new(),
+            peers: Mutex::default(),
+            faults: Mutex::default(),
+            stored: watch::Sender::default(),
+        };
+        let version = env!("CARGO_PKG_VERSION");
+        let message = format!("the daemon on {} started, version {version}", monitor.node);
+        monitor.record(Draft::new(kind::DAEMON_STARTED, Severity::Info, message).with("version", version));
+        monitor
+    }
+
+    /// Records a graceful stop and gives the history a moment to reach the disk.
+    pub fn stop(&self) {
+        let message = format!("the daemon on {} stopped", self.node);
+        self.record(Draft::new(kind::DAEMON_STOPPED, Severity::Info, message));
+        let (last, until_ms) = (*self.journal.changes().borrow(), boottime_ms() + FLUSH_WITHIN_MS);
+        while *self.stored.borrow() < last && boottime_ms() < until_ms {
+            std::thread::park_timeout(Duration::from_millis(5));
+        }
+    }
+
+    /// Publishes what `status` returns, until the caller's runtime ends. A call that hangs is not repeated.
+    pub async fn sample<F: Future<Output = Option<ClusterStatus>>>(self: Arc<Self>, status: impl Fn() -> F) {
+        loop {
+            if let Some(status) = status().await {
+                self.snapshot.send_replace(Some(Arc::new(Snapshot {
+                    at_ms: boottime_ms(),
+                    assessment: report::assess(&status),
+                    status,
+                })));
+            }
+            let _ = tokio::time::timeout(SAMPLE_EVERY, self.sample_now.notified()).await;
+        }
+    }
+
+    pub(crate) fn sample_now(&self) {
+        self.sample_now.notify_one();
+    }
+
+    /// Returns the status, unless the daemon is still starting or has stopped answering.
+    pub(crate) fn snapshot(&self) -> Option<Arc<Snapshot>> {
+        let latest = self.snapshot.borrow().clone();
+        latest.filter(|snapshot| boottime_ms() < snapshot.at_ms + FRESH_MS)
+    }
+
+    pub(crate) fn settings(&self) -> Arc<Monitoring> {
+        self.settings.borrow().clone()
+    }
+
+    pub(crate) fn settings_changes(&self) -> watch::Receiver<Arc<Monitoring>> {
+        self.settings.subscribe()
+    }
+
+    /// Reads `[web]` and `[alerts]` again. Call it whenever the daemon has accepted a configuration. This may block.
+    pub fn reconfigure(&self, config: &Config, certificate_end_unix_s: Option<i64>) {
+        self.certificate_end_unix_s.send_replace(certificate_end_unix_s);
+        // If the file has become invalid since, the daemon reports that as a problem.
+        if let Ok(next) = monitoring::load(config)
+            && next != *self.settings()
+        {
+            tracing::info!("applied the changes to [web] and [alerts]");
+            self.settings.send_replace(Arc::new(next));
+        }
+    }
+
+    /// Adds an event to the history. This never waits for I/O.
+    pub(crate) fn record(&self, draft: Draft) {
+        self.revise(draft, 0, false);
+    }
+
+    /// Like `record`, for an event that replaces an earlier revision with the same id.
+    pub(crate) fn revise(&self, draft: Draft, revision: u64, provisional: bool) {
+        let event = Event::new(draft, &self.cluster, &self.node, unix_ms());
+        let mut subscriptions = targets::subscriptions(&self.settings().alerts);
+        subscriptions.extend(self.peers().values().flat_map(|peer| peer.subscriptions.clone()));
+        self.merge(vec![Record {
+            pending: targets::targets_for(event.severity, &subscriptions),
+            event: serde_json::to_string(&event).expect("an event is valid JSON"),
+            revision,
+            provisional,
+        }]);
+    }
+
+    pub(crate) fn merge(&self, records: Vec<Record>) {
+        let is_recent = |entry: &Arc<Entry>| entry.unix_ms >= self.started_unix_ms;
+        for entry in self.journal.merge(records, unix_ms()).into_iter().filter(is_recent) {
+            let counter = match entry.kind.as_str() {
+                kind::FAILOVER => &self.counters.failovers,
+                kind::SWITCHOVER => &self.counters.switchovers,
+                kind::UNIT_RESTARTED => &self.counters.unit_restarts,
+                _ => continue,
+            };
+            counter.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Counts blocks and metadata keys that this node has replaced with a peer's. Several calls become one event.
+    pub fn repaired(&self, count: u64) {
+        self.counters.repaired_blocks.fetch_add(count, Ordering::Relaxed);
+    }
+
+    pub(crate) fn peers(&self) -> MutexGuard<'_, BTreeMap<String, Peer>> {
+        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reports or withdraws a fault of the web server or of an alert target. The PBX is not affected by either.
+    pub(crate) fn set_fault(&self, part: &'static str, fault: Option<Notice>) {
+        let mut faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
+        let since_unix_ms = faults.remove(part).map_or_else(unix_ms, |known| known.since_unix_ms);
+        faults.extend(fault.map(|fault| (part, Notice { since_unix_ms, ..fault })));
+    }
+
+    pub fn notices(&self) -> Vec<Notice> {
+        let faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
+        faults.values().cloned().collect()
+    }
+}

@@ -1,0 +1,61 @@
+//! Records the events that follow from the cluster's status.
+
+use std::sync::atomic::Ordering;
+
+use holdfast_replicator::clock::{boottime_ms, unix_ms};
+
+use crate::duty::{self, Duty};
+use crate::events::own_node::{self, OwnNode};
+use crate::events::problems::{Observation, Tracker};
+use crate::monitor::{Monitor, Snapshot};
+
+/// After its start a node first has to hear from its peers.
+const STARTUP_MS: u64 = 5000;
+/// A failing disk causes one `repair` event in this time.
+const REPAIRS_EVERY_MS: u64 = 10_000;
+
+pub(super) async fn run(monitor: &Monitor) {
+    let mut snapshots = monitor.snapshot.subscribe();
+    let mut own_node = OwnNode::new(monitor.started_unix_ms);
+    let (mut tracker, mut duty) = (Tracker::default(), Duty::default());
+    let (mut first_ms, mut repairs_recorded, mut next_repair_ms) = (None, 0, 0);
+    snapshots.mark_changed();
+    while snapshots.changed().await.is_ok() {
+        let Some(snapshot) = snapshots.borrow_and_update().clone() else {
+            continue;
+        };
+        let now_ms = boottime_ms();
+        let mut drafts = snapshot.own().map(|own| own_node.observe(own)).unwrap_or_default();
+
+        let repaired = monitor.counters.repaired_blocks.load(Ordering::Relaxed);
+        if repaired > repairs_recorded && now_ms >= next_repair_ms {
+            drafts.push(own_node::repair(&monitor.node, repaired - repairs_recorded));
+            (repairs_recorded, next_repair_ms) = (repaired, now_ms + REPAIRS_EVERY_MS);
+        }
+
+        let observation = observation(&snapshot, now_ms);
+        tracker.observe(&observation);
+        let is_able = |name: &str| monitor.peers().get(name).is_none_or(|peer| peer.has_events);
+        let has_started = now_ms >= *first_ms.get_or_insert(now_ms) + STARTUP_MS;
+        if duty.step(now_ms, Some(&snapshot.status), is_able) && has_started {
+            drafts.extend(tracker.reconcile(&observation, &monitor.journal.open_problems()));
+        }
+        drafts.into_iter().for_each(|draft| monitor.record(draft));
+        monitor.traffic.advance(&monitor.node, now_ms, unix_ms());
+    }
+}
+
+fn observation(snapshot: &Snapshot, now_ms: u64) -> Observation<'_> {
+    let status = &snapshot.status;
+    let unreachable = status.nodes.iter().filter(|node| !node.reachable && !node.removed);
+    Observation {
+        now_ms,
+        now_unix_ms: unix_ms(),
+        own: &status.asked,
+        has_quorum: duty::has_quorum(status),
+        unreachable: unreachable
+            .filter_map(|node| Some(node.status.as_ref()?.name.as_str()))
+            .collect(),
+        problems: &snapshot.assessment.problems,
+    }
+}

@@ -1,0 +1,162 @@
+//! Records this node's changes of role.
+
+use crate::events::{Draft, kind};
+use crate::monitor::Monitor;
+use holdfast_config::Config;
+use holdfast_proto::control::Failover;
+use holdfast_replicator::Handle;
+use holdfast_replicator::roles::Role;
+use holdfast_replicator::view::{self, View};
+use holdfast_status::view::phases;
+use holdfast_status::words;
+use holdfast_status::{Severity, failover_json};
+
+/// An alert waits at most this long for the PBX to start. Later phases still reach the history.
+const PROVISIONAL_MS: u64 = 5000;
+const PAUSE_MS: u64 = 900;
+
+/// The event of this node's last promotion, as it was last recorded.
+struct Recorded {
+    id: String,
+    revision: u64,
+    moments: view::Failover,
+    provisional: bool,
+}
+
+pub async fn follow(monitor: &Monitor, config: &Config, handle: &Handle) {
+    let mut views = handle.view();
+    let mut before = views.take();
+    let mut recorded = None;
+    while views.changed().await {
+        let view = views.take();
+        monitor.roles.observe(&before, &view);
+        if view.handover.is_some() && before.handover.is_none() {
+            monitor.journal.wake_readers();
+        }
+        let is_planned = monitor.roles.own_handover().is_some_and(|handover| {
+            let was_leaving = before.handover.is_some() || matches!(before.role, Role::HandOver { .. });
+            was_leaving && handover.term == before.role.term()
+        });
+        // The problem `pbx-held` records a stall, during which the lease stays valid.
+        let is_stall = view.stalled || before.stalled;
+        let is_recorded = !is_planned && (!is_stall || matches!(view.role, Role::Lost { .. }));
+        if let Some(draft) = pause(config, &before, &view) {
+            monitor.record(draft);
+        }
+        if let Some(draft) = role_change(&monitor.node, before.role, view.role).filter(|_| is_recorded) {
+            monitor.record(draft);
+        }
+        record_promotion(monitor, config, &view, &mut recorded);
+        if (before.role, before.leader, &before.failover) != (view.role, view.leader, &view.failover) {
+            monitor.sample_now();
+        }
+        before = view;
+    }
+}
+
+/// A node publishes several views a second, so a longer gap means that it did not run.
+fn pause(config: &Config, before: &View, view: &View) -> Option<Draft> {
+    let gap_ms = view.at_ms.saturating_sub(before.at_ms);
+    (before.at_ms > 0 && gap_ms >= PAUSE_MS + config.timers.tick.as_millis() as u64).then(|| {
+        let what = format!(
+            "{} did not run for about {}",
+            config.cluster.nodes[config.this].name,
+            words::seconds(gap_ms)
+        );
+        Draft::new(kind::PAUSE, Severity::Info, what).with("duration_ms", gap_ms)
+    })
+}
+
+fn role_change(node: &str, before: Role, now: Role) -> Option<Draft> {
+    let (kind, message) = match (before, now) {
+        (Role::Active { .. } | Role::HandOver { .. }, Role::Suspended { .. }) => (
+            kind::LEASE_EXPIRED,
+            format!("the lease of {node} expired because no quorum answered; requests wait and the VIP is released"),
+        ),
+        (Role::Suspended { .. }, Role::Active { .. }) => (
+            kind::LEASE_REGAINED,
+            format!("{node} regained its lease and serves again"),
+        ),
+        (Role::Active { .. } | Role::Suspended { .. }, Role::Lost { .. } | Role::None) => (
+            kind::ROLE_LOST,
+            format!("{node} lost the active role and kills its PBX"),
+        ),
+        _ => return None,
+    };
+    // A failover or a problem raises the alert, if anything comes of it.
+    Some(Draft::new(kind, Severity::Info, message))
+}
+
+/// Records the promotion as soon as the file system is served, and again with each further phase.
+fn record_promotion(monitor: &Monitor, config: &Config, view: &View, recorded: &mut Option<Recorded>) {
+    let Some(raw) = view.failover.as_ref().filter(|moments| moments.mounted_ms > 0) else {
+        return;
+    };
+    let moments = monitor.roles.complete(raw);
+
+    let is_waiting =
+        (config.vip.is_some() && moments.vip_ms == 0) || (!config.units.is_empty() && moments.units_ms == 0);
+    let provisional = is_waiting && view.at_ms < moments.mounted_ms + PROVISIONAL_MS;
+    let earlier = recorded.as_ref().filter(|earlier| earlier.moments.term == moments.term);
+    if earlier.is_some_and(|earlier| earlier.moments == moments && earlier.provisional == provisional) {
+        return;
+    }
+    let mut draft = promotion(&monitor.node, &monitor.roles.describe(config, raw)).with("term", moments.term);
+    let revision = earlier.map_or(0, |earlier| earlier.revision + 1);
+    if let Some(earlier) = earlier {
+        draft.id.clone_from(&earlier.id);
+    }
+    *recorded = Some(Recorded {
+        id: draft.id.clone(),
+        revision,
+        moments,
+        provisional,
+    });
+    monitor.revise(draft, revision, provisional);
+}
+
+fn promotion(node: &str, failover: &Failover) -> Draft {
+    let is_planned = failover.planned;
+    let duration_ms = failover.mounted_ms.max(failover.vip_ms).max(failover.units_ms);
+    let (from, took) = (&failover.from, words::seconds(duration_ms));
+    let calls = failover
+        .calls
+        .map(|count| format!(" with {}", words::count(count, "call")));
+    let took = took + &calls.unwrap_or_default();
+    let (kind, severity, what) = if is_planned {
+        let what = format!("switchover from {from} to {node} in {took}");
+        (kind::SWITCHOVER, Severity::Info, what)
+    } else if failover.drill && from != node {
+        (
+            kind::FAILOVER,
+            Severity::Info,
+            format!("drill: failover from {from} to {node} in {took}"),
+        )
+    } else if from.is_empty() || from == node {
+        let what = format!("{node} was elected and became active in {took}");
+        (kind::ELECTION, Severity::Info, what)
+    } else {
+        let what = format!("failover from {from} to {node} in {took}: {}", failover.reason);
+        (kind::FAILOVER, Severity::Warning, what)
+    };
+    let phase = |(name, ms): (&str, Option<u64>)| {
+        let name = match name {
+            "first_write" => return None,
+            "detected" if is_planned => "PBX stopped",
+            "units" => "PBX healthy",
+            "vip" => "VIP",
+            name => name,
+        };
+        Some(format!("{name} {}", words::seconds(ms?)))
+    };
+    let phases: Vec<_> = phases(failover).into_iter().filter_map(phase).collect();
+    let advice = format!(
+        "`holdfast status` shows what is wrong with {from}. Keep both other nodes running until it is ready again."
+    );
+    // The event follows the command or the problem that caused it.
+    Draft::new(kind, severity, format!("{what} ({})", phases.join(", ")))
+        .at(failover.began_unix_ms + failover.mounted_ms)
+        .with("failover", failover_json(node, failover))
+        .with("duration_ms", duration_ms)
+        .with("advice", (severity > Severity::Info).then_some(advice))
+}

@@ -1,0 +1,136 @@
+//! The paths that the server answers. All of them only read.
+
+use std::convert::Infallible;
+
+use axum::body::Body;
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::middleware::from_fn_with_state;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use holdfast_replicator::clock::unix_ms;
+use serde::Deserialize;
+
+use super::{Site, access, metrics};
+use crate::events::time::parse_since;
+use holdfast_status::{self as report, Health};
+
+const NO_STATUS: &str = "the daemon is starting or has not produced a status for five seconds";
+
+/// Each file of the page with its path and media type.
+const PAGE: [(&str, &str, &str); 5] = [
+    ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
+    ("/page.css", "text/css; charset=utf-8", include_str!("page/page.css")),
+    (
+        "/page.js",
+        "text/javascript; charset=utf-8",
+        include_str!("page/page.js"),
+    ),
+    (
+        "/plot.js",
+        "text/javascript; charset=utf-8",
+        include_str!("page/plot.js"),
+    ),
+    ("/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
+];
+
+pub(super) fn router(site: &Site) -> Router {
+    let mut router = Router::new()
+        .route("/health", get(health))
+        .route("/active", get(active))
+        .route("/metrics", get(metrics))
+        .route("/api/status", get(status))
+        .route("/api/events", get(events))
+        .route("/api/traffic", get(traffic));
+    for (path, media_type, text) in PAGE {
+        router = router.route(path, get(async move || ([(CONTENT_TYPE, media_type)], text)));
+    }
+    let paths = "Not found. The paths are /, /health, /active, /metrics, /api/status and /api/events.\n";
+    router
+        .fallback(async move || (StatusCode::NOT_FOUND, paths))
+        .layer(from_fn_with_state(site.clone(), access::guard))
+        .with_state(site.clone())
+}
+
+fn check(passes: bool, word: &str) -> Response {
+    let code = if passes {
+        StatusCode::OK
+    } else {
+        StatusCode::SERVICE_UNAVAILABLE
+    };
+    (code, format!("{word}\n")).into_response()
+}
+
+#[derive(Deserialize)]
+struct HealthQuery {
+    strict: Option<String>,
+}
+
+async fn health(State(site): State<Site>, Query(query): Query<HealthQuery>) -> Response {
+    let worst_passing = if query.strict.is_some() {
+        Health::Ok
+    } else {
+        Health::Degraded
+    };
+    match site.monitor.snapshot().map(|snapshot| snapshot.assessment.health) {
+        Some(health) => check(health <= worst_passing, health.as_str()),
+        None => check(false, "unknown"),
+    }
+}
+
+async fn active(State(site): State<Site>) -> Response {
+    let is_active = site.monitor.roles.is_active();
+    check(is_active, if is_active { "active" } else { "not active" })
+}
+
+async fn metrics(State(site): State<Site>) -> impl IntoResponse {
+    let certificate = site.credentials.borrow().certificate.clone();
+    let text = metrics::render(site.monitor, certificate);
+    ([(CONTENT_TYPE, metrics::MEDIA_TYPE)], text)
+}
+
+async fn status(State(site): State<Site>) -> Response {
+    match site.monitor.snapshot() {
+        Some(snapshot) => Json(report::json(&snapshot.status)).into_response(),
+        None => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            Json(report::json_without_daemon(NO_STATUS)),
+        )
+            .into_response(),
+    }
+}
+
+#[derive(Deserialize)]
+struct EventsQuery {
+    since: Option<String>,
+    /// Kinds, separated by commas.
+    kind: Option<String>,
+    /// Only this many of the newest events are returned.
+    limit: Option<usize>,
+}
+
+async fn events(State(site): State<Site>, Query(query): Query<EventsQuery>) -> Response {
+    let since_ms = match query.since.map(|since| parse_since(&since, unix_ms())).transpose() {
+        Ok(since_ms) => since_ms.unwrap_or(0),
+        Err(error) => return (StatusCode::BAD_REQUEST, format!("since: {error}\n")).into_response(),
+    };
+    // The journal's lock is held for the first filter only, whose cost a client cannot choose.
+    let mut entries = site.monitor.journal.select(|entry| entry.unix_ms >= since_ms);
+    if let Some(kinds) = &query.kind {
+        let kinds: std::collections::HashSet<&str> = kinds.split(',').collect();
+        entries.retain(|entry| kinds.contains(entry.kind.as_str()));
+    }
+    let skipped = entries.len().saturating_sub(query.limit.unwrap_or(usize::MAX));
+    // The body is produced as the client reads it, so a stalled client holds no copy of the history.
+    let elements = entries.into_iter().skip(skipped).enumerate();
+    let elements = elements.map(|(index, entry)| [if index == 0 { "\n" } else { ",\n" }, &entry.record.event].concat());
+    let parts = ["[".to_owned()].into_iter().chain(elements).chain(["\n]\n".to_owned()]);
+    let body = Body::from_stream(futures::stream::iter(parts.map(Ok::<_, Infallible>)));
+    ([(CONTENT_TYPE, "application/json")], body).into_response()
+}
+
+async fn traffic(State(site): State<Site>) -> Response {
+    Json(site.monitor.traffic.points()).into_response()
+}

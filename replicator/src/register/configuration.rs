@@ -1,0 +1,130 @@
+//! The decision of `holdfast config apply`.
+//!
+//! 1. The coordinator decides if a quorum accepts the configuration and no node refuses it.
+//! 2. A node changes its file only for a decision that a quorum has stored. So whichever node dies, all nodes install
+//!    the configuration or none does.
+//! 3. A node installs each decision once, so it does not undo later edits of its file.
+
+use holdfast_proto::control::{Order, Orders};
+
+use super::{Environment, QUORUM, WriteError, exchange, record, reserve};
+
+/// The text may hold secrets, so this type cannot be printed.
+pub struct Decision {
+    /// The transaction in which the nodes have validated the text. It is never 0.
+    pub id: u64,
+    /// The coordinator's complete file.
+    pub text: String,
+}
+
+/// A node's answer to a proposed configuration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Vote {
+    Accepts,
+    /// It accepts, but its release does not know decisions.
+    AcceptsAsOlderRelease,
+    Refuses,
+    Absent,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    Decide,
+    /// Tell each node to commit, as older releases require.
+    CommitEach,
+    Abort,
+}
+
+pub fn verdict(votes: &[Vote]) -> Verdict {
+    let count = |vote| votes.iter().filter(|other| **other == vote).count();
+    match (
+        count(Vote::Refuses),
+        count(Vote::AcceptsAsOlderRelease),
+        count(Vote::Absent),
+    ) {
+        (0, 0, _) if count(Vote::Accepts) >= QUORUM => Verdict::Decide,
+        (0, _, 0) => Verdict::CommitEach,
+        _ => Verdict::Abort,
+    }
+}
+
+pub async fn decide(node: &impl Environment, decision: &Decision) -> Result<(), WriteError> {
+    let reserved = reserve(node).await?;
+    store(
+        node,
+        Some(Order {
+            value: format!("{}\n{}", decision.id, decision.text),
+            ..reserved
+        }),
+    )
+    .await
+}
+
+async fn store(node: &impl Environment, configuration: Option<Order>) -> Result<(), WriteError> {
+    let change = Orders {
+        configuration,
+        ..Orders::default()
+    };
+    exchange(node, &change, QUORUM)
+        .await
+        .map(drop)
+        .map_err(WriteError::Unconfirmed)
+}
+
+fn decision(copy: &Orders) -> Option<Decision> {
+    let (id, text) = copy.configuration.as_ref()?.value.split_once('\n')?;
+    Some(Decision {
+        id: id.parse().ok()?,
+        text: text.to_owned(),
+    })
+}
+
+/// Returns the id of the last decision, or 0.
+pub fn id(copy: &Orders) -> u64 {
+    decision(copy).map_or(0, |decision| decision.id)
+}
+
+fn installed_key(node: &impl Environment) -> String {
+    format!("configured/{}", node.own_name())
+}
+
+/// Returns the decision that this node has yet to install. Call [`mark_installed`] once the file is durable.
+pub async fn pending(node: &impl Environment) -> Result<Option<Decision>, WriteError> {
+    loop {
+        let copy = node.copy();
+        let installed = copy
+            .by_key
+            .get(&installed_key(node))
+            .and_then(|order| order.value.parse().ok());
+        let Some(decision) = decision(&copy).filter(|decision| Some(decision.id) != installed) else {
+            return Ok(None);
+        };
+        store(node, copy.configuration).await?;
+        if decision.id == id(&node.copy()) {
+            return Ok(Some(decision));
+        }
+    }
+}
+
+pub fn mark_installed(node: &impl Environment, id: u64) {
+    record(node, &installed_key(node), true, id.to_string());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Vote::*;
+    use super::*;
+
+    #[test]
+    fn one_node_may_be_absent_unless_another_runs_an_older_release() {
+        assert_eq!(verdict(&[Accepts, Accepts, Absent]), Verdict::Decide);
+        assert_eq!(verdict(&[Accepts, Accepts, AcceptsAsOlderRelease]), Verdict::CommitEach);
+        for votes in [
+            [Accepts, Accepts, Refuses],
+            [Accepts, Absent, Absent],
+            [Accepts, AcceptsAsOlderRelease, Absent],
+        ] {
+            assert_eq!(verdict(&votes), Verdict::Abort, "{votes:?}");
+        }
+    }
+}

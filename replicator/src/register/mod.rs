@@ -1,0 +1,245 @@
+//! The register: the state that the nodes share outside the log, because it must work while no node is active.
+//!
+//! It holds the operator's orders, the [`configuration`] on which the cluster has decided, and the [`turns`] of jobs.
+//! Each node stores a copy. Copies are merged by key, and the higher revision wins. The rules:
+//!
+//! 1. A write is acknowledged when a quorum has stored it, so a read from a quorum finds it.
+//! 2. A writer first reserves its revision on a quorum. It then outranks every earlier write, even one that failed
+//!    and survives on a single node. No clock takes part.
+//! 3. A key that only one node writes at a time needs no reservation. See [`record`].
+//! 4. A node reads the register from a quorum before it starts units.
+//! 5. Each node merges the copy in its peers' status, so a node that was away catches up.
+
+pub mod configuration;
+pub mod turns;
+
+use futures::FutureExt as _;
+use futures::future::select_all;
+use holdfast_proto::control::{LeaseFacts, NodeStatus, Order, Orders};
+use holdfast_status::orders::{self, STOP, in_force, revision};
+
+const QUORUM: usize = 2;
+/// The revision of this key is the highest one that a writer has reserved.
+const RESERVED: &str = "register/reserved";
+/// A firewall that blocks only the control port must not keep the PBX down for longer than this.
+const READ_BEFORE_START_MS: u64 = 3000;
+const RETRY_MS: u64 = 50;
+
+/// One node's copy, disk, clock and connections. The daemon and the simulator implement it.
+pub trait Environment {
+    fn own_name(&self) -> String;
+    fn peer_names(&self) -> Vec<String>;
+    /// `CLOCK_BOOTTIME`.
+    fn now_ms(&self) -> u64;
+    /// The wall time, which is only shown to the operator.
+    fn unix_ms(&self) -> u64;
+    fn pause(&self, ms: u64) -> impl Future<Output = ()>;
+    fn copy(&self) -> Orders;
+    /// Merges into the copy, which is then written to the disk in the background.
+    fn merge(&self, orders: &Orders);
+    /// Waits until these orders, or newer ones, are on this node's disk. Returns false if that takes too long.
+    fn is_stored(&self, orders: &Orders) -> impl Future<Output = bool>;
+    /// Runs [`accept`] on a peer, within a deadline. The error is a clause about that peer.
+    fn send(&self, peer: &str, orders: Orders) -> impl Future<Output = Result<Orders, String>>;
+    /// Returns the highest [`stop_in_force`] that a connected peer has sent on the replication stream.
+    fn stop_of_peers(&self) -> u64;
+}
+
+/// Each text names a node that did not take part, and the reason.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum WriteError {
+    #[error("there is no quorum ({}). Nothing was changed", .0.join("; "))]
+    NoQuorum(Vec<String>),
+    #[error("no quorum has stored the change ({}). It may still take effect; repeat the command when a second node is back", .0.join("; "))]
+    Unconfirmed(Vec<String>),
+}
+
+/// Stores what a writer sends, and returns the whole copy.
+pub async fn accept(node: &impl Environment, sent: &Orders) -> Result<Orders, String> {
+    node.merge(sent);
+    let is_stored = node.is_stored(sent).await;
+    is_stored
+        .then(|| node.copy())
+        .ok_or_else(|| "it cannot write to its store".to_owned())
+}
+
+/// Sends `sent` to all nodes and merges their copies, until `wanted` nodes have stored it or all have answered.
+/// Returns the failures, as an error if there was no quorum.
+async fn exchange(node: &impl Environment, sent: &Orders, wanted: usize) -> Result<Vec<String>, Vec<String>> {
+    let ask = |name: String| async move {
+        let answer = match name == node.own_name() {
+            true => accept(node, sent).await,
+            false => node.send(&name, sent.clone()).await,
+        };
+        let theirs = answer.map_err(|why| format!("{name}: {why}"))?;
+        node.merge(&theirs);
+        covers(&theirs, sent)
+            .then_some(())
+            .ok_or_else(|| format!("{name}: it runs an older release"))
+    };
+    let names = std::iter::once(node.own_name()).chain(node.peer_names());
+    let mut asked = Vec::from_iter(names.map(|name| Box::pin(ask(name))));
+    let (mut stored, mut failures) = (0, Vec::new());
+    while stored < wanted && !asked.is_empty() {
+        let (answer, _, rest) = select_all(asked).await;
+        asked = rest;
+        stored += usize::from(answer.is_ok());
+        failures.extend(answer.err());
+    }
+    failures.sort();
+    if stored >= QUORUM { Ok(failures) } else { Err(failures) }
+}
+
+/// Returns true if the copy has each of these values, or a newer one.
+fn covers(copy: &Orders, sent: &Orders) -> bool {
+    let decided = |orders: &Orders| orders.configuration.as_ref().map(|order| order.revision);
+    decided(copy) >= decided(sent)
+        && sent
+            .by_key
+            .iter()
+            .all(|(key, order)| revision(copy, key) >= order.revision)
+}
+
+/// Brings this node's copy up to date with every acknowledged write.
+pub async fn read(node: &impl Environment) -> Result<(), WriteError> {
+    exchange(node, &Orders::default(), QUORUM)
+        .await
+        .map(drop)
+        .map_err(WriteError::NoQuorum)
+}
+
+/// Reads the register and reserves a revision. Returns an order with that revision, for [`write()`].
+pub async fn reserve(node: &impl Environment) -> Result<Order, WriteError> {
+    read(node).await?;
+    let copy = node.copy();
+    let highest = copy
+        .by_key
+        .values()
+        .chain(&copy.configuration)
+        .map(|order| order.revision)
+        .max()
+        .unwrap_or(0);
+    // The revision in between is left to `stop_without_quorum`.
+    let reserved = order(node, highest.saturating_add(2), true, String::new());
+    exchange(node, &single(RESERVED, reserved.clone()), QUORUM)
+        .await
+        .map_err(WriteError::NoQuorum)?;
+    Ok(reserved)
+}
+
+/// Writes orders with a reserved revision. Returns the nodes that will learn of them later, each with the reason.
+pub async fn write(node: &impl Environment, changes: &Orders) -> Result<Vec<String>, WriteError> {
+    exchange(node, changes, usize::MAX)
+        .await
+        .map_err(WriteError::Unconfirmed)
+}
+
+/// Stops the PBX of a node that has no quorum. Any order that the other two have given meanwhile outranks this one.
+pub fn stop_without_quorum(node: &impl Environment) -> Orders {
+    match stop_in_force(&node.copy()) {
+        0 => record(node, STOP, true, String::new()),
+        _ => Orders::default(),
+    }
+}
+
+/// Changes a key in this node's copy, and returns the change. It spreads with the status, or at once by [`write()`].
+pub fn record(node: &impl Environment, key: &str, on: bool, value: String) -> Orders {
+    let change = single(
+        key,
+        order(node, revision(&node.copy(), key).saturating_add(1), on, value),
+    );
+    node.merge(&change);
+    change
+}
+
+fn order(node: &impl Environment, revision: u64, on: bool, value: String) -> Order {
+    Order {
+        revision,
+        node: node.own_name(),
+        on,
+        unix_ms: node.unix_ms(),
+        value,
+    }
+}
+
+fn single(key: &str, order: Order) -> Orders {
+    Orders {
+        by_key: [(key.to_owned(), order)].into(),
+        configuration: None,
+    }
+}
+
+/// Returns the revision of `holdfast pbx stop` if that is in force, and otherwise 0.
+pub fn stop_in_force(copy: &Orders) -> u64 {
+    in_force(copy, STOP).map_or(0, |order| order.revision)
+}
+
+/// Returns when a newly active node may start its units, and whether it has read a quorum.
+///
+/// If no peer answers, the node goes by its own copy, unless the replication stream shows that it has missed a stop.
+pub async fn read_before_start(node: &impl Environment) -> bool {
+    let read_peer = |peer: String| async move {
+        while !fetch(node, &peer).await {
+            node.pause(RETRY_MS).await;
+        }
+        true
+    };
+    let give_up = async {
+        node.pause(READ_BEFORE_START_MS).await;
+        while node.stop_of_peers() > revision(&node.copy(), STOP) {
+            tracing::warn!(
+                "the PBX stays stopped: a peer knows of a `holdfast pbx stop`, and its control port does not answer"
+            );
+            node.pause(READ_BEFORE_START_MS).await;
+        }
+        false
+    };
+    // This node and any one peer are a quorum.
+    let reads = node
+        .peer_names()
+        .into_iter()
+        .map(|peer| Box::pin(read_peer(peer)).left_future());
+    let ways = Vec::from_iter(reads.chain([Box::pin(give_up).right_future()]));
+    select_all(ways).await.0
+}
+
+/// Merges one peer's whole copy. Returns false if it does not answer.
+pub async fn fetch(node: &impl Environment, peer: &str) -> bool {
+    node.send(peer, Orders::default())
+        .await
+        .map(|theirs| node.merge(&theirs))
+        .is_ok()
+}
+
+/// Puts a copy into a node's status. More users can read that than the configuration, which is therefore left out.
+pub fn publish(copy: Orders, status: &mut NodeStatus) {
+    status.configuration_id = configuration::id(&copy);
+    status.orders = Some(Orders {
+        configuration: None,
+        ..copy
+    });
+}
+
+/// Merges the copy in a peer's status. Returns true if the peer has another configuration, which takes a [`fetch`].
+pub fn hear(node: &impl Environment, status: &NodeStatus) -> bool {
+    status.orders.iter().for_each(|theirs| node.merge(theirs));
+    status.configuration_id != 0 && status.configuration_id != configuration::id(&node.copy())
+}
+
+/// Adds the orders to what vip-agent is told.
+pub fn with_orders(facts: LeaseFacts, copy: &Orders) -> LeaseFacts {
+    LeaseFacts {
+        pbx_stopped: in_force(copy, STOP).is_some(),
+        maintenance: in_force(copy, orders::MAINTENANCE).is_some(),
+        stop_revision: revision(copy, STOP),
+        restart_revision: revision(copy, orders::RESTART),
+        clear_revision: revision(copy, orders::CLEAR),
+        records: orders::below(copy, orders::RECORD_PREFIX)
+            .map(|(key, order)| (key, order.value.clone()))
+            .collect(),
+        part_restarts: orders::below(copy, orders::RESTART_PREFIX)
+            .map(|(key, order)| (key, order.revision))
+            .collect(),
+        ..facts
+    }
+}

@@ -1,0 +1,84 @@
+//! Lets a job that all nodes start at about the same time run on only one of them.
+//!
+//! 1. A node writes its claim to a quorum, and goes ahead if that quorum knows no other claim. Quorums overlap, so of
+//!    two nodes at least one sees the other.
+//! 2. It renews the claim while the job runs. A claim that a waiting node sees unchanged for ten seconds expires.
+//! 3. A node that cannot write to a quorum goes ahead too, because two backups are better than none.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+
+use holdfast_status::orders::in_force;
+
+use super::{Environment, QUORUM, exchange, record};
+
+const RENEW_EVERY_MS: u64 = 2500;
+const EXPIRES_AFTER_MS: u64 = 10_000;
+
+fn key(job: &str, node: &str) -> String {
+    format!("turn/{job}/{node}")
+}
+
+/// The revision of each peer's claim, and when this node first saw it. Keep it from one attempt to the next.
+#[derive(Default)]
+pub struct Rivals(BTreeMap<String, (u64, u64)>);
+
+impl Rivals {
+    fn check(&mut self, node: &impl Environment, job: &str) -> Result<(), String> {
+        let (copy, now_ms) = (node.copy(), node.now_ms());
+        for peer in node.peer_names() {
+            let Some(claim) = in_force(&copy, &key(job, &peer)) else {
+                continue;
+            };
+            let (revision, since_ms) = self.0.entry(peer.clone()).or_default();
+            if *revision != claim.revision {
+                (*revision, *since_ms) = (claim.revision, now_ms);
+            }
+            if now_ms < *since_ms + EXPIRES_AFTER_MS {
+                return Err(peer);
+            }
+            record(node, &key(job, &peer), false, String::new());
+        }
+        Ok(())
+    }
+}
+
+/// This node's claim. Dropping it ends the turn.
+pub struct Turn<'a, E: Environment> {
+    node: &'a E,
+    key: String,
+}
+
+impl<'a, E: Environment> Turn<'a, E> {
+    /// Makes one attempt. The error names the node that has the turn, or that claims it at the same time.
+    pub async fn claim(node: &'a E, job: &str, rivals: &mut Rivals) -> Result<Self, String> {
+        // A peer may have ended an earlier claim of this node, and the new one must outrank that.
+        let _ = super::read(node).await;
+        rivals.check(node, job)?;
+        let turn = Self {
+            node,
+            key: key(job, &node.own_name()),
+        };
+        if let Err(failures) = exchange(node, &record(node, &turn.key, true, String::new()), QUORUM).await {
+            tracing::warn!(
+                job,
+                why = failures.join("; "),
+                "no quorum has stored the claim; another node may run the job too"
+            );
+        }
+        rivals.check(node, job).map(|()| turn)
+    }
+
+    pub async fn renew(&self) -> Infallible {
+        loop {
+            self.node.pause(RENEW_EVERY_MS).await;
+            record(self.node, &self.key, true, String::new());
+        }
+    }
+}
+
+impl<E: Environment> Drop for Turn<'_, E> {
+    fn drop(&mut self) {
+        record(self.node, &self.key, false, String::new());
+    }
+}

@@ -1,0 +1,388 @@
+//! The progress of a resync, for status.
+
+use super::clock::{boottime_ms, unix_ms};
+use holdfast_proto::control::{CopyProgress, Notice};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use holdfast_status::Kind;
+use holdfast_status::words;
+use holdfast_storage::meta::key;
+
+/// Nothing came for so long: status says so.
+const STALLED_MS: u64 = 5_000;
+/// So many passes: what is changed is too much for the log.
+const MANY_PASSES: u32 = 4;
+/// The rest is reckoned from the pace of so long, twice at most: what is here already is passed in no time.
+const PACE_MS: u64 = 15_000;
+
+#[derive(Clone, Default)]
+pub struct Progress {
+    pub source: String,
+    pub keys: u64,
+    pub keys_total: u64,
+    /// How far it is in the key space, of `ALL`, after the first piece; and what all numbers of inodes are below (0: a source of an earlier version doesn't say that).
+    place: Option<u64>,
+    inodes: u64,
+    /// Of the pass, from 0 to 1.
+    passed: f64,
+    pub bytes: u64,
+    /// Passes so far, this one included: each later one compares what was changed during the one before.
+    pub passes: u32,
+    /// Checksums are being made anew first: so many of so many files have been read.
+    pub preparing: Option<(u64, u64)>,
+    /// Why it doesn't go on; tried again.
+    pub trouble: Option<String>,
+    /// This node's mount point couldn't be taken.
+    pub unmounted: bool,
+    moved_ms: u64,
+    began_unix_ms: u64,
+    /// How far it was at two moments (CLOCK_BOOTTIME), the earlier one first.
+    marks: [(u64, u64); 2],
+}
+
+/// One writer, several readers.
+pub struct Shown(Mutex<Progress>);
+
+impl Default for Shown {
+    fn default() -> Self {
+        let now_ms = boottime_ms();
+        Self(Mutex::new(Progress {
+            preparing: Some((0, 0)),
+            moved_ms: now_ms,
+            marks: [(now_ms, 0); 2],
+            began_unix_ms: unix_ms(),
+            ..Progress::default()
+        }))
+    }
+}
+
+impl Shown {
+    fn inner(&self) -> MutexGuard<'_, Progress> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn get(&self) -> Progress {
+        self.inner().clone()
+    }
+
+    /// Something has come.
+    pub fn update(&self, change: impl FnOnce(&mut Progress)) {
+        let mut inner = self.inner();
+        change(&mut inner);
+        inner.trouble = None;
+        inner.moved(boottime_ms());
+    }
+
+    /// A pass begins: the source has agreed, which doesn't say yet that anything comes.
+    pub fn begins(&self, source: &str, keys: u64, inodes: u64) {
+        let mut inner = self.inner();
+        let now_ms = boottime_ms();
+        source.clone_into(&mut inner.source);
+        (inner.keys, inner.keys_total) = (0, keys);
+        (inner.place, inner.inodes, inner.passed) = (None, inodes, 0.0);
+        inner.marks = [(now_ms, 0); 2];
+        inner.preparing = None;
+        if inner.trouble.is_none() {
+            inner.passes += 1;
+            inner.moved_ms = now_ms;
+        }
+    }
+
+    pub fn unmounted(&self) {
+        self.inner().unmounted = true;
+    }
+
+    /// It doesn't go on, for this reason.
+    pub fn trouble(&self, why: String) {
+        self.inner().trouble = Some(why);
+    }
+}
+
+/// A whole pass.
+const ALL: u64 = 1_000_000;
+/// Of it the data, which come first, with their checksums.
+const DATA: u64 = 900_000;
+
+/// How far `key` is in the key space, of `ALL`. By the inodes' numbers, for the keys say nothing of how much data there is: one file has a key for half
+/// a MiB, another one for a few bytes.
+fn place(key: &[u8], inodes: u64) -> u64 {
+    let Some(prefix) = key.first() else { return ALL };
+    let kinds = key::KINDS.len() as u64 - 1;
+    let at = key::KINDS.partition_point(|kind| kind < prefix) as u64;
+    let (begin, len) = match at {
+        0 => (0, DATA),
+        at => (DATA + (at - 1) * (ALL - DATA) / kinds, (ALL - DATA) / kinds),
+    };
+    let share = key::owner(key).map_or(0.0, |ino| ino.0.min(inodes) as f64 / inodes.max(1) as f64);
+    begin + (len as f64 * share) as u64
+}
+
+impl Progress {
+    /// So many keys more are as the source has them; it goes on at `to`.
+    pub fn has(&mut self, keys: u64, to: &[u8]) {
+        let place = place(to, self.inodes);
+        let of_the_rest = match self.place.replace(place) {
+            _ if to.is_empty() => 1.0,
+            Some(before) if place > before => (place - before) as f64 / (ALL.max(place) - before) as f64,
+            // Within one long file its keys alone tell. So they do at the beginning: the files with lower numbers are gone.
+            _ => match self.keys_total.saturating_sub(self.keys) {
+                left if left > keys => keys as f64 / left as f64,
+                _ => 0.0,
+            },
+        };
+        self.passed += (1.0 - self.passed) * of_the_rest;
+        self.keys = self.keys.saturating_add(keys);
+    }
+
+    fn share(&self) -> f64 {
+        let (done, all) = self.compared();
+        done as f64 / all.max(1) as f64
+    }
+
+    fn compared(&self) -> (u64, u64) {
+        match self.inodes {
+            // The number of keys is the source's guess.
+            0 => (self.keys, self.keys_total.max(self.keys)),
+            _ => ((self.passed * ALL as f64).round() as u64, ALL),
+        }
+    }
+
+    /// How much of how much is done of what it is at: files that are read first, then the comparison.
+    fn done(&self) -> (u64, u64) {
+        self.preparing.unwrap_or_else(|| self.compared())
+    }
+
+    fn moved(&mut self, now_ms: u64) {
+        self.moved_ms = now_ms;
+        if now_ms >= self.marks[1].0 + PACE_MS {
+            self.marks = [self.marks[1], (now_ms, self.done().0)];
+        }
+    }
+
+    /// About how long this pass, or the reading before it, goes on; 0: not known yet.
+    fn left_ms(&self, now_ms: u64) -> u64 {
+        let (done, all) = self.done();
+        let (since_ms, before) = self.marks[0];
+        let (came, took) = (done.saturating_sub(before), now_ms.saturating_sub(since_ms));
+        if done.saturating_mul(100) < all || came == 0 {
+            return 0;
+        }
+        (took as f64 * (all - done) as f64 / came as f64) as u64
+    }
+
+    fn left(&self, now_ms: u64) -> String {
+        match self.left_ms(now_ms) {
+            0 => String::new(),
+            ms => format!(", about {} left", words::seconds(ms)),
+        }
+    }
+
+    pub fn message(&self) -> CopyProgress {
+        CopyProgress {
+            // One that gives nothing any more is none.
+            source: if self.trouble.is_some() {
+                String::new()
+            } else {
+                self.source.clone()
+            },
+            keys: self.keys,
+            keys_total: self.keys_total,
+            bytes: self.bytes,
+            left_ms: self.left_ms(boottime_ms()),
+            permille: (self.share() * 1000.0) as u32,
+        }
+    }
+
+    pub fn notice(&self) -> Notice {
+        let now_ms = boottime_ms();
+        let still_ms = now_ms.saturating_sub(self.moved_ms);
+        let advice = "The resync continues automatically, even after an interruption. Keep both other nodes running until this node has caught up.";
+        let (what, serious) = match (&self.trouble, self.preparing) {
+            (Some(why), _) => (
+                format!("the resync has been blocked for {}: {why}", words::seconds(still_ms)),
+                true,
+            ),
+            (None, Some((read, files))) => {
+                let still = if still_ms >= STALLED_MS {
+                    format!("; the current file has taken {}", words::seconds(still_ms))
+                } else {
+                    String::new()
+                };
+                let left = self.left(now_ms);
+                let what = format!("preparing the resync by reading the local files: {read} of {files}{left}{still}");
+                (what, false)
+            }
+            (None, None) => {
+                let stalled = if still_ms >= STALLED_MS {
+                    format!("; nothing has arrived for {}", words::seconds(still_ms))
+                } else {
+                    String::new()
+                };
+                let left = self.left(now_ms);
+                let pass = match self.passes {
+                    0 | 1 => String::new(),
+                    pass => format!(" (pass {pass}: the previous one took longer than the log reaches back)"),
+                };
+                let what = format!(
+                    "resyncing from {}{pass}: {:.0} % compared, {} received{left}{stalled}",
+                    self.source,
+                    self.share() * 100.0,
+                    words::bytes(self.bytes),
+                );
+                (what, still_ms >= STALLED_MS)
+            }
+        };
+        let advice = if self.passes >= MANY_PASSES {
+            format!(
+                "{advice} Data changes too fast for it to finish. Wait for a lower write load, or raise `store.log_mib` on all three nodes and restart their daemons, standbys first."
+            )
+        } else {
+            advice.to_owned()
+        };
+        let kind = if serious {
+            Kind::ResyncBlocked
+        } else {
+            Kind::ResyncRunning
+        };
+        Notice {
+            advice,
+            since_unix_ms: self.began_unix_ms,
+            ..kind.notice(what)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_storage::types::Ino;
+
+    #[test]
+    fn it_says_how_far_it_is_and_how_long_it_takes() {
+        let progress = Progress {
+            source: "n1".into(),
+            keys: 250,
+            keys_total: 1000,
+            marks: [(1000, 0); 2],
+            ..Progress::default()
+        };
+        assert_eq!(progress.left_ms(2000), 3000);
+        let guessed_too_low = Progress {
+            keys: 2000,
+            ..progress.clone()
+        };
+        assert_eq!(guessed_too_low.left_ms(2000), 0);
+        assert!(
+            progress.notice().what.contains("25 % compared"),
+            "{}",
+            progress.notice().what
+        );
+    }
+
+    #[test]
+    fn how_far_it_is_goes_by_the_files_whose_data_have_come() {
+        let place = |key: &[u8]| place(key, 1000);
+        assert_eq!(place(&key::sums(Ino(500), 9)), DATA / 2);
+        let order = [
+            key::sums(Ino(1), 0),
+            key::sums(Ino(999), 3),
+            key::child(Ino(5), 1),
+            key::dirent(Ino(5), b"a"),
+            key::inode(Ino(2)),
+            key::inode(Ino(999)),
+            key::own(key::EPOCH),
+            key::class_root(Ino(3)),
+            key::xattrs(Ino(999)),
+        ];
+        assert!(
+            order
+                .windows(2)
+                .all(|two| two[0] < two[1] && place(&two[0]) < place(&two[1]))
+        );
+        assert_eq!(place(b""), ALL);
+    }
+
+    #[test]
+    fn it_moves_evenly_through_one_long_file_and_through_the_last_of_many() {
+        let long: fn(u64) -> key::Key = |piece| key::sums(Ino(2), piece * 64);
+        let last: fn(u64) -> key::Key = |piece| key::sums(Ino(6400 + piece * 64), 0);
+        for (to, inodes, keys_total) in [(long, 3, 6405), (last, 12_800, 25_600)] {
+            let mut progress = Progress {
+                inodes,
+                keys_total,
+                ..Progress::default()
+            };
+            for piece in 1..=50 {
+                progress.has(64, &to(piece));
+                progress.moved(piece * 1000);
+            }
+            let (share, left_ms) = (progress.share(), progress.left_ms(50_000));
+            assert!((0.4..0.55).contains(&share), "{share} of {inodes}");
+            assert!((45_000..75_000).contains(&left_ms), "{left_ms} of {inodes}");
+            progress.has(5, b"");
+            assert_eq!(progress.message().permille, 1000);
+        }
+    }
+
+    /// A copy that goes on where it was broken off passes what it has at once.
+    #[test]
+    fn the_rest_is_reckoned_from_the_last_pace() {
+        let mut progress = Progress {
+            keys_total: 1000,
+            ..Progress::default()
+        };
+        let pace = |progress: &mut Progress, now_ms, keys| {
+            progress.keys = keys;
+            progress.moved(now_ms);
+            progress.left_ms(now_ms)
+        };
+        assert_eq!(pace(&mut progress, 1000, 500), 1000);
+        for second in 2..60 {
+            pace(&mut progress, second * 1000, 500 + second);
+        }
+        let left = pace(&mut progress, 60_000, 560);
+        assert!((400_000..500_000).contains(&left), "{left}");
+        progress.preparing = Some((10, 100));
+        progress.marks = [(0, 0); 2];
+        let notice = progress.notice();
+        assert!(notice.what.contains("10 of 100, about "), "{}", notice.what);
+    }
+
+    #[test]
+    fn a_source_that_agrees_and_sends_nothing_ends_no_trouble() {
+        let shown = Shown::default();
+        shown.begins("n1", 100, 0);
+        shown.trouble("the connection was cut".into());
+        shown.begins("n1", 100, 0);
+        assert!(shown.get().notice().what.contains("the connection was cut"));
+        shown.update(|progress| progress.keys = 50);
+        let notice = shown.get().notice();
+        assert!(
+            !notice.serious && notice.what.contains("50 % compared"),
+            "{}",
+            notice.what
+        );
+    }
+
+    #[test]
+    fn passes_that_do_not_end_are_said() {
+        let shown = Shown::default();
+        for _ in 0..MANY_PASSES {
+            shown.begins("n1", 100, 0);
+            shown.update(|progress| progress.keys = 100);
+        }
+        let notice = shown.get().notice();
+        assert!(
+            notice.what.contains("pass 4") && notice.advice.contains("log_mib"),
+            "{notice:?}"
+        );
+    }
+
+    #[test]
+    fn a_reason_why_it_stands_still_is_said() {
+        let shown = Shown::default();
+        shown.trouble("no node is active".into());
+        let notice = shown.get().notice();
+        assert!(notice.serious && notice.what.contains("no node is active"));
+    }
+}

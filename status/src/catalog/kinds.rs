@@ -1,0 +1,452 @@
+//! Every kind of problem. `make docs` writes this list into the manual, so the texts may contain Markdown links.
+
+use super::{Description, Level, Topic};
+
+kinds! {
+    DaemonUnreachable, DAEMON_UNREACHABLE = "daemon-unreachable", Roles, Outage {
+        text: "This node's daemon does not answer. The cluster may be serving.",
+        advice: "Ask another node. See [The daemon does not start](#the-daemon-does-not-start).",
+    }
+    NoQuorum, NO_QUORUM = "no-quorum", Roles, Outage {
+        text: "This node reaches no other node, so it accepts no writes.",
+        advice: "Start a second node or fix the network. If only this node is isolated, the other two serve.",
+    }
+    NoActiveNode, NO_ACTIVE_NODE = "no-active-node", Roles, Outage {
+        text: "An election is running, or no node is eligible.",
+        advice: "An election takes about two seconds, or up to 30 after an unclean shutdown of several nodes. If this \
+            lasts, fix what keeps the nodes from taking over.",
+    }
+    SingleReplica, SINGLE_REPLICA = "single-replica", Roles, Outage {
+        text: "Only one node has all the data.",
+        advice: "Start the third node, or wait for the resync. Otherwise see [Two nodes are \
+            lost](#two-nodes-are-lost).",
+    }
+    MultipleActive, MULTIPLE_ACTIVE = "multiple-active", Roles, Alarm {
+        text: "Two nodes claim to be active.",
+        advice: "Run status again. If it persists, disconnect the node with the lower term, save the journals and \
+            report a bug.",
+    }
+    SwitchoverInProgress, SWITCHOVER_IN_PROGRESS = "switchover-in-progress", Roles, Pause {
+        text: "The PBX is stopping on one node or starting on another.",
+        advice: "Wait. If it lasts, read that node's journal.",
+    }
+    LeaseExpired, LEASE_EXPIRED = "lease-expired", Roles, Outage {
+        text: "No standby answers the active node. The VIP is removed and requests wait.",
+        advice: "If a standby answers within the grace period, the calls continue. Otherwise this node holds or kills \
+            its PBX. Check the network between the nodes.",
+    }
+    PbxHeld, PBX_HELD = "pbx-held", Roles, Outage {
+        text: "There is no quorum, or the disks stall. The PBX is [frozen](units.md#holds) until the time shown.",
+        advice: "Fix the network or the storage, or start a standby. `holdfast pbx stop` on that node ends the hold.",
+    }
+    RoleLost, ROLE_LOST = "role-lost", Roles, Alarm {
+        text: "A former active node is killing its PBX.",
+        advice: "If it lasts, reboot the node.",
+    }
+    NodeStarting, NODE_STARTING = "node-starting", Roles, Passing {
+        text: "The node is recovering its store.",
+        advice: "Wait.",
+    }
+    NodeNotReady, NODE_NOT_READY = "node-not-ready", Roles, Alarm {
+        text: "The node could not take over, or is active and unfit.",
+        advice: "Fix the reported reason. After a unit's failure, run `holdfast clear`.",
+    }
+    NodeHalted, NODE_HALTED = "node-halted", Roles, Alarm {
+        text: "A write or sync failed, or an entry could not be applied.",
+        advice: "This node cannot serve. Save its journal, fix its disk and restart holdfast. If it halts again, \
+            follow [Resync a node](operations.md#resync-a-node).",
+    }
+    NodeRemoved, NODE_REMOVED = "node-removed", Roles, Passing {
+        text: "The cluster has only two nodes.",
+        advice: "[Replace](operations.md#replace-a-node) the third.",
+    }
+    NodeUnreachable, NODE_UNREACHABLE = "node-unreachable", Network, Alarm {
+        text: "No node that answers has contact with this one.",
+        advice: "Start it or fix its network. If it is dead, [replace it](operations.md#replace-a-node).",
+    }
+    ReplicationLinkDown, REPLICATION_LINK_DOWN = "replication-link-down", Network, Alarm {
+        text: "Both nodes run, but the named direction and port fail.",
+        advice: "Timed out or refused: check the firewalls. Otherwise fix the named certificate, configuration or \
+            [version](operations.md#upgrade).",
+    }
+    ControlLinkDown, CONTROL_LINK_DOWN = "control-link-down", Network, Alarm {
+        text: "Replication works, but status, commands, resync and repair do not.",
+        advice: "Open the named port, 7401 by default, in that direction.",
+    }
+    ReplicationStalled, REPLICATION_STALLED = "replication-stalled", Network, Alarm {
+        text: "A standby lacks changes, and none has arrived for five seconds.",
+        advice: "Test large packets with `ping -M do -s 1472 ADDRESS` (for an MTU of 1500). Check the standby's disk.",
+    }
+    ReplicationLag, REPLICATION_LAG = "replication-lag", Network, Alarm {
+        text: "A standby is catching up.",
+        advice: "If the lag does not shrink, check its network and `iostat -x 1`.",
+    }
+    NoLeader, NO_LEADER = "no-leader", Network, Alarm {
+        text: "A node does not follow the active node.",
+        advice: "If it lasts, check its network.",
+    }
+    UncleanShutdown, UNCLEAN_SHUTDOWN = "unclean-shutdown", Network, Passing {
+        text: "The node may have lost entries that were only in memory.",
+        advice: "It votes again when it has caught up with an active node, when all three nodes are up, or after 10 \
+            to 30 seconds with one other node.",
+    }
+    ResyncNeeded, RESYNC_NEEDED = "resync-needed", Network, Passing {
+        text: "The node missed more than `store.log_mib` of changes.",
+        advice: "The resync starts automatically.",
+    }
+    ResyncRunning, RESYNC_RUNNING = "resync-running", Network, Passing {
+        text: "The node receives what differs from a peer.",
+        advice: "Wait. It resumes after interruptions.",
+    }
+    ResyncBlocked, RESYNC_BLOCKED = "resync-blocked", Network, Alarm {
+        text: "A resync cannot start or continue.",
+        advice: "Fix the reported cause. A new disk needs an active node.",
+    }
+    MountFailed, MOUNT_FAILED = "mount-failed", Data, Alarm {
+        text: "The mount point is not empty or is in use, or `/dev/fuse` is missing.",
+        advice: "Check `findmnt PATH`. Move stray files away. The daemon retries twice a second.",
+    }
+    MountLost, MOUNT_LOST = "mount-lost", Data, Alarm {
+        text: "Something unmounted or covered the active mount, which restarted the PBX.",
+        advice: "That ended the role and killed the PBX here. Find out what did it, then run `holdfast clear`.",
+    }
+    ForeignMount, FOREIGN_MOUNT = "foreign-mount", Data, Alarm {
+        text: "Another file system is mounted below the mount and is not replicated.",
+        advice: "Stop the PBX, save the files, unmount it and copy them back.",
+    }
+    SpaceLow, SPACE_LOW = "space-low", Data, Alarm {
+        text: "A store's volume is [running out](monitoring.md#free-space) of bytes or inodes. The message gives \
+            the time left and the growing classes.",
+        advice: "Check `df` and `df -i` on each node. Delete files through the mount, remove snapshots and other data \
+            from the store's volume, or enlarge it.",
+    }
+    SpaceBelowFloor, SPACE_BELOW_FLOOR = "space-below-floor", Data, Alarm {
+        text: "Logs, or logs and new recordings, get `ENOSPC` to leave room for the database. See \
+            [floors](configuration.md#floors).",
+        advice: "Delete files through the mount, or enlarge the stores' volumes. Writes resume at once, and the \
+            problem ends 30 seconds later.",
+    }
+    DiskFull, DISK_FULL = "disk-full", Data, Alarm {
+        text: "A store is below its reserve. Writes fail if it is the active node or both standbys. An active node \
+            hands over if both standbys have room.",
+        advice: "Check `df` and `df -i`. Delete files through the mount, or enlarge the volume.",
+    }
+    DiskSlow, DISK_SLOW = "disk-slow", Data, Alarm {
+        text: "A disk is slow or does not respond. An active node hands over.",
+        advice: "Check the kernel log, `smartctl` and `iostat -x 1`. The node is eligible 30 seconds after the disk \
+            recovers.",
+    }
+    DiskError, DISK_ERROR = "disk-error", Data, Alarm {
+        text: "A read failed. An active node hands over.",
+        advice: "Fix the disk, run `holdfast check` and restart `holdfast`.",
+    }
+    DiskLostWrites, DISK_LOST_WRITES = "disk-lost-writes", Data, Alarm {
+        text: "A node started without changes that it had confirmed.",
+        advice: "It receives them again, but such a node can lose acknowledged data. Its disk may ignore flushes, or \
+            an old store was restored. Fix that, then run `holdfast clear`. See [A node lost confirmed \
+            writes](#a-node-lost-confirmed-writes).",
+    }
+    UnsyncedWritesLost, UNSYNCED_WRITES_LOST = "unsynced-writes-lost", Data, Alarm {
+        text: "Several nodes crashed. Writes that were only in memory may be lost.",
+        advice: "Check the named files, then run `holdfast clear`.",
+    }
+    UncommittedWritesDropped, UNCOMMITTED_WRITES_DROPPED = "uncommitted-writes-dropped", Data, Info {
+        text: "An isolated active node had changes that never reached a quorum.",
+        advice: "Check the named files if their [class](semantics.md#classes) acknowledges writes early.",
+    }
+    CorruptionRepaired, CORRUPTION_REPAIRED = "corruption-repaired", Data, Info {
+        text: "Corrupt blocks were repaired from a peer.",
+        advice: "Nothing is lost. Check the disk with `smartctl`, then run `holdfast clear`.",
+    }
+    CorruptBlocks, CORRUPT_BLOCKS = "corrupt-blocks", Data, Alarm {
+        text: "No peer with intact data answers. Reads of these blocks fail.",
+        advice: "Bring the peers back. `holdfast scrub` names the files. If all replicas are corrupt, restore a \
+            backup.",
+    }
+    ReplicasDiffer, REPLICAS_DIFFER = "replicas-differ", Data, Alarm {
+        text: "The replicas' digests do not match.",
+        advice: "`holdfast check` shows where, and `holdfast check --repair` repairs it. If the check finds nothing, \
+            run `holdfast scrub` on each node. A divergent node becomes active only if no other can. See \
+            [Divergent replica](#divergent-replica).",
+    }
+    ScrubFailed, SCRUB_FAILED = "scrub-failed", Data, Alarm {
+        text: "The disk or the metadata database is damaged.",
+        advice: "Check the disk. For corrupt metadata, [resync the node](operations.md#resync-a-node).",
+    }
+    StoreChanged, STORE_CHANGED = "store-changed", Data, Alarm {
+        text: "A node returned with a different store.",
+        advice: "A new disk is resynced automatically. Otherwise fix `store.path` or mount the volume. See also [Two \
+            empty nodes](#two-empty-nodes-formed-a-new-cluster).",
+    }
+    StoreEmpty, STORE_EMPTY = "store-empty", Data, Alarm {
+        text: "The node that had the data is down.",
+        advice: "Start it. To start again with no data, stop the empty nodes, delete their stores and start them.",
+    }
+    StoreObsolete, STORE_OBSOLETE = "store-obsolete", Data, Alarm {
+        text: "The node's data predates a forced recovery.",
+        advice: "This store can never rejoin. Stop the node and save anything you need with `holdfast export`. Then \
+            start it with an empty store, and it is resynced automatically. See [Export from a stopped \
+            node](backup.md#export-from-a-stopped-node).",
+    }
+    SnapshotEnded, SNAPSHOT_ENDED = "snapshot-ended", Data, Info {
+        text: "A [snapshot](backup.md#snapshots) ended early, usually for lack of space. The live file system is \
+            not affected.",
+        advice: "Run `holdfast snapshot delete NAME` on that node.",
+    }
+    BackupFailed, BACKUP_FAILED = "backup-failed", Data, Alarm {
+        text: "A job that runs once per cluster failed on this node, and no node has succeeded since. Or the backup \
+            job cannot start there.",
+        advice: "Read `journalctl -u holdfast-backup` there, fix the cause and run `systemctl start holdfast-backup`. \
+            `holdfast clear` dismisses it.",
+    }
+    BackupOverdue, BACKUP_OVERDUE = "backup-overdue", Data, Alarm {
+        text: "Backups are [set up](backup.md#health), but none has succeeded, or the last one is too old.",
+        advice: "Run `systemctl start holdfast-backup`, and check `holdfast-backup.timer` on each node. `holdfast \
+            backup expect` changes the limit.",
+    }
+    RestoreUnfinished, RESTORE_UNFINISHED = "restore-unfinished", Data, Alarm {
+        text: "A restore is running or was [interrupted](backup.md#an-interrupted-restore). No node starts the PBX.",
+        advice: "Wait, or run `holdfast backup restore` on the active node.",
+    }
+    RecoveryWaiting, RECOVERY_WAITING = "recovery-waiting", Data, Alarm {
+        text: "A recovered node waits for its first peer.",
+        advice: "Service resumes when one peer has been resynced. Add a machine with `holdfast node replace NAME --ca \
+            DIR`, or start a lost node that still has its configuration with an empty store. See [Two nodes are \
+            lost](#two-nodes-are-lost).",
+    }
+    AgentDisconnected, AGENT_DISCONNECTED = "agent-disconnected", Vip, Alarm {
+        text: "`vip-agent` is stopped, waits for Docker at boot, or uses another socket. An active node hands over \
+            after ten seconds.",
+        advice: "Run `systemctl start vip-agent` and check `systemctl list-jobs`.",
+    }
+    VipNotHeld, VIP_NOT_HELD = "vip-not-held", Vip, Outage {
+        text: "The active node waits for the old VIP to expire, or cannot add it.",
+        advice: "If it lasts, read `journalctl -u vip-agent`.",
+    }
+    VipDuplicate, VIP_DUPLICATE = "vip-duplicate", Vip, Alarm {
+        text: "Two nodes claim the VIP.",
+        advice: "Run status again. If it persists, stop `vip-agent` on the standby.",
+    }
+    VipLinkDown, VIP_LINK_DOWN = "vip-link-down", Vip, Alarm {
+        text: "The VIP's interface has no link. A standby that has one takes over within a second, or after five if \
+            its own link has only just returned.",
+        advice: "Fix the cable or switch port.",
+    }
+    VipNoInterface, VIP_NO_INTERFACE = "vip-no-interface", Vip, Alarm {
+        text: "No interface matches the configuration. A VIP that is held stays on a renamed interface; otherwise a \
+            standby takes over.",
+        advice: "Restore the interface, or correct `vip.interface` and restart `vip-agent`.",
+    }
+    VipNoRoute, VIP_NO_ROUTE = "vip-no-route", Vip, Alarm {
+        text: "A route or rule drops the VIP's traffic, or the default route has disappeared. A standby takes over.",
+        advice: "Check `ip route` and `ip rule`. If no default route is needed, run `holdfast clear`.",
+    }
+    VipUnreachable, VIP_UNREACHABLE = "vip-unreachable", Vip, Alarm {
+        text: "The VIP does not answer the standbys' probes. If it used to, a standby takes over.",
+        advice: "Check the active node's switch port, VLAN and ARP or ICMPv6 filters.",
+    }
+    VipNetworkSilent, VIP_NETWORK_SILENT = "vip-network-silent", Vip, Alarm {
+        text: "A standby has a link but no longer receives the other nodes' probes. It takes over only if no other \
+            node can.",
+        advice: "Check its switch port and VLAN. If the servers are isolated on purpose, run `holdfast clear`.",
+    }
+    VipError, VIP_ERROR = "vip-error", Vip, Alarm {
+        text: "The kernel refused to change or read the address.",
+        advice: "Fix the reported cause. The agent retries.",
+    }
+    VipAcquireFailed, VIP_ACQUIRE_FAILED = "vip-acquire-failed", Vip, Alarm {
+        text: "The [`acquire` command](vip.md#addresses-that-an-api-moves) failed or timed out, so phones may not \
+            reach the VIP. A standby takes over after the last attempt.",
+        advice: "Fix the reported cause, then run `holdfast clear`.",
+    }
+    VipReleaseFailed, VIP_RELEASE_FAILED = "vip-release-failed", Vip, Alarm {
+        text: "The `release` command failed or timed out.",
+        advice: "Check that the API has moved the address to the active node, then run `holdfast clear`.",
+    }
+    VipSourceError, VIP_SOURCE_ERROR = "vip-source-error", Vip, Alarm {
+        text: "The VIP's source routes cannot be set, so the PBX is not started. A standby takes over.",
+        advice: "Fix the reported cause.",
+    }
+    VipConflict, VIP_CONFLICT = "vip-conflict", Vip, Alarm {
+        text: "Another MAC address answers for the VIP.",
+        advice: "Compare it with `ip -br link` on each node. Remove the address from any other machine, and check for \
+            proxy ARP.",
+    }
+    VipStray, VIP_STRAY = "vip-stray", Vip, Alarm {
+        text: "A standby has the VIP. The agent removes it.",
+        advice: "If it returns, check netplan, keepalived and Pacemaker.",
+    }
+    VipVanished, VIP_VANISHED = "vip-vanished", Vip, Info {
+        text: "The VIP expired or was removed. The agent adds it again.",
+        advice: "If it recurs, check the network manager and the load.",
+    }
+    WatchdogUnavailable, WATCHDOG_UNAVAILABLE = "watchdog-unavailable", Vip, Alarm {
+        text: "The driver is missing, or another program holds the device.",
+        advice: "See [`[watchdog]`](configuration.md#watchdog).",
+    }
+    UnitFailed, UNIT_FAILED = "unit-failed", Pbx, Outage {
+        text: "[Restarts](units.md) did not help. A critical unit causes a failover if a standby is ready.",
+        advice: "Read the unit's log, fix the cause and run `holdfast clear`.",
+    }
+    UnitUnhealthy, UNIT_UNHEALTHY = "unit-unhealthy", Pbx, Outage {
+        text: "The unit's health check fails.",
+        advice: "It is restarted if that continues.",
+    }
+    UnitNotRunning, UNIT_NOT_RUNNING = "unit-not-running", Pbx, Outage {
+        text: "The unit is starting, stopping or stopped on the active node.",
+        advice: "If it lasts, read `journalctl -u vip-agent`.",
+    }
+    UnitRestarted, UNIT_RESTARTED = "unit-restarted", Pbx, Info {
+        text: "The unit was restarted in place.",
+        advice: "Read its log for the cause.",
+    }
+    UnitStateUnknown, UNIT_STATE_UNKNOWN = "unit-state-unknown", Pbx, Alarm {
+        text: "The unit's state cannot be determined.",
+        advice: "Fix what reports it, such as Docker.",
+    }
+    UnitEngineDown, UNIT_ENGINE_DOWN = "unit-engine-down", Pbx, Alarm {
+        text: "Docker or systemd does not answer, so nothing can be started on this node.",
+        advice: "Check `systemctl status docker`, or `dbus` for a systemd unit.",
+    }
+    UnitProbeSuspect, UNIT_PROBE_SUSPECT = "unit-probe-suspect", Pbx, Alarm {
+        text: "A [probe](units.md#probes) passes on no node, and causes no more restarts.",
+        advice: "If calls work, correct the probe. Otherwise repair the PBX and run `holdfast pbx restart`.",
+    }
+    UnitStopTimeout, UNIT_STOP_TIMEOUT = "unit-stop-timeout", Pbx, Info {
+        text: "The unit did not stop in time and was killed.",
+        advice: "Raise its `stop_timeout_ms`.",
+    }
+    UnitKillFailed, UNIT_KILL_FAILED = "unit-kill-failed", Pbx, Alarm {
+        text: "The unit survives being killed.",
+        advice: "Give it a `kill` command that works, or reboot.",
+    }
+    UnitStray, UNIT_STRAY = "unit-stray", Pbx, Alarm {
+        text: "The unit ran on a standby.",
+        advice: "Disable the systemd unit or restart policy that starts it.",
+    }
+    UnitReloadFailed, UNIT_RELOAD_FAILED = "unit-reload-failed", Pbx, Alarm {
+        text: "`vip-agent` refused the file, and its units are unchanged.",
+        advice: "Correct the file and run `systemctl reload vip-agent`.",
+    }
+    UnitMisconfigured, UNIT_MISCONFIGURED = "unit-misconfigured", Pbx, Alarm {
+        text: "The unit could not start on this node, or runs outside its cgroup.",
+        advice: "Follow the advice in status.",
+    }
+    SoftwareDiffers, SOFTWARE_DIFFERS = "software-differs", Pbx, Alarm {
+        text: "A standby has other images or files than the active node.",
+        advice: "Copy them from the active node, images with `docker save ID | ssh NODE docker load`. Do not pull. \
+            Until then this node takes over only if no matching node can, or with `holdfast switchover --force`. \
+            See [Equal software](units.md#equal-software).",
+    }
+    PbxStopped, PBX_STOPPED = "pbx-stopped", Pbx, Pause {
+        text: "An operator stopped the PBX.",
+        advice: "Run `holdfast pbx start`.",
+    }
+    MaintenanceOn, MAINTENANCE_ON = "maintenance-on", Pbx, Passing {
+        text: "A failing PBX is neither restarted nor moved.",
+        advice: "Run `holdfast maintenance off`.",
+    }
+    NodeDrained, NODE_DRAINED = "node-drained", Pbx, Passing {
+        text: "The node may not become active.",
+        advice: "Run `holdfast node undrain NAME`.",
+    }
+    ConfigInvalid, CONFIG_INVALID = "config-invalid", Host, Alarm {
+        text: "The daemon ignores the file and would not start again.",
+        advice: "The daemon keeps its previous configuration, but it would not start again. Fix what `holdfast config \
+            validate` reports before you restart it.",
+    }
+    ConfigPending, CONFIG_PENDING = "config-pending", Host, Alarm {
+        text: "The file was edited, and the change is not in effect.",
+        advice: "[Apply it](operations.md#change-the-configuration), or undo the edit.",
+    }
+    ConfigNotApplied, CONFIG_NOT_APPLIED = "config-not-applied", Host, Alarm {
+        text: "The cluster has decided on a configuration that this node cannot install.",
+        advice: "Fix the cause; the node retries every few seconds. Or run `holdfast config apply` with settings that \
+            suit all nodes.",
+    }
+    ConfigDiffers, CONFIG_DIFFERS = "config-differs", Host, Alarm {
+        text: "A node uses other settings. The VIP or the PBX may be missing after a failover.",
+        advice: "The VIP or the PBX may be missing after a failover. Make the settings equal, as [Change the \
+            configuration](operations.md#change-the-configuration) describes.",
+    }
+    MembershipDiffers, MEMBERSHIP_DIFFERS = "membership-differs", Host, Alarm {
+        text: "A node lists other node addresses.",
+        advice: "Make `[[cluster.nodes]]` identical on all nodes, or run `holdfast node move` for the node that has \
+            moved.",
+    }
+    MembershipNotAdopted, MEMBERSHIP_NOT_ADOPTED = "membership-not-adopted", Host, Alarm {
+        text: "A node cannot adopt newer addresses.",
+        advice: "Make its configuration writable. If it was replaced, stop it.",
+    }
+    AddressChangePending, ADDRESS_CHANGE_PENDING = "address-change-pending", Host, Alarm {
+        text: "A node is still at its old address.",
+        advice: "If this machine is moving, give it that address and run `systemctl restart holdfast`. If another \
+            machine has replaced it, run `systemctl disable --now holdfast vip-agent`.",
+    }
+    LogSizeDiffers, LOG_SIZE_DIFFERS = "log-size-differs", Host, Info {
+        text: "There was no room to grow the log, or `store.log_mib` was reduced.",
+        advice: "Free space and restart the node, or set the actual size.",
+    }
+    CertificateExpiring, CERTIFICATE_EXPIRING = "certificate-expiring", Host, Alarm {
+        text: "A certificate has expired or expires within 30 days.",
+        advice: "With an expired certificate, this node opens no new connections and its daemon does not start. Renew \
+            it as [Certificates](operations.md#certificates) describes.",
+    }
+    ClockSkew, CLOCK_SKEW = "clock-skew", Host, Alarm {
+        text: "A clock is three seconds or more off. File times would jump at a failover.",
+        advice: "Fix the clock (`timedatectl`, `chronyc tracking`). Replication does not use it, but file times and \
+            call records would jump at a failover.",
+    }
+    LogLinesDropped, LOG_LINES_DROPPED = "log-lines-dropped", Host, Info {
+        text: "The journal stalled, and log lines were lost.",
+        advice: "Check `systemd-journald`, then run `holdfast clear`.",
+    }
+    ArchiveFailing, ARCHIVE_FAILING = "archive-failing", Host, Alarm {
+        text: "The [archive](recordings.md#archive) does not answer or lacks its marker, or uploads or the check \
+            before a local file is deleted keep failing. The recordings stay on the cluster.",
+        advice: "Fix what the message names, and watch the free space. The daemon retries at least every 30 seconds.",
+    }
+    ArchiveBacklog, ARCHIVE_BACKLOG = "archive-backlog", Host, Alarm {
+        text: "A recording has waited for the archive for over an hour.",
+        advice: "If the backlog does not shrink, raise `archive.mib_s` or check the network.",
+    }
+    ArchiveCopyMissing, ARCHIVE_COPY_MISSING = "archive-copy-missing", Host, Alarm {
+        text: "The archive lacks the object of a recording, or it is corrupt.",
+        advice: "A file that is still on the cluster is uploaded again. Otherwise put the object back and run \
+            `holdfast recordings verify --archive --all`, or purge the recording.",
+    }
+    ArchiveMixedDirectory, ARCHIVE_MIXED_DIRECTORY = "archive-mixed-directory", Host, Info {
+        text: "`delete_after_s` leaves the files in a [mixed directory](recordings.md#deleting-local-files) alone.",
+        advice: "Name the recordings there in `archive.delete_include`.",
+    }
+    ArchiveNotIndexed, ARCHIVE_NOT_INDEXED = "archive-not-indexed", Host, Info {
+        text: "The cluster could not read the archive's index, so it may not list all recordings.",
+        advice: "Fix what the message names, then run `holdfast recordings reindex`.",
+    }
+    RecordingNotKept, RECORDING_NOT_KEPT = "recording-not-kept", Host, Alarm {
+        text: "A recording was truncated, replaced or deleted, and its [previous \
+            content](recordings.md#kept-versions) could not be kept.",
+        advice: "Raise `recordings.keep_mib` or free disk space, then run `holdfast clear`. The archive may have the \
+            content.",
+    }
+    AlertFailed, ALERT_FAILED = "alert-failed", Host, Alarm {
+        text: "The last alert did not reach the command or the webhook. This ends with the next delivery, or a \
+            successful `holdfast alerts test` on that node.",
+        advice: "Repair the receiver, then run `holdfast alerts test` on that node. `holdfast events` shows what was \
+            missed. See [Alerts](configuration.md#alerts).",
+    }
+    WebUnavailable, WEB_UNAVAILABLE = "web-unavailable", Host, Info {
+        text: "The HTTP port is in use, or a certificate, key or secret of [`[web]`](configuration.md#web) cannot \
+            be used.",
+        advice: "Correct what the message names. No restart is needed.",
+    }
+    InternalError, INTERNAL_ERROR = "internal-error", Host, Alarm {
+        text: "A part of the daemon outside the data path has crashed and is restarted. The PBX is not affected.",
+        advice: "This is a bug in Holdfast. Report it with `holdfast doctor --bundle FILE`, then run `holdfast \
+            clear`.",
+    }
+    Unclassified, UNCLASSIFIED = "unclassified", Host, Alarm {
+        text: "A node that runs an older release reports a problem.",
+        advice: "Follow its advice, and finish the [upgrade](operations.md#upgrade).",
+    }
+}

@@ -1,0 +1,56 @@
+//! Tells from the nodes' answers which of them is active, and why.
+
+use holdfast_proto::control::{NodeStatus, PeerView, Role};
+
+pub fn active(nodes: &[PeerView]) -> Option<&NodeStatus> {
+    let answers = || {
+        nodes
+            .iter()
+            .filter(|view| view.reachable)
+            .filter_map(|view| view.status.as_ref())
+    };
+    // A node that has not heard of a later leader may still call itself active, although its lease has expired.
+    let newest = answers()
+        .filter(|status| !status.leader.is_empty())
+        .map(|status| status.term)
+        .max()
+        .unwrap_or(0);
+    answers().find(|status| matches!(status.role(), Role::Active | Role::Handover) && status.term >= newest)
+}
+
+fn follows_unreachable_leader(nodes: &[PeerView]) -> bool {
+    let statuses = |reachable| {
+        let nodes = nodes.iter().filter(move |node| node.reachable == reachable);
+        nodes.filter_map(|node| node.status.as_ref())
+    };
+    statuses(true).any(|follower| statuses(false).any(|other| other.name == follower.leader))
+}
+
+/// Why this node is active, or why none is.
+pub fn why(nodes: &[PeerView], active: Option<&NodeStatus>) -> String {
+    let here = nodes.iter().filter(|view| view.reachable).count();
+    match active {
+        Some(active) => {
+            let how = match &active.last_failover {
+                Some(failover) if failover.planned => "took over in a planned switchover",
+                Some(failover) if failover.drill => "took over in a drill",
+                Some(failover) if !failover.from.is_empty() => "took over in a failover",
+                _ => "was elected",
+            };
+            format!("{} {how} in term {} and holds the lease", active.name, active.term)
+        }
+        None if follows_unreachable_leader(nodes) => "the leader does not answer status queries from this node".into(),
+        None if here < 2 => "no quorum is reachable from this node".into(),
+        None => {
+            let busy = nodes
+                .iter()
+                .filter(|view| view.reachable)
+                .filter_map(|view| view.status.as_ref());
+            let promoting = busy.clone().find(|status| status.role() == Role::Promoting);
+            match promoting {
+                Some(status) => format!("{} was elected and is mounting the file system", status.name),
+                None => "an election is running, or no reachable node can serve".into(),
+            }
+        }
+    }
+}

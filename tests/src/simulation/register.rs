@@ -1,0 +1,253 @@
+//! Runs the product's register on the simulated machines: its copies, their disks, and the daemon's tasks for it.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use holdfast_proto::control::{LeaseFacts, NodeStatus, Orders};
+use holdfast_replicator::NodeId;
+use holdfast_replicator::exchange::EVERY_MS;
+use holdfast_replicator::integrity::{Environment as _, IntegrityError};
+use holdfast_replicator::node::role::Role;
+use holdfast_replicator::register::{self, Environment, configuration};
+use holdfast_status::orders;
+
+use super::procedure::{Port, Slot};
+use super::world::World;
+
+const LOOK_EVERY_MS: u64 = 10;
+
+#[derive(Default)]
+pub struct State {
+    pub copy: Orders,
+    stored: Orders,
+    confirmed_term: u64,
+    /// The text of the machine's configuration file.
+    pub file: String,
+    /// A firewall drops the machine's control connections. Replication still works.
+    pub is_port_blocked: bool,
+}
+
+#[derive(Clone, Default)]
+pub struct Handle(Arc<Mutex<State>>);
+
+impl Handle {
+    pub fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("one thread")
+    }
+
+    /// Gives a new process what is on the disk. The tasks of the old one keep the old state.
+    pub fn restart(&mut self) {
+        let old = std::mem::take(&mut *self.state());
+        self.0 = Arc::new(Mutex::new(State {
+            copy: old.stored.clone(),
+            confirmed_term: 0,
+            ..old
+        }));
+    }
+
+    pub fn stop_in_force(&self) -> u64 {
+        register::stop_in_force(&self.state().copy)
+    }
+}
+
+/// One task's access to the register of its daemon.
+pub(super) struct Node {
+    pub(super) port: Port,
+    handle: Handle,
+}
+
+impl Node {
+    async fn on(port: Port) -> Self {
+        let index = port.id().0 as usize - 1;
+        Self {
+            handle: port.in_world(move |world| world.machines[index].register.clone()).await,
+            port,
+        }
+    }
+
+    async fn delay(&self) {
+        self.pause(self.port.in_world(|world| world.random.between(1, 30)).await)
+            .await;
+    }
+
+    /// Waits for one message to or from a peer, and returns false if it is lost.
+    async fn travel(&self, peer: u64) -> bool {
+        self.delay().await;
+        let own = self.port.id().0;
+        self.port
+            .in_world(move |world| {
+                let is_open = |id: u64| {
+                    let machine = &world.machines[id as usize - 1];
+                    machine.replica().is_some() && !machine.register.state().is_port_blocked
+                };
+                is_open(own) && is_open(peer) && world.gets_through(own, peer)
+            })
+            .await
+    }
+
+    /// Writes each change to the disk, and tells the agent and the replicator of it.
+    async fn persist(self) {
+        loop {
+            let copy = self.copy();
+            if copy != self.handle.state().stored {
+                self.announce().await;
+                self.delay().await;
+                self.handle.state().stored = copy;
+            }
+            self.pause(LOOK_EVERY_MS).await;
+        }
+    }
+
+    async fn announce(&self) {
+        let id = self.port.id().0;
+        self.port
+            .in_world(move |world| {
+                world.machines[id as usize - 1]
+                    .agent
+                    .iter_mut()
+                    .for_each(super::agent::Agent::connected);
+                world.publish(id);
+            })
+            .await;
+    }
+
+    async fn poll_peers(self) {
+        loop {
+            self.pause(EVERY_MS).await;
+            for name in self.peer_names() {
+                let (peer, mut status) = (id_of(&name), NodeStatus::default());
+                if self.travel(peer).await {
+                    register::publish(
+                        self.port.in_world(move |world| world.register(peer).copy.clone()).await,
+                        &mut status,
+                    );
+                }
+                if register::hear(&self, &status) {
+                    register::fetch(&self, &name).await;
+                }
+            }
+        }
+    }
+
+    async fn confirm_at_promotion(self) {
+        loop {
+            let role = self.port.view().role;
+            if matches!(role, Role::Promoting { .. } | Role::Active { .. })
+                && self.handle.state().confirmed_term < role.term()
+            {
+                register::read_before_start(&self).await;
+                self.handle.state().confirmed_term = role.term();
+                self.announce().await;
+            }
+            self.pause(LOOK_EVERY_MS).await;
+        }
+    }
+
+    async fn follow_decisions(self) {
+        loop {
+            if let Ok(Some(decision)) = configuration::pending(&self).await {
+                self.handle.state().file = decision.text;
+                self.delay().await;
+                configuration::mark_installed(&self, decision.id);
+            }
+            self.pause(LOOK_EVERY_MS).await;
+        }
+    }
+}
+
+fn id_of(name: &str) -> u64 {
+    name[1..].parse().expect("the nodes are n1, n2 and n3")
+}
+
+impl Environment for Node {
+    fn own_name(&self) -> String {
+        self.port.name(self.port.id())
+    }
+
+    fn peer_names(&self) -> Vec<String> {
+        let peers = self.port.members().into_iter().filter(|node| *node != self.port.id());
+        peers.map(|node| self.port.name(node)).collect()
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.port.now_ms()
+    }
+
+    /// The wall clocks are hours apart.
+    fn unix_ms(&self) -> u64 {
+        self.now_ms() + self.port.id().0 * 3_600_000
+    }
+
+    async fn pause(&self, ms: u64) {
+        self.port.pause(ms).await;
+    }
+
+    fn copy(&self) -> Orders {
+        self.handle.state().copy.clone()
+    }
+
+    fn merge(&self, theirs: &Orders) {
+        orders::merge(&mut self.handle.state().copy, theirs);
+    }
+
+    async fn is_stored(&self, wanted: &Orders) -> bool {
+        while orders::merge(&mut self.handle.state().stored.clone(), wanted) {
+            self.pause(LOOK_EVERY_MS).await;
+        }
+        true
+    }
+
+    async fn send(&self, peer: &str, sent: Orders) -> Result<Orders, String> {
+        let accept = |port| async move {
+            register::accept(&Self::on(port).await, &sent)
+                .await
+                .map_err(IntegrityError::Reported)
+        };
+        let peer = id_of(peer);
+        if self.travel(peer).await
+            && let Ok(theirs) = self.port.on_peer(NodeId(peer), accept).await
+            && self.travel(peer).await
+        {
+            return Ok(theirs);
+        }
+        Err("no answer".into())
+    }
+
+    fn stop_of_peers(&self) -> u64 {
+        self.port.view().stop_of_peers()
+    }
+}
+
+impl World {
+    pub(super) fn register(&self, id: u64) -> MutexGuard<'_, State> {
+        self.machines[id as usize - 1].register.state()
+    }
+
+    /// Runs a task on a daemon. It ends with that process.
+    pub(super) fn on_register<T: Send + 'static>(
+        &mut self,
+        id: u64,
+        task: impl AsyncFnOnce(Node) -> T + 'static,
+    ) -> Slot<T> {
+        self.spawn(id, 0, |port| async { task(Node::on(port).await).await })
+    }
+
+    pub(super) fn start_register(&mut self, id: u64) {
+        if self.has_register {
+            self.on_register(id, Node::persist);
+            self.on_register(id, Node::poll_peers);
+            self.on_register(id, Node::confirm_at_promotion);
+            self.on_register(id, Node::follow_decisions);
+        }
+    }
+
+    pub(super) fn with_orders(&self, id: u64, facts: LeaseFacts) -> LeaseFacts {
+        let state = self.register(id);
+        register::with_orders(
+            LeaseFacts {
+                orders_unconfirmed: self.has_register && state.confirmed_term < facts.term,
+                ..facts
+            },
+            &state.copy,
+        )
+    }
+}
