@@ -59,9 +59,10 @@ impl Authority {
             })
         };
         let (certificate, key) = (read("ca.pem")?, read("ca.key")?);
-        let wrong = |name: &str, what: &str, error: rcgen::Error| {
-            let got = format!("other contents in {:?} ({error})", folder.join(name));
-            crate::init::parse::expected("--ca", what, &got)
+        let wrong = |name: &str, what: &str, error: rcgen::Error| Error::Plan {
+            key: "--ca".to_owned(),
+            problem: format!("expected {what}"),
+            right: format!("got other contents in {:?} ({error})", folder.join(name)),
         };
         let key = KeyPair::from_pem(&key)
             .map_err(|error| wrong("ca.key", "an unencrypted private key in PEM form", error))?;

@@ -4,7 +4,6 @@
 use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use anyhow::{Context as _, bail};
 use holdfast_storage::apply::Applier;
@@ -21,12 +20,10 @@ use holdfast_storage::open::{self, Opened};
 use holdfast_storage::store::checkpoint;
 use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{BLOCK, Ino, LogIndex};
-use serde_json::json;
 
 use crate::export::{left_out, lock, redo};
-use crate::output::{complain, print, progress};
 use crate::words::{bytes, count};
-use crate::{escape, paths};
+use crate::{Observer, escape, paths};
 
 /// Where files of bytes go that belong to no inode, in the store's folder.
 const ASIDE: &str = "set-aside";
@@ -35,14 +32,27 @@ const SHOWN: u64 = 200;
 
 type Store = Opened<RealDisk, Rocks>;
 
-pub(super) fn run(folder: &Path, repair: bool, as_json: bool) -> anyhow::Result<ExitCode> {
+pub struct Checked {
+    pub at: LogIndex,
+    pub keys: u64,
+    pub bytes: u64,
+    /// The number of problems, including the repaired ones.
+    pub problems: u64,
+    pub repaired: u64,
+    /// The descriptions of the first problems.
+    pub found: Vec<String>,
+}
+
+/// Unless `quiet` is set, the observer is told of each problem when it is found.
+pub fn run(folder: &Path, repair: bool, quiet: bool, observer: &dyn Observer) -> anyhow::Result<Checked> {
     let _held_until_the_end = lock(folder)?;
-    let opened = opened(folder)?;
+    let opened = opened(folder, observer)?;
     let mut look = Look {
         opened: &opened,
         folder,
         repair,
-        quiet: as_json,
+        quiet,
+        observer,
         at: LogIndex::ZERO,
         unsettled: HashSet::new(),
         found: Vec::new(),
@@ -53,13 +63,18 @@ pub(super) fn run(folder: &Path, repair: bool, as_json: bool) -> anyhow::Result<
         bytes: 0,
     };
     look.all()?;
-    progress("");
-    let (text, code) = look.verdict();
-    print(&text)?;
-    Ok(ExitCode::from(code))
+    observer.clear_progress();
+    Ok(Checked {
+        at: look.at,
+        keys: look.keys,
+        bytes: look.bytes,
+        problems: look.wrong,
+        repaired: look.mended,
+        found: look.found,
+    })
 }
 
-fn opened(folder: &Path) -> anyhow::Result<Store> {
+fn opened(folder: &Path, observer: &dyn Observer) -> anyhow::Result<Store> {
     let disk =
         RealDisk::open(folder).with_context(|| format!("opening the store directory {}", escape::path(folder)))?;
     if !folder.join("meta").is_dir() {
@@ -74,7 +89,7 @@ fn opened(folder: &Path) -> anyhow::Result<Store> {
             escape::path(folder)
         );
     };
-    complain(&format!(
+    observer.note(&format!(
         "store of node {} of the cluster with id {}",
         identity.node, identity.cluster
     ));
@@ -88,6 +103,7 @@ struct Look<'a> {
     repair: bool,
     /// One document at the end is wanted.
     quiet: bool,
+    observer: &'a dyn Observer,
     at: LogIndex,
     /// Files that entries which aren't known to be committed may have changed: what they should hold isn't known.
     unsettled: HashSet<Ino>,
@@ -105,9 +121,8 @@ impl Report for Look<'_> {
         if self.wrong > SHOWN {
             return;
         }
-        progress("");
         if !self.quiet {
-            complain(&what);
+            self.observer.note(&what);
         }
         self.found.push(what);
     }
@@ -123,18 +138,22 @@ impl Report for Look<'_> {
 impl Look<'_> {
     fn show(&self, what: &str) {
         let total = self.keys_total.max(self.keys);
-        progress(&format!(
-            "{what}: {} of about {total} keys, {} of data",
-            self.keys,
-            bytes(self.bytes)
-        ));
+        self.observer.progress(
+            0,
+            0,
+            format!(
+                "{what}: {} of about {total} keys, {} of data",
+                self.keys,
+                bytes(self.bytes)
+            ),
+        );
     }
 
     fn all(&mut self) -> anyhow::Result<()> {
         let Opened {
             log, recovered, clean, ..
         } = self.opened;
-        complain(&format!(
+        self.observer.note(&format!(
             "log entries {} to {}, {}{}",
             log.reader().first_index(),
             recovered.last,
@@ -145,7 +164,7 @@ impl Look<'_> {
                 .map_or_else(String::new, |torn| format!("; a torn write was truncated: {torn}"))
         ));
         if let Some(passed) = &recovered.passed {
-            complain(&format!(
+            self.observer.note(&format!(
                 "the log is corrupt: {passed}. No data is lost. Check the disk's health with `smartctl`"
             ));
         }
@@ -165,7 +184,7 @@ impl Look<'_> {
         }
         self.unsettled = left_out(self.opened, self.at)?;
         if self.at < recovered.last {
-            complain(&format!(
+            self.observer.note(&format!(
                 "checking as of log entry {}; later entries may be uncommitted, so the data of {} that they change \
                  is not verified",
                 self.at,
@@ -204,7 +223,7 @@ impl Look<'_> {
 
     fn note(&self, what: &str) {
         if !self.quiet {
-            complain(&format!("  {what}"));
+            self.observer.note(&format!("  {what}"));
         }
     }
 
@@ -279,42 +298,5 @@ impl Look<'_> {
             self.note("not moved, because it may belong to the corrupt metadata");
         }
         Ok(())
-    }
-
-    fn verdict(&self) -> (String, u8) {
-        let left = self.wrong - self.mended;
-        let code = u8::from(left > 0);
-        if self.quiet {
-            let document = json!({
-                "sound": left == 0,
-                "at_index": self.at.0,
-                "keys": self.keys,
-                "bytes": self.bytes,
-                "wrong": self.wrong,
-                "mended": self.mended,
-                "found": self.found,
-            });
-            return (format!("{document:#}\n"), code);
-        }
-        let looked = format!(
-            "{} of metadata and {} of data, as of log entry {}",
-            count(self.keys, "key"),
-            bytes(self.bytes),
-            self.at
-        );
-        if self.wrong > SHOWN {
-            complain(&format!("and {} more", self.wrong - SHOWN));
-        }
-        let text = match (left, self.mended) {
-            (0, 0) => format!("intact: {looked}\n"),
-            (0, mended) => format!("intact now: {mended} repaired; {looked}\n"),
-            (left, mended) => format!(
-                "not intact: {} left, {mended} repaired; {looked}\n  The remaining repairs need the peers. Start the \
-                 daemon, then run `holdfast scrub` for corrupt blocks and `holdfast check --repair` for other \
-                 differences.\n  If the daemon does not start, see \"Resync a node\" in docs/operations.md.\n",
-                count(left, "problem")
-            ),
-        };
-        (text, code)
     }
 }

@@ -25,62 +25,52 @@ use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::open::{self, Opened};
 use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{Ino, LogIndex};
+pub use tree::Done;
 use tree::Tree;
 
-use crate::escape;
-use crate::output::{complain, print};
+use crate::{Observer, escape};
 
 /// Bytes of the log that are applied at once.
 const BATCH_BYTES: usize = 4 << 20;
 
-pub fn run(config: &holdfast_config::Config, out: &Path) -> anyhow::Result<()> {
+/// Returns what was written, and the log entry that it corresponds to.
+pub fn run(config: &holdfast_config::Config, out: &Path, observer: &dyn Observer) -> anyhow::Result<(Done, LogIndex)> {
     let store = &config.store.path;
     let _held_until_the_end = lock(store)?;
     let node = &config.cluster.nodes[config.this].name;
-    let found = open_store(store, &config.cluster.id, node)?;
+    let found = open_store(store, &config.cluster.id, node, observer)?;
     let target = make_empty(out)?;
     let Content {
         store: content,
         at,
         last,
         unsettled,
-        mut problems,
+        problems,
     } = match found {
-        Found::Whole(opened) => settle(&opened),
+        Found::Whole(opened) => settle(&opened, observer),
         Found::AsItLies(content, at) => Content::as_it_lies(content, at),
     };
-    complain(&format!(
+    observer.note(&format!(
         "exporting {} as of log entry {at} to {}",
         escape::path(store),
         escape::path(out)
     ));
     if at < last && problems == 0 {
-        complain(&format!(
+        observer.note(&format!(
             "log entries {} to {last} are omitted, because this node does not know that they were committed. They \
              may hold the last changes before a power failure. If no other store is left, run `holdfast recover \
              --force` on this one to keep them, then export again",
             at.next()
         ));
     }
-    let done = Tree::new(&content, out, unsettled).export()?;
+    let mut done = Tree::new(&content, out, unsettled, observer).export()?;
     rustix::fs::syncfs(&target).with_context(|| format!("syncing {}", escape::path(out)))?;
-    print(&format!(
-        "{} holds {} directories, {} other inodes and {} bytes of data, as of log entry {at}\n",
-        escape::path(out),
-        done.directories,
-        done.others,
-        done.bytes
-    ))?;
-    problems += done.problems;
-    if problems > 0 {
-        let problems = crate::words::count(problems, "problem");
-        bail!("the export has {problems}, listed above; another node's store may have the missing data");
-    }
-    Ok(())
+    done.problems += problems;
+    Ok((done, at))
 }
 
 /// As the daemon does it: two processes on one store would destroy it.
-pub(crate) fn lock(store: &Path) -> anyhow::Result<Option<StoreLock>> {
+pub fn lock(store: &Path) -> anyhow::Result<Option<StoreLock>> {
     let path = store.join("lock");
     // No daemon has ever run on a store without this file.
     if matches!(path.try_exists(), Ok(false)) {
@@ -128,7 +118,7 @@ impl Content {
 }
 
 /// A store that its daemon would refuse may be all that is left, so what is in the way is told, and gone past.
-fn open_store(store: &Path, cluster: &str, node: &str) -> anyhow::Result<Found> {
+fn open_store(store: &Path, cluster: &str, node: &str, observer: &dyn Observer) -> anyhow::Result<Found> {
     let disk = RealDisk::open(store).with_context(|| format!("opening the store directory {}", escape::path(store)))?;
     let Some(identity) = Identity::read(&disk)? else {
         bail!(
@@ -142,7 +132,7 @@ fn open_store(store: &Path, cluster: &str, node: &str) -> anyhow::Result<Found> 
         Ok(opened) => return Ok(Found::Whole(Box::new(opened))),
         Err(why) => why,
     };
-    complain(&format!(
+    observer.note(&format!(
         "this store cannot be opened normally: {}\nExporting it without replaying the log. Unapplied changes are \
          missing, and files that were being written may be inconsistent. Checksum mismatches are reported",
         chain(&why)
@@ -151,19 +141,19 @@ fn open_store(store: &Path, cluster: &str, node: &str) -> anyhow::Result<Found> 
     Ok(Found::AsItLies(content, at))
 }
 
-fn settle(opened: &Opened<RealDisk, Rocks>) -> Content {
+fn settle(opened: &Opened<RealDisk, Rocks>, observer: &dyn Observer) -> Content {
     let mut problems = 0;
     let at = redo(opened).unwrap_or_else(|error| {
         problems += 1;
         let at = opened.store.applied();
-        complain(&format!(
+        observer.note(&format!(
             "the log after entry {at} cannot be replayed and is omitted: {error:#}"
         ));
         at
     });
     let unsettled = left_out(opened, at).unwrap_or_else(|error| {
         problems += 1;
-        complain(&format!(
+        observer.note(&format!(
             "cannot determine which files the omitted entries change: {error:#}"
         ));
         HashSet::new()
@@ -171,7 +161,7 @@ fn settle(opened: &Opened<RealDisk, Rocks>) -> Content {
     let whole = opened.identity.joined;
     if at < whole {
         problems += 1;
-        complain(&format!(
+        observer.note(&format!(
             "this store was resynced and is consistent only from log entry {whole}, but its log is committed only up \
              to {at}. The export may be inconsistent; prefer another node's store"
         ));

@@ -140,7 +140,7 @@ impl Check {
                         let text = if self.json {
                             format!("{:#}\n", verdict_json(outcome, &verdict, &differences))
                         } else {
-                            verdict_lines(outcome, &verdict)
+                            verdict_lines(outcome, &verdict, self.max_ranges > 0)
                         };
                         output::print(&text)?;
                         return Ok(ExitCode::from(outcome.exit_code()));
@@ -195,7 +195,7 @@ fn compared(verdict: &CheckVerdict) -> String {
     )
 }
 
-fn verdict_lines(outcome: Outcome, verdict: &CheckVerdict) -> String {
+fn verdict_lines(outcome: Outcome, verdict: &CheckVerdict, is_limited: bool) -> String {
     let compared = if verdict.keys == 0 && verdict.bytes == 0 {
         format!("the digests of the replicas, at log index {}", verdict.at_index)
     } else {
@@ -225,9 +225,8 @@ fn verdict_lines(outcome: Outcome, verdict: &CheckVerdict) -> String {
     for node in &verdict.not_checked {
         text += &format!("  not checked: {node}\n");
     }
-    // A node's name comes first; what was to be left out anyway needs nobody.
-    let is_of_a_node = |what: &String| !what.starts_with("data behind");
-    if outcome == Outcome::Incomplete && verdict.not_checked.iter().any(is_of_a_node) {
+    // A check that stops at --max-ranges lists the remaining data as one entry. All other entries are nodes.
+    if outcome == Outcome::Incomplete && verdict.not_checked.len() > usize::from(is_limited) {
         text += "  Bring these nodes back (see `holdfast status`), then check again.\n";
     }
     text
@@ -328,10 +327,13 @@ mod tests {
 
     #[test]
     fn an_incomplete_check_says_who_is_missing() {
-        let text = verdict_lines(Outcome::Incomplete, &verdict(true, 0, &["n3: not reached"]));
+        let text = verdict_lines(Outcome::Incomplete, &verdict(true, 0, &["n3: not reached"]), false);
         assert!(
             text.contains("not checked: n3: not reached") && text.contains("holdfast status"),
             "{text}"
         );
+        let limited = |entries: &[&str]| verdict_lines(Outcome::Incomplete, &verdict(true, 0, entries), true);
+        assert!(!limited(&["the remaining data"]).contains("Bring these nodes back"));
+        assert!(limited(&["n3: not reached", "the remaining data"]).contains("Bring these nodes back"));
     }
 }

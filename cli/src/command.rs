@@ -1,5 +1,7 @@
 //! The subcommands, and the exit code of each when it fails.
 
+pub mod generate;
+
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -122,7 +124,7 @@ Example:
     },
     /// Write the command reference, the man pages or the shell completions
     #[command(hide = true)]
-    Generate(crate::generate::Generate),
+    Generate(generate::Generate),
 }
 
 #[derive(Subcommand)]

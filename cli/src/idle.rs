@@ -8,7 +8,7 @@ use holdfast_daemon::words::count;
 
 use crate::error::{Error, Result};
 use crate::local::{Daemon, Target};
-use crate::operate::{cluster, say};
+use crate::output::say;
 
 const POLL: Duration = Duration::from_millis(500);
 
@@ -67,7 +67,7 @@ fn cancelled(why: impl Into<String>) -> Error {
 async fn poll(daemon: &Daemon, interrupts: Interrupts<'_>, shown: &mut String) -> Result<()> {
     let mut first = None;
     loop {
-        let status = cluster(daemon).await?;
+        let status = daemon.cluster().await?;
         let cluster = Cluster::of(&status);
         match (cluster.active().map(|node| node.name), interrupts) {
             (_, Interrupts::ActiveFor(to)) if cluster.nodes.iter().all(|node| node.name != to) => {

@@ -1,9 +1,9 @@
 //! The `holdfast` command: one module per subcommand, which parses its arguments and prints its result.
 //!
-//! The state of the cluster comes from the daemon, which is the crate `holdfast-daemon`.
+//! The state of the cluster comes from the daemon, which is the crate `holdfast-daemon`. The tools that work
+//! without it are in `holdfast-admin`.
 
 mod alerts;
-pub mod authority;
 mod backup;
 pub mod check;
 pub mod classes;
@@ -13,13 +13,11 @@ pub mod compat;
 pub mod configure;
 pub mod doctor;
 pub mod drill;
-pub mod error;
 pub mod events;
 pub mod export;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
-pub mod generate;
 pub mod health;
 pub mod idle;
 pub mod import;
@@ -39,7 +37,9 @@ pub mod status;
 pub mod switchover;
 pub mod validate;
 
+pub use command::generate;
 #[doc(hidden)]
 pub use compat::bar;
+pub use holdfast_admin::{authority, error};
 pub use holdfast_daemon::{clock, words};
-use holdfast_daemon::{escape, last_heard, orders, paths};
+use holdfast_daemon::{escape, last_heard, orders};

@@ -6,14 +6,13 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use holdfast_proto::control::operator_client::OperatorClient;
-use holdfast_proto::control::{
-    AgentReport, ClusterStatus, ClusterStatusRequest, NodeStatus, OrderRequest, Orders, Role,
-};
+use holdfast_proto::control::{AgentReport, ClusterStatus, NodeStatus, OrderRequest, Orders, Role};
 
 use crate::error::{Error, Result};
 use crate::idle::{Interrupts, WhenIdle};
-use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
-use crate::{orders, output};
+use crate::local::{Daemon, Target, block_on};
+use crate::orders;
+use crate::output::say;
 
 const ORDER_WITHIN: Duration = Duration::from_secs(10);
 /// The agents hear of a stored order at once, but a change of eligibility reaches the active node only with the next tick.
@@ -75,7 +74,7 @@ impl Pbx {
             match self {
                 Self::Stop(target) => {
                     let (daemon, _) = give(&target, &[(orders::STOP, true)]).await?;
-                    let done = if reachable(&cluster(&daemon).await?).count() > 1 {
+                    let done = if reachable(&daemon.cluster().await?).count() > 1 {
                         "The PBX is stopped. It stays stopped until `holdfast pbx start`."
                     } else {
                         "The PBX is stopped on this node, which reaches no other. If another node has taken over, its PBX \
@@ -125,7 +124,7 @@ pub(crate) fn check_images(status: &ClusterStatus, prefix: &str) -> Result<()> {
 }
 
 async fn restart(target: &Target) -> Result<()> {
-    check_images(&cluster(&Daemon::connect(target.resolve()?).await?).await?, "")?;
+    check_images(&Daemon::connect(target.resolve()?).await?.cluster().await?, "")?;
     let (daemon, given) = give(target, &[(orders::STOP, false), (orders::RESTART, true)]).await?;
     let revision = orders::revision(&given, orders::RESTART);
     let is_done = |agent: &AgentReport| agent.restart_revision >= revision && is_healthy(agent);
@@ -175,10 +174,6 @@ pub fn clear(target: &Target) -> Result<()> {
     say("Past failures and events are cleared. A problem that still exists is reported again.")
 }
 
-pub(crate) fn say(line: &str) -> Result<()> {
-    output::print(&format!("{line}\n")).map(drop)
-}
-
 pub(crate) async fn give(target: &Target, set: &[(&str, bool)]) -> Result<(Daemon, Orders)> {
     let daemon = Daemon::connect(target.resolve()?).await?;
     let request = OrderRequest {
@@ -193,15 +188,6 @@ pub(crate) async fn give(target: &Target, set: &[(&str, bool)]) -> Result<(Daemo
     }
     tokio::time::sleep(TAKES_EFFECT_WITHIN).await;
     Ok((daemon, answer.orders.unwrap_or_default()))
-}
-
-pub(crate) async fn cluster(daemon: &Daemon) -> Result<ClusterStatus> {
-    daemon
-        .answer(
-            ANSWER_WITHIN,
-            daemon.client().get_cluster_status(ClusterStatusRequest {}),
-        )
-        .await
 }
 
 fn reachable(cluster: &ClusterStatus) -> impl Iterator<Item = &NodeStatus> {
@@ -220,7 +206,7 @@ fn is_healthy(agent: &AgentReport) -> bool {
 async fn wait_for_pbx(daemon: &Daemon, done: &str, is_done: impl Fn(&AgentReport) -> bool) -> Result<()> {
     let (mut idle_polls, mut shown) = (0, String::new());
     loop {
-        let cluster = cluster(daemon).await?;
+        let cluster = daemon.cluster().await?;
         let active = reachable(&cluster).find(|node| node.name == cluster.active);
         let agent = active.and_then(|node| node.agent.as_ref());
         let units = agent.map_or(&[][..], |agent| &agent.units);
@@ -255,7 +241,7 @@ async fn wait_for_pbx(daemon: &Daemon, done: &str, is_done: impl Fn(&AgentReport
 /// A unit that cannot be killed, or that starts during maintenance, has no timeout in the agent.
 fn is_stuck(agent: &AgentReport) -> bool {
     const LONGEST_MS: u64 = 20 * 60 * 1000;
-    let now_ms = holdfast_replicator::clock::unix_ms();
+    let now_ms = holdfast_replicator::runtime::clock::unix_ms();
     let mut busy = agent
         .units
         .iter()
@@ -265,7 +251,7 @@ fn is_stuck(agent: &AgentReport) -> bool {
 
 /// Returns at once if the node is not active.
 async fn wait_for_switchover(daemon: &Daemon, node: &str) -> Result<()> {
-    let mut status = cluster(daemon).await?;
+    let mut status = daemon.cluster().await?;
     if status.active != node {
         return Ok(());
     }
@@ -280,7 +266,7 @@ async fn wait_for_switchover(daemon: &Daemon, node: &str) -> Result<()> {
             return Err(Error::NotCarriedOut { why });
         }
         tokio::time::sleep(POLL).await;
-        status = cluster(daemon).await?;
+        status = daemon.cluster().await?;
     }
     say(&format!("{} is active.", status.active))
 }

@@ -42,3 +42,29 @@ pub fn is_progress_shown() -> bool {
 pub fn is_terminal() -> bool {
     io::stdout().is_terminal()
 }
+
+pub(crate) fn say(line: &str) -> Result<()> {
+    print(&format!("{line}\n")).map(drop)
+}
+
+/// Shows the notes and the progress of a long operation on standard error.
+pub(crate) struct Terminal;
+
+impl holdfast_admin::Observer for Terminal {
+    fn note(&self, line: &str) {
+        self.clear_progress();
+        complain(line);
+    }
+
+    fn progress(&self, done: u64, total: u64, text: String) {
+        crate::progress::show(done, total, text);
+    }
+
+    fn clear_progress(&self) {
+        crate::progress::clear();
+    }
+
+    fn shows_progress(&self) -> bool {
+        is_progress_shown()
+    }
+}

@@ -7,8 +7,9 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
+use holdfast_admin::export::lock;
 use holdfast_config::Config;
-use holdfast_replicator::last_changed;
+use holdfast_replicator::node::last_changed::last_changed;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::open::recover;
@@ -19,7 +20,6 @@ use rand::RngExt as _;
 use serde_json::{Value, json};
 
 use crate::clock::Clock;
-use crate::export::lock;
 use crate::last_heard::LastHeard;
 use crate::output::{complain, print};
 use crate::paths::path;

@@ -137,3 +137,50 @@ fn the_list_of_modules_in_import_cycles_only_shrinks() {
         &listed - &found
     );
 }
+
+/// Returns the names that `compat::paths` adds to the root of a crate.
+fn compat_names(krate: &str) -> Vec<String> {
+    let text = std::fs::read_to_string(format!("../{krate}/src/compat.rs")).unwrap();
+    let module = text
+        .split_once("pub mod paths {")
+        .unwrap()
+        .1
+        .split_once("\n}")
+        .unwrap()
+        .0;
+    let items = module
+        .lines()
+        .filter(|line| line.starts_with("    pub "))
+        .flat_map(|line| line.split(','));
+    let last_word = |item: &str| {
+        Some(
+            item.rsplit([' ', ':', ';', '{', '}'])
+                .find(|word| !word.is_empty())?
+                .to_owned(),
+        )
+    };
+    items.filter_map(last_word).collect()
+}
+
+#[test]
+fn our_own_code_uses_no_compat_path() {
+    let manifest: toml::Table = std::fs::read_to_string("../Cargo.toml").unwrap().parse().unwrap();
+    let members = manifest["workspace"]["members"].as_array().unwrap().iter();
+    let mut files = Vec::from_iter(members.flat_map(|it| sources(&Path::new("..").join(it.as_str().unwrap()))));
+    files.retain(|file| file.extension().is_some_and(|it| it == "rs") && !file.ends_with("released_paths.rs"));
+    let mut found = BTreeSet::new();
+    for krate in ["storage", "replicator"] {
+        let names = compat_names(krate);
+        assert!(names.contains(&"copy".to_owned()), "{names:?}");
+        for file in &files {
+            let prefix = match file.starts_with(format!("../{krate}/src")) {
+                true => "crate::".to_owned(),
+                false => format!("holdfast_{krate}::"),
+            };
+            let used = first_segments(&std::fs::read_to_string(file).unwrap(), &prefix);
+            let old = used.iter().filter(|name| names.contains(name));
+            found.extend(old.map(|name| format!("{}: {prefix}{name}", file.display())));
+        }
+    }
+    assert!(found.is_empty(), "use the paths that compat.rs re-exports: {found:#?}");
+}

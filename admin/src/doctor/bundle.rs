@@ -25,7 +25,7 @@ const JOURNAL_LINES: &str = "--lines=10000";
 const LOG_BYTES_MAX: u64 = 2 << 20;
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
-pub(super) struct Bundle {
+pub struct Bundle {
     path: PathBuf,
     /// It has mode 0600, and gets its name when it is complete.
     file: NamedTempFile,
@@ -33,7 +33,7 @@ pub(super) struct Bundle {
 
 impl Bundle {
     /// Refuses to replace anything but an empty file or an earlier archive.
-    pub(super) fn create(path: &Path) -> Result<Self> {
+    pub fn create(path: &Path) -> Result<Self> {
         let is_archive = || {
             let mut magic = [0; 2];
             File::open(path)
@@ -55,7 +55,7 @@ impl Bundle {
         })
     }
 
-    pub(super) async fn write(self, node: &Node, report: &Report) -> Result<PathBuf> {
+    pub async fn write(self, node: &Node, report: &Report) -> Result<PathBuf> {
         let mut contents = Contents::default();
         contents.configuration(node);
         contents.findings(report);
@@ -139,11 +139,7 @@ impl Contents {
     fn findings(&mut self, report: &Report) {
         let mut report = report.clone();
         for finding in &mut report.findings {
-            if let Some((key, _)) = finding
-                .summary
-                .split_once(": ")
-                .filter(|_| finding.check == "configuration")
-            {
+            if let Some(key) = finding.key.as_deref().map(escape::printable) {
                 finding.summary = format!("{key} has a problem, which `holdfast config validate` describes.");
             }
             // The text form wraps its lines, which could split a secret.

@@ -10,7 +10,7 @@ const COLUMNS: usize = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Status {
+pub enum Status {
     Ok,
     /// The check could not be made, or does not apply.
     Skipped,
@@ -26,6 +26,9 @@ pub(super) struct Finding {
     pub(super) summary: String,
     /// What to change. Every warning and failure has it.
     pub(super) advice: Option<String>,
+    /// The configuration key whose value the summary may quote.
+    #[serde(skip)]
+    pub(super) key: Option<String>,
 }
 
 /// Creates the findings of one check.
@@ -52,6 +55,7 @@ impl Check {
     pub(super) fn finding(self, status: Status, summary: impl AsRef<str>, advice: impl AsRef<str>) -> Finding {
         Finding {
             check: self.0,
+            key: None,
             status,
             summary: printable(summary.as_ref()),
             advice: Some(printable(advice.as_ref())).filter(|advice| !advice.is_empty()),
@@ -60,18 +64,18 @@ impl Check {
 }
 
 #[derive(Clone)]
-pub(super) struct Report {
+pub struct Report {
     /// This node's name, if there is a configuration.
     pub(super) node: Option<String>,
     pub(super) findings: Vec<Finding>,
 }
 
 impl Report {
-    pub(super) fn count(&self, status: Status) -> u64 {
+    pub fn count(&self, status: Status) -> u64 {
         self.findings.iter().filter(|finding| finding.status == status).count() as u64
     }
 
-    pub(super) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let mut text = String::new();
         for finding in &self.findings {
             let status = match finding.status {
@@ -100,7 +104,7 @@ impl Report {
         text + &format!("\n{subject} has {verdict}.\n")
     }
 
-    pub(super) fn json(&self) -> Value {
+    pub fn json(&self) -> Value {
         let statuses = self.findings.iter().map(|finding| finding.status);
         let worst = statuses.filter(|status| *status != Status::Skipped).max();
         json!({ "node": self.node, "status": worst.unwrap_or(Status::Ok), "findings": self.findings })

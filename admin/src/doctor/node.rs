@@ -7,20 +7,20 @@ use std::path::{Path, PathBuf};
 use holdfast_config::{Config, Review, Severity, defaults, settings};
 use holdfast_daemon::report::{self, assess};
 use holdfast_daemon::{escape, preflight};
-use holdfast_proto::control::{ClusterStatus, ClusterStatusRequest};
+use holdfast_proto::control::ClusterStatus;
 use holdfast_proto::diagnostics::LocateRequest;
 use holdfast_proto::diagnostics::diagnostics_client::DiagnosticsClient;
 use rustix::fs::Access;
 use rustix::io::Errno;
 
 use super::finding::{Check, Finding, Status};
+use crate::client::{ANSWER_WITHIN, Daemon};
 use crate::error::{Error, Result};
-use crate::local::{ANSWER_WITHIN, Daemon, Target};
 
 const CONFIGURATION: Check = Check("configuration");
 const CLUSTER: Check = Check("cluster");
 
-pub(super) struct Node {
+pub struct Node {
     pub(super) file: PathBuf,
     pub(super) socket: PathBuf,
     /// `None` if there is no configuration yet.
@@ -34,13 +34,13 @@ pub(super) struct Node {
 
 impl Node {
     /// Fails only if a configuration exists, or was named, and cannot be read.
-    pub(super) async fn find(target: &Target) -> Result<Self> {
+    pub async fn find(socket: Option<PathBuf>, config: Option<PathBuf>) -> Result<Self> {
         let from_environment = std::env::var_os("HOLDFAST_SOCKET").filter(|socket| !socket.is_empty());
-        let socket = target.socket.clone().or(from_environment.map(PathBuf::from));
-        let socket = socket.filter(|_| target.config.is_none());
+        let socket = socket.or(from_environment.map(PathBuf::from));
+        let socket = socket.filter(|_| config.is_none());
         let named = match &socket {
             Some(socket) => locate(socket).await,
-            None => target.config.clone(),
+            None => config,
         };
         let file = named.clone().unwrap_or_else(|| defaults::CONFIG_FILE.into());
         let is_absent = named.is_none() && matches!(file.try_exists(), Ok(false));
@@ -53,7 +53,7 @@ impl Node {
             .map(|draft| draft.socket.clone());
         let socket = socket.or(configured).unwrap_or_else(|| defaults::SOCKET.into());
         Ok(Self {
-            status: status(&socket).await,
+            status: async { Daemon::connect(socket.clone()).await?.cluster().await }.await,
             is_socket_forbidden: rustix::fs::access(&socket, Access::WRITE_OK) == Err(Errno::ACCESS),
             file,
             socket,
@@ -94,11 +94,15 @@ impl Node {
                 "cluster" => super::network::PORTS,
                 _ => CONFIGURATION,
             };
-            check.finding(
+            let finding = check.finding(
                 if is_hint { Status::Warning } else { Status::Failed },
                 format!("{}: {}", found.key, found.message),
                 format!("Fix this on the machine, or change line {} of {file}.", found.line),
-            )
+            );
+            Finding {
+                key: (check.0 == CONFIGURATION.0).then_some(found.key),
+                ..finding
+            }
         };
         let mut findings: Vec<Finding> = review.findings().into_iter().map(finding).collect();
         if findings.is_empty() {
@@ -148,12 +152,4 @@ async fn locate(socket: &Path) -> Option<PathBuf> {
         .await
         .ok()?;
     Some(OsString::from_vec(location.config_file).into())
-}
-
-async fn status(socket: &Path) -> Result<ClusterStatus> {
-    let daemon = Daemon::connect(socket.to_owned()).await?;
-    let mut client = daemon.client();
-    daemon
-        .answer(ANSWER_WITHIN, client.get_cluster_status(ClusterStatusRequest {}))
-        .await
 }

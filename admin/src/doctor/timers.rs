@@ -17,7 +17,7 @@ pub(super) async fn check(node: &Node) -> Vec<Finding> {
         return Vec::new();
     };
     let history = match node.status {
-        Ok(_) => crate::events::history(&node.socket).await.ok(),
+        Ok(_) => crate::history::as_json(&node.socket).await.ok(),
         Err(_) => None,
     };
     let unread = || {

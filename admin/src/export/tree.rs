@@ -17,21 +17,20 @@ use holdfast_storage::store::ReadError;
 use holdfast_storage::types::{BLOCK, Ino, Time};
 use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
 
-use crate::escape;
-use crate::output::{complain, progress};
+use crate::{Observer, escape};
 
 const PIECE: u64 = 1 << 20;
 /// Entries of a directory that are looked up at once.
 const PAGE: usize = 1024;
 
 #[derive(Default)]
-pub(super) struct Done {
-    pub(super) directories: u64,
+pub struct Done {
+    pub directories: u64,
     /// Files, links, pipes, devices; each once, however many names it has.
-    pub(super) others: u64,
-    pub(super) bytes: u64,
+    pub others: u64,
+    pub bytes: u64,
     /// Things that aren't as they were in the store.
-    pub(super) problems: u64,
+    pub problems: u64,
 }
 
 /// Blocks of a file that aren't what was stored, by their first byte.
@@ -49,16 +48,23 @@ pub(super) struct Tree<'a> {
     /// Where an inode with several names was written.
     first_names: HashMap<Ino, PathBuf>,
     done: Done,
+    observer: &'a dyn Observer,
 }
 
 impl<'a> Tree<'a> {
-    pub(super) fn new(store: &'a RealStore, out: &'a Path, unsettled: HashSet<Ino>) -> Self {
+    pub(super) fn new(
+        store: &'a RealStore,
+        out: &'a Path,
+        unsettled: HashSet<Ino>,
+        observer: &'a dyn Observer,
+    ) -> Self {
         Self {
             store,
             out,
             unsettled,
             first_names: HashMap::new(),
             done: Done::default(),
+            observer,
         }
     }
 
@@ -66,14 +72,14 @@ impl<'a> Tree<'a> {
         let root = self.store.inode(Ino::ROOT);
         let root = root.map_err(|error| self.unreadable(self.out, Ino::ROOT, &error)).ok();
         self.directory(Ino::ROOT, root.as_ref(), self.out)?;
-        progress("");
+        self.observer.clear_progress();
         Ok(self.done)
     }
 
     fn problem(&mut self, path: &Path, what: &str) {
         self.done.problems += 1;
         let path = path.strip_prefix(self.out).unwrap_or(path);
-        complain(&format!("/{}: {what}", escape::path(path)));
+        self.observer.note(&format!("/{}: {what}", escape::path(path)));
     }
 
     fn unreadable(&mut self, path: &Path, ino: Ino, error: &ReadError) {
@@ -184,7 +190,8 @@ impl<'a> Tree<'a> {
                 self.piece(ino, at, end, file, &mut bad).with_context(failed)?;
                 self.done.bytes += end - at;
                 at = end;
-                progress(&format!("{} MiB, {}", self.done.bytes >> 20, escape::path(path)));
+                self.observer
+                    .progress(0, 0, format!("{} MiB, {}", self.done.bytes >> 20, escape::path(path)));
             }
         }
         if !bad.damaged.is_empty() {

@@ -91,7 +91,7 @@ pub(super) struct Copy<'a> {
     /// As it was when its directory was read.
     pub(super) listed: &'a Metadata,
     pub(super) report: &'a Report,
-    pub(super) progress: &'a Progress,
+    pub(super) progress: &'a Progress<'a>,
 }
 
 impl Copy<'_> {

@@ -15,15 +15,11 @@ use std::collections::HashSet;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
-use clap::Args;
-use holdfast_proto::control::NodeStatusRequest;
 use rustix::fs::{FlockOperation, XattrFlags};
 
 use crate::error::{Error, Result};
-use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
-use crate::{escape, output};
+use crate::{Observer, escape};
 
 /// On the directory that is imported into, with the source's path and the number of its inode, until the final pass has
 /// succeeded: an empty mount point of the same name is another one.
@@ -32,52 +28,37 @@ const MARK: &str = "trusted.holdfast.import";
 /// On a copy of a directory on which another file system was mounted.
 const VOLUME: &str = "trusted.holdfast.import-volume";
 
-const HELP: &str = "\
-Run it on the active node. The final pass requires stopping the PBX, which interrupts calls.
-Each pass deletes files from the target that are not in the source. See docs/migrate.md.
-
-Examples:
-  holdfast import /var/lib/portsip
-  holdfast import /var/lib/portsip --final --report /root/import.txt
-
-Exit codes:
-  0  the target matches the source
-  1  the import is incomplete; the output says what to do";
-
-#[derive(Args)]
-#[command(after_help = HELP)]
-pub struct Import {
-    /// The directory or mounted volume to import. It is never changed
-    source: PathBuf,
-    /// The target, relative to the mount. It must be empty before the first pass [default: the mount]
-    #[arg(long, value_name = "DIR")]
-    into: Option<PathBuf>,
-    /// Run the final pass. Stop the PBX first: the pass fails if the source changes
-    #[arg(long = "final")]
-    last: bool,
-    /// With --final, finish without the files that cannot be imported
-    #[arg(long, requires = "last")]
-    accept: bool,
-    /// Compare every file by hash, even if its size and time are unchanged
-    #[arg(long)]
-    thorough: bool,
-    /// Write all problems and notes to this file, one per line
-    #[arg(long, value_name = "FILE")]
-    report: Option<PathBuf>,
-    #[command(flatten)]
-    target: Target,
+pub struct Import<'a> {
+    pub source: &'a Path,
+    /// The mount of the active node.
+    pub mount: &'a Path,
+    /// The target, relative to the mount.
+    pub into: &'a Path,
+    /// This is the final pass, which fails if the source changes.
+    pub last: bool,
+    /// The final pass may finish without the files that cannot be imported.
+    pub accept: bool,
+    /// Every file is compared by hash.
+    pub thorough: bool,
+    /// The file that gets all problems and notes.
+    pub report: Option<&'a Path>,
 }
 
-impl Import {
-    /// 0: all of it is as in the source; 1: see the report.
-    pub fn run(self) -> anyhow::Result<ExitCode> {
-        let mount = self.mount()?;
-        let source = absolute(&self.source)?;
-        let into = place(&mount, self.into.as_deref().unwrap_or(Path::new("")))?;
-        apart(&source, &into, &mount)?;
+pub struct Imported {
+    /// The target matches the source.
+    pub is_whole: bool,
+    pub summary: String,
+}
+
+impl Import<'_> {
+    /// Makes one pass.
+    pub fn run(&self, observer: &dyn Observer) -> anyhow::Result<Imported> {
+        let source = absolute(self.source)?;
+        let into = place(self.mount, self.into)?;
+        apart(&source, &into, self.mount)?;
         // First, so that nothing is found out that can't be told.
-        let file = self.report.as_deref().map(create_report).transpose()?;
-        let _held_until_the_end = begin(&source, &into, &mount)?;
+        let file = self.report.map(create_report).transpose()?;
+        let _held_until_the_end = begin(&source, &into, self.mount)?;
         let plan = pass::Plan {
             source: &source,
             into: &into,
@@ -86,13 +67,13 @@ impl Import {
             accept: self.accept,
             keep: &HashSet::new(),
         };
-        let (report, outcome) = pass::run(&plan)?;
+        let (report, outcome) = pass::run(&plan, observer)?;
         if let (Some(mut file), Some(path)) = (file, &self.report) {
             let written = std::io::Write::write_all(&mut file, report.lines().as_bytes());
             written.map_err(|source| failed("writing the report to", path, source))?;
         }
         if let Err(error) = outcome {
-            output::complain(&report.found(self.report.as_deref()));
+            observer.note(&report.found(self.report));
             return Err(error);
         }
         let whole = report.is_whole(self.accept);
@@ -104,39 +85,15 @@ impl Import {
         if self.last && whole {
             finish(&into, &report)?;
         }
-        output::print(&report.text(self.last, self.accept, &source, self.report.as_deref()))?;
-        Ok(ExitCode::from(u8::from(!whole)))
-    }
-
-    /// The mount of this machine's daemon, which must be the active one.
-    fn mount(&self) -> Result<PathBuf> {
-        let status = block_on(async {
-            let daemon = Daemon::connect(self.target.resolve()?).await?;
-            let mut client = daemon.client();
-            daemon
-                .answer(ANSWER_WITHIN, client.get_node_status(NodeStatusRequest {}))
-                .await
-        })?;
-        if status.writable {
-            return Ok(status.mount_path.into());
-        }
-        let active = match status.leader.as_str() {
-            "" => "no node is active, see `holdfast status`".to_owned(),
-            leader => format!(
-                "run it on {leader}, or run `holdfast switchover --to {}` first",
-                status.name
-            ),
-        };
-        Err(Error::NotHere {
-            what: "the import",
-            node: status.name,
-            advice: active,
+        Ok(Imported {
+            is_whole: whole,
+            summary: report.text(self.last, self.accept, &source, self.report),
         })
     }
 }
 
 /// Makes `into` a verified copy of `source`, except for the paths in `keep`.
-pub(crate) fn mirror(source: &Path, into: &Path, keep: &HashSet<PathBuf>) -> anyhow::Result<()> {
+pub fn mirror(source: &Path, into: &Path, keep: &HashSet<PathBuf>, observer: &dyn Observer) -> anyhow::Result<()> {
     let plan = pass::Plan {
         source,
         into,
@@ -145,7 +102,7 @@ pub(crate) fn mirror(source: &Path, into: &Path, keep: &HashSet<PathBuf>) -> any
         accept: false,
         keep,
     };
-    let (report, outcome) = pass::run(&plan)?;
+    let (report, outcome) = pass::run(&plan, observer)?;
     // The pass's advice is meant for `holdfast import`.
     outcome.map_err(|error| anyhow::anyhow!("copying into the mount: {}", error.root_cause()))?;
     anyhow::ensure!(

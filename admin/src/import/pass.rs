@@ -23,7 +23,7 @@ use super::progress::Progress;
 use super::report::{Report, add};
 use crate::clock::Clock;
 use crate::words::bytes as amount;
-use crate::{escape, output};
+use crate::{Observer, escape};
 
 /// Each waits for the network most of the time.
 const WORKERS: usize = 8;
@@ -58,7 +58,7 @@ pub(super) struct Job {
 pub(super) struct Pass<'a> {
     pub(super) plan: &'a Plan<'a>,
     pub(super) report: Report,
-    pub(super) progress: Progress,
+    pub(super) progress: Progress<'a>,
     /// Files of a final pass that still lack their times.
     pub(super) recent: Mutex<Vec<(PathBuf, Metadata)>>,
     /// Why nothing more can be brought in.
@@ -74,14 +74,14 @@ fn begin() -> i64 {
 }
 
 /// What was found, and whether the pass came to its end.
-pub(super) fn run(plan: &Plan<'_>) -> anyhow::Result<(Report, anyhow::Result<()>)> {
+pub(super) fn run(plan: &Plan<'_>, observer: &dyn Observer) -> anyhow::Result<(Report, anyhow::Result<()>)> {
     // Held: it can't be unmounted under this, and if it is taken away all the same that shows.
     let held = fs::File::open(plan.source).and_then(|held| held.metadata().map(|meta| (held, meta)));
     let (_held, top) = held.with_context(|| format!("opening {}", escape::path(plan.source)))?;
     let began_ms = begin();
-    let (bytes, inodes) = measure(plan.source)?;
+    let (bytes, inodes) = measure(plan.source, observer)?;
     check_room(plan, bytes)?;
-    let pass = Pass::new(plan, Progress::new(bytes, inodes));
+    let pass = Pass::new(plan, Progress::new(bytes, inodes, observer));
     let (jobs, taken) = bounded(4 * WORKERS);
     let directories = thread::scope(|threads| {
         for _ in 0..WORKERS {
@@ -106,7 +106,7 @@ pub(super) fn run(plan: &Plan<'_>) -> anyhow::Result<(Report, anyhow::Result<()>
         }
         Ok(())
     });
-    output::progress("");
+    observer.clear_progress();
     let outcome = match pass.ended.into_inner() {
         None => outcome,
         Some((path, error)) => {
@@ -131,7 +131,7 @@ fn advice(error: &io::Error) -> &'static str {
 }
 
 /// Bytes on the source's disk and inodes, for the progress.
-fn measure(source: &Path) -> anyhow::Result<(u64, u64)> {
+fn measure(source: &Path, observer: &dyn Observer) -> anyhow::Result<(u64, u64)> {
     let (mut bytes, mut inodes) = (0, 0);
     let mut linked = HashSet::new();
     let mut directories = vec![source.to_owned()];
@@ -149,7 +149,7 @@ fn measure(source: &Path) -> anyhow::Result<(u64, u64)> {
                 bytes += meta.len().min(meta.blocks() * 512);
             }
             if inodes % 4096 == 0 {
-                output::progress(&format!("scanning: {inodes} inodes, {}", amount(bytes)));
+                observer.progress(0, 0, format!("scanning: {inodes} inodes, {}", amount(bytes)));
             }
         }
     }
@@ -229,7 +229,7 @@ fn mounted(path: &Path) -> io::Error {
 }
 
 impl<'a> Pass<'a> {
-    fn new(plan: &'a Plan<'a>, progress: Progress) -> Self {
+    fn new(plan: &'a Plan<'a>, progress: Progress<'a>) -> Self {
         Self {
             plan,
             report: Report::default(),
@@ -520,7 +520,7 @@ mod tests {
         for round in 0..20 {
             fs::write(source.path().join("file"), format!("{round}")).unwrap();
             let began_ms = begin();
-            let before = Pass::new(&plan, Progress::new(0, 0));
+            let before = Pass::new(&plan, Progress::new(0, 0, &crate::observer::Silent));
             before.sweep(began_ms).unwrap();
             assert!(
                 before.report.is_whole(false),
@@ -528,7 +528,7 @@ mod tests {
                 before.report.found(None)
             );
             fs::write(source.path().join("file"), "later").unwrap();
-            let after = Pass::new(&plan, Progress::new(0, 0));
+            let after = Pass::new(&plan, Progress::new(0, 0, &crate::observer::Silent));
             after.sweep(began_ms).unwrap();
             assert!(!after.report.is_whole(false), "round {round}");
         }

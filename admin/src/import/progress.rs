@@ -6,13 +6,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::clock::Stopwatch;
-use crate::{escape, output, progress, words};
+use crate::{Observer, escape, words};
 
 const EVERY: Duration = Duration::from_millis(100);
 /// Into a file or a journal.
 const LINE_EVERY: Duration = Duration::from_secs(10);
 
-pub(super) struct Progress {
+pub(super) struct Progress<'a> {
+    observer: &'a dyn Observer,
     bytes_total: u64,
     inodes_total: u64,
     bytes: AtomicU64,
@@ -21,9 +22,10 @@ pub(super) struct Progress {
     shown: Mutex<Duration>,
 }
 
-impl Progress {
-    pub(super) fn new(bytes_total: u64, inodes_total: u64) -> Self {
+impl<'a> Progress<'a> {
+    pub(super) fn new(bytes_total: u64, inodes_total: u64, observer: &'a dyn Observer) -> Self {
         Self {
+            observer,
             bytes_total,
             inodes_total,
             bytes: AtomicU64::new(0),
@@ -44,7 +46,7 @@ impl Progress {
     }
 
     fn show(&self, path: &Path) {
-        let terminal = output::is_progress_shown();
+        let terminal = self.observer.shows_progress();
         let elapsed = self.began.elapsed();
         // Who finds it taken needn't show anything.
         let Ok(mut shown) = self.shown.try_lock() else { return };
@@ -63,9 +65,10 @@ impl Progress {
             escape::path(path),
         );
         if terminal {
-            progress::show(work(bytes, inodes), work(self.bytes_total, self.inodes_total), text);
+            self.observer
+                .progress(work(bytes, inodes), work(self.bytes_total, self.inodes_total), text);
         } else {
-            output::complain(&text);
+            self.observer.note(&text);
         }
     }
 }

@@ -5,6 +5,9 @@
 //! 3. Every file of the backup returns to its path, unless the recording there is a continuation of it.
 //! 4. A restore that is interrupted and repeated has the same result.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata};
@@ -32,7 +35,7 @@ enum Relation {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Action {
+pub enum Action {
     Add,
     Replace,
     Delete,
@@ -51,18 +54,18 @@ fn decide(relation: Relation, is_recording: bool, is_copying: bool) -> Option<Ac
     })
 }
 
-pub(super) struct Trees<'a> {
-    pub(super) backup: &'a Path,
-    pub(super) mount: &'a Path,
+pub struct Trees<'a> {
+    pub backup: &'a Path,
+    pub mount: &'a Path,
     /// Whether a directory holds recordings, by escaped path. The others inherit that from their parent.
-    pub(super) recordings: &'a BTreeMap<String, bool>,
-    pub(super) is_copying: bool,
+    pub recordings: &'a BTreeMap<String, bool>,
+    pub is_copying: bool,
 }
 
 #[derive(Default)]
-pub(super) struct Plan {
+pub struct Plan {
     /// The paths are relative. Directories have no steps, because the copy creates and removes them.
-    pub(super) steps: Vec<(Action, PathBuf)>,
+    pub steps: Vec<(Action, PathBuf)>,
     /// The directories that are not in the backup and stay for the recordings in them.
     kept_directories: Vec<PathBuf>,
     bytes_written: u64,
@@ -70,7 +73,7 @@ pub(super) struct Plan {
 }
 
 impl Trees<'_> {
-    pub(super) fn plan(&self) -> Result<Plan> {
+    pub fn plan(&self) -> Result<Plan> {
         let mut plan = Plan::default();
         let (saved, live) = (fs::metadata(self.backup)?, fs::metadata(self.mount)?);
         self.visit(Path::new(""), Some(&saved), Some(&live), false, &mut plan)?;
@@ -160,7 +163,7 @@ impl Trees<'_> {
     }
 
     /// Deletes and renames what is in the way. Returns the paths that the copy must leave alone.
-    pub(super) fn clear_way(&self, plan: &Plan) -> Result<HashSet<PathBuf>> {
+    pub fn clear_way(&self, plan: &Plan) -> Result<HashSet<PathBuf>> {
         let mut keep: HashSet<_> = plan.kept_directories.iter().map(|path| self.mount.join(path)).collect();
         for (action, path) in &plan.steps {
             let live = self.mount.join(path);
@@ -240,12 +243,12 @@ fn hash_beginning(path: &Path, len: u64, skips_wav_header: bool) -> io::Result<b
 }
 
 impl Plan {
-    pub(super) fn bytes_needed(&self) -> u64 {
+    pub fn bytes_needed(&self) -> u64 {
         self.bytes_written.saturating_sub(self.bytes_freed)
     }
 
     /// Lists the files of each action. Unless `verbose` is set, they are counted by their first two path components.
-    pub(super) fn describe(&self, verbose: bool) -> String {
+    pub fn describe(&self, verbose: bool) -> String {
         let (depth, shown) = if verbose { (usize::MAX, usize::MAX) } else { (2, SHOWN) };
         let mut counts: BTreeMap<Action, BTreeMap<PathBuf, u64>> = BTreeMap::new();
         for (action, path) in &self.steps {

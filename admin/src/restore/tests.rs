@@ -1,4 +1,4 @@
-//! Checks the rules of `plan` on seeded random trees, with interruptions while clearing the way and while copying.
+//! Checks the rules of a restore on seeded random trees, with interruptions while clearing the way and while copying.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use rand::prelude::*;
 
-use super::plan::Trees;
+use super::Trees;
 
 type Files = BTreeMap<PathBuf, String>;
 

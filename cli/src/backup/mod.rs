@@ -1,10 +1,7 @@
 //! `holdfast backup`: the commands around the shipped restic job.
 
-mod plan;
 mod restic;
 mod restore;
-#[cfg(test)]
-mod tests;
 
 use clap::Subcommand;
 use holdfast_proto::control::ClusterStatus;
@@ -14,7 +11,7 @@ use holdfast_proto::snapshot::record_request::Fact;
 
 use crate::error::Result;
 use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
-use crate::operate::{self, say};
+use crate::output::say;
 use crate::words;
 
 #[derive(Subcommand)]
@@ -99,7 +96,7 @@ impl Backup {
 }
 
 fn cluster(target: &Target) -> Result<ClusterStatus> {
-    block_on(async { operate::cluster(&Daemon::connect(target.resolve()?).await?).await })
+    block_on(async { Daemon::connect(target.resolve()?).await?.cluster().await })
 }
 
 fn record(target: &Target, fact: Fact) -> Result<()> {

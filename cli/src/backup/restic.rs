@@ -9,12 +9,11 @@ use std::{env, fmt};
 use anyhow::{Context, Result, ensure};
 use holdfast_config::defaults::CONFIG_FILE;
 use holdfast_daemon::backup::SETTINGS_FILE;
+use jiff::Timestamp;
 use serde::{Deserialize, Deserializer, de};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use crate::local::Target;
-use crate::operate::say;
+use crate::output::say;
 use crate::{escape, words};
 
 #[derive(Deserialize)]
@@ -22,16 +21,16 @@ pub(super) struct Saved {
     pub(super) id: String,
     hostname: String,
     #[serde(deserialize_with = "rfc3339")]
-    time: OffsetDateTime,
+    time: Timestamp,
 }
 
-fn rfc3339<'de, D: Deserializer<'de>>(from: D) -> Result<OffsetDateTime, D::Error> {
-    OffsetDateTime::parse(&String::deserialize(from)?, &Rfc3339).map_err(de::Error::custom)
+fn rfc3339<'de, D: Deserializer<'de>>(from: D) -> Result<Timestamp, D::Error> {
+    String::deserialize(from)?.parse().map_err(de::Error::custom)
 }
 
 impl fmt::Display for Saved {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let time = holdfast_daemon::events::time::local(self.time.unix_timestamp().unsigned_abs() * 1000);
+        let time = holdfast_daemon::events::time::local(self.time.as_second().unsigned_abs() * 1000);
         write!(
             out,
             "{:.8} of {} from {time}",

@@ -6,16 +6,18 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
+use holdfast_admin::import;
+use holdfast_admin::restore::Trees;
 use holdfast_daemon::backup::RESTORE_MARKER;
 use holdfast_proto::control::{ClusterStatus, ListClassesRequest, NodeStatus};
 use rustix::fs::{FlockOperation, XattrFlags};
 use serde::{Deserialize, Serialize};
 
-use super::plan::Trees;
 use super::restic::{Repository, Saved, check_room};
 use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
-use crate::operate::{Pbx, say};
-use crate::{escape, import, orders, output};
+use crate::operate::Pbx;
+use crate::output::say;
+use crate::{escape, orders, output};
 
 #[derive(Args)]
 pub struct Restore {
@@ -163,7 +165,7 @@ impl Restore {
         let keep = trees.clear_way(&trees.plan()?)?;
         marker.copying = true;
         marker.write(root)?;
-        import::mirror(trees.backup, trees.mount, &keep)?;
+        import::mirror(trees.backup, trees.mount, &keep, &output::Terminal)?;
         rustix::fs::fremovexattr(root, RESTORE_MARKER)?;
         Ok(root.sync_all()?)
     }

@@ -6,10 +6,11 @@ use holdfast_daemon::orders;
 use holdfast_daemon::report::view::Cluster;
 use holdfast_proto::control::{AgentReport, UnitStatus};
 
-use super::{POLL, check_images, cluster, give, say};
+use super::{POLL, check_images, give};
 use crate::error::{Error, Result};
 use crate::idle::{Interrupts, WhenIdle};
 use crate::local::{Daemon, Target};
+use crate::output::say;
 
 /// The agent's own timeouts usually end the wait much earlier, but they do not apply during maintenance.
 const HEALTHY_WITHIN: Duration = Duration::from_secs(20 * 60);
@@ -18,7 +19,7 @@ const IDLE_POLLS_MAX: u32 = 50;
 
 pub(crate) async fn run(target: &Target, name: &str, idle: &WhenIdle) -> Result<()> {
     let daemon = Daemon::connect(target.resolve()?).await?;
-    let status = cluster(&daemon).await?;
+    let status = daemon.cluster().await?;
     let view = Cluster::of(&status);
     let path = match view.active().and_then(|node| node.agent()) {
         _ if view.order(orders::STOP).is_some() => Err("the PBX is stopped; run `holdfast pbx start`".to_owned()),
@@ -74,7 +75,7 @@ fn resolve(agent: &AgentReport, name: &str) -> std::result::Result<String, Strin
 async fn wait(daemon: &Daemon, path: &str, revision: u64) -> Result<()> {
     let mut idle_polls = 0;
     loop {
-        let status = cluster(daemon).await?;
+        let status = daemon.cluster().await?;
         let view = Cluster::of(&status);
         let agent = view
             .active()

@@ -9,7 +9,8 @@ use holdfast::generate;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
-const PRODUCT: [&str; 10] = [
+const PRODUCT: [&str; 11] = [
+    "admin",
     "cli",
     "config",
     "daemon",

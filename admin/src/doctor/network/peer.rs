@@ -11,7 +11,7 @@ use holdfast_proto::control::NodeStatusRequest;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::diagnostics::diagnostics_client::DiagnosticsClient;
 use holdfast_proto::diagnostics::{ConnectBackAnswer, ConnectBackRequest};
-use holdfast_replicator::clock::unix_ms;
+use holdfast_replicator::runtime::clock::unix_ms;
 use tokio::time::timeout;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
@@ -47,6 +47,23 @@ struct Answers {
     /// `None` from an older release, during a resync, or if the large packets were lost.
     back: Option<ConnectBackAnswer>,
     lost_large_packets: bool,
+}
+
+struct NoAnswer {
+    why: String,
+    /// The peer took part in a TLS handshake, which a waiting doctor never does.
+    speaks_tls: bool,
+}
+
+impl NoAnswer {
+    fn connecting(error: &anyhow::Error) -> Self {
+        let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
+        Self {
+            why: error.root_cause().to_string(),
+            // tokio-rustls gives this kind to every TLS error.
+            speaks_tls: causes.any(|cause| cause.kind() == ErrorKind::InvalidData),
+        }
+    }
 }
 
 impl Probe<'_> {
@@ -117,14 +134,18 @@ impl Probe<'_> {
         Ok(endpoint.local_address(Some(self.own().address)).connect().await?)
     }
 
-    async fn ask(&self) -> Result<Answers, String> {
+    async fn ask(&self) -> Result<Answers, NoAnswer> {
         let status = async {
-            let channel = self.channel().await.map_err(|error| error.root_cause().to_string())?;
+            let channel = self.channel().await.map_err(|error| NoAnswer::connecting(&error))?;
             let before_ms = unix_ms();
             let status = ControlClient::new(channel.clone())
                 .get_node_status(NodeStatusRequest {})
                 .await;
-            let theirs_ms = status.map_err(|status| words::refusal(&status))?.into_inner().unix_ms;
+            let refused = |status| NoAnswer {
+                why: words::refusal(&status),
+                speaks_tls: true,
+            };
+            let theirs_ms = status.map_err(refused)?.into_inner().unix_ms;
             let half_ms = unix_ms().saturating_sub(before_ms) / 2;
             Ok((
                 channel,
@@ -132,7 +153,10 @@ impl Probe<'_> {
             ))
         };
         let answer = timeout(ANSWER_WITHIN, status).await;
-        let (channel, clock_ms) = answer.unwrap_or_else(|_| Err("it does not answer".to_owned()))?;
+        let (channel, clock_ms) = answer.map_err(|_| NoAnswer {
+            why: "it does not answer".to_owned(),
+            speaks_tls: false,
+        })??;
         let request = ConnectBackRequest {
             padding: vec![0; PADDING_BYTES],
         };
@@ -148,9 +172,9 @@ impl Probe<'_> {
         })
     }
 
-    fn no_answer(&self, why: &str, wait: Duration) -> Finding {
+    fn no_answer(&self, NoAnswer { why, speaks_tls }: &NoAnswer, wait: Duration) -> Finding {
         let name = &self.peer.name;
-        if !wait.is_zero() && self.listener.is_some() && !why.contains("certificate") && !why.contains("alert") {
+        if !wait.is_zero() && self.listener.is_some() && !speaks_tls {
             return TLS.skipped(
                 format!("The daemon of {name} is not running, so its certificate was not checked."),
                 "",

@@ -1,0 +1,17 @@
+//! The administrator's tools that work outside the daemon, and the client for its socket.
+//!
+//! Nothing here parses arguments or prints. Results are returned, and long operations report to an [`Observer`].
+
+pub mod authority;
+pub mod check;
+pub mod client;
+pub mod doctor;
+pub mod error;
+pub mod export;
+pub mod history;
+pub mod import;
+mod observer;
+pub mod restore;
+
+use holdfast_daemon::{clock, escape, paths, words};
+pub use observer::Observer;

@@ -1,0 +1,24 @@
+//! `holdfast export`: extracts the files of a stopped node's store.
+
+use std::path::Path;
+
+use anyhow::bail;
+
+use crate::escape;
+use crate::output::{Terminal, print};
+
+pub fn run(config: &holdfast_config::Config, out: &Path) -> anyhow::Result<()> {
+    let (done, at) = holdfast_admin::export::run(config, out, &Terminal)?;
+    print(&format!(
+        "{} holds {} directories, {} other inodes and {} bytes of data, as of log entry {at}\n",
+        escape::path(out),
+        done.directories,
+        done.others,
+        done.bytes
+    ))?;
+    if done.problems > 0 {
+        let problems = crate::words::count(done.problems, "problem");
+        bail!("the export has {problems}, listed above; another node's store may have the missing data");
+    }
+    Ok(())
+}
