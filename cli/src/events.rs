@@ -1,18 +1,16 @@
 //! `holdfast events`: the cluster's history.
 
-use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
+use holdfast_admin::history::Feed;
 use holdfast_daemon::escape::printable;
 use holdfast_daemon::events::{Event, file, kind, time};
-use holdfast_proto::events::events_client::EventsClient;
-use holdfast_proto::events::{Cursor, ReadRequest};
 
-use crate::clock::{Clock, Stopwatch};
+use crate::clock::Clock;
 use crate::error::{Error, Result};
-use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
+use crate::local::{Daemon, Target, block_on};
 use crate::output::{self, Reader};
 
 const WAIT: Duration = Duration::from_secs(1);
@@ -43,60 +41,6 @@ pub struct Events {
 
 fn parse_since(text: &str) -> std::result::Result<u64, time::InvalidTime> {
     time::parse_since(text, Clock::read().now_unix_ms)
-}
-
-/// Reads the history and then its changes. Each event is handed out once, whatever is revised or read again.
-#[derive(Default)]
-struct Feed {
-    cursor: Option<Cursor>,
-    /// Each waiting event, and since when it has been provisional.
-    waiting: HashMap<String, (Event, Option<Stopwatch>)>,
-    handed_out: HashSet<String>,
-}
-
-impl Feed {
-    async fn read(&mut self, daemon: &Daemon, wait: Duration) -> Result<()> {
-        let mut client = EventsClient::new(daemon.channel());
-        loop {
-            let request = ReadRequest {
-                after: self.cursor,
-                wait_ms: wait.as_millis() as u32,
-            };
-            let page = daemon.answer(wait + ANSWER_WITHIN, client.read(request)).await?;
-            for record in page.records {
-                let event = serde_json::from_str::<Event>(&record.event).ok();
-                if let Some(event) = event.filter(|event| !self.handed_out.contains(&event.id)) {
-                    let provisional = record.provisional.then(Stopwatch::start);
-                    self.waiting.insert(event.id.clone(), (event, provisional));
-                }
-            }
-            self.cursor = page.next;
-            if !page.more {
-                return Ok(());
-            }
-        }
-    }
-
-    /// Returns the new events, oldest first, except those that have been provisional for less than `patience`.
-    fn take(&mut self, patience: Duration) -> Vec<Event> {
-        let ready = (self.waiting).extract_if(|_, (_, since)| since.is_none_or(|since| since.elapsed() >= patience));
-        let mut events: Vec<Event> = ready.map(|(_, (event, _))| event).collect();
-        events.sort_by(|one, other| (one.unix_ms, &one.id).cmp(&(other.unix_ms, &other.id)));
-        self.handed_out.extend(events.iter().map(|event| event.id.clone()));
-        events
-    }
-}
-
-/// Returns the daemon's whole history as JSON, oldest first.
-pub(crate) async fn history(socket: &Path) -> Result<Vec<serde_json::Value>> {
-    let mut feed = Feed::default();
-    feed.read(&Daemon::connect(socket.to_owned()).await?, Duration::ZERO)
-        .await?;
-    Ok(feed
-        .take(Duration::ZERO)
-        .iter()
-        .map(|event| serde_json::json!(event))
-        .collect())
 }
 
 impl Events {
