@@ -51,6 +51,7 @@ Example:
     Status(status::Status),
     /// Print the cluster's health in one line, with Nagios exit codes
     Health(health::Health),
+    Wait(crate::wait::Wait),
     /// Show the cluster's history: failovers, problems, restarts of units, repairs and commands
     Events(crate::events::Events),
     /// Test the delivery of alerts
@@ -66,6 +67,8 @@ Example:
     #[command(subcommand, after_help = "Example:\n  holdfast recordings list")]
     Recordings(crate::recordings::Recordings),
     /// Move the active role to another node gracefully. This restarts the PBX and interrupts calls
+    ///
+    /// The command waits until the PBX is healthy on the node that takes over, and exits with 1 if it fails there.
     #[command(after_help = "Examples:\n  holdfast switchover\n  holdfast switchover n2")]
     Switchover(switchover::Switchover),
     Drill(crate::drill::Drill),
@@ -171,6 +174,7 @@ impl Command {
             Self::Serve { config } => serve::run(holdfast_config::load(&config)?)?,
             Self::Status(status) => return Ok(status.run()?),
             Self::Health(health) => return Ok(health.run()?),
+            Self::Wait(wait) => wait.run()?,
             Self::Events(events) => events.run()?,
             Self::Alerts(alerts) => alerts.run()?,
             Self::Check(check) => return check.run(),

@@ -1,5 +1,7 @@
 //! `holdfast drill`: asks for a confirmation, has the active node fail, and prints what happened.
 
+mod all;
+
 use std::fmt::Write as _;
 use std::io::{self, BufRead as _, Write as _};
 use std::process::ExitCode;
@@ -28,8 +30,11 @@ const STEP_WITHIN: Duration = Duration::from_secs(3600);
 ///
 /// Exit code: 0 the drill passed, 1 it failed, was refused or was not confirmed.
 #[derive(Args)]
-#[command(after_help = "Examples:\n  holdfast drill\n  holdfast drill --yes --json")]
+#[command(after_help = "Examples:\n  holdfast drill\n  holdfast drill --yes --json\n  holdfast drill --all")]
 pub struct Drill {
+    /// Drill every node in turn, then return to the first. This interrupts calls three to five times
+    #[arg(long)]
+    all: bool,
     /// Do not ask for a confirmation
     #[arg(long, short)]
     yes: bool,
@@ -42,6 +47,9 @@ pub struct Drill {
 
 impl Drill {
     pub fn run(self) -> anyhow::Result<ExitCode> {
+        if self.all {
+            return all::run(&self);
+        }
         let mut request = DrillRequest::default();
         if !self.yes {
             let check = DrillRequest {
@@ -49,7 +57,7 @@ impl Drill {
                 ..DrillRequest::default()
             };
             request.active = self.call(check)?.from;
-            confirm(&request.active)?;
+            confirm(&format!("the active node {}", request.active))?;
         }
         let result = self.call(request)?;
         output::print(&if self.json {
@@ -78,10 +86,10 @@ impl Drill {
     }
 }
 
-fn confirm(active: &str) -> anyhow::Result<()> {
+fn confirm(who: &str) -> anyhow::Result<()> {
     let _ = write!(
         io::stderr(),
-        "This makes the active node {active} fail. Its PBX is killed, and calls are interrupted.\nContinue? [y/N] "
+        "This makes {who} fail. Its PBX is killed, and calls are interrupted.\nContinue? [y/N] "
     );
     let mut line = Vec::new();
     let read = io::stdin().lock().read_until(b'\n', &mut line);

@@ -23,11 +23,7 @@ pub struct WhenIdle {
 }
 
 fn parse_deadline(text: &str) -> std::result::Result<Duration, &'static str> {
-    let parsed = text
-        .parse()
-        .map(Duration::from_secs)
-        .or_else(|_| humantime::parse_duration(text));
-    parsed
+    crate::outcome::parse_timeout(text)
         .ok()
         .filter(|deadline| !deadline.is_zero())
         .ok_or("expected a duration, such as 90s, 30m or 8h")

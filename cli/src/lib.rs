@@ -25,6 +25,7 @@ pub mod init;
 pub mod local;
 pub mod node;
 pub mod operate;
+mod outcome;
 pub mod output;
 mod progress;
 pub mod recordings;
@@ -36,6 +37,7 @@ pub mod snapshot;
 pub mod status;
 pub mod switchover;
 pub mod validate;
+mod wait;
 
 pub use command::generate;
 #[doc(hidden)]

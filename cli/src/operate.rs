@@ -12,13 +12,13 @@ use crate::error::{Error, Result};
 use crate::idle::{Interrupts, WhenIdle};
 use crate::local::{Daemon, Target, block_on};
 use crate::orders;
+use crate::outcome::{POLL, WaitForPbx, is_healthy};
 use crate::output::say;
 
 const ORDER_WITHIN: Duration = Duration::from_secs(10);
 /// The agents hear of a stored order at once, but a change of eligibility reaches the active node only with the next tick.
 /// A command waits this long, so that a `switchover` right after `clear` or `undrain` is not refused.
 const TAKES_EFFECT_WITHIN: Duration = Duration::from_millis(300);
-pub(crate) const POLL: Duration = Duration::from_millis(200);
 /// A command gives up waiting when nothing has been under way for this many polls in a row.
 const IDLE_POLLS_MAX: u32 = 50;
 /// A node waits up to 30 s between two attempts to give the role away.
@@ -147,16 +147,31 @@ impl Maintenance {
 }
 
 impl Drain {
-    pub(crate) fn drain_when(self, idle: &WhenIdle) -> Result<()> {
+    pub(crate) fn drain_when(self, idle: &WhenIdle, wait: &WaitForPbx) -> Result<()> {
         block_on(idle.wait(&self.target, Interrupts::Node(&self.node)))?;
-        self.drain()
+        self.drain_and(wait)
     }
 
     pub fn drain(self) -> Result<()> {
-        let node = &self.node;
+        self.drain_and(&WaitForPbx::default())
+    }
+
+    fn drain_and(self, wait: &WaitForPbx) -> Result<()> {
+        let (node, socket) = (&self.node, self.target.resolve()?);
         block_on(async {
+            // The role may have moved by the time the order is confirmed.
+            let before = Daemon::connect(socket.clone()).await?.cluster().await?;
             let (daemon, _) = give(&self.target, &[(&orders::drain(node), true)]).await?;
-            wait_for_switchover(&daemon, node).await
+            if before.active != *node && daemon.cluster().await?.active != *node {
+                return Ok(());
+            }
+            let successor = wait_for_switchover(&daemon, node).await?;
+            wait.on(&socket, &successor, say).await.map_err(|error| match error {
+                Error::NotReached { why } => Error::NotReached {
+                    why: format!("{why}. {node} stays drained until `holdfast node undrain {node}`"),
+                },
+                other => other,
+            })
         })?;
         say(&format!(
             "{node} is drained. It keeps replicating, but does not become active until `holdfast node undrain {node}`."
@@ -193,13 +208,6 @@ pub(crate) async fn give(target: &Target, set: &[(&str, bool)]) -> Result<(Daemo
 fn reachable(cluster: &ClusterStatus) -> impl Iterator<Item = &NodeStatus> {
     let views = cluster.nodes.iter().filter(|view| view.reachable);
     views.filter_map(|view| view.status.as_ref())
-}
-
-fn is_healthy(agent: &AgentReport) -> bool {
-    agent
-        .units
-        .iter()
-        .all(|unit| unit.non_critical || unit.state == "healthy")
 }
 
 /// Prints what the active node's agent does until `is_done`. The agent's own timeouts bound the wait.
@@ -249,12 +257,9 @@ fn is_stuck(agent: &AgentReport) -> bool {
     busy.any(|unit| now_ms.saturating_sub(unit.since_unix_ms) > LONGEST_MS)
 }
 
-/// Returns at once if the node is not active.
-async fn wait_for_switchover(daemon: &Daemon, node: &str) -> Result<()> {
+/// Returns the node that takes over.
+async fn wait_for_switchover(daemon: &Daemon, node: &str) -> Result<String> {
     let mut status = daemon.cluster().await?;
-    if status.active != node {
-        return Ok(());
-    }
     say(&format!("{node} is active, so the PBX moves to a standby."))?;
     let mut idle_polls = 0;
     while status.active == node || status.active.is_empty() {
@@ -268,5 +273,5 @@ async fn wait_for_switchover(daemon: &Daemon, node: &str) -> Result<()> {
         tokio::time::sleep(POLL).await;
         status = daemon.cluster().await?;
     }
-    say(&format!("{} is active.", status.active))
+    Ok(status.active)
 }

@@ -1,5 +1,6 @@
 //! `holdfast switchover`: asks for a planned change of the active node and shows its steps.
 
+use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
@@ -8,7 +9,8 @@ use holdfast_proto::control::SwitchoverRequest;
 use crate::error::Result;
 use crate::idle::{Interrupts, WhenIdle};
 use crate::local::{Daemon, Target, block_on};
-use crate::output;
+use crate::outcome::{Show, WaitForPbx};
+use crate::output::say;
 
 /// One step may be the graceful stop of the PBX. The agent enforces each unit's own timeout.
 const STEP_WITHIN: Duration = Duration::from_secs(1200);
@@ -26,6 +28,8 @@ pub struct Switchover {
     #[command(flatten)]
     idle: WhenIdle,
     #[command(flatten)]
+    wait: WaitForPbx,
+    #[command(flatten)]
     target: Target,
 }
 
@@ -39,24 +43,26 @@ impl Switchover {
                     to.as_deref().map_or(Interrupts::Active, Interrupts::ActiveFor),
                 )
                 .await?;
-            let daemon = Daemon::connect(self.target.resolve()?).await?;
-            let mut client = daemon.client();
             let request = SwitchoverRequest {
                 to: to.unwrap_or_default(),
                 force: self.force,
             };
-            // The first answer may wait for the first step.
-            let mut events = daemon.answer(STEP_WITHIN, client.switchover(request)).await?;
-            loop {
-                let event = daemon.next(STEP_WITHIN, &mut events).await?;
-                if !event.step.is_empty() {
-                    output::print(&format!("{}\n", event.step))?;
-                }
-                if event.done {
-                    output::print(&format!("{} is active.\n", event.active))?;
-                    return Ok(());
-                }
-            }
+            switch(&self.target.resolve()?, request, &self.wait, say).await
         })
+    }
+}
+
+pub(crate) async fn switch(socket: &Path, request: SwitchoverRequest, wait: &WaitForPbx, show: Show) -> Result<()> {
+    let daemon = Daemon::connect(socket.to_owned()).await?;
+    // The first answer may wait for the first step.
+    let mut events = daemon.answer(STEP_WITHIN, daemon.client().switchover(request)).await?;
+    loop {
+        let event = daemon.next(STEP_WITHIN, &mut events).await?;
+        if !event.step.is_empty() {
+            show(&event.step)?;
+        }
+        if event.done {
+            return wait.on(socket, &event.active, show).await;
+        }
     }
 }

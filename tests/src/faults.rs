@@ -158,7 +158,7 @@ impl<'a> Faults<'a> {
             // A standby that has just come back may not be able to take over yet, and it says so.
             Act::Switch(node) => wait_for("a switchover", SWITCH_LIMIT, || {
                 let mut command = self.lab.node(node).command("holdfast")?;
-                run_ok(command.arg("switchover"), SWITCH_LIMIT).map(Some)
+                run_ok(command.args(["switchover", "--no-wait"]), SWITCH_LIMIT).map(Some)
             })
             .map(drop),
         }

@@ -1,5 +1,7 @@
 //! The restart policy and the operator's commands, with real daemons and agents.
 
+mod outcomes;
+
 use std::fs;
 
 use holdfast_tests::clock::{pause, wait_for};

@@ -134,7 +134,7 @@ impl Join {
                 (words.as_str(), "")
             };
             print(&format!(
-                "Next, run `{words}`{also}, or start `holdfast serve --config {}` in another way.\nThe resync begins automatically; follow it with `holdfast status --watch`.\n",
+                "Next, run `{words}`{also}, or start `holdfast serve --config {}` in another way.\nThe resync begins automatically; `holdfast wait --timeout 8h` returns when the cluster is healthy.\n",
                 config.file.display()
             ))?;
             return Ok(());
@@ -148,7 +148,9 @@ impl Join {
             status.success(),
             "`{words}` failed ({status}); see `journalctl -u holdfast -u vip-agent`. The configuration is installed, so fix the cause and run that command again"
         );
-        print("Started. The resync begins automatically; follow it with `holdfast status --watch`.\n")?;
+        print(
+            "Started. The resync begins automatically; `holdfast wait --timeout 8h` returns when the cluster is healthy.\n",
+        )?;
         Ok(())
     }
 }

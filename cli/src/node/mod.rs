@@ -27,12 +27,16 @@ pub enum Node {
     #[command(after_help = "Example:\n  holdfast node certify --ca /media/ca")]
     Certify(certify::Certify),
     /// Keep a node from being active. If it is active, this causes a switchover, which interrupts calls briefly
+    ///
+    /// The command then waits until the PBX is healthy on the node that takes over, and exits with 1 if it fails there.
     #[command(name = "drain", after_help = "Example:\n  holdfast node drain n2")]
     DrainWhen {
         #[command(flatten)]
         idle: crate::idle::WhenIdle,
         #[command(flatten)]
         drain: Drain,
+        #[command(flatten)]
+        wait: crate::outcome::WaitForPbx,
     },
     #[doc(hidden)]
     #[command(skip)]
@@ -49,7 +53,7 @@ impl Node {
             Self::Move(command) => command.run(),
             Self::Remove(command) => command.run(),
             Self::Certify(certify) => certify.run(),
-            Self::DrainWhen { idle, drain } => Ok(drain.drain_when(&idle)?),
+            Self::DrainWhen { idle, drain, wait } => Ok(drain.drain_when(&idle, &wait)?),
             Self::Drain(command) => Ok(command.drain()?),
             Self::Undrain(command) => Ok(command.undrain()?),
         }

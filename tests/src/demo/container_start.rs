@@ -26,7 +26,7 @@ pub(super) fn measure(lab: &Lab, runs: u32, progress: &dyn Fn(&str)) -> Result<(
         let holdfast = |arguments: &[&str]| run_ok(node.command("holdfast")?.args(arguments), LIMIT).map(drop);
         // A switchover keeps the old node from killing its containers on the same cores during the measurement.
         let agent = thread::scope(|scope| {
-            let command = scope.spawn(|| holdfast(&["switchover", node.name()]));
+            let command = scope.spawn(|| holdfast(&["switchover", "--no-wait", node.name()]));
             let mounted = first(|| Ok(fs::metadata(node.mnt().join("pbx")).is_ok()))?;
             let took = answers(node)? - mounted;
             command.join().expect("it does not panic").map(|()| took)

@@ -227,7 +227,12 @@ impl Fault {
             }
             Row::Switchover | Row::Containers => {
                 let mut command = active.command("holdfast")?;
-                switchover = Some(command.arg("switchover").stdout(Stdio::null()).spawn()?);
+                switchover = Some(
+                    command
+                        .args(["switchover", "--no-wait"])
+                        .stdout(Stdio::null())
+                        .spawn()?,
+                );
             }
             // The runs alternate between links that lose their carrier and a switch that drops the frames.
             Row::Outage => crate::faults::outage(lab, active.name(), run.is_multiple_of(2), OUTAGE)?,

@@ -154,7 +154,7 @@ impl Demo<'_> {
         self.say(&format!("switchover from {from}"));
         let at = now();
         let mut command = self.lab.node(&from).command("holdfast")?;
-        run_ok(command.arg("switchover"), FAILOVER_LIMIT)?;
+        run_ok(command.args(["switchover", "--no-wait"]), FAILOVER_LIMIT)?;
         let fault = self.taken_over("switchover", at, from, client)?;
         self.load(client)?;
         self.all_back(client)?;

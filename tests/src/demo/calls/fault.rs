@@ -129,7 +129,12 @@ impl Fault {
                 Self::Cut => lab.cut(node.name())?,
                 Self::HungMediaServer => ensure!(rtpengine.signal(Signal::STOP)?, "rtpengine has already ended"),
                 Self::Switchover => {
-                    let switchover = || run_ok(node.command("holdfast")?.arg("switchover"), SWITCHOVER_LIMIT);
+                    let switchover = || {
+                        run_ok(
+                            node.command("holdfast")?.args(["switchover", "--no-wait"]),
+                            SWITCHOVER_LIMIT,
+                        )
+                    };
                     let running = command.insert(scope.spawn(switchover));
                     wait_for("Kamailio to stop", SWITCHOVER_LIMIT, || {
                         let has_stopped = !kamailio.iter().any(|process| process.alive());
