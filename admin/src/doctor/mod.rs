@@ -27,7 +27,13 @@ pub use node::Node;
 /// Runs every check. `store_path` overrides the configured one, and `wait` is how long to wait for the peers' doctors.
 pub async fn examine(node: &Node, store_path: Option<PathBuf>, wait: Duration) -> Report {
     let config = node.config();
-    let mut findings = vec![system::kernel(), system::fuse(), system::cgroups(), system::clock()];
+    let mut findings = vec![
+        system::kernel(),
+        system::fuse(),
+        system::cgroups(),
+        system::clock(),
+        system::host_name(),
+    ];
     findings.extend(node.configuration_findings());
     let mut store = config.map_or_else(Store::default, |config| config.store.clone());
     store.path = store_path.unwrap_or(store.path);

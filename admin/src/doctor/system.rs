@@ -84,10 +84,54 @@ pub(super) fn clock() -> Finding {
     }
 }
 
+/// Reads the resolver's files instead of asking it, because a working name server would hide the fault.
+pub(super) fn host_name() -> Finding {
+    let check = Check("hostname");
+    let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let read = |path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
+    if resolves_without_dns(&name, &read("/etc/hosts"), &read("/etc/nsswitch.conf")) {
+        return check.ok(format!("The host name {name} resolves without DNS."));
+    }
+    check.warning(
+        format!("The host name {name} does not resolve without DNS. While DNS is down, Kamailio starts 10 s late."),
+        format!(
+            "Add {name} with this node's address to /etc/hosts, and list `files` before `dns` in /etc/nsswitch.conf."
+        ),
+    )
+}
+
+fn resolves_without_dns(name: &str, hosts: &str, nsswitch: &str) -> bool {
+    let lines = |text| str::lines(text).filter_map(|line| line.trim_start().split('#').next());
+    let mut names = lines(hosts).flat_map(|line| line.split_whitespace().skip(1));
+    let is_listed = names.any(|listed| listed.eq_ignore_ascii_case(name));
+    let sources = lines(nsswitch)
+        .find_map(|line| line.strip_prefix("hosts:"))
+        .unwrap_or("files dns");
+    let mut local = sources.split_whitespace().take_while(|source| *source != "dns");
+    local.any(|source| matches!(source, "myhostname" | "resolve") || (source == "files" && is_listed))
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::finding::Status;
     use super::*;
+
+    #[test]
+    fn the_host_name_must_be_known_before_dns_is_asked() {
+        for (hosts, nsswitch, resolves) in [
+            ("10.0.0.1 pbx1.example.com\tPBX1", "hosts: files dns", true),
+            ("10.0.0.1 pbx1", "", true),
+            ("10.0.0.1 pbx1", "hosts: dns files", false),
+            ("10.0.0.1 pbx10 # pbx1", "hosts: files dns myhostname", false),
+            ("", "hosts: files myhostname dns", true),
+        ] {
+            assert_eq!(
+                resolves_without_dns("pbx1", hosts, nsswitch),
+                resolves,
+                "{hosts}, {nsswitch}"
+            );
+        }
+    }
 
     #[test]
     fn versions_are_compared_as_numbers() {
