@@ -23,6 +23,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".holdfast.copy")
         .bytes(".holdfast.recordings")
         .bytes(".holdfast.repair")
+        // See src/secrets.rs.
+        .skip_debug([
+            ".holdfast.control.JoinToken",
+            ".holdfast.control.Configuration",
+            ".holdfast.configure.ApplyRequest",
+            ".holdfast.configure.PrepareRequest",
+        ])
         .compile_fds(descriptors)?;
     Ok(())
 }

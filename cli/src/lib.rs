@@ -44,4 +44,4 @@ pub use command::generate;
 pub use compat::bar;
 pub use holdfast_admin::{authority, error};
 pub use holdfast_daemon::{clock, words};
-use holdfast_daemon::{escape, last_heard, orders};
+use holdfast_daemon::{escape, last_heard, orders, paths};

@@ -7,6 +7,9 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr};
+use rustix::io::Errno;
+
 /// Creates or replaces `path` durably. The new file has `mode`, less the umask, from its creation.
 pub fn write(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     write_all(&[(path, bytes, mode)])
@@ -22,16 +25,35 @@ pub fn write_all(files: &[(&Path, &[u8], u32)]) -> io::Result<()> {
 /// Replaces the contents of an existing file. It keeps its owner and mode, and a link to it stays a link.
 pub(crate) fn rewrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let path = fs::canonicalize(path)?;
-    install(write_like(&path, &temporary(&path), bytes), &[&path])
+    install(write_like(&path, &temporary(&path), bytes, |mode| mode), &[&path])
 }
 
-/// Writes and syncs a new file that has the owner and the mode of `model`.
-pub(crate) fn write_like(model: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
+/// Writes and syncs a new file that has the owner and the ACL of `model`, and what `restrict` leaves of its mode.
+pub(crate) fn write_like(model: &Path, path: &Path, bytes: &[u8], restrict: impl Fn(u32) -> u32) -> io::Result<()> {
     let metadata = fs::metadata(model)?;
     let file = create(path, 0o600)?;
     fchown(&file, Some(metadata.uid()), Some(metadata.gid()))?;
-    file.set_permissions(Permissions::from_mode(metadata.mode() & 0o7777))?;
+    let mode = restrict(metadata.mode());
+    // Setting an ACL also sets the mode, so it would open a private file for a moment.
+    if mode & 0o077 != 0 {
+        copy_acl(model, &file)?;
+    }
+    file.set_permissions(Permissions::from_mode(mode & 0o7777))?;
     fill(&file, bytes)
+}
+
+/// With another ACL, such as one inherited from the directory, the same mode would admit other users.
+fn copy_acl(model: &Path, file: &File) -> io::Result<()> {
+    const NAME: &str = "system.posix_acl_access";
+    let mut acl = vec![0; 1 << 16];
+    let copied = match getxattr(model, NAME, &mut acl[..]) {
+        Err(Errno::NODATA) => fremovexattr(file, NAME),
+        length => length.and_then(|length| fsetxattr(file, NAME, &acl[..length], XattrFlags::empty())),
+    };
+    match copied {
+        Err(Errno::NODATA | Errno::NOTSUP) => Ok(()),
+        other => Ok(other?),
+    }
 }
 
 pub(crate) fn sync_directory(file: &Path) -> io::Result<()> {

@@ -8,6 +8,7 @@ use toml_edit::{DocumentMut, Item, TableLike, Value};
 use crate::document::Document;
 use crate::error::ConfigError;
 pub use crate::merge::with_shared;
+pub use crate::privacy::safe_mode;
 pub use crate::replacement::Replacement;
 use crate::{Cluster, Config, atomic_file, check, defaults};
 

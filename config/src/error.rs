@@ -31,6 +31,28 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
+    /// Returns the error for readers of status and alerts, who may not be allowed to read the file. A message that could
+    /// quote a password keeps only the line and the key.
+    #[must_use]
+    pub fn without_secrets(self) -> Self {
+        let may_be_secret = |key: &str| {
+            ["unit", "alerts", "archive", "vip"]
+                .iter()
+                .any(|it| key.starts_with(it))
+        };
+        match self {
+            Self::Read { .. } => self,
+            Self::Value { ref key, .. } if !may_be_secret(key) => self,
+            Self::Syntax { file, line, key, .. } | Self::Value { file, line, key, .. } => Self::Value {
+                file,
+                line,
+                key,
+                problem: "this is invalid".to_owned(),
+                right: "`holdfast config validate` says why".to_owned(),
+            },
+        }
+    }
+
     pub(crate) fn key(&self) -> Option<&str> {
         match self {
             Self::Read { .. } => None,

@@ -23,6 +23,7 @@ mod merge;
 pub mod monitoring;
 mod network;
 mod paths;
+mod privacy;
 mod quantity;
 mod raw;
 pub mod recordings;

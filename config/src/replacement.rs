@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use crate::atomic_file::{sync_directory, with_suffix, write_like};
+use crate::privacy::safe_mode;
 use crate::text;
 
 /// New contents for a file, and a copy of its old contents, both already on disk. Every later step is one rename.
@@ -16,7 +17,8 @@ pub struct Replacement {
 }
 
 impl Replacement {
-    /// `original` is what the caller read from `file`. The file keeps its owner and mode, and a link to it stays a link.
+    /// `original` is what the caller read from `file`. The file keeps its owner, and a link to it stays a link.
+    /// It keeps its mode unless [`safe_mode`] restricts it.
     pub fn prepare(file: &Path, original: Vec<u8>, text: &str) -> io::Result<Self> {
         let replacement = Self {
             file: fs::canonicalize(file)?,
@@ -27,8 +29,15 @@ impl Replacement {
             &replacement.file,
             &replacement.sibling(".bak.staged"),
             &replacement.original,
+            |mode| mode,
         )?;
-        write_like(&replacement.file, &replacement.sibling(".staged"), text.as_bytes())?;
+        let restrict = |mode| safe_mode(mode, &text::decode(&replacement.original), text);
+        write_like(
+            &replacement.file,
+            &replacement.sibling(".staged"),
+            text.as_bytes(),
+            restrict,
+        )?;
         Ok(replacement)
     }
 

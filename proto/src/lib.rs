@@ -1,5 +1,7 @@
 //! Generated types of everything that crosses a process or a machine. Never logic.
 
+mod secrets;
+
 /// Control, status and the agent's view of the lease (tonic).
 pub mod control {
     #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]

@@ -271,7 +271,11 @@ fn write(into: &Path, files: &Files) -> anyhow::Result<()> {
         ("ca.pem", 0o644, &files.ca),
         ("node.pem", 0o644, &files.certificate),
         ("node.key", 0o600, &files.key),
-        ("holdfast.toml", 0o644, &files.config),
+        (
+            "holdfast.toml",
+            edit::safe_mode(0o644, "", &files.config),
+            &files.config,
+        ),
     ];
     let mut written = Vec::new();
     let write = || -> anyhow::Result<()> {

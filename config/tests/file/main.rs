@@ -8,4 +8,5 @@ mod folder;
 mod monitoring;
 mod recordings;
 mod rendered;
+mod secrets;
 mod sharing;

@@ -1,0 +1,18 @@
+//! The messages that hold a private key or a whole configuration file print only their names.
+
+use std::fmt;
+
+use crate::configure::{ApplyRequest, PrepareRequest};
+use crate::control::{Configuration, JoinToken};
+
+macro_rules! opaque_debug {
+    ($($message:ident),*) => {$(
+        impl fmt::Debug for $message {
+            fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+                out.debug_struct(stringify!($message)).finish_non_exhaustive()
+            }
+        }
+    )*};
+}
+
+opaque_debug!(ApplyRequest, Configuration, JoinToken, PrepareRequest);
