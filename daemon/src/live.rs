@@ -239,7 +239,9 @@ impl Live {
         if let Some((why, _)) = self.fault() {
             bail!("nothing was changed, because the configuration or the certificates are invalid: {why}");
         }
-        let mut cluster = holdfast_config::load_without_keys(&file)?.cluster;
+        let mut cluster = holdfast_config::load_without_keys(&file)
+            .map_err(holdfast_config::ConfigError::without_secrets)?
+            .cluster;
         let changed = change(&members(&cluster))?;
         cluster.nodes = changed.nodes.iter().map(node).collect::<Result<_, _>>()?;
         cluster.revision = changed.revision;
@@ -327,7 +329,9 @@ fn node(member: &Member) -> anyhow::Result<Node> {
 /// The places that are in use are written into it again. Whether that was so.
 fn restore_membership(before: &Current) -> anyhow::Result<bool> {
     let file = &before.config.file;
-    let found = holdfast_config::load_without_keys(file)?.cluster;
+    let found = holdfast_config::load_without_keys(file)
+        .map_err(holdfast_config::ConfigError::without_secrets)?
+        .cluster;
     if found.revision >= before.cluster.revision || !is_same_cluster(&found, &before.cluster) {
         return Ok(false);
     }
@@ -353,7 +357,7 @@ pub(crate) fn is_same_member(one: &Config, other: &Config) -> bool {
 }
 
 fn load(before: &Current) -> anyhow::Result<Current> {
-    let found = holdfast_config::load(&before.config.file)?;
+    let found = holdfast_config::load(&before.config.file).map_err(holdfast_config::ConfigError::without_secrets)?;
     let known = &before.config;
     anyhow::ensure!(
         is_same_member(&found, known),

@@ -75,7 +75,8 @@ impl Reloader {
 }
 
 fn read_units(started_with: &Config, in_use: &[Unit]) -> Result<Vec<Unit>, String> {
-    let found = holdfast_config::load_without_keys(&started_with.file).map_err(|error| error.to_string())?;
+    let found =
+        holdfast_config::load_without_keys(&started_with.file).map_err(|error| error.without_secrets().to_string())?;
     let file = started_with.file.display();
     let node = |config: &Config| config.cluster.nodes[config.this].name.clone();
     if found.cluster.id != started_with.cluster.id || node(&found) != node(started_with) {
