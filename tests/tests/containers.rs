@@ -11,7 +11,7 @@ use holdfast_tests::process::{ProcessId, run_ok};
 use rustix::process::Signal;
 
 use crate::common::skip::skip;
-use crate::common::{PATIENCE, content, lab, ready, seconds, status, wait_other, wait_status};
+use crate::common::{PATIENCE, content, lab, ready, seconds, status, wait_other, wait_problem, wait_status};
 use holdfast_tests::containers::{
     self,
     engine::{self, Engine},
@@ -177,8 +177,8 @@ fn services_start_in_order_and_a_one_shot_service_completes(cluster: &Cluster, n
 fn a_crash_looping_non_critical_service_disturbs_nothing(cluster: &Cluster, node: &Node) {
     fs::write(fault(node, "crash-databoard"), "").unwrap();
     cluster.engine(node).docker("kill databoard");
-    wait_status(node, &["pbx/databoard", "keeps failing"]);
-    wait_status(node, &["pbx/provision", "keeps failing"]);
+    wait_problem(node, "unit-failed", &["pbx/databoard"]);
+    wait_problem(node, "unit-failed", &["pbx/provision"]);
     wait(node, "a retry after the back-off", || starts(node, "databoard") >= 3);
     cluster.assert_active(node);
     for service in ["database", "nats", "schema", "callmanager", "voicemail"] {
@@ -251,7 +251,7 @@ fn a_standby_is_watched(cluster: &Cluster, active: &Node, standby: &Node) {
     wait(standby, "the restart policy to be removed", || policy() == "no");
 
     engine.docker(&format!("run --detach {ORPHAN}"));
-    wait_status(active, &["found running"]);
+    wait_problem(active, "unit-stray", &[]);
     cluster.wait_nothing_runs(standby);
     engine.docker("rm initdt");
 

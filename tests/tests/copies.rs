@@ -8,7 +8,7 @@ use std::process::Command;
 
 use crate::common::{
     Appender, Held, PATIENCE, apart::apart, assert_records, assert_same, content, forget_log, lab, log, ready, seconds,
-    start, stop, wait_logged, wait_other, wait_status, write_synced,
+    start, stop, wait_logged, wait_other, wait_problem, wait_status, write_synced,
 };
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::{Lab, LabOptions, Node};
@@ -388,7 +388,7 @@ fn a_tail_that_is_given_up_for_a_copy_is_told_of() {
     assert!(unheard.within(PATIENCE).expect("its mount ends").is_err());
     wait_logged(&old, "holdfast", &["the resync discards the end", "/alone"]);
     wait_logged(&old, "holdfast", &["the resync is complete"]);
-    wait_status(&old, &["a resync discarded the end of its log"]);
+    wait_problem(&old, "uncommitted-writes-dropped", &[]);
     wait_status(&old, &["Affected files", "/alone"]);
     assert_eq!(content(&new.mnt().join("alone")), b"");
     assert_same(&lab);

@@ -1,7 +1,9 @@
 //! The PBX is frozen instead of killed while no other node can take over.
 
 use crate::common::disks::Disks;
-use crate::common::{PATIENCE, assert_same, holds_vip, lab, log, pbx, ready, seconds, start, wait_other, wait_status};
+use crate::common::{
+    PATIENCE, assert_same, holds_vip, lab, log, pbx, ready, seconds, start, wait_other, wait_problem, wait_status,
+};
 use crate::postgres;
 use crate::takeover::{settled, wait_gone};
 use holdfast_tests::clock::{pause, wait_for};
@@ -45,7 +47,7 @@ fn a_held_pbx_continues_after_an_outage_and_never_after_a_failover() {
     let (active, pbx) = settled(&lab);
     cut_all(&lab);
     wait_unit(&active, "held");
-    wait_status(&active, &["[pbx-held]", "no quorum", "until"]);
+    wait_problem(&active, "pbx-held", &["no quorum", "until"]);
     let frozen_at = ticks(&active);
     active.kill_daemon("vip-agent").unwrap();
     active.start().unwrap();
@@ -99,7 +101,7 @@ fn only_a_unit_that_cannot_be_frozen_is_killed() {
     let (active, pbx) = settled(&lab);
     wait_status(&active, &["Nothing needs attention"]);
     cut_all(&lab);
-    wait_status(&active, &["[unit-restarted]", "outside"]);
+    wait_problem(&active, "unit-restarted", &["outside"]);
     lab.heal().unwrap();
     wait_for("health", PATIENCE, || {
         Ok((lab.status()?["health"] == "ok").then_some(()))
@@ -130,7 +132,7 @@ fn postgresql_under_load_survives_a_freeze_of_all_stores() {
     pause(seconds(3));
     let frozen: Vec<_> = disks.of_nodes.iter().map(|disk| disk.freeze()).collect();
     pause(seconds(30));
-    wait_status(&active, &["[pbx-held]", "disks"]);
+    wait_problem(&active, "pbx-held", &["disks"]);
     drop(frozen);
 
     wait_unit(&active, "healthy");

@@ -9,7 +9,8 @@ use holdfast_tests::lab::{Lab, LabOptions, Node};
 use rustix::fs::{CWD, Mode, mkfifoat};
 
 use crate::common::{
-    Held, PATIENCE, content, holds_vip, lab, ready, seconds, status, wait_other, wait_status, write_synced,
+    Held, PATIENCE, content, holds_vip, lab, ready, seconds, status, wait_other, wait_problem, wait_status,
+    write_synced,
 };
 use crate::disk_faults::switch;
 
@@ -34,7 +35,7 @@ fn a_mount_that_is_detached_while_in_use_is_restored_and_reported_until_cleared(
     let (lab, first, mount) = lab_with_a_file();
     let _in_use = Held::new(File::open(first.mnt().join("file")).unwrap());
     run(&lab, &first, &["umount", "--lazy", &mount]);
-    wait_status(&first, &["!", first.name(), "was unmounted"]);
+    wait_problem(&first, "mount-lost", &["!", first.name()]);
     let active = ready(&lab);
     assert_eq!(content(&active.mnt().join("file")), b"kept");
     run(&lab, &first, &["holdfast", "clear"]);
@@ -47,13 +48,17 @@ fn a_file_system_mounted_inside_is_an_alarm_and_one_mounted_on_top_moves_the_rol
     let inside = format!("{mount}/db");
     fs::create_dir(&inside).unwrap();
     run(&lab, &first, &["mount", "-t", "tmpfs", "stray", &inside]);
-    wait_status(&first, &["!", &inside, "not replicated"]);
+    wait_problem(&first, "foreign-mount", &["!", &inside]);
     run(&lab, &first, &["umount", &inside]);
 
     run(&lab, &first, &["mount", "-t", "tmpfs", "stray", &mount]);
     let second = wait_other(&lab, &first);
     assert_eq!(content(&second.mnt().join("file")), b"kept");
-    wait_status(&second, &["!", first.name(), "stray (tmpfs) is mounted there"]);
+    wait_problem(
+        &second,
+        "mount-failed",
+        &["!", first.name(), "stray (tmpfs) is mounted there"],
+    );
     run(&lab, &first, &["umount", &mount]);
     wait_status(&second, &[&format!("{}: yes", first.name())]);
 }

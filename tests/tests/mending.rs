@@ -581,7 +581,7 @@ fn a_copy_of_one_of_two_that_differ_outvotes_nobody() {
     std::fs::remove_dir_all(apart.dir().join("store")).unwrap();
     apart.start().unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
-    wait_notice(&active, "the replicas differ", false);
+    wait_notice(&active, "[replicas-differ]", false);
     assert_same(&lab);
 }
 

@@ -4,7 +4,9 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use crate::common::{Appender, PATIENCE, assert_records, assert_same, lab, ready, seconds, stop, wait_logged};
+use crate::common::{
+    Appender, PATIENCE, assert_records, assert_same, lab, ready, seconds, stop, wait_logged, wait_problem,
+};
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::{Lab, LabOptions, Node};
 
@@ -161,7 +163,7 @@ fn a_new_machine_takes_the_place_of_a_dead_one() {
     let load = Appender::start(records.clone(), true);
     load.wait_for(50);
     dead.kill().unwrap();
-    wait_status(&active, &format!("{name} is unreachable"));
+    wait_problem(&active, "node-unreachable", &[name]);
 
     // Another cluster's CA, before anything was changed.
     let other = active.dir().join("other");
@@ -260,7 +262,7 @@ fn a_new_machine_counts_only_when_all_go_by_its_place() {
     let (ca, address, name) = (ca(&lab), spare(&lab, &dead), dead.name().to_owned());
     let replace = ["replace", &name, "--addr", &address, "--ca", &ca];
     dead.kill().unwrap();
-    wait_status(&active, &format!("{name} is unreachable"));
+    wait_problem(&active, "node-unreachable", &[name]);
     let old = Old::keep(&dead);
     let fixed = Fixed::new(third.files().config());
     // Its connections end a moment later.
@@ -313,7 +315,7 @@ fn new_machines_take_the_places_of_all_but_the_last() {
     let (recovered, said) = crate::recover::recover(&last, &["--force"], "lab\n");
     assert!(recovered && said.contains("done: "), "{said}");
     last.start().unwrap();
-    wait_status(&last, "[recovery-waiting]");
+    wait_problem(&last, "recovery-waiting", &[]);
 
     for node in &dead {
         let address = spare(&lab, node);
@@ -361,7 +363,7 @@ fn all_nodes_move_to_other_addresses_one_after_the_other() {
 
     let before = fs::read_to_string(second.files().config()).unwrap();
     stop(&second);
-    wait_status(&active, &format!("{} is unreachable", second.name()));
+    wait_problem(&active, "node-unreachable", &[second.name()]);
     let moving = ["move", first.name(), "--addr", &spare(&lab, &first)];
     refused(
         call(&active, &moving),
@@ -429,7 +431,7 @@ fn relocate(lab: &Lab, node: &Node, asked: &Node) {
     );
     let text = fs::read_to_string(node.files().config()).unwrap();
     assert!(text.contains(&to), "its own file has it, too: {text}");
-    wait_status(node, &format!("configured to be at {to}"));
+    wait_problem(node, "address-change-pending", &[&to.to_string()]);
     stop(node);
     // In this order: with the first address of a network the kernel takes those away that came after it.
     take_address(node, &from);
@@ -448,9 +450,9 @@ fn a_node_that_was_taken_out_is_not_heard_until_it_is_taken_in() {
     let [gone, other] = [0, 1].map(|at| lab.others(active.name())[at].clone());
     refused(call(&active, &["remove", gone.name()]), "still answers");
     stop(&gone);
-    wait_status(&active, &format!("{} is unreachable", gone.name()));
+    wait_problem(&active, "node-unreachable", &[gone.name()]);
     stop(&other);
-    wait_status(&active, "[no-quorum]");
+    wait_problem(&active, "no-quorum", &[]);
     refused(call(&active, &["remove", gone.name()]), "both other nodes are needed");
     other.start().unwrap();
     let active = lab.node(&lab.wait_ready(PATIENCE).unwrap()).clone();
@@ -464,7 +466,7 @@ fn a_node_that_was_taken_out_is_not_heard_until_it_is_taken_in() {
         Ok(call(&asked, &["remove", gone.name()]).0.then_some(()))
     });
     removed.unwrap();
-    wait_status(&asked, &format!("{} was removed from the cluster", gone.name()));
+    wait_problem(&asked, "node-removed", &[gone.name()]);
     let shown = status(&asked);
     assert!(!shown.contains('!') && !shown.contains("cannot connect"), "{shown}");
     done(called(&asked, &["holdfast", "check"]));
@@ -571,7 +573,7 @@ fn certificates_are_exchanged_without_an_interruption() {
     let key = lab.dir().join("conf").join(active.name()).join("node.key");
     let had = fs::read_to_string(&key).unwrap();
     put(&key, "no key");
-    wait_status(&active, "[config-invalid]");
+    wait_problem(&active, "config-invalid", &[]);
     put(&key, &had);
     let quiet = wait_for("the end of the notice", PATIENCE, || {
         Ok((!status(&active).contains("[config-invalid]")).then_some(()))

@@ -9,7 +9,7 @@ use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status};
 use holdfast_tests::process::{ProcessId, run_ok};
 use rustix::process::Signal;
 
-use crate::common::{PATIENCE, lab, packages, ready, seconds, wait_other, wait_status};
+use crate::common::{PATIENCE, lab, packages, ready, seconds, wait_other, wait_problem};
 
 fn unit() -> String {
     let bin = programs().unwrap();
@@ -89,7 +89,7 @@ fn the_pgsql_agent_runs_postgresql_through_a_restart_and_two_failovers() {
     // A dead server is restarted in place once, and fails over the second time.
     server.signal(Signal::KILL).unwrap();
     let server = wait_server(&first, Some(server));
-    wait_status(&first, &["unit database was restarted"]);
+    wait_problem(&first, "unit-restarted", &["database"]);
     sql(&lab, "INSERT INTO calls VALUES (2)");
     server.signal(Signal::KILL).unwrap();
     let second = wait_other(&lab, &first);

@@ -1,6 +1,6 @@
 //! Restarts and stops of vip-agent, and commands that wait for the calls to end.
 
-use crate::common::{PATIENCE, holds_vip, lab, seconds, start, wait_other, wait_status};
+use crate::common::{PATIENCE, holds_vip, lab, seconds, start, wait_other, wait_problem, wait_status};
 use crate::holds::wait_unit;
 use crate::takeover::{settled, wait_gone, with_pbx};
 use holdfast_tests::clock::wait_for;
@@ -135,7 +135,7 @@ fn a_restarted_agent_outlasts_an_invalid_file_and_replaces_a_renamed_unit() {
     )
     .unwrap();
     first.restart_agent().unwrap();
-    wait_status(&first, &["unit-reload-failed"]);
+    wait_problem(&first, "unit-reload-failed", &[]);
     wait_unit(&first, "healthy");
     assert!(pbx.alive());
 

@@ -6,7 +6,7 @@ use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status};
 use rustix::process::Signal;
 
-use crate::common::{PATIENCE, lab, ready, seconds, status, wait_status};
+use crate::common::{PATIENCE, lab, ready, seconds, status, wait_problem};
 
 /// A unit that logs its starts and graceful stops to the file `history`, which all nodes share.
 fn unit(name: &str, version: u32, keys: &str) -> String {
@@ -65,7 +65,7 @@ fn a_reload_touches_only_the_units_whose_commands_changed() {
     write_units(&active, &(unit("db", 2, "") + &unit("pbx", 1, "restarts = 1000")));
     pause(seconds(2));
     active.signal_daemon("vip-agent", Signal::HUP).unwrap();
-    wait_status(&active, &["did not reload"]);
+    wait_problem(&active, "unit-reload-failed", &[]);
     assert_eq!(history(&lab), expected);
 
     let probe = "health_command = [\"/bin/touch\", \"{dir}/probed\"]\nstop_timeout_ms = 9000\nrestarts = 0";

@@ -9,7 +9,7 @@ use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status};
 use holdfast_tests::process::ProcessId;
 use rustix::process::Signal;
 
-use crate::common::{PATIENCE, holds_vip, lab, ready, seconds, status, wait_other, wait_status};
+use crate::common::{PATIENCE, holds_vip, lab, ready, seconds, status, wait_other, wait_problem, wait_status};
 
 /// A foreground process that notes each start with its environment. It fails its probe where the file `hung` exists.
 const PBX: &str = r#"
@@ -81,7 +81,7 @@ fn an_unhealthy_pbx_visits_each_node_once_and_moves_again_after_clear() {
     assert_eq!(starts(&first).len(), 2, "it was restarted in place first");
     let third = wait_other(&lab, &second);
     assert_ne!(third.name(), first.name());
-    wait_status(&first, &["!", third.name(), "restarts did not help"]);
+    wait_problem(&first, "unit-failed", &["!", third.name(), "restarts did not help"]);
     fs::remove_file(first.dir().join("hung")).unwrap();
     pause(seconds(4));
     assert_eq!(lab.wait_active(PATIENCE).unwrap(), third.name());
@@ -189,15 +189,16 @@ fn a_standby_with_other_files_is_named_and_takes_over_only_if_no_other_can() {
     for (node, rules) in [(&first, "new"), (matching, "new"), (differing, "old")] {
         fs::write(node.dir().join("firewall"), rules).unwrap();
     }
-    wait_status(&first, &["!", differing.name(), "firewall differs"]);
+    wait_problem(&first, "software-differs", &["!", differing.name(), "firewall differs"]);
     wait_status(&first, &[&format!("{}: yes", matching.name())]);
     first.kill().unwrap();
     assert_eq!(wait_other(&lab, &first).name(), matching.name());
 
     first.start().unwrap();
     fs::write(first.dir().join("firewall"), "old").unwrap();
-    wait_status(
+    wait_problem(
         matching,
+        "software-differs",
         &["!", &format!("{}: software", first.name()), "firewall differs"],
     );
     matching.kill().unwrap();
@@ -259,7 +260,7 @@ fn fencing_finds_a_pbx_that_was_started_by_hand_and_spares_the_process_of_a_stal
     assert_ne!(pbx(&second).pid.cast_unsigned(), unrelated.id());
 
     let upgraded = restart_by_hand(&second, "200000");
-    wait_status(&second, &["outside its cgroup"]);
+    wait_problem(&second, "unit-misconfigured", &["outside its cgroup"]);
     holdfast(&second, "pbx restart pbx").unwrap();
     assert!(!upgraded.alive());
     assert_eq!(unrelated.try_wait().unwrap(), None);

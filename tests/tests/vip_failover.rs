@@ -5,7 +5,7 @@ use std::io::{ErrorKind, Read as _};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
-use crate::common::{PATIENCE, holds_vip, lab, ready, seconds, status, wait_other, wait_status};
+use crate::common::{PATIENCE, holds_vip, lab, ready, seconds, status, wait_other, wait_problem, wait_status};
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::{Lab, LabOptions, Node};
 
@@ -202,7 +202,7 @@ fn the_commands_follow_the_role_and_a_failing_one_is_reported_and_moves_it() {
         first.name(),
         &format!("holdfast switchover --to {}", second.name()),
     );
-    wait_status(third, &["acquire command failed", "did not finish"]);
+    wait_problem(third, "vip-acquire-failed", &["did not finish"]);
     let last = wait_other(&lab, second);
     let expected = [
         line("acquire", &first),
@@ -215,5 +215,5 @@ fn the_commands_follow_the_role_and_a_failing_one_is_reported_and_moves_it() {
         Ok((calls() == expected.concat()).then_some(()))
     });
     all_ran.unwrap_or_else(|_| panic!("{}\n{}", calls(), status(third)));
-    wait_status(third, &["release command failed", "holdfast clear"]);
+    wait_problem(third, "vip-release-failed", &["holdfast clear"]);
 }

@@ -8,7 +8,7 @@ use std::process::Command;
 use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::{Lab, LabOptions, Node};
 
-use crate::common::{PATIENCE, lab, ready, status, wait_other, wait_status};
+use crate::common::{PATIENCE, lab, ready, status, wait_other, wait_problem, wait_status};
 
 const VIP: &str = "10.78.0.10";
 
@@ -108,7 +108,7 @@ fn the_vip_is_restored_in_place_when_its_network_is_rearranged() {
         node,
         &["link set eth1 down", "link set eth1 name voice", "link set voice up"],
     );
-    wait_status(&active, &["no interface eth1"]);
+    wait_problem(&active, "vip-no-interface", &["eth1"]);
     wait_answer(&lab, "renaming the interface");
     assert_eq!(ready(&lab).name(), node);
 
@@ -134,13 +134,13 @@ fn a_host_that_claims_the_vip_is_named_and_the_phones_are_won_back() {
             &format!("link set br1 address {mac}"),
         ],
     );
-    wait_status(&active, &[mac]);
+    wait_problem(&active, "vip-conflict", &[mac]);
     wait_for("the phone to have the node's MAC address again", PATIENCE, || {
         Ok((!ip(&lab, "client", &["neighbour show 10.78.0.10"]).contains(mac)).then_some(()))
     })
     .unwrap();
     ip(&lab, "switch", &["address del 10.78.0.10/32 dev br1"]);
-    wait_gone(&active, "is using");
+    wait_gone(&active, "! [vip-conflict]");
     assert_eq!(ready(&lab).name(), active.name());
 }
 
@@ -164,5 +164,5 @@ fn a_switch_port_that_stops_forwarding_causes_a_failover() {
     ip(&lab, "switch", &[&format!("link set q-{} nomaster", first.name())]);
     let second = wait_other(&lab, &first);
     wait_answer(&lab, "the failover");
-    wait_status(&second, &["no longer receives"]);
+    wait_problem(&second, "vip-network-silent", &[]);
 }

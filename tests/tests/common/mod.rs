@@ -319,6 +319,11 @@ pub(crate) fn wait_status(node: &Node, words: &[&str]) {
     shown.unwrap_or_else(|error| panic!("{error:#} with {words:?}:\n{}", status(node)));
 }
 
+/// Waits until status has the problem `id`, with these details in its line. The detail "!" asks for an alarm.
+pub(crate) fn wait_problem(node: &Node, id: &str, details: &[&str]) {
+    wait_status(node, &[&[format!("[{id}]").as_str()], details].concat());
+}
+
 /// The text of a daemon's log.
 pub(crate) fn log(node: &Node, daemon: &str) -> String {
     let text = fs::read(node.files().log(daemon)).unwrap_or_default();

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 
 use super::{Cluster, events, fault, holdfast, starts, wait};
 use crate::common::skip::skip;
-use crate::common::{PATIENCE, ready, seconds, status, wait_other, wait_status};
+use crate::common::{PATIENCE, ready, seconds, status, wait_other, wait_problem, wait_status};
 
 impl Cluster {
     fn engine_mut(&mut self, node: &Node) -> &mut Engine {
@@ -69,7 +69,7 @@ fn each_fault_costs_the_smallest_action_that_restores_calls() {
         !status(&next).contains("unit-engine-down")
     });
     cluster.engine_mut(&next).kill_containerd();
-    wait_status(&next, &["unit-engine-down"]);
+    wait_problem(&next, "unit-engine-down", &[]);
 }
 
 fn services_are_restarted_alone(cluster: &Cluster, node: &Node) {
@@ -80,7 +80,7 @@ fn services_are_restarted_alone(cluster: &Cluster, node: &Node) {
     cluster
         .engine(node)
         .docker("kill callpark anncmnt voicemail mediaserver");
-    wait_status(node, &["pbx/voicemail", "keeps failing"]);
+    wait_problem(node, "unit-failed", &["pbx/voicemail"]);
     cluster.engine(node).docker("kill --signal USR1 callmanager");
     wait(node, "the hung service to restart", || starts(node, "callmanager") == 2);
     fs::remove_file(fault(node, "crash-voicemail")).unwrap();
@@ -121,7 +121,7 @@ fn a_moved_tag_upgrades_nothing(cluster: &Cluster, active: &Node, standby: &Node
 
     let firewall = standby.dir().join("portsip-pbx.xml");
     fs::write(&firewall, "<!-- a comment -->").unwrap();
-    wait_status(active, &["software-differs", "portsip-pbx.xml"]);
+    wait_problem(active, "software-differs", &["portsip-pbx.xml"]);
     pause(seconds(2));
     assert!(refusal(active, &["switchover", standby.name()]).contains("--force"));
     holdfast(active, &["switchover", standby.name(), "--force"]);
@@ -180,18 +180,18 @@ fn an_edited_file_waits_for_a_restart(cluster: &Cluster, active: &Node) {
     wait_status(active, &["pbx:absent"]);
     active.restart_agent().unwrap();
     wait_whole(active);
-    wait_status(active, &["unit-misconfigured", "pbx:absent"]);
+    wait_problem(active, "unit-misconfigured", &["pbx:absent"]);
     assert!(refusal(active, &["pbx", "restart"]).contains("load it first"));
     assert_eq!(events(active, active, "start").len(), 17);
     save(&renamed);
-    wait_status(active, &["has other services"]);
+    wait_problem(active, "unit-misconfigured", &["has other services"]);
     holdfast(active, &["pbx", "restart"]);
     wait_whole(active);
 }
 
 fn a_dead_docker_causes_a_failover(cluster: &mut Cluster, node: &Node) -> Node {
     cluster.engine_mut(node).stop();
-    wait_status(node, &["unit-engine-down"]);
+    wait_problem(node, "unit-engine-down", &[]);
     let next = wait_other(&cluster.lab, node);
     wait_whole(&next);
     cluster.engine_mut(node).start_again();
@@ -233,7 +233,7 @@ fn a_hung_docker_is_bypassed(cluster: &Cluster, node: &Node) {
     });
     engine.signal(Signal::STOP);
     node.restart_agent().unwrap();
-    wait_status(node, &["unit-engine-down"]);
+    wait_problem(node, "unit-engine-down", &[]);
     pause(seconds(8));
     wait_whole(node);
     media_server.signal(Signal::KILL).unwrap();

@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt as _;
 use super::leave_free;
 use crate::common::classes::directory_of;
 use crate::common::disks::{Disk, Disks};
-use crate::common::{PATIENCE, assert_same, lab, ready, seconds, status, wait_other, wait_status};
+use crate::common::{PATIENCE, assert_same, lab, ready, seconds, status, wait_other, wait_problem};
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::cluster_status::of_node;
 use holdfast_tests::lab::{Lab, Node};
@@ -66,7 +66,7 @@ fn versions_go_first_then_logs_then_new_recordings_and_the_database_keeps_writin
     assert!(!status(&active).contains("space-low"));
 
     leave(85);
-    wait_status(&active, &["[space-low]", "at the recent rate", "logs (+1.0 MiB)"]);
+    wait_problem(&active, "space-low", &["at the recent rate", "logs (+1.0 MiB)"]);
     wait_versions(&active, 1);
 
     leave(58);
@@ -75,11 +75,11 @@ fn versions_go_first_then_logs_then_new_recordings_and_the_database_keeps_writin
     assert_refused((0..160).try_for_each(|_| log.write_all(&vec![1; 128 << 10])));
 
     leave(40);
-    wait_status(&active, &["[space-below-floor]", "logs get ENOSPC"]);
+    wait_problem(&active, "space-below-floor", &["logs get ENOSPC"]);
     let mut call = File::create(recordings.join("call.part")).unwrap();
 
     leave(20);
-    wait_status(&active, &["new recordings get ENOSPC"]);
+    wait_problem(&active, "space-below-floor", &["new recordings get ENOSPC"]);
     assert_refused(fs::write(recordings.join("next"), "audio"));
     call.write_all(&vec![2; 1 << 20]).unwrap();
     call.write_all_at(b"header", 0).unwrap();
@@ -113,13 +113,13 @@ fn one_short_standby_causes_no_refusal_and_no_deletion() {
     let standbys = lab.others(active.name());
     keep_a_version(&active);
     leave_room(disks.of(standbys[0].name()), 10);
-    wait_status(&active, &["[space-low]"]);
+    wait_problem(&active, "space-low", &[]);
     for class in ["logs", "recordings"] {
         fs::write(directory_of(class, &active.mnt()).join("new"), "data").unwrap();
     }
     // Without the other standby, the database depends on the short one. The floors protect it, but delete nothing.
     standbys[1].kill().unwrap();
-    wait_status(&active, &["[space-below-floor]"]);
+    wait_problem(&active, "space-below-floor", &[]);
     pause(seconds(5));
     wait_versions(&active, 1);
 }
@@ -136,14 +136,14 @@ fn the_floors_hold_for_inodes_and_the_role_moves_only_to_more_of_them() {
     for standby in &standbys {
         leave_inodes(disks.of(standby.name()), 900);
     }
-    wait_status(&active, &["[space-low]", "inodes left"]);
-    wait_status(&active, &["logs get ENOSPC"]);
+    wait_problem(&active, "space-low", &["inodes left"]);
+    wait_problem(&active, "space-below-floor", &["logs get ENOSPC"]);
     leave_inodes(disks.of(active.name()), 1400);
-    wait_status(&active, &["[snapshot-ended]"]);
+    wait_problem(&active, "snapshot-ended", &[]);
     assert!(!takes_snapshot(&lab, &active, "second"));
 
     leave_inodes(disks.of(active.name()), 700);
-    wait_status(&active, &["new recordings get ENOSPC"]);
+    wait_problem(&active, "space-below-floor", &["new recordings get ENOSPC"]);
     pause(seconds(3));
     assert_refused(fs::write(recordings.join("call"), "audio"));
     fs::write(active.mnt().join("table"), "row").unwrap();

@@ -11,7 +11,7 @@ use holdfast_tests::lab::{Lab, LabOptions};
 use serde_json::Value;
 
 use super::{TOKEN, add_settings, get, holdfast, metric, wait_event, wait_until, write_secret};
-use crate::common::{lab, log, ready, seconds, wait_logged, wait_other, wait_status};
+use crate::common::{lab, log, ready, seconds, wait_logged, wait_other, wait_problem};
 
 const SECRET_PATH: &str = "/hook/secret-path";
 
@@ -145,7 +145,7 @@ fn an_alert_outlives_its_sender_and_retries_are_bounded() {
         .filter(|delivery| delivery.event["id"] == id);
     let senders: Vec<Value> = attempts.map(|delivery| delivery.event["sent_by"].clone()).collect();
     assert_eq!(senders, [old.name(), new.name(), new.name()]);
-    wait_status(&new, &["alert-failed"]);
+    wait_problem(&new, "alert-failed", &[]);
     let metrics = get(&new, "/metrics").1;
     assert!(
         metric(

@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::{calls, listed, names_in, noise, options, run, try_run, wait_until};
 use crate::common::classes::directory_of;
 use crate::common::skip::skip;
-use crate::common::{assert_same, content, lab, log, ready, seconds, status, wait_other, wait_status};
+use crate::common::{assert_same, content, lab, log, ready, seconds, status, wait_other, wait_problem};
 
 const COUNT: u64 = 500;
 const KEY_ID: &str = "holdfast-test";
@@ -91,7 +91,7 @@ fn all_arrive_once_through_a_failover_and_an_outage(lab: &Lab, keys: &str, store
     });
     store.stop();
     record(&next, 400..COUNT);
-    wait_status(&next, &["!", "[archive-failing]"]);
+    wait_problem(&next, "archive-failing", &["!"]);
     wait_until("the backlog", || {
         archive_status(&next)["backlog_files"].as_u64() >= Some(100)
     });
@@ -402,7 +402,7 @@ fn only_unused_recordings_are_deleted_and_a_new_cluster_finds_them() {
     late.write_all(b"late").unwrap();
     drop(late);
     play_until_gone(&["late"]);
-    wait_status(&active, &["does not delete 2 files"]);
+    wait_problem(&active, "archive-mixed-directory", &["2 files"]);
     assert_eq!(names_in(&outside), ["out"]);
 
     fs::remove_file(directory.join("mixed/unwanted")).unwrap();
@@ -410,7 +410,7 @@ fn only_unused_recordings_are_deleted_and_a_new_cluster_finds_them() {
     assert_eq!(names_in(&directory.join("mixed")), ["call", "logo"]);
     fs::remove_file(root.path().join("recordings/late")).unwrap();
     assert!(!try_run(&active, &["verify", "--archive"], &directory).status.success());
-    wait_status(&active, &["[archive-copy-missing]", "late"]);
+    wait_problem(&active, "archive-copy-missing", &["late"]);
     // A new recording takes the name, so the purge must be told which one is meant.
     let newer = fs::File::create(directory.join("late")).unwrap();
     assert!(

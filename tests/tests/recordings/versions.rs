@@ -8,7 +8,7 @@ use holdfast_tests::lab::cluster_status::of_node;
 
 use super::{calls, listed, names_in, noise, options, run, try_run, wait_until};
 use crate::common::classes::directory_of;
-use crate::common::{assert_same, content, lab, ready, seconds, stop, wait_other, wait_status};
+use crate::common::{assert_same, content, lab, ready, seconds, stop, wait_other, wait_problem};
 
 fn kept_versions(node: &Node) -> Option<u64> {
     of_node(node).unwrap()["recordings"]["kept_versions"].as_u64()
@@ -116,7 +116,7 @@ fn replaced_and_deleted_recordings_are_kept_within_the_limits_of_space_and_time(
     );
     run(&active, &["restore"], &deleted);
     assert!(content(&deleted) == noise(3, 900_000));
-    wait_status(&active, &["[recording-not-kept]", "huge"]);
+    wait_problem(&active, "recording-not-kept", &["huge"]);
     wait_until("the time limit", || kept_versions(&active) == Some(0));
     let mut still_open = vec![0; 900_000];
     reader.read_exact_at(&mut still_open, 0).unwrap();

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use super::{roles, sh, text, try_sh, without_agent};
-use crate::common::{PATIENCE, assert_same, lab, lab_for, ready, seconds, start, status, wait_status};
+use crate::common::{PATIENCE, assert_same, lab, lab_for, ready, seconds, start, status, wait_problem};
 use crate::postgres::{amcheck, sql, unit};
 use holdfast_tests::clock::wait_for;
 use holdfast_tests::demo::client::{Client, Place};
@@ -214,7 +214,7 @@ fn a_dead_nodes_lock_does_not_block_the_takeover_and_the_failed_prune_is_reporte
     victim.kill().unwrap();
     assert!(!try_sh(&active, work, &job).status.success());
     assert_eq!(tags(&active, work), ["complete"]);
-    wait_status(&active, &["! [backup-failed]", "restic forget"]);
+    wait_problem(&active, "backup-failed", &["!", "restic forget"]);
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn health_degrades_until_backups_start_succeed_and_are_recent() {
     let wait_gone = |id: &str| wait_for(id, PATIENCE, || Ok((!status(&active).contains(id)).then_some(()))).unwrap();
     wait_gone("[backup-");
     assert!(run(&standby, "touch backup.env"));
-    wait_status(&active, &["! [backup-overdue]", "none has ever succeeded"]);
+    wait_problem(&active, "backup-overdue", &["!", "none has ever succeeded"]);
     assert!(!run(&active, "holdfast health"));
 
     // The same failure is reported again after it was cleared.
@@ -233,7 +233,7 @@ fn health_degrades_until_backups_start_succeed_and_are_recent() {
         assert!(run(&active, "holdfast clear"));
         wait_gone("[backup-failed]");
         assert!(!run(&active, &script()));
-        wait_status(&active, &["! [backup-failed]", "cannot start"]);
+        wait_problem(&active, "backup-failed", &["!", "cannot start"]);
     }
     let succeed = "holdfast snapshot run --name backup --once-per-cluster true";
     assert!(run(&standby, succeed));
@@ -249,13 +249,13 @@ fn health_degrades_until_backups_start_succeed_and_are_recent() {
         script()
     );
     assert!(!run(&standby, &blocked));
-    wait_status(&active, &["! [backup-failed]", "exited with 125"]);
+    wait_problem(&active, "backup-failed", &["!", "exited with 125"]);
     standby.kill().unwrap();
     standby.start().unwrap();
-    wait_status(&standby, &["! [backup-failed]", "exited with 125"]);
+    wait_problem(&standby, "backup-failed", &["!", "exited with 125"]);
 
     assert!(run(&standby, &format!("{succeed}; holdfast backup expect 1s")));
-    wait_status(&active, &["! [backup-overdue]", "in the last"]);
+    wait_problem(&active, "backup-overdue", &["!", "in the last"]);
     assert!(run(&active, "holdfast backup expect never"));
     wait_gone("[backup-");
 }

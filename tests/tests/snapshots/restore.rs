@@ -4,7 +4,7 @@ use std::fs;
 
 use super::backup::{place, script, settings};
 use super::{roles, sh, text, try_sh, without_agent};
-use crate::common::{PATIENCE, assert_same, lab, lab_for, ready, seconds, start, wait_other, wait_status};
+use crate::common::{PATIENCE, assert_same, lab, lab_for, ready, seconds, start, wait_other, wait_problem};
 use crate::postgres::{amcheck, sql, unit};
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::{LabOptions, Node};
@@ -46,7 +46,7 @@ fn a_restore_after_a_broken_schema_survives_a_cut_and_keeps_newer_recordings() {
     lab.cut(first.name()).unwrap();
     let second = wait_other(&lab, &first);
     assert!((1..900).contains(&copied(&second)), "the cut did not come halfway");
-    wait_status(&second, &["[restore-unfinished]"]);
+    wait_problem(&second, "restore-unfinished", &[]);
     for refused in [
         "holdfast pbx start",
         "holdfast pbx restart",
@@ -69,9 +69,9 @@ fn a_restore_after_a_broken_schema_survives_a_cut_and_keeps_newer_recordings() {
         node.start().unwrap();
     }
     let third = lab.node(&lab.wait_active(PATIENCE).unwrap());
-    wait_status(third, &["[restore-unfinished]"]);
+    wait_problem(third, "restore-unfinished", &[]);
     pause(seconds(5));
-    wait_status(third, &["[unit-not-running]", "stopped"]);
+    wait_problem(third, "unit-not-running", &["stopped"]);
 
     assert!(sh(third, work, &restore).contains("Resuming"));
     assert_eq!(

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::{Child, Stdio};
 
 use super::{assert_nothing_is_left, list, roles, sh, snapshot, text, without_agent};
-use crate::common::{PATIENCE, lab, start, status, wait_status};
+use crate::common::{PATIENCE, lab, start, status, wait_problem, wait_status};
 use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::{Lab, Node};
 use holdfast_tests::process::{ProcessId, wait_child};
@@ -117,5 +117,5 @@ fn a_job_runs_once_per_cluster_and_another_node_takes_over_after_a_failure() {
 
     let (codes, ran) = on_all(&lab, "bad", "exit 3");
     assert_eq!((codes, ran.len()), (vec![3, 3, 3], 3));
-    wait_status(&active, &["! [backup-failed]", "the job bad failed", "exited with 3"]);
+    wait_problem(&active, "backup-failed", &["!", "the job bad failed", "exited with 3"]);
 }
