@@ -10,4 +10,4 @@ scripts/build.sh
 echo
 export HOLDFAST_CYCLES=$1
 [[ -z ${2:-} ]] || export HOLDFAST_SEED=$2
-exec cargo test --release --locked --package holdfast-tests --test clusters -- --nocapture crashes::
+exec cargo test --release --locked --package holdfast-tests --test clusters -- --nocapture applications::crashes::

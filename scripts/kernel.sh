@@ -39,10 +39,10 @@ done
 cp "${BINARIES:-$CARGO_TARGET_DIR/release}"/{holdfast,vip-agent,holdfast-demo,holdfast-torture} "$work"
 chmod 755 "$work"
 cluster_tests=(
-    conformance::
+    filesystem::conformance::
     failover::a_cut_active_node_falls_silent_and_gives_the_address_up
-    streams::a_hole_beyond_4_tib_leaves_no_old_data
-    streams::a_standby_that_missed_a_stream_catches_up_although_the_file_was_changed
+    replication::streams::a_hole_beyond_4_tib_leaves_no_old_data
+    replication::streams::a_standby_that_missed_a_stream_catches_up_although_the_file_was_changed
 )
 cat >"$work/init" <<END
 #!/bin/bash

@@ -163,7 +163,7 @@ fn a_new_machine_takes_the_place_of_a_dead_one() {
     let load = Appender::start(records.clone(), true);
     load.wait_for(50);
     dead.kill().unwrap();
-    wait_problem(&active, "node-unreachable", &[name]);
+    wait_problem(&active, "node-unreachable", &[&name]);
 
     // Another cluster's CA, before anything was changed.
     let other = active.dir().join("other");
@@ -262,7 +262,7 @@ fn a_new_machine_counts_only_when_all_go_by_its_place() {
     let (ca, address, name) = (ca(&lab), spare(&lab, &dead), dead.name().to_owned());
     let replace = ["replace", &name, "--addr", &address, "--ca", &ca];
     dead.kill().unwrap();
-    wait_problem(&active, "node-unreachable", &[name]);
+    wait_problem(&active, "node-unreachable", &[&name]);
     let old = Old::keep(&dead);
     let fixed = Fixed::new(third.files().config());
     // Its connections end a moment later.
@@ -312,7 +312,7 @@ fn new_machines_take_the_places_of_all_but_the_last() {
         fs::remove_dir_all(node.dir().join("store")).unwrap();
         fs::remove_file(node.files().config()).unwrap();
     }
-    let (recovered, said) = crate::recover::recover(&last, &["--force"], "lab\n");
+    let (recovered, said) = crate::administration::recover::recover(&last, &["--force"], "lab\n");
     assert!(recovered && said.contains("done: "), "{said}");
     last.start().unwrap();
     wait_problem(&last, "recovery-waiting", &[]);

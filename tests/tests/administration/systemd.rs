@@ -188,7 +188,7 @@ fn systemd_runs_the_daemons_and_the_agent_runs_the_pbx() {
 #[test]
 fn a_backup_job_that_cannot_start_or_is_killed_degrades_health() {
     const SCRIPT: &str = "/usr/libexec/holdfast/holdfast-backup";
-    let unit = include_str!("../../deploy/systemd/holdfast-backup.service");
+    let unit = include_str!("../../../deploy/systemd/holdfast-backup.service");
     let machines = Machines::boot(
         CONFIGURATION,
         &[("pbx.service", PBX), ("holdfast-backup.service", unit)],

@@ -1,11 +1,11 @@
 //! The PBX is frozen instead of killed while no other node can take over.
 
+use crate::applications::postgres;
 use crate::common::disks::Disks;
 use crate::common::{
     PATIENCE, assert_same, holds_vip, lab, log, pbx, ready, seconds, start, wait_other, wait_problem, wait_status,
 };
-use crate::postgres;
-use crate::takeover::{settled, wait_gone};
+use crate::failover::takeover::{settled, wait_gone};
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::demo::client::{Place, psql};
 use holdfast_tests::demo::postgresql::PORT;

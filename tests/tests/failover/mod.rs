@@ -1,6 +1,9 @@
 //! What a failover keeps and what it ends: nothing acknowledged is lost, there is one writer and one owner of the
 //! address, and the former active node answers nothing any more.
 
+pub(crate) mod holds;
+pub(crate) mod takeover;
+
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;

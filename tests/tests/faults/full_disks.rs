@@ -6,14 +6,14 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 
+use crate::applications::crashes::{Crash, Server, initialise};
 use crate::common::delays::assert_nobody_waits;
 use crate::common::disks::{Disk, Disks};
 use crate::common::{
     PATIENCE, SLACK, assert_all_run, assert_same, lab, ready, seconds, wait_logged, wait_other, write, write_synced,
 };
-use crate::copies::outrun_the_log;
-use crate::crashes::{Crash, Server, initialise};
-use crate::disk_faults::{said_of, switch, wait_said};
+use crate::faults::disk_faults::{said_of, switch, wait_said};
+use crate::replication::copies::outrun_the_log;
 use holdfast_tests::clock::{now, pause, wait_for};
 use holdfast_tests::lab::{Lab, LabOptions, Node};
 

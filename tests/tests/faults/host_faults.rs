@@ -12,7 +12,7 @@ use crate::common::{
     Held, PATIENCE, content, holds_vip, lab, ready, seconds, status, wait_other, wait_problem, wait_status,
     write_synced,
 };
-use crate::disk_faults::switch;
+use crate::faults::disk_faults::switch;
 
 fn run(lab: &Lab, node: &Node, words: &[&str]) {
     let output = lab.exec(node.name(), words).unwrap();

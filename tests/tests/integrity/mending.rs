@@ -137,7 +137,7 @@ fn rot_that_a_copy_meets_is_mended_before_it_is_given() {
     let active = ready(&lab);
     let ino = with_file(&lab, &active, "file");
     let new = lab.others(active.name())[0];
-    crate::copies::lose_store(new);
+    crate::replication::copies::lose_store(new);
     rot(&active, ino, &[0, 7, 8, BLOCKS - 1]);
     new.start().unwrap();
     wait_logged(new, "holdfast", &["the resync has transferred all differences"]);
@@ -594,7 +594,7 @@ fn wrong_source_and_wiped_standby(lab: &Lab) -> [Node; 3] {
     change_store(lab, &wrong, |_| vec![Change::Delete(key::dirent(Ino::ROOT, b"file"))]);
     make_active(lab, &wrong);
     lab.wait_all_up_to_date(PATIENCE).unwrap();
-    crate::copies::lose_store(&wiped);
+    crate::replication::copies::lose_store(&wiped);
     [wrong, good, wiped]
 }
 
@@ -667,7 +667,7 @@ fn a_divergent_replica_stays_known_across_a_restart() {
         Ok(wrong.dir().join("store/trust").exists().then_some(()))
     });
     recorded.unwrap();
-    crate::copies::lose_store(&wiped);
+    crate::replication::copies::lose_store(&wiped);
     for node in [&good, &wrong] {
         stop(node);
     }

@@ -3,6 +3,7 @@
 mod alerts;
 mod browser;
 mod events;
+mod health;
 mod http;
 mod page;
 mod prometheus;

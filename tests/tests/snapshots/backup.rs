@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Stdio;
 
 use super::{roles, sh, text, try_sh, without_agent};
+use crate::applications::postgres::{amcheck, sql, unit};
 use crate::common::{PATIENCE, assert_same, lab, lab_for, ready, seconds, start, status, wait_problem};
-use crate::postgres::{amcheck, sql, unit};
 use holdfast_tests::clock::wait_for;
 use holdfast_tests::demo::client::{Client, Place};
 use holdfast_tests::demo::{postgresql, service, verify};

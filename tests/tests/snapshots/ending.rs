@@ -7,7 +7,7 @@ use super::run::{begin, finish};
 use super::{assert_nothing_is_left, create, list, roles, sh, snapshot, text, try_sh, without_agent};
 use crate::common::disks::Disks;
 use crate::common::{PATIENCE, assert_all_run, assert_same, lab, log, stop, wait_logged, wait_status};
-use crate::copies::outrun_the_log;
+use crate::replication::copies::outrun_the_log;
 use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::{LabOptions, Node};
 

@@ -4,8 +4,8 @@ use std::fs;
 
 use super::backup::{place, script, settings};
 use super::{roles, sh, text, try_sh, without_agent};
+use crate::applications::postgres::{amcheck, sql, unit};
 use crate::common::{PATIENCE, assert_same, lab, lab_for, ready, seconds, start, wait_other, wait_problem};
-use crate::postgres::{amcheck, sql, unit};
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::{LabOptions, Node};
 

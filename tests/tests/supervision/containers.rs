@@ -148,8 +148,8 @@ fn only_a_critical_container_causes_a_failover() {
 /// The hold outlasts the retries of Docker's health checks, and the agent that began it.
 fn a_hold_restarts_no_container(cluster: &Cluster, node: &Node) {
     let started = events(node, node, "start");
-    crate::holds::cut_all(&cluster.lab);
-    crate::holds::wait_unit(node, "held");
+    crate::failover::holds::cut_all(&cluster.lab);
+    crate::failover::holds::wait_unit(node, "held");
     node.restart_agent().unwrap();
     holdfast_tests::clock::pause(seconds(30));
     cluster.lab.heal().unwrap();

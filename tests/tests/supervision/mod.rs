@@ -1,6 +1,10 @@
 //! The restart policy and the operator's commands, with real daemons and agents.
 
+mod containers;
+mod ocf;
 mod outcomes;
+mod planned_work;
+mod reload;
 
 use std::fs;
 
@@ -255,7 +259,7 @@ fn fencing_finds_a_pbx_that_was_started_by_hand_and_spares_the_process_of_a_stal
     lab.cut(first.name()).unwrap();
     let second = wait_other(&lab, &first);
     lab.heal().unwrap();
-    crate::takeover::wait_gone(by_hand);
+    crate::failover::takeover::wait_gone(by_hand);
     wait_unit(&lab, &second, "healthy");
     assert_ne!(pbx(&second).pid.cast_unsigned(), unrelated.id());
 

@@ -1,8 +1,8 @@
 //! Restarts and stops of vip-agent, and commands that wait for the calls to end.
 
 use crate::common::{PATIENCE, holds_vip, lab, seconds, start, wait_other, wait_problem, wait_status};
-use crate::holds::wait_unit;
-use crate::takeover::{settled, wait_gone, with_pbx};
+use crate::failover::holds::wait_unit;
+use crate::failover::takeover::{settled, wait_gone, with_pbx};
 use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::Node;
 use holdfast_tests::process::run_ok;

@@ -7,7 +7,7 @@ mod upgrade;
 mod workload;
 
 use crate::common::{PATIENCE, assert_same, content, lab, log, ready, stop, wait_logged, wait_status, write_synced};
-use crate::copies::lose_store;
+use crate::replication::copies::lose_store;
 use holdfast_replicator::runtime::net::PROTOCOL;
 use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::{Lab, LabOptions, Node};

@@ -1,5 +1,8 @@
 //! The address goes by itself when its agent can't renew it, and takes none of the node's own routes with it.
 
+mod vip_failover;
+mod vip_network;
+
 use std::fs;
 
 use crate::common::{PATIENCE, SLACK, holds_vip, lab, ready, seconds};

@@ -1,0 +1,9 @@
+//! Installing, configuring and changing a cluster.
+
+mod configuration;
+mod doctor;
+mod import;
+mod nodes;
+mod package;
+pub(crate) mod recover;
+mod systemd;
