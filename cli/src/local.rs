@@ -1,22 +1,13 @@
-//! Speaking to this machine's daemon over its Unix socket. No call is without a limit in time.
+//! The arguments that select this machine's daemon.
 
-use std::error::Error as _;
-use std::future::Future;
-use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use clap::Args;
+pub use holdfast_admin::client::{ANSWER_WITHIN, Daemon};
 use holdfast_config::{ConfigError, defaults};
-use holdfast_proto::control::control_client::ControlClient;
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Streaming};
 
 use crate::error::{Error, Result};
 use crate::output;
-
-/// Status is answered from memory: longer means that something hangs.
-pub const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 /// Which daemon is meant.
 #[derive(Debug, Clone, Default, Args)]
@@ -55,135 +46,6 @@ impl Target {
             }
         }
     }
-}
-
-/// A connection to the daemon.
-pub struct Daemon {
-    socket: PathBuf,
-    channel: Channel,
-    client: ControlClient<Channel>,
-}
-
-impl Daemon {
-    pub async fn connect(socket: PathBuf) -> Result<Self> {
-        let refuse = |why: String| Error::Refused {
-            socket: socket.clone(),
-            why,
-        };
-        let path = std::path::absolute(&socket).map_err(|error| refuse(error.to_string()))?;
-        let path = path
-            .to_str()
-            .ok_or_else(|| refuse("the socket's path is not UTF-8".to_owned()))?;
-        let endpoint = Endpoint::from_shared(format!("unix://{path}")).map_err(|error| refuse(error.to_string()))?;
-        let channel = match tokio::time::timeout(ANSWER_WITHIN, endpoint.connect()).await {
-            Ok(Ok(channel)) => channel,
-            Ok(Err(error)) => return Err(no_daemon(socket, &error)),
-            Err(_) => {
-                return Err(Error::Silent {
-                    socket,
-                    after: ANSWER_WITHIN,
-                });
-            }
-        };
-        Ok(Self {
-            socket,
-            client: ControlClient::new(channel.clone()),
-            channel,
-        })
-    }
-
-    pub fn client(&self) -> ControlClient<Channel> {
-        self.client.clone()
-    }
-
-    /// For the daemon's other doors.
-    pub fn channel(&self) -> Channel {
-        self.channel.clone()
-    }
-
-    /// The answer to one call, within `limit`.
-    pub async fn answer<T>(
-        &self,
-        limit: Duration,
-        call: impl Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
-    ) -> Result<T> {
-        match tokio::time::timeout(limit, call).await {
-            Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) => Err(self.failed(&status)),
-            Err(_) => Err(Error::Silent {
-                socket: self.socket.clone(),
-                after: limit,
-            }),
-        }
-    }
-
-    /// The next event of a stream, within `limit`; the stream's end is an error, for each ends with a last event.
-    pub async fn next<T>(&self, limit: Duration, events: &mut Streaming<T>) -> Result<T> {
-        match tokio::time::timeout(limit, events.message()).await {
-            Ok(Ok(Some(event))) => Ok(event),
-            Ok(Ok(None)) => Err(Error::CutShort {
-                socket: self.socket.clone(),
-            }),
-            Ok(Err(status)) => Err(self.failed(&status)),
-            Err(_) => Err(Error::Silent {
-                socket: self.socket.clone(),
-                after: limit,
-            }),
-        }
-    }
-
-    fn failed(&self, status: &tonic::Status) -> Error {
-        let socket = self.socket.clone();
-        match (status.code(), status.message()) {
-            // The transport's own words for a daemon that went away in the middle.
-            (Code::Unavailable | Code::Unknown | Code::Cancelled, _) if status.source().is_some() => {
-                Error::CutShort { socket }
-            }
-            (code, "") => Error::Refused {
-                socket,
-                why: code.description().to_owned(),
-            },
-            (_, message) => Error::Refused {
-                socket,
-                why: message.to_owned(),
-            },
-        }
-    }
-}
-
-fn no_daemon(socket: PathBuf, error: &tonic::transport::Error) -> Error {
-    let cause = io_cause(error);
-    let (why, advice) = match cause.map(io::Error::kind) {
-        Some(ErrorKind::NotFound) => (
-            "the socket does not exist".to_owned(),
-            "start the daemon with `systemctl start holdfast`, or name its socket with --socket or its configuration \
-             with --config",
-        ),
-        Some(ErrorKind::ConnectionRefused) => (
-            "the socket is left over from a daemon that has exited".to_owned(),
-            "find the cause with `journalctl -u holdfast`, then run `systemctl start holdfast`",
-        ),
-        Some(ErrorKind::PermissionDenied) => (
-            "permission denied".to_owned(),
-            "run this command as root; members of the group holdfast may read the status",
-        ),
-        _ => (
-            cause.map_or_else(|| error.to_string(), ToString::to_string),
-            "see `systemctl status holdfast`, or name another socket with --socket",
-        ),
-    };
-    Error::NoDaemon { socket, why, advice }
-}
-
-fn io_cause(error: &tonic::transport::Error) -> Option<&io::Error> {
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        if let Some(io) = error.downcast_ref() {
-            return Some(io);
-        }
-        cause = error.source();
-    }
-    None
 }
 
 /// Runs a command's conversation with the daemon.

@@ -6,20 +6,19 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use holdfast_proto::control::operator_client::OperatorClient;
-use holdfast_proto::control::{
-    AgentReport, ClusterStatus, ClusterStatusRequest, NodeStatus, OrderRequest, Orders, Role,
-};
+use holdfast_proto::control::{AgentReport, ClusterStatus, NodeStatus, OrderRequest, Orders, Role};
 
 use crate::error::{Error, Result};
 use crate::idle::{Interrupts, WhenIdle};
-use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
-use crate::{orders, output};
+use crate::local::{Daemon, Target, block_on};
+use crate::orders;
+use crate::outcome::{POLL, WaitForPbx, is_healthy};
+use crate::output::say;
 
 const ORDER_WITHIN: Duration = Duration::from_secs(10);
 /// The agents hear of a stored order at once, but a change of eligibility reaches the active node only with the next tick.
 /// A command waits this long, so that a `switchover` right after `clear` or `undrain` is not refused.
 const TAKES_EFFECT_WITHIN: Duration = Duration::from_millis(300);
-pub(crate) const POLL: Duration = Duration::from_millis(200);
 /// A command gives up waiting when nothing has been under way for this many polls in a row.
 const IDLE_POLLS_MAX: u32 = 50;
 /// A node waits up to 30 s between two attempts to give the role away.
@@ -75,7 +74,7 @@ impl Pbx {
             match self {
                 Self::Stop(target) => {
                     let (daemon, _) = give(&target, &[(orders::STOP, true)]).await?;
-                    let done = if reachable(&cluster(&daemon).await?).count() > 1 {
+                    let done = if reachable(&daemon.cluster().await?).count() > 1 {
                         "The PBX is stopped. It stays stopped until `holdfast pbx start`."
                     } else {
                         "The PBX is stopped on this node, which reaches no other. If another node has taken over, its PBX \
@@ -125,7 +124,7 @@ pub(crate) fn check_images(status: &ClusterStatus, prefix: &str) -> Result<()> {
 }
 
 async fn restart(target: &Target) -> Result<()> {
-    check_images(&cluster(&Daemon::connect(target.resolve()?).await?).await?, "")?;
+    check_images(&Daemon::connect(target.resolve()?).await?.cluster().await?, "")?;
     let (daemon, given) = give(target, &[(orders::STOP, false), (orders::RESTART, true)]).await?;
     let revision = orders::revision(&given, orders::RESTART);
     let is_done = |agent: &AgentReport| agent.restart_revision >= revision && is_healthy(agent);
@@ -148,16 +147,31 @@ impl Maintenance {
 }
 
 impl Drain {
-    pub(crate) fn drain_when(self, idle: &WhenIdle) -> Result<()> {
+    pub(crate) fn drain_when(self, idle: &WhenIdle, wait: &WaitForPbx) -> Result<()> {
         block_on(idle.wait(&self.target, Interrupts::Node(&self.node)))?;
-        self.drain()
+        self.drain_and(wait)
     }
 
     pub fn drain(self) -> Result<()> {
-        let node = &self.node;
+        self.drain_and(&WaitForPbx::default())
+    }
+
+    fn drain_and(self, wait: &WaitForPbx) -> Result<()> {
+        let (node, socket) = (&self.node, self.target.resolve()?);
         block_on(async {
+            // The role may have moved by the time the order is confirmed.
+            let before = Daemon::connect(socket.clone()).await?.cluster().await?;
             let (daemon, _) = give(&self.target, &[(&orders::drain(node), true)]).await?;
-            wait_for_switchover(&daemon, node).await
+            if before.active != *node && daemon.cluster().await?.active != *node {
+                return Ok(());
+            }
+            let successor = wait_for_switchover(&daemon, node).await?;
+            wait.on(&socket, &successor, say).await.map_err(|error| match error {
+                Error::NotReached { why } => Error::NotReached {
+                    why: format!("{why}. {node} stays drained until `holdfast node undrain {node}`"),
+                },
+                other => other,
+            })
         })?;
         say(&format!(
             "{node} is drained. It keeps replicating, but does not become active until `holdfast node undrain {node}`."
@@ -173,10 +187,6 @@ impl Drain {
 pub fn clear(target: &Target) -> Result<()> {
     block_on(give(target, &[(orders::CLEAR, true)]))?;
     say("Past failures and events are cleared. A problem that still exists is reported again.")
-}
-
-pub(crate) fn say(line: &str) -> Result<()> {
-    output::print(&format!("{line}\n")).map(drop)
 }
 
 pub(crate) async fn give(target: &Target, set: &[(&str, bool)]) -> Result<(Daemon, Orders)> {
@@ -195,32 +205,16 @@ pub(crate) async fn give(target: &Target, set: &[(&str, bool)]) -> Result<(Daemo
     Ok((daemon, answer.orders.unwrap_or_default()))
 }
 
-pub(crate) async fn cluster(daemon: &Daemon) -> Result<ClusterStatus> {
-    daemon
-        .answer(
-            ANSWER_WITHIN,
-            daemon.client().get_cluster_status(ClusterStatusRequest {}),
-        )
-        .await
-}
-
 fn reachable(cluster: &ClusterStatus) -> impl Iterator<Item = &NodeStatus> {
     let views = cluster.nodes.iter().filter(|view| view.reachable);
     views.filter_map(|view| view.status.as_ref())
-}
-
-fn is_healthy(agent: &AgentReport) -> bool {
-    agent
-        .units
-        .iter()
-        .all(|unit| unit.non_critical || unit.state == "healthy")
 }
 
 /// Prints what the active node's agent does until `is_done`. The agent's own timeouts bound the wait.
 async fn wait_for_pbx(daemon: &Daemon, done: &str, is_done: impl Fn(&AgentReport) -> bool) -> Result<()> {
     let (mut idle_polls, mut shown) = (0, String::new());
     loop {
-        let cluster = cluster(daemon).await?;
+        let cluster = daemon.cluster().await?;
         let active = reachable(&cluster).find(|node| node.name == cluster.active);
         let agent = active.and_then(|node| node.agent.as_ref());
         let units = agent.map_or(&[][..], |agent| &agent.units);
@@ -255,7 +249,7 @@ async fn wait_for_pbx(daemon: &Daemon, done: &str, is_done: impl Fn(&AgentReport
 /// A unit that cannot be killed, or that starts during maintenance, has no timeout in the agent.
 fn is_stuck(agent: &AgentReport) -> bool {
     const LONGEST_MS: u64 = 20 * 60 * 1000;
-    let now_ms = holdfast_replicator::clock::unix_ms();
+    let now_ms = holdfast_replicator::runtime::clock::unix_ms();
     let mut busy = agent
         .units
         .iter()
@@ -263,12 +257,9 @@ fn is_stuck(agent: &AgentReport) -> bool {
     busy.any(|unit| now_ms.saturating_sub(unit.since_unix_ms) > LONGEST_MS)
 }
 
-/// Returns at once if the node is not active.
-async fn wait_for_switchover(daemon: &Daemon, node: &str) -> Result<()> {
-    let mut status = cluster(daemon).await?;
-    if status.active != node {
-        return Ok(());
-    }
+/// Returns the node that takes over.
+async fn wait_for_switchover(daemon: &Daemon, node: &str) -> Result<String> {
+    let mut status = daemon.cluster().await?;
     say(&format!("{node} is active, so the PBX moves to a standby."))?;
     let mut idle_polls = 0;
     while status.active == node || status.active.is_empty() {
@@ -280,7 +271,7 @@ async fn wait_for_switchover(daemon: &Daemon, node: &str) -> Result<()> {
             return Err(Error::NotCarriedOut { why });
         }
         tokio::time::sleep(POLL).await;
-        status = cluster(daemon).await?;
+        status = daemon.cluster().await?;
     }
-    say(&format!("{} is active.", status.active))
+    Ok(status.active)
 }

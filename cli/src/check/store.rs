@@ -1,320 +1,54 @@
-//! `holdfast check --store`: one stopped node's store, with nothing but its disk. As at the daemon's next start, what its log is known to
-//! hold beyond the checkpoint is applied first; until then files and checksums may be of different moments.
+//! `holdfast check --store`: prints the result of checking a stopped node's store.
 
-use std::collections::HashSet;
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
-use anyhow::{Context as _, bail};
-use holdfast_storage::apply::Applier;
-use holdfast_storage::disk::Disk as _;
-use holdfast_storage::disk::real::RealDisk;
-use holdfast_storage::error::StoreError;
-use holdfast_storage::integrity::scrub;
-use holdfast_storage::integrity::verify::{self, Report};
-use holdfast_storage::meta::Meta as _;
-use holdfast_storage::meta::digest;
-use holdfast_storage::meta::key;
-use holdfast_storage::meta::rocks::Rocks;
-use holdfast_storage::open::{self, Opened};
-use holdfast_storage::store::checkpoint;
-use holdfast_storage::store::identity::Identity;
-use holdfast_storage::types::{BLOCK, Ino, LogIndex};
+use holdfast_admin::check::{self, Checked};
 use serde_json::json;
 
-use crate::export::{left_out, lock, redo};
-use crate::output::{complain, print, progress};
+use crate::output::{Terminal, complain, print};
 use crate::words::{bytes, count};
-use crate::{escape, paths};
 
-/// Where files of bytes go that belong to no inode, in the store's folder.
-const ASIDE: &str = "set-aside";
-/// Of each kind; more are counted.
-const SHOWN: u64 = 200;
-
-type Store = Opened<RealDisk, Rocks>;
-
-pub(super) fn run(folder: &Path, repair: bool, as_json: bool) -> anyhow::Result<ExitCode> {
-    let _held_until_the_end = lock(folder)?;
-    let opened = opened(folder)?;
-    let mut look = Look {
-        opened: &opened,
-        folder,
-        repair,
-        quiet: as_json,
-        at: LogIndex::ZERO,
-        unsettled: HashSet::new(),
-        found: Vec::new(),
-        wrong: 0,
-        mended: 0,
-        keys: 0,
-        keys_total: opened.store.meta.count()?,
-        bytes: 0,
-    };
-    look.all()?;
-    progress("");
-    let (text, code) = look.verdict();
+pub(super) fn run(directory: &Path, repair: bool, as_json: bool) -> anyhow::Result<ExitCode> {
+    let (text, code) = verdict(&check::run(directory, repair, as_json, &Terminal)?, as_json);
     print(&text)?;
     Ok(ExitCode::from(code))
 }
 
-fn opened(folder: &Path) -> anyhow::Result<Store> {
-    let disk =
-        RealDisk::open(folder).with_context(|| format!("opening the store directory {}", escape::path(folder)))?;
-    if !folder.join("meta").is_dir() {
-        bail!(
-            "{} is not a complete store: the directory `meta` is missing",
-            escape::path(folder)
-        );
+fn verdict(checked: &Checked, as_json: bool) -> (String, u8) {
+    let left = checked.problems - checked.repaired;
+    let code = u8::from(left > 0);
+    if as_json {
+        let document = json!({
+            "sound": left == 0,
+            "at_index": checked.at.0,
+            "keys": checked.keys,
+            "bytes": checked.bytes,
+            "wrong": checked.problems,
+            "mended": checked.repaired,
+            "found": checked.found,
+        });
+        return (format!("{document:#}\n"), code);
     }
-    let Some(identity) = Identity::read(&disk)? else {
-        bail!(
-            "there is no store in {}; pass the directory that `store.path` names in the configuration",
-            escape::path(folder)
-        );
+    let looked = format!(
+        "{} of metadata and {} of data, as of log entry {}",
+        count(checked.keys, "key"),
+        bytes(checked.bytes),
+        checked.at
+    );
+    let unlisted = checked.problems - checked.found.len() as u64;
+    if unlisted > 0 {
+        complain(&format!("and {unlisted} more"));
+    }
+    let text = match (left, checked.repaired) {
+        (0, 0) => format!("intact: {looked}\n"),
+        (0, mended) => format!("intact now: {mended} repaired; {looked}\n"),
+        (left, mended) => format!(
+            "not intact: {} left, {mended} repaired; {looked}\n  The remaining repairs need the peers. Start the \
+             daemon, then run `holdfast scrub` for corrupt blocks and `holdfast check --repair` for other \
+             differences.\n  If the daemon does not start, see \"Resync a node\" in docs/operations.md.\n",
+            count(left, "problem")
+        ),
     };
-    complain(&format!(
-        "store of node {} of the cluster with id {}",
-        identity.node, identity.cluster
-    ));
-    let meta = Rocks::open(&folder.join("meta"))?;
-    Ok(open::open_to_read(disk, meta, identity)?)
-}
-
-struct Look<'a> {
-    opened: &'a Store,
-    folder: &'a Path,
-    repair: bool,
-    /// One document at the end is wanted.
-    quiet: bool,
-    at: LogIndex,
-    /// Files that entries which aren't known to be committed may have changed: what they should hold isn't known.
-    unsettled: HashSet<Ino>,
-    found: Vec<String>,
-    wrong: u64,
-    mended: u64,
-    keys: u64,
-    keys_total: u64,
-    bytes: u64,
-}
-
-impl Report for Look<'_> {
-    fn wrong(&mut self, what: String) {
-        self.wrong += 1;
-        if self.wrong > SHOWN {
-            return;
-        }
-        progress("");
-        if !self.quiet {
-            complain(&what);
-        }
-        self.found.push(what);
-    }
-
-    fn keys(&mut self, count: u64) {
-        self.keys += count;
-        if self.keys.is_multiple_of(4096) {
-            self.show("metadata");
-        }
-    }
-}
-
-impl Look<'_> {
-    fn show(&self, what: &str) {
-        let total = self.keys_total.max(self.keys);
-        progress(&format!(
-            "{what}: {} of about {total} keys, {} of data",
-            self.keys,
-            bytes(self.bytes)
-        ));
-    }
-
-    fn all(&mut self) -> anyhow::Result<()> {
-        let Opened {
-            log, recovered, clean, ..
-        } = self.opened;
-        complain(&format!(
-            "log entries {} to {}, {}{}",
-            log.reader().first_index(),
-            recovered.last,
-            if *clean { "clean shutdown" } else { "unclean shutdown" },
-            recovered
-                .torn
-                .as_ref()
-                .map_or_else(String::new, |torn| format!("; a torn write was truncated: {torn}"))
-        ));
-        if let Some(passed) = &recovered.passed {
-            complain(&format!(
-                "the log is corrupt: {passed}. No data is lost. Check the disk's health with `smartctl`"
-            ));
-        }
-        if self.repair {
-            // What a killed process wrote and never synced is about to be taken for durable.
-            let disk = self.opened.store.data.disk();
-            disk.sync_all().context("syncing the store's file system")?;
-        }
-        self.at = redo(self.opened)?;
-        let whole = self.opened.identity.joined;
-        if self.at < whole {
-            bail!(
-                "this store was resynced and is consistent only from log entry {whole}, but its log is committed \
-                 only up to {}; start the daemon and let it catch up first",
-                self.at
-            );
-        }
-        self.unsettled = left_out(self.opened, self.at)?;
-        if self.at < recovered.last {
-            complain(&format!(
-                "checking as of log entry {}; later entries may be uncommitted, so the data of {} that they change \
-                 is not verified",
-                self.at,
-                count(self.unsettled.len() as u64, "file")
-            ));
-        }
-        let meta = &self.opened.store.meta;
-        verify::metadata(meta, self).context("reading the metadata")?;
-        self.digest()?;
-        self.blocks()?;
-        self.strays()?;
-        if self.repair {
-            checkpoint::run(&self.opened.store)?;
-            meta.flush()?;
-        }
-        Ok(())
-    }
-
-    /// The store was changed beside what was applied.
-    fn digest(&mut self) -> Result<(), StoreError> {
-        let Some(mismatch) = digest::verify(&self.opened.store.meta)? else {
-            return Ok(());
-        };
-        self.wrong(
-            "the metadata does not match its digest: the store is corrupt, or another program changed it. Start the \
-             daemon and run `holdfast check` to locate the difference"
-                .into(),
-        );
-        if self.repair {
-            let mut applier = Applier::new(self.opened.store.clone(), self.opened.redo)?;
-            applier.correct_digest(mismatch)?;
-            self.note("the digest was recomputed, so that the other nodes detect the difference");
-        }
-        Ok(())
-    }
-
-    fn note(&self, what: &str) {
-        if !self.quiet {
-            complain(&format!("  {what}"));
-        }
-    }
-
-    fn blocks(&mut self) -> Result<(), StoreError> {
-        let mut from = Some(bytes::Bytes::new());
-        self.keys = 0;
-        while let Some(at) = from {
-            // Attributes that can't be read were told with the metadata.
-            let step = scrub::step(&self.opened.store, &at)?;
-            self.keys += step.keys;
-            self.bytes += step.bytes;
-            self.show("data");
-            for (ino, number) in step.suspects.into_iter().chain(step.damaged) {
-                if !self.unsettled.contains(&ino) {
-                    let path = paths::path(&self.opened.store, ino)
-                        .map_or_else(|_| String::new(), |path| format!(" (/{path})"));
-                    self.wrong(format!(
-                        "inode {ino}{path}: checksum mismatch in the block at {}",
-                        number * BLOCK
-                    ));
-                }
-            }
-            from = step.next;
-        }
-        Ok(())
-    }
-
-    /// Files of bytes that belong to no inode take room and nothing else; unless what belonged to them is what's lost.
-    fn strays(&mut self) -> anyhow::Result<()> {
-        let is_sound = self.wrong == 0;
-        let folders = fs::read_dir(self.folder.join("data")).context("listing the data files")?;
-        for folder in folders {
-            let folder = folder.context("listing the data files")?.path();
-            if !folder.is_dir() {
-                self.wrong(format!("{} does not belong in the store", escape::path(&folder)));
-                continue;
-            }
-            for file in fs::read_dir(&folder).with_context(|| format!("listing {}", escape::path(&folder)))? {
-                let file = file
-                    .with_context(|| format!("listing {}", escape::path(&folder)))?
-                    .path();
-                self.stray(&file, is_sound)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn stray(&mut self, file: &PathBuf, is_sound: bool) -> anyhow::Result<()> {
-        let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        let ino = u64::from_str_radix(name, 16).ok().map(Ino).filter(|_| name.len() == 16);
-        let Some(ino) = ino else {
-            self.wrong(format!("{} does not belong in the store", escape::path(file)));
-            return Ok(());
-        };
-        if self.unsettled.contains(&ino) || self.opened.store.meta.get(&key::inode(ino))?.is_some() {
-            return Ok(());
-        }
-        self.wrong(format!(
-            "{} belongs to inode {ino}, which does not exist",
-            escape::path(file)
-        ));
-        if self.repair && is_sound {
-            let aside = self.folder.join(ASIDE);
-            fs::create_dir_all(&aside).with_context(|| format!("creating {}", escape::path(&aside)))?;
-            fs::rename(file, aside.join(name)).with_context(|| format!("moving {}", escape::path(file)))?;
-            self.mended += 1;
-            self.note(&format!(
-                "repaired: moved to {}; delete it if no data is missing",
-                escape::path(&aside)
-            ));
-        } else if self.repair {
-            self.note("not moved, because it may belong to the corrupt metadata");
-        }
-        Ok(())
-    }
-
-    fn verdict(&self) -> (String, u8) {
-        let left = self.wrong - self.mended;
-        let code = u8::from(left > 0);
-        if self.quiet {
-            let document = json!({
-                "sound": left == 0,
-                "at_index": self.at.0,
-                "keys": self.keys,
-                "bytes": self.bytes,
-                "wrong": self.wrong,
-                "mended": self.mended,
-                "found": self.found,
-            });
-            return (format!("{document:#}\n"), code);
-        }
-        let looked = format!(
-            "{} of metadata and {} of data, as of log entry {}",
-            count(self.keys, "key"),
-            bytes(self.bytes),
-            self.at
-        );
-        if self.wrong > SHOWN {
-            complain(&format!("and {} more", self.wrong - SHOWN));
-        }
-        let text = match (left, self.mended) {
-            (0, 0) => format!("intact: {looked}\n"),
-            (0, mended) => format!("intact now: {mended} repaired; {looked}\n"),
-            (left, mended) => format!(
-                "not intact: {} left, {mended} repaired; {looked}\n  The remaining repairs need the peers. Start the \
-                 daemon, then run `holdfast scrub` for corrupt blocks and `holdfast check --repair` for other \
-                 differences.\n  If the daemon does not start, see \"Resync a node\" in docs/operations.md.\n",
-                count(left, "problem")
-            ),
-        };
-        (text, code)
-    }
+    (text, code)
 }

@@ -134,7 +134,7 @@ impl Join {
                 (words.as_str(), "")
             };
             print(&format!(
-                "Next, run `{words}`{also}, or start `holdfast serve --config {}` in another way.\nThe resync begins automatically; follow it with `holdfast status --watch`.\n",
+                "Next, run `{words}`{also}, or start `holdfast serve --config {}` in another way.\nThe resync begins automatically; `holdfast wait --timeout 8h` returns when the cluster is healthy.\n",
                 config.file.display()
             ))?;
             return Ok(());
@@ -148,7 +148,9 @@ impl Join {
             status.success(),
             "`{words}` failed ({status}); see `journalctl -u holdfast -u vip-agent`. The configuration is installed, so fix the cause and run that command again"
         );
-        print("Started. The resync begins automatically; follow it with `holdfast status --watch`.\n")?;
+        print(
+            "Started. The resync begins automatically; `holdfast wait --timeout 8h` returns when the cluster is healthy.\n",
+        )?;
         Ok(())
     }
 }
@@ -269,7 +271,11 @@ fn write(into: &Path, files: &Files) -> anyhow::Result<()> {
         ("ca.pem", 0o644, &files.ca),
         ("node.pem", 0o644, &files.certificate),
         ("node.key", 0o600, &files.key),
-        ("holdfast.toml", 0o644, &files.config),
+        (
+            "holdfast.toml",
+            edit::safe_mode(0o644, "", &files.config),
+            &files.config,
+        ),
     ];
     let mut written = Vec::new();
     let write = || -> anyhow::Result<()> {

@@ -1,0 +1,59 @@
+//! `holdfast doctor`: checks a node before and after set-up, and says what to change.
+//!
+//! It changes nothing, and the only other machines that it contacts are the nodes and the archive in the configuration.
+
+mod archive;
+mod bundle;
+mod disk;
+mod docker;
+mod finding;
+mod mtu;
+mod network;
+mod node;
+mod program;
+mod redact;
+mod system;
+mod timers;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use holdfast_config::Store;
+
+pub use bundle::Bundle;
+pub use finding::{Report, Status};
+pub use node::Node;
+
+/// Runs every check. `store_path` overrides the configured one, and `wait` is how long to wait for the peers' doctors.
+pub async fn examine(node: &Node, store_path: Option<PathBuf>, wait: Duration) -> Report {
+    let config = node.config();
+    let mut findings = vec![
+        system::kernel(),
+        system::fuse(),
+        system::cgroups(),
+        system::clock(),
+        system::host_name(),
+    ];
+    findings.extend(node.configuration_findings());
+    let mut store = config.map_or_else(Store::default, |config| config.store.clone());
+    store.path = store_path.unwrap_or(store.path);
+    // The configuration's findings already say why such a store cannot be used.
+    if !findings
+        .iter()
+        .any(|found| found.check == disk::STORE.0 && found.status == Status::Failed)
+    {
+        findings.extend(disk::check(
+            store,
+            config.map(|config| config.timers.clone()).unwrap_or_default(),
+        ));
+    }
+    findings.extend(network::check(node, wait).await);
+    findings.extend(docker::check(config).await);
+    findings.extend(archive::check(config).await);
+    findings.extend(timers::check(node).await);
+    findings.extend(node.cluster_findings());
+    Report {
+        node: config.map(|config| config.cluster.nodes[config.this].name.clone()),
+        findings,
+    }
+}

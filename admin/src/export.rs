@@ -1,0 +1,248 @@
+//! `holdfast export`: a stopped node's store as a plain tree, with nothing but that node's disk.
+//!
+//! The store is left as it is but for one thing: entries of its log that are committed for sure and not applied
+//! yet are applied, as its daemon would do at the next start. Nothing is appended, trimmed or checkpointed, and the
+//! mark of a clean stop stays. Of a store that can't be opened so (its log is damaged, it is half a copy) comes out what was
+//! applied.
+
+mod tree;
+
+use std::collections::HashSet;
+use std::fs::{DirBuilder, File};
+use std::io::ErrorKind;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, bail};
+use holdfast_storage::RealStore;
+use holdfast_storage::apply::{Applier, Committed};
+use holdfast_storage::disk::lock::StoreLock;
+use holdfast_storage::disk::real::RealDisk;
+use holdfast_storage::error::chain;
+use holdfast_storage::log::effects::{Effect, Entry};
+use holdfast_storage::meta::rocks::Rocks;
+use holdfast_storage::open::{self, Opened};
+use holdfast_storage::store::identity::Identity;
+use holdfast_storage::types::{Ino, LogIndex};
+pub use tree::Done;
+use tree::Tree;
+
+use crate::{Observer, escape};
+
+/// Bytes of the log that are applied at once.
+const BATCH_BYTES: usize = 4 << 20;
+
+/// Returns what was written, and the log entry that it corresponds to.
+pub fn run(config: &holdfast_config::Config, out: &Path, observer: &dyn Observer) -> anyhow::Result<(Done, LogIndex)> {
+    let store = &config.store.path;
+    let _held_until_the_end = lock(store)?;
+    let node = &config.cluster.nodes[config.this].name;
+    let found = open_store(store, &config.cluster.id, node, observer)?;
+    let target = make_empty(out)?;
+    let Content {
+        store: content,
+        at,
+        last,
+        unsettled,
+        problems,
+    } = match found {
+        Found::Whole(opened) => settle(&opened, observer),
+        Found::AsItLies(content, at) => Content::as_it_lies(content, at),
+    };
+    observer.note(&format!(
+        "exporting {} as of log entry {at} to {}",
+        escape::path(store),
+        escape::path(out)
+    ));
+    if at < last && problems == 0 {
+        observer.note(&format!(
+            "log entries {} to {last} are omitted, because this node does not know that they were committed. They \
+             may hold the last changes before a power failure. If no other store is left, run `holdfast recover \
+             --force` on this one to keep them, then export again",
+            at.next()
+        ));
+    }
+    let mut done = Tree::new(&content, out, unsettled, observer).export()?;
+    rustix::fs::syncfs(&target).with_context(|| format!("syncing {}", escape::path(out)))?;
+    done.problems += problems;
+    Ok((done, at))
+}
+
+/// As the daemon does it: two processes on one store would destroy it.
+pub fn lock(store: &Path) -> anyhow::Result<Option<StoreLock>> {
+    let path = store.join("lock");
+    // No daemon has ever run on a store without this file.
+    if matches!(path.try_exists(), Ok(false)) {
+        return Ok(None);
+    }
+    match StoreLock::acquire(store) {
+        Ok(lock) => Ok(Some(lock)),
+        Err(error) if error.kind() != ErrorKind::WouldBlock => {
+            Err(error).with_context(|| format!("opening {}", escape::path(&path)))
+        }
+        Err(_) => bail!(
+            "the store in {} is in use; stop this node's daemon first (`systemctl stop holdfast`), or use the mount \
+             on the active node",
+            escape::path(store)
+        ),
+    }
+}
+
+enum Found {
+    Whole(Box<Opened<RealDisk, Rocks>>),
+    /// What the metadata store holds, which is at this entry.
+    AsItLies(Arc<RealStore>, LogIndex),
+}
+
+/// What there is to write.
+struct Content {
+    store: Arc<RealStore>,
+    at: LogIndex,
+    /// Where the log ends.
+    last: LogIndex,
+    unsettled: HashSet<Ino>,
+    problems: u64,
+}
+
+impl Content {
+    fn as_it_lies(store: Arc<RealStore>, at: LogIndex) -> Self {
+        Self {
+            store,
+            at,
+            last: at,
+            unsettled: HashSet::new(),
+            problems: 1,
+        }
+    }
+}
+
+/// A store that its daemon would refuse may be all that is left, so what is in the way is told, and gone past.
+fn open_store(store: &Path, cluster: &str, node: &str, observer: &dyn Observer) -> anyhow::Result<Found> {
+    let disk = RealDisk::open(store).with_context(|| format!("opening the store directory {}", escape::path(store)))?;
+    let Some(identity) = Identity::read(&disk)? else {
+        bail!(
+            "there is no store in {} to export; check `store.path` and that its volume is mounted",
+            escape::path(store)
+        );
+    };
+    identity.must_be(cluster, node)?;
+    let meta = || Rocks::open(&store.join("meta"));
+    let why = match open::open_to_read(disk.clone(), meta()?, identity) {
+        Ok(opened) => return Ok(Found::Whole(Box::new(opened))),
+        Err(why) => why,
+    };
+    observer.note(&format!(
+        "this store cannot be opened normally: {}\nExporting it without replaying the log. Unapplied changes are \
+         missing, and files that were being written may be inconsistent. Checksum mismatches are reported",
+        chain(&why)
+    ));
+    let (content, at) = open::as_it_lies(disk, meta()?)?;
+    Ok(Found::AsItLies(content, at))
+}
+
+fn settle(opened: &Opened<RealDisk, Rocks>, observer: &dyn Observer) -> Content {
+    let mut problems = 0;
+    let at = redo(opened).unwrap_or_else(|error| {
+        problems += 1;
+        let at = opened.store.applied();
+        observer.note(&format!(
+            "the log after entry {at} cannot be replayed and is omitted: {error:#}"
+        ));
+        at
+    });
+    let unsettled = left_out(opened, at).unwrap_or_else(|error| {
+        problems += 1;
+        observer.note(&format!(
+            "cannot determine which files the omitted entries change: {error:#}"
+        ));
+        HashSet::new()
+    });
+    let whole = opened.identity.joined;
+    if at < whole {
+        problems += 1;
+        observer.note(&format!(
+            "this store was resynced and is consistent only from log entry {whole}, but its log is committed only up \
+             to {at}. The export may be inconsistent; prefer another node's store"
+        ));
+    }
+    Content {
+        store: opened.store.clone(),
+        at,
+        last: opened.recovered.last,
+        unsettled,
+        problems,
+    }
+}
+
+/// Applies what this node knows to be committed; it may have been applied before the stop, in part.
+pub(crate) fn redo(opened: &Opened<RealDisk, Rocks>) -> anyhow::Result<LogIndex> {
+    let Opened {
+        store,
+        log,
+        recovered,
+        checkpoint,
+        redo,
+        ..
+    } = opened;
+    let known = recovered.hard_state.commit.max(open::stored(store)?).max(*checkpoint);
+    let mut applier = Applier::new(store.clone(), *redo)?;
+    while store.applied() < known {
+        let read = log
+            .reader()
+            .read_to_apply(store.applied().next(), known.next(), BATCH_BYTES)?;
+        let entries = read.into_iter().map(|entry| Committed {
+            index: entry.index,
+            term: entry.term,
+            data: entry.data,
+        });
+        applier.apply(&entries.collect::<Vec<_>>())?;
+    }
+    Ok(known)
+}
+
+/// Files that entries behind the known ones change. These may have been applied too before a crash, so that a block
+/// that doesn't fit its checksum may hold their bytes.
+pub(crate) fn left_out(opened: &Opened<RealDisk, Rocks>, at: LogIndex) -> anyhow::Result<HashSet<Ino>> {
+    let mut files = HashSet::new();
+    let mut next = at.next();
+    while next <= opened.recovered.last {
+        for entry in opened
+            .log
+            .reader()
+            .read(next, opened.recovered.last.next(), BATCH_BYTES)?
+        {
+            next = entry.index.next();
+            // Of an entry that can't be read nothing was applied.
+            let effects = Entry::decode(entry.index, &entry.data).map_or_else(|_| Vec::new(), |entry| entry.effects);
+            files.extend(effects.iter().filter_map(|effect| match effect {
+                Effect::Write { ino, .. }
+                | Effect::Truncate { ino, .. }
+                | Effect::Zero { ino, .. }
+                | Effect::Purge { ino } => Some(*ino),
+                _ => None,
+            }));
+        }
+    }
+    Ok(files)
+}
+
+/// Closed to others until its root's own mode is set, at the end. Open from the beginning: whatever fails of writing back is told
+/// to who syncs through it.
+fn make_empty(out: &Path) -> anyhow::Result<File> {
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(out)
+        .with_context(|| format!("creating {}", escape::path(out)))?;
+    let mut entries = out
+        .read_dir()
+        .with_context(|| format!("listing {}", escape::path(out)))?;
+    if entries.next().is_some() {
+        bail!(
+            "{} is not empty; name a new directory with --out, so that nothing is overwritten",
+            escape::path(out)
+        );
+    }
+    File::open(out).with_context(|| format!("opening {}", escape::path(out)))
+}

@@ -1,0 +1,318 @@
+//! Writes what a store shows as directories and files. What can't be read or set is told and gone past; an error of
+//! the place where it is written to ends it.
+
+use std::collections::{HashMap, HashSet};
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use holdfast_storage::RealStore;
+use holdfast_storage::error::chain;
+use holdfast_storage::meta::record::{Child, Inode, Xattrs};
+use holdfast_storage::store::ReadError;
+use holdfast_storage::types::{BLOCK, Ino, Time};
+use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
+
+use crate::{Observer, escape};
+
+const PIECE: u64 = 1 << 20;
+/// Entries of a directory that are looked up at once.
+const PAGE: usize = 1024;
+
+#[derive(Default)]
+pub struct Done {
+    pub directories: u64,
+    /// Files, links, pipes, devices; each once, however many names it has.
+    pub others: u64,
+    pub bytes: u64,
+    /// Things that aren't as they were in the store.
+    pub problems: u64,
+}
+
+/// Blocks of a file that aren't what was stored, by their first byte.
+#[derive(Default)]
+struct Bad {
+    damaged: Vec<u64>,
+    unreadable: Vec<u64>,
+}
+
+pub(super) struct Tree<'a> {
+    store: &'a RealStore,
+    out: &'a Path,
+    /// Files that entries which aren't exported may have changed.
+    unsettled: HashSet<Ino>,
+    /// Where an inode with several names was written.
+    first_names: HashMap<Ino, PathBuf>,
+    done: Done,
+    observer: &'a dyn Observer,
+}
+
+impl<'a> Tree<'a> {
+    pub(super) fn new(
+        store: &'a RealStore,
+        out: &'a Path,
+        unsettled: HashSet<Ino>,
+        observer: &'a dyn Observer,
+    ) -> Self {
+        Self {
+            store,
+            out,
+            unsettled,
+            first_names: HashMap::new(),
+            done: Done::default(),
+            observer,
+        }
+    }
+
+    pub(super) fn export(mut self) -> anyhow::Result<Done> {
+        let root = self.store.inode(Ino::ROOT);
+        let root = root.map_err(|error| self.unreadable(self.out, Ino::ROOT, &error)).ok();
+        self.directory(Ino::ROOT, root.as_ref(), self.out)?;
+        self.observer.clear_progress();
+        Ok(self.done)
+    }
+
+    fn problem(&mut self, path: &Path, what: &str) {
+        self.done.problems += 1;
+        let path = path.strip_prefix(self.out).unwrap_or(path);
+        self.observer.note(&format!("/{}: {what}", escape::path(path)));
+    }
+
+    fn unreadable(&mut self, path: &Path, ino: Ino, error: &ReadError) {
+        self.problem(path, &format!("cannot read inode {ino}: {}", chain(error)));
+    }
+
+    /// What is in a directory that exists, then its own attributes, if they could be read: each new entry would change its times.
+    fn directory(&mut self, ino: Ino, inode: Option<&Inode>, path: &Path) -> anyhow::Result<()> {
+        let mut after = 0;
+        loop {
+            let page = match self.store.readdir(ino, after, PAGE) {
+                Ok(page) => page,
+                Err(error) => {
+                    self.problem(path, &format!("cannot read its entries: {}", chain(&error)));
+                    break;
+                }
+            };
+            let Some((last, _)) = page.last() else { break };
+            after = *last;
+            for (_, child) in &page {
+                self.entry(child, &path.join(OsStr::from_bytes(&child.name)))?;
+            }
+        }
+        self.done.directories += 1;
+        if let Some(inode) = inode {
+            self.attributes(ino, inode, path);
+        }
+        Ok(())
+    }
+
+    fn entry(&mut self, child: &Child, path: &Path) -> anyhow::Result<()> {
+        let inode = self.store.inode(child.ino);
+        let inode = inode.map_err(|error| self.unreadable(path, child.ino, &error)).ok();
+        // What is in a directory doesn't depend on what is known of itself.
+        if inode.as_ref().map_or(child.kind == libc::S_IFDIR, Inode::is_dir) {
+            let mut how = fs::DirBuilder::new();
+            if let Err(error) = how.mode(0o700).create(path) {
+                return self.refused(path, "cannot create the directory, so its contents are omitted", error);
+            }
+            return self.directory(child.ino, inode.as_ref(), path);
+        }
+        let Some(inode) = inode else { return Ok(()) };
+        if let Some(first) = self.first_names.get(&child.ino) {
+            let Err(error) = fs::hard_link(first, path) else {
+                return Ok(());
+            };
+            let first = escape::path(first.strip_prefix(self.out).unwrap_or(first));
+            let what = format!("cannot create a hard link to /{first}, so the file is written again");
+            self.refused(path, &what, error)?;
+        }
+        if let Err(error) = self.make(child.ino, &inode, path)? {
+            return self.refused(path, "cannot create it", error);
+        }
+        if inode.nlink > 1 {
+            self.first_names.entry(child.ino).or_insert_with(|| path.to_owned());
+        }
+        self.attributes(child.ino, &inode, path);
+        self.done.others += 1;
+        Ok(())
+    }
+
+    /// What isn't a directory. The inner error is that of making it.
+    fn make(&mut self, ino: Ino, inode: &Inode, path: &Path) -> anyhow::Result<io::Result<()>> {
+        if inode.is_file() {
+            let made = File::create_new(path).and_then(|file| file.set_len(inode.size).map(|()| file));
+            return match made {
+                Ok(file) => self.file(ino, &file, path).map(Ok),
+                Err(error) => Ok(Err(error)),
+            };
+        }
+        if inode.is_symlink() {
+            return Ok(std::os::unix::fs::symlink(OsStr::from_bytes(&inode.target), path));
+        }
+        Ok(special(inode, path).map_err(io::Error::from))
+    }
+
+    /// The place that is written to doesn't take it. If nothing more can be written there, that is the end; else it is told.
+    fn refused(&mut self, path: &Path, what: &str, error: io::Error) -> anyhow::Result<()> {
+        const ENDS: [i32; 4] = [libc::ENOSPC, libc::EDQUOT, libc::EROFS, libc::EIO];
+        if error.raw_os_error().is_some_and(|number| ENDS.contains(&number)) {
+            return Err(error).with_context(|| format!("writing {}", escape::path(path)));
+        }
+        self.problem(path, &format!("{what}: {error}"));
+        Ok(())
+    }
+
+    /// The bytes, with holes where the store has them.
+    fn file(&mut self, ino: Ino, file: &File, path: &Path) -> anyhow::Result<()> {
+        let failed = || format!("writing {}", escape::path(path));
+        let mut bad = Bad::default();
+        let mut at = 0;
+        loop {
+            let (data, hole) = match self.next_data(ino, at) {
+                Ok(Some(found)) => found,
+                Ok(None) => break,
+                Err(error) => {
+                    self.problem(
+                        path,
+                        &format!("cannot read the data from byte {at} on: {}", chain(&error)),
+                    );
+                    break;
+                }
+            };
+            at = data;
+            while at < hole {
+                // To the next border, so that blocks stay whole.
+                let end = hole.min((at / PIECE + 1) * PIECE);
+                self.piece(ino, at, end, file, &mut bad).with_context(failed)?;
+                self.done.bytes += end - at;
+                at = end;
+                self.observer
+                    .progress(0, 0, format!("{} MiB, {}", self.done.bytes >> 20, escape::path(path)));
+            }
+        }
+        if !bad.damaged.is_empty() {
+            let why = if self.unsettled.contains(&ino) {
+                "; they may contain data of an omitted log entry"
+            } else {
+                ""
+            };
+            let what = "corrupt: ";
+            let is = format!("checksum mismatch; exported as found on the disk{why}");
+            self.tell_bad(path, what, &bad.damaged, &is);
+        }
+        if !bad.unreadable.is_empty() {
+            let is = "the disk returned an error; replaced by zeros";
+            self.tell_bad(path, "unreadable: ", &bad.unreadable, is);
+        }
+        Ok(())
+    }
+
+    fn next_data(&self, ino: Ino, at: u64) -> Result<Option<(u64, u64)>, ReadError> {
+        match self.store.seek_data(ino, at)? {
+            Some(data) => Ok(Some((data, self.store.seek_hole(ino, data)?))),
+            None => Ok(None),
+        }
+    }
+
+    /// Blocks that don't fit their checksum are written as they are: mostly a few bits are wrong, and they are told. Of those that
+    /// can't be read nothing is written. The error is that of the place where it is written to.
+    fn piece(&self, ino: Ino, from: u64, to: u64, file: &File, bad: &mut Bad) -> anyhow::Result<()> {
+        if let Ok(bytes) = self.store.read(ino, from, (to - from) as usize) {
+            return Ok(file.write_all_at(&bytes, from)?);
+        }
+        let mut at = from;
+        while at < to {
+            let end = to.min((at / BLOCK + 1) * BLOCK);
+            match self.store.read(ino, at, (end - at) as usize) {
+                Ok(bytes) => file.write_all_at(&bytes, at)?,
+                Err(_) => {
+                    let mut bytes = vec![0; (end - at) as usize];
+                    if self.store.data.read(ino, &mut bytes, at).is_ok() {
+                        file.write_all_at(&bytes, at)?;
+                        bad.damaged.push(at);
+                    } else {
+                        bad.unreadable.push(at);
+                    }
+                }
+            }
+            at = end;
+        }
+        Ok(())
+    }
+
+    fn tell_bad(&mut self, path: &Path, what: &str, blocks: &[u64], is: &str) {
+        const TOLD: usize = 8;
+        let mut places = blocks
+            .iter()
+            .take(TOLD)
+            .map(u64::to_string)
+            .collect::<Vec<_>>()
+            .join(", ");
+        if blocks.len() > TOLD {
+            places.push_str(", ...");
+        }
+        let blocks = blocks.len();
+        self.problem(
+            path,
+            &format!("{what}{blocks} of its {BLOCK}-byte blocks, at {places}: {is}"),
+        );
+    }
+
+    /// Owner first, since it takes set-id bits and capabilities away; times last.
+    fn attributes(&mut self, ino: Ino, inode: &Inode, path: &Path) {
+        let owner = (Some(Uid::from_raw(inode.uid)), Some(Gid::from_raw(inode.gid)));
+        if let Err(error) = rustix::fs::chownat(CWD, path, owner.0, owner.1, AtFlags::SYMLINK_NOFOLLOW) {
+            self.problem(
+                path,
+                &format!("cannot set its owner {}:{}: {error}", inode.uid, inode.gid),
+            );
+        }
+        match self.store.xattrs(ino) {
+            Ok(xattrs) => self.xattrs(&xattrs, path),
+            Err(error) => self.problem(path, &format!("cannot read its extended attributes: {}", chain(&error))),
+        }
+        if !inode.is_symlink()
+            && let Err(error) = fs::set_permissions(path, fs::Permissions::from_mode(inode.mode & 0o7777))
+        {
+            self.problem(path, &format!("cannot set its mode: {error}"));
+        }
+        let times = Timestamps {
+            last_access: time(inode.atime),
+            last_modification: time(inode.mtime),
+        };
+        if let Err(error) = rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW) {
+            self.problem(path, &format!("cannot set its times: {error}"));
+        }
+    }
+
+    fn xattrs(&mut self, xattrs: &Xattrs, path: &Path) {
+        for (name, value) in &xattrs.0 {
+            if let Err(error) = rustix::fs::lsetxattr(path, OsStr::from_bytes(name), value, XattrFlags::empty()) {
+                let name = escape::escape(name);
+                self.problem(path, &format!("cannot set its extended attribute {name}: {error}"));
+            }
+        }
+    }
+}
+
+fn time(time: Time) -> Timespec {
+    Timespec {
+        tv_sec: time.secs,
+        tv_nsec: time.nanos.into(),
+    }
+}
+
+fn special(inode: &Inode, path: &Path) -> rustix::io::Result<()> {
+    // Both the stored number and dev_t have the minor's lower byte first, then the major, then the rest of the minor.
+    rustix::fs::mknodat(
+        CWD,
+        path,
+        FileType::from_raw_mode(inode.mode),
+        Mode::from_raw_mode(0o600),
+        inode.rdev.into(),
+    )
+}

@@ -1,0 +1,536 @@
+//! One pass over the source: directories in order by one thread, files by several, and at the end what only the end can
+//! set: the directories' own attributes, which each new name in them changes.
+
+use std::collections::{HashMap, HashSet};
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, DirBuilder, Metadata, OpenOptions};
+use std::io::{self, ErrorKind};
+use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, OnceLock};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use crossbeam_channel::{Receiver, Sender, after, bounded};
+use rustix::fs::XattrFlags;
+
+use super::VOLUME;
+use super::inode::INCOMPLETE;
+use super::progress::Progress;
+use super::report::{Report, add};
+use crate::clock::Clock;
+use crate::words::bytes as amount;
+use crate::{Observer, escape};
+
+/// Each waits for the network most of the time.
+const WORKERS: usize = 8;
+
+/// Longer than the time of a change may be older than its moment: times of files tick.
+const TICK: Duration = Duration::from_millis(20);
+
+/// A source on another machine's disk may go by that one's clock.
+const AHEAD_MS: i64 = 10_000;
+
+/// What `mkfs.ext4` makes, and nobody's data.
+pub(super) const LOST_FOUND: &str = "lost+found";
+
+pub(super) struct Plan<'a> {
+    pub(super) source: &'a Path,
+    pub(super) into: &'a Path,
+    pub(super) last: bool,
+    pub(super) thorough: bool,
+    /// What can't be read stays away, and this is the end of it.
+    pub(super) accept: bool,
+    /// The paths in the target that are neither removed nor written.
+    pub(super) keep: &'a HashSet<PathBuf>,
+}
+
+/// An inode that isn't a directory, as it was when its directory was read.
+pub(super) struct Job {
+    pub(super) from: PathBuf,
+    pub(super) to: PathBuf,
+    pub(super) meta: Metadata,
+}
+
+pub(super) struct Pass<'a> {
+    pub(super) plan: &'a Plan<'a>,
+    pub(super) report: Report,
+    pub(super) progress: Progress<'a>,
+    /// Files of a final pass that still lack their times.
+    pub(super) recent: Mutex<Vec<(PathBuf, Metadata)>>,
+    /// Why nothing more can be brought in.
+    ended: OnceLock<(PathBuf, io::Error)>,
+}
+
+/// A moment no earlier than the times of all changes before the call, and earlier than those of all behind it; where the
+/// source's file system counts in seconds, those of the same second are taken for earlier ones.
+fn begin() -> i64 {
+    let now_ms = wall_ms();
+    after(TICK).recv().ok();
+    now_ms
+}
+
+/// What was found, and whether the pass came to its end.
+pub(super) fn run(plan: &Plan<'_>, observer: &dyn Observer) -> anyhow::Result<(Report, anyhow::Result<()>)> {
+    // Held: it can't be unmounted under this, and if it is taken away all the same that shows.
+    let held = fs::File::open(plan.source).and_then(|held| held.metadata().map(|meta| (held, meta)));
+    let (_held, top) = held.with_context(|| format!("opening {}", escape::path(plan.source)))?;
+    let began_ms = begin();
+    let (bytes, inodes) = measure(plan.source, observer)?;
+    check_room(plan, bytes)?;
+    let pass = Pass::new(plan, Progress::new(bytes, inodes, observer));
+    let (jobs, taken) = bounded(4 * WORKERS);
+    let directories = thread::scope(|threads| {
+        for _ in 0..WORKERS {
+            let taken = taken.clone();
+            let pass = &pass;
+            threads.spawn(move || pass.work(&taken));
+        }
+        drop(taken);
+        let walked = pass.walk(&jobs, top);
+        drop(jobs);
+        walked
+    });
+    let outcome = directories.and_then(|directories| {
+        for (from, to) in directories.iter().rev() {
+            pass.directory_attributes(from, to);
+        }
+        if plan.last && !pass.has_ended() {
+            pass.sweep(began_ms)?;
+            if pass.report.is_whole(plan.accept) {
+                pass.recent_times();
+            }
+        }
+        Ok(())
+    });
+    observer.clear_progress();
+    let outcome = match pass.ended.into_inner() {
+        None => outcome,
+        Some((path, error)) => {
+            let advice = advice(&error);
+            Err(anyhow::Error::new(error).context(format!("{}: {advice}", escape::path(&path))))
+        }
+    };
+    Ok((pass.report, outcome))
+}
+
+fn advice(error: &io::Error) -> &'static str {
+    match error.raw_os_error() {
+        Some(libc::ENOSPC) => {
+            "the store is full. Free some space (`holdfast status` shows each node's) and repeat the command to resume"
+        }
+        Some(libc::EAGAIN | libc::EIO | libc::ENOTCONN | libc::ECONNABORTED | libc::EROFS) => {
+            "this node stopped being active during the import. Run `holdfast switchover --to` with the node that has \
+             the source, and repeat the command there to resume"
+        }
+        _ => "fix the error and repeat the command to resume",
+    }
+}
+
+/// Bytes on the source's disk and inodes, for the progress.
+fn measure(source: &Path, observer: &dyn Observer) -> anyhow::Result<(u64, u64)> {
+    let (mut bytes, mut inodes) = (0, 0);
+    let mut linked = HashSet::new();
+    let mut directories = vec![source.to_owned()];
+    while let Some(directory) = directories.pop() {
+        // What can't be read is told by the pass itself.
+        let Ok(entries) = fs::read_dir(&directory) else {
+            continue;
+        };
+        for entry in entries.flatten() {
+            let Ok(meta) = entry.metadata() else { continue };
+            inodes += 1;
+            if meta.is_dir() {
+                directories.push(entry.path());
+            } else if meta.is_file() && (meta.nlink() == 1 || linked.insert((meta.dev(), meta.ino()))) {
+                bytes += meta.len().min(meta.blocks() * 512);
+            }
+            if inodes % 4096 == 0 {
+                observer.progress(0, 0, format!("scanning: {inodes} inodes, {}", amount(bytes)));
+            }
+        }
+    }
+    Ok((bytes, inodes))
+}
+
+/// Only for a first pass: later ones replace what is there.
+fn check_room(plan: &Plan<'_>, bytes: u64) -> anyhow::Result<()> {
+    let empty = fs::read_dir(plan.into)
+        .with_context(|| format!("reading {}", escape::path(plan.into)))?
+        .next()
+        .is_none();
+    let space = rustix::fs::statvfs(plan.into)
+        .with_context(|| format!("reading the free space of {}", escape::path(plan.into)))?;
+    let free = space.f_bavail * space.f_frsize;
+    if empty && free < bytes {
+        bail!(
+            "{} holds {}, but only {} is free in {}; nothing was imported",
+            escape::path(plan.source),
+            amount(bytes),
+            amount(free),
+            escape::path(plan.into)
+        );
+    }
+    Ok(())
+}
+
+pub(super) fn exists(path: &Path) -> io::Result<Option<Metadata>> {
+    match fs::symlink_metadata(path) {
+        Ok(meta) => Ok(Some(meta)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+pub(super) fn same_kind(one: &Metadata, other: &Metadata) -> bool {
+    one.mode() & libc::S_IFMT == other.mode() & libc::S_IFMT
+}
+
+/// Never what is mounted in it: that isn't the copy's. Nor what came from a volume that was mounted in the source: that is gone as a whole, and
+/// with it perhaps the directory on which it was.
+pub(super) fn remove(path: &Path, there: &Metadata) -> io::Result<()> {
+    if !there.is_dir() {
+        return fs::remove_file(path);
+    }
+    keep_volume(path)?;
+    for entry in fs::read_dir(path)? {
+        let inside = entry?.path();
+        if let Some(meta) = exists(&inside)? {
+            if meta.dev() != there.dev() {
+                return Err(mounted(&inside));
+            }
+            remove(&inside, &meta)?;
+        }
+    }
+    fs::remove_dir(path)
+}
+
+/// An error where the copy of a volume would be taken for something that is gone.
+fn keep_volume(to: &Path) -> io::Result<()> {
+    match rustix::fs::lgetxattr(to, VOLUME, &mut [0; 8][..]) {
+        Err(rustix::io::Errno::NODATA) => Ok(()),
+        Ok(_) => Err(io::Error::other(format!(
+            "the source of {} was a mount point in an earlier pass, but nothing is mounted there now. Mount it and \
+             repeat the command. If it should be empty or removed, run `setfattr -x {VOLUME} {0}`",
+            escape::path(to)
+        ))),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn mounted(path: &Path) -> io::Error {
+    io::Error::other(format!(
+        "another file system is mounted on {}; unmount it",
+        escape::path(path)
+    ))
+}
+
+impl<'a> Pass<'a> {
+    fn new(plan: &'a Plan<'a>, progress: Progress<'a>) -> Self {
+        Self {
+            plan,
+            report: Report::default(),
+            progress,
+            recent: Mutex::default(),
+            ended: OnceLock::new(),
+        }
+    }
+}
+
+impl Pass<'_> {
+    /// The mount refuses: nothing else would succeed either.
+    pub(super) fn end(&self, path: &Path, error: impl Into<io::Error>) {
+        // The first one counts.
+        let _ = self.ended.set((path.to_owned(), error.into()));
+    }
+
+    fn has_ended(&self) -> bool {
+        self.ended.get().is_some()
+    }
+
+    fn work(&self, jobs: &Receiver<Job>) {
+        // To the end of the queue also after a failure: the walker waits for room in it.
+        for job in jobs {
+            if !self.has_ended() {
+                self.file(&job);
+            }
+        }
+    }
+
+    /// All directories, each after the one that it is in.
+    fn walk(&self, jobs: &Sender<Job>, top: Metadata) -> anyhow::Result<Vec<(PathBuf, PathBuf)>> {
+        let mut directories = Vec::new();
+        let look = |path: &Path| {
+            fs::metadata(path).with_context(|| format!("reading the attributes of {}", escape::path(path)))
+        };
+        let now = look(self.plan.source)?;
+        if (now.dev(), now.ino()) != (top.dev(), top.ino()) {
+            bail!(
+                "{} is no longer the same directory; check whether it was unmounted. Nothing was changed",
+                escape::path(self.plan.source)
+            );
+        }
+        let own_device = look(self.plan.into)?.dev();
+        let mut ahead = vec![(self.plan.source.to_owned(), self.plan.into.to_owned(), top)];
+        let mut first_names: HashMap<(u64, u64), PathBuf> = HashMap::new();
+        // Inodes of the copy with several names, and whose they are.
+        let mut claims = HashMap::new();
+        while let Some((from, to, listed)) = ahead.pop() {
+            if self.has_ended() {
+                break;
+            }
+            if listed.dev() == own_device {
+                bail!(
+                    "{} is the Holdfast mount under another name and cannot be part of the source",
+                    escape::path(from)
+                );
+            }
+            let entries = match self.entries(&from, &listed) {
+                Ok(Some(entries)) => entries,
+                Ok(None) => {
+                    self.report.changing(&from);
+                    continue;
+                }
+                Err(error) => {
+                    self.report.problem(&from, &format!("cannot be read: {error}"));
+                    continue;
+                }
+            };
+            if let Err(error) = self.prune(&to, &entries, own_device, &mut claims) {
+                self.end(&to, error);
+                break;
+            }
+            for (name, meta) in entries {
+                let Some(meta) = meta else { continue };
+                let (from, to) = (from.join(&name), to.join(&name));
+                if self.plan.keep.contains(&to) {
+                    continue;
+                }
+                if meta.is_dir() {
+                    if let Err(error) = make_directory(&to) {
+                        self.end(&to, error);
+                        break;
+                    }
+                    self.volume(&from, &to, meta.dev() != listed.dev())?;
+                    ahead.push((from, to, meta));
+                    continue;
+                }
+                let linked = (meta.nlink() > 1).then(|| (meta.dev(), meta.ino()));
+                if let Some(first) = linked.and_then(|inode| first_names.get(&inode)) {
+                    if let Err(error) = self.link(first, &to, &meta) {
+                        self.refused(&from, &to, error);
+                    }
+                    self.progress.inode(&from);
+                    continue;
+                }
+                let job = Job { from, to, meta };
+                if let Some(inode) = linked {
+                    // At once: its further names lead to it.
+                    self.file(&job);
+                    first_names.insert(inode, job.to);
+                } else if jobs.send(job).is_err() {
+                    break;
+                }
+            }
+            directories.push((from, to));
+        }
+        Ok(directories)
+    }
+
+    /// A volume that was mounted here in an earlier pass and isn't now would look as if everything in it had gone.
+    fn volume(&self, from: &Path, to: &Path, is_mounted: bool) -> anyhow::Result<()> {
+        let context = || format!("marking {}", escape::path(to));
+        if is_mounted {
+            self.report.note(
+                from,
+                "another file system is mounted here; its contents are imported too",
+            );
+            self.report.volume(to);
+            return rustix::fs::lsetxattr(to, VOLUME, b"", XattrFlags::empty()).with_context(context);
+        }
+        Ok(keep_volume(to)?)
+    }
+
+    /// What is in a directory; without what is known of it where it can't be looked at. None: it is another one by now.
+    fn entries(&self, directory: &Path, listed: &Metadata) -> io::Result<Option<HashMap<OsString, Option<Metadata>>>> {
+        let opened = OpenOptions::new()
+            .read(true)
+            .custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW | libc::O_NOATIME)
+            .open(directory)?;
+        let is = opened.metadata()?;
+        if (is.dev(), is.ino()) != (listed.dev(), listed.ino()) {
+            return Ok(None);
+        }
+        // By its descriptor: the path may lead elsewhere at any moment.
+        let inside = PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()));
+        let mut found = HashMap::new();
+        for entry in fs::read_dir(&inside)? {
+            let name = entry?.file_name();
+            if directory == self.plan.source && name == LOST_FOUND {
+                self.report.note(
+                    &directory.join(name),
+                    "skipped, because it belongs to the old file system",
+                );
+                continue;
+            }
+            match fs::symlink_metadata(inside.join(&name)) {
+                Ok(meta) => drop(found.insert(name, Some(meta))),
+                // Removed meanwhile.
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) => {
+                    self.report
+                        .problem(&directory.join(&name), &format!("cannot read its attributes: {error}"));
+                    found.insert(name, None);
+                }
+            }
+        }
+        Ok(Some(found))
+    }
+
+    /// Whoever changed anything in the source since the pass began did it beside us: it isn't as it was when it was copied,
+    /// or needn't be.
+    fn sweep(&self, began_ms: i64) -> anyhow::Result<()> {
+        let mut directories = vec![self.plan.source.to_owned()];
+        let look = |path: &Path| {
+            let Ok(meta) = fs::symlink_metadata(path) else { return };
+            let seconds_ms = meta.ctime().saturating_mul(1000);
+            let changed_ms = seconds_ms.saturating_add(meta.ctime_nsec() / 1_000_000);
+            // The clock was set back since, or nobody could have changed it then.
+            if changed_ms > wall_ms() + AHEAD_MS {
+                self.report.note(
+                    path,
+                    "its change time is in the future, so it is treated as unchanged; check the clock",
+                );
+            } else if changed_ms > began_ms {
+                self.report.changing(path);
+            }
+        };
+        look(self.plan.source);
+        while let Some(directory) = directories.pop() {
+            // What can't be read was told before.
+            let Ok(entries) = fs::read_dir(&directory) else {
+                continue;
+            };
+            for entry in entries {
+                let entry = entry.with_context(|| format!("reading {}", escape::path(&directory)))?;
+                look(&entry.path());
+                if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                    directories.push(entry.path());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes away what the source has no longer, or has as something else; also a name that leads to an inode which the
+    /// source has under other names alone: writing to it would change those.
+    fn prune(
+        &self,
+        to: &Path,
+        wanted: &HashMap<OsString, Option<Metadata>>,
+        own_device: u64,
+        claims: &mut HashMap<u64, (u64, u64)>,
+    ) -> io::Result<()> {
+        for entry in fs::read_dir(to)? {
+            let entry = entry?;
+            let path = entry.path();
+            if self.plan.keep.contains(&path) {
+                continue;
+            }
+            let Some(there) = exists(&path)? else { continue };
+            if there.dev() != own_device {
+                return Err(mounted(&path));
+            }
+            let name = entry.file_name();
+            let set_aside = name.as_encoded_bytes().strip_suffix(INCOMPLETE.as_bytes());
+            if set_aside.is_some_and(|of| wanted.contains_key(OsStr::from_bytes(of))) {
+                self.report.note(
+                    &path,
+                    "kept, because it is what an earlier pass could read of that file",
+                );
+                continue;
+            }
+            let same = match wanted.get(&name) {
+                // It is there, and can't be looked at: the copy may be the last one.
+                Some(None) => continue,
+                Some(Some(meta)) => Some(meta).filter(|meta| same_kind(meta, &there)),
+                None => None,
+            };
+            let shared = same.is_some_and(|meta| {
+                let inode = (meta.dev(), meta.ino());
+                !there.is_dir() && there.nlink() > 1 && *claims.entry(there.ino()).or_insert(inode) != inode
+            });
+            if same.is_none() || shared {
+                remove(&path, &there)?;
+                add(&self.report.removed, 1);
+            }
+        }
+        Ok(())
+    }
+
+    fn directory_attributes(&self, from: &Path, to: &Path) {
+        if self.has_ended() {
+            return;
+        }
+        match fs::symlink_metadata(from) {
+            Ok(state) if !state.is_dir() => self.report.changing(from),
+            Ok(state) => {
+                add(&self.report.directories, 1);
+                self.attributes(from, to, &state, wall_ms());
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound => self.report.changing(from),
+            Err(error) => self
+                .report
+                .problem(from, &format!("cannot read its attributes: {error}")),
+        }
+    }
+}
+
+pub(super) fn wall_ms() -> i64 {
+    i64::try_from(Clock::read().now_unix_ms).unwrap_or(i64::MAX)
+}
+
+/// Closed to everybody else until its attributes are set.
+fn make_directory(to: &Path) -> io::Result<()> {
+    match DirBuilder::new().mode(0o700).create(to) {
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whoever stops the PBX and calls the last pass at once isn't told that somebody still writes.
+    #[test]
+    fn what_changes_after_the_beginning_is_told_and_nothing_from_before() {
+        let source = tempfile::tempdir().unwrap();
+        let plan = Plan {
+            source: source.path(),
+            into: source.path(),
+            last: true,
+            thorough: false,
+            accept: false,
+            keep: &HashSet::new(),
+        };
+        for round in 0..20 {
+            fs::write(source.path().join("file"), format!("{round}")).unwrap();
+            let began_ms = begin();
+            let before = Pass::new(&plan, Progress::new(0, 0, &crate::observer::Silent));
+            before.sweep(began_ms).unwrap();
+            assert!(
+                before.report.is_whole(false),
+                "round {round}: {}",
+                before.report.found(None)
+            );
+            fs::write(source.path().join("file"), "later").unwrap();
+            let after = Pass::new(&plan, Progress::new(0, 0, &crate::observer::Silent));
+            after.sweep(began_ms).unwrap();
+            assert!(!after.report.is_whole(false), "round {round}");
+        }
+    }
+}

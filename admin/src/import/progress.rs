@@ -1,0 +1,79 @@
+//! A line that says how far a pass is: replaced in a terminal, a new one now and then elsewhere.
+
+use std::path::Path;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::clock::Stopwatch;
+use crate::{Observer, escape, words};
+
+const EVERY: Duration = Duration::from_millis(100);
+/// Into a file or a journal.
+const LINE_EVERY: Duration = Duration::from_secs(10);
+
+pub(super) struct Progress<'a> {
+    observer: &'a dyn Observer,
+    bytes_total: u64,
+    inodes_total: u64,
+    bytes: AtomicU64,
+    inodes: AtomicU64,
+    began: Stopwatch,
+    shown: Mutex<Duration>,
+}
+
+impl<'a> Progress<'a> {
+    pub(super) fn new(bytes_total: u64, inodes_total: u64, observer: &'a dyn Observer) -> Self {
+        Self {
+            observer,
+            bytes_total,
+            inodes_total,
+            bytes: AtomicU64::new(0),
+            inodes: AtomicU64::new(0),
+            began: Stopwatch::start(),
+            shown: Mutex::new(Duration::ZERO),
+        }
+    }
+
+    pub(super) fn bytes(&self, number: u64, path: &Path) {
+        self.bytes.fetch_add(number, Ordering::Relaxed);
+        self.show(path);
+    }
+
+    pub(super) fn inode(&self, path: &Path) {
+        self.inodes.fetch_add(1, Ordering::Relaxed);
+        self.show(path);
+    }
+
+    fn show(&self, path: &Path) {
+        let terminal = self.observer.shows_progress();
+        let elapsed = self.began.elapsed();
+        // Who finds it taken needn't show anything.
+        let Ok(mut shown) = self.shown.try_lock() else { return };
+        if elapsed < *shown + if terminal { EVERY } else { LINE_EVERY } {
+            return;
+        }
+        *shown = elapsed;
+        drop(shown);
+        let (bytes, inodes) = (self.bytes.load(Ordering::Relaxed), self.inodes.load(Ordering::Relaxed));
+        let text = format!(
+            "{} of {}, {inodes} of {} inodes, {}/s  {}",
+            words::bytes(bytes),
+            words::bytes(self.bytes_total),
+            self.inodes_total,
+            words::bytes((bytes as f64 / elapsed.as_secs_f64()) as u64),
+            escape::path(path),
+        );
+        if terminal {
+            self.observer
+                .progress(work(bytes, inodes), work(self.bytes_total, self.inodes_total), text);
+        } else {
+            self.observer.note(&text);
+        }
+    }
+}
+
+/// Estimates the work in bytes. Creating an inode takes about as long as writing 16 KiB.
+fn work(bytes: u64, inodes: u64) -> u64 {
+    bytes.saturating_add(inodes.saturating_mul(16 << 10))
+}

@@ -1,0 +1,211 @@
+//! The daemons as systemd runs them, with the shipped unit files, on booted machines; the PBX is a unit of systemd.
+
+use std::time::Duration;
+
+use holdfast_tests::clock::wait_for;
+use holdfast_tests::machines::{Machine, Machines};
+
+/// The probe passes as soon as anything was ever written, running or not: that the unit runs has to be asked as well.
+const CONFIGURATION: &str = r#"
+[[unit]]
+name = "pbx"
+systemd = "pbx.service"
+health_command = ["/usr/bin/test", "-s", "/var/lib/portsip/pbx.log"]
+health_every_ms = 500
+# Longer than anything here is waited for: a stop that isn't noticed would be.
+stop_timeout_ms = 300000
+"#;
+
+const PBX: &str = "
+[Unit]
+Description=Writes a line about its life into the shared folder
+
+[Service]
+ExecStart=/bin/sh -c 'echo begun on $(hostname) >> /var/lib/portsip/pbx.log; exec sleep infinity'
+";
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+fn lines(machine: &Machine) -> Vec<String> {
+    let log = machine.try_run("cat /var/lib/portsip/pbx.log").unwrap();
+    log.lines().map(str::to_owned).collect()
+}
+
+#[track_caller]
+fn wait_state(machine: &Machine, unit: &str, expected: &str) {
+    let what = format!("{unit} to be {expected} on {}", machine.name());
+    wait_for(&what, PATIENCE, || {
+        Ok((machine.unit_state(unit)? == expected).then_some(()))
+    })
+    .unwrap();
+}
+
+/// Each start of the PBX writes one, a moment after its process is there.
+#[track_caller]
+fn wait_lines(machine: &Machine, count: usize) {
+    wait_for("the PBX's next line", PATIENCE, || {
+        Ok((lines(machine).len() >= count).then_some(()))
+    })
+    .unwrap();
+    let starts = lines(machine);
+    assert_eq!(starts.len(), count, "{starts:?}");
+}
+
+fn runs_on_one_alone(machines: &Machines, active: &str) {
+    for machine in machines.all() {
+        let runs = machine.unit_state("pbx").unwrap() == "active";
+        let has_vip = machine
+            .try_run("ip addr show dev eth0")
+            .unwrap()
+            .contains(machines.vip());
+        let expected = machine.name() == active;
+        assert_eq!(
+            (runs, has_vip),
+            (expected, expected),
+            "PBX and address on {}",
+            machine.name()
+        );
+    }
+}
+
+/// One course, for booting takes its time.
+#[test]
+fn systemd_runs_the_daemons_and_the_agent_runs_the_pbx() {
+    let machines = Machines::boot(CONFIGURATION, &[("pbx.service", PBX)]).unwrap();
+    let first = machines.wait_active_other_than("nobody").unwrap();
+    let name = first.name().to_owned();
+    runs_on_one_alone(&machines, &name);
+    assert_eq!(lines(first), [format!("begun on {name}")]);
+
+    eprintln!("an agent that dies is started again and adopts the PBX");
+    let pbx = first.main_process("pbx").unwrap();
+    let agent = first.main_process("vip-agent").unwrap();
+    first.try_run(&format!("kill -9 {agent}")).unwrap();
+    // The status and the unit's state describe the killed agent until its exit has been noticed.
+    wait_for("a new agent", PATIENCE, || {
+        let now = first.main_process("vip-agent")?;
+        Ok((now != 0 && now != agent).then_some(()))
+    })
+    .unwrap();
+    wait_state(first, "vip-agent", "active");
+    machines.wait_active_other_than("nobody").unwrap();
+    assert_eq!(first.main_process("pbx").unwrap(), pbx);
+
+    eprintln!("a restart of the agent leaves the PBX alone, and so does a hold with another restart");
+    first.try_run("systemctl restart vip-agent").unwrap();
+    let on_standbys = |script: &str| {
+        for standby in machines.all().iter().filter(|machine| machine.name() != name) {
+            standby.try_run(script).unwrap();
+        }
+    };
+    let wait_frozen = |value: &str| {
+        let read = "find /sys/fs/cgroup -path '*/pbx.service/cgroup.freeze' -exec cat {} +";
+        wait_for("the freezer", PATIENCE, || {
+            Ok((first.try_run(read)?.trim() == value).then_some(()))
+        })
+        .unwrap();
+    };
+    on_standbys("systemctl stop holdfast");
+    wait_frozen("1");
+    first.try_run("systemctl restart vip-agent").unwrap();
+    on_standbys("systemctl start holdfast");
+    wait_frozen("0");
+    assert_eq!(first.main_process("pbx").unwrap(), pbx);
+    first.try_run("holdfast pbx restart").unwrap();
+    wait_for("the PBX to be started again", PATIENCE, || {
+        let now = first.main_process("pbx")?;
+        Ok((now != 0 && now != pbx && lines(first).len() == 2).then_some(()))
+    })
+    .unwrap();
+
+    eprintln!("a PBX that dies is started again in place");
+    first.try_run("systemctl kill --signal=KILL pbx").unwrap();
+    wait_for("the PBX to be started again", PATIENCE, || {
+        Ok((first.unit_state("pbx")? == "active" && lines(first).len() == 3).then_some(()))
+    })
+    .unwrap();
+    assert_eq!(machines.status().unwrap()["active"], *name);
+
+    eprintln!("a PBX started by hand on a standby is stopped");
+    let standby = machines.all().iter().find(|machine| machine.name() != name).unwrap();
+    standby.try_run("systemctl start pbx").unwrap();
+    wait_for("the stray PBX to be gone", PATIENCE, || {
+        Ok((standby.unit_state("pbx")? != "active").then_some(()))
+    })
+    .unwrap();
+
+    eprintln!("a bus that was restarted meanwhile is asked anew; a daemon that is stopped hands the role over");
+    first.try_run("systemctl restart dbus").unwrap();
+    first.try_run("systemctl stop holdfast").unwrap();
+    let second = machines.wait_active_other_than(&name).unwrap();
+    wait_lines(second, 4);
+    assert_eq!(first.unit_state("pbx").unwrap(), "inactive");
+    first.try_run("systemctl start holdfast").unwrap();
+    wait_state(first, "holdfast", "active");
+    runs_on_one_alone(&machines, second.name());
+
+    eprintln!("a daemon that hangs is ended by systemd's watchdog, and starts again");
+    let hung = second.main_process("holdfast").unwrap();
+    second.try_run(&format!("kill -STOP {hung}")).unwrap();
+    let third = machines
+        .wait_active_other_than(second.name())
+        .unwrap()
+        .name()
+        .to_owned();
+    wait_for("the watchdog", PATIENCE, || {
+        let now = second.main_process("holdfast")?;
+        Ok((now != 0 && now != hung).then_some(()))
+    })
+    .unwrap();
+    wait_for("all three nodes", PATIENCE, || {
+        let status = machines.status()?;
+        let nodes = status["nodes"].as_array().expect("a status has nodes");
+        let well = nodes
+            .iter()
+            .all(|node| node["role"] == "active" || node["could_take_over"] == true);
+        Ok((well && !status["active"].is_null()).then_some(()))
+    })
+    .unwrap();
+
+    wait_lines(machines.get(&third).unwrap(), 5);
+
+    eprintln!("a restart of both services is a graceful switchover, in either order");
+    let mut third = third;
+    for services in ["holdfast vip-agent", "vip-agent holdfast"] {
+        let old = machines.get(&third).unwrap();
+        old.try_run(&format!("systemctl restart {services}")).unwrap();
+        assert_eq!(old.unit_state("pbx").unwrap(), "inactive");
+        third = machines.wait_active_other_than(&third).unwrap().name().to_owned();
+    }
+
+    eprintln!("a machine is shut down: the agent hears that the PBX has stopped, and the role goes");
+    let last = machines.get(&third).unwrap();
+    last.try_run("systemctl poweroff --no-block").unwrap();
+    let fourth = machines.wait_active_other_than(&third).unwrap();
+    wait_lines(fourth, 8);
+}
+
+#[test]
+fn a_backup_job_that_cannot_start_or_is_killed_degrades_health() {
+    const SCRIPT: &str = "/usr/libexec/holdfast/holdfast-backup";
+    let unit = include_str!("../../../deploy/systemd/holdfast-backup.service");
+    let machines = Machines::boot(
+        CONFIGURATION,
+        &[("pbx.service", PBX), ("holdfast-backup.service", unit)],
+    )
+    .unwrap();
+    let machine = machines.wait_active_other_than("nobody").unwrap();
+    let install = format!("printf '#!/bin/sh\\nkill -9 $$' >/root/job; install -D /root/job {SCRIPT}");
+    for (prepare, reason) in [(format!("rm -f {SCRIPT}"), "status 203"), (install, "reports signal")] {
+        machine
+            .try_run(&format!("{prepare}; holdfast clear; ! systemctl start holdfast-backup"))
+            .unwrap();
+        wait_for(reason, PATIENCE, || {
+            Ok(machines.status()?["problems"]
+                .to_string()
+                .contains(reason)
+                .then_some(()))
+        })
+        .unwrap();
+    }
+}

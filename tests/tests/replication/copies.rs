@@ -1,0 +1,514 @@
+//! Nodes that can't come back by the log get a copy of the active node's store, by differences, while it is in use.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::path::PathBuf;
+use std::process::Command;
+
+use crate::common::{
+    Appender, Held, PATIENCE, apart::apart, assert_records, assert_same, content, forget_log, lab, log, ready, seconds,
+    start, stop, wait_logged, wait_other, wait_problem, wait_status, write_synced,
+};
+use holdfast_tests::clock::{pause, wait_for};
+use holdfast_tests::lab::{Lab, LabOptions, Node};
+use holdfast_tests::process::run_ok;
+
+const MIB: usize = 1 << 20;
+/// More than the log of a lab holds.
+const LOG: usize = 64;
+
+/// Bytes that look random, the same for the same seed.
+fn bytes(seed: u64, len: usize) -> Vec<u8> {
+    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+    let mut out = Vec::with_capacity(len + 8);
+    while out.len() < len {
+        state ^= state << 13;
+        state ^= state >> 7;
+        state ^= state << 17;
+        out.extend(state.to_le_bytes());
+    }
+    out.truncate(len);
+    out
+}
+
+/// A large file, many small ones, holes, links, modes.
+fn make_tree(mnt: PathBuf) {
+    let made = apart(move || {
+        fs::write(mnt.join("large"), bytes(1, 40 * MIB))?;
+        fs::create_dir(mnt.join("small"))?;
+        for number in 0..400_u64 {
+            fs::write(
+                mnt.join(format!("small/{number}")),
+                bytes(number, 100 + 40 * number as usize),
+            )?;
+        }
+        File::create(mnt.join("sparse"))?.write_all_at(b"far", 3 << 40)?;
+        fs::hard_link(mnt.join("large"), mnt.join("link"))?;
+        std::os::unix::fs::symlink("large", mnt.join("symbolic"))?;
+        fs::set_permissions(mnt.join("small/7"), PermissionsExt::from_mode(0o4710))?;
+        File::open(mnt.join("large"))?.sync_all()
+    });
+    made.within(seconds(120)).expect("making the tree ends").unwrap();
+}
+
+/// A lab, its active node with the tree, and a standby.
+fn with_tree() -> (Lab, Node, Node) {
+    let lab = lab(LabOptions::default());
+    let active = ready(&lab);
+    make_tree(active.mnt());
+    let standby = lab.others(active.name())[0].clone();
+    (lab, active, standby)
+}
+
+fn third(lab: &Lab, one: &Node, other: &Node) -> Node {
+    let mut others = lab.others(one.name()).into_iter();
+    others
+        .find(|node| node.name() != other.name())
+        .expect("a third")
+        .clone()
+}
+
+/// Overwrites one file until no log of the lab reaches back to where it began.
+pub(crate) fn outrun_the_log(mnt: PathBuf) {
+    let made = apart(move || {
+        let file = File::create(mnt.join("churned"))?;
+        for round in 0..(3 * LOG as u64 / 8) {
+            file.write_all_at(&bytes(round, 8 * MIB), 0)?;
+            file.sync_all()?;
+        }
+        io::Result::Ok(())
+    });
+    made.within(seconds(200)).expect("churning ends").unwrap();
+}
+
+pub(crate) fn lose_store(node: &Node) {
+    node.kill().unwrap();
+    fs::remove_dir_all(node.dir().join("store")).unwrap();
+}
+
+/// What the node's daemon said at the end of its last copy: bytes of data that came.
+fn bytes_copied(node: &Node) -> usize {
+    let text = log(node, "holdfast");
+    let line = text
+        .lines()
+        .rev()
+        .find(|line| line.contains("the resync has transferred all differences"));
+    let line = line.unwrap_or_else(|| panic!("{} made no copy:\n{}", node.name(), node.log_tails(30)));
+    let (_, rest) = line.split_once(" bytes=").expect("it says how many bytes");
+    rest.split(' ').next().expect("a word").parse().expect("a number")
+}
+
+/// The copied node can be the only one that is left of the two that had the data, and serves it.
+fn serves_alone_with(lab: &Lab, copied: &Node) {
+    // To a node that has just started nobody hands the role over.
+    wait_for("a switch to the copied node", PATIENCE, || {
+        let words = ["holdfast", "switchover", "--to", copied.name()];
+        Ok(lab.exec(copied.name(), &words)?.status.success().then_some(()))
+    })
+    .unwrap_or_else(|error| panic!("{error:#}\n{}", lab.log_tails(20)));
+    lab.wait_writable(copied.name(), PATIENCE).unwrap();
+    assert_eq!(content(&copied.mnt().join("large")), bytes(1, 40 * MIB));
+    assert_eq!(content(&copied.mnt().join("small/399")), bytes(399, 100 + 40 * 399));
+}
+
+#[test]
+fn a_node_whose_disk_is_new_gets_a_whole_copy() {
+    let (lab, active, lost) = with_tree();
+    lose_store(&lost);
+    let writer = Appender::start(active.mnt().join("records"), true);
+    writer.wait_for(100);
+    lost.start().unwrap();
+    wait_logged(&lost, "holdfast", &["the resync is complete"]);
+    let (acknowledged, error) = writer.finish();
+    assert!(error.is_none(), "{error:?}");
+    assert_same(&lab);
+    assert_records(&active.mnt().join("records"), acknowledged);
+    assert!(
+        !log(&active, "holdfast").contains("started without"),
+        "a new disk forgets nothing"
+    );
+    // It is a member like any other: with its help alone another node may be lost.
+    third(&lab, &active, &lost).kill().unwrap();
+    serves_alone_with(&lab, &lost);
+    assert_same(&lab);
+}
+
+/// The one node that has all finds no majority for what it has: the other one first needs a copy, and gets it all the same.
+#[test]
+fn where_the_third_disk_is_lost_a_node_that_was_away_too_long_is_copied_and_helps() {
+    let (lab, active, away) = with_tree();
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    away.kill().unwrap();
+    outrun_the_log(active.mnt());
+    let third = third(&lab, &active, &away);
+    lose_store(&third);
+    // Longer than a role waits for its lease to come back.
+    pause(seconds(5));
+    away.start().unwrap();
+    wait_logged(&away, "holdfast", &["the resync is complete"]);
+    lab.wait_writable(active.name(), PATIENCE)
+        .unwrap_or_else(|error| panic!("{error:#}\n{}", lab.log_tails(30)));
+    third.start().unwrap();
+    wait_logged(&third, "holdfast", &["the resync is complete"]);
+    assert_same(&lab);
+    serves_alone_with(&lab, &away);
+}
+
+#[test]
+fn a_node_that_was_away_too_long_gets_what_differs() {
+    let (lab, active, away) = with_tree();
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    away.kill().unwrap();
+    outrun_the_log(active.mnt());
+    away.start().unwrap();
+    wait_logged(&away, "holdfast", &["the resync has transferred all differences"]);
+    assert_same(&lab);
+    let came = bytes_copied(&away);
+    assert!(
+        (8 * MIB..20 * MIB).contains(&came),
+        "8 MiB of some 60 have changed, and {came} bytes came"
+    );
+    serves_alone_with(&lab, &away);
+}
+
+/// How many copies the daemon says that it has begun to give.
+fn begun(source: &Node) -> usize {
+    log(source, "holdfast")
+        .matches("a resync from this node begins")
+        .count()
+}
+
+/// Killed in the middle, and its source killed in the middle; under a load that goes on.
+#[test]
+fn a_copy_that_is_broken_off_goes_on() {
+    let (lab, active, lost) = with_tree();
+    lose_store(&lost);
+    // The whole takes seconds then.
+    lab.slow_down(60).unwrap();
+    let is_whole = || log(&lost, "holdfast").contains("the resync is complete");
+    let writer = Appender::start(active.mnt().join("records"), true);
+    // The first time it asks beforehand whether a copy would be given.
+    for asks in [2, 1, 1] {
+        lost.kill().unwrap();
+        let before = begun(&active);
+        lost.start().unwrap();
+        wait_for("a copy under way", PATIENCE, || {
+            Ok((begun(&active) >= before + asks).then_some(()))
+        })
+        .unwrap_or_else(|error| panic!("{error:#}\n{}", lost.log_tails(20)));
+        assert!(!is_whole(), "it was to be broken off");
+    }
+    // Nobody but the source and a third node have all: the copy waits until both are back.
+    active.kill().unwrap();
+    assert!(!is_whole(), "its source was to die in the middle");
+    let (acknowledged, _) = writer.finish();
+    let goes_on = start({
+        let active = active.clone();
+        move || active.start().map(drop)
+    });
+    goes_on.within(PATIENCE).expect("starting ends").unwrap();
+    lab.wait_active(PATIENCE).unwrap();
+    assert_same(&lab);
+    let now_active = lab.wait_ready(PATIENCE).unwrap();
+    assert_records(&lab.node(&now_active).mnt().join("records"), acknowledged);
+    assert_eq!(content(&lab.node(&now_active).mnt().join("large")), bytes(1, 40 * MIB));
+}
+
+/// A large store would never arrive over a link that breaks now and then.
+#[test]
+fn what_has_come_of_a_copy_is_not_sent_again() {
+    let (lab, _, lost) = with_tree();
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    lose_store(&lost);
+    lab.slow_down(60).unwrap();
+    lost.start().unwrap();
+    let data = lost.dir().join("store/data").display().to_string();
+    let has_come = || -> anyhow::Result<u64> {
+        let output = lost.exec_within(&["du", "--summarize", "--block-size=1M", &data], seconds(10))?;
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        let mib = text.split_whitespace().next().map(str::parse);
+        Ok(mib.transpose()?.unwrap_or(0))
+    };
+    wait_for(
+        "a third of the copy",
+        PATIENCE,
+        || Ok((has_come()? >= 16).then_some(())),
+    )
+    .unwrap_or_else(|error| panic!("{error:#}\n{}", lost.log_tails(20)));
+    lost.kill().unwrap();
+    assert!(
+        !log(&lost, "holdfast").contains("the resync is complete"),
+        "it was to be broken off"
+    );
+    lost.start().unwrap();
+    wait_logged(&lost, "holdfast", &["the resync is complete"]);
+    let came = bytes_copied(&lost);
+    assert!(came < 32 * MIB, "16 of 43 MiB were there, and {came} bytes came");
+    assert_same(&lab);
+}
+
+/// The cable is pulled in the middle: status says that it stands still, and why, and it goes on by itself.
+#[test]
+fn a_copy_that_stands_still_says_so_and_goes_on() {
+    let (lab, active, lost) = with_tree();
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    lose_store(&lost);
+    // It takes seconds then.
+    lab.slow_down(60).unwrap();
+    lost.start().unwrap();
+    wait_for("a copy under way", PATIENCE, || {
+        Ok((begun(&active) > 1 || log(&lost, "holdfast").contains("copying")).then_some(()))
+    })
+    .unwrap_or_else(|error| panic!("{error:#}\n{}", lab.log_tails(20)));
+    pause(seconds(1));
+    lab.cut(lost.name()).unwrap();
+    let status = || {
+        let said = lost.exec_within(&["holdfast", "status"], seconds(20)).unwrap();
+        String::from_utf8_lossy(&said.stdout).replace("\n    ", " ")
+    };
+    // At first that nothing comes, and as soon as an answer is overdue, what that node's silence is.
+    let why = wait_for("status to say why", PATIENCE, || {
+        let said = status();
+        let why = said
+            .split_once("has been blocked for ")
+            .and_then(|(_, rest)| rest.split_once(": "))
+            .map(|(_, why)| why.to_owned());
+        Ok(why)
+    });
+    let why = why.unwrap_or_else(|error| panic!("{error:#}\n{}", status()));
+    let why = why.lines().next().unwrap_or_default();
+    assert!(why.contains(active.name()) && !why.contains("h2"), "{why}");
+    assert!(!log(&lost, "holdfast").contains("the resync is complete"));
+    lab.heal().unwrap();
+    wait_logged(&lost, "holdfast", &["the resync is complete"]);
+    assert_same(&lab);
+}
+
+/// A disk that was lost comes back with an old store: nobody listens to it.
+#[test]
+fn an_old_store_that_comes_back_after_a_copy_is_copied_over() {
+    let (lab, active, node) = with_tree();
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    node.kill().unwrap();
+    let (store, old) = (node.dir().join("store"), node.dir().join("old-store"));
+    fs::rename(&store, &old).unwrap();
+    node.start().unwrap();
+    wait_logged(&node, "holdfast", &["the resync is complete"]);
+    assert_same(&lab);
+    node.kill().unwrap();
+    fs::remove_dir_all(&store).unwrap();
+    fs::rename(&old, &store).unwrap();
+    node.start().unwrap();
+    wait_for("the second copy", PATIENCE, || {
+        Ok((log(&node, "holdfast").matches("the resync is complete").count() == 2).then_some(()))
+    })
+    .unwrap_or_else(|error| panic!("{error:#}\n{}", node.log_tails(20)));
+    assert!(bytes_copied(&node) < MIB, "it had all of the files");
+    assert_same(&lab);
+    // And a failover to it works.
+    active.kill().unwrap();
+    let next = wait_other(&lab, &active);
+    assert_eq!(content(&next.mnt().join("large")), bytes(1, 40 * MIB));
+}
+
+/// A machine restored from a snapshot has the store that it had, without what it confirmed since.
+#[test]
+fn an_older_store_that_is_put_back_is_told_of() {
+    let lab = lab(LabOptions::default());
+    let active = ready(&lab);
+    let node = lab.others(active.name())[0].clone();
+    write_synced(active.mnt().join("before"), "x")
+        .within(PATIENCE)
+        .unwrap()
+        .unwrap();
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    stop(&node);
+    let (store, old) = (node.dir().join("store"), node.dir().join("old-store"));
+    run_ok(
+        Command::new("cp").args(["-a", "--sparse=always"]).args([&store, &old]),
+        PATIENCE,
+    )
+    .unwrap();
+    node.start().unwrap();
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    write_synced(active.mnt().join("after"), "x")
+        .within(PATIENCE)
+        .unwrap()
+        .unwrap();
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    stop(&node);
+    let told = format!("{} started without", node.name());
+    assert!(
+        !log(&active, "holdfast").contains(&told),
+        "an orderly stop forgets nothing"
+    );
+    fs::remove_dir_all(&store).unwrap();
+    fs::rename(&old, &store).unwrap();
+    node.start().unwrap();
+    wait_logged(&active, "holdfast", &[&told, "that it had confirmed to be on its disk"]);
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    assert_same(&lab);
+}
+
+/// A disk is lost while another node is behind: of what was acknowledged meanwhile one disk is left, and without it nobody serves.
+#[test]
+fn nobody_serves_without_the_only_disk_that_has_all() {
+    let (lab, active, behind) = with_tree();
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    behind.kill().unwrap();
+    let late = write_synced(active.mnt().join("late"), "acknowledged");
+    late.within(PATIENCE).expect("two are enough").unwrap();
+    let last = third(&lab, &active, &behind);
+    last.kill().unwrap();
+    lose_store(&active);
+    active.start().unwrap();
+    forget_log(&behind, "holdfast");
+    behind.start().unwrap();
+    wait_logged(&behind, "holdfast", &["INFO connected peer", active.name()]);
+    let elected = lab.wait_active(seconds(15));
+    assert!(elected.is_err(), "{elected:?} lacks what was acknowledged");
+    last.start().unwrap();
+    let next = lab.wait_ready(PATIENCE).unwrap();
+    assert_eq!(content(&lab.node(&next).mnt().join("late")), b"acknowledged");
+    assert_same(&lab);
+}
+
+#[test]
+fn a_tail_that_is_given_up_for_a_copy_is_told_of() {
+    let lab = lab(LabOptions::default());
+    let old = ready(&lab);
+    let alone = Held::new(File::create(old.mnt().join("alone")).unwrap());
+    alone.sync().within(PATIENCE).expect("syncing ends").unwrap();
+    lab.cut(old.name()).unwrap();
+    let unheard = alone.write_at(b"unheard", 0);
+    let new = wait_other(&lab, &old);
+    outrun_the_log(new.mnt());
+    lab.heal().unwrap();
+    assert!(unheard.within(PATIENCE).expect("its mount ends").is_err());
+    wait_logged(&old, "holdfast", &["the resync discards the end", "/alone"]);
+    wait_logged(&old, "holdfast", &["the resync is complete"]);
+    wait_problem(&old, "uncommitted-writes-dropped", &[]);
+    wait_status(&old, &["Affected files", "/alone"]);
+    assert_eq!(content(&new.mnt().join("alone")), b"");
+    assert_same(&lab);
+}
+
+/// A cluster of which one node has never run, and the two others; the active one first.
+fn before_the_third_node() -> (Lab, [Node; 3]) {
+    let lab = lab(LabOptions::default());
+    ready(&lab);
+    lab.nodes().iter().for_each(lose_store);
+    let [one, other, late] = [0, 1, 2].map(|at| lab.nodes()[at].clone());
+    one.start().unwrap();
+    other.start().unwrap();
+    let active = lab.node(&lab.wait_active(PATIENCE).unwrap()).clone();
+    lab.wait_writable(active.name(), PATIENCE).unwrap();
+    let standby = third(&lab, &active, &late);
+    (lab, [active, standby, late])
+}
+
+/// The node with all data needs the help of one that has never got an entry, and the empty third one mustn't stand in the way.
+#[test]
+fn a_node_that_has_never_got_an_entry_is_copied_and_helps() {
+    let (lab, [lost, last, late]) = before_the_third_node();
+    outrun_the_log(lost.mnt());
+    let written = write_synced(lost.mnt().join("late"), "acknowledged");
+    written.within(PATIENCE).expect("two are enough").unwrap();
+    lose_store(&lost);
+    lost.start().unwrap();
+    late.start().unwrap();
+    let next = lab.wait_ready(seconds(60));
+    let next = next.unwrap_or_else(|error| panic!("{error:#}\n{}", last.log_tails(30)));
+    assert_eq!(content(&lab.node(&next).mnt().join("late")), b"acknowledged");
+    assert_same(&lab);
+}
+
+/// Two of the three have never met, so neither could tell a new disk of the other from its first one; the active node has told them.
+#[test]
+fn a_new_disk_is_not_taken_for_the_first_by_a_node_that_never_met_that() {
+    let (lab, [active, behind, late]) = before_the_third_node();
+    lab.cut_between(behind.name(), late.name()).unwrap();
+    late.start().unwrap();
+    // If that never comes, the rest shows what it costs.
+    let _told = wait_for("the word of the third store", PATIENCE, || {
+        let known = fs::read_to_string(behind.dir().join("store/peers"))?;
+        Ok((known.lines().count() == 2).then_some(()))
+    });
+    behind.kill().unwrap();
+    let written = write_synced(active.mnt().join("late"), "acknowledged");
+    written.within(PATIENCE).expect("two are enough").unwrap();
+    active.kill().unwrap();
+    lose_store(&late);
+    lab.heal().unwrap();
+    late.start().unwrap();
+    behind.start().unwrap();
+    let elected = lab.wait_active(seconds(15));
+    assert!(elected.is_err(), "{elected:?} lacks what was acknowledged");
+    active.start().unwrap();
+    let next = lab.wait_ready(PATIENCE).unwrap();
+    assert_eq!(content(&lab.node(&next).mnt().join("late")), b"acknowledged");
+    assert_same(&lab);
+}
+
+/// Two nodes that lost their disks begin nothing beside the third, which has the data; and where they did, because it wasn't
+/// there, its data stays.
+#[test]
+fn the_last_node_with_the_data_is_not_copied_over() {
+    let (lab, active, _) = with_tree();
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    let emptied: Vec<Node> = lab.others(active.name()).into_iter().cloned().collect();
+    for node in lab.nodes() {
+        node.kill().unwrap();
+    }
+    for node in &emptied {
+        fs::remove_dir_all(node.dir().join("store")).unwrap();
+    }
+    active.start().unwrap();
+    for node in &emptied {
+        forget_log(node, "holdfast");
+        node.start().unwrap();
+        wait_logged(node, "holdfast", &["INFO connected peer", active.name()]);
+    }
+    let elected = lab.wait_active(seconds(8));
+    assert!(elected.is_err(), "{elected:?} begins an empty file system");
+
+    // Nor when they are started anew without it.
+    lab.nodes().iter().for_each(|node| node.kill().unwrap());
+    emptied.iter().for_each(|node| drop(node.start().unwrap()));
+    let elected = lab.wait_active(seconds(15));
+    assert!(elected.is_err(), "{elected:?} has forgotten who has the data");
+
+    for node in &emptied {
+        node.kill().unwrap();
+        fs::remove_dir_all(node.dir().join("store")).unwrap();
+        node.start().unwrap();
+    }
+    lab.wait_active(PATIENCE).unwrap();
+    active.start().unwrap();
+    wait_logged(&active, "holdfast", &["created at another time"]);
+    pause(seconds(4));
+    assert!(!active.dir().join("store/copying").exists());
+    active.kill().unwrap();
+    let out = active.dir().join("out");
+    let config = active.files().config().display().to_string();
+    let exported = active
+        .exec_within(
+            &[
+                "holdfast",
+                "export",
+                "--config",
+                &config,
+                "--out",
+                &out.display().to_string(),
+            ],
+            PATIENCE,
+        )
+        .unwrap();
+    assert!(
+        exported.status.success(),
+        "{}",
+        String::from_utf8_lossy(&exported.stderr)
+    );
+    assert_eq!(fs::read(out.join("large")).unwrap(), bytes(1, 40 * MIB));
+}
