@@ -52,6 +52,11 @@ pub trait Backend: Send + Sync + 'static {
     /// Inodes that lost their last name before this mount began; nobody can have them open any more.
     fn orphans(&self) -> Result<Vec<Ino>, Failure>;
 
+    /// The first records about recordings whose keys have this prefix. By default a backend has none.
+    fn records(&self, _prefix: &[u8], _limit: usize) -> Result<Vec<(Bytes, Bytes)>, Failure> {
+        Ok(Vec::new())
+    }
+
     /// Counts files that are closed and wait for their seal: the role isn't given away before they have it.
     fn unsealed(&self) -> Arc<AtomicUsize>;
 

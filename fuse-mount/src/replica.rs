@@ -107,6 +107,10 @@ impl Backend for Handle {
             .map_err(|error| failure(self, error))
     }
 
+    fn records(&self, prefix: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>, Failure> {
+        read(self, |store| Ok(store.own_values(prefix, prefix, limit)?))
+    }
+
     fn orphans(&self) -> Result<Vec<Ino>, Failure> {
         self.scanning(|| self.store().orphans())
             .map_err(|error| unreadable(self, &error))

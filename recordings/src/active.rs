@@ -11,7 +11,7 @@ use holdfast_proto::recordings::{ArchivedCopy, KnownArchive};
 use crate::archive::{self, Archive};
 use crate::backlog::Backlog;
 use crate::catalog::{self, Listed};
-use crate::{Error, Result, Volume, store};
+use crate::{Error, Result, Volume, moves, store};
 
 /// Ignores poisoning, because the status and the mount must outlive a panic in the work on recordings.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -26,6 +26,8 @@ pub struct Work {
     attaching: tokio::sync::Mutex<()>,
     /// The keys of the copies that were found missing.
     pub missing: Mutex<BTreeSet<Bytes>>,
+    /// Wakes the audit. See `Volume::note_moved_copies`.
+    pub copies_moved: tokio::sync::Notify,
     pub backlog: Mutex<Backlog>,
     pub report: Mutex<Report>,
 }
@@ -78,6 +80,15 @@ pub trait Active: Volume + Sized {
 
     fn boottime_ms(&self) -> u64 {
         self.boottime().as_millis() as u64
+    }
+
+    /// Brings the paths of copies and versions up to date. It waits for a running purge only if they are not.
+    async fn follow_directories(&self) -> Result<()> {
+        if moves::pending(self)?.is_empty() {
+            return Ok(());
+        }
+        let _shared = self.work().catalog.read().await;
+        catalog::follow_directories(self)
     }
 
     /// Opens the configured archive. See `Archive::attach`.

@@ -10,7 +10,7 @@ use holdfast_config::recordings::Archive as Settings;
 use holdfast_logging::escape::escape;
 use holdfast_proto::recordings::FileRecord;
 use tokio::task::yield_now;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::active::{Active, Claim, lock};
 use crate::archive::{self, Archive};
@@ -238,19 +238,41 @@ impl<A: Active> Archiver<'_, A> {
     }
 
     async fn audit_all(&self) {
+        let (session, mut all_due) = (self.session, Duration::ZERO);
         loop {
             self.wait_until_serving().await;
-            let copies = self.audit_once().await.unwrap_or(0);
-            sleep((CHECK_EVERY * copies).clamp(CHECK_EVERY, AUDIT_PAUSE_MAX)).await;
+            let only_moved = session.boottime() < all_due;
+            match self.audit_once(only_moved).await {
+                Ok(_) if only_moved => {}
+                Ok(copies) => all_due = session.boottime() + (CHECK_EVERY * copies).min(AUDIT_PAUSE_MAX),
+                Err(error) => {
+                    all_due = Duration::ZERO;
+                    // `watch` reports an outage of the archive.
+                    if matches!(error, Error::Volume(_) | Error::Corrupt(_)) && session.is_serving() {
+                        tracing::warn!(%error, "cannot check the archived copies; retrying");
+                    }
+                }
+            }
+            sleep(CHECK_EVERY).await;
+            let _ = timeout(
+                all_due.saturating_sub(session.boottime()),
+                session.work().copies_moved.notified(),
+            )
+            .await;
         }
     }
 
-    /// Returns the number of copies. It fails during an outage, which `watch` reports.
-    async fn audit_once(&self) -> Result<u32> {
+    /// Returns the number of copies that it has checked.
+    async fn audit_once(&self, only_moved: bool) -> Result<u32> {
         let (session, mut copies) = (self.session, 0);
+        session.follow_directories().await?;
         for listed in catalog::within(session, b"") {
             self.wait_until_serving().await;
-            let (archive, listed) = (self.archive().await?, listed?);
+            let listed = listed?;
+            if only_moved && listed.copy.indexed_path == listed.path && !listed.copy.missing {
+                continue;
+            }
+            let archive = self.archive().await?;
             copies += 1;
             if let Err(error) = session.audit(&archive, &listed, false).await
                 && !matches!(error, Error::Changed)

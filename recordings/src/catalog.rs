@@ -3,14 +3,19 @@
 //! A copy belongs to one recording and one archive. The path in its key only says where it is listed, and lags behind
 //! a rename. While the file exists, the file's record says which copies it owns.
 
+use std::collections::HashSet;
+
 use bytes::Bytes;
-use holdfast_proto::recordings::{ArchivedCopy, FileRecord, KnownArchive};
+use holdfast_proto::recordings::{ArchivedCopy, DirectoryMove, FileRecord, KnownArchive};
 use prost::Message;
 
-use crate::{Change, Error, File, Hash, Result, Volume};
+use crate::{Change, Error, File, Hash, Result, Volume, moves};
 
-const COPIES: &[u8] = b"mrec/copy/";
+/// The prefix of the keys of archived copies.
+pub const COPIES: &[u8] = b"mrec/copy/";
 const FILES: &[u8] = b"mrec/file/";
+/// The changes that one commit makes when a directory has moved.
+const CHANGES_MAX: usize = 64;
 
 /// The record of an archived copy.
 #[derive(Clone, Debug, PartialEq)]
@@ -158,8 +163,54 @@ fn inherited(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
     Ok(copies)
 }
 
+/// Applies the pending renames of directories. See `moves`. No other purge or reindex may run meanwhile.
+pub fn follow_directories(volume: &impl Volume) -> Result<()> {
+    #[cfg(test)]
+    if crate::model::Mutation::IgnoreRenamedDirectories.is_on() {
+        return Ok(());
+    }
+    let _editing = volume.edit();
+    for (key, rename) in moves::pending(volume)? {
+        move_copies(volume, &rename)?;
+        volume.move_versions(&rename)?;
+        volume.commit(None, vec![(key, None)])?;
+    }
+    Ok(())
+}
+
+/// Moves the copies that have no file. The others follow their files, which may be somewhere else by now.
+fn move_copies(volume: &impl Volume, rename: &DirectoryMove) -> Result<()> {
+    let prefix = [COPIES, &rename.from, b"/"].concat();
+    let mut copies = scan(volume, prefix.clone()).peekable();
+    if copies.peek().is_none() {
+        return Ok(());
+    }
+    let mut with_file = HashSet::new();
+    for found in records(volume) {
+        let (ino, record) = found?;
+        if record.copies.iter().any(|key| key.starts_with(&prefix))
+            && let Some(file) = volume.file(ino)?
+        {
+            with_file.extend(owned(volume, &file)?.into_iter().map(|listed| listed.key));
+        }
+    }
+    let mut changes = Vec::new();
+    while let Some(listed) = copies.next().transpose()? {
+        if let Some(path) = moves::destination(rename, &listed.path).filter(|_| !with_file.contains(&listed.key)) {
+            let key = free_key(volume, &path, &listed.hash, &changes)?;
+            changes.extend([(listed.key, None), put(key, &listed.copy)]);
+        }
+        if changes.len() >= CHANGES_MAX || (copies.peek().is_none() && !changes.is_empty()) {
+            volume.commit(None, std::mem::take(&mut changes))?;
+            volume.note_moved_copies();
+        }
+    }
+    Ok(())
+}
+
 /// Lists the file's copies under its current path, and returns them. The objects keep their names.
 pub fn follow(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
+    follow_directories(volume)?;
     let _editing = volume.edit();
     let mut copies = owned(volume, file)?;
     let mut record = record(volume, file.ino)?;

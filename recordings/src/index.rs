@@ -56,6 +56,7 @@ impl Archive {
     ///
     /// Returns their number, and the objects that could not be read.
     pub async fn reindex(&self, volume: &impl Volume) -> Result<(u64, Vec<(String, Error)>)> {
+        catalog::follow_directories(volume)?;
         let mut known = HashSet::new();
         for listed in catalog::within(volume, b"") {
             let Listed { hash, copy, .. } = listed?;

@@ -3,7 +3,8 @@
 //! The core has no clock, thread or I/O of its own. It reaches the cluster through [`Volume`] and the archive through
 //! [`Store`], and `archiver` schedules it. The test in `model` checks these rules over random histories:
 //!
-//! 1. A recording keeps its identity through every rename. An object is known by its archive and its hash (`catalog`).
+//! 1. A recording keeps its identity through every rename, and follows its directory even without a file (`moves`).
+//!    An object is known by its archive and its hash (`catalog`).
 //! 2. An archive is known by the marker in it, and not by its address (`archive`).
 //! 3. Where a file is now decides whether it is a recording ([`holds_recordings`]).
 //! 4. A local file is deleted only if it is an unused recording whose copy has just been verified (`retention`).
@@ -20,6 +21,7 @@ mod error;
 mod index;
 #[cfg(test)]
 mod model;
+pub mod moves;
 mod names;
 pub mod purge;
 pub mod retention;

@@ -92,8 +92,9 @@ fn refusal(file: &File) -> Option<Error> {
 }
 
 impl Purge {
-    /// Finds what the paths name. This changes nothing.
+    /// Finds what the paths name. This removes nothing.
     pub fn select(volume: &impl Volume, paths: &[Bytes], choice: Choice<'_>) -> Result<Self> {
+        catalog::follow_directories(volume)?;
         let (mut purge, mut absent) = (Self::default(), Vec::new());
         for path in paths {
             let files = volume.recordings(path)?;

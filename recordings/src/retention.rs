@@ -5,7 +5,7 @@ use holdfast_config::recordings::Archive as Settings;
 
 use crate::archive::{Archive, holds};
 use crate::catalog::{self, Listed, file_key, put};
-use crate::{File, Result, Volume, is_within};
+use crate::{File, Result, Volume, is_within, moves};
 
 /// Which local files may be deleted, and when.
 pub struct Retention {
@@ -112,6 +112,7 @@ impl Archive {
             // The file may have been opened, changed or moved during the download.
             let _editing = volume.edit();
             if volume.file(ino)?.as_ref() == Some(&file)
+                && moves::pending(volume)?.is_empty()
                 && catalog::get(volume, &listed.key)?.as_ref() == Some(&listed)
                 && retention.is_due(volume, &file, &listed)?
             {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::MutexGuard;
 
 use bytes::Bytes;
-use holdfast_proto::recordings::Attributes;
+use holdfast_proto::recordings::{Attributes, DirectoryMove};
 
 use crate::{Hash, Result};
 
@@ -65,6 +65,12 @@ pub trait Volume {
 
     fn kept_versions(&self) -> Result<Vec<Version>>;
     fn release(&self, version: &Version) -> Result<()>;
+    /// Gives the versions that were kept before the rename their new paths.
+    fn move_versions(&self, _rename: &DirectoryMove) -> Result<()> {
+        Ok(())
+    }
+    /// Is called when copies without a file have got new paths, which an audit must write to their index entries.
+    fn note_moved_copies(&self) {}
 }
 
 /// Where a directory gets its class from.

@@ -198,6 +198,7 @@ impl Recordings for RecordingsService {
 }
 
 async fn list(session: &Session, request: &ListRequest, path: &Bytes, out: &mut Output) -> Result<()> {
+    session.follow_directories().await?;
     let (mut archive, mut births) = (None, Births::new());
     let mut walk = session.walk(path)?;
     while let Some(file) = walk.next_file()? {

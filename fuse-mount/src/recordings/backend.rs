@@ -2,7 +2,7 @@
 //!
 //! Every method that takes or returns an inode number of a file must translate it.
 
-use super::{Changed, Recordings, keep, lock};
+use super::{Changed, Recordings, keep, lock, moves};
 use crate::backend::Backend;
 use crate::reads::Reads;
 use bytes::Bytes;
@@ -134,6 +134,9 @@ impl<B: Backend> Backend for Keeping<B> {
         }
         request = self.report_when_done(request);
         match self.observe(&request.op) {
+            reason if matches!(request.op, Op::Rename { .. }) => {
+                moves::submit(&self.recordings, &self.reads, request, reason)
+            }
             Some(reason) => keep::submit(&self.recordings, &self.reads, request, reason),
             None => self.inner.submit(request),
         }
@@ -194,6 +197,10 @@ impl<B: Backend> Backend for Keeping<B> {
 
     fn seek_hole(&self, ino: Ino, offset: u64) -> Result<u64, Failure> {
         self.inner.seek_hole(self.stored(ino), offset)
+    }
+
+    fn records(&self, prefix: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>, Failure> {
+        self.inner.records(prefix, limit)
     }
 
     fn orphans(&self) -> Result<Vec<Ino>, Failure> {

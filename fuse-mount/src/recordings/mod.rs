@@ -5,6 +5,7 @@
 mod aliases;
 mod backend;
 mod keep;
+mod moves;
 mod names;
 pub mod session;
 
@@ -86,6 +87,8 @@ pub struct Recordings {
     aliases: Aliases,
     names: Names,
     changes: Mutex<Changes>,
+    /// The number of the next move of a directory, once it has been read. It is locked during such a rename.
+    next_move: Mutex<Option<u64>>,
 }
 
 /// True if the file has the class `recordings`, which it keeps when it is moved. See `Recordings::holds_recordings`.
@@ -114,6 +117,7 @@ impl Recordings {
             aliases: Aliases::default(),
             names: Names::default(),
             changes: Mutex::default(),
+            next_move: Mutex::default(),
         }
     }
 

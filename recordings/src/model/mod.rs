@@ -20,7 +20,7 @@ use crate::purge::{Choice, Outcome, Purge};
 use crate::retention::{Retention, note_use};
 use crate::{Result, Volume as _, is_within};
 use seams::{Cluster, Share};
-use world::{DIRECTORIES, Node, Object, PERIOD_MS, World};
+use world::{Node, Object, PERIOD_MS, World};
 
 const SEEDS: u64 = 400;
 /// These seeds have found faults.
@@ -34,6 +34,7 @@ pub(crate) enum Mutation {
     DeletePrompts,
     IgnoreRenamedIn,
     TrustTheAddress,
+    IgnoreRenamedDirectories,
 }
 
 thread_local!(static MUTATION: Cell<Option<Mutation>> = const { Cell::new(None) });
@@ -55,6 +56,17 @@ impl Cluster {
 
     fn copies(&self) -> Vec<Listed> {
         catalog::within(self, b"").map(Result::unwrap).collect()
+    }
+
+    /// Looks at the records as a command would find them, but leaves the moves pending for the next steps.
+    fn after_moves<T>(&self, look: impl FnOnce() -> T) -> T {
+        let records = self.world().records.clone();
+        let fuel = std::mem::replace(&mut self.world().fuel, u32::MAX);
+        catalog::follow_directories(self).unwrap();
+        let found = look();
+        let mut world = self.world();
+        (world.records, world.fuel) = (records, fuel);
+        found
     }
 
     fn attach(&self) -> Result<Archive> {
@@ -112,6 +124,8 @@ impl Cluster {
     /// Archives some files as the release af2807b did: without a marker, an identity or an index entry.
     fn begin_with_the_old_release(&self) {
         (0..6).for_each(|_| self.world().act());
+        // That release records no moves.
+        self.world().records.clear();
         for file in self.recordings(&Bytes::new()).unwrap().unwrap() {
             let Some(hash) = file.seal else { continue };
             let copy = ArchivedCopy {
@@ -166,6 +180,15 @@ impl Cluster {
 
     /// Restores the cluster from a backup, which has the files but none of the records.
     fn lose_records(&self) {
+        // The index has a new path only after the audit that follows the move.
+        if std::mem::take(&mut self.world().has_moved_entrusted) {
+            self.calmly(|archive| {
+                catalog::follow_directories(self).unwrap();
+                for listed in self.copies().iter_mut().filter(|it| it.copy.indexed_path != it.path) {
+                    drop(now(archive.audit(self, listed, false)));
+                }
+            });
+        }
         let is_migrated = self
             .copies()
             .iter()
@@ -194,7 +217,7 @@ impl Cluster {
         let mut world = self.world();
         let place = world.any_place();
         let path = if world.below(4) == 0 {
-            DIRECTORIES[place.0 % 3].into()
+            world.directory_path(if world.rearranges { place.0 } else { place.0 % 3 })
         } else {
             world.path_of(place)
         };
@@ -255,7 +278,7 @@ impl Cluster {
                 world.versions.len(),
             )
         };
-        let before = state(&self.world());
+        let before = self.after_moves(|| state(&self.world()));
         let outcome = now(Purge::select(self, &[path], choice)?.run(self, &Vec::from_iter(&archives), false, dry_run));
         let world = &mut *self.world();
         if dry_run || matches!(outcome, Ok(Err(_))) {
@@ -325,7 +348,7 @@ impl Cluster {
 
     /// Each file that Holdfast deleted can be restored from its last path, and each intact copy is in an archive.
     fn check(&self) {
-        let (copies, world) = (self.copies(), self.world());
+        let (copies, world) = (self.after_moves(|| self.copies()), self.world());
         let is_in = |disk: usize, it: &Listed| {
             world.disks[disk]
                 .get(&it.copy.object)
@@ -389,6 +412,7 @@ fn run(seed: u64) -> Option<String> {
     let history = || {
         let cluster = Cluster(Rc::new(RefCell::new(World::new(seed))), Mutex::default());
         cluster.begin_with_the_old_release();
+        cluster.world().rearranges = seed % 2 == 1 && !KEPT_SEEDS.contains(&seed);
         for _ in 0..STEPS {
             // A step may fail. The rules must hold all the same.
             let _ = cluster.step();
@@ -455,6 +479,7 @@ fn each_fault_is_found_when_it_is_put_back() {
         (Mutation::DeletePrompts, "rule 4: deleted"),
         (Mutation::IgnoreRenamedIn, "rule 3"),
         (Mutation::TrustTheAddress, "rule 2"),
+        (Mutation::IgnoreRenamedDirectories, "rule 1"),
     ] {
         MUTATION.set(Some(mutation));
         let found = (0..SEEDS).filter_map(run).find(|found| found.contains(violation));

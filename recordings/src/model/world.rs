@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use holdfast_proto::recordings::DirectoryMove;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::{Version, is_within};
+use crate::{Version, is_within, moves};
 
 pub(super) const PERIOD_MS: u64 = 20;
 /// The first three directories are at the top, and the others move between them.
@@ -29,7 +30,7 @@ pub(super) struct Node {
     pub(super) was_created_as_recording: bool,
     pub(super) all_paths: BTreeSet<Bytes>,
     pub(super) all_contents: BTreeSet<Bytes>,
-    /// The path and the archive's disk at the time when Holdfast deleted the file.
+    /// If Holdfast has deleted the file: the path that it would have now, and the disk of the archive at that time.
     pub(super) entrusted: Option<(Bytes, usize)>,
 }
 
@@ -45,6 +46,12 @@ pub(super) struct World {
     pub(super) rng: StdRng,
     pub(super) now_ms: u64,
     pub(super) parents: [Option<usize>; 5],
+    names: [&'static str; 5],
+    next_move: u64,
+    /// Whether directories are also renamed, nested and removed.
+    pub(super) rearranges: bool,
+    /// A file that Holdfast has deleted has moved with its directory since the last restore of the cluster.
+    pub(super) has_moved_entrusted: bool,
     pub(super) nodes: Vec<Node>,
     pub(super) versions: Vec<Version>,
     pub(super) records: BTreeMap<Bytes, Bytes>,
@@ -70,6 +77,10 @@ impl World {
             rng: StdRng::seed_from_u64(seed),
             now_ms: 1000,
             parents: [None, None, None, Some(0), Some(0)],
+            names: DIRECTORIES,
+            next_move: 0,
+            rearranges: false,
+            has_moved_entrusted: false,
             nodes: vec![Node::default()],
             versions: Vec::new(),
             records: BTreeMap::new(),
@@ -98,8 +109,57 @@ impl World {
     }
 
     pub(super) fn path_of(&self, (directory, name): (usize, &str)) -> Bytes {
-        let above = self.parents[directory].map(|parent| format!("{}/", DIRECTORIES[parent]));
-        format!("{}{}/{name}", above.unwrap_or_default(), DIRECTORIES[directory]).into()
+        [&self.directory_path(directory), &b"/"[..], name.as_bytes()]
+            .concat()
+            .into()
+    }
+
+    pub(super) fn directory_path(&self, directory: usize) -> Bytes {
+        let name = self.names[directory];
+        self.parents[directory].map_or(name.into(), |parent| self.path_of((parent, name)))
+    }
+
+    /// Renames a directory, or exchanges it with the one that has the name. With `may_remove`, an empty directory is
+    /// removed instead, and an unrelated one is created at the new path.
+    fn move_directory(&mut self, directory: usize, (parent, name): (usize, &'static str), may_remove: bool) {
+        let (from, to) = (self.directory_path(directory), self.path_of((parent, name)));
+        if is_within(&to, &from) || is_within(&from, &to) {
+            return;
+        }
+        let other = (0..DIRECTORIES.len()).find(|other| self.directory_path(*other) == to);
+        if let Some(other) = other {
+            (self.parents[other], self.names[other]) = (self.parents[directory], self.names[directory]);
+        }
+        (self.parents[directory], self.names[directory]) = (Some(parent), name);
+        let has_files = self
+            .nodes
+            .iter()
+            .filter_map(|node| node.place)
+            .any(|place| place.0 == directory);
+        if may_remove && other.is_none() && !has_files && !self.parents.contains(&Some(directory)) {
+            return;
+        }
+        let moved = |path: &Bytes| {
+            let replace = |old: &Bytes, new: &Bytes| is_within(path, old).then(|| [new, &path[old.len()..]].concat());
+            replace(&from, &to).or(other.and(replace(&to, &from))).map(Bytes::from)
+        };
+        for node in &mut self.nodes {
+            node.all_paths
+                .extend(Vec::from_iter(node.all_paths.iter().filter_map(moved)));
+            if let Some((path, _)) = &mut node.entrusted
+                && let Some(new) = moved(path)
+            {
+                (*path, self.has_moved_entrusted) = (new, true);
+            }
+        }
+        let rename = DirectoryMove {
+            from,
+            to,
+            versions_end: 0,
+        };
+        for (key, value) in moves::records(rename, other.is_some(), &mut self.next_move) {
+            self.records.insert(key, value.unwrap());
+        }
     }
 
     pub(super) fn path(&self, ino: usize) -> Option<Bytes> {
@@ -156,6 +216,11 @@ impl World {
     /// One action of a user or the PBX.
     pub(super) fn act(&mut self) {
         self.now_ms += 1;
+        while self.rearranges && self.below(4) == 0 {
+            let (directory, may_remove) = (3 + self.below(2), self.below(2) == 0);
+            let place = (self.below(DIRECTORIES.len()), DIRECTORIES[3 + self.below(2)]);
+            self.move_directory(directory, place, may_remove);
+        }
         let (place, now_ms, choice) = (self.any_place(), self.now_ms, self.below(15));
         let content = Bytes::from(if self.below(4) == 0 {
             "mute".into()
@@ -199,7 +264,10 @@ impl World {
                 self.vacate(place);
                 self.nodes[ino].place = Some(place);
             }
-            _ => self.parents[3 + ino % 2] = Some(self.below(3)),
+            _ => {
+                let (directory, parent) = (3 + ino % 2, self.below(3));
+                self.move_directory(directory, (parent, self.names[directory]), false);
+            }
         }
         self.remember();
     }

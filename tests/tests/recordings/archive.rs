@@ -1,5 +1,6 @@
 //! The archive, in a directory and on an S3 server in the lab's network.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write as _;
 use std::ops::Range;
@@ -9,6 +10,7 @@ use std::process::{Child, Stdio};
 
 use holdfast_tests::lab::cluster_status::of_node;
 use holdfast_tests::lab::{Lab, Node};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::Value;
 
 use super::{calls, listed, names_in, noise, options, run, try_run, wait_until};
@@ -340,6 +342,77 @@ fn the_copies_of_a_renamed_directory_are_listed_under_its_new_name() {
     fs::remove_file(&path).unwrap();
     run(&active, &["restore"], &path);
     assert!(content(&path) == recording(1));
+}
+
+#[test]
+fn recordings_without_a_file_follow_their_directory_through_a_failover() {
+    let root = tempfile::tempdir().unwrap();
+    let lab = lab(options());
+    let first = ready(&lab);
+    directory_of("recordings", &first.mnt());
+    let at = |path: &str| calls(&first).join(path);
+    // The second write truncates the file, which keeps a version.
+    let record_in = |directory: &str, number| {
+        fs::create_dir_all(at(directory)).unwrap();
+        for content in [recording(10 + number), recording(number)] {
+            fs::write(at(directory).join(name(number)), content).unwrap();
+        }
+    };
+    let directories = ["current/day", "current/removed", "current-2"];
+    directories
+        .iter()
+        .zip(1..)
+        .for_each(|(directory, number)| record_in(directory, number));
+    configure(&first, &format!("url = {:?}\ndelete_after_s = 1", root.path()));
+    wait_until("the deletions", || {
+        directories.iter().all(|it| names_in(&at(it)).is_empty())
+    });
+    fs::remove_dir(at("current/removed")).unwrap();
+    fs::rename(at("current"), at("earlier")).unwrap();
+    record_in("current/day", 4);
+    fs::rename(at("earlier/day"), at("earlier/monday")).unwrap();
+    renameat_with(CWD, at("earlier/monday"), CWD, at("current-2"), RenameFlags::EXCHANGE).unwrap();
+    // A rename that fails moves nothing.
+    fs::rename(at("earlier"), at("current")).unwrap_err();
+    first.kill().unwrap();
+
+    let next = wait_other(&lab, &first);
+    let at = |path: &str| calls(&next).join(path);
+    fs::rename(at("earlier"), at("old")).unwrap();
+    let expected = [
+        "current-2/call-001.wav",
+        "current/day/call-004.wav",
+        "old/monday/call-003.wav",
+        "old/removed/call-002.wav",
+    ];
+    let assert_listed = |expected: &[&str]| {
+        for part in ["recordings", "versions"] {
+            let items = listed(&next, &calls(&next), part);
+            let paths = BTreeSet::from_iter(items.iter().map(|item| next.mnt().join(item["path"].as_str().unwrap())));
+            assert_eq!(paths, expected.iter().map(|path| at(path)).collect(), "{part}");
+        }
+    };
+    assert_listed(&expected);
+    wait_until("the new path in the archive's index", || {
+        let mut grep = std::process::Command::new("grep");
+        grep.args(["-rqF", expected[3]])
+            .arg(root.path().join(".holdfast/index"))
+            .status()
+            .unwrap()
+            .success()
+    });
+    run(&next, &["purge", "--yes"], &at("old"));
+    assert_listed(&expected[..2]);
+    for directory in &directories[1..] {
+        assert_eq!(names_in(&root.path().join("recordings").join(directory)), [""; 0]);
+    }
+    let (id, to) = (blake3::hash(&recording(1)).to_hex(), next.mnt().join("restored"));
+    run(
+        &next,
+        &["restore", "--id", &id[..12], "--to", to.to_str().unwrap()],
+        &at(expected[0]),
+    );
+    assert!(content(&to) == recording(1));
 }
 
 #[test]

@@ -4,9 +4,13 @@
 use std::collections::HashMap;
 
 use anyhow::Result;
+use bytes::Bytes;
+use holdfast_proto::recordings::DirectoryMove;
+use holdfast_recordings::moves;
 use holdfast_replicator::api::Wait;
 use holdfast_replicator::clock::boottime_ms;
-use holdfast_storage::meta::record::Inode;
+use holdfast_storage::meta::key;
+use holdfast_storage::meta::record::{Dirent, Inode};
 use holdfast_storage::meta::recordings::Version;
 use holdfast_storage::plan::op::Step;
 use holdfast_storage::types::{Ino, Time};
@@ -18,6 +22,31 @@ use super::records::unchanged;
 const FILES_MAX: usize = 100_000;
 /// A pass over the versions is followed by a pause that is this many times as long.
 const PAUSE_FACTOR: u64 = 20;
+
+fn relist(session: &Session, version: Version, inode: &Inode, path: Bytes) -> Result<()> {
+    let version = Version { path, ..version };
+    let (key, value) = (version.key(), Some(version.encode()));
+    // The condition keeps a version that has just been purged from being listed again.
+    let steps = vec![unchanged(version.ino, inode), Step::Record { key, value }];
+    session.files.commit(steps, Wait::Sequenced)?;
+    Ok(())
+}
+
+/// See `Volume::move_versions`.
+pub(super) fn move_versions(session: &Session, rename: &DirectoryMove) -> Result<()> {
+    for version in session.versions() {
+        let version = version?;
+        if let Some(path) = moves::destination(rename, &version.path)
+            && let Some(inode) = session.inode(version.ino)?
+            && let Some(kept) = session.kept()?
+            && let Some(entry) = session.value(&key::dirent(kept.directory, version.ino.to_string().as_bytes()))?
+            && Dirent::decode(&entry)?.cookie < rename.versions_end
+        {
+            relist(session, version, &inode, path)?;
+        }
+    }
+    Ok(())
+}
 
 #[derive(Default)]
 pub(super) struct Renames {
@@ -55,12 +84,11 @@ impl Renames {
                 && let Some(place) = session.files.place_of(file)?
                 && place.path != version.path
             {
-                let path = place.path;
-                let version = Version { path, ..version };
-                let (key, value) = (version.key(), Some(version.encode()));
-                // The condition keeps a version that has just been purged from being listed again.
-                let steps = vec![unchanged(version.ino, &inode), Step::Record { key, value }];
-                session.files.commit(steps, Wait::Sequenced)?;
+                // A pending move would be applied to a path that is newer than it.
+                if !moves::pending(session)?.is_empty() {
+                    return Ok(());
+                }
+                relist(session, version, &inode, place.path)?;
             }
         }
         self.files = HashMap::new();

@@ -129,11 +129,12 @@ impl Upkeep {
 
     /// Does a limited amount of each kind of work.
     pub fn tick(&mut self) -> Result<()> {
+        let followed = self.follow_directories();
         self.take_changes();
         self.look_again();
         let outcome = (self.expire_versions().and(self.scan())).and(self.walk_directories());
         let outcome = outcome.and(self.take_used()).and(self.review_missing());
-        let outcome = outcome.and(self.renames.apply(&self.session));
+        let outcome = outcome.and(followed).and(self.renames.apply(&self.session));
         let age_ms = lock(&self.session.work.backlog).age_ms(boottime_ms());
         let mut report = lock(&self.session.work.report);
         report.backlog_age_ms = age_ms;
@@ -141,6 +142,14 @@ impl Upkeep {
             && self.later.is_empty()
             && self.directories.is_empty();
         outcome
+    }
+
+    /// Leaves the work to a later tick while a purge runs.
+    fn follow_directories(&self) -> Result<()> {
+        if let Ok(_shared) = self.session.work.catalog.try_read() {
+            catalog::follow_directories(&*self.session)?;
+        }
+        Ok(())
     }
 
     fn take_changes(&mut self) {

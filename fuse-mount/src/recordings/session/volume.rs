@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_config::recordings::Recordings as Settings;
-use holdfast_proto::recordings::ArchivedCopy;
+use holdfast_proto::recordings::{ArchivedCopy, DirectoryMove};
 use holdfast_recordings::active::{Active, Work};
 use holdfast_recordings::{Change, Error, File, RecordingId, Result, Version, Volume, catalog};
 use holdfast_replicator::api::{Failure, Wait};
@@ -17,7 +17,7 @@ use holdfast_storage::plan::op::{Refusal, Step};
 use holdfast_storage::types::{Ino, Time};
 
 use super::records::{attributes, unchanged};
-use super::{Session, inventory, lock};
+use super::{Session, inventory, lock, renames};
 use crate::recordings::Place;
 
 fn failed(error: impl Into<anyhow::Error>) -> Error {
@@ -239,6 +239,14 @@ impl Volume for Session {
             }));
         }
         Ok(versions)
+    }
+
+    fn move_versions(&self, rename: &DirectoryMove) -> Result<()> {
+        renames::move_versions(self, rename).map_err(failed)
+    }
+
+    fn note_moved_copies(&self) {
+        self.work.copies_moved.notify_one();
     }
 
     fn release(&self, version: &Version) -> Result<()> {

@@ -1,0 +1,121 @@
+//! Records the paths of a renamed directory in the log entry of the rename. See `holdfast_recordings::moves`.
+
+use super::{Recordings, keep, lock};
+use crate::reads::{Asked, Reads};
+use crate::request::Refuse as _;
+use bytes::Bytes;
+use holdfast_proto::recordings::DirectoryMove;
+use holdfast_recordings::catalog::COPIES;
+use holdfast_recordings::moves::{self, MOVES};
+use holdfast_replicator::api::{Failure, Request};
+use holdfast_storage::meta::recordings::{Kept, Reason, VERSIONS, kept_key};
+use holdfast_storage::plan::op::{Op, Refusal, Rename, Step};
+use holdfast_storage::types::Ino;
+use std::sync::Arc;
+
+/// The most moves that are read to find the highest number. So many would not fit into memory.
+const ALL: usize = u32::MAX as usize;
+
+/// Submits a rename. `reason` is set if a file that it replaces is to be kept.
+pub(super) fn submit(recordings: &Arc<Recordings>, reads: &Arc<Reads>, request: Request, reason: Option<Reason>) {
+    let (op, deadline_ms) = (request.op.clone(), request.deadline_ms);
+    let asked = Arc::new(Asked::new(request));
+    let (recordings, watcher, also) = (Arc::clone(recordings), Arc::clone(reads), Arc::clone(&asked));
+    reads.run(deadline_ms, asked, move || {
+        let must_record = recordings.must_record(&op);
+        let Some(request) = also.take() else { return };
+        match (must_record, reason) {
+            (Err(failure), _) => request.refuse(failure),
+            (Ok(true), _) => recordings.rename_in_thread(request, &watcher),
+            (Ok(false), Some(reason)) => keep::submit(&recordings, &watcher, request, reason),
+            (Ok(false), None) => recordings.backend.submit(request),
+        }
+    });
+}
+
+impl Recordings {
+    /// True if the operation renames a directory, and the cluster has any archived copy or kept version.
+    fn must_record(&self, op: &Op) -> Result<bool, Failure> {
+        let Op::Rename {
+            from,
+            from_name,
+            to,
+            to_name,
+            how,
+            ..
+        } = op
+        else {
+            return Ok(false);
+        };
+        let is_directory = |parent, name| self.backend.lookup(parent, name).map(|(_, inode)| inode.is_dir());
+        let has = |prefix| self.backend.records(prefix, 1).map(|found| !found.is_empty());
+        let moves_directory =
+            is_directory(*from, from_name)? || (*how == Rename::Exchange && is_directory(*to, to_name)?);
+        Ok(moves_directory && (has(COPIES)? || has(VERSIONS)?))
+    }
+
+    /// These renames take turns, because one may change the paths of another. No thread of the mount may wait for that.
+    fn rename_in_thread(self: Arc<Self>, request: Request, reads: &Reads) {
+        let (op, deadline_ms) = (request.op.clone(), request.deadline_ms);
+        let asked = Arc::new(Asked::new(request));
+        let (watched, also) = (Arc::clone(&asked), Arc::clone(&asked));
+        reads.keep(deadline_ms, watched);
+        let rename = move || {
+            let mut next = lock(&self.next_move);
+            let op = self.with_move(op, &mut next);
+            if let Some(request) = also.take() {
+                (request.done)(op.and_then(|op| self.submit_and_wait(op, request.wait, deadline_ms)));
+            }
+        };
+        if let Err(error) = std::thread::Builder::new().name("fuse-rename".into()).spawn(rename)
+            && let Some(request) = asked.take()
+        {
+            tracing::error!(%error, "cannot start a thread to rename a directory");
+            request.refuse(Failure::Unreadable);
+        }
+    }
+
+    fn with_move(&self, op: Op, next: &mut Option<u64>) -> Result<Op, Failure> {
+        let Op::Rename {
+            from,
+            from_name,
+            to,
+            to_name,
+            how,
+            ..
+        } = &op
+        else {
+            return Ok(op);
+        };
+        let next = match next {
+            Some(next) => next,
+            None => next.insert(self.first_free_move()?),
+        };
+        let path = |parent: &Ino, name: &Bytes| -> Result<_, Failure> {
+            Ok(self.place_at(*parent, name.clone())?.ok_or(Refusal::NotFound)?.path)
+        };
+        let rename = DirectoryMove {
+            from: path(from, from_name)?,
+            to: path(to, to_name)?,
+            versions_end: self.versions_end()?,
+        };
+        let records = moves::records(rename, *how == Rename::Exchange, next).into_iter();
+        let steps = records.map(|(key, value)| Step::Record { key, value });
+        Ok(Op::Steps(steps.chain([Step::Op(op)]).collect()))
+    }
+
+    fn first_free_move(&self) -> Result<u64, Failure> {
+        let Some((key, _)) = self.backend.records(MOVES, ALL)?.pop() else {
+            return Ok(0);
+        };
+        Ok(u64::from_be_bytes(*key.last_chunk().ok_or(Refusal::Damaged)?) + 1)
+    }
+
+    fn versions_end(&self) -> Result<u64, Failure> {
+        let Some((_, value)) = self.backend.records(&kept_key(), 1)?.pop() else {
+            return Ok(0);
+        };
+        let kept = Kept::decode(&value).map_err(|_| Refusal::Damaged)?;
+        Ok(self.backend.getattr(kept.directory)?.next_cookie)
+    }
+}
