@@ -44,7 +44,11 @@ async fn archives(session: &Session, purge: &Purge) -> Result<Vec<Archive>> {
     for copy in samples.into_values() {
         for (known, settings) in session.origins(copy)? {
             if !archives.iter().any(|archive| holds(&archive.known, copy)) {
-                archives.extend(async { Archive::open(store::open(&settings)?, known).await }.await);
+                // The purge refuses a copy whose archive is not among these.
+                match async { Archive::open(store::open(&settings)?, known).await }.await {
+                    Ok(archive) => archives.push(archive),
+                    Err(error) => tracing::warn!(url = copy.url, %error, "cannot open an earlier archive"),
+                }
             }
         }
     }

@@ -74,15 +74,31 @@ pub(super) fn submit(recordings: &Arc<Recordings>, reads: &Arc<Reads>, request: 
 impl Recordings {
     /// The file that would lose its content, if it is to be kept.
     fn target(&self, op: &Op) -> Option<Target> {
+        let unread = |what: &[u8], failure| {
+            if !matches!(failure, Failure::Refused(_)) {
+                self.report_not_kept(what, failure);
+            }
+        };
         let (ino, inode, name) = match op {
-            Op::SetAttr { ino, .. } => (*ino, self.backend.getattr(*ino).ok()?, None),
+            Op::SetAttr { ino, .. } => (
+                *ino,
+                self.backend
+                    .getattr(*ino)
+                    .map_err(|why| unread(format!("inode {ino}").as_bytes(), why))
+                    .ok()?,
+                None,
+            ),
             Op::Unlink { parent, name, .. }
             | Op::Rename {
                 to: parent,
                 to_name: name,
                 ..
             } => {
-                let (ino, inode) = self.backend.lookup(*parent, name).ok()?;
+                let (ino, inode) = self
+                    .backend
+                    .lookup(*parent, name)
+                    .map_err(|why| unread(name, why))
+                    .ok()?;
                 (ino, inode, Some((*parent, name)))
             }
             _ => return None,

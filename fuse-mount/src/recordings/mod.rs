@@ -96,6 +96,19 @@ pub fn is_recording(inode: &Inode) -> bool {
     inode.is_file() && inode.class == Class::Recordings && inode.nlink > 0
 }
 
+/// Answers the opens that wait for a deletion when it is dropped, so that they do not hang after a panic.
+struct Deletion<'a> {
+    opens: &'a Opens,
+    known_as: Ino,
+    is_deleted: bool,
+}
+
+impl Drop for Deletion<'_> {
+    fn drop(&mut self) {
+        self.opens.deletions.end(self.known_as, self.is_deleted);
+    }
+}
+
 impl Recordings {
     pub(crate) fn new(
         backend: Arc<dyn Backend>,
@@ -277,9 +290,17 @@ impl Recordings {
         if !self.opens.deletions.begin(known_as, || self.is_written(ino)) {
             return Err(Refusal::Invalid.into());
         }
+        let mut deletion = Deletion {
+            opens: &self.opens,
+            known_as,
+            is_deleted: false,
+        };
         let outcome = self.commit(steps, Wait::Committed);
-        let is_deleted = self.backend.getattr(ino).is_ok_and(|inode| inode.nlink == 0);
-        self.opens.deletions.end(known_as, is_deleted);
+        deletion.is_deleted = self
+            .backend
+            .getattr(ino)
+            .map_or(outcome.is_ok(), |inode| inode.nlink == 0);
+        drop(deletion);
         // This waits for lookups in the directory, so the kernel cannot learn of the inode again after it is reaped.
         self.tell_kernel(|kernel| kernel.forget_name(parent, OsStr::from_bytes(&place.name)));
         self.reap_when_closed(ino);

@@ -158,26 +158,30 @@ impl Upkeep {
         if let Some(why) = changes.not_kept {
             lock(&self.session.work.report).not_kept = Some((why, unix_ms()));
         }
-        let has_versions = self
-            .session
-            .kept()
-            .is_ok_and(|kept| kept.is_some_and(|kept| kept.count > 0));
-        let follows_renames = has_versions || self.settings.archive.is_some();
         for changed in changes.files {
-            match changed {
-                Changed::Name(..) if !follows_renames => {}
-                Changed::File(ino) if self.session.inode(ino).is_ok_and(|it| it.is_some_and(|it| it.is_dir())) => {
-                    self.directories.push((ino, 0, Cause::Change));
-                }
-                Changed::File(ino) => self.look(ino, Cause::Change),
-                Changed::Name(parent, name) => {
-                    // The name may have gone again.
-                    if let Ok((ino, _)) = self.session.handle.store().lookup(parent, &name) {
-                        self.has_dropped |= self.look_at_name(ino, parent, &name, Cause::Change).is_err();
-                    }
+            if let Err(error) = self.take_change(changed)
+                && !std::mem::replace(&mut self.has_dropped, true)
+            {
+                tracing::warn!("cannot read a changed recording; scanning again: {error:#}");
+            }
+        }
+    }
+
+    fn take_change(&mut self, changed: Changed) -> Result<()> {
+        match changed {
+            Changed::File(ino) if self.session.inode(ino)?.is_some_and(|inode| inode.is_dir()) => {
+                self.directories.push((ino, 0, Cause::Change));
+            }
+            Changed::File(ino) => self.look(ino, Cause::Change),
+            Changed::Name(parent, name) => {
+                let matters = self.settings.archive.is_some() || self.session.kept()?.is_some_and(|it| it.count > 0);
+                // The name may have gone again.
+                if matters && let Some(ino) = self.session.named(parent, &name)? {
+                    self.look_at_name(ino, parent, &name, Cause::Change)?;
                 }
             }
         }
+        Ok(())
     }
 
     /// Records the use of archived files, and looks at closed recordings that the mount does not seal.
@@ -230,7 +234,8 @@ impl Upkeep {
         while boottime_ms() < until_ms
             && let Some((directory, after, cause)) = self.directories.pop()
         {
-            let page = self.session.handle.store().readdir(directory, after, PAGE)?;
+            let page = self.session.handle.store().readdir(directory, after, PAGE);
+            let page = page.inspect_err(|_| self.has_dropped = true)?;
             self.directories
                 .extend(page.last().map(|(last, _)| (directory, *last, cause)));
             for (_, child) in page {
@@ -395,17 +400,19 @@ impl Upkeep {
 
     fn begin_scan(&mut self) -> Result<Scan> {
         let next = self.session.value(&key::own(key::NEXT_INO))?;
-        let next = next.and_then(|value| value.as_ref().try_into().ok());
+        let next = next
+            .map(|value| value.as_ref().try_into())
+            .transpose()
+            .context("the next inode number is corrupt")?;
         let end = next.map_or(0, u64::from_le_bytes);
         self.session.unscanned_below.fetch_min(end, Ordering::Relaxed);
         self.has_dropped = false;
         lock(&self.session.work.backlog).begin_scan();
         let links = lock(&self.session.links).clone();
-        for (ino, _) in links
-            .into_iter()
-            .filter(|(ino, (parent, name))| !self.session.has_name(*ino, *parent, name))
-        {
-            lock(&self.session.links).remove(&ino);
+        for (ino, (parent, name)) in links {
+            if self.session.named(parent, &name)? != Some(ino) {
+                lock(&self.session.links).remove(&ino);
+            }
         }
         self.directories.retain(|(.., cause)| *cause != Cause::Scan);
         if self.settings.archive.is_some() {
@@ -444,8 +451,10 @@ impl Upkeep {
                 return false;
             };
             let inode = Inode::decode(&Bytes::copy_from_slice(value));
-            if inode.is_ok_and(|inode| is_recording(&inode) && (wants_sealed || inode.seal.is_none())) {
-                found.push(ino);
+            match inode {
+                Ok(inode) if is_recording(&inode) && (wants_sealed || inode.seal.is_none()) => found.push(ino),
+                Ok(_) => {}
+                Err(error) => tracing::warn!(%ino, %error, "cannot tell whether an inode is a recording"),
             }
             true
         };

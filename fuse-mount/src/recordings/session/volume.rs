@@ -14,6 +14,7 @@ use holdfast_replicator::roles::Role;
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::meta::{Meta as _, key, recordings as stored};
 use holdfast_storage::plan::op::{Refusal, Step};
+use holdfast_storage::store::ReadError;
 use holdfast_storage::types::{Ino, Time};
 
 use super::records::{attributes, unchanged};
@@ -66,18 +67,19 @@ impl Session {
         Ok(())
     }
 
-    pub(super) fn has_name(&self, ino: Ino, parent: Ino, name: &[u8]) -> bool {
-        self.handle
-            .store()
-            .lookup(parent, name)
-            .is_ok_and(|(found, _)| found == ino)
+    /// The inode that has this name, if any.
+    pub(super) fn named(&self, parent: Ino, name: &[u8]) -> anyhow::Result<Option<Ino>> {
+        match self.handle.store().lookup(parent, name) {
+            Err(ReadError::Refused(Refusal::NotFound | Refusal::NameTooLong)) => Ok(None),
+            found => Ok(Some(found?.0)),
+        }
     }
 
     fn linked_place(&self, ino: Ino) -> anyhow::Result<Option<Place>> {
         let link = lock(&self.links).get(&ino).cloned();
-        match link.filter(|(parent, name)| self.has_name(ino, *parent, name)) {
-            Some((parent, name)) => Ok(self.files.place_at(parent, name)?),
-            None => Ok(None),
+        match link {
+            Some((parent, name)) if self.named(parent, &name)? == Some(ino) => Ok(self.files.place_at(parent, name)?),
+            _ => Ok(None),
         }
     }
 
@@ -202,12 +204,16 @@ impl Volume for Session {
         }
         let mut each = |key: &[u8], value: &[u8]| {
             let inode = Inode::decode(&Bytes::copy_from_slice(value));
-            inos.extend(key::owner(key).filter(|_| inode.is_ok_and(|inode| among.contains(&identity(&inode)))));
+            // An inode that cannot be decoded may be one of them. Reading it again below returns the error.
+            let is_other = inode.is_ok_and(|inode| !among.contains(&identity(&inode)));
+            inos.extend(key::owner(key).filter(|_| !is_other));
             true
         };
         let store = self.handle.store();
         for (key, value) in store.overlay.pending_range(b"i", b"i") {
-            each(&key, &value.unwrap_or_default());
+            if let Some(value) = value {
+                each(&key, &value);
+            }
         }
         store.meta.scan(b"i", b"i", &mut each).map_err(failed)?;
         for ino in inos {
