@@ -225,7 +225,7 @@ impl Agent {
             events: helpers.events,
             reloads: helpers.reloads,
             reloading: None,
-            notify: Notify::from_environment(),
+            notify: Notify::start()?,
             exits: helpers.exits,
             watchdog: config.watchdog.as_ref().map(Watchdog::new),
             doomed: false,

@@ -1,59 +1,59 @@
-//! The few words of sd_notify(3): ready, alive, stopping. Nothing happens where systemd isn't the parent.
+//! Tells systemd that the agent is ready, alive or stopping. Nothing happens if systemd is not the parent.
 
-use std::env;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::thread;
 use std::time::Duration;
 
+use sd_notify::NotifyState;
 use tracing::warn;
 
+use crate::error::{Error, Result};
+use crate::realtime;
+
 pub(crate) struct Notify {
-    socket: Option<(UnixDatagram, SocketAddr)>,
+    queue: SyncSender<NotifyState<'static>>,
     pub watchdog_every: Option<Duration>,
 }
 
 impl Notify {
-    pub(crate) fn from_environment() -> Self {
-        let address = env::var("NOTIFY_SOCKET")
-            .ok()
-            .and_then(|name| match name.strip_prefix('@') {
-                Some(abstract_name) => SocketAddr::from_abstract_name(abstract_name).ok(),
-                None => SocketAddr::from_pathname(&name).ok(),
-            });
-        // The thread that renews the VIP sends on it, and must not wait for a systemd that has stopped reading.
-        let unbound = || {
-            UnixDatagram::unbound()
-                .ok()
-                .filter(|socket| socket.set_nonblocking(true).is_ok())
-        };
-        let socket = address.and_then(|address| Some((unbound()?, address)));
-        let micros = env::var("WATCHDOG_USEC")
-            .ok()
-            .and_then(|value| value.parse::<u64>().ok());
-        Self {
-            socket,
-            watchdog_every: micros.map(|micros| Duration::from_micros(micros) / 3),
-        }
+    /// A separate thread sends, because `sd_notify` blocks while systemd does not read, and the VIP would expire.
+    pub(crate) fn start() -> Result<Self> {
+        let (queue, states) = sync_channel(16);
+        let thread = thread::Builder::new().name("notify".to_owned()).spawn(move || {
+            realtime::ask_for_priority();
+            for state in states {
+                if let Err(error) = sd_notify::notify(&[state]) {
+                    warn!(%error, "cannot notify systemd");
+                }
+            }
+        });
+        thread.map_err(|source| Error::Io {
+            doing: "starting the thread that notifies systemd".to_owned(),
+            source,
+        })?;
+        let watchdog_every = sd_notify::watchdog_enabled().map(|timeout| timeout / 3);
+        Ok(Self { queue, watchdog_every })
     }
 
     pub(crate) fn ready(&self) {
-        self.say("READY=1");
+        self.send(NotifyState::Ready);
     }
 
     pub(crate) fn alive(&self) {
-        self.say("WATCHDOG=1");
+        self.send(NotifyState::Watchdog);
     }
 
-    /// It may take so long, whatever the service's own timeout is.
+    /// Extends the service's stop timeout to `within`, or to the 71 minutes that the library can express.
     pub(crate) fn stopping(&self, within: Duration) {
-        self.say("STOPPING=1");
-        self.say(&format!("EXTEND_TIMEOUT_USEC={}", within.as_micros()));
+        self.send(NotifyState::Stopping);
+        self.send(NotifyState::ExtendTimeoutUsec(
+            within.as_micros().try_into().unwrap_or(u32::MAX),
+        ));
     }
 
-    fn say(&self, word: &str) {
-        let Some((socket, address)) = &self.socket else { return };
-        if let Err(error) = socket.send_to_addr(word.as_bytes(), address) {
-            warn!(%error, state = word, "cannot notify systemd");
+    fn send(&self, state: NotifyState<'static>) {
+        if self.queue.try_send(state).is_err() {
+            warn!("systemd does not read its notifications");
         }
     }
 }
