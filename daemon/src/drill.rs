@@ -13,7 +13,7 @@ use holdfast_proto::control::{Failover, NodeStatus, NodeStatusRequest};
 use holdfast_proto::failover::drill_client::DrillClient;
 use holdfast_proto::failover::drill_server::Drill;
 use holdfast_proto::failover::{DrillEvent, DrillRequest, DrillResult, Marker, MarkerAnswer};
-use holdfast_replicator::clock::boottime_ms;
+use holdfast_replicator::runtime::clock::boottime_ms;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};

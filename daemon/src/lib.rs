@@ -50,10 +50,10 @@ use anyhow::Context as _;
 use holdfast_config::Config;
 use holdfast_monitoring::Monitor;
 use holdfast_replicator::Replica;
-use holdfast_replicator::clock::boottime_ms;
-use holdfast_replicator::net::PROTOCOL;
+use holdfast_replicator::node::role::Role;
 use holdfast_replicator::resync::OfferWatch;
-use holdfast_replicator::roles::Role;
+use holdfast_replicator::runtime::clock::boottime_ms;
+use holdfast_replicator::runtime::net::PROTOCOL;
 use holdfast_replicator::runtime::resync::Receiver;
 use holdfast_storage::RealStore;
 use holdfast_storage::error::StoreError;
@@ -116,7 +116,7 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
             let outcome = runtime.block_on(resync::receive(live.clone(), monitor.clone(), options, sound, stop));
             runtime.shutdown_timeout(LEAVE);
             if matches!(outcome?, Outcome::Stopped) {
-                notify::send("STOPPING=1");
+                notify::send(notify::State::Stopping);
                 monitor.stop();
                 tracing::info!("stopped; the resync continues at the next start");
                 return Ok(());
@@ -140,7 +140,7 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
         if matches!(ended, Ok(Ended::NeedsResync)) {
             between = Some(notify::Alive::tell());
         } else {
-            notify::send("STOPPING=1");
+            notify::send(notify::State::Stopping);
         }
         runtime.shutdown_timeout(LEAVE);
         end(replica)?;
@@ -198,7 +198,7 @@ async fn serve(local: &Arc<LocalNode>, monitor: Arc<Monitor>, replica: &Replica,
     snapshot::remove_leftovers(local).await;
     let servers = listen::start(&local.live, &parts.monitor, &parts.peers.client, socket, port).await?;
     let tasks = wiring::Tasks::start(&parts, &repairer, &replica.reach);
-    notify::send("READY=1");
+    notify::send(notify::State::Ready);
     let mut watchdog = tokio::time::interval(std::time::Duration::from_secs(1));
     let mut offers = OfferWatch::default();
     let (mut is_outlived_noted, mut is_elsewhere_noted) = (false, false);
@@ -207,7 +207,7 @@ async fn serve(local: &Arc<LocalNode>, monitor: Arc<Monitor>, replica: &Replica,
             () = stop.said() => break Ended::Stopped,
             _ = watchdog.tick() => {
                 anyhow::ensure!(replica.is_running(), "the replication thread has ended; the log above gives the reason");
-                notify::send("WATCHDOG=1");
+                notify::send(notify::State::Watchdog);
                 if local.handle.is_recovering() && has_recovered(local, &parts.peers) {
                     local.handle.end_recovery()?;
                     tracing::info!("the forced recovery is complete: two nodes have all the data again");
@@ -268,7 +268,9 @@ async fn give_away(local: &LocalNode, units_stop: std::time::Duration) {
         return;
     }
     let within = units_stop + HAND_OVER_WITHIN;
-    notify::send(&format!("EXTEND_TIMEOUT_USEC={}", (within + STOP_WITHIN).as_micros()));
+    notify::send(notify::State::ExtendTimeoutUsec(
+        (within + STOP_WITHIN).as_micros().try_into().unwrap_or(u32::MAX),
+    ));
     let given = async {
         while is_leaving() {
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;

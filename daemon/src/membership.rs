@@ -12,8 +12,8 @@ use holdfast_proto::control::{
     ChangeAnswer, ChangeRequest, ClusterStatusRequest, Members, NodeStatus, NodeStatusRequest, PeerView,
 };
 use holdfast_replicator::NodeId;
-use holdfast_replicator::clock::boottime_ms;
 use holdfast_replicator::membership::{self, ChangeRefusal, Spread};
+use holdfast_replicator::runtime::clock::boottime_ms;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};

@@ -8,9 +8,9 @@ use crate::sync::lock;
 use anyhow::bail;
 use holdfast_fuse_mount::{MountError, Mounted, Options, Reach};
 use holdfast_monitoring::Monitor;
-use holdfast_replicator::clock::{boottime_ms, unix_ms};
-use holdfast_replicator::roles::Reign;
-use holdfast_replicator::roles::Role;
+use holdfast_replicator::node::role::Role;
+use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
+use holdfast_replicator::write::epoch::RoleEpoch;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -37,7 +37,7 @@ pub(crate) struct MountState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MountKind {
     /// The read-write mount of this role epoch.
-    Active(Reign),
+    Active(RoleEpoch),
     Standby,
 }
 

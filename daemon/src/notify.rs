@@ -1,27 +1,29 @@
 //! Tells systemd how the daemon does, if systemd asked to be told.
 
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::LazyLock;
+use std::sync::mpsc::{SyncSender, sync_channel};
 
-/// One message of the sd_notify protocol. Nobody may be listening, and that is no fault.
-pub(crate) fn send(message: &str) {
-    let Some(path) = std::env::var_os("NOTIFY_SOCKET") else {
-        return;
+pub(crate) use sd_notify::NotifyState as State;
+
+/// A separate thread sends, because `sd_notify` blocks while systemd does not read, and callers also end a lost role.
+static QUEUE: LazyLock<SyncSender<State<'static>>> = LazyLock::new(|| {
+    let (queue, states) = sync_channel(16);
+    let send_all = move || {
+        for state in states {
+            if let Err(error) = sd_notify::notify(&[state]) {
+                tracing::debug!(%error, "cannot notify systemd");
+            }
+        }
     };
-    let bytes = path.as_encoded_bytes();
-    let address = match bytes.strip_prefix(b"@") {
-        Some(name) => SocketAddr::from_abstract_name(name),
-        None => SocketAddr::from_pathname(&path),
-    };
-    let sent = address.and_then(|address| {
-        let socket = UnixDatagram::unbound()?;
-        // The caller's threads also end a lost role, so they must not wait for a systemd that has stopped reading.
-        socket.set_nonblocking(true)?;
-        socket.send_to_addr(message.as_bytes(), &address)
-    });
-    if let Err(error) = sent {
-        tracing::debug!(%error, "cannot notify systemd");
+    if let Err(error) = std::thread::Builder::new().name("hf-notify".into()).spawn(send_all) {
+        tracing::error!(%error, "cannot start the thread that notifies systemd");
     }
+    queue
+});
+
+/// Nobody may be listening, and that is no fault.
+pub(crate) fn send(state: State<'static>) {
+    let _ = QUEUE.try_send(state);
 }
 
 /// Tells systemd once a second that the daemon lives, while no loop does so: between serving and being copied to, syncing
@@ -35,7 +37,7 @@ impl Alive {
         let (end, ended) = std::sync::mpsc::channel::<()>();
         let tell = move || {
             while let Err(std::sync::mpsc::RecvTimeoutError::Timeout) = ended.recv_timeout(TELL_EVERY) {
-                send("WATCHDOG=1");
+                send(State::Watchdog);
             }
         };
         // Without the thread systemd may lose patience and start the daemon anew, which goes on with the copy.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use holdfast_config::Config;
 use holdfast_proto::control::Notice;
-use holdfast_replicator::clock::boottime_ms;
+use holdfast_replicator::runtime::clock::boottime_ms;
 use holdfast_replicator::write::space::{Floors, Shortage};
 
 use crate::local::LocalNode;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_proto::control::{NodeStatus, SwitchoverEvent, SwitchoverRequest};
-use holdfast_replicator::clock::boottime_ms;
+use holdfast_replicator::runtime::clock::boottime_ms;
 use holdfast_status::software;
 use tokio::sync::mpsc;
 use tonic::Status;

@@ -1,7 +1,7 @@
 //! Inodes as the kernel wants them, and the kernel's times as the planner wants them.
 
 use fuser::{FileAttr, FileType, Generation, INodeNo, TimeOrNow};
-use holdfast_replicator::api::Failure;
+use holdfast_replicator::write::request::Failure;
 use holdfast_storage::meta::class::Class;
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::plan::op::{Refusal, SetTime};

@@ -1,7 +1,7 @@
 //! What the mount asks of the rest of the daemon. `replica` implements it for the replicator; tests, in memory.
 
 use bytes::Bytes;
-use holdfast_replicator::api::{Done, Failure, Request, Scope};
+use holdfast_replicator::write::request::{Done, Failure, Request, Scope};
 use holdfast_storage::disk::Space;
 use holdfast_storage::meta::record::{Child, Inode, Xattrs};
 use holdfast_storage::types::Ino;

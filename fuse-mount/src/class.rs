@@ -5,7 +5,7 @@
 
 use crate::backend::Backend;
 use bytes::Bytes;
-use holdfast_replicator::api::Failure;
+use holdfast_replicator::write::request::Failure;
 use holdfast_storage::meta::class::Class;
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::plan::op::{Op, Refusal};

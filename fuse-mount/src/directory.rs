@@ -4,7 +4,7 @@ use crate::attr;
 use crate::backend::Backend;
 use bytes::Bytes;
 use fuser::FileType;
-use holdfast_replicator::api::Failure;
+use holdfast_replicator::write::request::Failure;
 use holdfast_storage::types::Ino;
 
 /// Offsets of the two entries that aren't stored.

@@ -4,7 +4,7 @@
 //! EAGAIN means that nothing was done, for this node isn't the active one.
 
 use fuser::Errno;
-use holdfast_replicator::api::Failure;
+use holdfast_replicator::write::request::Failure;
 use holdfast_storage::plan::op::Refusal;
 
 /// Answer of a standby's mount to every name but its notice's.

@@ -10,7 +10,7 @@
 use crate::backend::Backend;
 use crate::kernel::Kernel;
 use crate::request::Desk;
-use holdfast_replicator::api::Failure;
+use holdfast_replicator::write::request::Failure;
 use holdfast_storage::types::Ino;
 use std::collections::HashSet;
 use std::io;

@@ -6,7 +6,7 @@ use crate::reads::Asked;
 use crate::request::{Desk, Refuse};
 use bytes::{Bytes, BytesMut};
 use fuser::{Errno, ReplyEmpty};
-use holdfast_replicator::api::{Failure, Wait};
+use holdfast_replicator::write::request::{Failure, Wait};
 use holdfast_storage::plan::op::Op;
 use holdfast_storage::types::Ino;
 use std::ops::Range;

@@ -7,7 +7,7 @@
 
 use crate::backend::Backend;
 use crate::request::{Desk, Refuse};
-use holdfast_replicator::api::Failure;
+use holdfast_replicator::write::request::Failure;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};

@@ -2,7 +2,7 @@
 
 use crate::backend::Backend;
 use bytes::Bytes;
-use holdfast_replicator::api::{Done, Failure, Request, Scope};
+use holdfast_replicator::write::request::{Done, Failure, Request, Scope};
 use holdfast_replicator::{Handle, Rotten};
 use holdfast_storage::RealStore;
 use holdfast_storage::disk::Space;

@@ -18,8 +18,8 @@ use fuser::{
     Errno, FileAttr, FileHandle, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
     ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr,
 };
-use holdfast_replicator::api::{Failure, Request, Scope, Wait};
-use holdfast_replicator::clock::boottime;
+use holdfast_replicator::runtime::clock::boottime;
+use holdfast_replicator::write::request::{Failure, Request, Scope, Wait};
 use holdfast_storage::meta::class::Close;
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::plan::op::{Op, Reply};

@@ -6,7 +6,7 @@
 
 use crate::backend::Backend;
 use crate::opens::Opens;
-use holdfast_replicator::api::{Failure, Request, Wait};
+use holdfast_replicator::write::request::{Failure, Request, Wait};
 use holdfast_storage::meta::class::Close;
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::plan::op::{Op, Reply};

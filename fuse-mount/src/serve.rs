@@ -18,7 +18,7 @@ use fuser::{
     ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, StatxAttr, StatxMask, TimeOrNow,
     WriteFlags,
 };
-use holdfast_replicator::api::{Failure, Scope, Wait};
+use holdfast_replicator::write::request::{Failure, Scope, Wait};
 use holdfast_storage::meta::class::Class;
 use holdfast_storage::plan::op::{Fallocate, Op, Refusal, SetAttr};
 use holdfast_storage::types::{BLOCK, Ino, MAX_NAME, MAX_WRITE};

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use fuser::{Errno, ReplyWrite};
-use holdfast_replicator::clock::boottime;
+use holdfast_replicator::runtime::clock::boottime;
 
 use crate::request::Refuse;
 

@@ -4,7 +4,7 @@ use crate::backend::Backend;
 use crate::errno;
 use bytes::Bytes;
 use fuser::{INodeNo, RenameFlags, ReplyXattr, Request};
-use holdfast_replicator::api::Failure;
+use holdfast_replicator::write::request::Failure;
 use holdfast_storage::plan::op::{Caller, Fallocate, Op, Refusal, Rename, SetXattr};
 use holdfast_storage::types::Ino;
 use std::ffi::OsStr;

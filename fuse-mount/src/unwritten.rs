@@ -9,7 +9,7 @@ use crate::reads::{Asked, GiveUp};
 use crate::request::{Desk, Refuse};
 use crate::traffic::TimedWrite;
 use fuser::Errno;
-use holdfast_replicator::api::{Failure, Wait};
+use holdfast_replicator::write::request::{Failure, Wait};
 use holdfast_storage::plan::op::{Op, Reply};
 use holdfast_storage::types::{BLOCK, Ino};
 use std::ops::Range;

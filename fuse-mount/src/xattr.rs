@@ -4,7 +4,7 @@
 //! File capabilities would have to go whenever a file changes, or a writer could run his own code with them: refused.
 
 use bytes::Bytes;
-use holdfast_replicator::api::Failure;
+use holdfast_replicator::write::request::Failure;
 use holdfast_storage::meta::record::Xattrs;
 use holdfast_storage::plan::acl;
 use holdfast_storage::plan::op::Refusal;

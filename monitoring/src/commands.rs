@@ -13,7 +13,7 @@ use holdfast_proto::control::change_request::Change;
 use holdfast_proto::control::{ChangeRequest, CheckRequest, OrderRequest, SwitchoverRequest};
 use holdfast_proto::failover::DrillRequest;
 use holdfast_proto::snapshot::{CreateRequest, DeleteRequest, RecordRequest, record_request::Fact};
-use holdfast_replicator::clock::unix_ms;
+use holdfast_replicator::runtime::clock::unix_ms;
 use prost::Message as _;
 use tonic::service::Routes;
 use tonic::transport::server::UdsConnectInfo;

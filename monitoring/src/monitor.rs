@@ -10,7 +10,7 @@ use holdfast_config::{Config, Vip};
 use holdfast_proto::control::{ClusterStatus, NodeStatus, Notice};
 use holdfast_proto::events::Record;
 use holdfast_proto::events::Subscription;
-use holdfast_replicator::clock::{boottime_ms, unix_ms};
+use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
 use tokio::sync::{Notify, watch};
 
 use crate::events::journal::{Entry, Journal};

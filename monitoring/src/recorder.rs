@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use holdfast_replicator::clock::{boottime_ms, unix_ms};
+use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
 
 use crate::duty::{self, Duty};
 use crate::events::own_node::{self, OwnNode};

@@ -7,10 +7,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use holdfast_proto::control::Failover;
 use holdfast_proto::events::Handover;
-use holdfast_replicator::clock::boottime_ms;
 use holdfast_replicator::node::eligibility::{DRAINED, PLANNED};
-use holdfast_replicator::roles::Role;
-use holdfast_replicator::view::{self, View};
+use holdfast_replicator::node::role::Role;
+use holdfast_replicator::node::view::{self, View};
+use holdfast_replicator::runtime::clock::boottime_ms;
 
 use holdfast_config::Config;
 use holdfast_replicator::runtime::clock::unix_ms;

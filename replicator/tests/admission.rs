@@ -1,8 +1,8 @@
 //! In which order changes get into a log that took none for a moment: calls and the database don't wait behind a flood of log lines.
 
 use bytes::Bytes;
-use holdfast_replicator::api::{Request, Wait};
-use holdfast_replicator::sequencer::{Now, Propose, Sequencer, Submitted};
+use holdfast_replicator::write::request::{Request, Wait};
+use holdfast_replicator::write::sequencer::{Now, Propose, Sequencer, Submitted};
 use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::log::Geometry;
 use holdfast_storage::log::effects::{Effect, Entry};

@@ -1,9 +1,9 @@
 //! A standby comes back by the log: three cores under one clock, with disks and links that take a millisecond for anything.
 
 use bytes::Bytes;
-use holdfast_replicator::core::{Core, CoreConfig, CoreStart, Sizes};
-use holdfast_replicator::memory_log::{OldEntries, Unread, Wanted};
-use holdfast_replicator::wire::PeerMessage;
+use holdfast_replicator::raft::core::{Core, CoreConfig, CoreStart, Sizes};
+use holdfast_replicator::raft::memory_log::{OldEntries, Unread, Wanted};
+use holdfast_replicator::raft::wire::PeerMessage;
 use holdfast_storage::log::{HardState, LogEntry};
 use holdfast_storage::types::{LogIndex, Term};
 use proptest::prelude::*;

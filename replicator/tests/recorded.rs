@@ -3,7 +3,7 @@
 
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::stream::{self, frame::Body};
-use holdfast_replicator::wire::{self, PeerMessage, RaftMessage};
+use holdfast_replicator::raft::wire::{self, PeerMessage, RaftMessage};
 use prost::Message as _;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 

@@ -2,9 +2,9 @@
 //! and without an end of the process where it can't be read.
 
 use bytes::Bytes;
-use holdfast_replicator::core::{Core, CoreConfig, CoreStart, Sizes};
-use holdfast_replicator::memory_log::{OldEntries, Unread};
-use holdfast_replicator::wire::{PeerMessage, RaftMessage};
+use holdfast_replicator::raft::core::{Core, CoreConfig, CoreStart, Sizes};
+use holdfast_replicator::raft::memory_log::{OldEntries, Unread};
+use holdfast_replicator::raft::wire::{PeerMessage, RaftMessage};
 use holdfast_storage::log::{HardState, LogEntry};
 use holdfast_storage::types::{LogIndex, Term};
 use raft::eraftpb::{Entry, Message, MessageType};

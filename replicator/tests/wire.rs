@@ -2,9 +2,9 @@
 
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::stream;
-use holdfast_replicator::core::{Core, CoreConfig, CoreStart, Sizes};
-use holdfast_replicator::memory_log::{OldEntries, Unread};
-use holdfast_replicator::wire::{self, PeerMessage, RaftMessage};
+use holdfast_replicator::raft::core::{Core, CoreConfig, CoreStart, Sizes};
+use holdfast_replicator::raft::memory_log::{OldEntries, Unread};
+use holdfast_replicator::raft::wire::{self, PeerMessage, RaftMessage};
 use holdfast_storage::log::LogEntry;
 use holdfast_storage::types::{LogIndex, Term};
 use proptest::collection::vec;

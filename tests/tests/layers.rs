@@ -42,7 +42,7 @@ fn storage_has_no_import_cycles() {
 
 #[test]
 fn the_replicator_has_no_import_cycles() {
-    let layers = "raft write node membership integrity resync exchange runtime compat";
+    let layers = "raft write node membership integrity resync exchange register runtime compat";
     let layers: Vec<_> = layers.split(' ').collect();
     assert_eq!(upward_imports("replicator", &layers), [""; 0]);
 }

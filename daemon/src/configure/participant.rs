@@ -9,7 +9,7 @@ use holdfast_config::edit::{self, Replacement};
 use holdfast_config::{Finding, Review, Severity, render, settings, text};
 use holdfast_proto::configure::participant_server::Participant;
 use holdfast_proto::configure::{Activated, DiffRequest, Done, NodeSettings, PrepareRequest, Prepared, Transaction};
-use holdfast_replicator::clock::boottime_ms;
+use holdfast_replicator::runtime::clock::boottime_ms;
 use holdfast_storage::error::chain;
 use tonic::{Request, Response, Status};
 

@@ -4,7 +4,7 @@ mod file;
 
 use crate::local::LocalNode;
 pub use file::LastHeard;
-use holdfast_replicator::clock::unix_ms;
+use holdfast_replicator::runtime::clock::unix_ms;
 use std::sync::Arc;
 use std::time::Duration;
 

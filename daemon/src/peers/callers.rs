@@ -1,6 +1,6 @@
 //! Identifies the caller of a request on the control port.
 
-use holdfast_replicator::net::tls::node_name;
+use holdfast_replicator::runtime::net::tls::node_name;
 use tonic::{Request, Status};
 
 use crate::live::Live;

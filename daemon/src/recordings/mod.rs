@@ -22,16 +22,17 @@ use holdfast_proto::recordings::Interruption;
 use holdfast_recordings::active::{Active as _, lock};
 use holdfast_recordings::archiver;
 use holdfast_replicator::Handle;
-use holdfast_replicator::clock::unix_ms;
-use holdfast_replicator::roles::{Reign, Role};
-use holdfast_replicator::view::View;
+use holdfast_replicator::node::role::Role;
+use holdfast_replicator::node::view::View;
+use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_replicator::write::epoch::RoleEpoch;
 
 use threads::{OnPanic, Threads};
 
 const TICK: Duration = Duration::from_millis(500);
 
 struct Running {
-    epoch: Reign,
+    epoch: RoleEpoch,
     session: Arc<Session>,
     threads: Threads,
 }

@@ -10,7 +10,7 @@ use holdfast_fuse_mount::recordings::session::Session;
 use holdfast_proto::configure::Prepared;
 use holdfast_recordings::retention::Retention;
 use holdfast_recordings::{Error, archive, catalog, store};
-use holdfast_replicator::clock::boottime;
+use holdfast_replicator::runtime::clock::boottime;
 use holdfast_status::words;
 
 use super::Sessions;

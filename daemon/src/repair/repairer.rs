@@ -11,11 +11,11 @@ use holdfast_monitoring::Monitor;
 use holdfast_proto::repair::repair_client::RepairClient;
 use holdfast_proto::repair::{BlockNumber, BlockRequest, ExamineRequest, ValueRequest};
 use holdfast_replicator::NodeId;
-use holdfast_replicator::clock::{boottime_ms, unix_ms};
 use holdfast_replicator::integrity::{
     self, BlockId, Distrust, Environment, Heard, IntegrityError, RepairOrder, Repaired, Write,
 };
-use holdfast_replicator::view::View;
+use holdfast_replicator::node::view::View;
+use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
 use holdfast_storage::data::sums::Sum;
 use holdfast_storage::error::{StoreError, chain};
 use holdfast_storage::integrity::check::Part;

@@ -7,7 +7,7 @@ use crate::background;
 use crate::sync::lock;
 use bytes::Bytes;
 use holdfast_proto::control::{Scrub, ScrubEvent, ScrubResult};
-use holdfast_replicator::clock::{boottime_ms, unix_ms};
+use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
 use holdfast_storage::error::{StoreError, chain};
 use holdfast_storage::integrity::scrub::{self, Step};
 use holdfast_storage::meta::Meta as _;

@@ -17,8 +17,8 @@ use holdfast_proto::control::{
     ScrubEvent, ScrubRequest, SwitchoverEvent, SwitchoverRequest,
 };
 use holdfast_replicator::NodeId;
-use holdfast_replicator::clock::unix_ms;
 use holdfast_replicator::exchange::status_during_resync;
+use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_replicator::runtime::resync_progress::Shown;
 use std::sync::Arc;
 use std::time::Duration;

@@ -16,8 +16,8 @@ use holdfast_proto::control::control_server::{Control as _, ControlServer};
 use holdfast_proto::control::places_server::PlacesServer;
 use holdfast_proto::copy::copy_client::CopyClient;
 use holdfast_proto::copy::{BeginRequest, Begun, BlocksAnswer, Piece};
-use holdfast_replicator::clock::unix_ms;
 use holdfast_replicator::resync::{Action, Event, Failure, Progress, Receiver, ResyncError};
+use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_replicator::runtime::resync;
 use holdfast_replicator::runtime::resync_progress::Shown;
 use holdfast_replicator::{NodeId, Options};
@@ -74,7 +74,7 @@ pub(crate) async fn receive(
     let servers = listen::start(&live, &monitor, &peers, local, remote).await?;
 
     let mount = standby_mount(&config, &progress);
-    notify::send("READY=1");
+    notify::send(notify::State::Ready);
     tracing::info!("this node is being resynced");
     let mut work = {
         let (progress, runtime, stop) = (progress.clone(), Runtime::current(), stop.clone());
@@ -88,7 +88,7 @@ pub(crate) async fn receive(
                 Ok(done) => done.context("the resync panicked")?,
                 Err(_) => Ok(Outcome::Stopped),
             },
-            _ = tick.tick() => notify::send("WATCHDOG=1"),
+            _ = tick.tick() => notify::send(notify::State::Watchdog),
         }
     };
     servers.stop();

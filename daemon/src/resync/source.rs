@@ -11,10 +11,10 @@ use holdfast_proto::copy::{
     BeginRequest, Begun, BlocksAnswer, BlocksRequest, EndRequest, Ended, KeysAnswer, KeysRequest, Piece, PiecesRequest,
 };
 use holdfast_replicator::NodeId;
-use holdfast_replicator::clock::boottime;
 use holdfast_replicator::integrity::BlockId;
-use holdfast_replicator::net::{Speaker, agreed};
 use holdfast_replicator::resync::{self, BlockAnswers, BlockStep, Pace, PieceAnswers, Session};
+use holdfast_replicator::runtime::clock::boottime;
+use holdfast_replicator::runtime::net::{Speaker, agreed};
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::{StoreError, chain};
 use holdfast_storage::meta::rocks::Rocks;

@@ -17,7 +17,7 @@ use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::snapshot::barrier_client::BarrierClient;
 use holdfast_proto::snapshot::barrier_server::{Barrier, BarrierServer};
 use holdfast_proto::snapshot::{PlaceAnswer, PlaceRequest};
-use holdfast_replicator::clock::boottime_ms;
+use holdfast_replicator::runtime::clock::boottime_ms;
 use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::snapshot::RealSnapshot;
 use holdfast_storage::types::LogIndex;

@@ -1,7 +1,7 @@
 //! This node's snapshots by name, and how other tasks reach the owner of each.
 
 use holdfast_proto::control::Snapshot;
-use holdfast_replicator::clock::unix_ms;
+use holdfast_replicator::runtime::clock::unix_ms;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;

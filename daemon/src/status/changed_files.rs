@@ -1,7 +1,7 @@
 //! Names the files whose last changes may be lost, for status and the log.
 
 use holdfast_replicator::Handle;
-use holdfast_replicator::dropped::Dropped;
+use holdfast_replicator::node::dropped::Dropped;
 use holdfast_storage::types::Ino;
 use std::sync::{Mutex, OnceLock};
 

@@ -1,7 +1,7 @@
 //! This node's connections to its peers, as it reports them to the others.
 
 use holdfast_proto::control::{Connection, Link};
-use holdfast_replicator::view::View;
+use holdfast_replicator::node::view::View;
 
 use crate::status::Sources;
 

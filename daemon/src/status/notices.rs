@@ -6,9 +6,9 @@ mod replica;
 mod snapshots;
 
 use holdfast_proto::control::{AgentReport, Notice};
-use holdfast_replicator::clock::unix_ms;
-use holdfast_replicator::roles::Role;
-use holdfast_replicator::view::View;
+use holdfast_replicator::node::role::Role;
+use holdfast_replicator::node::view::View;
+use holdfast_replicator::runtime::clock::unix_ms;
 use std::time::{Duration, UNIX_EPOCH};
 
 use crate::report::Kind;

@@ -6,7 +6,7 @@ use super::{Changed, Recordings, keep, lock, moves};
 use crate::backend::Backend;
 use crate::reads::Reads;
 use bytes::Bytes;
-use holdfast_replicator::api::{Done, Failure, Request, Scope};
+use holdfast_replicator::write::request::{Done, Failure, Request, Scope};
 use holdfast_storage::disk::Space;
 use holdfast_storage::meta::record::{Child, Inode, Xattrs};
 use holdfast_storage::meta::recordings::Reason;

@@ -8,7 +8,7 @@ use crate::reads::{Asked, Reads};
 use crate::request::{self, Refuse};
 use bytes::Bytes;
 use fuser::Errno;
-use holdfast_replicator::api::{Failure, Request, Wait};
+use holdfast_replicator::write::request::{Failure, Request, Wait};
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::meta::recordings::Reason;
 use holdfast_storage::plan::op::{Op, Reply, Step};

@@ -22,7 +22,7 @@ use aliases::Aliases;
 use bytes::Bytes;
 use holdfast_recordings::Directory;
 use holdfast_recordings::active::lock;
-use holdfast_replicator::api::{Failure, Request, Scope, Wait};
+use holdfast_replicator::write::request::{Failure, Request, Scope, Wait};
 use holdfast_storage::meta::class::Class;
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::meta::recordings::{Reason, Version};

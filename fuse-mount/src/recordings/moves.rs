@@ -7,7 +7,7 @@ use bytes::Bytes;
 use holdfast_proto::recordings::DirectoryMove;
 use holdfast_recordings::catalog::COPIES;
 use holdfast_recordings::moves::{self, MOVES};
-use holdfast_replicator::api::{Failure, Request};
+use holdfast_replicator::write::request::{Failure, Request};
 use holdfast_storage::meta::recordings::{Kept, Reason, VERSIONS, kept_key};
 use holdfast_storage::plan::op::{Op, Refusal, Rename, Step};
 use holdfast_storage::types::Ino;

@@ -3,7 +3,7 @@
 use super::lock;
 use crate::backend::Backend;
 use bytes::Bytes;
-use holdfast_replicator::api::Failure;
+use holdfast_replicator::write::request::Failure;
 use holdfast_storage::plan::op::Refusal;
 use holdfast_storage::types::Ino;
 use std::collections::HashMap;

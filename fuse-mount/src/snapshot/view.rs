@@ -9,7 +9,7 @@ use fuser::{
     Errno, FileAttr, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags,
     ReplyAttr, ReplyData, ReplyDirectory, ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyXattr, Request,
 };
-use holdfast_replicator::api::Failure;
+use holdfast_replicator::write::request::Failure;
 use holdfast_storage::error::{StoreError, chain};
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::plan::op::Refusal;

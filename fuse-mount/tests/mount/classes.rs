@@ -2,7 +2,7 @@
 
 use crate::fixture::{Fixture, errno, eventually};
 use holdfast_fuse_mount::{ClassRule, Options};
-use holdfast_replicator::api::{Failure, Wait};
+use holdfast_replicator::write::request::{Failure, Wait};
 use holdfast_storage::meta::class::Class;
 use rustix::fs::{XattrFlags, lgetxattr, listxattr, lremovexattr, lsetxattr};
 use rustix::mm::{MapFlags, MsyncFlags, ProtFlags, mmap, msync, munmap};

@@ -1,6 +1,6 @@
 use crate::fixture::{Fixture, comes_true, errno, eventually};
 use holdfast_fuse_mount::Backend as _;
-use holdfast_replicator::api::{Failure, Wait};
+use holdfast_replicator::write::request::{Failure, Wait};
 use holdfast_storage::plan::op::Refusal;
 use holdfast_storage::types::Ino;
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};

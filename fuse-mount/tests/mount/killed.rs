@@ -3,7 +3,7 @@
 use crate::fixture::{comes_true, folder, open_folder};
 use crate::memory::Memory;
 use holdfast_fuse_mount::{Mounted, Options};
-use holdfast_replicator::api::Failure;
+use holdfast_replicator::write::request::Failure;
 use holdfast_storage::plan::op::Refusal;
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Pid, Signal, kill_process};

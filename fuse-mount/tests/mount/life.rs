@@ -2,7 +2,7 @@ use crate::fixture::{Fixture, errno, eventually, folder, open_folder};
 use crate::memory::{Memory, now_ms};
 use crate::skip::skip;
 use holdfast_fuse_mount::{Backend, MountError, Mounted, Options};
-use holdfast_replicator::api::Failure;
+use holdfast_replicator::write::request::Failure;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};

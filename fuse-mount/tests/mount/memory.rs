@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use holdfast_fuse_mount::Backend;
-use holdfast_replicator::api::{Done, Failure, Request, Scope, Wait};
+use holdfast_replicator::write::request::{Done, Failure, Request, Scope, Wait};
 use holdfast_storage::disk::Space;
 use holdfast_storage::log::effects::Effect;
 use holdfast_storage::meta::key::{self, Key};

@@ -1,6 +1,6 @@
 use crate::fixture::{Fixture, errno, eventually};
 use holdfast_fuse_mount::{Backend, Options};
-use holdfast_replicator::api::Failure;
+use holdfast_replicator::write::request::Failure;
 use holdfast_storage::types::Ino;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, RenameFlags, linkat, mknodat, renameat_with};
 use std::fs::{self, File, OpenOptions};

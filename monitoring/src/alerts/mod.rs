@@ -20,7 +20,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use holdfast_config::monitoring::Alerts;
 use holdfast_proto::control::Notice;
-use holdfast_replicator::clock::boottime_ms;
+use holdfast_replicator::runtime::clock::boottime_ms;
 
 use crate::duty::{self, Duty};
 use crate::events::Event;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use holdfast_proto::events::alerts_server::{Alerts, AlertsServer};
 use holdfast_proto::events::{TestRequest, TestResponse};
-use holdfast_replicator::clock::unix_ms;
+use holdfast_replicator::runtime::clock::unix_ms;
 use tonic::{Request, Response, Status};
 
 use super::{Target, send};

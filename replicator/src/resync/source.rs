@@ -3,9 +3,10 @@
 use super::{Basis, Kept, ResyncError};
 use crate::node::Shared;
 use crate::node::lineage::Lineage;
+use crate::node::store_ids;
 use crate::node::view::{PeerView, View};
 use crate::raft::core::HERE_MS;
-use crate::{Gate, NodeId, pins};
+use crate::{Gate, NodeId};
 use bytes::Bytes;
 use holdfast_proto::copy::BeginRequest;
 use holdfast_storage::disk::Disk;
@@ -64,7 +65,7 @@ impl Unleased {
     /// True if it serves the resync: no leader would, and the receiver forgets nothing by it.
     pub fn covers(&self, given_up: &GivenUp, now_ms: u64) -> bool {
         let follows = self.leader_heard_ms.is_some_and(|heard_ms| heard_ms + HERE_MS > now_ms);
-        let known = self.pinned == Some(pins::print(&given_up.store));
+        let known = self.pinned == Some(store_ids::print(&given_up.store));
         !self.is_out && !follows && self.checkpoint.is_some_and(|at| is_covered(given_up, known, at))
     }
 }
@@ -321,7 +322,7 @@ mod tests {
         let unleased = Unleased {
             is_out: false,
             leader_heard_ms: None,
-            pinned: Some(pins::print("aa")),
+            pinned: Some(store_ids::print("aa")),
             checkpoint: Some((Term(4), LogIndex(100))),
         };
         let empty = |store: &str| GivenUp {

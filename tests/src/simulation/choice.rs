@@ -3,7 +3,7 @@
 use super::model::{Change, Files};
 use super::random::Random;
 use bytes::Bytes;
-use holdfast_replicator::api::Scope;
+use holdfast_replicator::write::request::Scope;
 use holdfast_storage::log::effects::{CheckPart, Effect, Entry};
 use holdfast_storage::meta::class::Class;
 use holdfast_storage::meta::key;

@@ -3,7 +3,7 @@
 
 use super::clock::SECOND;
 use super::random::Random;
-use holdfast_replicator::wire::PeerMessage;
+use holdfast_replicator::raft::wire::PeerMessage;
 
 /// What would wait longer for a narrow link is dropped, as the product's bounded queue does.
 const WAITS_AT_MOST_US: u64 = 5 * SECOND;

@@ -13,7 +13,7 @@ use super::replica::Turn;
 use super::world::{What, Whom, World};
 use holdfast_replicator::integrity::check::Scope;
 use holdfast_replicator::node::Command;
-use holdfast_replicator::roles::Role;
+use holdfast_replicator::node::role::Role;
 use holdfast_storage::data;
 use holdfast_storage::types::{BLOCK, Ino};
 use std::collections::BTreeMap;

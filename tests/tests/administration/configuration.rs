@@ -140,7 +140,7 @@ fn a_changed_probe_takes_effect_on_all_nodes_without_restarting_the_pbx() {
 }
 
 #[test]
-fn nothing_changes_anywhere_if_one_node_refuses_fails_or_is_down() {
+fn nothing_changes_anywhere_if_one_node_refuses_or_two_are_down() {
     let (lab, active) = lab_with_pbx();
     let (second, third) = (
         lab.others(active.name())[0].clone(),
@@ -174,7 +174,6 @@ fn nothing_changes_anywhere_if_one_node_refuses_fails_or_is_down() {
         &[third.name(), "mount.request_deadline_ms"],
     );
 
-    // An immutable file passes the first phase and fails in the second, after the others have replaced theirs.
     let chattr = |flag| {
         assert!(
             Command::new("chattr")
@@ -192,6 +191,7 @@ fn nothing_changes_anywhere_if_one_node_refuses_fails_or_is_down() {
     chattr("-i");
     outcome.unwrap();
 
+    second.kill().unwrap();
     third.kill().unwrap();
     refuses(
         "old-probe",
@@ -199,4 +199,57 @@ fn nothing_changes_anywhere_if_one_node_refuses_fails_or_is_down() {
         &[&format!("{}: it cannot be reached", third.name())],
     );
     assert_says(config(&active, &["diff"]), 2, &["was not compared"]);
+}
+
+#[test]
+fn a_node_that_was_down_installs_the_change_from_any_peer_and_only_once() {
+    let (lab, active) = lab_with_pbx();
+    let (editor, away) = (
+        lab.others(active.name())[0].clone(),
+        lab.others(active.name())[1].clone(),
+    );
+    away.kill().unwrap();
+    edit(&editor, "old-probe", "secret-probe");
+    assert_says(
+        config(&editor, &["apply"]),
+        0,
+        &["In effect now", &format!("{} takes no part", away.name())],
+    );
+    wait_probe(&active, "secret-probe");
+    let register = fs::metadata(active.files().store().join("orders.json")).unwrap();
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&register) & 0o777, 0o600);
+
+    editor.kill().unwrap();
+    away.start().unwrap();
+    wait_for("the new file", PATIENCE, || {
+        Ok(text(&away).contains("secret-probe").then_some(()))
+    })
+    .unwrap();
+    editor.start().unwrap();
+    ready(&lab);
+    assert_says(config(&away, &["diff"]), 0, &["in effect"]);
+
+    away.kill().unwrap();
+    edit(&away, "secret-probe", "own-probe");
+    away.start().unwrap();
+    ready(&lab);
+    assert_says(config(&away, &["diff"]), 1, &["own-probe"]);
+}
+
+#[test]
+fn a_node_that_cannot_install_a_missed_change_reports_it_and_retries() {
+    let (lab, active) = lab_with_pbx();
+    let away = lab.others(active.name())[0].clone();
+    away.kill().unwrap();
+    edit(&away, "request_deadline_ms = 10000", "request_deadline_ms = 4000");
+    edit(&active, "grace_ms = 3000", "grace_ms = 5000");
+    assert_says(config(&active, &["apply"]), 0, &["Restart nothing until"]);
+    away.start().unwrap();
+    crate::common::wait_problem(&active, "config-not-applied", &["mount.request_deadline_ms"]);
+    assert!(text(&away).contains("grace_ms = 3000"));
+    edit(&away, "request_deadline_ms = 4000", "request_deadline_ms = 10000");
+    wait_for("the new file", PATIENCE, || {
+        Ok(text(&away).contains("grace_ms = 5000").then_some(()))
+    })
+    .unwrap();
 }

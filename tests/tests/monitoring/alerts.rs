@@ -58,6 +58,16 @@ impl Receiver {
         Self(deliveries)
     }
 
+    /// Returns the kinds of all alerts, except for the slow disk of a busy test machine.
+    fn incidents(&self) -> Vec<Value> {
+        let all = self.0.lock().unwrap();
+        let events = all.iter().map(|delivery| &delivery.event);
+        events
+            .filter(|event| event["problem"]["id"] != "disk-slow")
+            .map(|event| event["kind"].clone())
+            .collect()
+    }
+
     fn of_kind(&self, kind: &str) -> Vec<Delivery> {
         let mut all = self.0.lock().unwrap().clone();
         all.retain(|delivery| delivery.event["kind"] == kind);
@@ -86,8 +96,8 @@ fn a_failover_is_sent_once_by_one_node_to_the_webhook_and_the_command() {
     holdfast(&old, &["clear"]);
     old.kill().unwrap();
     let new = wait_other(&lab, &old);
-    wait_until("the alert for the dead node", || {
-        !receiver.of_kind("problem-raised").is_empty()
+    wait_event(&new, "problem-raised", |event| {
+        event["problem"]["id"] == "node-unreachable"
     });
     old.start().unwrap();
     wait_until("the end of the problem", || {
@@ -104,9 +114,17 @@ fn a_failover_is_sent_once_by_one_node_to_the_webhook_and_the_command() {
     assert!(event["failover"]["vip_ms"].is_u64(), "{event}");
     assert!(head.starts_with(&format!("POST {SECRET_PATH} ")) && head.contains(&format!("Bearer {TOKEN}")));
     assert_eq!(wait_event(&old, "failover", |_| true)["id"], event["id"]);
+    assert_eq!(
+        receiver.incidents(),
+        ["failover", "problem-cleared"],
+        "{:#?}",
+        receiver.0
+    );
     assert!(
-        receiver.of_kind("command").is_empty(),
-        "info is below the default severity"
+        event["text"]
+            .as_str()
+            .unwrap()
+            .ends_with(event["advice"].as_str().unwrap())
     );
 
     let run = fs::read_to_string(lab.dir().join("alerts")).unwrap();
@@ -201,4 +219,41 @@ fn a_test_alert_reaches_each_receiver_through_the_proxy_and_only_the_first_gets_
         [(false, true), (true, false)].into()
     );
     assert!(direct.of_kind("test").is_empty());
+}
+
+#[test]
+fn a_drill_and_a_planned_reboot_send_no_alert_and_a_cut_sends_one() {
+    let units = "[[unit]]\nname = 'pbx'\nstart = ['/bin/sleep', '1000']\nhealth_command = ['/bin/sleep', '3']\nhealth_timeout_ms = 9000";
+    let lab = lab(LabOptions {
+        units: units.into(),
+        ..LabOptions::default()
+    });
+    let first = ready(&lab);
+    holdfast(&first, &["wait"]);
+    let receiver = Receiver::start(&lab, "", |_| Some(204));
+    holdfast(&first, &["drill", "--yes"]);
+    let drill = wait_event(&first, "failover", |event| event["failover"]["drill"] == true);
+    assert!(drill["message"].as_str().unwrap().starts_with("drill: "), "{drill}");
+
+    let second = ready(&lab);
+    holdfast(&second, &["node", "drain", second.name()]);
+    second.kill().unwrap();
+    pause(seconds(5));
+    second.start().unwrap();
+    pause(seconds(5));
+    holdfast(&first, &["node", "undrain", second.name()]);
+    let third = ready(&lab);
+    assert!(receiver.incidents().is_empty(), "{:#?}", receiver.0);
+
+    third.cut().unwrap();
+    wait_event(&third, "problem-raised", |event| event["problem"]["id"] == "no-quorum");
+    lab.heal().unwrap();
+    wait_until("the all-clear", || !receiver.of_kind("problem-cleared").is_empty());
+    pause(seconds(5));
+    assert_eq!(
+        receiver.incidents(),
+        ["failover", "problem-cleared"],
+        "{:#?}",
+        receiver.0
+    );
 }

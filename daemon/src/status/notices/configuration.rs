@@ -4,7 +4,7 @@ use holdfast_config::summary;
 use holdfast_config::tls_files::End;
 use holdfast_config::units_fingerprint;
 use holdfast_proto::control::Members;
-use holdfast_replicator::clock::unix_ms;
+use holdfast_replicator::runtime::clock::unix_ms;
 
 use super::Notices;
 use crate::report::Kind;

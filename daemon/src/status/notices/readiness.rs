@@ -1,8 +1,8 @@
 //! The reasons that this node knows of why it could not take over. `report` adds those that only its peers can see.
 
 use holdfast_proto::control::AgentReport;
-use holdfast_replicator::fitness::UNAPPLIED_MAX;
-use holdfast_replicator::view::View;
+use holdfast_replicator::node::eligibility::UNAPPLIED_MAX;
+use holdfast_replicator::node::view::View;
 
 use crate::status::Sources;
 use crate::words;

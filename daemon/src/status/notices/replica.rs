@@ -1,7 +1,7 @@
 //! Notices about the stores and disks of this node and its peers.
 
-use holdfast_replicator::clock::unix_ms;
-use holdfast_replicator::disk_health::Fault;
+use holdfast_replicator::node::disk_health::Fault;
+use holdfast_replicator::runtime::clock::unix_ms;
 
 use super::Notices;
 use crate::report::Kind;

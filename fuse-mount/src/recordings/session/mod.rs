@@ -24,7 +24,7 @@ use holdfast_config::recordings::Recordings as Settings;
 use holdfast_proto::recordings::Interruption;
 use holdfast_recordings::active::Work;
 use holdfast_replicator::Handle;
-use holdfast_replicator::clock::boottime_ms;
+use holdfast_replicator::runtime::clock::boottime_ms;
 use holdfast_storage::types::Ino;
 
 use super::{RecordingRules, Recordings, lock};

@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use holdfast_proto::recordings::{ArchivedCopy, Attributes, FileRecord, Patch};
 use holdfast_recordings::{Hash, PIECE, catalog, wav};
-use holdfast_replicator::api::Wait;
+use holdfast_replicator::write::request::Wait;
 use holdfast_storage::meta::Meta as _;
 use holdfast_storage::meta::key::{self, Key};
 use holdfast_storage::meta::record::Inode;

@@ -9,8 +9,8 @@ use holdfast_config::recordings::Recordings as Settings;
 use holdfast_proto::recordings::{ArchivedCopy, DirectoryMove};
 use holdfast_recordings::active::{Active, Work};
 use holdfast_recordings::{Change, Error, File, RecordingId, Result, Version, Volume, catalog};
-use holdfast_replicator::api::{Failure, Wait};
-use holdfast_replicator::roles::Role;
+use holdfast_replicator::node::role::Role;
+use holdfast_replicator::write::request::{Failure, Wait};
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::meta::{Meta as _, key, recordings as stored};
 use holdfast_storage::plan::op::{Refusal, Step};
@@ -141,7 +141,7 @@ impl Active for Session {
     }
 
     fn boottime(&self) -> Duration {
-        holdfast_replicator::clock::boottime()
+        holdfast_replicator::runtime::clock::boottime()
     }
 
     fn is_serving(&self) -> bool {
@@ -155,7 +155,7 @@ impl Active for Session {
 
 impl Volume for Session {
     fn unix_ms(&self) -> u64 {
-        holdfast_replicator::clock::unix_ms()
+        holdfast_replicator::runtime::clock::unix_ms()
     }
 
     fn edit(&self) -> MutexGuard<'_, ()> {

@@ -3,7 +3,7 @@
 use super::{Judge, memory_is_bounded, replicas_agree};
 use crate::simulation::machine::Machine;
 use crate::simulation::world::World;
-use holdfast_replicator::roles::Role;
+use holdfast_replicator::node::role::Role;
 
 impl World {
     /// The one that serves, with its address.
