@@ -48,7 +48,15 @@ impl Generate {
 fn write(what: Kind, directory: &Path) -> std::io::Result<()> {
     fs::create_dir_all(directory)?;
     match what {
-        Kind::Reference => fs::write(directory.join("cli.md"), reference())?,
+        Kind::Reference => {
+            fs::write(directory.join("cli.md"), reference())?;
+            let page = directory.join("troubleshooting.md");
+            if page.exists()
+                && let Some(text) = holdfast_daemon::report::catalog::with_problem_list(&fs::read_to_string(&page)?)
+            {
+                fs::write(page, text)?;
+            }
+        }
         Kind::Man => {
             for program in programs() {
                 clap_mangen::generate_to(program, directory)?;

@@ -245,7 +245,7 @@ fn a_drill_and_a_planned_reboot_send_no_alert_and_a_cut_sends_one() {
     let third = ready(&lab);
     assert!(receiver.incidents().is_empty(), "{:#?}", receiver.0);
 
-    third.cut().unwrap();
+    lab.cut(third.name()).unwrap();
     wait_event(&third, "problem-raised", |event| event["problem"]["id"] == "no-quorum");
     lab.heal().unwrap();
     wait_until("the all-clear", || !receiver.of_kind("problem-cleared").is_empty());

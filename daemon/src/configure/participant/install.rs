@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use holdfast_config::edit::Replacement;
-use holdfast_config::{Review, Severity, edit, text};
+use holdfast_config::{ConfigError, edit, text};
 use holdfast_replicator::register::configuration::{self, Decision};
 use holdfast_storage::error::chain;
 use tonic::Status;
@@ -94,12 +94,9 @@ impl ParticipantService {
         let file = &self.local.config.file;
         let original = text::read_bytes(file).map_err(|error| self.file_error("read", &error))?;
         let present = text::decode(&original);
-        let text =
-            edit::with_shared(file, &present, source).map_err(|error| Status::failed_precondition(chain(&error)))?;
-        let findings = Review::of_text(file, &text).findings();
-        if let Some(error) = findings.iter().find(|found| found.severity == Severity::Error) {
-            return Err(Status::failed_precondition(self.line(error)));
-        }
+        let invalid = |error: ConfigError| Status::failed_precondition(chain(&error.without_secrets()));
+        let text = edit::with_shared(file, &present, source).map_err(invalid)?;
+        holdfast_config::parse_without_keys(file, &text).map_err(invalid)?;
         let staged = (text != present).then(|| Replacement::prepare(file, original, &text));
         staged
             .transpose()
