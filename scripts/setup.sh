@@ -19,7 +19,7 @@ packages=(
     kamailio kamailio-postgres-modules rtpengine-daemon redis-server nftables
     # what the tests put on the mount and under the store
     # (power cuts lay both file systems over each other on loop devices)
-    attr acl e2fsprogs xfsprogs mount rsync fio python3 python3-lmdb logrotate nats-server
+    attr acl e2fsprogs xfsprogs mount rsync fio python3 python3-lmdb logrotate nats-server libnss-wrapper
     # the backup timer
     restic
     # to play repaired recordings

@@ -23,6 +23,7 @@ mod merge;
 pub mod monitoring;
 mod network;
 mod paths;
+pub mod preflight;
 mod privacy;
 mod quantity;
 mod raw;

@@ -15,7 +15,7 @@ use tonic::Status;
 use tonic::service::Routes;
 use tonic::transport::server::UdsConnectInfo;
 
-const GROUP: &CStr = c"holdfast";
+const GROUP: &str = "holdfast";
 /// The group may be created after the daemon has started.
 const LOOK_FOR_GROUP_EVERY: Duration = Duration::from_secs(5);
 
@@ -67,23 +67,8 @@ fn share(socket: &Path, gid: u32) -> io::Result<()> {
     std::fs::set_permissions(socket, std::fs::Permissions::from_mode(0o660))
 }
 
-fn group_id(name: &CStr) -> Option<u32> {
-    // The buffer takes the names of all members.
-    let mut buffer = vec![0; 64 << 10];
-    // SAFETY: `group` is plain data, for which all zeros is a valid value.
-    let mut group: libc::group = unsafe { std::mem::zeroed() };
-    let mut found = std::ptr::null_mut();
-    // SAFETY: all pointers are valid for the call, and the length is that of the buffer.
-    unsafe {
-        libc::getgrnam_r(
-            name.as_ptr(),
-            &raw mut group,
-            buffer.as_mut_ptr(),
-            buffer.len(),
-            &raw mut found,
-        )
-    };
-    (!found.is_null()).then_some(group.gr_gid)
+fn group_id(name: &str) -> Option<u32> {
+    Some(nix::unistd::Group::from_name(name).ok()??.gid.as_raw())
 }
 
 #[cfg(test)]
@@ -110,6 +95,6 @@ mod tests {
 
     #[test]
     fn a_group_is_found_by_its_name() {
-        assert_eq!((group_id(c"root"), group_id(c"no such group")), (Some(0), None));
+        assert_eq!((group_id("root"), group_id("no such group")), (Some(0), None));
     }
 }

@@ -31,6 +31,7 @@ pub mod orders;
 pub mod paths;
 mod peers;
 pub mod preflight;
+mod readiness;
 mod recordings;
 mod repair;
 mod resync;

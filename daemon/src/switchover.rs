@@ -44,7 +44,7 @@ pub(crate) async fn run(
     let _ = events.send(last).await;
 }
 
-/// Returns the standby that would take over, if its software differs or is incomplete.
+/// Returns the standby that would take over, if it differs from the active node or lacks an image.
 fn differing_target(peers: &Peers, register: &Register, to: &str) -> Option<NodeStatus> {
     let state = peers.state();
     let asked = state
@@ -53,12 +53,16 @@ fn differing_target(peers: &Peers, register: &Register, to: &str) -> Option<Node
         .filter(|(name, _)| (to.is_empty() || to == *name) && !state.silent.contains_key(*name));
     let candidates = asked
         .map(|(_, heard)| &heard.status)
-        .filter(|it| it.could_take_over || !it.software_differences.is_empty());
+        .filter(|it| it.could_take_over || differences(it) > 0);
     let is_drained = |status: &NodeStatus| register.is_on(&orders::drain(&status.name));
     let best = candidates
         .filter(|it| !is_drained(it))
-        .min_by_key(|it| (lacks_required(it), it.software_differences.len()))?;
-    (lacks_required(best) || !best.software_differences.is_empty()).then(|| best.clone())
+        .min_by_key(|it| (lacks_required(it), it.obstacles.len(), differences(it)))?;
+    (lacks_required(best) || differences(best) > 0).then(|| best.clone())
+}
+
+fn differences(status: &NodeStatus) -> usize {
+    status.software_differences.len() + status.obstacles.len()
 }
 
 fn lacks_required(status: &NodeStatus) -> bool {
@@ -73,11 +77,21 @@ async fn switch_to_differing(
     is_forced: bool,
     events: &Events,
 ) -> Result<SwitchoverEvent, Status> {
-    let warning = format!(
-        "the software of {} differs: {}",
-        target.name,
-        target.software_differences.join("; ")
-    );
+    let warning = if target.obstacles.is_empty() {
+        format!(
+            "the software of {} differs: {}",
+            target.name,
+            target.software_differences.join("; ")
+        )
+    } else {
+        format!(
+            "{} is not ready: {}",
+            target.name,
+            [&target.obstacles[..], &target.software_differences]
+                .concat()
+                .join("; ")
+        )
+    };
     let refuse = |why| Err(Status::failed_precondition(format!("{why}. Nothing was changed")));
     if let Some(image) = software::missing_required(&target) {
         return refuse(format!(

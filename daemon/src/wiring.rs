@@ -52,7 +52,7 @@ use crate::repair::{RepairService, Repairer};
 use crate::resync::Offers;
 use crate::resync::ResyncService;
 use crate::status::Sources;
-use crate::{backup, integrity, last_heard, membership, mounts, orders, repair, snapshot, space, status};
+use crate::{backup, integrity, last_heard, membership, mounts, orders, readiness, repair, snapshot, space, status};
 
 /// Returns the parts, as the status reads them, and the repairer.
 pub(crate) fn create(
@@ -184,6 +184,12 @@ impl Tasks {
         tasks.keep(&parts.agent, AgentLink::obey_orders);
         tasks.keep(&parts.installer, ParticipantService::follow_decisions);
         tasks.keep(parts, status::track);
+        tasks.keep(parts, |it| {
+            readiness::follow(it.local.clone(), it.peers.clone(), it.agent.clone())
+        });
+        tasks.keep(parts, |it| {
+            readiness::record_healthy_runs(it.local.clone(), it.agent.clone(), it.register.clone())
+        });
         tasks.keep(parts, status::log_notices);
         tasks.keep(parts, |it| space::follow(it.local.clone(), it.space.clone()));
         tasks.keep(parts, |it| {

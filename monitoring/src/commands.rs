@@ -216,14 +216,6 @@ fn login_uid(pid: i32) -> Option<u32> {
 }
 
 fn user_name(uid: u32) -> String {
-    let mut buffer = [0; 4096];
-    let mut found = std::ptr::null_mut();
-    // SAFETY: all zeros is a valid `passwd`, every pointer is valid for the call, and the buffer's length is passed with
-    // it. On success `pw_name` points to a string in that buffer.
-    let name = unsafe {
-        let mut entry: libc::passwd = std::mem::zeroed();
-        libc::getpwuid_r(uid, &raw mut entry, buffer.as_mut_ptr(), buffer.len(), &raw mut found);
-        (!found.is_null()).then(|| escape::escape(CStr::from_ptr(entry.pw_name).to_bytes()))
-    };
-    name.unwrap_or_else(|| format!("uid {uid}"))
+    let user = nix::unistd::User::from_uid(uid.into()).ok().flatten();
+    user.map_or_else(|| format!("uid {uid}"), |user| escape::printable(&user.name))
 }

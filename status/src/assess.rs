@@ -37,6 +37,7 @@ const CONSEQUENCES: &[(Kind, &[Kind])] = {
         (ReplicationStalled, &[NoLeader, ReplicationLag, UncleanShutdown]),
         (DiskSlow, &[ReplicationStalled]),
         (DiskFull, &[ReplicationLag, ReplicationStalled]),
+        (UnitEngineDown, &[UnitUnavailable]),
         (VipDuplicate, &[VipStray]),
     ]
 };

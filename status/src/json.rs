@@ -34,7 +34,7 @@ pub fn json(status: &ClusterStatus) -> Value {
             "succeeded_unix_ms": success.unix_ms,
         })).collect::<Vec<_>>(),
         "recordings": cluster.active().and_then(|node| node.status.recordings.as_ref()).map(recordings),
-        "nodes": cluster.nodes.iter().map(node).collect::<Vec<_>>(),
+        "nodes": cluster.nodes.iter().map(|it| node(&cluster, it)).collect::<Vec<_>>(),
         "last_failover": cluster.last_failover().map(|(to, seen)| failover(to.name, seen)),
     })
 }
@@ -66,7 +66,7 @@ pub fn problem(problem: &Problem) -> Value {
     })
 }
 
-fn node(node: &Node<'_>) -> Value {
+fn node(cluster: &Cluster<'_>, node: &Node<'_>) -> Value {
     let status = &node.status;
     // What an agent said last holds no longer when nobody can ask it.
     let agent = node.agent().filter(|_| node.reachable);
@@ -153,6 +153,9 @@ fn node(node: &Node<'_>) -> Value {
         "resident_bytes": status.resident_bytes,
         "unix_ms": status.unix_ms,
     });
+    let (healthy_unix_ms, has_changed) = cluster.last_healthy_run(node).unzip();
+    document["pbx_last_healthy_unix_ms"] = healthy_unix_ms.into();
+    document["software_changed_since"] = has_changed.flatten().into();
     document["snapshots"] = status
         .snapshots
         .iter()

@@ -14,6 +14,7 @@ pub mod orders;
 mod problem;
 mod quorum;
 mod readiness;
+pub mod requirements;
 mod service;
 pub mod snapshot;
 pub mod software;

@@ -37,6 +37,11 @@ pub fn is_command(key: &str) -> bool {
     !key.contains('/') || key.starts_with(DRAIN_PREFIX) || key.starts_with(RESTART_PREFIX)
 }
 
+/// The time of this key is when the PBX last ran healthily on the node, and its value the fingerprint of that software.
+pub fn proven(node: &str) -> String {
+    format!("proven/{node}")
+}
+
 pub fn drain(node: &str) -> String {
     format!("{DRAIN_PREFIX}{node}")
 }

@@ -94,6 +94,16 @@ impl<'a> Cluster<'a> {
         Some((last.name, copied.name))
     }
 
+    /// Returns when the PBX last ran healthily on a node, and whether its software has changed since, if that is known.
+    pub fn last_healthy_run(&self, node: &Node<'_>) -> Option<(u64, Option<bool>)> {
+        let proof = self.orders.by_key.get(&orders::proven(node.name))?;
+        let present = node
+            .agent()
+            .map(|agent| &agent.software_fingerprint)
+            .filter(|it| node.reachable && !it.is_empty() && !proof.value.is_empty());
+        Some((proof.unix_ms, present.map(|present| *present != proof.value)))
+    }
+
     pub fn vip_holders(&self) -> Vec<&str> {
         self.nodes
             .iter()

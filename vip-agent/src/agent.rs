@@ -124,7 +124,7 @@ impl Helpers {
         let (cluster, pbx_is_up) = (Arc::new(ClusterView::default()), watch::Sender::new(false));
         let builder = UnitBuilder::new(&adopted, cluster.clone());
         let units = Units::new(builder.current(), Handle::current(), event_sender.clone());
-        let (mut surveyor, inventory) = Surveyor::new(&config.mount.path);
+        let (mut surveyor, inventory) = Surveyor::new(config);
         surveyor.follow(builder.current());
         let reporter = Reporter::new(config, builder.current(), inventory);
         let ((reload_requests, requests), (results, reloads)) = (watch::channel(0), mpsc::channel(1));

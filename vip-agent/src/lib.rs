@@ -28,6 +28,8 @@ pub mod gate;
 mod handoff;
 mod lease;
 mod link;
+mod listeners;
+mod needs;
 mod neighbours;
 pub mod netlink;
 mod notify;

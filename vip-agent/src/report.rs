@@ -83,6 +83,9 @@ impl Reporter {
             pbx_stable: core.pbx_stable(now.boot),
             restart_revision: core.restart_revision(),
             software: inventory.software,
+            obstacles: inventory.obstacles,
+            listeners: inventory.listeners,
+            software_fingerprint: inventory.fingerprint,
             units_config: Some(UnitsConfig {
                 stop_timeout_ms: self.stop_timeout().as_millis() as u64,
                 ..self.units.clone()

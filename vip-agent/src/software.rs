@@ -12,12 +12,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blake3::{Hash, Hasher};
+use holdfast_config::{Config, Vip};
+use holdfast_proto::control::Listener;
 use holdfast_proto::control::{Notice, Software};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::clock;
 use crate::core::id;
+use crate::needs::Needs;
 use crate::units::{Problem, Runner, UnitSet};
 
 const EVERY: Duration = Duration::from_secs(5);
@@ -28,22 +31,27 @@ const MISSING: &str = "missing";
 pub(crate) struct Inventory {
     pub software: Vec<Software>,
     pub notices: Vec<Notice>,
+    pub obstacles: Vec<String>,
+    pub listeners: Vec<Listener>,
+    pub fingerprint: String,
 }
 
 /// Takes the inventory every few seconds.
 pub(crate) struct Surveyor {
+    vip: Option<Vip>,
     mount: PathBuf,
     inventory: watch::Sender<Inventory>,
-    task: Option<JoinHandle<()>>,
+    tasks: Vec<JoinHandle<()>>,
 }
 
 impl Surveyor {
-    pub(crate) fn new(mount: &Path) -> (Self, watch::Receiver<Inventory>) {
+    pub(crate) fn new(config: &Config) -> (Self, watch::Receiver<Inventory>) {
         let (inventory, receiver) = watch::channel(Inventory::default());
         let surveyor = Self {
-            mount: mount.to_owned(),
+            vip: config.vip.clone(),
+            mount: config.mount.path.clone(),
             inventory,
-            task: None,
+            tasks: Vec::new(),
         };
         (surveyor, receiver)
     }
@@ -57,26 +65,62 @@ impl Surveyor {
             mount: self.mount.clone(),
             paths: member.config.compare.iter().map(|path| (path.clone(), None)).collect(),
         });
-        self.task.iter().for_each(JoinHandle::abort);
-        self.task = Some(tokio::spawn(take_inventory(surveys.collect(), self.inventory.clone())));
+        let needs = Needs {
+            units: units.configs(),
+            vip: self.vip.clone(),
+            mount: self.mount.clone(),
+        };
+        let critical = Vec::from_iter(
+            units
+                .0
+                .iter()
+                .filter(|member| member.config.critical)
+                .map(|member| member.runner.clone()),
+        );
+        self.tasks.iter().for_each(JoinHandle::abort);
+        self.tasks = vec![tokio::spawn(take_inventory(
+            surveys.collect(),
+            Arc::new(needs),
+            self.inventory.clone(),
+        ))];
+        let inventory = self.inventory.clone();
+        let report = move |found| inventory.send_modify(|inventory| inventory.listeners = found);
+        if critical.is_empty() {
+            report(Vec::new());
+        } else {
+            self.tasks.push(tokio::spawn(crate::listeners::watch(critical, report)));
+        }
     }
 }
 
-async fn take_inventory(mut surveys: Vec<Survey>, sender: watch::Sender<Inventory>) {
+async fn take_inventory(mut surveys: Vec<Survey>, needs: Arc<Needs>, sender: watch::Sender<Inventory>) {
     while !sender.is_closed() {
         let rounds = futures::future::join_all(surveys.iter_mut().map(Survey::round)).await;
         let (software, problems): (Vec<_>, Vec<_>) = rounds.into_iter().unzip();
+        let needs = needs.clone();
+        let found = spawn_blocking(move || needs.check()).await.unwrap_or_default();
         sender.send_modify(|inventory| {
             let named = surveys
                 .iter()
                 .zip(problems)
                 .flat_map(|(survey, problems)| problems.into_iter().map(|it| (&survey.unit, it)));
             let notices = named.map(|(unit, problem)| notice(unit, problem, &inventory.notices));
-            inventory.notices = notices.collect();
+            inventory.notices = notices.chain(found.notices).collect();
             inventory.software = software.concat();
+            inventory.obstacles = found.obstacles;
+            inventory.fingerprint = fingerprint(&found.stamp, &inventory.software);
         });
         tokio::time::sleep(EVERY).await;
     }
+}
+
+/// Returns an empty text while a digest is unknown.
+fn fingerprint(stamp: &str, software: &[Software]) -> String {
+    let digests = Vec::from_iter(software.iter().map(|item| item.digest.as_str()));
+    if digests.contains(&"") {
+        return String::new();
+    }
+    blake3::hash(format!("{stamp}{digests:?}").as_bytes()).to_hex()[..16].to_owned()
 }
 
 fn notice(unit: &str, problem: Problem, earlier: &[Notice]) -> Notice {

@@ -48,6 +48,7 @@ pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> Str
         page.styled("", line, if number == 0 { BOLD } else { Style::new() });
     }
     readiness(&mut page, &cluster, clock);
+    healthy_runs(&mut page, &cluster, clock);
     last_failover(&mut page, &cluster, clock);
     scrubs(&mut page, &cluster, clock);
     snapshots(&mut page, &cluster, clock);
@@ -139,6 +140,33 @@ fn readiness(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     page.styled("", "Could take over", BOLD);
     for node in cluster.nodes.iter().filter(|node| Some(node.name) != active) {
         page.line("  ", &format!("{}: {}", node.name, could_take_over(node, clock)));
+    }
+}
+
+fn healthy_runs(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
+    if cluster
+        .nodes
+        .iter()
+        .all(|node| cluster.last_healthy_run(node).is_none())
+    {
+        return;
+    }
+    page.gap();
+    page.styled("", "The PBX last ran healthily", BOLD);
+    for node in cluster.nodes.iter().filter(|node| !node.removed) {
+        let text = match cluster.last_healthy_run(node) {
+            None => "never; `holdfast drill --all` proves every node".to_owned(),
+            Some((unix_ms, has_changed)) => {
+                let is_now = node.name == cluster.status.active && node.agent().is_some_and(crate::outcome::is_healthy);
+                let when = if is_now { "now".to_owned() } else { clock.at(unix_ms) };
+                when + if has_changed == Some(true) {
+                    "; the software has changed since that start"
+                } else {
+                    ""
+                }
+            }
+        };
+        page.line("  ", &format!("on {}: {text}", node.name));
     }
 }
 

@@ -26,6 +26,10 @@ pub(crate) struct AgentState {
     /// What the node that was active last would start.
     active_software: Vec<proto::Software>,
     is_mountable: bool,
+    /// On the active node, the owners of the data.
+    pub(crate) accounts: Vec<proto::Account>,
+    /// On a standby, the ports and accounts that differ from the active node.
+    pub(crate) differences: Vec<proto::Notice>,
 }
 
 pub(crate) struct AgentLink {
@@ -43,6 +47,8 @@ impl AgentLink {
             agent_gone_since: Some(unix_ms()),
             active_software: Vec::new(),
             is_mountable: true,
+            accounts: Vec::new(),
+            differences: Vec::new(),
         });
         Self {
             local,
@@ -68,6 +74,26 @@ impl AgentLink {
     pub(crate) fn set_mountable(&self, is_mountable: bool) {
         self.state().is_mountable = is_mountable;
         self.tell_agent_facts();
+    }
+
+    pub(crate) fn set_readiness(&self, accounts: Vec<proto::Account>, differences: Vec<proto::Notice>) {
+        let mut state = self.state();
+        (state.accounts, state.differences) = (accounts, differences);
+        drop(state);
+        self.tell_agent_facts();
+    }
+
+    /// Returns why the PBX would not work on this standby. On the active node, the units themselves show that.
+    pub(crate) fn obstacles(&self) -> Vec<String> {
+        if self.local.view().role != Role::None {
+            return Vec::new();
+        }
+        let state = self.state();
+        let reported = state.agent.iter().flat_map(|agent| &agent.obstacles);
+        reported
+            .chain(state.differences.iter().map(|notice| &notice.what))
+            .cloned()
+            .collect()
     }
 
     /// Passes each change of the orders on to the replicator.
@@ -119,7 +145,7 @@ impl AgentLink {
     fn tell_agent_facts(&self) {
         let (drained, software_differs) = (
             self.is_drained(),
-            !self.software_differences().is_empty() && !self.is_forced(),
+            (!self.software_differences().is_empty() || !self.obstacles().is_empty()) && !self.is_forced(),
         );
         let stop_order = holdfast_replicator::register::stop_in_force(&self.register.current());
         let state = self.state();

@@ -4,7 +4,6 @@
 //! The checks change nothing and start no program. They never look below the mount point, whose files exist only on the
 //! active node and whose daemon may hang.
 
-mod files;
 pub mod network;
 mod places;
 mod units;
@@ -72,6 +71,6 @@ impl Daemon {
     }
 }
 
-pub use files::{existing_ancestor, find_program};
+pub use holdfast_config::preflight::docker_socket;
+pub use holdfast_config::preflight::files::{existing_ancestor, find_program};
 pub use places::store_file_system;
-pub use units::docker_socket;

@@ -11,8 +11,8 @@ use holdfast_storage::store::identity::Identity;
 use rustix::fs::{StatVfsMountFlags, statfs, statvfs};
 
 use super::Machine;
-use super::files::{can_be_directory, existing_ancestor, kind, resolve_parent};
 use crate::words;
+use holdfast_config::preflight::files::{can_be_directory, existing_ancestor, kind, resolve_parent};
 
 const EXT4: i64 = 0xef53;
 

@@ -85,6 +85,7 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
     drop(state);
     let reported = sources.agent.state();
     let (agent, agent_gone) = (reported.agent.clone(), reported.agent_gone_since);
+    let accounts = reported.accounts.clone();
     drop(reported);
     let offer = sources
         .offers
@@ -132,6 +133,8 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         snapshots: sources.snapshots.list(),
 
         software_differences: sources.agent.software_differences(),
+        obstacles: sources.agent.obstacles(),
+        accounts,
         settings: sources.agent.settings(),
         scrub: Some(sources.scrubber.message()),
         recordings: sources.recordings.status(),

@@ -116,6 +116,7 @@ impl Notices<'_> {
             let notice = self.raise(Kind::AgentDisconnected, "vip-agent is not connected");
             notice.since_unix_ms = gone_unix_ms.unwrap_or(0);
         }
+        self.found.extend(self.sources.agent.state().differences.clone());
         let differences = self.sources.agent.software_differences();
         if !differences.is_empty() {
             let what = format!("software differs from the active node: {}", differences.join("; "));

@@ -23,7 +23,7 @@ pub struct AgentFacts {
     pub cannot_mount: bool,
     /// Set with `gives_up` when a critical unit has used up its restarts, so there is nothing more to wait for.
     pub pbx_failed: bool,
-    /// This standby would start other images or files than the active node. It serves only if no other node can.
+    /// This standby has other software than the active node, or lacks what the PBX needs. It serves only if no other node can.
     pub software_differs: bool,
     /// An operator has drained this node. It gives the role away and does not take it.
     pub drained: bool,

@@ -332,6 +332,19 @@ kinds! {
         text: "The unit could not start on this node, or runs outside its cgroup.",
         advice: "Follow the advice in status.",
     }
+    UnitUnavailable, UNIT_UNAVAILABLE = "unit-unavailable", Pbx, Alarm {
+        text: "The node lacks a program, service or file that a unit or the VIP needs. A standby then takes over \
+            only if no other node can.",
+        advice: "Install or repair it on that node. `holdfast config validate` there runs the same check.",
+    }
+    AccountDiffers, ACCOUNT_DIFFERS = "account-differs", Pbx, Alarm {
+        text: "A user or group that owns files on the mount is missing on a standby, or has another id there.",
+        advice: "Give it the id that it has on the active node, with `useradd`, `usermod`, `groupadd` or `groupmod`.",
+    }
+    PortInUse, PORT_IN_USE = "port-in-use", Pbx, Alarm {
+        text: "Another program on a standby uses a port on which the PBX listens.",
+        advice: "Find the program with `ss -lntup` on that node, then stop and disable it or give it another port.",
+    }
     SoftwareDiffers, SOFTWARE_DIFFERS = "software-differs", Pbx, Alarm {
         text: "A standby has other images or files than the active node.",
         advice: "Copy them from the active node, images with `docker save ID | ssh NODE docker load`. Do not pull. \

@@ -4,6 +4,7 @@ mod containers;
 mod ocf;
 mod outcomes;
 mod planned_work;
+mod readiness;
 mod reload;
 
 use std::fs;

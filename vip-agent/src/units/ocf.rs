@@ -126,19 +126,6 @@ impl Ocf {
         }
     }
 
-    pub(crate) fn problems(&self) -> Vec<Problem> {
-        let missing = rustix::fs::access(&self.program, rustix::fs::Access::EXEC_OK).err();
-        let problem = |error| Problem {
-            what: format!(
-                "unit {} cannot be started on this node: {}: {error}",
-                self.unit,
-                self.program.display()
-            ),
-            advice: "Install the resource agent, or correct the unit's `ocf` key.".to_owned(),
-        };
-        missing.map(problem).into_iter().collect()
-    }
-
     async fn monitor(&self, interval: Duration) -> Monitor {
         let timeout = self.settings.get().health_timeout;
         let (words, environment) = self.action("monitor", timeout, interval);

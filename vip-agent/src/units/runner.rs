@@ -113,11 +113,11 @@ impl Runner {
     pub(crate) fn problems(&self) -> Vec<Problem> {
         match &self.control {
             Control::Compose(compose) => compose.problems(),
-            Control::Ocf(ocf) => ocf.problems(),
+
             Control::Command(command) if !command.has_kill_command() => {
                 Vec::from_iter(self.ownership.problem(&self.name))
             }
-            Control::Command(_) | Control::Systemd(_) => Vec::new(),
+            Control::Ocf(_) | Control::Command(_) | Control::Systemd(_) => Vec::new(),
         }
     }
 
@@ -146,6 +146,14 @@ impl Runner {
             Control::Compose(compose) => return Ok(compose.cgroups().await),
         };
         Ok(cgroup.map(|cgroup| vec![cgroup]))
+    }
+
+    pub(crate) async fn processes(&self) -> Vec<rustix::process::Pid> {
+        let cgroups = self.cgroups().await.ok().flatten().unwrap_or_default();
+        cgroups
+            .iter()
+            .flat_map(|cgroup| super::cgroup::members_below(cgroup))
+            .collect()
     }
 
     async fn freeze(&self) -> Result<()> {

@@ -27,6 +27,7 @@ pub(crate) fn cannot_take_over(
     if !sources.agent.software_differences().is_empty() {
         because.push("its software differs from the active node's".into());
     }
+    because.extend(sources.agent.obstacles());
     because.extend(mount_fault.map(|(why, _)| format!("the mount failed: {why}")));
     because.extend(view.halted.as_ref().map(|_| "it has halted".into()));
     because.extend(view.disk.as_ref().map(|trouble| trouble.fault.to_string()));

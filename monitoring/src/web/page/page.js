@@ -96,6 +96,14 @@ function showProblems(problems) {
   show("problems", ...problems.map(item));
 }
 
+function healthyRun(node) {
+  if (!node.units.length) return [];
+  const isNow = node.role === "active" && node.units.every((unit) => !unit.critical || unit.state === "healthy");
+  const last = node.pbx_last_healthy_unix_ms;
+  const when = isNow ? "now" : last ? `${age(Math.max(0, node.unix_ms - last))} ago` : "never";
+  return [["PBX last healthy", node.software_changed_since ? `${when}, software changed` : when]];
+}
+
 function nodeFacts(node) {
   if (!node.reachable) return [["Last heard", node.last_heard_unix_ms ? clock(node.last_heard_unix_ms) : "never"]];
   if (node.copy) return [["Resync", `${Math.floor(node.copy.permille / 10)} %`], ["Received", bytes(node.copy.bytes)]];
@@ -104,6 +112,7 @@ function nodeFacts(node) {
     node.role === "active"
       ? ["Mount", node.writable ? "serving" : "not serving"]
       : ["Can take over", node.could_take_over ? "yes" : "no"],
+    ...healthyRun(node),
     ["Free space", bytes(node.store_free_bytes)],
     ["Last scrub", node.scrub?.running ? "running" : scrub],
     ["Uptime", age(node.uptime_ms)],

@@ -17,6 +17,9 @@ pub(super) struct Container {
     pub image_id: String,
     /// The `Service::definition` from which the agent has created it.
     pub definition: Option<String>,
+    /// The ports of the host that it publishes.
+    #[serde(skip)]
+    pub ports: Vec<holdfast_proto::control::Listener>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

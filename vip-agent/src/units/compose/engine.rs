@@ -10,10 +10,12 @@ use bollard::exec::StartExecOptions;
 use bollard::models::{
     ContainerSummary, ContainerUpdateBody, ExecConfig, ImageInspect, RestartPolicy, RestartPolicyNameEnum,
 };
+use bollard::models::{PortSummary, PortSummaryTypeEnum};
 use bollard::query_parameters::{
     ListContainersOptions, ListImagesOptions, RemoveContainerOptions, StopContainerOptions,
 };
 use bollard::{API_DEFAULT_VERSION, Docker};
+use holdfast_proto::control::Listener;
 use rustix::process::Pid;
 
 use super::container::{Container, State};
@@ -399,7 +401,16 @@ fn container(summary: ContainerSummary) -> Option<Container> {
     let mut labels = summary.labels?;
     let is_one_off = labels.get("com.docker.compose.oneoff").is_some_and(|it| it == "True");
     let files = labels.remove("com.docker.compose.project.config_files");
+    let published = |port: PortSummary| {
+        Some(Listener {
+            udp: port.typ == Some(PortSummaryTypeEnum::UDP),
+            address: port.ip?,
+            port: port.public_port?.into(),
+            of_pbx: true,
+        })
+    };
     Some(Container {
+        ports: summary.ports.into_iter().flatten().filter_map(published).collect(),
         id: summary.id?,
         name: summary
             .names

@@ -305,6 +305,16 @@ impl Compose {
         })
     }
 
+    /// Returns none while Docker does not answer.
+    pub(crate) async fn published_ports(&self) -> Vec<holdfast_proto::control::Listener> {
+        self.containers()
+            .await
+            .into_iter()
+            .flatten()
+            .flat_map(|container| container.ports)
+            .collect()
+    }
+
     /// Lists the containers of the project. Their labels identify them even if the file cannot be read.
     async fn containers(&self) -> Result<Vec<Container>> {
         let mut containers = self.engine.list().await?;

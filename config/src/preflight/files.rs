@@ -47,7 +47,7 @@ pub(super) fn look_up(path: &Path, mount: &Path) -> Lookup {
 }
 
 /// The path as the kernel's mount table has it. Its last name is not touched.
-pub(super) fn resolve_parent(path: &Path) -> PathBuf {
+pub fn resolve_parent(path: &Path) -> PathBuf {
     let parent = path.parent().and_then(|parent| parent.canonicalize().ok());
     parent
         .zip(path.file_name())
@@ -63,7 +63,7 @@ pub fn existing_ancestor(path: &Path) -> &Path {
 }
 
 /// Checks that `path` is a directory or can be created as one.
-pub(super) fn can_be_directory(path: &Path) -> Result<(), String> {
+pub fn can_be_directory(path: &Path) -> Result<(), String> {
     let existing = existing_ancestor(path);
     let kind = match fs::metadata(existing) {
         Ok(found) if found.is_dir() => return Ok(()),
@@ -73,7 +73,7 @@ pub(super) fn can_be_directory(path: &Path) -> Result<(), String> {
     Err(format!("expected a directory; got {existing:?}, which is {kind}"))
 }
 
-pub(super) fn kind(found: &Metadata) -> &'static str {
+pub fn kind(found: &Metadata) -> &'static str {
     let kind = found.file_type();
     let names = [
         (kind.is_dir(), "a directory"),

@@ -1,0 +1,76 @@
+//! Finds the users and groups that own the data, and looks them up. Both may block, on the disk or a directory server.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use holdfast_proto::control::{Account, NodeStatus, Notice};
+use holdfast_status::requirements::differing_account;
+use holdfast_storage::RealStore;
+use holdfast_storage::types::{Ino, LogIndex};
+use nix::unistd::{Group, User};
+
+/// The tree may have millions of files, so only its top is sampled, breadth first.
+const INODES_MAX: usize = 500;
+const PER_DIRECTORY: usize = 50;
+const ACCOUNTS_MAX: usize = 64;
+
+/// The owners as of a log index. Each is an id, and whether it is that of a group.
+#[derive(Default)]
+pub(super) struct Owners(LogIndex, BTreeSet<(u32, bool)>);
+
+impl Owners {
+    /// Returns the owners that have a name on this machine.
+    pub(super) fn named(&mut self, store: &RealStore) -> Vec<Account> {
+        if self.0 != store.applied() {
+            *self = Self(store.applied(), sample(store));
+        }
+        let account = |&(id, group): &(u32, bool)| {
+            let name = if group {
+                Group::from_gid(id.into()).ok()??.name
+            } else {
+                User::from_uid(id.into()).ok()??.name
+            };
+            Some(Account { group, id, name })
+        };
+        self.1
+            .iter()
+            .filter(|(id, _)| *id != 0)
+            .take(ACCOUNTS_MAX)
+            .filter_map(account)
+            .collect()
+    }
+}
+
+fn sample(store: &RealStore) -> BTreeSet<(u32, bool)> {
+    let (mut owners, mut pending, mut left) = (BTreeSet::new(), VecDeque::from([Ino::ROOT]), INODES_MAX);
+    while let Some(ino) = pending.pop_front() {
+        // A file may have been deleted meanwhile, and the scrub reports what cannot be read.
+        let Ok(inode) = store.inode(ino) else { continue };
+        owners.extend([(inode.uid, false), (inode.gid, true)]);
+        if inode.is_dir()
+            && left > 0
+            && let Ok(entries) = store.readdir(ino, 0, left.min(PER_DIRECTORY))
+        {
+            left = left.saturating_sub(entries.len());
+            pending.extend(entries.iter().map(|(_, child)| child.ino));
+        }
+    }
+    owners
+}
+
+/// A lookup that fails is no evidence of a difference.
+pub(super) fn differences(active: &NodeStatus) -> Vec<Notice> {
+    let compare = |account: &Account| {
+        let here = match account.group {
+            true => Group::from_name(&account.name).map(|found| found.map(|group| group.gid.as_raw())),
+            false => User::from_name(&account.name).map(|found| found.map(|user| user.uid.as_raw())),
+        };
+        // Some name services report an unknown name as an error.
+        let here = if here == Err(nix::errno::Errno::ENOENT) {
+            None
+        } else {
+            here.ok()?
+        };
+        differing_account(account, here, &active.name)
+    };
+    active.accounts.iter().filter_map(compare).collect()
+}

@@ -1,0 +1,56 @@
+//! Records when the PBX last ran healthily on this node, and with which software.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_proto::control::AgentReport;
+use holdfast_replicator::register;
+use holdfast_replicator::runtime::clock::unix_ms;
+
+use crate::agent::AgentLink;
+use crate::local::LocalNode;
+use crate::orders::{self, Register};
+
+const EVERY: Duration = Duration::from_millis(700);
+/// A node that dies cannot record the end of its run, so its record may be this much too old.
+const RENEW_EVERY_MS: u64 = 10 * 60 * 1000;
+/// By then the agent has read the software that was started. What is installed later has not run yet.
+const SETTLED_MS: u64 = 10_000;
+
+/// Returns when the last critical unit became healthy, and the present fingerprint, if all of them are healthy.
+fn healthy_run(agent: &AgentReport) -> Option<(u64, String)> {
+    let critical = || agent.units.iter().filter(|unit| !unit.non_critical);
+    let since = critical().map(|unit| unit.since_unix_ms).max()?;
+    critical()
+        .all(|unit| unit.state == "healthy")
+        .then(|| (since, agent.software_fingerprint.clone()))
+}
+
+pub(crate) async fn record_healthy_runs(local: Arc<LocalNode>, agent: Arc<AgentLink>, register: Arc<Register>) {
+    let key = orders::proven(&local.node().name);
+    let (mut last_since, mut was_proven) = (None, false);
+    loop {
+        tokio::time::sleep(EVERY).await;
+        let run = agent
+            .state()
+            .agent
+            .as_ref()
+            .filter(|_| local.is_active())
+            .and_then(healthy_run);
+        // A unit without probes counts as healthy even if it exits at once, so a run must last for two looks.
+        let before = std::mem::replace(&mut last_since, run.as_ref().map(|(since, _)| *since));
+        let run = run.filter(|_| before == last_since);
+        let has_turned = std::mem::replace(&mut was_proven, run.is_some()) != run.is_some();
+        if run.is_none() && !has_turned {
+            continue;
+        }
+        let recorded = register.current().by_key.remove(&key).unwrap_or_default();
+        let fingerprint = match run {
+            Some((since, present)) if recorded.value.is_empty() || unix_ms() < since + SETTLED_MS => present,
+            _ => recorded.value.clone(),
+        };
+        if has_turned || fingerprint != recorded.value || unix_ms().abs_diff(recorded.unix_ms) > RENEW_EVERY_MS {
+            register::record(&*register, &key, true, fingerprint);
+        }
+    }
+}

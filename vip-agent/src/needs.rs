@@ -1,0 +1,67 @@
+//! Runs the checks of `holdfast config validate` on the units in effect, in the environment that would start them.
+
+use std::path::PathBuf;
+
+use holdfast_config::{Unit, Vip, preflight};
+use holdfast_proto::control::Notice;
+use holdfast_status::Kind;
+
+/// Calls are served without these commands.
+const OPTIONAL: [&str; 2] = ["calls_command", "release"];
+
+pub(crate) struct Needs {
+    pub units: Vec<Unit>,
+    pub vip: Option<Vip>,
+    pub mount: PathBuf,
+}
+
+#[derive(Default)]
+pub(crate) struct Found {
+    pub notices: Vec<Notice>,
+    /// The findings that would keep the PBX from serving here.
+    pub obstacles: Vec<String>,
+    /// This changes with the programs, and with the machine.
+    pub stamp: String,
+}
+
+impl Needs {
+    /// This reads files and may block.
+    pub(crate) fn check(&self) -> Found {
+        let mut found = Found {
+            stamp: std::fs::read_to_string("/etc/machine-id").unwrap_or_default(),
+            ..Found::default()
+        };
+        let units = self.units.iter().map(|unit| {
+            (
+                format!("unit {}", unit.name),
+                unit.name.as_str(),
+                unit.critical,
+                preflight::unit(unit, &self.mount),
+            )
+        });
+        let vip = self
+            .vip
+            .iter()
+            .map(|vip| ("the VIP".to_owned(), "", true, preflight::vip(vip, &self.mount)));
+        for (owner, subject, is_critical, checked) in units.chain(vip) {
+            found.stamp += &checked.stamp(&self.mount);
+            let Some(fault) = checked.faults.iter().min_by_key(|fault| OPTIONAL.contains(&fault.key)) else {
+                continue;
+            };
+            let what = format!("`{}` of {owner} cannot work here", fault.key);
+            let why = if fault.quotes_arguments {
+                "its program does not exist"
+            } else {
+                &fault.message
+            };
+            found.notices.push(Notice {
+                subject: subject.to_owned(),
+                ..Kind::UnitUnavailable.notice(format!("{what}: {why}"))
+            });
+            found
+                .obstacles
+                .extend((is_critical && !OPTIONAL.contains(&fault.key)).then_some(what));
+        }
+        found
+    }
+}
