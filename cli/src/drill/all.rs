@@ -7,8 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_daemon::report::catalog;
-use holdfast_daemon::report::view::{Cluster, Node};
+use holdfast_daemon::report::view::Cluster;
 use holdfast_proto::control::SwitchoverRequest;
 use holdfast_proto::failover::{DrillRequest, DrillResult};
 use serde_json::json;
@@ -132,15 +131,6 @@ fn all_ready(cluster: &Cluster<'_>, active: &str) -> State {
         .find(|(order, _)| orders::in_force(&cluster.orders, order).is_some())
     {
         return State::Failed((*why).to_owned());
-    }
-    // Such a node stays ineligible for longer than a tour waits.
-    let mut standbys = cluster
-        .nodes
-        .iter()
-        .filter(|node| node.reachable && node.name != active);
-    let has_failed = |node: &&Node<'_>| node.notices().any(|notice| notice.id == catalog::UNIT_FAILED);
-    if let Some(node) = standbys.find(has_failed).filter(|node| !node.could_take_over()) {
-        return State::Failed(format!("the PBX has failed on {}: {}", node.name, node.why_not_ready()));
     }
     let mut states = cluster.nodes.iter().map(|node| readiness(cluster, node.name));
     match states.find(|state| !matches!(state, State::Good(_))) {

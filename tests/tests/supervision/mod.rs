@@ -85,7 +85,11 @@ fn an_unhealthy_pbx_visits_each_node_once_and_moves_again_after_clear() {
     assert_eq!(starts(&first).len(), 2, "it was restarted in place first");
     let third = wait_other(&lab, &second);
     assert_ne!(third.name(), first.name());
-    wait_problem(&first, "unit-failed", &["!", third.name(), "restarts did not help"]);
+    wait_problem(
+        &first,
+        "unit-probe-suspect",
+        &["!", third.name(), "restarts did not help"],
+    );
     fs::remove_file(first.dir().join("hung")).unwrap();
     pause(seconds(4));
     assert_eq!(lab.wait_active(PATIENCE).unwrap(), third.name());
@@ -288,4 +292,18 @@ fn a_node_that_has_missed_the_stop_does_not_start_the_pbx_when_it_takes_over() {
     nft("delete table inet late");
     wait_status(away, &["holdfast pbx start"]);
     assert_eq!(starts(away), [""; 0]);
+}
+
+#[test]
+fn a_mistake_beside_a_password_is_reported_without_the_password() {
+    let (_lab, active) = lab_with(PBX);
+    let file = active.files().config();
+    let text = fs::read_to_string(&file).unwrap();
+    fs::write(&file, text + "\ncalls_command = \"/bin/calls --password hunter2\n").unwrap();
+    active.signal_daemon("vip-agent", Signal::HUP).unwrap();
+    for id in ["config-invalid", "unit-reload-failed"] {
+        wait_problem(&active, id, &["calls_command"]);
+    }
+    let shown = status(&active) + &holdfast(&active, "events --json").unwrap() + &active.log_tails(100);
+    assert!(!shown.contains("hunter2"), "{shown}");
 }

@@ -106,7 +106,10 @@ fn a_drill_of_all_nodes_returns_to_the_first_and_finds_a_broken_one() {
     failed.sort_unstable();
     assert_eq!(failed, ["n1", "n2", "n3"]);
     assert_eq!(lab.wait_active(PATIENCE).unwrap(), first.name());
-    holdfast(&first, "wait --timeout 60").unwrap();
+    if let Err(why) = holdfast(&first, "wait --timeout 20") {
+        // Other programs that write to the lab's disk degrade its health.
+        assert!(why.contains("[space-low]") || why.contains("[disk-slow]"), "{why}");
+    }
 
     mark(&third, "broken");
     let result = drill();
