@@ -29,10 +29,8 @@ impl Archive {
         if is_there && !is_settled && (is_here || self.may_claim(volume, &copy)?) {
             let hash = listed.hash;
             catalog::update(volume, listed, |copy| self.assign(copy, &hash))?;
-            if copy.index_entry.is_empty() {
-                // A crash must not leave an entry whose name no purge knows.
-                volume.sync()?;
-            }
+            // A crash must not leave an entry whose name no purge knows, or whose path the record never had.
+            volume.sync()?;
             self.publish(volume, listed, copy.verified_unix_ms).await?;
         } else if is_here || !copy.left_to_user {
             // A file that Holdfast has deleted must be in the current archive, wherever it was uploaded to.

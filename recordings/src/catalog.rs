@@ -195,9 +195,11 @@ fn move_copies(volume: &impl Volume, rename: &DirectoryMove) -> Result<()> {
         }
     }
     let mut changes = Vec::new();
-    while let Some(listed) = copies.next().transpose()? {
+    while let Some(mut listed) = copies.next().transpose()? {
         if let Some(path) = moves::destination(rename, &listed.path).filter(|_| !with_file.contains(&listed.key)) {
             let key = free_key(volume, &path, &listed.hash, &changes)?;
+            // After a crash the index entry may be newer than the record, so even a move back must write it again.
+            listed.copy.indexed_path.clear();
             changes.extend([(listed.key, None), put(key, &listed.copy)]);
         }
         if changes.len() >= CHANGES_MAX || (copies.peek().is_none() && !changes.is_empty()) {
@@ -222,6 +224,10 @@ pub fn follow(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
     for listed in &mut copies {
         let before = listed.clone();
         listed.copy.left_to_user |= listed.copy.recording == 0 || Some(listed.hash) == file.seal;
+        if listed.copy.recording == 0 || listed.path != file.path {
+            // The next audit writes the identity and the path to the index entry.
+            listed.copy.indexed_path.clear();
+        }
         listed.copy.recording = file.id.0;
         if listed.path != file.path {
             changes.push((listed.key.clone(), None));

@@ -24,7 +24,9 @@ use world::{Node, Object, PERIOD_MS, World};
 
 const SEEDS: u64 = 400;
 /// These seeds have found faults.
-const KEPT_SEEDS: [u64; 4] = [2354, 3287, 5882, 7842];
+const KEPT_SEEDS: [u64; 8] = [2354, 3287, 5882, 6953, 7842, 8192, 10088, 12608];
+/// The time at which `begin_with_the_old_release` archives its files.
+const OLD_RELEASE_UNTIL_MS: u64 = 1006;
 const STEPS: usize = 150;
 
 /// The faults of the release af2807b, which a test can put back.
@@ -180,12 +182,30 @@ impl Cluster {
 
     /// Restores the cluster from a backup, which has the files but none of the records.
     fn lose_records(&self) {
-        // The index has a new path only after the audit that follows the move.
-        if std::mem::take(&mut self.world().has_moved_entrusted) {
+        // The index has a new path, or the identity of an old copy, only after the next audit.
+        let lacks_identity = |it: &Listed| {
+            it.is_intact()
+                && it.copy.verified_unix_ms <= OLD_RELEASE_UNTIL_MS
+                && it.copy.recording != 0
+                && !it.copy.index_entry.is_empty()
+                && it.copy.indexed_path.is_empty()
+        };
+        let has_moved = std::mem::take(&mut self.world().has_moved_entrusted);
+        if has_moved || self.copies().iter().any(lacks_identity) {
             self.calmly(|archive| {
                 catalog::follow_directories(self).unwrap();
                 for listed in self.copies().iter_mut().filter(|it| it.copy.indexed_path != it.path) {
-                    drop(now(archive.audit(self, listed, false)));
+                    // A copy that is reported as missing and cannot be read keeps its old path in the index.
+                    if now(archive.audit(self, listed, false)).is_err() && listed.copy.missing {
+                        for node in self
+                            .world()
+                            .nodes
+                            .iter_mut()
+                            .filter(|it| blake3::hash(&it.content) == listed.hash)
+                        {
+                            node.entrusted.take_if(|(path, _)| *path == listed.path);
+                        }
+                    }
                 }
             });
         }
@@ -412,7 +432,7 @@ fn run(seed: u64) -> Option<String> {
     let history = || {
         let cluster = Cluster(Rc::new(RefCell::new(World::new(seed))), Mutex::default());
         cluster.begin_with_the_old_release();
-        cluster.world().rearranges = seed % 2 == 1 && !KEPT_SEEDS.contains(&seed);
+        cluster.world().rearranges = seed % 4 == 1;
         for _ in 0..STEPS {
             // A step may fail. The rules must hold all the same.
             let _ = cluster.step();
