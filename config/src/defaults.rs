@@ -113,6 +113,7 @@ impl Vip {
             gate: true,
             probe: true,
             commands: VipCommands::default(),
+            reach: Vec::new(),
         }
     }
 }

@@ -51,7 +51,7 @@ pub use render::render;
 pub use review::{Finding, Review, Severity};
 pub use schema::keys;
 pub use units::{units_fingerprint, units_summary};
-pub use vip::{VIPS_MAX, renew_min_lease_limit};
+pub use vip::{ReachTarget, VIPS_MAX, renew_min_lease_limit};
 
 /// Reads and checks a node's configuration, with the certificate and the key that it names.
 #[expect(
@@ -240,6 +240,8 @@ pub struct Vip {
     /// Whether the agents probe the network for the addresses.
     pub probe: bool,
     pub commands: VipCommands,
+    /// What the active node must reach, in addition to its gateways.
+    pub reach: Vec<ReachTarget>,
 }
 
 /// One of the addresses that move with the active role.

@@ -126,6 +126,7 @@ pub(crate) struct Vip {
     pub(crate) release: Option<Vec<String>>,
     pub(crate) command_timeout_ms: Option<u64>,
     pub(crate) command_attempts: Option<u64>,
+    pub(crate) reach: Option<toml::Value>,
 }
 
 #[derive(Deserialize)]

@@ -283,6 +283,13 @@ fn vip_options(out: &mut String, vip: &Vip) {
     for (key, words) in lists.into_iter().filter(|(_, words)| !words.is_empty()) {
         line!(out, "{key} = [{}]", list(words));
     }
+    if !vip.reach.is_empty() {
+        line!(
+            out,
+            "reach = {}",
+            toml::Value::Array(vip.reach.iter().map(crate::ReachTarget::to_toml).collect())
+        );
+    }
     if *commands != crate::VipCommands::default() {
         line!(out, "command_timeout_ms = {}", to_ms(commands.timeout));
         line!(out, "command_attempts = {}", commands.attempts);

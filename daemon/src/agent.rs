@@ -132,8 +132,17 @@ fn lease_facts(shared: &Shared, view: &View) -> LeaseFacts {
             role == control::Role::Active && agent.vip_held && !agent.gives_up
         }) > 0,
         vip_unanswered: count_peers(shared, |_, agent| agent.vip_unanswered) == 2,
+        peer_reach: peer_reach(shared),
         ..view.lease_facts()
     }
+}
+
+fn peer_reach(shared: &Shared) -> Vec<control::ReachReport> {
+    let state = shared.peer_state();
+    let answering = state.peers.iter().filter(|(name, _)| !state.silent.contains_key(*name));
+    answering
+        .filter_map(|(_, heard)| heard.status.agent.as_ref()?.reach.clone())
+        .collect()
 }
 
 /// Counts the peers that answer and whose role and agent's report match.

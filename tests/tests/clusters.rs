@@ -38,6 +38,7 @@ mod posix;
 mod postgres;
 mod power;
 mod programs;
+mod reachability;
 mod recordings;
 mod recover;
 mod released_paths;

@@ -12,6 +12,7 @@ use crate::limits::UNITS_MAX;
 use crate::{Unit, raw};
 
 pub use digest::{units_fingerprint, units_summary};
+pub(crate) use probes::sip_target;
 
 const HOUR_MS: u64 = 3_600_000;
 

@@ -101,7 +101,7 @@ fn http(url: &str) -> Option<Health> {
     (!host.is_empty() && has_valid_port && !url.contains(char::is_whitespace)).then(|| Health::Http(url.to_owned()))
 }
 
-fn sip_target(text: &str) -> Option<SipTarget> {
+pub(crate) fn sip_target(text: &str) -> Option<SipTarget> {
     let (transport, address) = text.split_once(':')?;
     let transport = match transport.to_ascii_lowercase().as_str() {
         "udp" => SipTransport::Udp,

@@ -47,6 +47,7 @@ acquire = ["/bin/acquire", "a \"b\""]
 release = ["/bin/release"]
 command_timeout_ms = "5s"
 command_attempts = 2
+reach = ["ping:fd00::1", "sip:tls:trunk.example.com:5061", ["/bin/check", "a b"]]
 gate = false
 probe = false"#;
 
@@ -54,7 +55,7 @@ probe = false"#;
 fn the_optional_keys_of_the_vip_are_shared_and_absent_unless_used() {
     let source = GOOD.replace("130/24\"", &format!("130/24\"{VIP_OPTIONS}"));
     let (plain, wanted) = (settings_of(GOOD), settings_of(&source));
-    assert_eq!(wanted.len(), plain.len() + 7);
+    assert_eq!(wanted.len(), plain.len() + 8);
     assert_eq!(
         wanted["vip.additional_addresses"],
         r#"["fd00::130/64", "192.168.5.10/24 dev eth1"]"#
@@ -72,6 +73,10 @@ fn mistakes_in_the_optional_keys_of_the_vip_are_not_shared() {
         (r#"additional_addresses = ["192.168.5.255/24"]"#, "no machine can have"),
         (r#"acquire = ["aws", "ec2"]"#, "absolute path"),
         ("command_attempts = 0", "1 to 20"),
+        (r#"reach = "ping:10.0.0.1""#, "a list of targets"),
+        (r#"reach = ["ping:10.0.0.256"]"#, "10.0.0.256"),
+        (r#"reach = ["sip:trunk"]"#, "sip:udp:"),
+        (r#"reach = [["check"]]"#, "/usr/local/bin/check"),
     ];
     for (line, words) in mistakes {
         let source = GOOD.replace("130/24\"", &format!("130/24\"\n{line}"));
