@@ -18,9 +18,12 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use crate::check::to_ms;
+use toml::Value;
+
+use crate::check::{is_word, to_ms};
 use crate::document::{Document, shorten};
-use crate::{KERNEL_SLACK, Node, Timers, Vip, VipAddress, VipCommands, network, raw};
+use crate::units::sip_target;
+use crate::{KERNEL_SLACK, Node, SipTarget, Timers, Vip, VipAddress, VipCommands, network, raw, types};
 
 /// The highest number of addresses, including `vip.address`.
 pub const VIPS_MAX: usize = 16;
@@ -125,6 +128,7 @@ pub(crate) fn check(document: &Document, raw: raw::Vip, nodes: &[Node], timers: 
         gate: raw.gate.unwrap_or(default.gate),
         probe: raw.probe.unwrap_or(default.probe),
         commands,
+        reach: reach(document, raw.reach),
         ..default
     };
     let inputs = ["timers", "vip.valid_s", "vip.renew_every_ms", "vip.renew_min_lease_ms"];
@@ -199,6 +203,71 @@ fn parse_additional(text: &str) -> Option<VipAddress> {
     })
 }
 
+/// An entry of `vip.reach`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ReachTarget {
+    /// A host name or an IP address that must answer pings.
+    Ping(String),
+    /// A server that must answer SIP OPTIONS.
+    Sip(SipTarget),
+    /// A command that must exit with 0.
+    Command(Vec<String>),
+}
+
+impl ReachTarget {
+    fn from_toml(value: &Value) -> Option<Self> {
+        let Some(text) = value.as_str() else {
+            let words: Vec<String> = value.clone().try_into().ok()?;
+            return is_command(&words).then_some(Self::Command(words));
+        };
+        // A name needs a letter, so that a mistyped address is refused.
+        let is_name = |host: &str| {
+            is_word(host, 253, |c| c.is_ascii_alphanumeric() || ".-".contains(c)) && host.contains(char::is_alphabetic)
+        };
+        match text.split_once(':')? {
+            ("ping", host) if is_name(host) || host.parse::<IpAddr>().is_ok() => Some(Self::Ping(host.to_owned())),
+            ("sip", target) => sip_target(target).map(Self::Sip),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn to_toml(&self) -> Value {
+        match self {
+            Self::Ping(host) => format!("ping:{host}").into(),
+            Self::Sip(target) => format!("sip:{target}").into(),
+            Self::Command(words) => words.clone().into(),
+        }
+    }
+}
+
+fn reach(document: &Document, value: Option<Value>) -> Vec<ReachTarget> {
+    const TARGETS_MAX: usize = 16;
+    const FORM: &str = "a list of targets, such as [\"ping:10.0.5.1\", \"sip:udp:trunk.example.com:5060\", \
+                        [\"/usr/local/bin/check\", \"argument\"]]";
+    let refuse = |value: &Value| document.report(document.expected("vip.reach", FORM, types::describe(value)));
+    let mut targets = Vec::new();
+    match value {
+        Some(Value::Array(list)) if list.len() > TARGETS_MAX => {
+            document.report(document.expected("vip.reach", format!("at most {TARGETS_MAX} targets"), list.len()));
+        }
+        Some(Value::Array(list)) => {
+            for value in &list {
+                match ReachTarget::from_toml(value) {
+                    Some(target) => targets.push(target),
+                    None => refuse(value),
+                }
+            }
+        }
+        Some(other) => refuse(&other),
+        None => {}
+    }
+    targets
+}
+
+fn is_command(words: &[String]) -> bool {
+    words.first().is_some_and(|program| program.starts_with('/')) && !words.iter().any(|word| word.contains('\0'))
+}
+
 fn interface_name(name: &str) -> Option<String> {
     let is_name = (1..=15).contains(&name.len()) && !name.contains(|c: char| c == '/' || c.is_whitespace());
     is_name.then(|| name.to_owned())
@@ -209,8 +278,7 @@ fn command(document: &Document, key: &str, words: Option<Vec<String>>) -> Vec<St
         "a program's absolute path and its arguments, such as [\"/usr/local/bin/move-address\", \"acquire\"]";
     document.describe(key, FORM);
     let Some(words) = words else { return Vec::new() };
-    let is_absolute = words.first().is_some_and(|program| program.starts_with('/'));
-    if is_absolute && !words.iter().any(|word| word.contains('\0')) {
+    if is_command(&words) {
         return words;
     }
     document.report(document.expected(key, FORM, shorten(&format!("{words:?}"))));

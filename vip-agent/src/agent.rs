@@ -20,12 +20,14 @@ use tracing::{error, info, warn};
 
 use crate::clock::{self, BootMs};
 use crate::connections;
+use crate::core::reach::Input;
 use crate::core::{AddressEvent, Core, Duty, Event, Policy, ReloadedUnit};
 use crate::daemon_exit::ExitReporter;
 use crate::error::{Error, Result};
 use crate::follow::Follower;
 use crate::netlink::{self, Change};
 use crate::notify::Notify;
+use crate::reach::Checker;
 use crate::realtime;
 use crate::reload::{Reload, Reloader};
 use crate::report::Reporter;
@@ -84,6 +86,8 @@ fn run_thread(config: &Config, shutdown: Shutdown, helpers: Helpers) -> Result<b
 /// The loop's connections to the tasks on the ordinary runtime.
 struct Helpers {
     policy: Policy,
+    checker: Arc<Checker>,
+    reach_inputs: mpsc::UnboundedReceiver<Input>,
     exits: ExitReporter,
     units: Units,
     vip_commands: CommandRunner,
@@ -141,8 +145,11 @@ impl Helpers {
             reloader.begin();
         }
         tokio::spawn(reloader.run());
+        let (reach_sender, reach_inputs) = mpsc::unbounded_channel();
         Ok(Self {
             policy: Policy::from(&adopted),
+            checker: Checker::start(&adopted, reach_sender)?,
+            reach_inputs,
             exits: ExitReporter::new(config.clone()),
             units,
             vip_commands: CommandRunner::new(config, event_sender.clone()),
@@ -172,6 +179,9 @@ struct Agent {
     /// `None` if no VIP is configured.
     vips: Option<Vips>,
     vip_addresses: Vec<IpAddr>,
+    checker: Arc<Checker>,
+    /// These wait for the next event instead of waking the loop.
+    reach_inputs: mpsc::UnboundedReceiver<Input>,
     vip_commands: CommandRunner,
     served_vips: watch::Sender<Vec<IpAddr>>,
     pbx_is_up: watch::Sender<bool>,
@@ -208,12 +218,15 @@ impl Agent {
             socket: config.socket.clone(),
             reports: report_receiver,
             events: helpers.event_sender,
+            reach: helpers.checker.inputs.clone(),
             reload_requests: helpers.reload_requests,
         };
         let mut agent = Self {
             core,
             vips,
             vip_addresses: vip_addresses(config),
+            checker: helpers.checker,
+            reach_inputs: helpers.reach_inputs,
             vip_commands: helpers.vip_commands,
             served_vips: helpers.served_vips,
             pbx_is_up: helpers.pbx_is_up,
@@ -262,8 +275,13 @@ impl Agent {
             if let (Event::Address(AddressEvent::Changed { .. }), Some(vips)) = (&event, &mut self.vips) {
                 vips.changed();
                 self.check_gate_at = BootMs(0);
+                self.checker.network_changed.notify_one();
+            }
+            while let Ok(input) = self.reach_inputs.try_recv() {
+                self.core.hear_reach(clock::now().boot, input);
             }
             self.handle(event).await;
+            self.checker.begin(self.core.take_reach_jobs());
             if is_tick {
                 for event in self.vips.as_mut().map(Vips::listen).unwrap_or_default() {
                     self.handle(event).await;
@@ -369,6 +387,7 @@ impl Agent {
         match units {
             Ok(units) => {
                 self.units.extend(&units);
+                self.checker.follow(&units.configs());
                 let reloaded = units.0.iter().map(|member| ReloadedUnit {
                     id: member.id,
                     policy: (&member.config).into(),

@@ -14,6 +14,7 @@ use tonic::transport::{Endpoint, Uri};
 use tracing::{info, warn};
 
 use crate::clock;
+use crate::core::reach::Input;
 use crate::core::{AddressEvent, Event};
 use crate::daemon_exit::{Daemon, PeerProcess, exited};
 use crate::lease::Facts;
@@ -28,6 +29,7 @@ pub(crate) struct Follower {
     pub socket: PathBuf,
     pub reports: watch::Receiver<AgentReport>,
     pub events: mpsc::UnboundedSender<Event>,
+    pub reach: mpsc::UnboundedSender<Input>,
     /// Receives each new `config_revision`.
     pub reload_requests: watch::Sender<u64>,
 }
@@ -81,9 +83,14 @@ impl Follower {
         info!("connected to the daemon at {}", self.socket.display());
         *wait = FIRST_WAIT;
         let mut peers = (false, false);
+        let mut peer_reach = Vec::new();
         while let Some(heard) = facts.message().await? {
             if let Some(process) = process.take() {
                 *daemon = process.and_then(|process| process.into_daemon(&heard));
+            }
+            if peer_reach != heard.peer_reach {
+                peer_reach.clone_from(&heard.peer_reach);
+                let _ = self.reach.send(Input::Peers(peer_reach.clone()));
             }
             let facts = Facts::new(&heard, clock::now().boot);
             if self.events.send(Event::Facts(facts)).is_err() {

@@ -2,7 +2,7 @@
 //!
 //! `core` decides, from the facts that `follow` hears; `vips`, `units` and `probes` do what it says, and `agent` is the
 //! one loop between them. `gate` silences the VIPs when the lease ends, and `connections` resets their TCP clients.
-//! `software` finds out what this node would start, and `reload` reads changed units.
+//! `reach` runs the network checks, `software` finds out what this node would start, and `reload` reads changed units.
 //!
 //! # Beginning and end
 //! * An agent that starts adopts what it finds if the daemon says that this node is active: address and healthy units
@@ -32,6 +32,7 @@ mod neighbours;
 pub mod netlink;
 mod notify;
 mod probes;
+mod reach;
 mod realtime;
 mod reload;
 mod report;

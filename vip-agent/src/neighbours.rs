@@ -68,10 +68,18 @@ impl Neighbours {
     }
 
     pub(crate) fn probe(&self) -> Result<()> {
-        let send = || -> io::Result<usize> {
-            self.socket
-                .send_to(&probe(self.address, self.own), &link::through(self.index)?)
+        self.ask_from(None)
+    }
+
+    /// With a source, this is an ordinary ARP request. A router may take a probe for its address as a conflict.
+    pub(crate) fn ask_from(&self, source: Option<IpAddr>) -> Result<()> {
+        let frame = match (source, self.address) {
+            (Some(IpAddr::V4(from)), IpAddr::V4(to)) => {
+                link::arp(BROADCAST, 1, (self.own, from.octets()), ([0; 6], to.octets()))
+            }
+            _ => probe(self.address, self.own),
         };
+        let send = || -> io::Result<usize> { self.socket.send_to(&frame, &link::through(self.index)?) };
         send().map(drop).map_err(|source| Error::Ask {
             address: self.address,
             source,

@@ -87,6 +87,7 @@ impl Reporter {
                 ..self.units.clone()
             }),
             vip_unanswered: core.vip_unanswered(),
+            reach: core.reach_report(),
             ..role_report(core, now)
         }
     }

@@ -2,16 +2,11 @@
 //! forwards by destination NAT, as Docker does for a published port. The calls block.
 
 use std::collections::BTreeSet;
-use std::io::{self, Read as _};
+use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
-
-use socket2::{Domain, Socket, Type};
 
 use super::list::{CONNECTIONS_MAX, Connection, address_of};
-
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-const HEADER_BYTES: usize = 16;
+use crate::netlink::{bytes_at, dump};
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 /// ESTABLISHED, SYN_RECV, FIN_WAIT1, CLOSE_WAIT, LAST_ACK and CLOSING. In these, the client may not have seen a FIN.
@@ -123,46 +118,6 @@ fn sockets(states: u32, mut each: impl FnMut(Connection)) -> io::Result<()> {
 /// The request would load the conntrack module on a machine that does not use it.
 fn tracks_connections() -> bool {
     std::fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_count").is_ok_and(|count| count.trim() != "0")
-}
-
-/// Sends a netlink dump request, and passes the body of each answer to `each`.
-fn dump(protocol: i32, kind: u16, body: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<()> {
-    let mut socket = Socket::new(Domain::from(libc::AF_NETLINK), Type::RAW, Some(protocol.into()))?;
-    socket.set_read_timeout(Some(ANSWER_WITHIN))?;
-    let (length, flags) = (
-        (HEADER_BYTES + body.len()) as u32,
-        (libc::NLM_F_REQUEST | libc::NLM_F_DUMP) as u16,
-    );
-    socket.send(
-        &[
-            &length.to_ne_bytes()[..],
-            &kind.to_ne_bytes(),
-            &flags.to_ne_bytes(),
-            &[0; 8],
-            body,
-        ]
-        .concat(),
-    )?;
-    let mut buffer = vec![0; 32 << 10];
-    loop {
-        let received = socket.read(&mut buffer)?;
-        let mut rest = &buffer[..received];
-        while let Some(length) = bytes_at(rest, 0).map(|length| u32::from_ne_bytes(length) as usize) {
-            let body = rest.get(HEADER_BYTES..length).ok_or(io::ErrorKind::InvalidData)?;
-            if let libc::NLMSG_DONE | libc::NLMSG_ERROR = i32::from(u16::from_ne_bytes([rest[4], rest[5]])) {
-                return match bytes_at(body, 0).map_or(0, i32::from_ne_bytes) {
-                    0 => Ok(()),
-                    error => Err(io::Error::from_raw_os_error(error.saturating_neg())),
-                };
-            }
-            each(body);
-            rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
-        }
-    }
-}
-
-fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
-    bytes.get(at..)?.first_chunk().copied()
 }
 
 /// Reads a `struct inet_diag_msg`.

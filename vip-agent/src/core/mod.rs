@@ -18,6 +18,7 @@ mod notices;
 mod orders;
 mod pbx;
 mod probes;
+pub(crate) mod reach;
 mod restarts;
 mod services;
 mod track;
@@ -66,6 +67,7 @@ use commands::Commands;
 use notices::Notices;
 use orders::OrderTracker;
 use pbx::Limits;
+use reach::Reach;
 
 /// What is to be done now, by verbs that decide nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -194,6 +196,7 @@ pub struct Core {
     address: Option<Address>,
     additional: Additional,
     commands: Commands,
+    reach: Reach,
     is_gated: bool,
     gate_closes_at: Option<BootMs>,
     pbx: Pbx,
@@ -233,6 +236,7 @@ impl Core {
                 .map(|vip| Additional::new(vip, policy.additional_vips))
                 .unwrap_or_default(),
             commands: Commands::new(policy.vip_command_attempts),
+            reach: Reach::default(),
             is_gated: false,
             gate_closes_at: None,
             pbx: Pbx::new(policy.units, now),
@@ -294,6 +298,7 @@ impl Core {
         }
         let killing = goal == Goal::Kill && self.may_linger();
         self.killing_since = killing.then(|| self.killing_since.unwrap_or(now.boot));
+        self.update_reach(now, standing);
         self.release(standing);
         duties
     }
@@ -395,6 +400,7 @@ impl Core {
         if matches!(standing, Standing::Idle | Standing::Waiting) {
             reasons.extend(self.address.as_ref().and_then(Address::objection));
             reasons.extend(self.additional.objections().chain(self.commands.objection()));
+            reasons.extend(self.reach.objections());
         }
         reasons.extend(self.pbx.not_eligible_because(now.boot, standing));
         reasons
@@ -551,7 +557,9 @@ impl Core {
             address.forget_failures();
             self.additional.forget_failures();
             self.commands.forget_failures();
+            self.reach.forget();
         }
+        self.reach.report.node.clone_from(&facts.node);
         self.pbx.hear_records(&facts);
         self.orders.hear(&facts, now, &mut self.pbx, &mut self.notices);
         match facts.role {
@@ -702,6 +710,10 @@ impl Core {
     }
 
     fn is_vip_unreachable(&self) -> bool {
+        self.has_address_fault() || self.reach.gives_up()
+    }
+
+    fn has_address_fault(&self) -> bool {
         self.address.as_ref().is_some_and(Address::is_unreachable)
             || self.additional.has_fault()
             || self.commands.has_given_up()

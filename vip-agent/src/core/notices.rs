@@ -54,7 +54,7 @@ impl Notices {
         }
     }
 
-    fn raise(&mut self, now: Now, (id, subject): Key<'_>, what: String, advice: &str, serious: bool) {
+    pub(super) fn raise(&mut self, now: Now, (id, subject): Key<'_>, what: String, advice: &str, serious: bool) {
         let (key, what) = match &self.vip {
             Some(vip) => ((id, vip.clone()), format!("{vip}: {what}")),
             None => ((id, subject.to_owned()), what),

@@ -1,9 +1,12 @@
-//! What the core decides about all VIPs together: their gate, and how long the loop may sleep.
+//! What the core decides about all VIPs together: their gate, their reachability, and how long the loop may sleep.
 
 use std::time::Duration;
 
+use holdfast_proto::control::ReachReport;
+
+use super::reach::{Input, Job, Position, Situation};
 use super::{Address, Core, Duty, VipCommand, Want};
-use crate::clock::BootMs;
+use crate::clock::{BootMs, Now};
 use crate::lease::Standing;
 
 /// Duties that depend on time alone are at most this late while anything is changing.
@@ -65,6 +68,34 @@ impl Core {
             _ => Duration::ZERO,
         };
         calm.clamp(TICK, CALM_TICK)
+    }
+
+    /// The input takes effect with the next step.
+    pub(crate) fn hear_reach(&mut self, now: BootMs, input: Input) {
+        self.reach.hear(now, input);
+    }
+
+    pub(crate) fn take_reach_jobs(&mut self) -> Vec<Job> {
+        std::mem::take(&mut self.reach.jobs)
+    }
+
+    pub(crate) fn reach_report(&self) -> Option<ReachReport> {
+        self.address.is_some().then(|| self.reach.report.clone())
+    }
+
+    pub(super) fn update_reach(&mut self, now: Now, standing: Standing) {
+        let is_serving = self.is_serving(now.boot) && self.address_ready() && !self.has_address_fault();
+        let orders = self.orders.current();
+        let situation = Situation {
+            position: match standing {
+                Standing::Idle if !self.lacks_carrier() => Position::Standby,
+                Standing::Holding if is_serving => Position::Active { term: self.role_term },
+                _ => Position::Neither,
+            },
+            pbx_is_up: self.units_healthy_since().is_some(),
+            may_move: !orders.maintenance && !orders.stopped && !orders.unconfirmed,
+        };
+        self.reach.update(now, situation, &mut self.notices);
     }
 
     pub(super) fn addresses(&self) -> impl Iterator<Item = &Address> {

@@ -86,11 +86,11 @@ impl Netlink {
         }
     }
 
-    async fn links(&self) -> Result<Vec<LinkMessage>> {
+    pub(super) async fn links(&self) -> Result<Vec<LinkMessage>> {
         list("listing the interfaces", self.handle.link().get().execute()).await
     }
 
-    async fn configured_place(&self, links: &[LinkMessage]) -> Result<Place> {
+    pub(super) async fn configured_place(&self, links: &[LinkMessage]) -> Result<Place> {
         if let Some(name) = &self.wanted_interface {
             let named = links.iter().find(|link| is_named(link, name));
             let place = named.and_then(|link| place_of(links, link.header.index));
@@ -114,7 +114,7 @@ impl Netlink {
     }
 }
 
-fn place_of(links: &[LinkMessage], index: u32) -> Option<Place> {
+pub(super) fn place_of(links: &[LinkMessage], index: u32) -> Option<Place> {
     let find = |index| links.iter().find(|link| link.header.index == index);
     let (mut link, mut ports) = (find(index)?, Vec::new());
     // A bridge keeps its carrier as long as any port has one, such as that of a container.
@@ -138,7 +138,7 @@ fn place_of(links: &[LinkMessage], index: u32) -> Option<Place> {
     })
 }
 
-fn interface_of(link: &LinkMessage) -> Interface {
+pub(super) fn interface_of(link: &LinkMessage) -> Interface {
     let name = link.attributes.iter().find_map(|attribute| match attribute {
         LinkAttribute::IfName(name) => Some(name.clone()),
         _ => None,
@@ -166,7 +166,7 @@ fn is_named(link: &LinkMessage, wanted: &str) -> bool {
     })
 }
 
-fn controller_of(link: &LinkMessage) -> Option<u32> {
+pub(super) fn controller_of(link: &LinkMessage) -> Option<u32> {
     link.attributes.iter().find_map(|attribute| match attribute {
         LinkAttribute::Controller(index) => Some(*index),
         _ => None,

@@ -1,10 +1,12 @@
 //! Verbs on the kernel's addresses, routes and rules, by netlink. No conditions on roles or leases in here.
 
 mod address;
+mod dump;
 mod interface;
 mod lookup;
 mod monitor;
 mod source;
+mod survey;
 
 use std::future::Future;
 use std::net::IpAddr;
@@ -13,11 +15,13 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use holdfast_config::Vip;
 
+pub(crate) use dump::{bytes_at, dump};
 pub use interface::Interface;
 pub(crate) use interface::{Links, Place};
 pub(crate) use monitor::{Change, monitor};
 pub use source::PROTOCOL;
-pub(crate) use source::Sibling;
+pub(crate) use source::{Sibling, realm};
+pub(crate) use survey::{Survey, survey};
 
 use crate::error::{Error, Result};
 
@@ -34,6 +38,8 @@ pub struct Netlink {
     place: Option<Place>,
     /// The VIP was added by this agent and has not been dropped since.
     is_held: bool,
+    /// The routes that an earlier agent may have left have been checked for their realm.
+    has_checked_realms: bool,
     /// All VIPs of this node in the order of the configuration, or none if this is the only one.
     pub(crate) siblings: Vec<Sibling>,
 }
@@ -51,6 +57,7 @@ impl Netlink {
             valid_s: u32::try_from(vip.valid.as_secs()).unwrap_or(1).max(1),
             place: None,
             is_held: false,
+            has_checked_realms: false,
             siblings: Vec::new(),
         })
     }

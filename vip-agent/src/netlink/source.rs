@@ -16,8 +16,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use futures::StreamExt as _;
 use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::route::{
-    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteNextHopFlags, RouteProtocol, RouteScope,
-    RouteType,
+    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteNextHopFlags, RouteProtocol, RouteRealm,
+    RouteScope, RouteType,
 };
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 
@@ -32,6 +32,11 @@ const MAIN: u8 = 254;
 /// The protocol that marks a route as ours, as `ip route` shows it (`proto 74`). Nobody has registered it.
 pub const PROTOCOL: u8 = 74;
 
+/// The realm that marks the IPv4 routes of the VIP at this position, so that a firewall rule can match them.
+pub(crate) fn realm(position: usize) -> u16 {
+    7400 + position as u16
+}
+
 /// One of this node's VIPs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Sibling {
@@ -44,7 +49,14 @@ impl Netlink {
     /// Makes the copies that the node's routes ask for now. The address must be here: the kernel takes no other source.
     pub async fn set_source(&mut self) -> Result<()> {
         let link = self.place().await?;
-        let main = self.main_routes().await?;
+        let mut main = self.main_routes().await?;
+        // This is done only once, because a kernel without realms never shows one.
+        if let Some(realm) = self.realm().filter(|_| !self.has_checked_realms) {
+            for route in Vec::from_iter(main.extract_if(.., |it| self.owns(it) && !it.attributes.contains(&realm))) {
+                self.remove(&route).await?;
+            }
+            self.has_checked_realms = true;
+        }
         // The kernel lists the routes to one destination in the order in which it takes them.
         let mut right = Vec::new();
         let mut missing = Vec::new();
@@ -101,6 +113,14 @@ impl Netlink {
             None => Ok(()),
             Some(route) => self.remove(route).await,
         }
+    }
+
+    fn realm(&self) -> Option<RouteAttribute> {
+        let position = self.siblings.iter().position(|vip| vip.address == self.vip);
+        let destination = realm(position.unwrap_or(0));
+        self.vip
+            .is_ipv4()
+            .then_some(RouteAttribute::Realm(RouteRealm { source: 0, destination }))
     }
 
     /// Whether this agent added the route, and not for another VIP.
@@ -191,7 +211,13 @@ impl Netlink {
     }
 
     /// Neither exclusive nor as a replacement nor appended, which to the kernel means: before those that are there.
-    async fn put_in_front(&self, copy: RouteMessage) -> Result<()> {
+    async fn put_in_front(&self, mut copy: RouteMessage) -> Result<()> {
+        for attribute in &mut copy.attributes {
+            if let RouteAttribute::MultiPath(hops) = attribute {
+                hops.iter_mut().for_each(|hop| hop.attributes.extend(self.realm()));
+            }
+        }
+        copy.attributes.extend(self.realm());
         let mut handle = self.handle.clone();
         let request = async move {
             let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewRoute(copy));
@@ -277,7 +303,7 @@ pub(super) fn output_interface(route: &RouteMessage) -> Option<u32> {
     })
 }
 
-fn ip_of(address: &RouteAddress) -> Option<IpAddr> {
+pub(super) fn ip_of(address: &RouteAddress) -> Option<IpAddr> {
     match address {
         RouteAddress::Inet(address) => Some((*address).into()),
         RouteAddress::Inet6(address) => Some((*address).into()),
@@ -292,7 +318,7 @@ fn is_first(before: &[RouteMessage], route: &RouteMessage) -> bool {
         .any(|other| !is_ours(other) && place(other) == place(route))
 }
 
-fn place(route: &RouteMessage) -> (u8, Option<&RouteAddress>, u8, u32) {
+pub(super) fn place(route: &RouteMessage) -> (u8, Option<&RouteAddress>, u8, u32) {
     let destination = route.attributes.iter().find_map(|attribute| match attribute {
         RouteAttribute::Destination(address) => Some(address),
         _ => None,
@@ -305,7 +331,7 @@ fn place(route: &RouteMessage) -> (u8, Option<&RouteAddress>, u8, u32) {
     )
 }
 
-fn metric(route: &RouteMessage) -> u32 {
+pub(super) fn metric(route: &RouteMessage) -> u32 {
     let attribute = route.attributes.iter().find_map(|attribute| match attribute {
         RouteAttribute::Priority(metric) => Some(*metric),
         _ => None,
@@ -331,7 +357,10 @@ fn usable(attribute: &RouteAttribute) -> RouteAttribute {
     let mut attribute = attribute.clone();
     if let RouteAttribute::MultiPath(hops) = &mut attribute {
         hops.retain(|hop| !hop.flags.contains(RouteNextHopFlags::Dead));
-        hops.iter_mut().for_each(|hop| hop.flags &= RouteNextHopFlags::Onlink);
+        for hop in hops {
+            hop.flags &= RouteNextHopFlags::Onlink;
+            hop.attributes.retain(|it| !matches!(it, RouteAttribute::Realm(_)));
+        }
     }
     attribute
 }
@@ -347,7 +376,7 @@ fn single(attribute: RouteAttribute) -> Vec<RouteAttribute> {
     }
 }
 
-fn leaves_by(route: &RouteMessage, interface: u32) -> bool {
+pub(super) fn leaves_by(route: &RouteMessage, interface: u32) -> bool {
     route.attributes.iter().any(|attribute| match usable(attribute) {
         RouteAttribute::Oif(index) => index == interface,
         RouteAttribute::MultiPath(hops) => hops.iter().any(|hop| hop.interface_index == interface),
@@ -356,7 +385,7 @@ fn leaves_by(route: &RouteMessage, interface: u32) -> bool {
 }
 
 /// Link-local destinations are spoken to from link-local sources.
-fn is_link_local(route: &RouteMessage) -> bool {
+pub(super) fn is_link_local(route: &RouteMessage) -> bool {
     route.attributes.iter().any(|attribute| match attribute {
         RouteAttribute::Destination(RouteAddress::Inet6(address)) => address.is_unicast_link_local(),
         RouteAttribute::Destination(RouteAddress::Inet(address)) => *address == Ipv4Addr::new(169, 254, 0, 0),

@@ -27,7 +27,7 @@ pub(crate) async fn probe_all(
     futures::future::join_all(all).await
 }
 
-async fn probe(health: &Health, environment: &Environment, within: Duration) -> Result<()> {
+pub(crate) async fn probe(health: &Health, environment: &Environment, within: Duration) -> Result<()> {
     match health {
         Health::Command(words) => run(words, environment, within).await,
         Health::Sip(target) => limited(within, &sip::describe(target), sip::options(target)).await,
@@ -36,7 +36,7 @@ async fn probe(health: &Health, environment: &Environment, within: Duration) -> 
     }
 }
 
-async fn limited(within: Duration, doing: &str, probe: impl Future<Output = Result<()>>) -> Result<()> {
+pub(crate) async fn limited(within: Duration, doing: &str, probe: impl Future<Output = Result<()>>) -> Result<()> {
     let slow = || Error::Unhealthy {
         what: format!("{doing}: no answer within {within:?}"),
     };

@@ -1,0 +1,127 @@
+//! One recurring network check: when it is due, and what its recent results amount to.
+
+use std::time::Duration;
+
+use holdfast_config::{Health, ReachTarget};
+use holdfast_proto::control::reach_check::State;
+
+use super::routes::Gateway;
+use crate::clock::BootMs;
+
+pub(super) const EVERY: Duration = Duration::from_secs(2);
+/// An older result or report is no evidence.
+pub(super) const FRESH_FOR: Duration = Duration::from_secs(5);
+const STEADY_AFTER_PASSES: u32 = 3;
+/// This exceeds `EVERY` plus `LOCAL_TIMEOUT`, so the active node notices a hung PBX before a standby reports it.
+const FAILING_AFTER: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// A PBX that is too slow for the standbys must fail on the active node too, or it would look like a firewall.
+const LOCAL_TIMEOUT: Duration = Duration::from_millis(500);
+/// A slow PBX gets few additional requests.
+const LOCAL_BACKOFF: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Subject {
+    /// One of these gateways must answer ARP or neighbour discovery.
+    Gateway(Vec<Gateway>),
+    GatewayPing(Gateway),
+    /// An entry of `vip.reach`.
+    Target(ReachTarget),
+    /// A unit's probe on the active node.
+    LocalProbe(Health),
+    /// A unit's probe on a standby. Its results belong to one run of passes on the active node.
+    OutsideProbe {
+        probe: Health,
+        term: u64,
+        run: u64,
+    },
+}
+
+/// A check to run once. Its result must come back as `Input::Result`.
+#[derive(Debug)]
+pub(crate) struct Job {
+    pub id: u64,
+    pub subject: Subject,
+    pub within: Duration,
+}
+
+pub(super) struct Check {
+    /// The same on every node.
+    pub name: String,
+    pub subject: Subject,
+    /// Why the latest attempt failed.
+    pub error: Option<String>,
+    /// The number of passes or failures in a row, and when the first of them began.
+    streak: u32,
+    pub since: BootMs,
+    began: Option<BootMs>,
+    ended: BootMs,
+    job: Option<u64>,
+}
+
+impl Check {
+    pub(super) fn new(name: String, subject: Subject) -> Self {
+        Self {
+            name,
+            subject,
+            error: None,
+            streak: 0,
+            since: BootMs(0),
+            began: None,
+            ended: BootMs(0),
+            job: None,
+        }
+    }
+
+    pub(super) fn is_probe(&self) -> bool {
+        matches!(self.subject, Subject::LocalProbe(_) | Subject::OutsideProbe { .. })
+    }
+
+    pub(super) fn state(&self, now: BootMs) -> State {
+        match self.error {
+            _ if self.streak == 0 || now.since(self.ended) > FRESH_FOR => State::Unknown,
+            None if self.streak >= STEADY_AFTER_PASSES => State::Steady,
+            None => State::Passing,
+            Some(_) if self.streak > 1 && self.ended.since(self.since) >= FAILING_AFTER => State::Failing,
+            Some(_) => State::Unknown,
+        }
+    }
+
+    pub(super) fn begin_if_due(&mut self, now: BootMs, id: u64) -> Option<Job> {
+        let (every, within) = match self.subject {
+            Subject::LocalProbe(_) if self.error.is_some() && self.streak > 1 => (LOCAL_BACKOFF, LOCAL_TIMEOUT),
+            Subject::LocalProbe(_) => (EVERY, LOCAL_TIMEOUT),
+            Subject::Target(_) => (EVERY, EVERY),
+            _ if self.state(now) == State::Unknown => (TIMEOUT, TIMEOUT),
+            _ => (EVERY, TIMEOUT),
+        };
+        // All checks begin at multiples of their interval, so that they wake the process together.
+        if self.job.is_some() || self.began.is_some_and(|began| round(began, every) == round(now, every)) {
+            return None;
+        }
+        (self.job, self.began) = (Some(id), Some(now));
+        Some(Job {
+            id,
+            subject: self.subject.clone(),
+            within,
+        })
+    }
+
+    pub(super) fn hear(&mut self, now: BootMs, job: u64, error: Option<&String>) {
+        if self.job.take_if(|id| *id == job).is_none() {
+            return;
+        }
+        if self.streak == 0 || self.error.is_some() != error.is_some() {
+            (self.streak, self.since) = (0, self.began.unwrap_or(now));
+        }
+        (self.streak, self.error, self.ended) = (self.streak.saturating_add(1), error.cloned(), now);
+    }
+}
+
+pub(super) fn round(time: BootMs, every: Duration) -> u64 {
+    time.0 / every.as_millis() as u64
+}
+
+pub(super) fn passes(state: State) -> bool {
+    matches!(state, State::Passing | State::Steady)
+}

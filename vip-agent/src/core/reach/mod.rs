@@ -1,0 +1,300 @@
+//! Compares what the three nodes can reach, and decides whether another node would serve the phones better.
+//!
+//! `address::reachability` judges each VIP on its own link. This module judges what lies beyond: the firewall in front
+//! of the PBX, the gateways, the routes and the targets of `vip.reach`. This file gathers the evidence, and `rules`
+//! draws the conclusions.
+
+mod check;
+mod routes;
+mod rules;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use holdfast_config::{Health, ReachTarget};
+use holdfast_proto::control::reach_check::State;
+use holdfast_proto::control::{ReachCheck, ReachReport};
+
+pub(crate) use check::{Job, Subject};
+pub(crate) use routes::{Gateway, Route, Routes};
+
+use super::notices::Notices;
+use crate::clock::{BootMs, Now};
+use check::{Check, EVERY, FRESH_FOR, passes, round};
+use rules::{Cause, Verdict};
+
+/// Without new input, the rules are applied this often.
+const JUDGE_EVERY: Duration = Duration::from_secs(1);
+
+/// A unit's network probe that a standby can send to a VIP.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct UnitProbe {
+    pub name: String,
+    pub vip: IpAddr,
+    pub as_configured: Health,
+    pub to_vip: Health,
+    pub is_critical: bool,
+}
+
+#[derive(Debug)]
+pub(crate) enum Input {
+    /// The entries of `vip.reach` with their names.
+    Targets(Vec<(String, ReachTarget)>),
+    Probes(Vec<UnitProbe>),
+    Routes(Routes),
+    /// The latest reports of the peers that answer the daemon.
+    Peers(Vec<ReachReport>),
+    Result {
+        job: u64,
+        error: Option<String>,
+    },
+    /// Why containers on a bridge network do not send from the VIP.
+    ContainerSource(Option<String>),
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Position {
+    /// The role is changing, or the VIP has a more basic fault. Nothing is checked.
+    #[default]
+    Neither,
+    Standby,
+    Active {
+        term: u64,
+    },
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Situation {
+    pub position: Position,
+    pub pbx_is_up: bool,
+    /// Maintenance is off, and the operator has not stopped the PBX.
+    pub may_move: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Reach {
+    situation: Situation,
+    targets: Vec<(String, ReachTarget)>,
+    probes: Vec<UnitProbe>,
+    routes: Option<Routes>,
+    container_source_error: Option<String>,
+    checks: Vec<Check>,
+    /// The fresh reports of the peers.
+    peers: Vec<ReachReport>,
+    /// Each peer's latest round, and when it was first heard.
+    rounds: BTreeMap<String, (u64, BootMs)>,
+    /// The last report of another active node. Its routes must still count in the election after it has failed.
+    last_active: Option<ReachReport>,
+    /// The checks that are known to have passed on a standby, and on an active node.
+    passed_on_standby: BTreeSet<String>,
+    passed_on_active: BTreeSet<String>,
+    /// Since when each route has differed. `None` means that the operator has accepted the difference.
+    differences: BTreeMap<String, Option<BootMs>>,
+    /// Why this node gave up the role.
+    left_for: Option<Cause>,
+    /// When this node was last trusted again without proof of a repair.
+    forgiven_at: Option<BootMs>,
+    verdict: Verdict,
+    /// `None` after new input.
+    judged_in: Option<u64>,
+    last_job: u64,
+    pub jobs: Vec<Job>,
+    pub report: ReachReport,
+}
+
+impl Reach {
+    pub(super) fn hear(&mut self, now: BootMs, input: Input) {
+        self.judged_in = None;
+        match input {
+            Input::Targets(targets) => self.targets = targets,
+            Input::Probes(probes) => self.probes = probes,
+            Input::Routes(routes) => self.routes = Some(routes),
+            Input::ContainerSource(error) => self.container_source_error = error,
+            Input::Result { job, error } => self.checks.iter_mut().for_each(|it| it.hear(now, job, error.as_ref())),
+            Input::Peers(peers) => {
+                for peer in &peers {
+                    if self
+                        .rounds
+                        .get(&peer.node)
+                        .is_none_or(|(round, _)| *round != peer.round)
+                    {
+                        self.rounds.insert(peer.node.clone(), (peer.round, now));
+                    }
+                }
+                self.peers = peers;
+            }
+        }
+    }
+
+    /// Forgets past faults and accepts the network as it is now, for `holdfast clear`.
+    pub(super) fn forget(&mut self) {
+        self.passed_on_standby.clear();
+        self.passed_on_active.clear();
+        self.differences.values_mut().for_each(|since| *since = None);
+        (self.left_for, self.forgiven_at, self.judged_in) = (None, None, None);
+    }
+
+    pub(super) fn gives_up(&self) -> bool {
+        self.verdict.leave_for.is_some()
+    }
+
+    /// Why this node, as a standby, should take over only if no other can.
+    pub(super) fn objections(&self) -> impl Iterator<Item = String> {
+        self.verdict.objections()
+    }
+
+    pub(super) fn update(&mut self, now: Now, situation: Situation, notices: &mut Notices) {
+        let before = std::mem::replace(&mut self.situation, situation);
+        let second = round(now.boot, JUDGE_EVERY);
+        if self.judged_in.replace(second) == Some(second) && before == situation {
+            return;
+        }
+        if before.position != situation.position {
+            // The results do not carry over, because the node now sends from another address.
+            self.checks.clear();
+            self.left_for = self.verdict.leave_for.take().or(self.left_for.take());
+        }
+        self.peers
+            .retain(|peer| now.boot.since(self.rounds[&peer.node].1) <= FRESH_FOR);
+        if self.is_active() {
+            (self.left_for, self.last_active) = (None, None);
+        } else if let Some(active) = self.active_peer() {
+            self.last_active = Some(active.clone());
+        }
+        self.plan(now.boot);
+        self.write_report(now.boot);
+        self.note_passes();
+        let verdict = self.judge(now.boot);
+        verdict.raise(&self.verdict, now, notices);
+        self.verdict = verdict;
+    }
+
+    fn is_active(&self) -> bool {
+        matches!(self.situation.position, Position::Active { .. })
+    }
+
+    fn active_peer(&self) -> Option<&ReachReport> {
+        self.peers
+            .iter()
+            .filter(|peer| peer.active)
+            .max_by_key(|peer| peer.term)
+    }
+
+    fn standbys(&self) -> impl Iterator<Item = &ReachReport> {
+        self.peers.iter().filter(|peer| !peer.active)
+    }
+
+    /// Lists what is to be checked now. A fault that can explain others comes before them.
+    fn subjects(&self) -> Vec<(String, Subject)> {
+        let Some(routes) = self
+            .routes
+            .as_ref()
+            .filter(|_| self.situation.position != Position::Neither)
+        else {
+            return Vec::new();
+        };
+        let mut all = Vec::new();
+        for route in routes.for_phones().filter(|route| !route.gateways.is_empty()) {
+            all.push((route.gateway_name(), Subject::Gateway(route.gateways.clone())));
+            if let [gateway] = route.gateways[..] {
+                all.push((
+                    format!("gateway {} by ping", gateway.address),
+                    Subject::GatewayPing(gateway),
+                ));
+            }
+        }
+        all.extend(
+            self.targets
+                .iter()
+                .map(|(name, it)| (name.clone(), Subject::Target(it.clone()))),
+        );
+        all.extend(
+            self.probes
+                .iter()
+                .filter_map(|it| Some((it.name.clone(), self.subject_of(it, routes)?))),
+        );
+        all
+    }
+
+    fn subject_of(&self, probe: &UnitProbe, routes: &Routes) -> Option<Subject> {
+        if self.is_active() {
+            // A service that listens only on loopback never passes at the VIP, so the standbys leave it alone.
+            let is_public = self.passed_on_standby.contains(&probe.name);
+            let local = if is_public { &probe.as_configured } else { &probe.to_vip };
+            return self.situation.pbx_is_up.then(|| Subject::LocalProbe(local.clone()));
+        }
+        // Through a router, the probe would test that router.
+        let active = self.active_peer().filter(|_| routes.is_connected_to(probe.vip))?;
+        let local = find(active, &probe.name).filter(|it| passes(it.state()))?;
+        Some(Subject::OutsideProbe {
+            probe: probe.to_vip.clone(),
+            term: active.term,
+            run: local.run,
+        })
+    }
+
+    fn plan(&mut self, now: BootMs) {
+        let mut known = std::mem::take(&mut self.checks);
+        for (name, subject) in self.subjects() {
+            if self.checks.iter().any(|it| it.name == name) {
+                continue;
+            }
+            let at = known.iter().position(|it| it.name == name && it.subject == subject);
+            let mut check = at.map_or_else(|| Check::new(name, subject), |at| known.swap_remove(at));
+            self.last_job += 1;
+            self.jobs.extend(check.begin_if_due(now, self.last_job));
+            self.checks.push(check);
+        }
+    }
+
+    fn write_report(&mut self, now: BootMs) {
+        let report_of = |check: &Check| ReachCheck {
+            name: check.name.clone(),
+            state: check.state(now).into(),
+            run: match check.subject {
+                Subject::LocalProbe(_) => check.since.0,
+                Subject::OutsideProbe { run, .. } => run,
+                _ => 0,
+            },
+        };
+        self.report.checks = self.checks.iter().map(report_of).collect();
+        (self.report.round, self.report.active) = (round(now, EVERY), self.is_active());
+        self.report.term = match self.situation.position {
+            Position::Active { term } => term,
+            _ => self.active_peer().map_or(0, |peer| peer.term),
+        };
+        // A route through a dead gateway is nothing that the other nodes should have.
+        let works = |route: &&Route| route.gateways.is_empty() || passes(state(&self.report, &route.gateway_name()));
+        let routes = self.routes.iter().flat_map(Routes::for_phones);
+        self.report.routes = routes.filter(works).map(Route::report).collect();
+    }
+
+    fn note_passes(&mut self) {
+        for Check { name, subject, .. } in &self.checks {
+            // A firewall may drop the pings of one node on purpose.
+            let peers = self
+                .peers
+                .iter()
+                .filter(|_| !matches!(subject, Subject::GatewayPing(_)));
+            for node in peers.chain([&self.report]).filter(|node| passes(state(node, name))) {
+                let passed = if node.active {
+                    &mut self.passed_on_active
+                } else {
+                    &mut self.passed_on_standby
+                };
+                passed.insert(name.clone());
+            }
+        }
+    }
+}
+
+fn find<'a>(report: &'a ReachReport, name: &str) -> Option<&'a ReachCheck> {
+    report.checks.iter().find(|check| check.name == name)
+}
+
+fn state(report: &ReachReport, name: &str) -> State {
+    find(report, name).map_or(State::Unknown, ReachCheck::state)
+}

@@ -1,0 +1,108 @@
+//! This node's main routing table: which gateways to check, and how it differs from another node's.
+
+use std::cmp::Reverse;
+use std::net::IpAddr;
+
+use holdfast_config::same_network;
+use holdfast_proto::control::ReachRoute;
+
+/// Bounds the number of gateway checks and the size of a report.
+const ROUTES_MAX: usize = 64;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Gateway {
+    pub address: IpAddr,
+    pub interface: u32,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Route {
+    pub network: IpAddr,
+    pub prefix: u8,
+    /// Sorted. A directly connected network has none.
+    pub gateways: Vec<Gateway>,
+    /// False for a blackhole and the like.
+    pub delivers: bool,
+    /// It is a default route, or leaves by a VIP's interface.
+    pub is_for_phones: bool,
+}
+
+impl Route {
+    fn via(&self) -> Vec<String> {
+        self.gateways.iter().map(|it| it.address.to_string()).collect()
+    }
+
+    /// The default gateway is named by its function, so that a node with a wrong one is compared with the others.
+    pub(super) fn gateway_name(&self) -> String {
+        match self.prefix {
+            0 if self.network.is_ipv4() => "the default gateway".to_owned(),
+            0 => "the IPv6 default gateway".to_owned(),
+            _ => format!("gateway {}", self.via().join(" or ")),
+        }
+    }
+
+    pub(super) fn report(&self) -> ReachRoute {
+        ReachRoute {
+            network: self.network.to_string(),
+            prefix: self.prefix.into(),
+            gateways: self.via(),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Routes {
+    /// The best route to each destination, without those that this agent adds.
+    pub table: Vec<Route>,
+    /// Each VIP with its prefix.
+    pub vips: Vec<(IpAddr, u8)>,
+}
+
+impl Routes {
+    pub(super) fn for_phones(&self) -> impl Iterator<Item = &Route> {
+        self.table
+            .iter()
+            .filter(|it| it.is_for_phones && it.delivers)
+            .take(ROUTES_MAX)
+    }
+
+    fn look_up(&self, network: IpAddr, prefix: u32) -> Option<&Route> {
+        let covers = |it: &&Route| u32::from(it.prefix) <= prefix && same_network(it.network, it.prefix, network);
+        self.table
+            .iter()
+            .filter(covers)
+            .min_by_key(|it| Reverse(it.prefix))
+            .filter(|it| it.delivers)
+    }
+
+    pub(super) fn is_connected_to(&self, host: IpAddr) -> bool {
+        self.look_up(host, u32::MAX).is_some_and(|it| it.gateways.is_empty())
+    }
+
+    /// Describes the difference if this node would route the traffic of `node`'s route in another way.
+    pub(super) fn difference(&self, node: &str, theirs: &ReachRoute) -> Option<String> {
+        let ReachRoute {
+            network,
+            prefix,
+            gateways,
+        } = theirs;
+        let own = self.look_up(network.parse().ok()?, *prefix).map(Route::via);
+        // A node without an address in a VIP's network has routes through it only while it holds the VIP.
+        let next_hop = gateways.first().unwrap_or(network).parse().ok()?;
+        let needs = |(vip, prefix): &(IpAddr, u8)| same_network(*vip, *prefix, next_hop) && !self.is_connected_to(*vip);
+        if own.as_ref() == Some(gateways) || self.vips.iter().any(needs) {
+            return None;
+        }
+        let way = |via: &[String]| match via {
+            [] => "directly".to_owned(),
+            _ => format!("via {}", via.join(" and ")),
+        };
+        let own = own.map_or("has no route there".to_owned(), |via| {
+            format!("routes it {}", way(&via))
+        });
+        Some(format!(
+            "{node} routes {network}/{prefix} {}, but this node {own}",
+            way(gateways)
+        ))
+    }
+}

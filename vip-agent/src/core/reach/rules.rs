@@ -1,0 +1,265 @@
+//! The rules that turn the evidence into alarms, a failover or a standby's objection.
+//!
+//! 1. Only fresh evidence counts. A standby's probe must also belong to this term and to the current run of local passes.
+//! 2. The active node gives up if a critical probe passes locally, fails from both standbys, and has passed from a standby
+//!    before. Anything less is only reported.
+//! 3. The active node gives up if it fails to reach a gateway or target that a standby reaches steadily.
+//! 4. It never gives up during maintenance or while the operator has stopped the PBX.
+//! 5. A standby objects to taking over if another node reaches steadily what it does not, or if it lacks a route of the
+//!    active node. The daemon hands over only to a standby that does not object.
+//! 6. What has never worked is no fault: a gateway may ignore pings, and a trunk may answer only the VIP.
+//! 7. A node that gave up objects until `holdfast clear`, so a fault on all nodes causes at most two failovers. After
+//!    rule 3 there are two more ways back. If the check fails on the standby too, rule 5 takes over. If it is steady here
+//!    and on the new active node, the node is forgiven, but only once an hour.
+
+use std::time::Duration;
+
+use holdfast_proto::control::ReachReport;
+use holdfast_proto::control::reach_check::State;
+
+use super::check::{Check, Subject};
+use super::{Position, Reach, UnitProbe, find, state};
+use crate::clock::{BootMs, Now};
+use crate::core::notices::{Notices, id};
+
+/// By then the peers have reported a failure that began on all nodes at once.
+const COMPARE_AFTER: Duration = Duration::from_secs(4);
+/// An operator changes the routes on one node after the other.
+const ROUTES_DIFFER_AFTER: Duration = Duration::from_secs(10);
+const FORGIVE_EVERY: Duration = Duration::from_secs(3600);
+
+/// The check for which a node gives up.
+pub(super) struct Cause {
+    name: String,
+    is_probe: bool,
+}
+
+struct Finding {
+    id: &'static str,
+    subject: String,
+    what: String,
+    advice: &'static str,
+}
+
+#[derive(Default)]
+pub(super) struct Verdict {
+    pub leave_for: Option<Cause>,
+    findings: Vec<Finding>,
+}
+
+impl Verdict {
+    fn add(&mut self, id: &'static str, subject: &str, what: String, advice: &'static str) {
+        self.findings.push(Finding {
+            id,
+            subject: subject.to_owned(),
+            what,
+            advice,
+        });
+    }
+
+    pub(super) fn objections(&self) -> impl Iterator<Item = String> {
+        let alarms = self.findings.iter().filter(|it| it.id != id::VIP_TARGET_UNVERIFIED);
+        alarms.map(|it| it.what.clone())
+    }
+
+    pub(super) fn raise(&self, earlier: &Self, now: Now, notices: &mut Notices) {
+        for old in &earlier.findings {
+            if !self
+                .findings
+                .iter()
+                .any(|new| new.id == old.id && new.subject == old.subject)
+            {
+                notices.clear((old.id, &old.subject));
+            }
+        }
+        for it in &self.findings {
+            notices.raise(
+                now,
+                (it.id, &it.subject),
+                it.what.clone(),
+                it.advice,
+                it.id != id::VIP_TARGET_UNVERIFIED,
+            );
+        }
+    }
+}
+
+impl Reach {
+    pub(super) fn judge(&mut self, now: BootMs) -> Verdict {
+        let mut verdict = Verdict::default();
+        if self.situation.position == Position::Neither {
+            return verdict;
+        }
+        self.judge_past(now, &mut verdict);
+        for check in &self.checks {
+            let is_better_elsewhere = match self.probes.iter().find(|probe| probe.name == check.name) {
+                Some(probe) => self.is_active() && self.judge_probe(probe, &mut verdict),
+                None => self.judge_target(now, check, &mut verdict),
+            };
+            if is_better_elsewhere && self.is_active() && self.situation.may_move {
+                verdict.leave_for.get_or_insert_with(|| Cause {
+                    name: check.name.clone(),
+                    is_probe: check.is_probe(),
+                });
+            }
+        }
+        self.judge_routes(now, &mut verdict);
+        if let Some(why) = self.container_source_error.as_ref().filter(|_| self.is_active()) {
+            let what =
+                format!("containers on a bridge network send from this node's address instead of the VIP: {why}");
+            let advice = "Install the package nftables on every node, or give the containers `network_mode: host`.";
+            verdict.add(id::VIP_CONTAINER_SOURCE, "", what, advice);
+        }
+        verdict
+    }
+
+    /// Applies rules 1 and 2. Returns true if the role should move.
+    fn judge_probe(&self, probe: &UnitProbe, verdict: &mut Verdict) -> bool {
+        let name = &probe.name;
+        let Some(local) = find(&self.report, name).filter(|it| it.state() == State::Steady) else {
+            return false;
+        };
+        let is_current = |peer: &&ReachReport| {
+            peer.term == self.report.term && find(peer, name).is_some_and(|it| it.run == local.run)
+        };
+        let witnesses = Vec::from_iter(self.standbys().filter(is_current));
+        if witnesses.is_empty() || witnesses.iter().any(|peer| state(peer, name) != State::Failing) {
+            return false;
+        }
+        let from = names(&witnesses);
+        if !self.passed_on_standby.contains(name) {
+            let what =
+                format!("{name} answers on this node, but has never answered {from}, so phones may not reach it");
+            let advice = "Allow the other nodes' addresses in this node's firewall and in the PBX. Until then, this probe \
+                          causes no failover.";
+            verdict.add(id::VIP_SERVICE_UNVERIFIED, name, what, advice);
+            return false;
+        }
+        let what = format!("{name} answers on this node, but no longer answers {from}");
+        let advice = "Check this node's firewall, and that the PBX has not blocked the other nodes' addresses.";
+        verdict.add(id::VIP_SERVICE_BLOCKED, name, what, advice);
+        probe.is_critical && witnesses.len() == 2
+    }
+
+    /// Applies rules 3, 5 and 6 to a gateway or target. Returns true if a standby is steadily better.
+    fn judge_target(&self, now: BootMs, check: &Check, verdict: &mut Verdict) -> bool {
+        let name = &check.name;
+        let fails = check.state(now) == State::Failing && now.since(check.since) >= COMPARE_AFTER;
+        // The daemon must not choose a standby that reaches it only now and then.
+        let is_needed = !self.is_active() && self.active_peer().is_some_and(|it| state(it, name) == State::Failing);
+        if !fails && (!is_needed || check.state(now) == State::Steady) {
+            return false;
+        }
+        let better = Vec::from_iter(self.peers.iter().filter(|peer| state(peer, name) == State::Steady));
+        let (on_active, on_standby) = (
+            self.passed_on_active.contains(name),
+            self.passed_on_standby.contains(name),
+        );
+        let counts = match check.subject {
+            _ if better.is_empty() && !self.is_active() => false,
+            Subject::GatewayPing(gateway) => {
+                let is_dead = |it: &Check| {
+                    it.state(now) != State::Steady
+                        && matches!(&it.subject, Subject::Gateway(all) if all.contains(&gateway))
+                };
+                let has_passed = if self.is_active() { on_active } else { on_standby };
+                has_passed && !better.is_empty() && !self.checks.iter().any(is_dead)
+            }
+            Subject::Target(_) if !self.is_active() && !on_standby => {
+                let what = format!("{name} answers the active node, but has never answered a standby");
+                let advice =
+                    "This is expected if it accepts only the VIP. Otherwise check this node's routes and firewall.";
+                verdict.add(id::VIP_TARGET_UNVERIFIED, name, what, advice);
+                false
+            }
+            Subject::Target(_) => true,
+            _ => on_active || on_standby,
+        };
+        if !counts {
+            return false;
+        }
+        let why = check.error.as_deref().unwrap_or("it has only just begun to answer");
+        let (others, advice) = if better.is_empty() {
+            (
+                "and no standby is known to do better".to_owned(),
+                "Check that host and the network to it. The PBX stays here.",
+            )
+        } else {
+            (
+                format!("but {} can", names(&better)),
+                "Check this node's routes, firewall, switch port and VLAN.",
+            )
+        };
+        let what = format!("this node cannot reach {name} ({why}), {others}");
+        verdict.add(id::VIP_TARGET_UNREACHABLE, name, what, advice);
+        better.iter().any(|peer| !peer.active)
+    }
+
+    /// Applies rule 7.
+    fn judge_past(&mut self, now: BootMs, verdict: &mut Verdict) {
+        let Some(cause) = self.left_for.take() else { return };
+        let name = &cause.name;
+        let advice = "Check this node's firewall and routes, then run `holdfast clear`. Until then, this node takes over \
+                      only if no other can.";
+        if cause.is_probe {
+            let what = format!("{name} stopped answering the standbys when this node was active");
+            verdict.add(id::VIP_SERVICE_BLOCKED, name, what, advice);
+        } else {
+            let check = self.checks.iter().find(|check| check.name == *name);
+            if check.is_some_and(|it| it.state(now) == State::Failing && now.since(it.since) >= COMPARE_AFTER) {
+                self.passed_on_standby.insert(cause.name);
+                return;
+            }
+            let is_steady = |node| state(node, name) == State::Steady;
+            let may_forgive = self.forgiven_at.is_none_or(|at| now.since(at) >= FORGIVE_EVERY);
+            if may_forgive && is_steady(&self.report) && self.active_peer().is_some_and(is_steady) {
+                self.forgiven_at = Some(now);
+                return;
+            }
+            let what = format!("this node could not reach {name} when it was active");
+            verdict.add(id::VIP_TARGET_UNREACHABLE, name, what, advice);
+        }
+        self.left_for = Some(cause);
+    }
+
+    /// A standby needs the routes of the active node. The active node only reports a route that every standby has,
+    /// because the operator may be removing it.
+    fn judge_routes(&mut self, now: BootMs, verdict: &mut Verdict) {
+        let mut known = std::mem::take(&mut self.differences);
+        let models = if self.is_active() {
+            Vec::from_iter(self.standbys())
+        } else {
+            Vec::from_iter(&self.last_active)
+        };
+        let (Some(routes), Some(model)) = (&self.routes, models.first()) else {
+            self.differences = known;
+            return;
+        };
+        let mut current = Vec::new();
+        for route in model
+            .routes
+            .iter()
+            .filter(|route| models.iter().all(|it| it.routes.contains(route)))
+        {
+            let network = format!("{}/{}", route.network, route.prefix);
+            let Some(what) = routes.difference(&model.node, route) else {
+                known.remove(&network);
+                continue;
+            };
+            let since = known.get(&network).copied().unwrap_or(Some(now));
+            if since.is_some_and(|since| now.since(since) >= ROUTES_DIFFER_AFTER) {
+                let advice = "Compare `ip route` on both nodes, and give them the same permanent routes. If the difference \
+                              is intended, run `holdfast clear`.";
+                verdict.add(id::VIP_ROUTES_DIFFER, &network, what, advice);
+            }
+            current.push((network, since));
+        }
+        known.retain(|_, since| since.is_none());
+        known.extend(current);
+        self.differences = known;
+    }
+}
+
+fn names(nodes: &[&ReachReport]) -> String {
+    Vec::from_iter(nodes.iter().map(|it| it.node.as_str())).join(" and ")
+}

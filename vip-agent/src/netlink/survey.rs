@@ -1,0 +1,102 @@
+//! Reads the routes and interfaces that the reachability checks depend on.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage};
+use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol, RouteType};
+
+use super::address::{address_of, host_prefix};
+use super::interface::{controller_of, interface_of, place_of, same_network};
+use super::lookup::bounds;
+use super::source::{ip_of, is_link_local, is_ours, leaves_by, metric, output_interface, place};
+use super::{Interface, Netlink, Place};
+use crate::core::reach::{Gateway, Route, Routes};
+use crate::error::Result;
+
+#[derive(Default)]
+pub(crate) struct Survey {
+    pub routes: Routes,
+    /// The interface of each gateway, and this node's static address in its network.
+    pub gateways: BTreeMap<Gateway, (Place, Option<IpAddr>)>,
+    pub vip_interfaces: Vec<u32>,
+    /// The other bridges and veth interfaces, behind which there may be containers.
+    pub container_interfaces: Vec<Interface>,
+}
+
+/// `vips` has one entry for each VIP, and at least one.
+pub(crate) async fn survey(vips: &[Netlink]) -> Result<Survey> {
+    let (links, addresses) = (vips[0].links().await?, vips[0].addresses().await?);
+    let mut survey = Survey::default();
+    for vip in vips {
+        survey.routes.vips.push((vip.vip, vip.prefix));
+        match vip.configured_place(&links).await {
+            Ok(place) => survey.vip_interfaces.push(place.interface.index),
+            Err(error) if error.is_missing_interface() => {}
+            Err(error) => return Err(error),
+        }
+    }
+    let (mut families, mut destinations) = (BTreeSet::new(), BTreeSet::new());
+    for vip in vips.iter().filter(|it| families.insert(it.vip.is_ipv4())) {
+        let mut messages = vip.main_routes().await?;
+        messages.retain(|route| !is_ours(route) && !is_link_local(route));
+        messages.sort_by_key(|route| (route.header.destination_prefix_length, metric(route)));
+        let routes = messages
+            .iter()
+            .map(|route| route_of(route, vip.vip, &survey.vip_interfaces));
+        survey
+            .routes
+            .table
+            .extend(routes.filter(|it| destinations.insert((it.network, it.prefix))));
+    }
+    for gateway in survey.routes.table.iter().flat_map(|route| &route.gateways) {
+        let mut on_interface = addresses.iter().filter(|it| it.header.index == gateway.interface);
+        let source = on_interface
+            .find_map(|it| address_of(it).filter(|own| same_network(*own, gateway.address, it.header.prefix_len)));
+        survey
+            .gateways
+            .extend(place_of(&links, gateway.interface).map(|place| (*gateway, (place, source))));
+    }
+    let others = links
+        .iter()
+        .filter(|link| !survey.vip_interfaces.contains(&link.header.index));
+    survey.container_interfaces = others
+        .filter(|link| leads_to_containers(link))
+        .map(interface_of)
+        .collect();
+    Ok(survey)
+}
+
+fn route_of(route: &RouteMessage, vip: IpAddr, vip_interfaces: &[u32]) -> Route {
+    let gateway = |attributes: &[RouteAttribute], interface| {
+        attributes.iter().find_map(|attribute| match attribute {
+            RouteAttribute::Gateway(address) => ip_of(address).map(|address| Gateway { address, interface }),
+            _ => None,
+        })
+    };
+    let mut gateways = Vec::from_iter(output_interface(route).and_then(|index| gateway(&route.attributes, index)));
+    for attribute in &route.attributes {
+        if let RouteAttribute::MultiPath(hops) = attribute {
+            gateways.extend(
+                hops.iter()
+                    .filter_map(|hop| gateway(&hop.attributes, hop.interface_index)),
+            );
+        }
+    }
+    gateways.sort_unstable();
+    let (prefix, destination, ..) = place(route);
+    let is_own_address = route.header.protocol == RouteProtocol::Kernel && prefix == host_prefix(vip);
+    Route {
+        network: destination.and_then(ip_of).unwrap_or(bounds(vip, 0).0),
+        prefix,
+        gateways,
+        delivers: route.header.kind == RouteType::Unicast,
+        is_for_phones: prefix == 0 || (!is_own_address && vip_interfaces.iter().any(|index| leaves_by(route, *index))),
+    }
+}
+
+fn leads_to_containers(link: &LinkMessage) -> bool {
+    let is_virtual = |info: &LinkInfo| matches!(info, LinkInfo::Kind(InfoKind::Bridge | InfoKind::Veth));
+    let has_kind = |it: &LinkAttribute| matches!(it, LinkAttribute::LinkInfo(infos) if infos.iter().any(is_virtual));
+    controller_of(link).is_none() && link.attributes.iter().any(has_kind)
+}
