@@ -7,7 +7,7 @@ use holdfast_proto::control::Notice;
 use holdfast_status::Kind;
 
 /// Calls are served without these commands.
-const OPTIONAL: [&str; 2] = ["calls_command", "release"];
+const OPTIONAL: [&str; 3] = ["calls_command", "reach", "release"];
 
 pub(crate) struct Needs {
     pub units: Vec<Unit>,

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_daemon::report::view::Cluster;
+use holdfast_daemon::report::view::{Cluster, Node};
 use holdfast_proto::control::SwitchoverRequest;
 use holdfast_proto::failover::{DrillRequest, DrillResult};
 use serde_json::json;
@@ -131,6 +131,11 @@ fn all_ready(cluster: &Cluster<'_>, active: &str) -> State {
         .find(|(order, _)| orders::in_force(&cluster.orders, order).is_some())
     {
         return State::Failed((*why).to_owned());
+    }
+    let has_failed =
+        |node: &&Node<'_>| node.name != active && node.agent().is_some_and(|agent| !agent.failed_unit.is_empty());
+    if let Some(node) = cluster.nodes.iter().find(has_failed) {
+        return State::Failed(format!("the PBX has failed on {}: {}", node.name, node.why_not_ready()));
     }
     let mut states = cluster.nodes.iter().map(|node| readiness(cluster, node.name));
     match states.find(|state| !matches!(state, State::Good(_))) {

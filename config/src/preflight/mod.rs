@@ -108,6 +108,11 @@ pub fn vip(vip: &Vip, mount: &Path) -> Checked {
     let mut checked = Checked::default();
     checked.command("acquire", &vip.commands.acquire, mount);
     checked.command("release", &vip.commands.release, mount);
+    for target in &vip.reach {
+        if let crate::ReachTarget::Command(words) = target {
+            checked.command("reach", words, mount);
+        }
+    }
     checked
 }
 

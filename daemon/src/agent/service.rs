@@ -124,10 +124,20 @@ fn lease_facts(link: &AgentLink, view: &View) -> LeaseFacts {
         vip_served_elsewhere: count_peers(link, |role, agent| {
             role == control::Role::Active && agent.vip_held && !agent.gives_up
         }) > 0,
+
         vip_unanswered: count_peers(link, |_, agent| agent.vip_unanswered) == 2,
+        peer_reach: peer_reach(link),
         ..view.lease_facts()
     };
     holdfast_replicator::register::with_orders(facts, &link.register.current())
+}
+
+fn peer_reach(link: &AgentLink) -> Vec<control::ReachReport> {
+    let state = link.peers.state();
+    let answering = state.peers.iter().filter(|(name, _)| !state.silent.contains_key(*name));
+    answering
+        .filter_map(|(_, heard)| heard.status.agent.as_ref()?.reach.clone())
+        .collect()
 }
 
 /// Counts the peers that answer and whose role and agent's report match.

@@ -245,6 +245,33 @@ kinds! {
         text: "The VIP does not answer the standbys' probes. If it used to, a standby takes over.",
         advice: "Check the active node's switch port, VLAN and ARP or ICMPv6 filters.",
     }
+    VipServiceBlocked, VIP_SERVICE_BLOCKED = "vip-service-blocked", Vip, Alarm {
+        text: "A unit's probe passes on the active node, but has stopped passing from the standbys. If both agree \
+            and the unit is critical, a standby takes over. The former active node then takes over only if no \
+            other can.",
+        advice: "Check that node's firewall and the PBX's block list, then run `holdfast clear`.",
+    }
+    VipServiceUnverified, VIP_SERVICE_UNVERIFIED = "vip-service-unverified", Vip, Alarm {
+        text: "A unit's probe passes on the active node, but has never passed from a standby. Nothing moves.",
+        advice: "Allow the nodes' static addresses in each firewall and in the PBX.",
+    }
+    VipTargetUnreachable, VIP_TARGET_UNREACHABLE = "vip-target-unreachable", Vip, Alarm {
+        text: "A node cannot reach a gateway or a target of `vip.reach`. The PBX moves only to a standby that \
+            reaches it steadily.",
+        advice: "Check the node's routes, firewall and switch port. If no node reaches the target, check the target.",
+    }
+    VipTargetUnverified, VIP_TARGET_UNVERIFIED = "vip-target-unverified", Vip, Info {
+        text: "A target of `vip.reach` has only ever answered the active node, so it can cause no failover.",
+        advice: "Nothing, if it accepts only the VIP. Otherwise check the standby's routes and firewall.",
+    }
+    VipRoutesDiffer, VIP_ROUTES_DIFFER = "vip-routes-differ", Vip, Alarm {
+        text: "A node routes a network differently from the others. Such a standby takes over only if no other can.",
+        advice: "Give the nodes the same permanent routes. If the difference is intended, run `holdfast clear`.",
+    }
+    VipContainerSource, VIP_CONTAINER_SOURCE = "vip-container-source", Vip, Alarm {
+        text: "Containers on a bridge network send from the node's address, because `nft` failed.",
+        advice: "Install `nftables` on every node, or use `network_mode: host`.",
+    }
     VipNetworkSilent, VIP_NETWORK_SILENT = "vip-network-silent", Vip, Alarm {
         text: "A standby has a link but no longer receives the other nodes' probes. It takes over only if no other \
             node can.",

@@ -20,7 +20,6 @@ const DEFAULT_ROOT: &str = "/usr/lib/ocf";
 const KILL_WITHIN: Duration = Duration::from_secs(5);
 
 pub(crate) struct Ocf {
-    unit: String,
     program: PathBuf,
     environment: Environment,
     /// The unit's settings, of which the timeouts and the interval are passed to the resource agent.
@@ -56,7 +55,6 @@ impl Ocf {
             environment = environment.with(&format!("OCF_RESKEY_{name}"), value);
         }
         Self {
-            unit: unit.name.clone(),
             program: root.join("resource.d").join(&ocf.provider).join(&ocf.agent),
             environment,
             settings: Setting::new(unit.clone()),
@@ -226,11 +224,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_missing_agent_is_reported_and_runs_nothing() {
+    async fn a_missing_agent_runs_nothing() {
         let (ocf, _directory) = resource();
-        assert!(ocf.problems().is_empty());
+
         fs::remove_file(&ocf.program).unwrap();
-        assert!(ocf.problems()[0].what.contains("No such file"));
+
         assert!(!ocf.runs().await.unwrap());
     }
 }

@@ -23,8 +23,8 @@ const FILES_MAX: usize = 100_000;
 /// A pass over the versions is followed by a pause that is this many times as long.
 const PAUSE_FACTOR: u64 = 20;
 
-fn relist(session: &Session, version: Version, inode: &Inode, path: Bytes) -> Result<()> {
-    let version = Version { path, ..version };
+fn relist(session: &Session, mut version: Version, inode: &Inode, path: Bytes) -> Result<()> {
+    version.path = path;
     let (key, value) = (version.key(), Some(version.encode()));
     // The condition keeps a version that has just been purged from being listed again.
     let steps = vec![unchanged(version.ino, inode), Step::Record { key, value }];
