@@ -2,7 +2,6 @@
 //!
 //! The socket's mode decides who can connect. The caller's credentials, which the kernel supplies, decide each call.
 
-use std::ffi::CStr;
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};

@@ -9,7 +9,7 @@ use crate::peers::Peers;
 use crate::peers::admit;
 use crate::peers::forward;
 use crate::{escape, orders, words};
-use holdfast_proto::control::{Failover, NodeStatus, NodeStatusRequest};
+use holdfast_proto::control::{Failover, NodeStatus};
 use holdfast_proto::failover::drill_client::DrillClient;
 use holdfast_proto::failover::drill_server::Drill;
 use holdfast_proto::failover::{DrillEvent, DrillRequest, DrillResult, Marker, MarkerAnswer};
@@ -21,8 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);

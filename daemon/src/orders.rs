@@ -1,11 +1,9 @@
 //! This node's copy of the register, which holds the operator's orders. `holdfast_replicator::register` has the rules.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_proto::control::NodeStatus;
-use holdfast_proto::control::Order;
 use holdfast_proto::control::Orders;
 use holdfast_proto::control::operator_client::OperatorClient;
 use holdfast_replicator::node::role::Role;

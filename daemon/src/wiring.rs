@@ -197,10 +197,10 @@ impl Tasks {
         });
         tasks.keep(parts, |it| report_drills(it.register.clone(), it.monitor.clone()));
         tasks.keep(parts, |it| async move {
-            role_events::follow(&it.monitor, &it.local.config, &it.local.handle).await
+            role_events::follow(&it.monitor, &it.local.config, &it.local.handle).await;
         });
         tasks.keep(parts, |it| async move {
-            it.peers.poll(&|from, status| hear(&it, from, status)).await
+            it.peers.poll(&|from, status| hear(&it, from, status)).await;
         });
         tasks
     }

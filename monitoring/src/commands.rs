@@ -1,6 +1,5 @@
 //! Records the operator's commands. Every request on the local socket passes through here.
 
-use std::ffi::CStr;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -15,11 +15,11 @@ use blake3::{Hash, Hasher};
 use holdfast_config::{Config, Vip};
 use holdfast_proto::control::Listener;
 use holdfast_proto::control::{Notice, Software};
+use holdfast_status::Kind;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::clock;
-use crate::core::id;
 use crate::needs::Needs;
 use crate::units::{Problem, Runner, UnitSet};
 
@@ -127,11 +127,9 @@ fn notice(unit: &str, problem: Problem, earlier: &[Notice]) -> Notice {
     let earlier = earlier.iter().find(|notice| notice.what == problem.what);
     Notice {
         since_unix_ms: earlier.map_or_else(|| clock::now().unix.0, |notice| notice.since_unix_ms),
-        what: problem.what,
         advice: problem.advice,
-        serious: true,
-        id: id::UNIT_MISCONFIGURED.to_owned(),
         subject: unit.to_owned(),
+        ..Kind::UnitMisconfigured.notice(problem.what)
     }
 }
 

@@ -14,18 +14,17 @@ use holdfast_proto::configure::{
     ApplyAnswer, ApplyRequest, DiffAnswer, DiffRequest, NodeOutcome, NodeSettings, PrepareRequest, Transaction,
 };
 use holdfast_replicator::register::configuration::{self, Decision, Verdict, Vote};
-use rand::RngExt as _;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::participant::{ParticipantService, RELOAD_WAIT_MAX};
+use crate::escape;
 use crate::local::LocalNode;
 use crate::orders::Register;
 use crate::peers::PeerError;
 use crate::peers::Peers;
 use crate::peers::within;
 use crate::sync::blocking;
-use crate::{escape, peers, words};
 
 /// The time for a step that only reads or writes the file. Three of them fit into a transaction's lifetime.
 const STEP_WITHIN: Duration = Duration::from_secs(15);
@@ -126,7 +125,7 @@ impl Part {
         let prepared = call!(&self.member, prepare(request.clone()), STEP_WITHIN).await;
         match prepared {
             Err(why @ (PeerError::Unreachable(_) | PeerError::Timeout(_))) => {
-                self.outcome.absent_because = explain(&why)
+                self.outcome.absent_because = explain(&why);
             }
             Err(PeerError::Unsupported) if is_resyncing => self.outcome.absent_because = "it is being resynced".into(),
             prepared => self.outcome.prepared = self.note(prepared),

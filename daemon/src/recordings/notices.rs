@@ -59,7 +59,7 @@ pub(super) fn notices(facts: Facts, is_cleared: impl Fn(u64) -> bool) -> Vec<Not
         notices.push(Notice {
             since_unix_ms,
             ..kind.notice(what)
-        })
+        });
     };
     let outage = report.outage.filter(|(_, since)| facts.now_unix_ms > since + OUTAGE_MS);
     if let Some((why, since)) = outage.or(facts.upload_failure).or(report.expiry_failure) {

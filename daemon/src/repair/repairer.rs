@@ -1,11 +1,11 @@
 //! Connects check and repair to this node's replica, its clock and its peers.
 
 use super::wire;
+use crate::background;
 use crate::integrity::Integrity;
 use crate::local::LocalNode;
 use crate::peers::PeerError;
 use crate::peers::Peers;
-use crate::{background, words};
 use bytes::Bytes;
 use holdfast_monitoring::Monitor;
 use holdfast_proto::repair::repair_client::RepairClient;

@@ -26,9 +26,7 @@ use crate::sync::blocking;
 use holdfast_monitoring::Monitor;
 use holdfast_monitoring::events::notice_log::Logged;
 use holdfast_monitoring::onsets::Onsets;
-use holdfast_proto::control::{ClusterStatus, Failover, NodeStatus, PeerView, Role};
-use holdfast_replicator::node::eligibility::PLANNED;
-use holdfast_replicator::node::view;
+use holdfast_proto::control::{ClusterStatus, NodeStatus, PeerView, Role};
 use holdfast_replicator::register::{self, Environment as _};
 use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
 use holdfast_storage::disk::io_uring_refusal;
@@ -36,7 +34,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
-use tokio::task::JoinError;
 
 /// A peer's answer older than this doesn't count as reachable.
 const FRESH_MS: u64 = 3_500;

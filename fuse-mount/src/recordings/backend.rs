@@ -135,7 +135,7 @@ impl<B: Backend> Backend for Keeping<B> {
         request = self.report_when_done(request);
         match self.observe(&request.op) {
             reason if matches!(request.op, Op::Rename { .. }) => {
-                moves::submit(&self.recordings, &self.reads, request, reason)
+                moves::submit(&self.recordings, &self.reads, request, reason);
             }
             Some(reason) => keep::submit(&self.recordings, &self.reads, request, reason),
             None => self.inner.submit(request),

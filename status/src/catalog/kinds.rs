@@ -230,12 +230,13 @@ kinds! {
     VipLinkDown, VIP_LINK_DOWN = "vip-link-down", Vip, Alarm {
         text: "The VIP's interface has no link. A standby that has one takes over within a second, or after five if \
             its own link has only just returned.",
-        advice: "Fix the cable or switch port.",
+        advice: "Check its cable and switch port. An active node fails over to a standby that has a link.",
     }
     VipNoInterface, VIP_NO_INTERFACE = "vip-no-interface", Vip, Alarm {
         text: "No interface matches the configuration. A VIP that is held stays on a renamed interface; otherwise a \
             standby takes over.",
-        advice: "Restore the interface, or correct `vip.interface` and restart `vip-agent`.",
+        advice: "Restore the interface, or correct vip.interface and restart vip-agent. An active node that cannot \
+            keep the VIP fails over.",
     }
     VipNoRoute, VIP_NO_ROUTE = "vip-no-route", Vip, Alarm {
         text: "A route or rule drops the VIP's traffic, or the default route has disappeared. A standby takes over.",
@@ -275,11 +276,12 @@ kinds! {
     VipNetworkSilent, VIP_NETWORK_SILENT = "vip-network-silent", Vip, Alarm {
         text: "A standby has a link but no longer receives the other nodes' probes. It takes over only if no other \
             node can.",
-        advice: "Check its switch port and VLAN. If the servers are isolated on purpose, run `holdfast clear`.",
+        advice: "Check the switch port and VLAN of this node, then of the active node. If the servers are now \
+            isolated from each other on purpose, run `holdfast clear`.",
     }
     VipError, VIP_ERROR = "vip-error", Vip, Alarm {
         text: "The kernel refused to change or read the address.",
-        advice: "Fix the reported cause. The agent retries.",
+        advice: "vip-agent retries. An active node that cannot add the VIP fails over.",
     }
     VipAcquireFailed, VIP_ACQUIRE_FAILED = "vip-acquire-failed", Vip, Alarm {
         text: "The [`acquire` command](vip.md#addresses-that-an-api-moves) failed or timed out, so phones may not \
@@ -301,15 +303,16 @@ kinds! {
     }
     VipStray, VIP_STRAY = "vip-stray", Vip, Alarm {
         text: "A standby has the VIP. The agent removes it.",
-        advice: "If it returns, check netplan, keepalived and Pacemaker.",
+        advice: "vip-agent removes it. If it returns, check netplan, keepalived and Pacemaker on this node.",
     }
     VipVanished, VIP_VANISHED = "vip-vanished", Vip, Info {
         text: "The VIP expired or was removed. The agent adds it again.",
-        advice: "If it recurs, check the network manager and the load.",
+        advice: "vip-agent adds it again while this node holds the lease.",
     }
     WatchdogUnavailable, WATCHDOG_UNAVAILABLE = "watchdog-unavailable", Vip, Alarm {
         text: "The driver is missing, or another program holds the device.",
-        advice: "See [`[watchdog]`](configuration.md#watchdog).",
+        advice: "Check `[watchdog]` in the configuration, and that no other program uses the device. See \
+            [Watchdog](configuration.md#watchdog).",
     }
     UnitFailed, UNIT_FAILED = "unit-failed", Pbx, Outage {
         text: "[Restarts](units.md) did not help. A critical unit causes a failover if a standby is ready.",
@@ -333,15 +336,17 @@ kinds! {
     }
     UnitEngineDown, UNIT_ENGINE_DOWN = "unit-engine-down", Pbx, Alarm {
         text: "Docker or systemd does not answer, so nothing can be started on this node.",
-        advice: "Check `systemctl status docker`, or `dbus` for a systemd unit.",
+        advice: "Repair Docker, or D-Bus for a systemd unit. What runs is left alone, but nothing can be started \
+            here.",
     }
     UnitProbeSuspect, UNIT_PROBE_SUSPECT = "unit-probe-suspect", Pbx, Alarm {
         text: "A [probe](units.md#probes) passes on no node, and causes no more restarts.",
-        advice: "If calls work, correct the probe. Otherwise repair the PBX and run `holdfast pbx restart`.",
+        advice: "It causes no more restarts. If calls work, correct the probe and run `holdfast config apply`. If \
+            they do not, repair the PBX and run `holdfast pbx restart`.",
     }
     UnitStopTimeout, UNIT_STOP_TIMEOUT = "unit-stop-timeout", Pbx, Info {
         text: "The unit did not stop in time and was killed.",
-        advice: "Raise its `stop_timeout_ms`.",
+        advice: "Raise its stop_timeout_ms if it needs longer.",
     }
     UnitKillFailed, UNIT_KILL_FAILED = "unit-kill-failed", Pbx, Alarm {
         text: "The unit survives being killed.",
@@ -349,11 +354,12 @@ kinds! {
     }
     UnitStray, UNIT_STRAY = "unit-stray", Pbx, Alarm {
         text: "The unit ran on a standby.",
-        advice: "Disable the systemd unit or restart policy that starts it.",
+        advice: "It was killed. If it comes back, disable what starts it: a systemd unit or a container's restart \
+            policy.",
     }
     UnitReloadFailed, UNIT_RELOAD_FAILED = "unit-reload-failed", Pbx, Alarm {
         text: "`vip-agent` refused the file, and its units are unchanged.",
-        advice: "Correct the file and run `systemctl reload vip-agent`.",
+        advice: "The units are unchanged. Correct the file, then run `systemctl reload vip-agent`.",
     }
     UnitMisconfigured, UNIT_MISCONFIGURED = "unit-misconfigured", Pbx, Alarm {
         text: "The unit could not start on this node, or runs outside its cgroup.",

@@ -6,10 +6,11 @@ mod witness;
 
 use std::time::Duration;
 
-use super::notices::{Notices, id};
+use super::notices::Notices;
 use super::{Duty, VipPolicy};
 use crate::clock::{BootMs, Now, UnixMs};
 use conflict::Conflict;
+use holdfast_status::Kind;
 use reachability::Reachability;
 
 /// What lease and role ask for.
@@ -274,10 +275,9 @@ impl Address {
             AddressEvent::Failed { what } => {
                 self.kernel = Kernel::Unknown;
                 let what = format!("the VIP could not be changed or read: {what}");
-                let advice = "vip-agent retries. An active node that cannot add the VIP fails over.";
                 // A missing interface has an alarm of its own.
                 let what = self.trouble().is_none().then_some(what);
-                notices.set_alarm(now, (id::VIP_ERROR, ""), what, advice);
+                notices.set_alarm(now, (Kind::VipError, ""), what);
                 self.failed_at = Some(now.boot);
             }
             AddressEvent::SourceSet => self.hear_source(now, Source::Set, None),
@@ -343,7 +343,7 @@ impl Address {
         let Some(mac) = other else {
             self.unanswered += 1;
             if self.unanswered == QUESTIONS {
-                notices.clear((id::VIP_CONFLICT, ""));
+                notices.clear((Kind::VipConflict, ""));
                 self.conflict = Conflict::default();
             }
             return;
@@ -356,14 +356,11 @@ impl Address {
         match (self.kernel, present) {
             (Kernel::Gone, true) => {
                 let what = "something other than vip-agent added the VIP to this node";
-                let advice =
-                    "vip-agent removes it. If it returns, check netplan, keepalived and Pacemaker on this node.";
-                notices.alarm(now, (id::VIP_STRAY, ""), what, advice);
+                notices.alarm(now, (Kind::VipStray, ""), what);
             }
             (Kernel::Held, false) => {
                 let what = "the VIP expired, or something other than vip-agent removed it";
-                let advice = "vip-agent adds it again while this node holds the lease.";
-                notices.inform(now, (id::VIP_VANISHED, ""), what, advice);
+                notices.inform(now, (Kind::VipVanished, ""), what);
             }
             _ => {}
         }
@@ -383,7 +380,7 @@ impl Address {
         }
         self.read_at = Some(now.boot);
         if due(self.failed_at, ERROR_OVER_AFTER, now.boot) {
-            notices.clear((id::VIP_ERROR, ""));
+            notices.clear((Kind::VipError, ""));
         }
     }
 

@@ -2,9 +2,11 @@
 //!
 //! `acquire` runs once this node holds the VIP, and `release` once it must give the VIP up. Each cancels the other.
 
+use holdfast_status::Kind;
+
 use std::time::Duration;
 
-use super::notices::{Notices, id};
+use super::notices::Notices;
 use super::{Duty, Want};
 use crate::clock::{BootMs, Now};
 
@@ -73,8 +75,8 @@ impl Commands {
         };
         if wanted != self.command {
             (self.command, self.progress, self.failures) = (wanted, Progress::DueAt(now), 0);
-            notices.clear((id::VIP_ACQUIRE_FAILED, ""));
-            notices.clear((id::VIP_RELEASE_FAILED, ""));
+            notices.clear((Kind::VipAcquireFailed, ""));
+            notices.clear((Kind::VipReleaseFailed, ""));
         }
         // A lease that is about to end starts no attempt, which could take the address from the next holder.
         let may_start = self.command == VipCommand::Release || want != Want::Lapse;
@@ -93,12 +95,12 @@ impl Commands {
         }
         let (id, advice) = match self.command {
             VipCommand::Acquire => (
-                id::VIP_ACQUIRE_FAILED,
+                Kind::VipAcquireFailed,
                 "Phones may not reach the VIP. vip-agent retries, and after the last attempt the PBX fails over if a \
                  standby is ready.",
             ),
             VipCommand::Release => (
-                id::VIP_RELEASE_FAILED,
+                Kind::VipReleaseFailed,
                 "Check that the address has moved to the active node, then run `holdfast clear`.",
             ),
         };
@@ -114,7 +116,7 @@ impl Commands {
             "the VIP's {name} command failed in attempt {attempt} of {}: {error}",
             self.attempts
         );
-        notices.alarm(now, (id, ""), what, advice);
+        notices.alarm(now, (id, ""), what).advise(advice);
         self.progress = match self.command {
             _ if self.failures < self.attempts => Progress::DueAt(now.boot.plus(COMMAND_PAUSE)),
             VipCommand::Acquire => {

@@ -50,13 +50,13 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use holdfast_config::Config;
+use holdfast_status::Kind;
 
 pub use address::{Address, AddressEvent, Want};
 pub(crate) use commands::COMMAND_PAUSE;
 pub use commands::VipCommand;
 pub use daemon_exit::ExitNotice;
 pub use notices::Notice;
-pub(crate) use notices::id;
 pub use pbx::{Goal, Pbx, ReloadedUnit};
 pub use unit::{Check, Outcome, ProbePolicy, Seen, ServiceSeen, State, UnitPolicy, UnitReport, Verb};
 
@@ -331,21 +331,18 @@ impl Core {
     /// What an operator should know of the machine's watchdog; `None`: nothing.
     pub fn note_watchdog(&mut self, now: Now, trouble: Option<&str>) {
         let what = trouble.map(|trouble| format!("the watchdog does not protect this machine: {trouble}"));
-        let advice = "Check `[watchdog]` in the configuration, and that no other program uses the device.";
-        self.notices
-            .set_alarm(now, (id::WATCHDOG_UNAVAILABLE, ""), what, advice);
+        self.notices.set_alarm(now, (Kind::WatchdogUnavailable, ""), what);
     }
 
     /// Makes these the units. The duties follow with the next steps. Call it only while `is_reloading` is false.
     pub fn reload(&mut self, now: Now, units: Vec<ReloadedUnit>) {
-        self.notices.clear((id::UNIT_RELOAD_FAILED, ""));
+        self.notices.clear((Kind::UnitReloadFailed, ""));
         self.pbx.reload(now, units, &mut self.notices);
     }
 
     pub fn refuse_reload(&mut self, now: Now, why: &str) {
         let what = format!("vip-agent did not reload its units: {why}");
-        let advice = "The units are unchanged. Correct the file, then run `systemctl reload vip-agent`.";
-        self.notices.alarm(now, (id::UNIT_RELOAD_FAILED, ""), what, advice);
+        self.notices.alarm(now, (Kind::UnitReloadFailed, ""), what);
     }
 
     /// Whether units that a reload has removed or replaced are still being stopped.

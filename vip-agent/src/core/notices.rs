@@ -1,12 +1,12 @@
 //! The notices that status shows for this agent. Each is kept for a while after it was last raised.
 
+use holdfast_status::Kind;
+
 use std::collections::BTreeMap;
 
 use crate::clock::{Now, UnixMs};
 
 const KEPT_MS: u64 = 10 * 60 * 1000;
-
-pub(crate) use holdfast_status::catalog as id;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
@@ -16,13 +16,20 @@ pub struct Notice {
     pub serious: bool,
 }
 
-/// A problem id and its subject: a unit, `unit/service`, or nothing.
-pub(super) type Key<'a> = (&'static str, &'a str);
+impl Notice {
+    /// Replaces the advice of its kind with more specific steps.
+    pub(super) fn advise(&mut self, advice: &str) {
+        advice.clone_into(&mut self.advice);
+    }
+}
+
+/// A kind of problem and its subject: a unit, `unit/service`, or nothing.
+pub(super) type Key<'a> = (Kind, &'a str);
 
 #[derive(Default)]
 pub struct Notices {
     /// Each notice is stored with the time at which it was last raised.
-    all: BTreeMap<(&'static str, String), (Notice, UnixMs)>,
+    all: BTreeMap<(Kind, String), (Notice, UnixMs)>,
     /// The additional VIP that is the subject during a call of `about`.
     vip: Option<String>,
 }
@@ -36,25 +43,25 @@ impl Notices {
     }
 
     /// Reports an event that needs no action.
-    pub(super) fn inform(&mut self, now: Now, key: Key<'_>, what: impl Into<String>, advice: &str) {
+    pub(super) fn inform(&mut self, now: Now, key: Key<'_>, what: impl Into<String>) -> &mut Notice {
         self.clear(key);
-        self.raise(now, key, what.into(), advice, false);
+        self.raise(now, key, what.into(), false)
     }
 
     /// Reports a state that needs an operator. An alarm that is raised again keeps its start time.
-    pub(super) fn alarm(&mut self, now: Now, key: Key<'_>, what: impl Into<String>, advice: &str) {
-        self.raise(now, key, what.into(), advice, true);
+    pub(super) fn alarm(&mut self, now: Now, key: Key<'_>, what: impl Into<String>) -> &mut Notice {
+        self.raise(now, key, what.into(), true)
     }
 
     /// Raises the alarm if there is a text for it, and clears it otherwise.
-    pub(super) fn set_alarm(&mut self, now: Now, key: Key<'_>, what: Option<String>, advice: &str) {
+    pub(super) fn set_alarm(&mut self, now: Now, key: Key<'_>, what: Option<String>) {
         match what {
-            Some(what) => self.alarm(now, key, what, advice),
+            Some(what) => _ = self.alarm(now, key, what),
             None => self.clear(key),
         }
     }
 
-    pub(super) fn raise(&mut self, now: Now, (id, subject): Key<'_>, what: String, advice: &str, serious: bool) {
+    pub(super) fn raise(&mut self, now: Now, (id, subject): Key<'_>, what: String, serious: bool) -> &mut Notice {
         let (key, what) = match &self.vip {
             Some(vip) => ((id, vip.clone()), format!("{vip}: {what}")),
             None => ((id, subject.to_owned()), what),
@@ -62,11 +69,12 @@ impl Notices {
         let earlier = self.all.get(&key).filter(|(notice, _)| notice.serious == serious);
         let notice = Notice {
             what,
-            advice: advice.to_owned(),
+            advice: id.advice(),
             since: earlier.map_or(now.unix, |(notice, _)| notice.since),
             serious,
         };
-        self.all.insert(key, (notice, now.unix));
+        self.all.remove(&key);
+        &mut self.all.entry(key).or_insert((notice, now.unix)).0
     }
 
     pub(super) fn clear(&mut self, key: Key<'_>) {
@@ -94,6 +102,6 @@ impl Notices {
     pub(super) fn iter(&self) -> impl Iterator<Item = ((&str, &str), &Notice)> {
         self.all
             .iter()
-            .map(|((id, subject), (notice, _))| ((*id, subject.as_str()), notice))
+            .map(|((id, subject), (notice, _))| ((id.id(), subject.as_str()), notice))
     }
 }

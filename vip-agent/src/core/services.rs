@@ -7,9 +7,10 @@
 //! 4. A critical service that has failed makes the unit fail. If no standby takes over, and its own restart has not made
 //!    its probe pass, the retry restarts the whole unit.
 
+use holdfast_status::Kind;
+
 use std::collections::BTreeMap;
 
-use super::notices::id::{UNIT_FAILED, UNIT_RESTARTED};
 use super::probes::{Probes, Remedy};
 use super::restarts::Restarts;
 use super::track::Step;
@@ -144,10 +145,10 @@ impl Service {
                 ("non-critical ", "The other services were not touched.")
             };
             step.inform(
-                (UNIT_RESTARTED, &path),
+                (Kind::UnitRestarted, &path),
                 format!("the {kind}service {path} was restarted: {why}"),
-                advice,
-            );
+            )
+            .advise(advice);
         } else {
             self.exhausted = Some(why.clone());
             if self.runs() {
@@ -334,7 +335,11 @@ impl Services {
                 .as_ref()
                 .map(|why| format!("the non-critical service {path} keeps failing: {why}"));
             let advice = "It is retried with a growing delay and causes no failover. See its log (`docker logs`).";
-            step.notices.set_alarm(step.now, (UNIT_FAILED, &path), what, advice);
+            let key: super::notices::Key<'_> = (Kind::UnitFailed, &path);
+            match what {
+                Some(what) => step.alarm(key, what).advise(advice),
+                None => step.notices.clear(key),
+            }
         }
     }
 

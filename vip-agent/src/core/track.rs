@@ -7,7 +7,7 @@ mod recovery;
 
 use std::time::Duration;
 
-use super::notices::{Key, Notices, id};
+use super::notices::{Key, Notices};
 use super::probes::Probes;
 use super::restarts::Restarts;
 use super::services::Services;
@@ -15,6 +15,7 @@ use super::unit::{Check, Outcome, Seen, State, UnitPolicy, UnitReport, Verb};
 use super::{Duty, Goal};
 use crate::clock::{BootMs, Now};
 use hold::Freezer;
+use holdfast_status::Kind;
 
 pub(super) use recovery::Context;
 
@@ -47,13 +48,13 @@ pub(super) struct Step<'a> {
 
 impl Step<'_> {
     /// Reports an event that needs no action.
-    pub(super) fn inform(&mut self, key: Key<'_>, what: String, advice: &str) {
-        self.notices.inform(self.now, key, what, advice);
+    pub(super) fn inform(&mut self, key: Key<'_>, what: String) -> &mut super::Notice {
+        self.notices.inform(self.now, key, what)
     }
 
     /// Reports a state that needs an operator.
-    pub(super) fn alarm(&mut self, key: Key<'_>, what: String, advice: &str) {
-        self.notices.alarm(self.now, key, what, advice);
+    pub(super) fn alarm(&mut self, key: Key<'_>, what: String) -> &mut super::Notice {
+        self.notices.alarm(self.now, key, what)
     }
 }
 
@@ -236,11 +237,7 @@ impl Track {
         match self.state {
             State::Stopping if now.since(self.since.boot) >= timeout => {
                 let what = format!("unit {name} did not stop within {timeout:?} and was killed");
-                step.inform(
-                    (id::UNIT_STOP_TIMEOUT, name),
-                    what,
-                    "Raise its stop_timeout_ms if it needs longer.",
-                );
+                step.inform((Kind::UnitStopTimeout, name), what);
                 self.begin_kill(step);
             }
             State::Stopping if is_due => {
@@ -259,7 +256,7 @@ impl Track {
                         "It is killed again. If it stays, it needs a `kill` command that reaches it.",
                     ),
                 };
-                step.alarm((id::UNIT_KILL_FAILED, name), what, advice);
+                step.alarm((Kind::UnitKillFailed, name), what).advise(advice);
                 self.begin_kill(step);
             }
             // A `kill` command may go on after everything is dead, so its end is not awaited.
@@ -345,7 +342,7 @@ impl Track {
         }
         match self.state {
             State::Unknown | State::Stopped | State::Stopping | State::Killing if seen == Seen::NotRunning => {
-                notices.clear((id::UNIT_KILL_FAILED, &self.policy.name));
+                notices.clear((Kind::UnitKillFailed, &self.policy.name));
                 self.enter(now, State::Stopped, "");
             }
             State::Stopping | State::Killing => {}
@@ -365,9 +362,7 @@ impl Track {
     fn found_stray(&mut self, now: Now, notices: &mut Notices) {
         let name = &self.policy.name;
         let what = format!("unit {name} was found running although this node is not active");
-        let advice =
-            "It was killed. If it comes back, disable what starts it: a systemd unit or a container's restart policy.";
-        notices.alarm(now, (id::UNIT_STRAY, name), what, advice);
+        notices.alarm(now, (Kind::UnitStray, name), what);
         self.enter(now, State::Failed, "found running although this node is not active");
     }
 

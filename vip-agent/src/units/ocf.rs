@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 
 use super::sandbox::Sandbox;
 use super::setting::Setting;
-use super::{Environment, Places, Problem};
+use super::{Environment, Places};
 use crate::core::Seen;
 use crate::error::{Error, Result};
 use crate::probes::run;

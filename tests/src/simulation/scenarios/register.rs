@@ -175,7 +175,7 @@ pub fn one_node_at_a_time_has_the_turn(world: &mut World) {
                     Ok(turn) => break turn,
                     Err(_) => {
                         node.pause(node.port.in_world(|world| world.random.between(300, 1500)).await)
-                            .await
+                            .await;
                     }
                 }
             };

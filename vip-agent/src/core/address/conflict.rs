@@ -2,10 +2,12 @@
 //!
 //! The VIP is never given up. A failover would not help, because the other host would conflict with the next node too.
 
+use holdfast_status::Kind;
+
 use std::time::Duration;
 
 use crate::clock::{BootMs, Now};
-use crate::core::notices::{Notices, id};
+use crate::core::notices::Notices;
 
 /// The pause between defensive announcements doubles from here, so that a single claim is corrected at once.
 const DEFEND_INTERVAL_FIRST: Duration = Duration::from_secs(1);
@@ -29,7 +31,7 @@ impl Conflict {
         let what = format!("another host, with the MAC address {mac}, is using the VIP");
         let advice = "Phones may reach that host instead of the PBX. Find it in the switch's MAC table and remove the \
                       address from it. The active node keeps announcing the VIP.";
-        notices.alarm(now, (id::VIP_CONFLICT, ""), what, advice);
+        notices.alarm(now, (Kind::VipConflict, ""), what).advise(advice);
         self.claim = Some((mac, now.boot));
         self.needs_defence = true;
     }
@@ -39,7 +41,7 @@ impl Conflict {
         if let Some((mac, _)) = self.claim.take_if(|(_, at)| now.boot.since(*at) >= OVER_AFTER) {
             let what = format!("another host, with the MAC address {mac}, used the VIP and has stopped");
             let advice = "Make sure that the VIP is outside every DHCP range and is configured on no other host.";
-            notices.inform(now, (id::VIP_CONFLICT, ""), what, advice);
+            notices.inform(now, (Kind::VipConflict, ""), what).advise(advice);
             self.interval = Duration::ZERO;
         }
     }

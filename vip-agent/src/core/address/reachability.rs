@@ -4,11 +4,13 @@
 //! when all nodes have the fault. Some faults show only while the VIP is held. A node remembers those as a standby, or
 //! the role would go round for ever.
 
+use holdfast_status::Kind;
+
 use std::time::Duration;
 
 use super::witness::Witness;
 use crate::clock::{BootMs, Now};
-use crate::core::notices::{Notices, id};
+use crate::core::notices::Notices;
 
 /// Routes are briefly incomplete while a network manager applies its configuration.
 const FAULT_AFTER: Duration = Duration::from_secs(1);
@@ -27,11 +29,11 @@ enum Fault {
 }
 
 impl Fault {
-    fn id(&self) -> &'static str {
+    fn id(&self) -> Kind {
         match self {
-            Self::Source(_) => id::VIP_SOURCE_ERROR,
-            Self::Route(_) | Self::DefaultRouteLost => id::VIP_NO_ROUTE,
-            Self::Unanswered => id::VIP_UNREACHABLE,
+            Self::Source(_) => Kind::VipSourceError,
+            Self::Route(_) | Self::DefaultRouteLost => Kind::VipNoRoute,
+            Self::Unanswered => Kind::VipUnreachable,
         }
     }
 
@@ -149,23 +151,18 @@ impl Reachability {
     }
 
     fn update_alarms(&self, now: Now, notices: &mut Notices) {
-        let advice = "Check its cable and switch port. An active node fails over to a standby that has a link.";
-        notices.set_alarm(now, (id::VIP_LINK_DOWN, ""), self.link_problem(), advice);
-        let advice = "Restore the interface, or correct vip.interface and restart vip-agent. An active node that cannot \
-                      keep the VIP fails over.";
+        notices.set_alarm(now, (Kind::VipLinkDown, ""), self.link_problem());
         let missing = self.interface_problem().map(str::to_owned);
-        notices.set_alarm(now, (id::VIP_NO_INTERFACE, ""), missing, advice);
-        let advice = "Check the switch port and VLAN of this node, then of the active node. If the servers are now isolated \
-                      from each other on purpose, run `holdfast clear`.";
-        notices.set_alarm(now, (id::VIP_NETWORK_SILENT, ""), self.silence(), advice);
-        for id in [id::VIP_SOURCE_ERROR, id::VIP_NO_ROUTE, id::VIP_UNREACHABLE] {
+        notices.set_alarm(now, (Kind::VipNoInterface, ""), missing);
+        notices.set_alarm(now, (Kind::VipNetworkSilent, ""), self.silence());
+        for id in [Kind::VipSourceError, Kind::VipNoRoute, Kind::VipUnreachable] {
             match self.fault.as_ref().filter(|fault| fault.id() == id) {
-                Some(fault) => notices.alarm(now, (id, ""), fault.what(), fault.advice()),
-                None if id == id::VIP_UNREACHABLE && self.witness.was_never_answered() => {
+                Some(fault) => notices.alarm(now, (id, ""), fault.what()).advise(fault.advice()),
+                None if id == Kind::VipUnreachable && self.witness.was_never_answered() => {
                     let what = "the VIP on the active node has never answered this standby's probes";
                     let advice = "Ping the VIP from another host. Check the active node's switch port, VLAN and ARP or \
                                   ICMPv6 filters.";
-                    notices.alarm(now, (id, ""), what, advice);
+                    notices.alarm(now, (id, ""), what).advise(advice);
                 }
                 None => notices.clear((id, "")),
             }

@@ -16,11 +16,12 @@ use std::time::Duration;
 
 use holdfast_proto::control::ReachReport;
 use holdfast_proto::control::reach_check::State;
+use holdfast_status::Kind;
 
 use super::check::{Check, Subject};
 use super::{Position, Reach, UnitProbe, find, state};
 use crate::clock::{BootMs, Now};
-use crate::core::notices::{Notices, id};
+use crate::core::notices::Notices;
 
 /// By then the peers have reported a failure that began on all nodes at once.
 const COMPARE_AFTER: Duration = Duration::from_secs(4);
@@ -35,10 +36,9 @@ pub(super) struct Cause {
 }
 
 struct Finding {
-    id: &'static str,
+    id: Kind,
     subject: String,
     what: String,
-    advice: &'static str,
 }
 
 #[derive(Default)]
@@ -48,17 +48,16 @@ pub(super) struct Verdict {
 }
 
 impl Verdict {
-    fn add(&mut self, id: &'static str, subject: &str, what: String, advice: &'static str) {
+    fn add(&mut self, id: Kind, subject: &str, what: String) {
         self.findings.push(Finding {
             id,
             subject: subject.to_owned(),
             what,
-            advice,
         });
     }
 
     pub(super) fn objections(&self) -> impl Iterator<Item = String> {
-        let alarms = self.findings.iter().filter(|it| it.id != id::VIP_TARGET_UNVERIFIED);
+        let alarms = self.findings.iter().filter(|it| it.id.needs_action());
         alarms.map(|it| it.what.clone())
     }
 
@@ -73,13 +72,7 @@ impl Verdict {
             }
         }
         for it in &self.findings {
-            notices.raise(
-                now,
-                (it.id, &it.subject),
-                it.what.clone(),
-                it.advice,
-                it.id != id::VIP_TARGET_UNVERIFIED,
-            );
+            notices.raise(now, (it.id, &it.subject), it.what.clone(), it.id.needs_action());
         }
     }
 }
@@ -107,8 +100,7 @@ impl Reach {
         if let Some(why) = self.container_source_error.as_ref().filter(|_| self.is_active()) {
             let what =
                 format!("containers on a bridge network send from this node's address instead of the VIP: {why}");
-            let advice = "Install the package nftables on every node, or give the containers `network_mode: host`.";
-            verdict.add(id::VIP_CONTAINER_SOURCE, "", what, advice);
+            verdict.add(Kind::VipContainerSource, "", what);
         }
         verdict
     }
@@ -130,14 +122,11 @@ impl Reach {
         if !self.passed_on_standby.contains(name) {
             let what =
                 format!("{name} answers on this node, but has never answered {from}, so phones may not reach it");
-            let advice = "Allow the other nodes' addresses in this node's firewall and in the PBX. Until then, this probe \
-                          causes no failover.";
-            verdict.add(id::VIP_SERVICE_UNVERIFIED, name, what, advice);
+            verdict.add(Kind::VipServiceUnverified, name, what);
             return false;
         }
         let what = format!("{name} answers on this node, but no longer answers {from}");
-        let advice = "Check this node's firewall, and that the PBX has not blocked the other nodes' addresses.";
-        verdict.add(id::VIP_SERVICE_BLOCKED, name, what, advice);
+        verdict.add(Kind::VipServiceBlocked, name, what);
         probe.is_critical && witnesses.len() == 2
     }
 
@@ -167,9 +156,7 @@ impl Reach {
             }
             Subject::Target(_) if !self.is_active() && !on_standby => {
                 let what = format!("{name} answers the active node, but has never answered a standby");
-                let advice =
-                    "This is expected if it accepts only the VIP. Otherwise check this node's routes and firewall.";
-                verdict.add(id::VIP_TARGET_UNVERIFIED, name, what, advice);
+                verdict.add(Kind::VipTargetUnverified, name, what);
                 false
             }
             Subject::Target(_) => true,
@@ -179,19 +166,13 @@ impl Reach {
             return false;
         }
         let why = check.error.as_deref().unwrap_or("it has only just begun to answer");
-        let (others, advice) = if better.is_empty() {
-            (
-                "and no standby is known to do better".to_owned(),
-                "Check that host and the network to it. The PBX stays here.",
-            )
+        let others = if better.is_empty() {
+            "and no standby is known to do better".to_owned()
         } else {
-            (
-                format!("but {} can", names(&better)),
-                "Check this node's routes, firewall, switch port and VLAN.",
-            )
+            format!("but {} can", names(&better))
         };
         let what = format!("this node cannot reach {name} ({why}), {others}");
-        verdict.add(id::VIP_TARGET_UNREACHABLE, name, what, advice);
+        verdict.add(Kind::VipTargetUnreachable, name, what);
         better.iter().any(|peer| !peer.active)
     }
 
@@ -199,11 +180,9 @@ impl Reach {
     fn judge_past(&mut self, now: BootMs, verdict: &mut Verdict) {
         let Some(cause) = self.left_for.take() else { return };
         let name = &cause.name;
-        let advice = "Check this node's firewall and routes, then run `holdfast clear`. Until then, this node takes over \
-                      only if no other can.";
         if cause.is_probe {
             let what = format!("{name} stopped answering the standbys when this node was active");
-            verdict.add(id::VIP_SERVICE_BLOCKED, name, what, advice);
+            verdict.add(Kind::VipServiceBlocked, name, what);
         } else {
             let check = self.checks.iter().find(|check| check.name == *name);
             if check.is_some_and(|it| it.state(now) == State::Failing && now.since(it.since) >= COMPARE_AFTER) {
@@ -216,8 +195,8 @@ impl Reach {
                 self.forgiven_at = Some(now);
                 return;
             }
-            let what = format!("this node could not reach {name} when it was active");
-            verdict.add(id::VIP_TARGET_UNREACHABLE, name, what, advice);
+            let what = format!("this node could not reach {name} when it was active, and may need `holdfast clear`");
+            verdict.add(Kind::VipTargetUnreachable, name, what);
         }
         self.left_for = Some(cause);
     }
@@ -248,9 +227,7 @@ impl Reach {
             };
             let since = known.get(&network).copied().unwrap_or(Some(now));
             if since.is_some_and(|since| now.since(since) >= ROUTES_DIFFER_AFTER) {
-                let advice = "Compare `ip route` on both nodes, and give them the same permanent routes. If the difference \
-                              is intended, run `holdfast clear`.";
-                verdict.add(id::VIP_ROUTES_DIFFER, &network, what, advice);
+                verdict.add(Kind::VipRoutesDiffer, &network, what);
             }
             current.push((network, since));
         }

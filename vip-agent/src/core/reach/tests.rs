@@ -3,7 +3,6 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::core::id;
 use crate::core::world::at;
 
 const TICK: u64 = 200;
@@ -239,7 +238,7 @@ proptest! {
         prop_assert_eq!(model.moves, 0);
         let mut model = Model::new(seed, &[Firewall]);
         model.pass(30);
-        prop_assert_eq!((model.moves, model.alarms(0)), (0, vec![id::VIP_SERVICE_UNVERIFIED]));
+        prop_assert_eq!((model.moves, model.alarms(0)), (0, vec![holdfast_status::catalog::VIP_SERVICE_UNVERIFIED]));
     }
 
     #[test]

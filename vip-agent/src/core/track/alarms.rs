@@ -1,7 +1,9 @@
 //! Raises and clears the alarms about one unit.
 
+use holdfast_status::Kind;
+
 use super::{Step, Track, UNCLEAR_REPORTED_AFTER};
-use crate::core::{Goal, id};
+use crate::core::Goal;
 
 impl Track {
     /// Keeps the alarms about this unit raised for as long as their cause lasts.
@@ -14,10 +16,7 @@ impl Track {
             .engine_down
             .as_ref()
             .map(|(_, why)| format!("the engine of unit {name} does not answer: {why}"));
-        let advice =
-            "Repair Docker, or D-Bus for a systemd unit. What runs is left alone, but nothing can be started here.";
-        step.notices
-            .set_alarm(step.now, (id::UNIT_ENGINE_DOWN, name), what, advice);
+        step.notices.set_alarm(step.now, (Kind::UnitEngineDown, name), what);
 
         let history = if self.probes.has_stopped_passing() {
             "restarts did not help"
@@ -27,12 +26,9 @@ impl Track {
         let what = self.probes.suspects().next().map(|(_, why)| {
             format!("a probe of unit {name} is probably wrong, because it passes on no node and {history}: {why}")
         });
-        let advice = "It causes no more restarts. If calls work, correct the probe and run `holdfast config apply`. \
-                      If they do not, repair the PBX and run `holdfast pbx restart`.";
-        step.notices
-            .set_alarm(step.now, (id::UNIT_PROBE_SUSPECT, name), what, advice);
+        step.notices.set_alarm(step.now, (Kind::UnitProbeSuspect, name), what);
 
-        let key = (id::UNIT_FAILED, name.as_str());
+        let key = (Kind::UnitFailed, name.as_str());
         match self
             .exhausted
             .clone()
@@ -42,23 +38,17 @@ impl Track {
             Some(why) if self.policy.critical => {
                 let advice = "The PBX fails over if a standby is ready. Until then the unit is retried here with a growing delay. \
                               Repair the cause, then run `holdfast clear`.";
-                step.alarm(
-                    key,
-                    format!("unit {name} has failed, and restarts did not help: {why}"),
-                    advice,
-                );
+                step.alarm(key, format!("unit {name} has failed, and restarts did not help: {why}"))
+                    .advise(advice);
             }
             Some(why) => {
                 let advice = "It is retried with a growing delay and causes no failover. See its log.";
-                step.alarm(
-                    key,
-                    format!("the non-critical unit {name} keeps failing: {why}"),
-                    advice,
-                );
+                step.alarm(key, format!("the non-critical unit {name} keeps failing: {why}"))
+                    .advise(advice);
             }
             None => step.notices.clear(key),
         }
-        let key = (id::UNIT_STATE_UNKNOWN, name.as_str());
+        let key = (Kind::UnitStateUnknown, name.as_str());
         match self
             .unclear_for(step.now.boot, UNCLEAR_REPORTED_AFTER)
             .filter(|_| is_supervised)
@@ -66,11 +56,8 @@ impl Track {
             Some(why) => {
                 let advice =
                     "Repair what reports its state, such as Docker. After a minute a critical unit counts as failed.";
-                step.alarm(
-                    key,
-                    format!("the state of unit {name} cannot be determined: {why}"),
-                    advice,
-                );
+                step.alarm(key, format!("the state of unit {name} cannot be determined: {why}"))
+                    .advise(advice);
             }
             None => step.notices.clear(key),
         }

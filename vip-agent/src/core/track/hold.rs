@@ -5,9 +5,11 @@
 //! 3. A kill needs no thaw, so a unit whose mount has ended never runs again.
 //! 4. Nothing is judged until the thaw, after which the unit gets a new grace period.
 
+use holdfast_status::Kind;
+
 use super::{POLL, Step, Track, issue};
 use crate::clock::Now;
-use crate::core::{Goal, State, Verb, id};
+use crate::core::{Goal, State, Verb};
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) enum Freezer {
@@ -32,7 +34,8 @@ impl Track {
             (Freezer::Failed(why), _) => {
                 let name = &self.policy.name;
                 let what = format!("unit {name} could not be held and was killed: {why}");
-                step.inform((id::UNIT_RESTARTED, name), what, "See \"Holds\" in docs/units.md.");
+                step.inform((Kind::UnitRestarted, name), what)
+                    .advise("See \"Holds\" in docs/units.md.");
                 self.start_due = true;
                 self.begin_kill(step);
             }

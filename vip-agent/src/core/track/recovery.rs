@@ -4,11 +4,12 @@
 //! start timeout. It is then restarted at once, up to `restarts` times within the restart window. After that it has
 //! failed: it is retried with a growing delay, and if it is critical, `Pbx` asks for the role to be moved.
 
+use holdfast_status::Kind;
+
 use std::time::Duration;
 
 use super::{PATROL_ACTIVE, POLL, Step, Track, UNKILLABLE_AFTER, issue};
 use crate::clock::{BootMs, Now};
-use crate::core::id;
 use crate::core::probes::Remedy;
 use crate::core::services::Action;
 use crate::core::unit::{Seen, State, Verb};
@@ -160,11 +161,8 @@ impl Track {
             (self.judged_from, self.episode.failures) = (now, 0);
         } else if remedy == Remedy::Restart && self.can_revive(now) {
             let what = format!("unit {name} was unhealthy, and its `revive` command was run: {why}");
-            step.inform(
-                (id::UNIT_RESTARTED, name),
-                what,
-                "If that does not help, the whole unit is restarted.",
-            );
+            step.inform((Kind::UnitRestarted, name), what)
+                .advise("If that does not help, the whole unit is restarted.");
             self.revivals.record(now);
             (self.episode.failures, self.episode.start_error) = (0, None);
             if self.state == State::Starting {
@@ -178,7 +176,7 @@ impl Track {
             } else {
                 "It is not critical, and the other units were not touched."
             };
-            step.inform((id::UNIT_RESTARTED, name), what, advice);
+            step.inform((Kind::UnitRestarted, name), what).advise(advice);
             self.restart(why, step);
         } else {
             if self.episode.start_error.is_none() && self.services.failure().is_none() {
