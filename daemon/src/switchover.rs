@@ -37,6 +37,7 @@ pub(crate) async fn run(
     request: SwitchoverRequest,
     events: Events,
 ) {
+    peers.refresh().await;
     let last = match differing_target(&peers, &register, &request.to) {
         None => switch_over(&local, &peers, request.to, &events).await,
         Some(target) => switch_to_differing(&local, &peers, &register, target, request.force, &events).await,

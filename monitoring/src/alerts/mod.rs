@@ -37,6 +37,7 @@ pub(crate) async fn run(monitor: &Monitor, target: Target) {
     let (mut changes, mut settings) = (monitor.journal.changes(), monitor.settings_changes());
     let (mut duty, mut schedule) = (Duty::default(), Schedule::default());
     let mut under_way = FuturesUnordered::new();
+    let mut was_isolated = false;
     loop {
         let alerts = settings.borrow_and_update().alerts.clone();
         let is_set = target.is_set(&alerts);
@@ -46,6 +47,12 @@ pub(crate) async fn run(monitor: &Monitor, target: Target) {
             Some(peer) => peer.subscriptions.iter().any(|one| one.target == target.name()),
             None => is_set,
         };
+        let is_isolated = status.is_some_and(|status| !duty::has_quorum(status));
+        if std::mem::replace(&mut was_isolated, is_isolated) && !is_isolated {
+            // An attempt that hung on the broken network would now get through, although the peers may have alerted.
+            under_way.clear();
+            (duty, schedule) = Default::default();
+        }
         if duty.step(now_ms, status, is_able) {
             let pending =
                 (monitor.journal).select(|entry| entry.record.pending.iter().any(|name| name == target.name()));

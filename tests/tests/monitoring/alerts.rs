@@ -230,7 +230,7 @@ fn a_drill_and_a_planned_reboot_send_no_alert_and_a_cut_sends_one() {
     });
     let first = ready(&lab);
     holdfast(&first, &["wait"]);
-    let receiver = Receiver::start(&lab, "", |_| Some(204));
+    let receiver = Receiver::start(&lab, "attempts = 1\ntimeout_ms = 3000", |_| Some(204));
     holdfast(&first, &["drill", "--yes"]);
     let drill = wait_event(&first, "failover", |event| event["failover"]["drill"] == true);
     assert!(drill["message"].as_str().unwrap().starts_with("drill: "), "{drill}");
@@ -247,6 +247,7 @@ fn a_drill_and_a_planned_reboot_send_no_alert_and_a_cut_sends_one() {
 
     lab.cut(third.name()).unwrap();
     wait_event(&third, "problem-raised", |event| event["problem"]["id"] == "no-quorum");
+    wait_logged(&third, "holdfast", &["could not deliver an alert"]);
     lab.heal().unwrap();
     wait_until("the all-clear", || !receiver.of_kind("problem-cleared").is_empty());
     pause(seconds(5));
