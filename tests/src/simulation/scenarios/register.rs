@@ -100,7 +100,10 @@ pub fn an_acknowledged_order_outranks_every_failed_one(world: &mut World) {
             world.on_register(first, async |node| register::stop_without_quorum(&node));
         } else {
             give(world, first, STOP, true);
-            world.run_between(1000, COMMAND_US);
+            let until_us = world.now_us + world.random.between(1000, 2 * COMMAND_US);
+            world.run_until(until_us, |world| {
+                world.machines[first as usize - 1].register.stop_in_force() > 0
+            });
         }
         block_ports(world, &[first]);
         world.run_for(COMMAND_US);
