@@ -372,8 +372,9 @@ fn arps_heard(ear: &Socket) -> usize {
             .map(|byte| unsafe { byte.assume_init() })
             .collect();
         let incoming = outgoing_flag(&from) != libc::PACKET_OUTGOING;
-        let sender = &bytes[14..18];
-        count += usize::from(incoming && sender == [10, 99, 0, 100]);
+        // The request that precedes a ping to the gateway has the VIP as its sender too.
+        let (sender, target) = (&bytes[14..18], &bytes[24..28]);
+        count += usize::from(incoming && sender == [10, 99, 0, 100] && target == sender);
     }
     count
 }

@@ -150,7 +150,10 @@ impl Reach {
         if !fails && (!is_needed || check.state(now) == State::Steady) {
             return false;
         }
-        let better = Vec::from_iter(self.peers.iter().filter(|peer| state(peer, name) == State::Steady));
+        // A failover should wait for a standby that is just recovering, or a second one would follow.
+        let defers = is_needed && check.error.is_some();
+        let is_better = |theirs| theirs == State::Steady || (defers && theirs == State::Passing);
+        let better = Vec::from_iter(self.peers.iter().filter(|peer| is_better(state(peer, name))));
         let (on_active, on_standby) = (
             self.passed_on_active.contains(name),
             self.passed_on_standby.contains(name),
