@@ -3,10 +3,13 @@
 use std::sync::atomic::Ordering;
 
 use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
+use holdfast_status::{Health, Severity};
 
+use crate::alerts::incidents;
 use crate::duty::{self, Duty};
 use crate::events::own_node::{self, OwnNode};
-use crate::events::problems::{Observation, Tracker};
+use crate::events::problems::{Observation, PASSING_MS, Tracker};
+use crate::events::{Event, kind};
 use crate::monitor::{Monitor, Snapshot};
 
 /// After its start a node first has to hear from its peers.
@@ -33,25 +36,46 @@ pub(super) async fn run(monitor: &Monitor) {
             (repairs_recorded, next_repair_ms) = (repaired, now_ms + REPAIRS_EVERY_MS);
         }
 
-        let observation = observation(&snapshot, now_ms);
+        let since_unix_ms = unix_ms().saturating_sub(PASSING_MS);
+        let recent = monitor
+            .journal
+            .select(|entry| entry.unix_ms >= since_unix_ms && entry.severity > Severity::Info);
+        let alarms = Vec::from_iter(recent.iter().map(|entry| entry.event()));
+        let observation = observation(&snapshot, &alarms, now_ms);
         tracker.observe(&observation);
         let is_able = |name: &str| monitor.peers().get(name).is_none_or(|peer| peer.has_events);
         let has_started = now_ms >= *first_ms.get_or_insert(now_ms) + STARTUP_MS;
         if duty.step(now_ms, Some(&snapshot.status), is_able) && has_started {
             drafts.extend(tracker.reconcile(&observation, &monitor.journal.open_problems()));
+            let answers = || {
+                snapshot
+                    .status
+                    .nodes
+                    .iter()
+                    .filter(|node| node.reachable)
+                    .flat_map(|node| &node.status)
+            };
+            let is_ready = |name: &str| {
+                snapshot.assessment.health < Health::Critical
+                    && answers().any(|node| node.name == name && node.could_take_over)
+            };
+            drafts.extend(incidents::recovery(&alarms, unix_ms(), is_ready));
         }
         drafts.into_iter().for_each(|draft| monitor.record(draft));
         monitor.traffic.advance(&monitor.node, now_ms, unix_ms());
     }
 }
 
-fn observation(snapshot: &Snapshot, now_ms: u64) -> Observation<'_> {
+fn observation<'a>(snapshot: &'a Snapshot, alarms: &[Event], now_ms: u64) -> Observation<'a> {
     let status = &snapshot.status;
     let unreachable = status.nodes.iter().filter(|node| !node.reachable && !node.removed);
     Observation {
         now_ms,
         now_unix_ms: unix_ms(),
         own: &status.asked,
+        follows_failure: alarms
+            .iter()
+            .any(|event| [kind::FAILOVER, kind::UNIT_RESTARTED].contains(&event.kind.as_str())),
         has_quorum: duty::has_quorum(status),
         unreachable: unreachable
             .filter_map(|node| Some(node.status.as_ref()?.name.as_str()))

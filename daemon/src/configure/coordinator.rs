@@ -123,8 +123,14 @@ impl Part {
             .heard(&self.outcome.node)
             .is_some_and(|status| status.copy.is_some());
         let prepared = call!(&self.member, prepare(request.clone()), STEP_WITHIN).await;
+        // An older release would not catch up.
+        let is_older = peers
+            .state()
+            .peers
+            .get(&self.outcome.node)
+            .is_some_and(|heard| heard.status.configuration_id.is_none() && heard.status.copy.is_none());
         match prepared {
-            Err(why @ (PeerError::Unreachable(_) | PeerError::Timeout(_))) => {
+            Err(why @ (PeerError::Unreachable(_) | PeerError::Timeout(_))) if !is_older => {
                 self.outcome.absent_because = explain(&why);
             }
             Err(PeerError::Unsupported) if is_resyncing => self.outcome.absent_because = "it is being resynced".into(),

@@ -295,6 +295,9 @@ impl Participant for ParticipantService {
             .open()
             .as_ref()
             .is_some_and(|open| open.id == id && open.is_committed);
+        if is_committed {
+            holdfast_replicator::register::configuration::supersede(&*self.register);
+        }
         let backup = match is_committed {
             true => self
                 .blocking(move |this| this.finish(id))

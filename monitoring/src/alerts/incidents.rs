@@ -1,10 +1,10 @@
 //! Groups the events of one failure, so that it gives one alert and one all-clear. The history keeps all of them.
 //!
 //! 1. Failovers and the problems of roles, network, VIP and PBX form one incident if they concern the same node and
-//!    begin within 30 seconds. Problems of data or configuration are never grouped.
+//!    begin within 30 seconds. So do the failures of one backup job on several nodes. Other problems are never grouped.
 //! 2. An incident's first event is sent, and after that only a failover or a more severe problem.
 //! 3. What a node recorded while it was isolated is not sent if the other two have reported its absence.
-//! 4. The all-clear is the end of the incident's last problem.
+//! 4. The all-clear is the end of the incident's last problem, or a `recovered` event if it was too short for one.
 
 use std::cmp::Reverse;
 
@@ -12,9 +12,12 @@ use holdfast_status::Kind;
 use holdfast_status::catalog::Topic;
 use serde_json::Value;
 
-use crate::events::{Event, kind};
+use crate::events::problems::PASSING_MS;
+use crate::events::{Draft, Event, kind};
 
 const WINDOW_MS: u64 = 30_000;
+/// By then the failed node has delivered the problems that it recorded.
+const RECOVERED_AFTER_MS: u64 = 10_000;
 /// The events that [`is_covered`] needs from the history.
 pub(super) const KINDS: [&str; 4] = [
     kind::FAILOVER,
@@ -72,6 +75,28 @@ pub(super) fn is_covered(event: &Event, history: &[Event], has_quorum: bool) -> 
     false
 }
 
+/// Returns the all-clear for a failover that raised no problem. `alarms` are the recent events above `info`.
+pub(crate) fn recovery(alarms: &[Event], now_unix_ms: u64, is_ready: impl Fn(&str) -> bool) -> Option<Draft> {
+    let needs_one = |failover: &&Event| {
+        let gives_one = |other: &Event| {
+            clears(other, failover) || (other.kind == kind::PROBLEM_RAISED && are_related(failover, other))
+        };
+        // An older failover's problems may no longer be among the recent events.
+        let age_ms = now_unix_ms.saturating_sub(failover.unix_ms);
+        failover.kind == kind::FAILOVER
+            && (RECOVERED_AFTER_MS..PASSING_MS - WINDOW_MS).contains(&age_ms)
+            && node(failover).is_some_and(&is_ready)
+            && !alarms.iter().any(gives_one)
+    };
+    let failover = alarms.iter().find(needs_one)?;
+    let message = format!("{} could take over again after the failover", node(failover)?);
+    Some(
+        Draft::new(kind::RECOVERED, failover.severity, message)
+            .about(node(failover).map(str::to_owned))
+            .with("clears", vec![failover.id.as_str()]),
+    )
+}
+
 fn detail<'a>(event: &'a Event, key: &str) -> &'a Value {
     event.details.get(key).unwrap_or(&Value::Null)
 }
@@ -89,7 +114,8 @@ fn clears(event: &Event, raised: &Event) -> bool {
 fn is_grouped(event: &Event) -> bool {
     match event.kind.as_str() {
         kind::FAILOVER | kind::UNIT_RESTARTED => true,
-        kind::PROBLEM_RAISED => problem(event).is_some_and(|kind| !matches!(kind.topic(), Topic::Data | Topic::Host)),
+        kind::PROBLEM_RAISED => problem(event)
+            .is_some_and(|kind| kind == Kind::BackupFailed || !matches!(kind.topic(), Topic::Data | Topic::Host)),
         _ => false,
     }
 }
@@ -100,8 +126,12 @@ fn node(event: &Event) -> Option<&str> {
 }
 
 fn are_related(one: &Event, other: &Event) -> bool {
+    let job = |event: &Event| {
+        (problem(event) == Some(Kind::BackupFailed)).then(|| detail(event, "problem")["subject"].clone())
+    };
     one.unix_ms.abs_diff(other.unix_ms) <= WINDOW_MS
-        && node(one).zip(node(other)).is_none_or(|(one, other)| one == other)
+        && job(one) == job(other)
+        && (job(one).is_some() || node(one).zip(node(other)).is_none_or(|(one, other)| one == other))
         && is_grouped(one)
         && is_grouped(other)
 }
@@ -112,7 +142,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::events::Draft;
 
     /// Each row is a second, a node and an event: `failover`, a problem id (`!` if critical), or `-SECOND` for the end
     /// of that problem. Returns the seconds of those that are sent, if the sender learns of them in this order.
@@ -150,6 +179,38 @@ mod tests {
             (601, "n1", "-1"),
         ];
         assert_eq!(sent(&rows, true), [2, 601]);
+    }
+
+    #[test]
+    fn a_job_that_fails_on_each_node_is_one_incident() {
+        assert_eq!(
+            sent(
+                &[
+                    (1, "n1", "backup-failed"),
+                    (2, "n2", "backup-failed"),
+                    (3, "n2", "unit-stray"),
+                    (90, "n1", "-1"),
+                    (91, "n2", "-2")
+                ],
+                true
+            ),
+            [1, 3, 91]
+        );
+    }
+
+    #[test]
+    fn a_failover_without_a_problem_gets_one_all_clear_when_the_node_is_ready() {
+        let draft =
+            Draft::new(kind::FAILOVER, Severity::Warning, String::new()).with("failover", json!({ "from": "n1" }));
+        let mut alarms = vec![Event::new(draft, "pbx", "n2", 0)];
+        assert_eq!(recovery(&alarms, 20_000, |node| node != "n1"), None);
+        alarms.push(Event::new(
+            recovery(&alarms, 20_000, |_| true).unwrap(),
+            "pbx",
+            "n2",
+            20_000,
+        ));
+        assert_eq!(recovery(&alarms, 21_000, |_| true), None);
     }
 
     #[test]

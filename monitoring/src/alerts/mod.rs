@@ -4,7 +4,7 @@
 //! delivery, so if it dies first, its successor sends the event: delivery is at least once.
 
 mod command;
-mod incidents;
+pub(crate) mod incidents;
 mod schedule;
 mod service;
 mod text;

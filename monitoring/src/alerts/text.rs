@@ -4,7 +4,7 @@ use crate::events::{Event, kind};
 
 /// Returns the cluster, the severity, the message and the advice.
 pub(super) fn plain(event: &Event) -> String {
-    let is_cleared = event.kind == kind::PROBLEM_CLEARED;
+    let is_cleared = [kind::PROBLEM_CLEARED, kind::RECOVERED].contains(&event.kind.as_str());
     let label = if is_cleared { "ok" } else { event.severity.as_str() };
     let advice = event
         .details

@@ -11,6 +11,7 @@ const TEXT_BYTES_MAX: usize = 2000;
 /// The values of [`Event::kind`]. Receivers match on them, so they are never renamed.
 pub mod kind {
     pub const FAILOVER: &str = "failover";
+    pub const RECOVERED: &str = "recovered";
     pub const SWITCHOVER: &str = "switchover";
     pub const ELECTION: &str = "election";
     pub const LEASE_EXPIRED: &str = "lease-expired";

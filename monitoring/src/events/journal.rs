@@ -19,6 +19,7 @@ pub(crate) struct Entry {
     pub(crate) id: String,
     pub(crate) unix_ms: u64,
     pub(crate) kind: String,
+    pub(crate) severity: holdfast_status::Severity,
     /// The ids of the `problem-raised` events that this event ends.
     clears: Vec<String>,
     pub(crate) record: Record,
@@ -35,6 +36,7 @@ impl Entry {
             id: event.id,
             unix_ms: event.unix_ms,
             kind: event.kind,
+            severity: event.severity,
             clears: serde_json::from_value(clears).unwrap_or_default(),
             record,
         })

@@ -16,7 +16,8 @@ use holdfast_status::{Problem, problem_json};
 
 /// A shorter problem is part of a failover or a start, which have events of their own.
 const RAISE_AFTER_MS: u64 = 2000;
-const PASSING_MS: u64 = 5 * 60 * 1000;
+pub(crate) const PASSING_MS: u64 = 5 * 60 * 1000;
+const OUTAGE_AFTER_FAILURE_MS: u64 = 15_000;
 /// A problem that returns sooner has not ended.
 const CLEAR_AFTER_MS: u64 = 3000;
 
@@ -26,6 +27,8 @@ pub(crate) struct Observation<'a> {
     pub(crate) now_unix_ms: u64,
     pub(crate) own: &'a str,
     pub(crate) has_quorum: bool,
+    /// A unit or the active node has failed recently, so an interruption of the service is no planned work.
+    pub(crate) follows_failure: bool,
     pub(crate) unreachable: Vec<&'a str>,
     pub(crate) problems: &'a [Problem],
 }
@@ -47,7 +50,12 @@ impl Observation<'_> {
                 Kind::NodeNotReady,
                 Kind::NoLeader,
             ]);
-        let is_passing = !problem.needs_action && (is_maintained || age_ms < PASSING_MS);
+        let limit_ms = if self.follows_failure && problem.severity == Severity::Critical {
+            OUTAGE_AFTER_FAILURE_MS
+        } else {
+            PASSING_MS
+        };
+        let is_passing = !problem.needs_action && (is_maintained || age_ms < limit_ms);
         if is_intended(problem) || is_passing || (is_drained && is_away && problem.severity < Severity::Critical) {
             Severity::Info
         } else {
@@ -195,6 +203,7 @@ mod tests {
                 now_unix_ms: now_ms,
                 own: "n1",
                 has_quorum: true,
+                follows_failure: !journal.select(|entry| entry.kind == kind::UNIT_RESTARTED).is_empty(),
                 unreachable: unreachable.to_vec(),
                 problems,
             };
@@ -261,6 +270,22 @@ mod tests {
             run(&mut tracker, &journal, 200, &starting, &[]);
             assert_eq!(journal.open_problems().last().unwrap().severity, expected);
         }
+        let (mut tracker, journal) = (Tracker::default(), Journal::new());
+        let restart = Event::new(
+            Draft::new(kind::UNIT_RESTARTED, Severity::Warning, String::new()),
+            "pbx",
+            "n1",
+            0,
+        );
+        journal.merge(
+            vec![Record {
+                event: serde_json::to_string(&restart).unwrap(),
+                ..Record::default()
+            }],
+            0,
+        );
+        run(&mut tracker, &journal, 20, &starting, &[]);
+        assert_eq!(journal.open_problems().last().unwrap().severity, Severity::Critical);
     }
 
     #[test]

@@ -60,6 +60,20 @@ pub async fn decide(node: &impl Environment, decision: &Decision) -> Result<(), 
     .await
 }
 
+/// Withdraws the last decision after a [`Verdict::CommitEach`], or a node would install it when it is upgraded. All
+/// nodes take part in such a change, so each does this for its own copy.
+pub fn supersede(node: &impl Environment) {
+    let configuration = node.copy().configuration.map(|last| Order {
+        revision: last.revision.saturating_add(1),
+        value: String::new(),
+        ..last
+    });
+    node.merge(&Orders {
+        configuration,
+        ..Orders::default()
+    });
+}
+
 async fn store(node: &impl Environment, configuration: Option<Order>) -> Result<(), WriteError> {
     let change = Orders {
         configuration,

@@ -213,7 +213,7 @@ pub async fn fetch(node: &impl Environment, peer: &str) -> bool {
 
 /// Puts a copy into a node's status. More users can read that than the configuration, which is therefore left out.
 pub fn publish(copy: Orders, status: &mut NodeStatus) {
-    status.configuration_id = configuration::id(&copy);
+    status.configuration_id = Some(configuration::id(&copy));
     status.orders = Some(Orders {
         configuration: None,
         ..copy
@@ -223,7 +223,7 @@ pub fn publish(copy: Orders, status: &mut NodeStatus) {
 /// Merges the copy in a peer's status. Returns true if the peer has another configuration, which takes a [`fetch`].
 pub fn hear(node: &impl Environment, status: &NodeStatus) -> bool {
     status.orders.iter().for_each(|theirs| node.merge(theirs));
-    status.configuration_id != 0 && status.configuration_id != configuration::id(&node.copy())
+    status.configuration_id() != 0 && status.configuration_id() != configuration::id(&node.copy())
 }
 
 /// Adds the orders to what vip-agent is told.

@@ -133,7 +133,7 @@ impl Notices<'_> {
         if let Some(what) = clocks::apart(state.peers.iter().filter(answers)) {
             self.raise(Kind::ClockSkew, what);
         }
-        for (peer, heard) in state.peers.iter().filter(|(peer, _)| !current.is_removed(peer)) {
+        for (peer, heard) in state.peers.iter().filter(answers) {
             let differences = summary::differences(&settings, &heard.status.settings);
             if !differences.is_empty() {
                 let what = format!("{peer} has different settings than {own}: {}", differences.join("; "));
