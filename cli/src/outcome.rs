@@ -195,6 +195,10 @@ fn service(cluster: &Cluster<'_>) -> State {
         State::Settled(String::new())
     } else if orders::in_force(&cluster.orders, orders::STOP).is_some() {
         State::Settled("The PBX stays stopped until `holdfast pbx start`.".to_owned())
+    } else if is_healthy(agent) && agent.reach.as_ref().is_some_and(|reach| reach.awaits_witness) {
+        State::Stalled(format!(
+            "the PBX runs on {name}, but has not answered a standby's probe yet"
+        ))
     } else if is_healthy(agent) {
         State::Good(format!("The PBX is healthy on {name}."))
     } else if agent

@@ -55,7 +55,7 @@ pub fn differing_account(Account { group, id, name }: &Account, here: Option<u32
     Some(Notice {
         subject: format!("{kind} {name}"),
         advice: format!(
-            "Run `{kind}{verb} --{label} {id} {name}` on that standby. If the PBX does not use this {kind}, give its files on the mount another owner."
+            "Run `{kind}{verb} --{label} {id} {name}` on that standby, where that id must be free. If the PBX does not use this {kind}, give its files on the mount another owner."
         ),
         ..Kind::AccountDiffers.notice(format!(
             "the {kind} {name} owns data with {label} {id} on {active}, but {difference}"

@@ -83,7 +83,7 @@ impl Reporter {
             pbx_stable: core.pbx_stable(now.boot),
             restart_revision: core.restart_revision(),
             software: inventory.software,
-            obstacles: inventory.obstacles,
+            obstacles: [inventory.obstacles, core.route_differences()].concat(),
             listeners: inventory.listeners,
             software_fingerprint: inventory.fingerprint,
             units_config: Some(UnitsConfig {

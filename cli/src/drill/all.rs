@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use holdfast_daemon::report::Kind;
 use holdfast_daemon::report::view::{Cluster, Node};
 use holdfast_proto::control::SwitchoverRequest;
 use holdfast_proto::failover::{DrillRequest, DrillResult};
@@ -132,8 +133,10 @@ fn all_ready(cluster: &Cluster<'_>, active: &str) -> State {
     {
         return State::Failed((*why).to_owned());
     }
-    let has_failed =
-        |node: &&Node<'_>| node.name != active && node.agent().is_some_and(|agent| !agent.failed_unit.is_empty());
+    let is_blocked = |node: &Node<'_>| node.notices().any(|notice| notice.id == Kind::VipServiceBlocked);
+    let has_failed = |node: &&Node<'_>| {
+        node.name != active && (is_blocked(node) || node.agent().is_some_and(|agent| !agent.failed_unit.is_empty()))
+    };
     if let Some(node) = cluster.nodes.iter().find(has_failed) {
         return State::Failed(format!("the PBX has failed on {}: {}", node.name, node.why_not_ready()));
     }

@@ -21,11 +21,13 @@ const EVERY: Duration = Duration::from_secs(5);
 pub(crate) async fn follow(local: Arc<LocalNode>, peers: Arc<Peers>, agent: Arc<AgentLink>) {
     // What the last active node needed still holds while there is none.
     let mut last_active: Option<NodeStatus> = None;
+    // So do the ports of the last healthy PBX while it is stopped.
+    let mut last_healthy: Option<NodeStatus> = None;
     let mut owners = accounts::Owners::default();
     loop {
         tokio::time::sleep(EVERY).await;
         if local.is_active() {
-            last_active = None;
+            (last_active, last_healthy) = (None, None);
             let (store, uses_names) = (local.handle.store().clone(), uses_host_accounts(&local));
             let look = move || (if uses_names { owners.named(&store) } else { Vec::new() }, owners);
             let accounts;
@@ -35,7 +37,18 @@ pub(crate) async fn follow(local: Arc<LocalNode>, peers: Arc<Peers>, agent: Arc<
             let active = local.active().and_then(|name| peers.heard(&name));
             last_active = active.filter(|status| status.role() == Role::Active).or(last_active);
             let Some(active) = last_active.clone() else { continue };
-            let mut differences = ports(&local, &agent, &active).unwrap_or_default();
+            if active.agent.iter().any(|agent| {
+                agent
+                    .units
+                    .iter()
+                    .all(|unit| unit.non_critical || unit.state == "healthy")
+            }) {
+                last_healthy = Some(active.clone());
+            }
+            let mut differences = last_healthy
+                .as_ref()
+                .and_then(|healthy| ports(&local, &agent, healthy))
+                .unwrap_or_default();
             differences.extend(
                 blocking(move || accounts::differences(&active))
                     .await

@@ -15,10 +15,13 @@ const EVERY: Duration = Duration::from_millis(700);
 /// A node that dies cannot record the end of its run, so its record may be this much too old.
 const RENEW_EVERY_MS: u64 = 10 * 60 * 1000;
 /// By then the agent has read the software that was started. What is installed later has not run yet.
-const SETTLED_MS: u64 = 10_000;
+const SETTLED_MS: u64 = 15_000;
 
 /// Returns when the last critical unit became healthy, and the present fingerprint, if all of them are healthy.
 fn healthy_run(agent: &AgentReport) -> Option<(u64, String)> {
+    if agent.reach.as_ref().is_some_and(|reach| reach.awaits_witness) {
+        return None;
+    }
     let critical = || agent.units.iter().filter(|unit| !unit.non_critical);
     let since = critical().map(|unit| unit.since_unix_ms).max()?;
     critical()

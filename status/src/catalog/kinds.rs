@@ -267,7 +267,8 @@ kinds! {
     }
     VipRoutesDiffer, VIP_ROUTES_DIFFER = "vip-routes-differ", Vip, Alarm {
         text: "A node routes a network differently from the others. Such a standby takes over only if no other can.",
-        advice: "Give the nodes the same permanent routes. If the difference is intended, run `holdfast clear`.",
+        advice: "Give the nodes the same permanent routes. On the active node, remove one with `ip route flush exact \
+            PREFIX`, because vip-agent keeps a copy. If the difference is intended, run `holdfast clear`.",
     }
     VipContainerSource, VIP_CONTAINER_SOURCE = "vip-container-source", Vip, Alarm {
         text: "Containers on a bridge network send from the node's address, because `nft` failed.",

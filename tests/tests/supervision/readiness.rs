@@ -66,7 +66,10 @@ fn a_standby_whose_port_is_taken_is_passed_over() {
         .unwrap();
     wait_finding(&second, "port-in-use", "UDP port 5060");
     wait_finding(&second, "port-in-use", "TCP port 5061");
+    holdfast(&first, "pbx stop").unwrap();
+    holdfast(&first, &format!("wait --node {} --timeout 16", second.name())).unwrap_err();
     first.kill().unwrap();
+    holdfast(&third, "pbx start").unwrap();
     wait_unit(&lab, &third, "healthy");
     drop(taken);
     wait_ready(&second);

@@ -79,6 +79,10 @@ impl Core {
         std::mem::take(&mut self.reach.jobs)
     }
 
+    pub(crate) fn route_differences(&self) -> Vec<String> {
+        self.reach.route_differences().collect()
+    }
+
     pub(crate) fn reach_report(&self) -> Option<ReachReport> {
         self.address.is_some().then(|| self.reach.report.clone())
     }

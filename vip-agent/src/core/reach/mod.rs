@@ -146,6 +146,11 @@ impl Reach {
         self.verdict.objections()
     }
 
+    /// These count for less than objections: a PBX that fails on the active node still moves here.
+    pub(super) fn route_differences(&self) -> impl Iterator<Item = String> {
+        self.verdict.route_differences()
+    }
+
     pub(super) fn update(&mut self, now: Now, situation: Situation, notices: &mut Notices) {
         let before = std::mem::replace(&mut self.situation, situation);
         let second = round(now.boot, JUDGE_EVERY);
@@ -167,6 +172,7 @@ impl Reach {
         self.plan(now.boot);
         self.write_report(now.boot);
         self.note_passes();
+        self.report.awaits_witness = self.awaits_witness();
         let verdict = self.judge(now.boot);
         verdict.raise(&self.verdict, now, notices);
         self.verdict = verdict;
@@ -254,6 +260,7 @@ impl Reach {
         let report_of = |check: &Check| ReachCheck {
             name: check.name.clone(),
             state: check.state(now).into(),
+            has_passed_on_standby: self.passed_on_standby.contains(&check.name),
             run: match check.subject {
                 Subject::LocalProbe(_) => check.since.0,
                 Subject::OutsideProbe { run, .. } => run,

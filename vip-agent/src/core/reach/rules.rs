@@ -5,8 +5,8 @@
 //!    before. Anything less is only reported.
 //! 3. The active node gives up if it fails to reach a gateway or target that a standby reaches steadily.
 //! 4. It never gives up during maintenance or while the operator has stopped the PBX.
-//! 5. A standby objects to taking over if another node reaches steadily what it does not, or if it lacks a route of the
-//!    active node. The daemon hands over only to a standby that does not object.
+//! 5. A standby objects to taking over if another node reaches steadily what it does not. The daemon hands over only
+//!    to a standby that does not object. A missing route of the active node only makes a standby the second choice.
 //! 6. What has never worked is no fault: a gateway may ignore pings, and a trunk may answer only the VIP.
 //! 7. A node that gave up objects until `holdfast clear`, so a fault on all nodes causes at most two failovers. After
 //!    rule 3 there are two more ways back. If the check fails on the standby too, rule 5 takes over. If it is steady here
@@ -57,8 +57,18 @@ impl Verdict {
     }
 
     pub(super) fn objections(&self) -> impl Iterator<Item = String> {
-        let alarms = self.findings.iter().filter(|it| it.id.needs_action());
+        let alarms = self
+            .findings
+            .iter()
+            .filter(|it| it.id.needs_action() && it.id != Kind::VipRoutesDiffer);
         alarms.map(|it| it.what.clone())
+    }
+
+    pub(super) fn route_differences(&self) -> impl Iterator<Item = String> {
+        self.findings
+            .iter()
+            .filter(|it| it.id == Kind::VipRoutesDiffer)
+            .map(|it| it.what.clone())
     }
 
     pub(super) fn raise(&self, earlier: &Self, now: Now, notices: &mut Notices) {
@@ -105,21 +115,42 @@ impl Reach {
         verdict
     }
 
+    /// Returns the standbys that test this run of a probe's local passes.
+    fn witnesses(&self, name: &str, run: u64) -> Vec<&ReachReport> {
+        let is_current =
+            |peer: &&ReachReport| peer.term == self.report.term && find(peer, name).is_some_and(|it| it.run == run);
+        self.standbys().filter(is_current).collect()
+    }
+
+    /// Returns true while a standby could confirm that a critical probe passes from outside, and none has.
+    pub(super) fn awaits_witness(&self) -> bool {
+        let is_open = |Check { name, error, since, .. }: &Check| {
+            error.is_none()
+                && self.passed_on_standby.contains(name)
+                && self.probes.iter().any(|probe| probe.name == *name && probe.is_critical)
+                && !self
+                    .witnesses(name, since.0)
+                    .iter()
+                    .any(|peer| super::check::passes(state(peer, name)))
+        };
+        self.is_active() && self.standbys().next().is_some() && self.checks.iter().any(is_open)
+    }
+
     /// Applies rules 1 and 2. Returns true if the role should move.
     fn judge_probe(&self, probe: &UnitProbe, verdict: &mut Verdict) -> bool {
         let name = &probe.name;
         let Some(local) = find(&self.report, name).filter(|it| it.state() == State::Steady) else {
             return false;
         };
-        let is_current = |peer: &&ReachReport| {
-            peer.term == self.report.term && find(peer, name).is_some_and(|it| it.run == local.run)
-        };
-        let witnesses = Vec::from_iter(self.standbys().filter(is_current));
+
+        let witnesses = self.witnesses(name, local.run);
         if witnesses.is_empty() || witnesses.iter().any(|peer| state(peer, name) != State::Failing) {
             return false;
         }
         let from = names(&witnesses);
-        if !self.passed_on_standby.contains(name) {
+        // The standbys remember it through a restart of this agent.
+        let remembers = |peer: &&ReachReport| find(peer, name).is_some_and(|it| it.has_passed_on_standby);
+        if !self.passed_on_standby.contains(name) && !witnesses.iter().any(remembers) {
             let what =
                 format!("{name} answers on this node, but has never answered {from}, so phones may not reach it");
             verdict.add(Kind::VipServiceUnverified, name, what);

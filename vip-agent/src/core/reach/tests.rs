@@ -175,7 +175,8 @@ impl Model {
     }
 
     fn is_ready(&self, index: usize) -> bool {
-        self.nodes[index].reach.objections().next().is_none()
+        let reach = &self.nodes[index].reach;
+        reach.objections().chain(reach.route_differences()).next().is_none()
     }
 
     fn alarms(&self, index: usize) -> Vec<&str> {
@@ -301,7 +302,8 @@ fn a_standby_without_a_route_objects_even_after_the_active_node_has_died() {
     model.pass(15);
     assert!(model.is_ready(1) && model.alarms(0).is_empty());
     let expected = "n0 routes 10.9.1.0/24 via 10.0.0.2, but this node routes it via 10.0.0.1";
-    assert_eq!(Vec::from_iter(model.nodes[2].reach.objections()), [expected]);
+    assert_eq!(model.nodes[2].reach.objections().count(), 0);
+    assert_eq!(Vec::from_iter(model.nodes[2].reach.route_differences()), [expected]);
     model.nodes[2].reach.forget();
     model.pass(15);
     assert!(model.is_ready(2));
@@ -310,4 +312,26 @@ fn a_standby_without_a_route_objects_even_after_the_active_node_has_died() {
         model.pass(15);
     }
     assert!(!model.is_ready(2), "a difference that returns is a new one");
+}
+
+#[test]
+fn a_new_active_node_awaits_a_pass_from_outside() {
+    for faults in [vec![], vec![Firewall]] {
+        let mut model = Model::new(1, &[]);
+        (model.active, model.moves, model.nodes[1].faults) = (1, 1, faults.clone());
+        model.step(1);
+        assert!(model.nodes[1].reach.report.awaits_witness);
+        model.pass(6);
+        assert_eq!(model.nodes[1].reach.report.awaits_witness, !faults.is_empty());
+    }
+}
+
+#[test]
+fn a_restart_of_the_agent_does_not_cancel_a_failover() {
+    let mut model = Model::new(1, &[]);
+    model.nodes[0].faults.push(Firewall);
+    model.pass(6);
+    model.nodes[0].reach.forget();
+    model.pass(12);
+    assert_eq!(model.moves, 1);
 }
