@@ -26,6 +26,7 @@ pub(crate) fn save(config: &Config, units: Vec<Unit>) {
 }
 
 /// Replaces a file in one step. Only root can read it, because commands may contain secrets.
+/// It is not synced, because it need not outlast a reboot and the disk may stall.
 pub(crate) fn replace(path: &Path, text: &str) -> io::Result<()> {
     let new = path.with_extension("new");
     let mut options = fs::File::options();

@@ -9,13 +9,14 @@ use holdfast::generate;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
-const PRODUCT: [&str; 11] = [
+const PRODUCT: [&str; 12] = [
     "admin",
     "cli",
     "config",
     "daemon",
     "fuse-mount",
     "logging",
+    "monitoring",
     "recordings",
     "replicator",
     "status",

@@ -40,7 +40,7 @@ fn a_pbx_that_does_not_start_on_the_new_active_node_is_started_on_another() {
     let broken = lab.others(active.name())[0].clone();
     fs::write(broken.dir().join("broken"), "").unwrap();
     let switched = wait_for("the switch", PATIENCE, || {
-        let words = ["holdfast", "switchover", "--to", broken.name()];
+        let words = ["holdfast", "switchover", "--no-wait", "--to", broken.name()];
         Ok(active.exec_within(&words, seconds(60))?.status.success().then_some(()))
     });
     switched.unwrap();
