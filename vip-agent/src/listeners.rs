@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +12,6 @@ use tokio::task::spawn_blocking;
 
 use crate::units::Runner;
 
-/// Reading the kernel's tables takes milliseconds.
 const EVERY: Duration = Duration::from_secs(8);
 /// By default the kernel gives the ports from here on to clients.
 const FIRST_EPHEMERAL: u32 = 32768;
@@ -61,24 +60,40 @@ pub(crate) async fn watch(critical: Vec<Arc<Runner>>, report: impl Fn(Vec<Listen
     }
 }
 
+/// `/proc/net/tcp` is not used, because reading it takes milliseconds. A kernel without IPv6 has no `udp6`.
 fn read_sockets() -> Sockets {
-    let mut sockets = Sockets::new();
-    for (table, udp) in [("tcp", false), ("tcp6", false), ("udp", true), ("udp6", true)] {
-        // A kernel without IPv6 lacks two of the tables.
-        let text = fs::read_to_string(format!("/proc/thread-self/net/{table}")).unwrap_or_default();
-        sockets.extend(
-            text.lines()
-                .filter_map(|line| parse(line, udp))
-                .filter(|(_, it)| it.port < FIRST_EPHEMERAL),
-        );
-    }
-    sockets
+    let tables =
+        ["udp", "udp6"].map(|table| fs::read_to_string(format!("/proc/thread-self/net/{table}")).unwrap_or_default());
+    let udp = tables
+        .iter()
+        .flat_map(|table| table.lines())
+        .filter_map(parse_udp)
+        .map(|found| (true, found));
+    let tcp = crate::connections::tcp_listeners()
+        .into_iter()
+        .flatten()
+        .map(|found| (false, found));
+    let listener = |(udp, (inode, at)): (bool, (u64, SocketAddr))| {
+        (
+            inode,
+            Listener {
+                udp,
+                address: at.ip().to_canonical().to_string(),
+                port: at.port().into(),
+                of_pbx: false,
+            },
+        )
+    };
+    udp.chain(tcp)
+        .map(listener)
+        .filter(|(_, it)| it.port < FIRST_EPHEMERAL)
+        .collect()
 }
 
-/// Parses a row of a table in `/proc/net`, if it is a listening TCP socket or an unconnected UDP socket.
-fn parse(line: &str, udp: bool) -> Option<(u64, Listener)> {
+/// Parses a row of `/proc/net/udp`, if it is an unconnected socket.
+fn parse_udp(line: &str) -> Option<(u64, SocketAddr)> {
     let fields = Vec::from_iter(line.split_whitespace());
-    fields.get(3).filter(|state| **state == if udp { "07" } else { "0A" })?;
+    fields.get(3).filter(|state| **state == "07")?;
     let (address, port) = fields[1].split_once(':')?;
     let word = |at: usize| Some(u32::from_str_radix(address.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
     let address = match address.len() {
@@ -87,12 +102,7 @@ fn parse(line: &str, udp: bool) -> Option<(u64, Listener)> {
     };
     Some((
         fields.get(9)?.parse().ok()?,
-        Listener {
-            udp,
-            address: address.to_canonical().to_string(),
-            port: u32::from_str_radix(port, 16).ok()?,
-            of_pbx: false,
-        },
+        SocketAddr::new(address, u16::from_str_radix(port, 16).ok()?),
     ))
 }
 

@@ -9,6 +9,8 @@ mod list;
 mod scan;
 mod tickle;
 
+pub(crate) use scan::tcp_listeners;
+
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;

@@ -102,15 +102,31 @@ impl Listeners {
     }
 }
 
+/// Returns the inode and the address of each listening TCP socket.
+pub(crate) fn tcp_listeners() -> io::Result<Vec<(u64, SocketAddr)>> {
+    const INODE_AT: usize = 68;
+    let mut found = Vec::new();
+    dump_sockets(LISTEN, |it| {
+        found.extend(
+            bytes_at(it, INODE_AT)
+                .zip(socket_of(it))
+                .map(|(inode, socket)| (u32::from_ne_bytes(inode).into(), socket.vip)),
+        );
+    })?;
+    Ok(found)
+}
+
 fn sockets(states: u32, mut each: impl FnMut(Connection)) -> io::Result<()> {
+    dump_sockets(states, |it| socket_of(it).into_iter().for_each(&mut each))
+}
+
+fn dump_sockets(states: u32, mut each: impl FnMut(&[u8])) -> io::Result<()> {
     // An IPv6 socket can accept IPv4 connections too.
     for family in [libc::AF_INET, libc::AF_INET6] {
         let mut request = vec![family as u8, libc::IPPROTO_TCP as u8, 0, 0];
         request.extend(states.to_ne_bytes());
         request.resize(56, 0);
-        dump(libc::NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, &request, |it| {
-            socket_of(it).into_iter().for_each(&mut each);
-        })?;
+        dump(libc::NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, &request, &mut each)?;
     }
     Ok(())
 }
