@@ -26,6 +26,7 @@ const ARCHIVE_MIB_S: u64 = 32;
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawRecordings {
+    write_behind: Option<bool>,
     repair_after_failover: Option<bool>,
     settle_s: Option<u64>,
     keep_truncated: Option<bool>,
@@ -59,6 +60,8 @@ pub(crate) struct RawArchive {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recordings {
+    /// Whether a write to a recording returns before a second node has it.
+    pub write_behind: bool,
     pub repair_after_failover: bool,
     /// How long the PBX has after a failover to reopen an interrupted recording, before that is repaired or archived.
     pub settle: Duration,
@@ -76,6 +79,7 @@ pub struct Recordings {
 impl Default for Recordings {
     fn default() -> Self {
         Self {
+            write_behind: false,
             repair_after_failover: false,
             settle: Duration::from_secs(10),
             keep_truncated: true,
@@ -268,6 +272,7 @@ pub(crate) fn check(document: &Document, raw: &RawRecordings, archive: Option<Ra
         1..=1 << 30,
     );
     Recordings {
+        write_behind: raw.write_behind.unwrap_or(default.write_behind),
         repair_after_failover: raw.repair_after_failover.unwrap_or(default.repair_after_failover),
         settle: seconds("recordings.settle_s", raw.settle_s, default.settle, 0..=DAY_S),
         keep_truncated: raw.keep_truncated.unwrap_or(default.keep_truncated),
@@ -427,6 +432,7 @@ pub(crate) fn render(out: &mut String, recordings: &Recordings) {
     };
     if *recordings != defaults {
         let keys = [
+            ("write_behind", recordings.write_behind.then_some(true.into())),
             ("repair_after_failover", Some(recordings.repair_after_failover.into())),
             ("settle_s", number(recordings.settle.as_secs())),
             ("keep_truncated", Some(recordings.keep_truncated.into())),

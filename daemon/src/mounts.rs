@@ -85,7 +85,12 @@ pub(crate) async fn follow(mounts: Arc<Mounts>) {
     let mut view = mounts.local.handle.view();
     let mut lost_since = None;
     let mut checked_ms = 0;
+    let mut write_behind = None;
     loop {
+        let wanted = mounts.local.live.now().config.recordings.write_behind;
+        if write_behind.replace(wanted) != Some(wanted) {
+            mounts.local.handle.set_write_behind(wanted);
+        }
         if boottime_ms() >= checked_ms + REACH_EVERY_MS {
             checked_ms = boottime_ms();
             check_reach(&mounts).await;

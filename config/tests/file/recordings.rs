@@ -16,12 +16,13 @@ pub(crate) fn load(text: &str) -> Result<Config, String> {
 #[test]
 fn the_sections_survive_rendering_and_reach_the_other_nodes() {
     let text = format!(
-        "{GOOD}\n[recordings]\nkeep_s = \"2d\"\nkeep_mib = \"1GiB\"\n\
+        "{GOOD}\n[recordings]\nkeep_s = \"2d\"\nkeep_mib = \"1GiB\"\nwrite_behind = true\n\
          [archive]\nurl = \"s3://calls/site/\"\ndelete_after_s = \"30d\"\n\
          delete_include = ['a/**/*.wav']\nmixed = ['a']\nproxy = 'http://127.0.0.1:3128'\nvirtual_hosted = true\n\
          storage_class = 'STANDARD_IA'\nserver_side_encryption = 'aws:kms'\nkms_key_id = 'alias/calls'\n"
     );
     let recordings = load(&text).unwrap().recordings;
+    assert!(recordings.write_behind);
     let archive = recordings.archive.as_ref().unwrap();
     assert_eq!(
         (recordings.keep_for.as_secs(), recordings.keep_bytes),

@@ -109,6 +109,8 @@ pub enum Command {
     /// Names the node whose replica differs from the other two, if there is one.
     Divergent(Option<NodeId>),
     Agent(AgentFacts),
+    /// Sets whether writes to recordings return as soon as they are sequenced.
+    WriteBehind(bool),
     /// Gives the role to the named standby, or to the best one. The result is the name of the new active node.
     Switchover {
         to: Option<String>,

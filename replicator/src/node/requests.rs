@@ -111,6 +111,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             Command::Fenced { term } => self.on_fenced(term),
             Command::Divergent(id) => self.divergent = id,
             Command::Agent(facts) => self.on_agent(facts),
+            Command::WriteBehind(is_on) => self.sequencer.write_behind = is_on,
             Command::Switchover { to, done } => self.begin_switchover(to.as_deref(), PLANNED.into(), Some(done)),
             Command::PeerExited(peer, ended) => self.core.leader_exited(peer.0, ended, self.now.boot_ms),
             Command::Drill { dry_run, mut done } => done.send(self.begin_drill(dry_run)),

@@ -232,6 +232,11 @@ impl Handle {
         self.send(Command::Fenced { term });
     }
 
+    /// Sets whether writes to recordings return as soon as they are sequenced.
+    pub fn set_write_behind(&self, is_on: bool) {
+        self.send(Command::WriteBehind(is_on));
+    }
+
     pub fn agent(&self, facts: AgentFacts) {
         self.send(Command::Agent(facts));
     }

@@ -94,6 +94,8 @@ pub struct Sequencer<D: Disk = RealDisk, M: Meta = Rocks> {
     pub spent: bool,
     pub(crate) shortage: Shortage,
     pub(crate) growth: Growth,
+    /// True if writes to recordings return as soon as they are sequenced.
+    pub(crate) write_behind: bool,
     /// The number of changes acknowledged in this role. The first one marks the end of a failover.
     pub acknowledged: u64,
 }
@@ -119,6 +121,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             spent: false,
             shortage: Shortage::None,
             growth: Growth::default(),
+            write_behind: false,
             acknowledged: 0,
         }
     }
@@ -225,7 +228,12 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         let Some(profile) = class.map(Class::profile) else {
             return request.wait;
         };
-        let mut wait = request.wait.max(profile.write);
+        let is_audio = class == Some(Class::Recordings) && matches!(request.op, Op::Write { .. });
+        let mut wait = if is_audio && self.write_behind {
+            request.wait
+        } else {
+            request.wait.max(profile.write)
+        };
         if wait < Wait::Committed
             && let Some(limit) = profile.behind
             && !self.undurable.admit(limit, index, bytes, now_ms)
