@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicUsize;
 
 /// Changes and waits never block; reads may touch the disk.
 pub trait Backend: Send + Sync + 'static {
-    /// `request.done` is called from another thread, by the request's deadline.
+    /// `request.done` is called by the request's deadline, on any thread. For a write, that may be before this returns.
     fn submit(&self, request: Request);
 
     /// `done` is called once what `scope` covers is durable on a majority, by the deadline.

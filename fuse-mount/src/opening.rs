@@ -66,7 +66,7 @@ impl Opening {
         let only_written = flags & libc::O_ACCMODE == libc::O_WRONLY;
         if flags & libc::O_DIRECT != 0 {
             Way::Direct
-        } else if self.may_bypass && only_written && class().is_some_and(is_streamed) {
+        } else if self.may_bypass && only_written && class().is_some_and(|class| is_streamed(class, flags)) {
             Way::Around
         } else {
             Way::Cached
@@ -86,9 +86,14 @@ impl Opening {
     }
 }
 
-/// Written in order, in small pieces, and seldom read soon.
-fn is_streamed(class: Class) -> bool {
-    matches!(class, Class::Recordings | Class::Logs)
+/// Returns true if a write-only file is probably written in order, in small pieces, and not read soon.
+fn is_streamed(class: Class, flags: i32) -> bool {
+    match class {
+        Class::Recordings | Class::Logs => true,
+        // An io_uring write that bypasses the cache does not advance the file position. Appends do not depend on it.
+        Class::Default => flags & libc::O_APPEND != 0,
+        Class::Database | Class::Prompts | Class::Durable => false,
+    }
 }
 
 /// Whether closing need not be asked for, which costs the program a round trip. Only through a descriptor that may read and write
@@ -164,7 +169,9 @@ mod tests {
         assert_eq!(way("7.0-rc1", O_WRONLY | O_CREAT, Class::Recordings), Way::Around);
         assert_eq!(way(new, O_WRONLY, Class::Logs), Way::Around);
         assert_eq!(way("7.2.6", O_WRONLY | O_APPEND, Class::Logs), Way::Around);
-        for class in [Class::Default, Class::Database, Class::Prompts, Class::Durable] {
+        assert_eq!(way(new, O_WRONLY | O_APPEND, Class::Default), Way::Around);
+        assert_eq!(way(new, O_WRONLY, Class::Default), Way::Cached);
+        for class in [Class::Database, Class::Prompts, Class::Durable] {
             assert_eq!(way(new, O_WRONLY | O_APPEND, class), Way::Cached, "{class:?}");
         }
         assert_eq!(way(new, O_RDWR | O_APPEND, Class::Recordings), Way::Cached);
