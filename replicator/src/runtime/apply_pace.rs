@@ -1,33 +1,46 @@
 //! Spreads the work of applying a batch over time. A second of 1,000 recordings takes about 60 ms of processor time to
 //! apply. In one piece, that would delay the PBX's writes on a busy machine, and nobody waits for it.
 
-use super::clock::boottime;
+use super::clock::{boottime, thread_cpu_time};
 use std::time::Duration;
 
+/// The processor time between two rests. Counting elapsed time would use up the rests early on a busy machine.
 const WORK: Duration = Duration::from_micros(500);
-const REST: Duration = Duration::from_millis(4);
+const REST: Duration = Duration::from_millis(3);
 /// The most rests in one batch. They add up to less than the time between two batches.
-const RESTS_MAX: u32 = 150;
+const RESTS_MAX: u32 = 260;
 
 /// The pace of one batch.
 pub(super) struct ApplyPace {
-    working_since: Duration,
+    /// The thread's processor time at which the next rest is due.
+    rest_at: Duration,
+    /// Reading that time takes a system call, so it is not read before this CLOCK_BOOTTIME.
+    check_at: Duration,
     rests: u32,
 }
 
 impl ApplyPace {
     pub(super) fn new() -> Self {
         Self {
-            working_since: boottime(),
+            rest_at: thread_cpu_time() + WORK,
+            check_at: boottime() + WORK,
             rests: 0,
         }
     }
 
     pub(super) fn rest_if_due(&mut self) {
-        if self.rests < RESTS_MAX && boottime() >= self.working_since + WORK {
-            #[expect(clippy::disallowed_methods, reason = "this paces work and waits for nothing")]
-            std::thread::sleep(REST);
-            (self.working_since, self.rests) = (boottime(), self.rests + 1);
+        if self.rests >= RESTS_MAX || boottime() < self.check_at {
+            return;
         }
+        if let Some(left) = self.rest_at.checked_sub(thread_cpu_time()) {
+            self.check_at = boottime() + left;
+            return;
+        }
+        #[expect(clippy::disallowed_methods, reason = "this paces work and waits for nothing")]
+        std::thread::sleep(REST);
+        *self = Self {
+            rests: self.rests + 1,
+            ..Self::new()
+        };
     }
 }

@@ -16,6 +16,12 @@ pub fn boottime_ms() -> u64 {
     now.as_secs() * 1000 + u64::from(now.subsec_millis())
 }
 
+/// Returns the processor time that this thread has used.
+pub(super) fn thread_cpu_time() -> Duration {
+    let used = clock_gettime(ClockId::ThreadCPUTime);
+    Duration::new(used.tv_sec as u64, used.tv_nsec as u32)
+}
+
 /// Returns how much the kernel slews this machine's clocks, in parts per million; a negative value means slower.
 /// `chrony` slews them by up to one twelfth for minutes after a virtual machine was paused.
 pub fn slewed_ppm() -> i64 {
