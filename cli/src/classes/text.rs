@@ -62,6 +62,9 @@ pub(super) fn all(listed: &Classes) -> String {
             close_waits(profile)
         ));
     }
+    if listed.write_behind {
+        line("recordings.write_behind is on: a write to a recording returns when it is sequenced.".into());
+    }
     line("In every class, fsync waits until the file and all names are on two disks.".into());
     let last = Class::ALL
         .into_iter()
@@ -113,6 +116,7 @@ pub(super) fn json(listed: &Classes) -> String {
     let classes = Class::ALL.map(|class| {
         let profile = class.profile();
         let write = match profile.write {
+            _ if class == Class::Recordings && listed.write_behind => "sequenced",
             Wait::Sequenced => "sequenced",
             Wait::Received => "received",
             Wait::Committed => "committed",

@@ -157,6 +157,7 @@ impl Control for Answers {
             ],
             active: "n1".into(),
             asked: "n1".into(),
+            write_behind: false,
         }))
     }
 

@@ -11,6 +11,7 @@ mod agent;
 mod carrier;
 mod checks;
 mod config;
+mod direct_write;
 pub mod disk_health;
 mod drill;
 pub mod dropped;
@@ -47,6 +48,7 @@ pub use checks::CheckError;
 #[cfg(any(test, fuzzing))]
 pub(crate) use checks::decode_result;
 pub use config::{Config, Limits};
+pub use direct_write::DirectWrite;
 pub use drill::DrillError;
 pub use event::{Action, Actions, Command, Event, FEATURES, Handshake, Observation, PeerEvent, Phase};
 pub use recipient::{Recipient, ReplyTo};

@@ -88,10 +88,15 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
+    /// Returns true if there are new changes, and nobody waits for them to leave this node.
+    pub(super) fn may_linger(&self, now_ms: u64) -> bool {
+        self.sequencer.may_linger(now_ms) && !self.checks.are_running()
+    }
+
     /// Distributes the core's output, unless nobody waits for it and it may gather for a moment.
     pub(super) fn take_output(&mut self) {
         let now_ms = self.now.boot_ms;
-        if self.sequencer.may_linger(now_ms) && !self.checks.are_running() {
+        if self.may_linger(now_ms) {
             return;
         }
         self.sequencer.linger.handed_out();

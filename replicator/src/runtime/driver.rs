@@ -1,4 +1,6 @@
 //! The consensus thread: it feeds events to the node and carries out the node's actions. It decides nothing itself.
+//!
+//! Between two rounds it lends the node to the threads that write (`Handle::submit`).
 
 use super::clock;
 use super::net::{self, Local, Outgoing};
@@ -11,8 +13,8 @@ use crate::node::{Action, Actions, Command, Event, Node, PeerEvent, Stopped};
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::meta::rocks::Rocks;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -23,14 +25,21 @@ const PEER_EVENTS_MAX: usize = 1024;
 
 pub(super) type RealStopped = Stopped<RealDisk, Rocks>;
 
+type RealNode = Node<RealDisk, Rocks>;
+
+/// The node, until it stops. Only the consensus thread waits for this lock.
+pub(super) type NodeSlot = Mutex<Option<RealNode>>;
+
 pub(crate) enum Control {
     Command(Command),
+    /// Another thread has stepped the node, which needs these actions and a round.
+    Round(Actions),
     Stop,
 }
 
 /// Everything that the consensus thread takes with it.
 pub(super) struct Setup {
-    pub(super) node: Node<RealDisk, Rocks>,
+    pub(super) node: Arc<NodeSlot>,
     pub(super) tick: Duration,
     pub(super) control: mpsc::UnboundedReceiver<Control>,
     pub(super) reports: mpsc::UnboundedReceiver<Report>,
@@ -99,59 +108,74 @@ impl Driver {
         // Setting a timer can cost a system call, so it is moved only to an earlier time. A round that is early is harmless.
         let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         let mut timer_at_ms = None;
-        while !self.is_stopping {
+        let slot = self.setup.node.clone();
+        loop {
+            let event = tokio::select! {
+                biased;
+                _ = ticks.tick() => {
+                    self.setup.ticks.fetch_add(1, Ordering::Relaxed);
+                    Some(Event::Tick { slew_ppm: clock::slewed_ppm() })
+                }
+                Some(report) = self.setup.reports.recv() => Some(Event::Worker(report)),
+                Some((peer, event)) = self.peer_events.recv() => Some(Event::Peer(peer, event)),
+                Some(control) = self.setup.control.recv() => self.on_control(control),
+                () = &mut timer, if timer_at_ms.is_some() => {
+                    timer_at_ms = None;
+                    None
+                }
+            };
+            let mut locked = slot.lock().expect("a panic in the node aborts the process");
+            let node = locked.as_mut().expect("only this thread removes the node");
+            self.feed(node, event);
+            self.feed_ready_events(node);
+            self.feed(node, Some(Event::ROUND));
+            if self.is_stopping {
+                let (actions, stopped) = node.stop(clock::now());
+                self.carry_out(actions);
+                *locked = None;
+                return stopped;
+            }
             let now_ms = clock::boottime_ms();
-            if let Some(due_in_ms) = self.setup.node.round_due_in_ms(now_ms)
+            let due_in_ms = node.round_due_in_ms(now_ms);
+            drop(locked);
+            if let Some(due_in_ms) = due_in_ms
                 && timer_at_ms.is_none_or(|at_ms| now_ms + due_in_ms < at_ms)
             {
                 timer.set(tokio::time::sleep(Duration::from_millis(due_in_ms)));
                 timer_at_ms = Some(now_ms + due_in_ms);
             }
-            tokio::select! {
-                biased;
-                _ = ticks.tick() => {
-                    self.setup.ticks.fetch_add(1, Ordering::Relaxed);
-                    self.feed(Event::Tick { slew_ppm: clock::slewed_ppm() });
-                }
-                Some(report) = self.setup.reports.recv() => self.feed(Event::Worker(report)),
-                Some((peer, event)) = self.peer_events.recv() => self.feed(Event::Peer(peer, event)),
-                Some(control) = self.setup.control.recv() => self.on_control(control),
-                () = &mut timer, if timer_at_ms.is_some() => timer_at_ms = None,
-            }
-            self.feed_ready_events();
-            self.feed(Event::ROUND);
         }
-        let (actions, stopped) = self.setup.node.stop(clock::now());
-        self.carry_out(actions);
-        stopped
     }
 
-    fn feed_ready_events(&mut self) {
+    fn feed_ready_events(&mut self, node: &mut RealNode) {
         for _ in 0..EVENTS_PER_ROUND {
-            if let Ok(report) = self.setup.reports.try_recv() {
-                self.feed(Event::Worker(report));
+            let event = if let Ok(report) = self.setup.reports.try_recv() {
+                Some(Event::Worker(report))
             } else if let Ok((peer, event)) = self.peer_events.try_recv() {
-                self.feed(Event::Peer(peer, event));
+                Some(Event::Peer(peer, event))
             } else if let Ok(control) = self.setup.control.try_recv() {
-                self.on_control(control);
+                self.on_control(control)
             } else {
                 return;
-            }
+            };
+            self.feed(node, event);
         }
     }
 
-    fn on_control(&mut self, control: Control) {
+    /// Returns the event for the node, if the message has one.
+    fn on_control(&mut self, control: Control) -> Option<Event> {
         match control {
-            Control::Command(command) => self.feed(Event::Command(command)),
+            Control::Command(command) => return Some(Event::Command(command)),
+            Control::Round(actions) => self.carry_out(actions),
             Control::Stop => self.is_stopping = true,
         }
+        None
     }
 
     /// Steps the node with this event and with all that follow from it, each with a fresh reading of the clock.
-    fn feed(&mut self, event: Event) {
-        let mut next = Some(event);
+    fn feed(&mut self, node: &mut RealNode, mut next: Option<Event>) {
         while let Some(event) = next {
-            let actions = self.setup.node.step(clock::now(), event);
+            let actions = node.step(clock::now(), event);
             self.carry_out(actions);
             next = self.follow_ups.pop_front();
         }

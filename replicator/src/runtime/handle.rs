@@ -1,7 +1,7 @@
 //! The daemon's and the file system's access to the running node.
 
-use super::clock::{boottime_ms, unix_ms};
-use super::driver::Control;
+use super::clock::{self, boottime_ms, unix_ms};
+use super::driver::{Control, NodeSlot};
 use super::watch::Watch;
 use super::{RealShared, channel};
 use crate::id::NodeId;
@@ -21,6 +21,7 @@ use holdfast_storage::integrity::repair::{Mended, State};
 use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::meta::digest::Mismatch;
 use holdfast_storage::open::recover;
+use holdfast_storage::plan::op::Op;
 use holdfast_storage::snapshot::RealSnapshot;
 use holdfast_storage::types::{Ino, LogIndex};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -42,6 +43,7 @@ const ROTTEN_MAX: usize = 256;
 #[derive(Clone)]
 pub struct Handle {
     control: mpsc::UnboundedSender<Control>,
+    node: Arc<NodeSlot>,
     /// The role whose requests use this handle. A thread delayed by a slow disk may outlive its mount, and its requests
     /// must not run in a later role.
     epoch: RoleEpoch,
@@ -51,9 +53,15 @@ pub struct Handle {
 }
 
 impl Handle {
-    pub(super) fn new(control: mpsc::UnboundedSender<Control>, shared: Arc<RealShared>, view: Watch) -> Self {
+    pub(super) fn new(
+        control: mpsc::UnboundedSender<Control>,
+        node: Arc<NodeSlot>,
+        shared: Arc<RealShared>,
+        view: Watch,
+    ) -> Self {
         Self {
             control,
+            node,
             epoch: RoleEpoch::default(),
             shared,
             view,
@@ -82,7 +90,24 @@ impl Handle {
     }
 
     /// Submits a change. It never blocks; the kernel limits how many are in progress.
+    ///
+    /// A write is sequenced on this thread unless the node is busy, so its `done` may be called before this returns.
     pub fn submit(&self, request: Request) {
+        if matches!(request.op, Op::Write { .. })
+            && let Ok(mut locked) = self.node.try_lock()
+            && let Some(node) = locked.as_mut()
+        {
+            let write = node.write_directly(clock::now(), request, self.epoch);
+            drop(locked);
+            if write.needs_round {
+                // This fails only if the node has stopped, which has handed its entries to the log.
+                let _ = self.control.send(Control::Round(write.actions));
+            }
+            if let Some(reply) = write.reply {
+                reply(Ok(()));
+            }
+            return;
+        }
         let sent = self
             .control
             .send(Control::Command(Command::Submit(request, self.epoch)));

@@ -20,9 +20,9 @@ use holdfast_storage::types::LogIndex;
 use rand::RngExt as _;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -186,8 +186,9 @@ impl Replica {
         threads::spawn("hf-watchdog", move || watchdog::run(&watched, &stopped))?;
         let (to_driver, control) = mpsc::unbounded_channel();
         let (view, shown) = watch::channel(node.view().clone());
+        let node = Arc::new(Mutex::new(Some(node)));
         let setup = driver::Setup {
-            node,
+            node: node.clone(),
             tick: options.tick,
             control,
             reports,
@@ -198,7 +199,7 @@ impl Replica {
         Ok(Self {
             driver: driver::spawn(setup, local, listener)?,
             store_id: shared.store_id.clone(),
-            handle: Handle::new(to_driver, shared, Watch::new(shown)),
+            handle: Handle::new(to_driver, node, shared, Watch::new(shown)),
             reach,
             threads,
             watchdog,

@@ -3,7 +3,7 @@
 
 /// The longest delay. It is far below how far acknowledgements may run ahead of the peers (`sequencer::ALONE_MAX`).
 const LONGEST_MS: u64 = 4;
-const BYTES: u64 = 128 << 10;
+const BYTES: u64 = 512 << 10;
 
 /// Tracks the changes that are sequenced but not handed out yet.
 #[derive(Default)]

@@ -1,5 +1,5 @@
 //! Orders the changes. The sequencer plans each change on top of the earlier ones, proposes it, makes it visible and
-//! answers the caller when its wait condition holds. The loop owns it, and it does no I/O.
+//! answers the caller when its wait condition holds. The node owns it, and it does no I/O.
 
 use crate::write::fsync_cache::FsyncCache;
 use crate::write::fsync_predictor::FsyncPredictor;
@@ -96,6 +96,9 @@ pub struct Sequencer<D: Disk = RealDisk, M: Meta = Rocks> {
     pub(crate) growth: Growth,
     /// True if writes to recordings return as soon as they are sequenced.
     pub(crate) write_behind: bool,
+    /// While this is true, a change that is acknowledged on sequencing leaves its reply in `deferred_reply`.
+    pub(crate) defers_reply: bool,
+    pub(crate) deferred_reply: Option<Answer>,
     /// The number of changes acknowledged in this role. The first one marks the end of a failover.
     pub acknowledged: u64,
 }
@@ -122,6 +125,8 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             shortage: Shortage::None,
             growth: Growth::default(),
             write_behind: false,
+            defers_reply: false,
+            deferred_reply: None,
             acknowledged: 0,
         }
     }
@@ -290,6 +295,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         let done = request.done;
         let answer: Answer = Box::new(move |outcome| done(outcome.map(|()| reply)));
         match wait {
+            Wait::Sequenced if self.defers_reply => self.deferred_reply = Some(answer),
             Wait::Sequenced => answer(Ok(())),
             Wait::Received if is_one_by_one => self.expected.push(index.0, request.deadline_ms, answer),
             Wait::Received => self.received.push(index.0, request.deadline_ms, answer),

@@ -13,6 +13,7 @@ use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::{Command, Recipient};
 use holdfast_replicator::write::request::{Done, Failure, Request, Scope, Wait};
 use holdfast_storage::log::effects::Entry;
+use holdfast_storage::meta::class::Class;
 use holdfast_storage::plan::op::{Op, Refusal, Reply};
 use holdfast_storage::types::{BLOCK, Ino, LogIndex};
 use std::collections::BTreeMap;
@@ -316,6 +317,11 @@ impl World {
             // What removes an inode leaves none that could have a class.
             let class_wants = match change {
                 Change::Reap { .. } => Wait::Sequenced,
+                Change::Write { ino, .. }
+                    if self.write_behind && files.classes.get(&ino) == Some(&Class::Recordings) =>
+                {
+                    Wait::Sequenced
+                }
                 _ => files.wait_for(&touched),
             };
             running.placed = Some((index, term, class_wants.max(running.wait)));

@@ -89,7 +89,7 @@ pub struct Files {
     pub files: BTreeMap<Ino, Arc<Vec<u8>>>,
     /// Those that have a name, and the root.
     pub directories: BTreeMap<Ino, Class>,
-    classes: BTreeMap<Ino, Class>,
+    pub(super) classes: BTreeMap<Ino, Class>,
     pub attributes: BTreeMap<Ino, BTreeMap<Bytes, Bytes>>,
     /// Where they were changed.
     pub modes: BTreeMap<Ino, u32>,

@@ -13,10 +13,11 @@ use super::random::Random;
 use super::replica::{Event, Turn, Work};
 use super::timers;
 use super::trace::Trace;
-use holdfast_replicator::node::Command;
 use holdfast_replicator::node::role::Role;
+use holdfast_replicator::node::{self, Command};
 use holdfast_replicator::write::epoch::RoleEpoch;
 use holdfast_storage::log::Geometry;
+use holdfast_storage::plan::op::Op;
 use holdfast_storage::types::Ino;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
@@ -118,6 +119,8 @@ pub struct World {
     pub calm: bool,
     /// The daemons run their tasks for the register. Only its scenarios need them.
     pub has_register: bool,
+    /// The setting `recordings.write_behind`.
+    pub(super) write_behind: bool,
 }
 
 impl World {
@@ -152,6 +155,7 @@ impl World {
             ended_us: 0,
             calm: false,
             has_register: false,
+            write_behind: Random::of(seed, 23).chance(300),
         };
         if options.lying_disks {
             world.machines.iter().for_each(|machine| machine.disk.lie());
@@ -314,8 +318,17 @@ impl World {
         }
         // What arrives in quick succession is taken in together.
         let more_follows = event.message().is_some() && self.random.chance(300);
+        // A FUSE thread that finds the node busy queues its write.
+        let is_node_free = !self.figures.events.is_multiple_of(4);
         self.with_replica(id, |replica, turn| {
-            replica.happen(event, turn);
+            match event {
+                Event::Node(node::Event::Command(Command::Submit(request, epoch)))
+                    if is_node_free && matches!(request.op, Op::Write { .. }) =>
+                {
+                    return replica.write_directly(request, epoch, turn);
+                }
+                event => replica.happen(event, turn),
+            }
             if more_follows {
                 turn.later.push((turn.random.between(10, 1000), Event::Wake));
             } else {
@@ -425,6 +438,13 @@ impl World {
         match role {
             Role::Promoting { term } => {
                 self.promoted(id);
+                if self.write_behind {
+                    self.schedule(
+                        0,
+                        Whom::Daemon(id, start),
+                        What::Daemon(Command::WriteBehind(true).into()),
+                    );
+                }
                 let takes = self.random.between(10_000, 300_000);
                 let epoch = self.epoch_of(id);
                 self.schedule(

@@ -119,6 +119,39 @@ fn only_sequenced_classes_return_what_no_other_node_has() {
     assert_same(&lab);
 }
 
+#[test]
+fn with_write_behind_only_writes_to_recordings_return_early() {
+    let lab = lab(LabOptions::default()
+        .set("timers.election_ticks", 40)
+        .set("recordings.write_behind", true));
+    let active = ready(&lab);
+    directories(&active);
+    let (listed, _) = classes(&lab, &active, &[]);
+    assert!(listed.contains("recordings.write_behind is on"), "{listed}");
+    let call = active.mnt().join("recordings/call.wav");
+    let mut recording = File::create(&call).unwrap();
+    let other = Held::new(File::create(active.mnt().join("default/a")).unwrap());
+    let standbys = lab.others(active.name());
+    standbys.iter().for_each(|standby| standby.pause().unwrap());
+
+    recording.write_all(b"audio").unwrap();
+    let created = active.mnt().join("recordings/next");
+    let (closed, created) = (start(move || close(recording)), start(move || fs::create_dir(created)));
+    let written = other.write_at(b"x", 0);
+    let moment = Duration::from_millis(100);
+    let returned = [
+        closed.within(moment).is_some(),
+        created.within(moment).is_some(),
+        written.within(moment).is_some(),
+    ];
+    standbys.iter().for_each(|standby| standby.resume().unwrap());
+    assert_eq!(returned, [false; 3], "close, mkdir, and a write in the default class");
+
+    closed.within(PATIENCE).expect("close returns").unwrap();
+    assert_sealed(&call, b"audio");
+    assert_same(&lab);
+}
+
 /// With the peers' disks held, what waits for a second disk doesn't return; all else does.
 #[test]
 fn closing_and_writing_wait_for_disks_where_the_class_says_so() {

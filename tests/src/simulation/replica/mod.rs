@@ -17,6 +17,8 @@ use holdfast_replicator::node::worker::Report;
 use holdfast_replicator::node::{self, Action, Actions, Config, Handshake, Observation, Stopped};
 use holdfast_replicator::raft::core::Core;
 use holdfast_replicator::raft::lease::Timing;
+use holdfast_replicator::write::epoch::RoleEpoch;
+use holdfast_replicator::write::request::Request;
 use holdfast_replicator::write::sequencer::Now;
 use holdfast_storage::error::chain;
 use holdfast_storage::log::LogReader;
@@ -138,6 +140,26 @@ impl Replica {
                 }
             }
         }
+    }
+
+    /// Submits a write as a FUSE thread does, and runs a round only if the node asks for one.
+    pub(super) fn write_directly(&mut self, request: Request, epoch: RoleEpoch, turn: &mut Turn<'_>) {
+        let write = self.node.write_directly(turn.now, request, epoch);
+        self.carry_out(write.actions, turn);
+        if let Some(reply) = write.reply {
+            reply(Ok(()));
+        }
+        if write.needs_round {
+            return self.round(turn);
+        }
+        let due_ms = self
+            .node
+            .round_due_in_ms(turn.now.boot_ms)
+            .map(|in_ms| turn.now.boot_ms + in_ms);
+        assert!(
+            self.wakes_at_ms.is_some() && self.wakes_at_ms <= due_ms,
+            "no round is scheduled in time for a sequenced write"
+        );
     }
 
     /// Runs a round, starts the workers that have work, and sets the timer for the next round.

@@ -1,0 +1,42 @@
+//! Sequences a write on its caller's thread, between two rounds.
+//!
+//! The write takes the same step as any other request, so the order, the lease, the floors and the window of changes that
+//! no standby has apply unchanged. Only the round after it is left out, if that round would do nothing.
+
+use super::{Action, Actions, Command, Event, Node};
+use crate::write::epoch::RoleEpoch;
+use crate::write::request::{Done, Request};
+use crate::write::sequencer::Now;
+use holdfast_storage::disk::Disk;
+use holdfast_storage::meta::Meta;
+
+/// What the caller must do after it has released the node.
+#[must_use]
+pub struct DirectWrite {
+    /// The actions for the driver. Unless `needs_round` is set, they are only observations.
+    pub actions: Actions,
+    /// False if the driver's timer is already set for the round that sends this write.
+    pub needs_round: bool,
+    /// Call this with `Ok` to acknowledge the write. The woken program often takes the caller's processor, so replying
+    /// earlier would keep the node locked. It is `None` if the write was refused or must wait.
+    pub reply: Option<Done<()>>,
+}
+
+impl<D: Disk, M: Meta> Node<D, M> {
+    /// Submits a request as `Command::Submit` does, and reports whether a round must follow.
+    pub fn write_directly(&mut self, now: Now, request: Request, epoch: RoleEpoch) -> DirectWrite {
+        // The round after the first lingering change has set the driver's timer.
+        let was_lingering = self.may_linger(now.boot_ms);
+        self.sequencer.defers_reply = true;
+        let actions = self.step(now, Event::Command(Command::Submit(request, epoch)));
+        self.sequencer.defers_reply = false;
+        let reply = self.sequencer.deferred_reply.take();
+        let has_work = actions.iter().any(|action| !matches!(action, Action::Observe(_)));
+        let lingers = was_lingering && reply.is_some() && self.may_linger(now.boot_ms);
+        DirectWrite {
+            actions,
+            needs_round: has_work || !lingers,
+            reply,
+        }
+    }
+}
