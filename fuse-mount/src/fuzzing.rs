@@ -1,6 +1,6 @@
 //! The kernel's table of mounts, for `fuzz/`: other programs choose what stands in it. Not there in any other build.
 
-use crate::table::{self, Entry};
+use crate::lifecycle::mount_table::{self, Entry};
 
 /// What one input is given to.
 pub type Target = fn(&[u8]);
@@ -12,7 +12,7 @@ pub fn mounts(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     for Entry {
         point, kind, source, ..
-    } in text.lines().filter_map(table::parse)
+    } in text.lines().filter_map(mount_table::parse)
     {
         assert!(point.as_os_str().len() + kind.len() + source.len() <= text.len());
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use fuser::{Errno, ReplyWrite};
 use holdfast_replicator::runtime::clock::boottime;
 
-use crate::request::Refuse;
+use crate::protocol::reply::Refuse;
 
 /// The inclusive upper bounds of the latency buckets. One more bucket counts everything slower. Nodes exchange counts
 /// by position, so the bounds must not change.

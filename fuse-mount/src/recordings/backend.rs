@@ -4,7 +4,7 @@
 
 use super::{Changed, Recordings, keep, lock, moves};
 use crate::backend::Backend;
-use crate::reads::Reads;
+use crate::read_pool::Reads;
 use bytes::Bytes;
 use holdfast_replicator::write::request::{Done, Failure, Request, Scope};
 use holdfast_storage::disk::Space;

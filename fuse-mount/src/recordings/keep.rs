@@ -4,8 +4,8 @@
 //! cannot be kept, the request goes ahead and the loss is reported, because the PBX must be able to record.
 
 use super::{Changed, Place, ROOT, Recordings, is_recording, lock};
-use crate::reads::{Asked, Reads};
-use crate::request::{self, Refuse};
+use crate::protocol::reply::{self, Refuse};
+use crate::read_pool::{Asked, Reads};
 use bytes::Bytes;
 use fuser::Errno;
 use holdfast_replicator::write::request::{Failure, Request, Wait};
@@ -161,7 +161,7 @@ impl Recordings {
         let making = self.orphans.make();
         let created = move |outcome: Result<Reply, Failure>| {
             let new = match outcome {
-                Ok(reply) => request::inode(reply).0,
+                Ok(reply) => reply::inode(reply).0,
                 Err(failure @ Failure::Refused(_)) => return self.give_up(request, &target.path, None, failure),
                 Err(failure) => {
                     self.orphans.doubt();

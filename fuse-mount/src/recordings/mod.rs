@@ -9,15 +9,17 @@ mod moves;
 mod names;
 pub mod session;
 
+pub use crate::options::RecordingRules;
 pub(crate) use backend::Keeping;
 pub use names::Place;
 
 use crate::backend::Backend;
-use crate::class::{self, ClassRule};
-use crate::doubt::WHOLE;
-use crate::kernel::Kernel;
-use crate::opens::Opens;
-use crate::orphans::Orphans;
+use crate::cache::invalidation::WHOLE;
+use crate::cache::kernel::Kernel;
+use crate::cache::open_files::Opens;
+use crate::cache::orphans::Orphans;
+use crate::options::{ClassRule, Options};
+use crate::protocol::class;
 use aliases::Aliases;
 use bytes::Bytes;
 use holdfast_recordings::Directory;
@@ -44,18 +46,6 @@ const ROOT: Caller = Caller {
     gid: 0,
     umask: 0,
 };
-
-/// What the mount does about recordings. The default does nothing.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RecordingRules {
-    pub keep_truncated: bool,
-    pub keep_replaced: bool,
-    pub keep_deleted: bool,
-    /// A larger file is not kept.
-    pub keep_bytes: u64,
-    /// Whether renames are reported as changes.
-    pub report_renames: bool,
-}
 
 /// A file that may be a recording and may need the daemon's attention.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -114,7 +104,7 @@ impl Recordings {
         backend: Arc<dyn Backend>,
         opens: Arc<Opens>,
         (orphans, forgotten): (Arc<Orphans>, Sender<Ino>),
-        options: &crate::Options,
+        options: &Options,
     ) -> Self {
         let roots = || options.classes.iter().filter(|rule| rule.class == Class::Recordings);
         let matters = |rule: &&ClassRule| roots().any(|root| rule.path.starts_with(&root.path));

@@ -1,8 +1,8 @@
 //! Records the paths of a renamed directory in the log entry of the rename. See `holdfast_recordings::moves`.
 
 use super::{Recordings, keep, lock};
-use crate::reads::{Asked, Reads};
-use crate::request::Refuse as _;
+use crate::protocol::reply::Refuse as _;
+use crate::read_pool::{Asked, Reads};
 use bytes::Bytes;
 use holdfast_proto::recordings::DirectoryMove;
 use holdfast_recordings::catalog::COPIES;

@@ -3,8 +3,8 @@
 mod view;
 
 use crate::error::MountError;
-use crate::mount::{Mounted, begin_on};
-use crate::point;
+use crate::lifecycle::mount::{Mounted, begin_on};
+use crate::lifecycle::mount_point;
 use holdfast_storage::snapshot::RealSnapshot;
 use holdfast_storage::types::Ino;
 use rustix::mount::MountFlags;
@@ -26,5 +26,5 @@ pub fn mount(path: &Path, snapshot: Arc<RealSnapshot>, repair: Repair) -> Result
 
 /// Unmounts what a daemon that crashed has left on this directory. A mount that still works is an error.
 pub fn unmount_stale(path: &Path) -> Result<(), MountError> {
-    point::remove_dead(path)
+    mount_point::remove_dead(path)
 }

@@ -1,9 +1,9 @@
 //! Answers the kernel's requests from a snapshot. The kernel checks permissions and refuses all changes.
 
 use super::Repair;
-use crate::attr::{self, GENERATION, TTL};
-use crate::translate::{ino, sized, uid};
-use crate::{class, errno, xattr};
+use crate::protocol::attr::{self, GENERATION, TTL};
+use crate::protocol::translate::{ino, sized, uid};
+use crate::protocol::{class, errno, xattr};
 use bytes::Bytes;
 use fuser::{
     Errno, FileAttr, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags,

@@ -5,17 +5,10 @@
 //! to the next thread that has finished reading. One that is still open at its deadline is refused by a thread that never
 //! reads; whoever reads for it then finds the reply taken.
 
-use crate::backend::Backend;
-use crate::request::{Desk, Refuse};
+use crate::protocol::reply::Refuse;
 use holdfast_replicator::write::request::Failure;
 use std::collections::VecDeque;
-use std::convert::Infallible;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
-use std::time::Duration;
-
-/// How late a question may be refused.
-const LOOK: Duration = Duration::from_millis(250);
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// A reply that two may want to give: who has read, and who refuses it at its deadline.
 pub(crate) struct Asked<R>(Mutex<Option<R>>);
@@ -123,7 +116,7 @@ impl Reads {
     }
 
     /// Refuses what should have had its answer by now.
-    fn give_up_until(&self, now_ms: u64) {
+    pub(crate) fn give_up_until(&self, now_ms: u64) {
         let is_late = |question: &Question| question.deadline_ms <= now_ms;
         let asked = |question: &Question| Arc::clone(&question.asked);
         let mut state = self.state();
@@ -142,14 +135,5 @@ impl Reads {
         drop(state);
         late.extend(due.iter().map(|(question, _)| asked(question)));
         late.iter().for_each(|asked| asked.give_up());
-    }
-}
-
-/// Refuses what is late, until the mount ends.
-pub(crate) fn watch<B: Backend>(ended: &Receiver<Infallible>, desk: &Weak<Desk<B>>) {
-    while let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(LOOK) {
-        if let Some(desk) = desk.upgrade() {
-            desk.reads.give_up_until(desk.backend.now_ms());
-        }
     }
 }

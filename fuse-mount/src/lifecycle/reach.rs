@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::table::Entry;
+use crate::lifecycle::mount_table::Entry;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reach {
@@ -52,7 +52,7 @@ fn is_covered(table: &[Entry], ours: &Entry) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::table::parse;
+    use crate::lifecycle::mount_table::parse;
 
     /// Each row is a mount's id, its parent's id, its device, the directory that it shows, and its mount point.
     fn reach(rows: &[&str]) -> Reach {

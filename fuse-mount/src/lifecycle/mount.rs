@@ -2,27 +2,28 @@
 //! mount of the same path when an old daemon died late.
 
 use crate::backend::Backend;
-use crate::block::EmptyDevice;
-use crate::class::ClassRule;
-use crate::connection;
-use crate::doubt::Doubts;
+use crate::cache::invalidation::Doubts;
+use crate::cache::kernel::Kernel;
+use crate::cache::open_files::Opens;
+use crate::cache::orphans::Orphans;
 use crate::error::MountError;
-use crate::guard::Guard;
-use crate::kernel::Kernel;
+use crate::lifecycle::connection;
+use crate::lifecycle::guard::Guard;
+use crate::lifecycle::loop_device::EmptyDevice;
+use crate::lifecycle::mount_point;
+use crate::lifecycle::mount_table::{self, ON_DEVICE, PLAIN, is_ours};
+use crate::lifecycle::reach::{self, Reach};
+use crate::lifecycle::session::{self, Ended};
+use crate::lifecycle::standby::Standby;
 use crate::linux::{self, Version};
-use crate::listings::Listings;
-use crate::opens::Opens;
-use crate::orphans;
-use crate::point;
-use crate::reach::{self, Reach};
-use crate::reads::{self, Reads};
-use crate::recordings::{Keeping, RecordingRules, Recordings};
-use crate::request::Desk;
-use crate::seal::Seals;
-use crate::serve::Active;
-use crate::session::{self, Ended};
-use crate::standby::Standby;
-use crate::table;
+use crate::options::Options;
+use crate::read_pool::Reads;
+use crate::recordings::{Keeping, Recordings};
+use crate::requests::dispatcher::{self, Desk};
+use crate::requests::filesystem::Active;
+use crate::requests::listings::Listings;
+use crate::requests::reaper;
+use crate::requests::seal::Seals;
 use fuser::Filesystem;
 use holdfast_storage::types::{BLOCK, MAX_WRITE};
 use rustix::fs::{Mode, OFlags, open};
@@ -35,9 +36,6 @@ use std::thread;
 use std::time::Duration;
 use tracing::{info, warn};
 
-/// Types of our mounts, as the kernel's table shows them: without a block device, and with one.
-const PLAIN: &str = "fuse.holdfast";
-const ON_DEVICE: &str = "fuseblk.holdfast";
 const SOURCE: &str = "holdfast";
 
 /// From this Linux on a mount on a block device hears of `sync` and `syncfs`. Before, no FUSE mount does.
@@ -51,29 +49,6 @@ const NEVER_READING: usize = 2;
 
 /// A standby's mount says one sentence.
 const STANDBY_THREADS: usize = 1;
-
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// After this long every request has an answer.
-    pub deadline: Duration,
-    /// Directories that get a class when they are made.
-    pub classes: Arc<[ClassRule]>,
-    /// So many may read from the store at once; a disk that doesn't answer holds them all.
-    pub readers: usize,
-    /// The rules at the start; `Recordings::set_rules` changes them.
-    pub recordings: RecordingRules,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            deadline: Duration::from_secs(10),
-            classes: Arc::default(),
-            readers: 8,
-            recordings: RecordingRules::default(),
-        }
-    }
-}
 
 /// Dropping it aborts and detaches the mount; `end` waits for its threads, too.
 pub struct Mounted {
@@ -103,7 +78,7 @@ impl Mounted {
         let look_every = options.deadline;
         let opens = Arc::new(Opens::default());
         let reads = Arc::new(Reads::new(readers));
-        let orphans = Arc::<orphans::Orphans>::default();
+        let orphans = Arc::<Orphans>::default();
         let reaper = (Arc::clone(&orphans), forgetting.clone());
         let recordings = Arc::new(Recordings::new(backend.clone(), Arc::clone(&opens), reaper, &options));
         let backend = Arc::new(Keeping {
@@ -136,13 +111,13 @@ impl Mounted {
         let weak = Arc::downgrade(&desk);
         thread::Builder::new()
             .name("fuse-late".into())
-            .spawn(move || reads::watch(&ended, &weak))
+            .spawn(move || dispatcher::watch(&ended, &weak))
             .map_err(session_failed)?;
         doubted.settle(&kernel).map_err(session_failed)?;
         let weak = Arc::downgrade(&desk);
         thread::Builder::new()
             .name("fuse-orphans".into())
-            .spawn(move || orphans::serve(&forgotten, &kernel, &weak, look_every))
+            .spawn(move || reaper::serve(&forgotten, &kernel, &weak, look_every))
             .map_err(session_failed)?;
         Ok(mounted)
     }
@@ -178,7 +153,7 @@ impl Mounted {
 
     /// Whether the path still leads here. A mount that was detached or covered stays alive while a file in it is open.
     pub fn reach(&self) -> Result<Reach, MountError> {
-        let look = || Ok(reach::of(&table::read()?, self.connection, &self.path));
+        let look = || Ok(reach::of(&mount_table::read()?, self.connection, &self.path));
         match look()? {
             // The table is not read atomically, and a wrong verdict would end the role.
             Reach::Lost => look(),
@@ -201,7 +176,7 @@ impl Mounted {
             reads.end();
         }
         // Another mount may have come to lie on the path since: that one stays.
-        match table::on(&self.path) {
+        match mount_table::on(&self.path) {
             Ok(Some(entry)) if entry.connection() == self.connection => {
                 if let Err(error) = connection::detach(&self.path) {
                     warn!(path = %self.path.display(), %error, "cannot detach the mount");
@@ -227,7 +202,7 @@ fn begin(
     flags: MountFlags,
     threads: usize,
 ) -> Result<(Mounted, Kernel), MountError> {
-    begin_on(point::prepare(path)?, files, flags, threads)
+    begin_on(mount_point::prepare(path)?, files, flags, threads)
 }
 
 /// `path` is an existing directory, named without symbolic links.
@@ -240,7 +215,7 @@ pub(crate) fn begin_on(
     let device = open("/dev/fuse", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())
         .map_err(|source| MountError::Device { source: source.into() })?;
     mount_device(&device, &path, flags)?;
-    let Some(entry) = table::on(&path)?.filter(is_ours) else {
+    let Some(entry) = mount_table::on(&path)?.filter(is_ours) else {
         return Err(MountError::Vanished { path });
     };
     let connection = entry.connection();
@@ -272,10 +247,6 @@ pub(crate) fn begin_on(
             Err(MountError::Session { path, source })
         }
     }
-}
-
-pub(crate) fn is_ours(entry: &table::Entry) -> bool {
-    [PLAIN, ON_DEVICE].contains(&entry.kind.as_str())
 }
 
 fn mount_device(device: &OwnedFd, path: &Path, flags: MountFlags) -> Result<(), MountError> {
@@ -320,7 +291,7 @@ mod tests {
         assert!(kernel.holds(Ino(1)).unwrap(), "the root of the mount");
         assert!(!kernel.holds(Ino(4711)).unwrap(), "what it was never told of");
         mounted.end();
-        point::unseal(&path).unwrap();
+        mount_point::unseal(&path).unwrap();
         std::fs::remove_dir(&path).unwrap();
     }
 }

@@ -1,13 +1,10 @@
 //! Ranges of files that are being punched or zeroed. The kernel empties its own pages only after the answer: what it writes back from
 //! a mapping until then holds the old bytes, and must not lay them over the hole.
 
-use crate::backend::Backend;
-use crate::reads::Asked;
-use crate::request::{Desk, Refuse};
+use crate::protocol::reply::Refuse;
 use bytes::{Bytes, BytesMut};
-use fuser::{Errno, ReplyEmpty};
-use holdfast_replicator::write::request::{Failure, Wait};
-use holdfast_storage::plan::op::Op;
+use fuser::Errno;
+use holdfast_replicator::write::request::Failure;
 use holdfast_storage::types::Ino;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -68,7 +65,7 @@ impl Punched {
 
 impl UnderWay {
     /// The hole is stored. What was being written back meanwhile may lie in it.
-    fn is_there(&self) {
+    pub(crate) fn is_there(&self) {
         let mut all = self.all.all();
         if let Some(own) = all.iter_mut().find(|punch| punch.number == self.number) {
             own.is_there = true;
@@ -84,59 +81,13 @@ impl Drop for UnderWay {
 
 /// Of a hole that has been made once: nothing that goes wrong now may say that nothing was done. Whoever has its answer may write there
 /// again.
-struct Punching<R>(R, UnderWay);
+pub(crate) struct Punching<R>(pub(crate) R, pub(crate) UnderWay);
 
 impl<R: Refuse> Refuse for Punching<R> {
     fn errno(self, _: Errno) {
         let Self(reply, under_way) = self;
         drop(under_way);
         reply.refuse(Failure::Lost);
-    }
-}
-
-impl<B: Backend> Desk<B> {
-    /// Makes a hole or zeros, also of what the kernel writes back from mappings before it hears that they are there. Twice: once the
-    /// kernel has forgotten its pages, whatever was on its way has arrived, some of it over the first hole perhaps.
-    pub(crate) fn punch(self: &Arc<Self>, reply: ReplyEmpty, op: Op, ino: Ino, range: Range<u64>) {
-        let deadline_ms = self.deadline_ms();
-        let under_way = self.punched.begin(ino, range.clone());
-        let desk = Arc::clone(self);
-        self.change_by(
-            deadline_ms,
-            Wait::Sequenced,
-            reply,
-            op.clone(),
-            move |also, _, reply| {
-                under_way.is_there();
-                let pages = range.clone();
-                also.without_pages(deadline_ms, Punching(reply, under_way), ino, pages, move |reply| {
-                    desk.change_by(deadline_ms, Wait::Sequenced, reply, op, move |also, _, reply| {
-                        also.without_pages(deadline_ms, reply, ino, range, |Punching(reply, under_way)| {
-                            drop(under_way);
-                            reply.ok();
-                        });
-                    });
-                });
-            },
-        );
-    }
-
-    /// Goes on with the reply once the kernel has written back and dropped those pages, unless the deadline comes first.
-    fn without_pages<R: Refuse>(
-        &self,
-        deadline_ms: u64,
-        reply: R,
-        ino: Ino,
-        range: Range<u64>,
-        then: impl FnOnce(R) + Send + 'static,
-    ) {
-        let asked = Arc::new(Asked::new(reply));
-        self.reads.keep(deadline_ms, asked.clone());
-        self.doubts.forget_pages(ino, range, move || {
-            if let Some(reply) = asked.take() {
-                then(reply);
-            }
-        });
     }
 }
 

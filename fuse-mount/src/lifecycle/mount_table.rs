@@ -6,6 +6,10 @@ use std::fs;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
+/// Types of our mounts, as the kernel's table shows them: without a block device, and with one.
+pub(crate) const PLAIN: &str = "fuse.holdfast";
+pub(crate) const ON_DEVICE: &str = "fuseblk.holdfast";
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     /// The mount's id, and that of the mount on which it lies.
@@ -19,6 +23,10 @@ pub(crate) struct Entry {
     pub(crate) point: PathBuf,
     pub(crate) kind: String,
     pub(crate) source: String,
+}
+
+pub(crate) fn is_ours(entry: &Entry) -> bool {
+    [PLAIN, ON_DEVICE].contains(&entry.kind.as_str())
 }
 
 impl Entry {

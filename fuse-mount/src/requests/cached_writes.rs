@@ -5,8 +5,9 @@
 
 use crate::backend::Backend;
 use crate::linux::{self, Version};
-use crate::reads::{Asked, GiveUp};
-use crate::request::{Desk, Refuse};
+use crate::protocol::reply::Refuse;
+use crate::read_pool::{Asked, GiveUp};
+use crate::requests::dispatcher::Desk;
 use crate::traffic::TimedWrite;
 use fuser::Errno;
 use holdfast_replicator::write::request::{Failure, Wait};

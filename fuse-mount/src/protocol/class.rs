@@ -4,20 +4,13 @@
 //! `rsync -X`, `tar`) would carry them to other files, of which they aren't true.
 
 use crate::backend::Backend;
+use crate::options::ClassRule;
 use bytes::Bytes;
 use holdfast_replicator::write::request::Failure;
 use holdfast_storage::meta::class::Class;
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::plan::op::{Op, Refusal};
 use holdfast_storage::types::Ino;
-
-/// A directory that gets a class when it is made.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClassRule {
-    /// From the mount's root.
-    pub path: Vec<Bytes>,
-    pub class: Class,
-}
 
 pub(crate) fn of_new(
     backend: &impl Backend,

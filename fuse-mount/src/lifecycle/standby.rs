@@ -1,7 +1,7 @@
 //! What a node that isn't active shows in place of the data: one file that says where they are. Every other name says
 //! "not active here", and the kernel refuses all writing, so that nothing can be written underneath.
 
-use crate::errno;
+use crate::protocol::errno;
 use fuser::{
     FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, OpenFlags, ReplyAttr,
     ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyXattr, Request,

@@ -5,7 +5,7 @@
 //! written back, and for those of a write that isn't answered yet. One for each: who holds a directory may wait for a file, and that file's
 //! change for its pages to be forgotten.
 
-use crate::kernel::Kernel;
+use crate::cache::kernel::Kernel;
 use bytes::Bytes;
 use holdfast_storage::plan::op::Op;
 use holdfast_storage::types::Ino;

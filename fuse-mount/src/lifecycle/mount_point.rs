@@ -1,10 +1,9 @@
 //! The mount point: the directory underneath is empty, closed and unchangeable, so that nothing can write there while
 //! nothing is mounted.
 
-use crate::connection;
 use crate::error::MountError;
-use crate::mount::is_ours;
-use crate::table;
+use crate::lifecycle::connection;
+use crate::lifecycle::mount_table::{self, is_ours};
 use rustix::fs::{IFlags, Mode, OFlags, fchmod, fstat, ioctl_getflags, ioctl_setflags, open, statfs};
 use rustix::io::Errno;
 use std::fs;
@@ -36,7 +35,7 @@ pub enum Occupant {
 
 /// Reads the kernel's mount table, and so works even if the mount hangs. `path` must have no symbolic links.
 pub fn occupant(path: &Path) -> Option<Occupant> {
-    let entry = table::on(path).ok()??;
+    let entry = mount_table::on(path).ok()??;
     Some(if is_ours(&entry) {
         Occupant::Holdfast
     } else {
@@ -78,7 +77,7 @@ fn resolve(path: &Path) -> Result<PathBuf, MountError> {
 
 /// A crash leaves its mount behind, which answers everything with an error.
 pub(crate) fn remove_dead(path: &Path) -> Result<(), MountError> {
-    while let Some(entry) = table::on(path)? {
+    while let Some(entry) = mount_table::on(path)? {
         let used = |by: String| MountError::InUse {
             path: path.to_owned(),
             by,

@@ -1,7 +1,7 @@
 //! The kernel's words in the planner's: numbers, names and flags.
 
 use crate::backend::Backend;
-use crate::errno;
+use crate::protocol::errno;
 use bytes::Bytes;
 use fuser::{INodeNo, RenameFlags, ReplyXattr, Request};
 use holdfast_replicator::write::request::Failure;

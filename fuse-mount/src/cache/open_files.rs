@@ -1,8 +1,8 @@
 //! How each inode is open: by how many that may write, for the last one to be closed is the end of a recording; through
 //! the page cache or around it; and of which inodes something was lost that the kernel took for written.
 
-use crate::deletions::Deletions;
-use crate::opening::{Access, Handle, Way};
+use crate::cache::deletions::Deletions;
+use crate::cache::mode::{Access, Handle, Way};
 use holdfast_storage::types::Ino;
 use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard};

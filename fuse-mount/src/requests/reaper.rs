@@ -1,84 +1,16 @@
-//! Inodes without names that the kernel still holds: open, mapped, or somebody's working directory. Once it holds
-//! one no more it may go for good.
-//!
-//! Only they are kept here. How often the kernel was told of each inode isn't counted, for it holds tens of millions;
-//! it is asked instead. That is enough because an inode without names has no way back into the kernel's memory: names are
-//! looked up under their directory's lock, under which they are removed, too, and nothing is looked up by number
-//! (FUSE_EXPORT_SUPPORT isn't asked for). Only one that never had a name can get one, from who has it open: so the store is asked
-//! for that before the kernel is.
+//! Frees an orphan once the kernel no longer holds it. `cache::orphans` explains why that is safe.
 
 use crate::backend::Backend;
-use crate::kernel::Kernel;
-use crate::request::Desk;
-use holdfast_replicator::write::request::Failure;
+use crate::cache::kernel::Kernel;
+use crate::requests::dispatcher::Desk;
+use holdfast_replicator::write::request::{Failure, Request, Wait};
+use holdfast_storage::plan::op::{Op, Reply};
 use holdfast_storage::types::Ino;
-use std::collections::HashSet;
 use std::io;
-use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tracing::{debug, warn};
-
-/// After a removal whose outcome isn't known, or a reaping that failed: looks at all orphans that the store has, for an hour. What isn't
-/// committed yet may be when a majority is back.
-const LOOKS: u32 = 360;
-
-#[derive(Default)]
-pub(crate) struct Orphans {
-    known: Mutex<HashSet<Ino>>,
-    looks_left: AtomicU32,
-    making: AtomicUsize,
-}
-
-/// While it is there, a file without a name may be known to the store and not yet to the kernel.
-pub(crate) struct Making(Arc<Orphans>);
-
-impl Drop for Making {
-    fn drop(&mut self) {
-        self.0.making.fetch_sub(1, Ordering::Release);
-    }
-}
-
-impl Orphans {
-    fn known(&self) -> MutexGuard<'_, HashSet<Ino>> {
-        self.known.lock().expect("no panic under the lock")
-    }
-
-    pub(crate) fn make(self: &Arc<Self>) -> Making {
-        self.making.fetch_add(1, Ordering::Relaxed);
-        Making(Arc::clone(self))
-    }
-
-    /// It has no name: before the kernel hears so, for it may forget the inode at once.
-    pub(crate) fn add(&self, ino: Ino) {
-        self.known().insert(ino);
-    }
-
-    pub(crate) fn has(&self, ino: Ino) -> bool {
-        self.known().contains(&ino)
-    }
-
-    /// Whether it was one: true only once.
-    fn remove(&self, ino: Ino) -> bool {
-        self.known().remove(&ino)
-    }
-
-    /// There may be some that aren't known here.
-    pub(crate) fn doubt(&self) {
-        self.looks_left.store(LOOKS, Ordering::Relaxed);
-    }
-
-    fn takes_a_look(&self) -> bool {
-        let left = self.looks_left.load(Ordering::Relaxed);
-        // A doubt that comes meanwhile stays.
-        left > 0
-            && self
-                .looks_left
-                .compare_exchange(left, left - 1, Ordering::Relaxed, Ordering::Relaxed)
-                .is_ok()
-    }
-}
 
 /// Files are often removed in bulk. Those that the kernel forgets within this time are reaped together, so that they share
 /// one wake-up of this thread and the messages to the peers.
@@ -159,7 +91,7 @@ fn look<B: Backend>(kernel: &Kernel, desk: &Desk<B>) -> io::Result<()> {
     match desk.backend.orphans() {
         Ok(orphans) => {
             // One of them may be just being made. If it is ready by now, it is open.
-            if desk.orphans.making.load(Ordering::Acquire) > 0 {
+            if desk.orphans.is_making() {
                 desk.orphans.doubt();
                 return Ok(());
             }
@@ -175,5 +107,35 @@ fn look<B: Backend>(kernel: &Kernel, desk: &Desk<B>) -> io::Result<()> {
             warn!(%failure, "cannot list deleted files; their space is freed at the next mount");
             Ok(())
         }
+    }
+}
+
+impl<B: Backend> Desk<B> {
+    /// The kernel says that it has forgotten an inode.
+    pub(crate) fn forget(&self, ino: Ino) {
+        if self.orphans.has(ino) {
+            // Fails only when the mount has ended.
+            let _ = self.forgotten.send(ino);
+        }
+    }
+
+    /// The log carries it out after the removal of the last name, or neither.
+    pub(crate) fn reap(&self, ino: Ino) {
+        let orphans = Arc::clone(&self.orphans);
+        let done = move |outcome: Result<Reply, Failure>| match outcome {
+            // Refused: it is gone already.
+            Ok(_) | Err(Failure::Refused(_)) => {}
+            Err(failure) => {
+                debug!(%ino, %failure, "cannot free a deleted file");
+                orphans.doubt();
+            }
+        };
+        let deadline_ms = self.deadline_ms();
+        self.backend.submit(Request {
+            op: Op::Reap { ino },
+            wait: Wait::Sequenced,
+            deadline_ms,
+            done: Box::new(done),
+        });
     }
 }

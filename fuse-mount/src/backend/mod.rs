@@ -1,5 +1,7 @@
 //! What the mount asks of the rest of the daemon. `replica` implements it for the replicator; tests, in memory.
 
+mod replica;
+
 use bytes::Bytes;
 use holdfast_replicator::write::request::{Done, Failure, Request, Scope};
 use holdfast_storage::disk::Space;

@@ -1,6 +1,6 @@
 //! The kernel's end of a FUSE mount: aborting it frees everyone who waits in it, at once; unmounting alone does not.
 
-use crate::table::Entry;
+use crate::lifecycle::mount_table::Entry;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use std::fs::{self, File};

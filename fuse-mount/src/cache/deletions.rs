@@ -3,7 +3,7 @@
 //! Either the open comes first and the deletion is refused, or the open waits for the outcome and then gets `ESTALE`.
 //! The kernel answers that by looking the path up again, so the program sees what it would have seen a moment later.
 
-use crate::errno;
+use crate::protocol::errno;
 use fuser::ReplyOpen;
 use holdfast_storage::types::Ino;
 use std::collections::HashMap;

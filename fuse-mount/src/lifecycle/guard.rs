@@ -3,7 +3,7 @@
 //! The kernel does that by itself when the last thread has gone. But one that tells it to forget something (`kernel`) may be waiting for
 //! a page or a directory that an unanswered request holds, and no signal ends that wait: the daemon would never end, nor that request.
 
-use crate::connection;
+use crate::lifecycle::connection;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use std::convert::Infallible;
 use std::io;

@@ -1,9 +1,10 @@
 //! A directory's entries in the order of their cookies, which stay theirs: a reader that comes back sees none twice.
 
-use crate::attr;
 use crate::backend::Backend;
+use crate::protocol::attr;
+use crate::requests::dispatcher::Desk;
 use bytes::Bytes;
-use fuser::FileType;
+use fuser::{FileHandle, FileType};
 use holdfast_replicator::write::request::Failure;
 use holdfast_storage::types::Ino;
 
@@ -107,4 +108,14 @@ fn dots(backend: &impl Backend, dir: Ino, offset: u64) -> Result<Vec<Listed>, Fa
         }
     }
     Ok(dots)
+}
+
+impl<B: Backend> Desk<B> {
+    /// Where this reading of a directory stops.
+    pub(crate) fn listing_end(&self, dir: Ino, handle: FileHandle, offset: u64) -> Result<u64, Failure> {
+        if offset == 0 {
+            self.listings.begin(handle, self.backend.getattr(dir)?.next_cookie);
+        }
+        Ok(self.listings.end(handle))
+    }
 }

@@ -5,7 +5,7 @@
 //! a long one doesn't hold up the others.
 
 use crate::backend::Backend;
-use crate::opens::Opens;
+use crate::cache::open_files::Opens;
 use holdfast_replicator::write::request::{Failure, Request, Wait};
 use holdfast_storage::meta::class::Close;
 use holdfast_storage::meta::record::Inode;

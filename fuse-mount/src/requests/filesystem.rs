@@ -1,15 +1,18 @@
 //! The kernel's requests: each is translated, handed on and answered. Nothing else happens here.
 
-use crate::attr::{self, GENERATION, TTL, asked_ttl, changed_ttl, listed_ttl};
 use crate::backend::Backend;
-use crate::class;
-use crate::directory::{self, Room};
-use crate::errno;
-use crate::opening::{Access, Handle, Opening, Way, closes_by_itself};
-use crate::request::{Desk, Refuse, inode, written};
+use crate::cache::mode::{Access, Handle, Opening, Way, closes_by_itself};
+use crate::protocol::attr::{self, GENERATION, TTL, asked_ttl, changed_ttl, listed_ttl};
+use crate::protocol::class;
+use crate::protocol::errno;
+use crate::protocol::reply::{Refuse, inode, written};
+use crate::protocol::translate::{
+    bytes, caller, create, fallocate_how, ino, rename_how, seek, set_xattr_how, sized, uid,
+};
+use crate::protocol::xattr;
+use crate::requests::directories::{self, Room};
+use crate::requests::dispatcher::Desk;
 use crate::traffic::TimedWrite;
-use crate::translate::{bytes, caller, create, fallocate_how, ino, rename_how, seek, set_xattr_how, sized, uid};
-use crate::xattr;
 use bytes::Bytes;
 use fuser::{
     BsdFileFlags, CopyFileRangeFlags, FileAttr, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags, IoctlFlags,
@@ -536,7 +539,7 @@ impl<B: Backend> Filesystem for Active<B> {
         let find = move |desk: &Arc<Desk<B>>| {
             let end = desk.listing_end(dir, fh, offset)?;
             let mut found = Vec::new();
-            directory::list(&*desk.backend, dir, (offset, end), PAGE, |entry| {
+            directories::list(&*desk.backend, dir, (offset, end), PAGE, |entry| {
                 let fits = room.takes(&entry.name);
                 if fits {
                     found.push(entry);
@@ -561,7 +564,7 @@ impl<B: Backend> Filesystem for Active<B> {
         let find = move |desk: &Arc<Desk<B>>| {
             let end = desk.listing_end(dir, fh, offset)?;
             let mut found = Vec::new();
-            directory::list(&*desk.backend, dir, (offset, end), PAGE_PLUS, |entry| {
+            directories::list(&*desk.backend, dir, (offset, end), PAGE_PLUS, |entry| {
                 let inode = match desk.backend.getattr(entry.ino) {
                     Ok(inode) => inode,
                     // Removed since it was listed.

@@ -1,0 +1,65 @@
+//! Helpers that turn a failure or the result of a change into a reply.
+
+use crate::protocol::errno;
+use fuser::{
+    Errno, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLseek,
+    ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr,
+};
+use holdfast_replicator::write::request::Failure;
+use holdfast_storage::meta::record::Inode;
+use holdfast_storage::plan::op::Reply;
+use holdfast_storage::types::Ino;
+
+/// All replies of fuser can carry an error.
+pub(crate) trait Refuse: Send + 'static {
+    fn errno(self, errno: Errno);
+
+    fn refuse(self, failure: Failure)
+    where
+        Self: Sized,
+    {
+        self.errno(errno::of(failure));
+    }
+}
+
+macro_rules! refuse {
+    ($($reply:ty),* $(,)?) => {$(
+        impl Refuse for $reply {
+            fn errno(self, errno: Errno) {
+                self.error(errno);
+            }
+        }
+    )*};
+}
+
+refuse!(
+    ReplyAttr,
+    ReplyCreate,
+    ReplyData,
+    ReplyDirectory,
+    ReplyDirectoryPlus,
+    ReplyEmpty,
+    ReplyEntry,
+    ReplyLseek,
+    ReplyOpen,
+    ReplyStatfs,
+    ReplyStatx,
+    ReplyWrite,
+    ReplyXattr,
+);
+
+/// The planner answers create, link and setattr with the inode.
+pub(crate) fn inode(outcome: Reply) -> (Ino, Inode) {
+    match outcome {
+        Reply::Inode(ino, inode) => (ino, inode),
+        other => unreachable!("internal error: expected an inode as the result, got {other:?}"),
+    }
+}
+
+/// The planner answers a write with its length.
+pub(crate) fn written(outcome: &Reply) -> u32 {
+    match outcome {
+        Reply::Written(len) => *len,
+        other => unreachable!("internal error: expected the length of a write as the result, got {other:?}"),
+    }
+}

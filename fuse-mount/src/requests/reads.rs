@@ -1,0 +1,71 @@
+//! Reads file data and attributes.
+
+use crate::backend::Backend;
+use crate::protocol::attr;
+use crate::read_pool::Asked;
+use crate::requests::dispatcher::Desk;
+use crate::traffic;
+use fuser::{FileAttr, ReplyData};
+use holdfast_replicator::write::request::Failure;
+use holdfast_storage::meta::record::Inode;
+use holdfast_storage::types::Ino;
+use std::sync::Arc;
+
+impl<B: Backend> Desk<B> {
+    /// Bytes of a file. What has rotted here is mended from a peer first.
+    pub(crate) fn read(self: &Arc<Self>, reply: ReplyData, ino: Ino, offset: u64, len: usize) {
+        self.read_by(
+            self.deadline_ms(),
+            Arc::new(Asked::new(reply)),
+            (ino, offset, len),
+            true,
+        );
+    }
+
+    fn read_by(
+        self: &Arc<Self>,
+        deadline_ms: u64,
+        asked: Arc<Asked<ReplyData>>,
+        (ino, offset, len): (Ino, u64, usize),
+        may_mend: bool,
+    ) {
+        let (desk, also) = (Arc::clone(self), Arc::clone(&asked));
+        self.reads.run(deadline_ms, asked, move || {
+            let data = desk.backend.read(ino, offset, len);
+            if may_mend && matches!(data, Err(Failure::Rotten)) {
+                let then = Arc::clone(&desk);
+                let kept = Arc::clone(&also);
+                desk.reads.keep(deadline_ms, kept);
+                let again = move || then.read_by(deadline_ms, also, (ino, offset, len), false);
+                desk.backend.mend(ino, offset, len, Box::new(again));
+            } else if let Some(reply) = also.take() {
+                desk.answer(deadline_ms, reply, data, |data, reply| {
+                    traffic::count_read(data.len());
+                    reply.data(&data);
+                });
+            }
+        });
+    }
+
+    pub(crate) fn attr(&self, ino: Ino) -> Result<FileAttr, Failure> {
+        let inode = self.backend.getattr(ino)?;
+        if inode.nlink == 0 {
+            // The answer to the removal may have been lost.
+            self.orphans.add(ino);
+        }
+        self.describe(ino, &inode)
+    }
+
+    /// With what it takes on the disk, which has to be asked; if that can't say, as if it had no holes. So it is while somebody may write:
+    /// the kernel may have what was stored into one through a mapping, and `SEEK_DATA` doesn't know of that.
+    pub(crate) fn describe(&self, ino: Ino, inode: &Inode) -> Result<FileAttr, Failure> {
+        let mut attr = attr::of(ino, inode)?;
+        if attr::may_have_holes(inode)
+            && self.opens.writers_of(ino) == 0
+            && let Ok(taken) = self.backend.taken(ino, inode.size)
+        {
+            attr.blocks = taken / 512;
+        }
+        Ok(attr)
+    }
+}
