@@ -11,9 +11,9 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// A reply that two may want to give: who has read, and who refuses it at its deadline.
-pub(crate) struct Asked<R>(Mutex<Option<R>>);
+pub(crate) struct PendingReply<R>(Mutex<Option<R>>);
 
-impl<R> Asked<R> {
+impl<R> PendingReply<R> {
     pub(crate) fn new(reply: R) -> Self {
         Self(Mutex::new(Some(reply)))
     }
@@ -23,12 +23,12 @@ impl<R> Asked<R> {
     }
 }
 
-pub(crate) trait GiveUp: Send + Sync {
-    fn give_up(&self);
+pub(crate) trait Expire: Send + Sync {
+    fn expire(&self);
 }
 
-impl<R: Refuse> GiveUp for Asked<R> {
-    fn give_up(&self) {
+impl<R: Refuse> Expire for PendingReply<R> {
+    fn expire(&self) {
         if let Some(reply) = self.take() {
             reply.refuse(Failure::Deadline);
         }
@@ -36,36 +36,36 @@ impl<R: Refuse> GiveUp for Asked<R> {
 }
 
 /// A reading for which nobody waits.
-pub(crate) struct Nobody;
+pub(crate) struct NoReply;
 
-impl GiveUp for Nobody {
-    fn give_up(&self) {}
+impl Expire for NoReply {
+    fn expire(&self) {}
 }
 
 type Read = Box<dyn FnOnce() + Send>;
 
-struct Question {
+struct Query {
     deadline_ms: u64,
-    asked: Arc<dyn GiveUp>,
+    pending: Arc<dyn Expire>,
 }
 
 struct State {
-    places: Box<[Option<Question>]>,
-    waiting: VecDeque<(Question, Read)>,
+    slots: Box<[Option<Query>]>,
+    waiting: VecDeque<(Query, Read)>,
     /// Something else than a read has to come first.
-    kept: Vec<Question>,
+    watched: Vec<Query>,
     /// The mount has: the kernel has told everybody who waited in it.
     ended: bool,
 }
 
-pub(crate) struct Reads(Mutex<State>);
+pub(crate) struct ReadPool(Mutex<State>);
 
-impl Reads {
-    pub(crate) fn new(places: usize) -> Self {
+impl ReadPool {
+    pub(crate) fn new(slots: usize) -> Self {
         Self(Mutex::new(State {
-            places: std::iter::repeat_with(|| None).take(places).collect(),
+            slots: std::iter::repeat_with(|| None).take(slots).collect(),
             waiting: VecDeque::new(),
-            kept: Vec::new(),
+            watched: Vec::new(),
             ended: false,
         }))
     }
@@ -75,28 +75,28 @@ impl Reads {
     }
 
     /// Calls `read` in this thread, or leaves it to another one. Afterwards this thread takes over what was left meanwhile.
-    pub(crate) fn run(&self, deadline_ms: u64, asked: Arc<dyn GiveUp>, read: impl FnOnce() + Send + 'static) {
-        let question = Question { deadline_ms, asked };
+    pub(crate) fn run(&self, deadline_ms: u64, pending: Arc<dyn Expire>, read: impl FnOnce() + Send + 'static) {
+        let query = Query { deadline_ms, pending };
         let mut state = self.state();
         if state.ended {
             drop(state);
-            return question.asked.give_up();
+            return query.pending.expire();
         }
-        let Some(place) = state.places.iter().position(Option::is_none) else {
-            state.waiting.push_back((question, Box::new(read)));
+        let Some(slot) = state.slots.iter().position(Option::is_none) else {
+            state.waiting.push_back((query, Box::new(read)));
             return;
         };
-        state.places[place] = Some(question);
+        state.slots[slot] = Some(query);
         drop(state);
         read();
-        while let Some(next) = self.next(place) {
+        while let Some(next) = self.next(slot) {
             next();
         }
     }
 
     /// Refuses this question, too, if its deadline finds it unanswered.
-    pub(crate) fn keep(&self, deadline_ms: u64, asked: Arc<dyn GiveUp>) {
-        self.state().kept.push(Question { deadline_ms, asked });
+    pub(crate) fn watch(&self, deadline_ms: u64, pending: Arc<dyn Expire>) {
+        self.state().watched.push(Query { deadline_ms, pending });
     }
 
     /// Reads nothing more.
@@ -105,35 +105,35 @@ impl Reads {
         state.ended = true;
         let waiting = std::mem::take(&mut state.waiting);
         drop(state);
-        waiting.iter().for_each(|(question, _)| question.asked.give_up());
+        waiting.iter().for_each(|(query, _)| query.pending.expire());
     }
 
-    fn next(&self, place: usize) -> Option<Read> {
+    fn next(&self, slot: usize) -> Option<Read> {
         let mut state = self.state();
-        let (question, read) = state.waiting.pop_front().unzip();
-        state.places[place] = question;
+        let (query, read) = state.waiting.pop_front().unzip();
+        state.slots[slot] = query;
         read
     }
 
     /// Refuses what should have had its answer by now.
-    pub(crate) fn give_up_until(&self, now_ms: u64) {
-        let is_late = |question: &Question| question.deadline_ms <= now_ms;
-        let asked = |question: &Question| Arc::clone(&question.asked);
+    pub(crate) fn expire_until(&self, now_ms: u64) {
+        let is_late = |query: &Query| query.deadline_ms <= now_ms;
+        let pending = |query: &Query| Arc::clone(&query.pending);
         let mut state = self.state();
-        let reading = state.places.iter().flatten();
-        let mut late: Vec<_> = reading.filter(|question| is_late(question)).map(asked).collect();
+        let reading = state.slots.iter().flatten();
+        let mut late: Vec<_> = reading.filter(|query| is_late(query)).map(pending).collect();
         let (due, waiting): (VecDeque<_>, _) = std::mem::take(&mut state.waiting)
             .into_iter()
-            .partition(|(question, _)| is_late(question));
+            .partition(|(query, _)| is_late(query));
         state.waiting = waiting;
         late.extend(
             state
-                .kept
-                .extract_if(.., |question| is_late(question))
-                .map(|question| question.asked),
+                .watched
+                .extract_if(.., |query| is_late(query))
+                .map(|query| query.pending),
         );
         drop(state);
-        late.extend(due.iter().map(|(question, _)| asked(question)));
-        late.iter().for_each(|asked| asked.give_up());
+        late.extend(due.iter().map(|(query, _)| pending(query)));
+        late.iter().for_each(|pending| pending.expire());
     }
 }

@@ -10,8 +10,8 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 #[derive(Default)]
-pub(crate) struct Punched {
-    under_way: Mutex<Vec<Punch>>,
+pub(crate) struct Punches {
+    running: Mutex<Vec<Punch>>,
 }
 
 struct Punch {
@@ -20,40 +20,40 @@ struct Punch {
     ino: Ino,
     range: Range<u64>,
     /// The hole is there: what is written back into it counts as zeros.
-    is_there: bool,
+    is_stored: bool,
 }
 
 /// Ends it when it is dropped.
-pub(crate) struct UnderWay {
-    all: Arc<Punched>,
+pub(crate) struct PunchGuard {
+    all: Arc<Punches>,
     number: u64,
 }
 
-impl Punched {
+impl Punches {
     fn all(&self) -> MutexGuard<'_, Vec<Punch>> {
-        self.under_way.lock().expect("no panic under the lock")
+        self.running.lock().expect("no panic under the lock")
     }
 
-    pub(crate) fn begin(self: &Arc<Self>, ino: Ino, range: Range<u64>) -> UnderWay {
+    pub(crate) fn begin(self: &Arc<Self>, ino: Ino, range: Range<u64>) -> PunchGuard {
         let mut all = self.all();
         let number = all.last().map_or(0, |last| last.number + 1);
         all.push(Punch {
             number,
             ino,
             range,
-            is_there: false,
+            is_stored: false,
         });
-        UnderWay {
+        PunchGuard {
             all: Arc::clone(self),
             number,
         }
     }
 
     /// What is to be stored of bytes that the kernel writes back.
-    pub(crate) fn written_back(&self, ino: Ino, offset: u64, data: &[u8]) -> Bytes {
+    pub(crate) fn mask_write_back(&self, ino: Ino, offset: u64, data: &[u8]) -> Bytes {
         let mut data = BytesMut::from(data);
         let end = offset + data.len() as u64;
-        for punch in self.all().iter().filter(|punch| punch.ino == ino && punch.is_there) {
+        for punch in self.all().iter().filter(|punch| punch.ino == ino && punch.is_stored) {
             let (from, to) = (punch.range.start.max(offset), punch.range.end.min(end));
             if from < to {
                 data[(from - offset) as usize..(to - offset) as usize].fill(0);
@@ -63,17 +63,17 @@ impl Punched {
     }
 }
 
-impl UnderWay {
+impl PunchGuard {
     /// The hole is stored. What was being written back meanwhile may lie in it.
-    pub(crate) fn is_there(&self) {
+    pub(crate) fn mark_stored(&self) {
         let mut all = self.all.all();
         if let Some(own) = all.iter_mut().find(|punch| punch.number == self.number) {
-            own.is_there = true;
+            own.is_stored = true;
         }
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for PunchGuard {
     fn drop(&mut self) {
         self.all.all().retain(|punch| punch.number != self.number);
     }
@@ -81,12 +81,12 @@ impl Drop for UnderWay {
 
 /// Of a hole that has been made once: nothing that goes wrong now may say that nothing was done. Whoever has its answer may write there
 /// again.
-pub(crate) struct Punching<R>(pub(crate) R, pub(crate) UnderWay);
+pub(crate) struct PunchReply<R>(pub(crate) R, pub(crate) PunchGuard);
 
-impl<R: Refuse> Refuse for Punching<R> {
+impl<R: Refuse> Refuse for PunchReply<R> {
     fn errno(self, _: Errno) {
-        let Self(reply, under_way) = self;
-        drop(under_way);
+        let Self(reply, guard) = self;
+        drop(guard);
         reply.refuse(Failure::Lost);
     }
 }
@@ -97,33 +97,33 @@ mod tests {
 
     #[test]
     fn what_is_written_back_into_a_hole_is_zeros_until_the_kernel_knows_of_it() {
-        let punched = Arc::new(Punched::default());
-        let back = |ino| punched.written_back(Ino(ino), 100, &[7; 10]);
-        let one = punched.begin(Ino(2), 104..200);
-        let other = punched.begin(Ino(2), 0..102);
+        let punches = Arc::new(Punches::default());
+        let back = |ino| punches.mask_write_back(Ino(ino), 100, &[7; 10]);
+        let one = punches.begin(Ino(2), 104..200);
+        let other = punches.begin(Ino(2), 0..102);
         assert_eq!(*back(2), [7; 10], "it may come before the hole");
-        one.is_there();
+        one.mark_stored();
         assert_eq!(*back(2), [7, 7, 7, 7, 0, 0, 0, 0, 0, 0]);
         assert_eq!(*back(3), [7; 10]);
         drop(one);
-        other.is_there();
+        other.mark_stored();
         assert_eq!(*back(2), [0, 0, 7, 7, 7, 7, 7, 7, 7, 7]);
         drop(other);
         assert_eq!(*back(2), [7; 10]);
-        assert!(punched.all().is_empty());
+        assert!(punches.all().is_empty());
     }
 
     /// The kernel may be told of the hole much later, and what is stored through a mapping until then is new.
     #[test]
-    fn who_was_refused_can_write_there() {
-        struct Nobody;
-        impl Refuse for Nobody {
+    fn a_failed_punch_no_longer_masks_write_back() {
+        struct NoReply;
+        impl Refuse for NoReply {
             fn errno(self, _: Errno) {}
         }
-        let punched = Arc::new(Punched::default());
-        let under_way = punched.begin(Ino(2), 0..10);
-        under_way.is_there();
-        Punching(Nobody, under_way).refuse(Failure::Deadline);
-        assert_eq!(*punched.written_back(Ino(2), 0, &[7; 10]), [7; 10]);
+        let punches = Arc::new(Punches::default());
+        let guard = punches.begin(Ino(2), 0..10);
+        guard.mark_stored();
+        PunchReply(NoReply, guard).refuse(Failure::Deadline);
+        assert_eq!(*punches.mask_write_back(Ino(2), 0, &[7; 10]), [7; 10]);
     }
 }

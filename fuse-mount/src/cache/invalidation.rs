@@ -20,13 +20,13 @@ use tracing::debug;
 
 /// Names and an inode that a change concerned. Forgetting a name makes the kernel ask for its directory again, too.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Doubt {
+pub(crate) struct Invalidation {
     pub(crate) ino: Option<Ino>,
     names: [Option<(Ino, Bytes)>; 2],
 }
 
-impl Doubt {
-    pub(crate) fn about(op: &Op) -> Self {
+impl Invalidation {
+    pub(crate) fn for_op(op: &Op) -> Self {
         let name = |parent: &Ino, name: &Bytes| [Some((*parent, name.clone())), None];
         match op {
             Op::Create { parent, name: at, .. }
@@ -65,91 +65,91 @@ impl Doubt {
 }
 
 /// Pages of a file; then somebody goes on.
-struct Pages {
+struct PagesJob {
     ino: Ino,
     range: Range<u64>,
     then: Box<dyn FnOnce() + Send>,
 }
 
 /// Forgets pages of a write that has failed, with what it is given for that.
-type Failed = Box<dyn FnOnce(&Forget<'_>) + Send>;
+type FailedWriteJob = Box<dyn FnOnce(&InvalidatePages<'_>) + Send>;
 
 /// Returns when the kernel has written back what was changed there through mappings.
-pub(crate) type Forget<'a> = dyn Fn(Ino, Range<u64>) + 'a;
+pub(crate) type InvalidatePages<'a> = dyn Fn(Ino, Range<u64>) + 'a;
 
 /// What the kernel is to forget. Sending fails only when the mount has ended.
-pub(crate) struct Doubts {
+pub(crate) struct Invalidator {
     names: Sender<(Ino, Bytes)>,
-    pages: Sender<Pages>,
-    failed: Sender<Failed>,
+    pages: Sender<PagesJob>,
+    failed: Sender<FailedWriteJob>,
 }
 
-pub(crate) struct Doubted {
+pub(crate) struct InvalidationQueues {
     names: Receiver<(Ino, Bytes)>,
-    pages: Receiver<Pages>,
-    failed: Receiver<Failed>,
+    pages: Receiver<PagesJob>,
+    failed: Receiver<FailedWriteJob>,
 }
 
-pub(crate) const WHOLE: Range<u64> = 0..u64::MAX;
+pub(crate) const WHOLE_FILE: Range<u64> = 0..u64::MAX;
 
-impl Doubts {
-    pub(crate) fn new() -> (Self, Doubted) {
-        let (names, doubted_names) = channel();
-        let (pages, doubted_pages) = channel();
-        let (failed, doubted_failed) = channel();
-        let doubted = Doubted {
-            names: doubted_names,
-            pages: doubted_pages,
-            failed: doubted_failed,
+impl Invalidator {
+    pub(crate) fn new() -> (Self, InvalidationQueues) {
+        let (names, queued_names) = channel();
+        let (pages, queued_pages) = channel();
+        let (failed, queued_failed) = channel();
+        let queues = InvalidationQueues {
+            names: queued_names,
+            pages: queued_pages,
+            failed: queued_failed,
         };
-        (Self { names, pages, failed }, doubted)
+        (Self { names, pages, failed }, queues)
     }
 
-    pub(crate) fn forget_names(&self, doubt: Doubt) {
-        for name in doubt.names.into_iter().flatten() {
+    pub(crate) fn invalidate_names(&self, invalidation: Invalidation) {
+        for name in invalidation.names.into_iter().flatten() {
             let _ = self.names.send(name);
         }
     }
 
-    pub(crate) fn forget_attributes(&self, ino: Ino) {
-        self.forget_pages(ino, 0..0, || {});
+    pub(crate) fn invalidate_attributes(&self, ino: Ino) {
+        self.invalidate_pages(ino, 0..0, || {});
     }
 
     /// Attributes, too. What was changed through mappings is written back first.
-    pub(crate) fn forget_pages(&self, ino: Ino, range: Range<u64>, then: impl FnOnce() + Send + 'static) {
+    pub(crate) fn invalidate_pages(&self, ino: Ino, range: Range<u64>, then: impl FnOnce() + Send + 'static) {
         let then = Box::new(then);
-        let _ = self.pages.send(Pages { ino, range, then });
+        let _ = self.pages.send(PagesJob { ino, range, then });
     }
 
     /// As `forget_pages`, of a write that isn't answered yet: `turn` is called when those before it are done.
-    pub(crate) fn forget_failed(&self, turn: impl FnOnce(&Forget<'_>) + Send + 'static) {
-        let _ = self.failed.send(Box::new(turn));
+    pub(crate) fn invalidate_failed_write(&self, job: impl FnOnce(&InvalidatePages<'_>) + Send + 'static) {
+        let _ = self.failed.send(Box::new(job));
     }
 }
 
-impl Doubted {
+impl InvalidationQueues {
     /// Three threads, until the mount ends.
-    pub(crate) fn settle(self, kernel: &Arc<Kernel>) -> io::Result<()> {
+    pub(crate) fn spawn_threads(self, kernel: &Arc<Kernel>) -> io::Result<()> {
         let Self { names, pages, failed } = self;
         let also = Arc::clone(kernel);
         thread::Builder::new().name("fuse-names".into()).spawn(move || {
             for (parent, name) in names {
-                tell(also.forget_name(parent, OsStr::from_bytes(&name)));
+                log_failure(also.invalidate_name(parent, OsStr::from_bytes(&name)));
             }
         })?;
         let also = Arc::clone(kernel);
         thread::Builder::new().name("fuse-pages".into()).spawn(move || {
-            for Pages { ino, range, then } in pages {
-                tell(also.forget_pages(ino, &range));
+            for PagesJob { ino, range, then } in pages {
+                log_failure(also.invalidate_pages(ino, &range));
                 then();
             }
         })?;
         let also = Arc::clone(kernel);
         thread::Builder::new().name("fuse-failed".into()).spawn(move || {
-            for turn in failed {
-                turn(&|ino, range| {
+            for job in failed {
+                job(&|ino, range| {
                     if !range.is_empty() {
-                        tell(also.forget_pages(ino, &range));
+                        log_failure(also.invalidate_pages(ino, &range));
                     }
                 });
             }
@@ -158,7 +158,7 @@ impl Doubted {
     }
 }
 
-fn tell(result: io::Result<()>) {
+fn log_failure(result: io::Result<()>) {
     if let Err(error) = result {
         // Most likely the mount is ending: nothing is remembered any longer.
         debug!(%error, "cannot invalidate the kernel's cache");

@@ -28,13 +28,13 @@ impl Kernel {
     }
 
     /// It asks again for this name, and for its directory.
-    pub(crate) fn forget_name(&self, parent: Ino, name: &OsStr) -> io::Result<()> {
+    pub(crate) fn invalidate_name(&self, parent: Ino, name: &OsStr) -> io::Result<()> {
         self.notifier.inval_entry(INodeNo(parent.0), name)
     }
 
     /// It writes back what of these pages was changed through mappings, and asks for them and the inode's attributes again. No pages:
     /// for the attributes alone.
-    pub(crate) fn forget_pages(&self, ino: Ino, range: &Range<u64>) -> io::Result<()> {
+    pub(crate) fn invalidate_pages(&self, ino: Ino, range: &Range<u64>) -> io::Result<()> {
         let [offset, len] =
             [range.start, range.end - range.start].map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX));
         let offset = if range.is_empty() { NO_PAGES } else { offset };

@@ -18,24 +18,24 @@ const INCOHERENT: std::ops::Range<Version> = [7, 2, 0]..[7, 2, 6];
 const ASSUME: &str = "HOLDFAST_ASSUME_LINUX";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum CacheMode {
     Cached,
     /// For small writes in order, in classes that are there for that. All who have the file open go around the cache, or none: a reader in it could see
     /// the end of a write that is under way as zeros.
-    Around,
+    Bypass,
     /// As the program itself wants it.
     Direct,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Opening {
+pub(crate) struct CachePolicy {
     may_bypass: bool,
     is_coherent: bool,
 }
 
-impl Opening {
+impl CachePolicy {
     /// On this machine's kernel.
-    pub(crate) fn here() -> Self {
+    pub(crate) fn for_running_kernel() -> Self {
         let assumed = std::env::var(ASSUME).map(|release| linux::version(&release));
         let (running, assumed) = (Self::on(linux::running()), Self::on(assumed.unwrap_or([u32::MAX; 3])));
         Self {
@@ -58,30 +58,30 @@ impl Opening {
 
     /// Returns true if the mount itself must invalidate the pages under a write through this handle.
     pub(crate) fn must_invalidate(self, handle: Handle) -> bool {
-        handle.way == Way::Around && !self.is_coherent
+        handle.mode == CacheMode::Bypass && !self.is_coherent
     }
 
     /// What is best for this file; `class` is asked for only if it matters.
-    pub(crate) fn way(self, flags: i32, class: impl FnOnce() -> Option<Class>) -> Way {
+    pub(crate) fn mode(self, flags: i32, class: impl FnOnce() -> Option<Class>) -> CacheMode {
         let only_written = flags & libc::O_ACCMODE == libc::O_WRONLY;
         if flags & libc::O_DIRECT != 0 {
-            Way::Direct
+            CacheMode::Direct
         } else if self.may_bypass && only_written && class().is_some_and(|class| is_streamed(class, flags)) {
-            Way::Around
+            CacheMode::Bypass
         } else {
-            Way::Cached
+            CacheMode::Cached
         }
     }
 
     /// What was cached stays right whoever opens the file, since nobody changes it but through this mount; and a mapping may have
     /// what nothing else has.
     pub(crate) fn flags(self, handle: Handle) -> FopenFlags {
-        match handle.way {
-            Way::Cached => FopenFlags::FOPEN_KEEP_CACHE,
+        match handle.mode {
+            CacheMode::Cached => FopenFlags::FOPEN_KEEP_CACHE,
             // `FOPEN_DIRECT_IO` would make shared mappings fail. The kernel honors `O_DIRECT` without it.
-            Way::Direct if !self.may_bypass => FopenFlags::FOPEN_KEEP_CACHE,
-            Way::Around | Way::Direct if !self.is_coherent => FopenFlags::FOPEN_DIRECT_IO,
-            Way::Around | Way::Direct => FopenFlags::FOPEN_DIRECT_IO | FopenFlags::FOPEN_KEEP_CACHE,
+            CacheMode::Direct if !self.may_bypass => FopenFlags::FOPEN_KEEP_CACHE,
+            CacheMode::Bypass | CacheMode::Direct if !self.is_coherent => FopenFlags::FOPEN_DIRECT_IO,
+            CacheMode::Bypass | CacheMode::Direct => FopenFlags::FOPEN_DIRECT_IO | FopenFlags::FOPEN_KEEP_CACHE,
         }
     }
 }
@@ -98,7 +98,7 @@ fn is_streamed(class: Class, flags: i32) -> bool {
 
 /// Whether closing need not be asked for, which costs the program a round trip. Only through a descriptor that may read and write
 /// can a mapping have been made that the kernel writes back at the close.
-pub(crate) fn closes_by_itself(flags: i32, class: impl FnOnce() -> Option<Class>) -> bool {
+pub(crate) fn can_skip_flush(flags: i32, class: impl FnOnce() -> Option<Class>) -> bool {
     match flags & libc::O_ACCMODE {
         libc::O_RDONLY => true,
         libc::O_WRONLY => class().is_some_and(|class| class.profile().close == Close::Nothing),
@@ -110,7 +110,7 @@ pub(crate) fn closes_by_itself(flags: i32, class: impl FnOnce() -> Option<Class>
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Handle {
     pub(crate) access: Access,
-    pub(crate) way: Way,
+    pub(crate) mode: CacheMode,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,7 +118,7 @@ pub(crate) enum Access {
     Read,
     Write,
     /// A mapping that processes share can be made of it.
-    Both,
+    ReadWrite,
 }
 
 impl Access {
@@ -126,7 +126,7 @@ impl Access {
         match flags & libc::O_ACCMODE {
             libc::O_RDONLY => Self::Read,
             libc::O_WRONLY => Self::Write,
-            _ => Self::Both,
+            _ => Self::ReadWrite,
         }
     }
 
@@ -137,7 +137,7 @@ impl Access {
 
 impl Handle {
     pub(crate) fn number(self) -> FileHandle {
-        FileHandle(self.access as u64 | (self.way as u64) << 2)
+        FileHandle(self.access as u64 | (self.mode as u64) << 2)
     }
 
     pub(crate) fn of(number: FileHandle) -> Self {
@@ -145,12 +145,12 @@ impl Handle {
             access: match number.0 & 3 {
                 0 => Access::Read,
                 1 => Access::Write,
-                _ => Access::Both,
+                _ => Access::ReadWrite,
             },
-            way: match number.0 >> 2 {
-                0 => Way::Cached,
-                1 => Way::Around,
-                _ => Way::Direct,
+            mode: match number.0 >> 2 {
+                0 => CacheMode::Cached,
+                1 => CacheMode::Bypass,
+                _ => CacheMode::Direct,
             },
         }
     }
@@ -162,26 +162,33 @@ mod tests {
     use libc::{O_APPEND, O_CREAT, O_DIRECT, O_RDONLY, O_RDWR, O_WRONLY};
 
     #[test]
-    fn what_is_written_in_small_pieces_alone_goes_around_the_cache() {
-        let way = |release, flags, class| Opening::on(linux::version(release)).way(flags, || Some(class));
+    fn only_streamed_files_bypass_the_cache() {
+        let mode = |release, flags, class| CachePolicy::on(linux::version(release)).mode(flags, || Some(class));
         let new = "6.18.44-cloud-amd64";
-        assert_eq!(way("6.18.3", O_WRONLY | O_APPEND, Class::Logs), Way::Around);
-        assert_eq!(way("7.0-rc1", O_WRONLY | O_CREAT, Class::Recordings), Way::Around);
-        assert_eq!(way(new, O_WRONLY, Class::Logs), Way::Around);
-        assert_eq!(way("7.2.6", O_WRONLY | O_APPEND, Class::Logs), Way::Around);
-        assert_eq!(way(new, O_WRONLY | O_APPEND, Class::Default), Way::Around);
-        assert_eq!(way(new, O_WRONLY, Class::Default), Way::Cached);
+        assert_eq!(mode("6.18.3", O_WRONLY | O_APPEND, Class::Logs), CacheMode::Bypass);
+        assert_eq!(
+            mode("7.0-rc1", O_WRONLY | O_CREAT, Class::Recordings),
+            CacheMode::Bypass
+        );
+        assert_eq!(mode(new, O_WRONLY, Class::Logs), CacheMode::Bypass);
+        assert_eq!(mode("7.2.6", O_WRONLY | O_APPEND, Class::Logs), CacheMode::Bypass);
+        assert_eq!(mode(new, O_WRONLY | O_APPEND, Class::Default), CacheMode::Bypass);
+        assert_eq!(mode(new, O_WRONLY, Class::Default), CacheMode::Cached);
         for class in [Class::Database, Class::Prompts, Class::Durable] {
-            assert_eq!(way(new, O_WRONLY | O_APPEND, class), Way::Cached, "{class:?}");
+            assert_eq!(mode(new, O_WRONLY | O_APPEND, class), CacheMode::Cached, "{class:?}");
         }
-        assert_eq!(way(new, O_RDWR | O_APPEND, Class::Recordings), Way::Cached);
-        assert_eq!(way(new, O_RDONLY, Class::Recordings), Way::Cached);
+        assert_eq!(mode(new, O_RDWR | O_APPEND, Class::Recordings), CacheMode::Cached);
+        assert_eq!(mode(new, O_RDONLY, Class::Recordings), CacheMode::Cached);
         for old in ["6.7.12", "6.1.0-9-amd64", "odd"] {
-            assert_eq!(way(old, O_WRONLY | O_APPEND, Class::Recordings), Way::Cached, "{old}");
+            assert_eq!(
+                mode(old, O_WRONLY | O_APPEND, Class::Recordings),
+                CacheMode::Cached,
+                "{old}"
+            );
         }
         let must_invalidate = |release| {
-            let (access, way) = (Access::Write, way(release, O_WRONLY, Class::Recordings));
-            Opening::on(linux::version(release)).must_invalidate(Handle { access, way })
+            let (access, mode) = (Access::Write, mode(release, O_WRONLY, Class::Recordings));
+            CachePolicy::on(linux::version(release)).must_invalidate(Handle { access, mode })
         };
         assert!(
             ["7.2", "7.2.5", "6.18.2", "6.8.0-51-generic"]
@@ -189,33 +196,33 @@ mod tests {
                 .all(must_invalidate)
         );
         assert!(!["7.2.6", "6.18.3", "6.1"].into_iter().any(must_invalidate));
-        assert_eq!(way("6.1", O_RDWR | O_DIRECT, Class::Default), Way::Direct);
+        assert_eq!(mode("6.1", O_RDWR | O_DIRECT, Class::Default), CacheMode::Direct);
     }
 
     #[test]
     fn a_kernel_that_cannot_map_direct_files_is_never_asked_to_bypass_the_cache() {
-        let mut opening = Opening::on(COHERENT);
-        opening.forbid_bypass();
+        let mut policy = CachePolicy::on(COHERENT);
+        policy.forbid_bypass();
         for flags in [O_WRONLY, O_RDWR | O_DIRECT] {
-            let (access, way) = (Access::of(flags), opening.way(flags, || Some(Class::Recordings)));
-            assert_eq!(opening.flags(Handle { access, way }), FopenFlags::FOPEN_KEEP_CACHE);
+            let (access, mode) = (Access::of(flags), policy.mode(flags, || Some(Class::Recordings)));
+            assert_eq!(policy.flags(Handle { access, mode }), FopenFlags::FOPEN_KEEP_CACHE);
         }
     }
 
     #[test]
-    fn only_what_the_close_may_have_to_wait_for_is_asked_about() {
-        let quiet = |flags, class| closes_by_itself(flags, || Some(class));
+    fn a_flush_is_requested_only_if_close_may_have_to_wait() {
+        let quiet = |flags, class| can_skip_flush(flags, || Some(class));
         assert!(quiet(O_RDONLY, Class::Recordings) && quiet(O_WRONLY | O_CREAT, Class::Default));
         assert!(!quiet(O_WRONLY, Class::Recordings) && !quiet(O_WRONLY, Class::Prompts));
         assert!(!quiet(O_RDWR, Class::Default), "it may have been mapped");
-        assert!(!closes_by_itself(O_WRONLY, || None));
+        assert!(!can_skip_flush(O_WRONLY, || None));
     }
 
     #[test]
     fn a_handle_comes_back_as_it_was() {
-        for way in [Way::Cached, Way::Around, Way::Direct] {
+        for mode in [CacheMode::Cached, CacheMode::Bypass, CacheMode::Direct] {
             for access in [O_RDONLY, O_WRONLY, O_RDWR].map(Access::of) {
-                let handle = Handle { access, way };
+                let handle = Handle { access, mode };
                 assert_eq!(Handle::of(handle.number()), handle);
             }
         }

@@ -14,21 +14,21 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 /// After a removal whose outcome isn't known, or a reaping that failed: looks at all orphans that the store has, for an hour. What isn't
 /// committed yet may be when a majority is back.
-const LOOKS: u32 = 360;
+const SCANS: u32 = 360;
 
 #[derive(Default)]
 pub(crate) struct Orphans {
     known: Mutex<HashSet<Ino>>,
-    looks_left: AtomicU32,
-    making: AtomicUsize,
+    scans_left: AtomicU32,
+    creating: AtomicUsize,
 }
 
 /// While it is there, a file without a name may be known to the store and not yet to the kernel.
-pub(crate) struct Making(Arc<Orphans>);
+pub(crate) struct CreationGuard(Arc<Orphans>);
 
-impl Drop for Making {
+impl Drop for CreationGuard {
     fn drop(&mut self) {
-        self.0.making.fetch_sub(1, Ordering::Release);
+        self.0.creating.fetch_sub(1, Ordering::Release);
     }
 }
 
@@ -37,13 +37,13 @@ impl Orphans {
         self.known.lock().expect("no panic under the lock")
     }
 
-    pub(crate) fn make(self: &Arc<Self>) -> Making {
-        self.making.fetch_add(1, Ordering::Relaxed);
-        Making(Arc::clone(self))
+    pub(crate) fn begin_creation(self: &Arc<Self>) -> CreationGuard {
+        self.creating.fetch_add(1, Ordering::Relaxed);
+        CreationGuard(Arc::clone(self))
     }
 
-    pub(crate) fn is_making(&self) -> bool {
-        self.making.load(Ordering::Acquire) > 0
+    pub(crate) fn is_creating(&self) -> bool {
+        self.creating.load(Ordering::Acquire) > 0
     }
 
     /// It has no name: before the kernel hears so, for it may forget the inode at once.
@@ -61,16 +61,16 @@ impl Orphans {
     }
 
     /// There may be some that aren't known here.
-    pub(crate) fn doubt(&self) {
-        self.looks_left.store(LOOKS, Ordering::Relaxed);
+    pub(crate) fn request_scans(&self) {
+        self.scans_left.store(SCANS, Ordering::Relaxed);
     }
 
-    pub(crate) fn takes_a_look(&self) -> bool {
-        let left = self.looks_left.load(Ordering::Relaxed);
+    pub(crate) fn take_scan(&self) -> bool {
+        let left = self.scans_left.load(Ordering::Relaxed);
         // A doubt that comes meanwhile stays.
         left > 0
             && self
-                .looks_left
+                .scans_left
                 .compare_exchange(left, left - 1, Ordering::Relaxed, Ordering::Relaxed)
                 .is_ok()
     }

@@ -2,9 +2,9 @@
 //! mount of the same path when an old daemon died late.
 
 use crate::backend::Backend;
-use crate::cache::invalidation::Doubts;
+use crate::cache::invalidation::Invalidator;
 use crate::cache::kernel::Kernel;
-use crate::cache::open_files::Opens;
+use crate::cache::open_files::OpenFiles;
 use crate::cache::orphans::Orphans;
 use crate::error::MountError;
 use crate::lifecycle::connection;
@@ -17,10 +17,10 @@ use crate::lifecycle::session::{self, Ended};
 use crate::lifecycle::standby::Standby;
 use crate::linux::{self, Version};
 use crate::options::Options;
-use crate::read_pool::Reads;
+use crate::read_pool::ReadPool;
 use crate::recordings::{Keeping, Recordings};
-use crate::requests::dispatcher::{self, Desk};
-use crate::requests::filesystem::Active;
+use crate::requests::dispatcher::{self, Dispatcher};
+use crate::requests::filesystem::ActiveFilesystem;
 use crate::requests::listings::Listings;
 use crate::requests::reaper;
 use crate::requests::seal::Seals;
@@ -57,7 +57,7 @@ pub struct Mounted {
     device: OwnedFd,
     ended: Arc<Ended>,
     /// The active node's.
-    reads: Option<Arc<Reads>>,
+    read_pool: Option<Arc<ReadPool>>,
     recordings: Option<Arc<Recordings>>,
     guard: Option<Guard>,
     stopped: bool,
@@ -66,58 +66,69 @@ pub struct Mounted {
 impl Mounted {
     /// The active node's mount.
     pub fn active<B: Backend>(path: &Path, backend: Arc<B>, options: Options) -> Result<Self, MountError> {
-        let (doubts, doubted) = Doubts::new();
+        let (invalidator, queues) = Invalidator::new();
         let (forgetting, forgotten) = mpsc::channel();
-        let (lives, ended) = mpsc::channel();
+        let (alive, ended) = mpsc::channel();
         let session_failed = |source| MountError::Session {
             path: path.to_owned(),
             source,
         };
         let readers = options.readers;
         // The last of several looks sees what came of a request that was in doubt before the first.
-        let look_every = options.deadline;
-        let opens = Arc::new(Opens::default());
-        let reads = Arc::new(Reads::new(readers));
+        let scan_interval = options.deadline;
+        let open_files = Arc::new(OpenFiles::default());
+        let read_pool = Arc::new(ReadPool::new(readers));
         let orphans = Arc::<Orphans>::default();
         let reaper = (Arc::clone(&orphans), forgetting.clone());
-        let recordings = Arc::new(Recordings::new(backend.clone(), Arc::clone(&opens), reaper, &options));
+        let recordings = Arc::new(Recordings::new(
+            backend.clone(),
+            Arc::clone(&open_files),
+            reaper,
+            &options,
+        ));
         let backend = Arc::new(Keeping {
             inner: backend,
             recordings: Arc::clone(&recordings),
-            reads: Arc::clone(&reads),
+            read_pool: Arc::clone(&read_pool),
         });
-        let seals = Seals::begin(Arc::clone(&backend), Arc::clone(&opens), options.deadline).map_err(session_failed)?;
-        let desk = Arc::new(Desk {
+        let seals =
+            Seals::begin(Arc::clone(&backend), Arc::clone(&open_files), options.deadline).map_err(session_failed)?;
+        let dispatcher = Arc::new(Dispatcher {
             backend,
             listings: Listings::default(),
-            opens,
+            open_files,
             orphans,
             options,
-            doubts,
-            punched: Arc::default(),
+            invalidator,
+            punches: Arc::default(),
             forgotten: forgetting,
             seals,
-            reads: Arc::clone(&reads),
-            _lives: lives,
+            read_pool: Arc::clone(&read_pool),
+            _alive: alive,
         });
         // The data are a PBX's: no program here needs set-id bits to take effect, no device node to be opened.
         let flags = MountFlags::NOSUID | MountFlags::NODEV;
-        let (mut mounted, kernel) = begin(path, Active::new(Arc::clone(&desk)), flags, readers + NEVER_READING)?;
-        mounted.reads = Some(reads);
+        let (mut mounted, kernel) = begin(
+            path,
+            ActiveFilesystem::new(Arc::clone(&dispatcher)),
+            flags,
+            readers + NEVER_READING,
+        )?;
+        mounted.read_pool = Some(read_pool);
         mounted.guard = Some(Guard::of(mounted.connection).map_err(session_failed)?);
         let kernel = Arc::new(kernel);
         recordings.mounted(&kernel);
         mounted.recordings = Some(recordings);
-        let weak = Arc::downgrade(&desk);
+        let weak = Arc::downgrade(&dispatcher);
         thread::Builder::new()
             .name("fuse-late".into())
-            .spawn(move || dispatcher::watch(&ended, &weak))
+            .spawn(move || dispatcher::watch_deadlines(&ended, &weak))
             .map_err(session_failed)?;
-        doubted.settle(&kernel).map_err(session_failed)?;
-        let weak = Arc::downgrade(&desk);
+        queues.spawn_threads(&kernel).map_err(session_failed)?;
+        let weak = Arc::downgrade(&dispatcher);
         thread::Builder::new()
             .name("fuse-orphans".into())
-            .spawn(move || reaper::serve(&forgotten, &kernel, &weak, look_every))
+            .spawn(move || reaper::serve(&forgotten, &kernel, &weak, scan_interval))
             .map_err(session_failed)?;
         Ok(mounted)
     }
@@ -172,8 +183,8 @@ impl Mounted {
         {
             warn!(connection = self.connection, %error, "cannot abort the FUSE connection; forcing an unmount instead");
         }
-        if let Some(reads) = &self.reads {
-            reads.end();
+        if let Some(read_pool) = &self.read_pool {
+            read_pool.end();
         }
         // Another mount may have come to lie on the path since: that one stays.
         match mount_table::on(&self.path) {
@@ -233,7 +244,7 @@ pub(crate) fn begin_on(
                     connection,
                     device,
                     ended,
-                    reads: None,
+                    read_pool: None,
                     recordings: None,
                     guard: None,
                     stopped: false,

@@ -15,7 +15,7 @@ pub(crate) const TTL: Duration = Duration::from_secs(365 * 24 * 3600);
 /// meanwhile may bring that back; for some changes (in a directory, of an ACL, through a mapping) it doesn't notice that.
 ///
 /// Of a file with holes none is kept: who copies it by them has to know when somebody may store into them through a mapping.
-pub(crate) fn asked_ttl(attr: &FileAttr) -> Duration {
+pub(crate) fn queried_ttl(attr: &FileAttr) -> Duration {
     let is_sparse = attr.kind == FileType::RegularFile && attr.blocks * 512 < attr.size;
     Duration::from_secs(match attr.kind {
         FileType::Directory => 5,
@@ -29,14 +29,14 @@ pub(crate) fn changed_ttl(attr: &FileAttr) -> Duration {
     if attr.kind == FileType::RegularFile && attr.size > HOLES_FROM {
         Duration::ZERO
     } else {
-        asked_ttl(attr)
+        queried_ttl(attr)
     }
 }
 
 /// How long it may keep what a listing brings along, the names included: a walk through a million files comes back to the first ones after
 /// minutes. Directories as above; of a file only an ACL or a mapping's time could be the one before.
 pub(crate) fn listed_ttl(attr: &FileAttr) -> Duration {
-    match asked_ttl(attr) {
+    match queried_ttl(attr) {
         ttl if attr.kind == FileType::Directory || ttl.is_zero() => ttl,
         _ => Duration::from_secs(600),
     }

@@ -4,7 +4,7 @@
 
 use super::{Changed, Recordings, keep, lock, moves};
 use crate::backend::Backend;
-use crate::read_pool::Reads;
+use crate::read_pool::ReadPool;
 use bytes::Bytes;
 use holdfast_replicator::write::request::{Done, Failure, Request, Scope};
 use holdfast_storage::disk::Space;
@@ -18,7 +18,7 @@ use std::sync::atomic::AtomicUsize;
 pub(crate) struct Keeping<B> {
     pub(crate) inner: Arc<B>,
     pub(crate) recordings: Arc<Recordings>,
-    pub(crate) reads: Arc<Reads>,
+    pub(crate) read_pool: Arc<ReadPool>,
 }
 
 impl<B: Backend> Keeping<B> {
@@ -135,9 +135,9 @@ impl<B: Backend> Backend for Keeping<B> {
         request = self.report_when_done(request);
         match self.observe(&request.op) {
             reason if matches!(request.op, Op::Rename { .. }) => {
-                moves::submit(&self.recordings, &self.reads, request, reason);
+                moves::submit(&self.recordings, &self.read_pool, request, reason);
             }
-            Some(reason) => keep::submit(&self.recordings, &self.reads, request, reason),
+            Some(reason) => keep::submit(&self.recordings, &self.read_pool, request, reason),
             None => self.inner.submit(request),
         }
     }

@@ -5,7 +5,7 @@
 
 use super::{Changed, Place, ROOT, Recordings, is_recording, lock};
 use crate::protocol::reply::{self, Refuse};
-use crate::read_pool::{Asked, Reads};
+use crate::read_pool::{PendingReply, ReadPool};
 use bytes::Bytes;
 use fuser::Errno;
 use holdfast_replicator::write::request::{Failure, Request, Wait};
@@ -45,11 +45,11 @@ enum How {
     Copy(u64),
 }
 
-pub(super) fn submit(recordings: &Arc<Recordings>, reads: &Arc<Reads>, request: Request, reason: Reason) {
+pub(super) fn submit(recordings: &Arc<Recordings>, read_pool: &Arc<ReadPool>, request: Request, reason: Reason) {
     let (op, deadline_ms) = (request.op.clone(), request.deadline_ms);
-    let asked = Arc::new(Asked::new(request));
-    let (recordings, watcher, also) = (Arc::clone(recordings), Arc::clone(reads), Arc::clone(&asked));
-    reads.run(deadline_ms, asked, move || {
+    let pending = Arc::new(PendingReply::new(request));
+    let (recordings, watcher, also) = (Arc::clone(recordings), Arc::clone(read_pool), Arc::clone(&pending));
+    read_pool.run(deadline_ms, pending, move || {
         let target = recordings.target(&op);
         let Some(request) = also.take() else { return };
         match target {
@@ -155,16 +155,16 @@ impl Recordings {
     }
 
     /// Creates the new inode, and goes on in the thread that reports it.
-    fn truncate(self: Arc<Self>, request: Request, target: Target, reads: Arc<Reads>) {
+    fn truncate(self: Arc<Self>, request: Request, target: Target, read_pool: Arc<ReadPool>) {
         let (backend, deadline_ms) = (Arc::clone(&self.backend), request.deadline_ms);
         // This keeps the new inode from being reaped as an orphan.
-        let making = self.orphans.make();
+        let making = self.orphans.begin_creation();
         let created = move |outcome: Result<Reply, Failure>| {
             let new = match outcome {
                 Ok(reply) => reply::inode(reply).0,
                 Err(failure @ Failure::Refused(_)) => return self.give_up(request, &target.path, None, failure),
                 Err(failure) => {
-                    self.orphans.doubt();
+                    self.orphans.request_scans();
                     return request.refuse(failure);
                 }
             };
@@ -177,7 +177,7 @@ impl Recordings {
                 ..request
             };
             match target.how {
-                How::Copy(size) => self.copy_in_thread(request, target, (new, size), &reads),
+                How::Copy(size) => self.copy_in_thread(request, target, (new, size), &read_pool),
                 _ => self.finish(request, target, new),
             }
         };
@@ -193,14 +193,20 @@ impl Recordings {
         });
     }
 
-    fn copy_in_thread(self: Arc<Self>, request: Request, target: Target, (new, size): (Ino, u64), reads: &Reads) {
+    fn copy_in_thread(
+        self: Arc<Self>,
+        request: Request,
+        target: Target,
+        (new, size): (Ino, u64),
+        read_pool: &ReadPool,
+    ) {
         // The rest of the time is for the truncation itself.
         let until_ms = request.deadline_ms.saturating_sub(self.deadline_ms / 4);
         let (deadline_ms, path) = (request.deadline_ms, target.path.clone());
-        let asked = Arc::new(Asked::new(request));
-        let watched = Arc::clone(&asked);
-        reads.keep(deadline_ms, watched);
-        let (this, also) = (Arc::clone(&self), Arc::clone(&asked));
+        let pending = Arc::new(PendingReply::new(request));
+        let watched = Arc::clone(&pending);
+        read_pool.watch(deadline_ms, watched);
+        let (this, also) = (Arc::clone(&self), Arc::clone(&pending));
         let copy = move || {
             let copied = this.copy(target.ino, new, size, until_ms);
             match (also.take(), copied) {
@@ -210,7 +216,7 @@ impl Recordings {
             }
         };
         if let Err(error) = std::thread::Builder::new().name("fuse-keep".into()).spawn(copy)
-            && let Some(request) = asked.take()
+            && let Some(request) = pending.take()
         {
             self.give_up(request, &path, Some(new), error);
         }

@@ -14,9 +14,9 @@ pub(crate) use backend::Keeping;
 pub use names::Place;
 
 use crate::backend::Backend;
-use crate::cache::invalidation::WHOLE;
+use crate::cache::invalidation::WHOLE_FILE;
 use crate::cache::kernel::Kernel;
-use crate::cache::open_files::Opens;
+use crate::cache::open_files::OpenFiles;
 use crate::cache::orphans::Orphans;
 use crate::options::{ClassRule, Options};
 use crate::protocol::class;
@@ -66,7 +66,7 @@ pub struct Changes {
 
 pub struct Recordings {
     backend: Arc<dyn Backend>,
-    opens: Arc<Opens>,
+    open_files: Arc<OpenFiles>,
     orphans: Arc<Orphans>,
     forgotten: Sender<Ino>,
     kernel: OnceLock<Weak<Kernel>>,
@@ -88,21 +88,21 @@ pub fn is_recording(inode: &Inode) -> bool {
 
 /// Answers the opens that wait for a deletion when it is dropped, so that they do not hang after a panic.
 struct Deletion<'a> {
-    opens: &'a Opens,
+    open_files: &'a OpenFiles,
     known_as: Ino,
     is_deleted: bool,
 }
 
 impl Drop for Deletion<'_> {
     fn drop(&mut self) {
-        self.opens.deletions.end(self.known_as, self.is_deleted);
+        self.open_files.deletions.end(self.known_as, self.is_deleted);
     }
 }
 
 impl Recordings {
     pub(crate) fn new(
         backend: Arc<dyn Backend>,
-        opens: Arc<Opens>,
+        open_files: Arc<OpenFiles>,
         (orphans, forgotten): (Arc<Orphans>, Sender<Ino>),
         options: &Options,
     ) -> Self {
@@ -110,7 +110,7 @@ impl Recordings {
         let matters = |rule: &&ClassRule| roots().any(|root| rule.path.starts_with(&root.path));
         Self {
             backend,
-            opens,
+            open_files,
             orphans,
             forgotten,
             kernel: OnceLock::new(),
@@ -153,18 +153,18 @@ impl Recordings {
 
     /// True while a program has the file open for writing, or has it mapped so.
     pub fn is_written(&self, ino: Ino) -> bool {
-        self.opens.writers_of(self.aliases.in_kernel(ino)) > 0
+        self.open_files.writers_of(self.aliases.in_kernel(ino)) > 0
     }
 
     /// True while a program has the file open, and afterwards until `take_used` has returned it.
     pub fn is_in_use(&self, ino: Ino) -> bool {
         let ino = self.aliases.in_kernel(ino);
-        self.opens.is_open(ino) || self.opens.used().as_ref().is_some_and(|used| used.contains(&ino))
+        self.open_files.is_open(ino) || self.open_files.used().as_ref().is_some_and(|used| used.contains(&ino))
     }
 
     /// Returns the files that were opened or closed since the last call, and sets whether to go on collecting them.
     pub fn take_used(&self, goes_on: bool) -> Vec<Ino> {
-        let used = std::mem::replace(&mut *self.opens.used(), goes_on.then(HashSet::new));
+        let used = std::mem::replace(&mut *self.open_files.used(), goes_on.then(HashSet::new));
         used.into_iter()
             .flatten()
             .map(|ino| self.aliases.in_store(ino))
@@ -174,7 +174,7 @@ impl Recordings {
     /// Hands back files whose use could not be recorded.
     pub fn return_used(&self, inos: &[Ino]) {
         let known_as = Vec::from_iter(inos.iter().map(|ino| self.aliases.in_kernel(*ino)));
-        self.opens.used().get_or_insert_default().extend(known_as);
+        self.open_files.used().get_or_insert_default().extend(known_as);
     }
 
     /// What is now at the paths in `[classes]` that concern recordings, with the configured class.
@@ -262,7 +262,7 @@ impl Recordings {
     /// Like `commit`, for steps that write to this file.
     pub fn commit_write(&self, ino: Ino, steps: Vec<Step>) -> Result<(), Failure> {
         let outcome = self.commit(steps, Wait::Committed);
-        self.tell_kernel(|kernel| kernel.forget_pages(self.aliases.in_kernel(ino), &WHOLE));
+        self.tell_kernel(|kernel| kernel.invalidate_pages(self.aliases.in_kernel(ino), &WHOLE_FILE));
         self.report(Changed::File(ino));
         outcome.map(drop)
     }
@@ -277,11 +277,11 @@ impl Recordings {
         });
         steps.push(Step::Op(Op::Unlink { parent, name, caller }));
         let known_as = self.aliases.in_kernel(ino);
-        if !self.opens.deletions.begin(known_as, || self.is_written(ino)) {
+        if !self.open_files.deletions.begin(known_as, || self.is_written(ino)) {
             return Err(Refusal::Invalid.into());
         }
         let mut deletion = Deletion {
-            opens: &self.opens,
+            open_files: &self.open_files,
             known_as,
             is_deleted: false,
         };
@@ -292,7 +292,7 @@ impl Recordings {
             .map_or(outcome.is_ok(), |inode| inode.nlink == 0);
         drop(deletion);
         // This waits for lookups in the directory, so the kernel cannot learn of the inode again after it is reaped.
-        self.tell_kernel(|kernel| kernel.forget_name(parent, OsStr::from_bytes(&place.name)));
+        self.tell_kernel(|kernel| kernel.invalidate_name(parent, OsStr::from_bytes(&place.name)));
         self.reap_when_closed(ino);
         outcome.map(drop)
     }

@@ -2,7 +2,7 @@
 
 use super::{Recordings, keep, lock};
 use crate::protocol::reply::Refuse as _;
-use crate::read_pool::{Asked, Reads};
+use crate::read_pool::{PendingReply, ReadPool};
 use bytes::Bytes;
 use holdfast_proto::recordings::DirectoryMove;
 use holdfast_recordings::catalog::COPIES;
@@ -17,11 +17,16 @@ use std::sync::Arc;
 const ALL: usize = u32::MAX as usize;
 
 /// Submits a rename. `reason` is set if a file that it replaces is to be kept.
-pub(super) fn submit(recordings: &Arc<Recordings>, reads: &Arc<Reads>, request: Request, reason: Option<Reason>) {
+pub(super) fn submit(
+    recordings: &Arc<Recordings>,
+    read_pool: &Arc<ReadPool>,
+    request: Request,
+    reason: Option<Reason>,
+) {
     let (op, deadline_ms) = (request.op.clone(), request.deadline_ms);
-    let asked = Arc::new(Asked::new(request));
-    let (recordings, watcher, also) = (Arc::clone(recordings), Arc::clone(reads), Arc::clone(&asked));
-    reads.run(deadline_ms, asked, move || {
+    let pending = Arc::new(PendingReply::new(request));
+    let (recordings, watcher, also) = (Arc::clone(recordings), Arc::clone(read_pool), Arc::clone(&pending));
+    read_pool.run(deadline_ms, pending, move || {
         let must_record = recordings.must_record(&op);
         let Some(request) = also.take() else { return };
         match (must_record, reason) {
@@ -55,11 +60,11 @@ impl Recordings {
     }
 
     /// These renames take turns, because one may change the paths of another. No thread of the mount may wait for that.
-    fn rename_in_thread(self: Arc<Self>, request: Request, reads: &Reads) {
+    fn rename_in_thread(self: Arc<Self>, request: Request, read_pool: &ReadPool) {
         let (op, deadline_ms) = (request.op.clone(), request.deadline_ms);
-        let asked = Arc::new(Asked::new(request));
-        let (watched, also) = (Arc::clone(&asked), Arc::clone(&asked));
-        reads.keep(deadline_ms, watched);
+        let pending = Arc::new(PendingReply::new(request));
+        let (watched, also) = (Arc::clone(&pending), Arc::clone(&pending));
+        read_pool.watch(deadline_ms, watched);
         let rename = move || {
             let mut next = lock(&self.next_move);
             let op = self.with_move(op, &mut next);
@@ -68,7 +73,7 @@ impl Recordings {
             }
         };
         if let Err(error) = std::thread::Builder::new().name("fuse-rename".into()).spawn(rename)
-            && let Some(request) = asked.take()
+            && let Some(request) = pending.take()
         {
             tracing::error!(%error, "cannot start a thread to rename a directory");
             request.refuse(Failure::Unreadable);

@@ -6,8 +6,8 @@
 use crate::backend::Backend;
 use crate::linux::{self, Version};
 use crate::protocol::reply::Refuse;
-use crate::read_pool::{Asked, GiveUp};
-use crate::requests::dispatcher::Desk;
+use crate::read_pool::{Expire, PendingReply};
+use crate::requests::dispatcher::Dispatcher;
 use crate::traffic::TimedWrite;
 use fuser::Errno;
 use holdfast_replicator::write::request::{Failure, Wait};
@@ -21,15 +21,15 @@ const KEEPS_REFUSED: Version = [7, 3, 0];
 
 /// The kernel holds the last page of some writes until they are answered, and waits for that itself here; no mapping has stored into such a
 /// one. The answer comes so long after that, and up to a look of `reads::watch` later.
-const HELD_MS: u64 = 50;
+const LAST_PAGE_WAIT_MS: u64 = 50;
 /// Where many fail at once, or a disk stalls, none waits for longer than this for the pages before the last one, and each `fsync` of the
 /// file fails then.
-const TURN_MS: u64 = 500;
+const WRITE_BACK_WAIT_MS: u64 = 500;
 
 /// Says what went wrong with the write, whatever becomes of the pages.
-struct Failed<R>(R, Failure);
+struct FailedWrite<R>(R, Failure);
 
-impl<R: Refuse> Refuse for Failed<R> {
+impl<R: Refuse> Refuse for FailedWrite<R> {
     fn errno(self, _: Errno) {
         let Self(reply, failure) = self;
         reply.refuse(failure);
@@ -37,42 +37,42 @@ impl<R: Refuse> Refuse for Failed<R> {
 }
 
 /// The answer that comes although what mappings have stored isn't written back.
-struct Late<R, L> {
-    asked: Arc<Asked<Failed<R>>>,
+struct WriteBackTimeout<R, L> {
+    pending: Arc<PendingReply<FailedWrite<R>>>,
     /// But for the last page, whose writing back has an end of its own.
-    is_back: Arc<AtomicBool>,
+    is_written_back: Arc<AtomicBool>,
     /// So that `fsync` knows.
-    lose: L,
+    record_loss: L,
 }
 
-impl<R: Refuse, L: Fn() + Send + Sync> GiveUp for Late<R, L> {
-    fn give_up(&self) {
-        if self.is_back.load(Ordering::Acquire) {
+impl<R: Refuse, L: Fn() + Send + Sync> Expire for WriteBackTimeout<R, L> {
+    fn expire(&self) {
+        if self.is_written_back.load(Ordering::Acquire) {
             return;
         }
-        if let Some(failed) = self.asked.take() {
-            (self.lose)();
+        if let Some(failed) = self.pending.take() {
+            (self.record_loss)();
             failed.errno(Errno::EIO);
         }
     }
 }
 
-impl<B: Backend> Desk<B> {
+impl<B: Backend> Dispatcher<B> {
     /// A write through the kernel's page cache.
-    pub(crate) fn write(
+    pub(crate) fn write_cached(
         self: &Arc<Self>,
         wait: Wait,
         reply: TimedWrite,
         op: Op,
         (ino, pages): (Ino, Range<u64>),
-        give: impl FnOnce(&Self, Reply, TimedWrite) + Send + 'static,
+        respond: impl FnOnce(&Self, Reply, TimedWrite) + Send + 'static,
     ) {
-        let desk = Arc::clone(self);
-        let failed = move |now: &Self, failure, doubt, reply: TimedWrite| {
+        let dispatcher = Arc::clone(self);
+        let failed = move |now: &Self, failure, invalidation, reply: TimedWrite| {
             if failure == Failure::Deadline {
-                now.doubt(doubt);
+                now.invalidate(invalidation);
             }
-            let may_be_mapped = now.opens.may_be_mapped(ino);
+            let may_be_mapped = now.open_files.may_be_mapped(ino);
             // After these two the whole file is forgotten, or the whole mount.
             let is_kept = linux::running() >= KEEPS_REFUSED && !matches!(failure, Failure::Deadline | Failure::Lost);
             // What a mapping for reading shows of the refused bytes stays until the page is read: to forget it after the answer would
@@ -80,21 +80,21 @@ impl<B: Backend> Desk<B> {
             if !may_be_mapped && !is_kept {
                 return reply.refuse(failure);
             }
-            let (asked, is_back) = (Arc::new(Asked::new(Failed(reply, failure))), Arc::default());
-            let loser = Arc::clone(&desk);
-            let late = Late {
-                asked: Arc::clone(&asked),
-                is_back: Arc::clone(&is_back),
-                lose: move || loser.opens.lost(ino),
+            let (pending, is_written_back) = (Arc::new(PendingReply::new(FailedWrite(reply, failure))), Arc::default());
+            let on_timeout = Arc::clone(&dispatcher);
+            let timeout = WriteBackTimeout {
+                pending: Arc::clone(&pending),
+                is_written_back: Arc::clone(&is_written_back),
+                record_loss: move || on_timeout.open_files.record_loss(ino),
             };
-            let turn_until_ms = now.backend.now_ms().saturating_add(TURN_MS);
-            now.reads.keep(turn_until_ms, Arc::new(late));
-            now.doubts.forget_failed(move |forget| {
-                if desk.backend.now_ms() > turn_until_ms {
+            let write_back_until_ms = now.backend.now_ms().saturating_add(WRITE_BACK_WAIT_MS);
+            now.read_pool.watch(write_back_until_ms, Arc::new(timeout));
+            now.invalidator.invalidate_failed_write(move |invalidate| {
+                if dispatcher.backend.now_ms() > write_back_until_ms {
                     return;
                 }
                 // What lies behind the end nobody reads, and the kernel drops it when the file grows. A mapping has the last page whole.
-                let size = desk.backend.getattr(ino).map_or(pages.end, |inode| inode.size);
+                let size = dispatcher.backend.getattr(ino).map_or(pages.end, |inode| inode.size);
                 let seen = if may_be_mapped {
                     size.next_multiple_of(BLOCK)
                 } else {
@@ -102,16 +102,16 @@ impl<B: Backend> Desk<B> {
                 };
                 let end = pages.end.min(seen);
                 let last = (end.saturating_sub(1) / BLOCK * BLOCK).max(pages.start);
-                forget(ino, pages.start..last);
-                is_back.store(true, Ordering::Release);
-                let held_until_ms = desk.backend.now_ms().saturating_add(HELD_MS);
-                desk.reads.keep(held_until_ms, asked.clone());
-                forget(ino, last..end);
-                if let Some(failed) = asked.take() {
+                invalidate(ino, pages.start..last);
+                is_written_back.store(true, Ordering::Release);
+                let held_until_ms = dispatcher.backend.now_ms().saturating_add(LAST_PAGE_WAIT_MS);
+                dispatcher.read_pool.watch(held_until_ms, pending.clone());
+                invalidate(ino, last..end);
+                if let Some(failed) = pending.take() {
                     failed.errno(Errno::EIO);
                 }
             });
         };
-        self.change_or(self.deadline_ms(), wait, reply, op, give, failed);
+        self.change_or(self.deadline_ms(), wait, reply, op, respond, failed);
     }
 }

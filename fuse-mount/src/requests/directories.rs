@@ -2,7 +2,7 @@
 
 use crate::backend::Backend;
 use crate::protocol::attr;
-use crate::requests::dispatcher::Desk;
+use crate::requests::dispatcher::Dispatcher;
 use bytes::Bytes;
 use fuser::{FileHandle, FileType};
 use holdfast_replicator::write::request::Failure;
@@ -12,7 +12,7 @@ use holdfast_storage::types::Ino;
 const SELF_OFFSET: u64 = 1;
 const PARENT_OFFSET: u64 = 2;
 
-pub(crate) struct Listed {
+pub(crate) struct DirEntry {
     pub(crate) ino: Ino,
     /// Where reading goes on after it.
     pub(crate) offset: u64,
@@ -28,12 +28,12 @@ const DIRENT: usize = 24;
 const ATTRIBUTES: usize = 128;
 
 /// What is left of the caller's buffer, by which it is known how much to read.
-pub(crate) struct Room {
+pub(crate) struct BufferSpace {
     left: usize,
     header: usize,
 }
 
-impl Room {
+impl BufferSpace {
     pub(crate) fn plain(left: usize) -> Self {
         Self { left, header: DIRENT }
     }
@@ -46,7 +46,7 @@ impl Room {
     }
 
     /// Whether the entry fits, whose place is taken then.
-    pub(crate) fn takes(&mut self, name: &[u8]) -> bool {
+    pub(crate) fn reserve(&mut self, name: &[u8]) -> bool {
         let needed = (self.header + name.len()).next_multiple_of(8);
         let left = self.left.checked_sub(needed);
         self.left = left.unwrap_or(self.left);
@@ -60,7 +60,7 @@ pub(crate) fn list(
     dir: Ino,
     (offset, end): (u64, u64),
     page: usize,
-    mut add: impl FnMut(Listed) -> Result<Full, Failure>,
+    mut add: impl FnMut(DirEntry) -> Result<Full, Failure>,
 ) -> Result<(), Failure> {
     for dot in dots(backend, dir, offset)? {
         if add(dot)? {
@@ -76,7 +76,7 @@ pub(crate) fn list(
                 return Ok(());
             }
             after = cookie;
-            let listed = Listed {
+            let listed = DirEntry {
                 ino: child.ino,
                 offset: cookie,
                 kind: attr::kind(child.kind)?,
@@ -92,13 +92,13 @@ pub(crate) fn list(
     }
 }
 
-fn dots(backend: &impl Backend, dir: Ino, offset: u64) -> Result<Vec<Listed>, Failure> {
+fn dots(backend: &impl Backend, dir: Ino, offset: u64) -> Result<Vec<DirEntry>, Failure> {
     let mut dots = Vec::new();
     if offset < PARENT_OFFSET {
         let parent = backend.getattr(dir)?.parent;
         for (ino, at, name) in [(dir, SELF_OFFSET, "."), (parent, PARENT_OFFSET, "..")] {
             if offset < at {
-                dots.push(Listed {
+                dots.push(DirEntry {
                     ino,
                     offset: at,
                     kind: FileType::Directory,
@@ -110,7 +110,7 @@ fn dots(backend: &impl Backend, dir: Ino, offset: u64) -> Result<Vec<Listed>, Fa
     Ok(dots)
 }
 
-impl<B: Backend> Desk<B> {
+impl<B: Backend> Dispatcher<B> {
     /// Where this reading of a directory stops.
     pub(crate) fn listing_end(&self, dir: Ino, handle: FileHandle, offset: u64) -> Result<u64, Failure> {
         if offset == 0 {

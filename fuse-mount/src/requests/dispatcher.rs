@@ -1,14 +1,14 @@
 //! The way of a request through the mount: a deadline, the backend, the answer.
 
 use crate::backend::Backend;
-use crate::cache::holes::Punched;
-use crate::cache::invalidation::{Doubt, Doubts, WHOLE};
-use crate::cache::open_files::Opens;
+use crate::cache::holes::Punches;
+use crate::cache::invalidation::{Invalidation, Invalidator, WHOLE_FILE};
+use crate::cache::open_files::OpenFiles;
 use crate::cache::orphans::Orphans;
 use crate::options::Options;
 use crate::protocol::attr;
 use crate::protocol::reply::{Refuse, inode};
-use crate::read_pool::{Asked, Reads};
+use crate::read_pool::{PendingReply, ReadPool};
 use crate::requests::listings::Listings;
 use crate::requests::seal::Seals;
 use fuser::{FileAttr, ReplyEmpty, ReplyEntry};
@@ -22,26 +22,26 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// How late a question may be refused.
-const LOOK: Duration = Duration::from_millis(250);
+const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What the requests of one mount share, and what their answers need after the request's own thread has gone on.
-pub(crate) struct Desk<B> {
+pub(crate) struct Dispatcher<B> {
     pub(crate) backend: Arc<B>,
     pub(crate) listings: Listings,
-    pub(crate) opens: Arc<Opens>,
+    pub(crate) open_files: Arc<OpenFiles>,
     pub(crate) orphans: Arc<Orphans>,
     pub(crate) options: Options,
-    pub(crate) doubts: Doubts,
-    pub(crate) punched: Arc<Punched>,
+    pub(crate) invalidator: Invalidator,
+    pub(crate) punches: Arc<Punches>,
     /// Orphans that the kernel has let go of.
     pub(crate) forgotten: Sender<Ino>,
     pub(crate) seals: Seals,
-    pub(crate) reads: Arc<Reads>,
+    pub(crate) read_pool: Arc<ReadPool>,
     /// Tells who watches the reads that the mount has ended.
-    pub(crate) _lives: Sender<Infallible>,
+    pub(crate) _alive: Sender<Infallible>,
 }
 
-impl<B: Backend> Desk<B> {
+impl<B: Backend> Dispatcher<B> {
     pub(crate) fn deadline_ms(&self) -> u64 {
         let wait_ms = u64::try_from(self.options.deadline.as_millis()).unwrap_or(u64::MAX);
         self.backend.now_ms().saturating_add(wait_ms)
@@ -53,49 +53,51 @@ impl<B: Backend> Desk<B> {
         deadline_ms: u64,
         reply: R,
         found: Result<T, Failure>,
-        give: impl FnOnce(T, R) + Send + 'static,
+        respond: impl FnOnce(T, R) + Send + 'static,
     ) where
         T: Send + 'static,
         R: Refuse,
     {
         let done = move |leased: Result<(), Failure>| match leased.and(found) {
-            Ok(found) => give(found, reply),
+            Ok(found) => respond(found, reply),
             Err(failure) => reply.refuse(failure),
         };
         self.backend.answer(deadline_ms, Box::new(done));
     }
 
     /// Answers with what `find` reads from the store.
-    pub(crate) fn ask<T, R>(
+    pub(crate) fn query<T, R>(
         self: &Arc<Self>,
         reply: R,
         find: impl FnOnce(&Arc<Self>) -> Result<T, Failure> + Send + 'static,
-        give: impl FnOnce(&Arc<Self>, T, R) + Send + 'static,
+        respond: impl FnOnce(&Arc<Self>, T, R) + Send + 'static,
     ) where
         T: Send + 'static,
         R: Refuse,
     {
-        self.ask_by(self.deadline_ms(), reply, find, give);
+        self.query_by(self.deadline_ms(), reply, find, respond);
     }
 
     /// For a request that has more to do than this: it has one deadline for all of it.
-    pub(crate) fn ask_by<T, R>(
+    pub(crate) fn query_by<T, R>(
         self: &Arc<Self>,
         deadline_ms: u64,
         reply: R,
         find: impl FnOnce(&Arc<Self>) -> Result<T, Failure> + Send + 'static,
-        give: impl FnOnce(&Arc<Self>, T, R) + Send + 'static,
+        respond: impl FnOnce(&Arc<Self>, T, R) + Send + 'static,
     ) where
         T: Send + 'static,
         R: Refuse,
     {
-        let asked = Arc::new(Asked::new(reply));
-        let (desk, also) = (Arc::clone(self), Arc::clone(&asked));
-        self.reads.run(deadline_ms, asked, move || {
-            let found = find(&desk);
+        let pending = Arc::new(PendingReply::new(reply));
+        let (dispatcher, also) = (Arc::clone(self), Arc::clone(&pending));
+        self.read_pool.run(deadline_ms, pending, move || {
+            let found = find(&dispatcher);
             if let Some(reply) = also.take() {
-                let then = Arc::clone(&desk);
-                desk.answer(deadline_ms, reply, found, move |found, reply| give(&then, found, reply));
+                let then = Arc::clone(&dispatcher);
+                dispatcher.answer(deadline_ms, reply, found, move |found, reply| {
+                    respond(&then, found, reply);
+                });
             }
         });
     }
@@ -105,9 +107,9 @@ impl<B: Backend> Desk<B> {
         self: &Arc<Self>,
         reply: R,
         op: Op,
-        give: impl FnOnce(&Self, Reply, R) + Send + 'static,
+        respond: impl FnOnce(&Self, Reply, R) + Send + 'static,
     ) {
-        self.change_when(Wait::Sequenced, reply, op, give);
+        self.change_when(Wait::Sequenced, reply, op, respond);
     }
 
     pub(crate) fn change_when<R: Refuse>(
@@ -115,9 +117,9 @@ impl<B: Backend> Desk<B> {
         wait: Wait,
         reply: R,
         op: Op,
-        give: impl FnOnce(&Self, Reply, R) + Send + 'static,
+        respond: impl FnOnce(&Self, Reply, R) + Send + 'static,
     ) {
-        self.change_by(self.deadline_ms(), wait, reply, op, give);
+        self.change_by(self.deadline_ms(), wait, reply, op, respond);
     }
 
     pub(crate) fn change_by<R: Refuse>(
@@ -126,14 +128,21 @@ impl<B: Backend> Desk<B> {
         wait: Wait,
         reply: R,
         op: Op,
-        give: impl FnOnce(&Self, Reply, R) + Send + 'static,
+        respond: impl FnOnce(&Self, Reply, R) + Send + 'static,
     ) {
-        self.change_or(deadline_ms, wait, reply, op, give, |desk, failure, doubt, reply| {
-            if failure == Failure::Deadline {
-                desk.doubt(doubt);
-            }
-            reply.refuse(failure);
-        });
+        self.change_or(
+            deadline_ms,
+            wait,
+            reply,
+            op,
+            respond,
+            |dispatcher, failure, invalidation, reply| {
+                if failure == Failure::Deadline {
+                    dispatcher.invalidate(invalidation);
+                }
+                reply.refuse(failure);
+            },
+        );
     }
 
     /// `failed` answers then, once an `fsync` that follows the answer would know.
@@ -143,11 +152,11 @@ impl<B: Backend> Desk<B> {
         wait: Wait,
         reply: R,
         op: Op,
-        give: impl FnOnce(&Self, Reply, R) + Send + 'static,
-        failed: impl FnOnce(&Self, Failure, Doubt, R) + Send + 'static,
+        respond: impl FnOnce(&Self, Reply, R) + Send + 'static,
+        failed: impl FnOnce(&Self, Failure, Invalidation, R) + Send + 'static,
     ) {
-        let desk = Arc::clone(self);
-        let doubt = Doubt::about(&op);
+        let dispatcher = Arc::clone(self);
+        let invalidation = Invalidation::for_op(&op);
         let may_orphan = matches!(
             op,
             Op::CreateUnnamed { .. } | Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. }
@@ -155,15 +164,15 @@ impl<B: Backend> Desk<B> {
         let done = move |outcome: Result<Reply, Failure>| match outcome {
             Ok(outcome) => {
                 if let Reply::Done { orphaned: Some(ino) } = outcome {
-                    desk.orphans.add(ino);
+                    dispatcher.orphans.add(ino);
                 }
-                give(&desk, outcome, reply);
+                respond(&dispatcher, outcome, reply);
             }
             Err(failure) => {
                 if may_orphan && !matches!(failure, Failure::Refused(_)) {
-                    desk.orphans.doubt();
+                    dispatcher.orphans.request_scans();
                 }
-                failed(&desk, failure, doubt, reply);
+                failed(&dispatcher, failure, invalidation, reply);
             }
         };
         self.backend.submit(Request {
@@ -174,19 +183,20 @@ impl<B: Backend> Desk<B> {
         });
     }
 
-    pub(crate) fn doubt(&self, doubt: Doubt) {
-        let ino = doubt.ino;
-        self.doubts.forget_names(doubt);
+    pub(crate) fn invalidate(&self, invalidation: Invalidation) {
+        let ino = invalidation.ino;
+        self.invalidator.invalidate_names(invalidation);
         if let Some(ino) = ino {
-            self.doubt_end(ino);
+            self.invalidate_size(ino);
         }
     }
 
     /// The kernel may be wrong about where a file ends.
-    pub(crate) fn doubt_end(&self, ino: Ino) {
-        self.opens.doubt(ino);
-        let opens = Arc::clone(&self.opens);
-        self.doubts.forget_pages(ino, WHOLE, move || opens.forgotten(ino));
+    pub(crate) fn invalidate_size(&self, ino: Ino) {
+        self.open_files.begin_invalidation(ino);
+        let open_files = Arc::clone(&self.open_files);
+        self.invalidator
+            .invalidate_pages(ino, WHOLE_FILE, move || open_files.end_invalidation(ino));
     }
 
     /// A change that answers nothing but that it is done.
@@ -196,28 +206,28 @@ impl<B: Backend> Desk<B> {
 
     /// A change whose answer is the inode under a name.
     pub(crate) fn change_entry(self: &Arc<Self>, reply: ReplyEntry, op: Op) {
-        self.change(reply, op, Self::give_entry);
+        self.change(reply, op, Self::respond_with_entry);
     }
 
-    pub(crate) fn give_entry(&self, outcome: Reply, reply: ReplyEntry) {
+    pub(crate) fn respond_with_entry(&self, outcome: Reply, reply: ReplyEntry) {
         self.entry(&inode(outcome), reply, |attr, reply| {
             reply.entry_with_ttls(&attr::changed_ttl(attr), &attr::TTL, attr, attr::GENERATION);
         });
     }
 
-    pub(crate) fn entry<R: Refuse>(&self, (ino, inode): &(Ino, Inode), reply: R, give: impl FnOnce(&FileAttr, R)) {
+    pub(crate) fn entry<R: Refuse>(&self, (ino, inode): &(Ino, Inode), reply: R, respond: impl FnOnce(&FileAttr, R)) {
         match attr::of(*ino, inode) {
-            Ok(attr) => give(&attr, reply),
+            Ok(attr) => respond(&attr, reply),
             Err(failure) => reply.refuse(failure),
         }
     }
 }
 
 /// Refuses what is late, until the mount ends.
-pub(crate) fn watch<B: Backend>(ended: &Receiver<Infallible>, desk: &Weak<Desk<B>>) {
-    while let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(LOOK) {
-        if let Some(desk) = desk.upgrade() {
-            desk.reads.give_up_until(desk.backend.now_ms());
+pub(crate) fn watch_deadlines<B: Backend>(ended: &Receiver<Infallible>, dispatcher: &Weak<Dispatcher<B>>) {
+    while let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(DEADLINE_CHECK_INTERVAL) {
+        if let Some(dispatcher) = dispatcher.upgrade() {
+            dispatcher.read_pool.expire_until(dispatcher.backend.now_ms());
         }
     }
 }

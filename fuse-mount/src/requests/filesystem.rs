@@ -1,8 +1,8 @@
 //! The kernel's requests: each is translated, handed on and answered. Nothing else happens here.
 
 use crate::backend::Backend;
-use crate::cache::mode::{Access, Handle, Opening, Way, closes_by_itself};
-use crate::protocol::attr::{self, GENERATION, TTL, asked_ttl, changed_ttl, listed_ttl};
+use crate::cache::mode::{Access, CacheMode, CachePolicy, Handle, can_skip_flush};
+use crate::protocol::attr::{self, GENERATION, TTL, changed_ttl, listed_ttl, queried_ttl};
 use crate::protocol::class;
 use crate::protocol::errno;
 use crate::protocol::reply::{Refuse, inode, written};
@@ -10,8 +10,8 @@ use crate::protocol::translate::{
     bytes, caller, create, fallocate_how, ino, rename_how, seek, set_xattr_how, sized, uid,
 };
 use crate::protocol::xattr;
-use crate::requests::directories::{self, Room};
-use crate::requests::dispatcher::Desk;
+use crate::requests::directories::{self, BufferSpace};
+use crate::requests::dispatcher::Dispatcher;
 use crate::traffic::TimedWrite;
 use bytes::Bytes;
 use fuser::{
@@ -53,35 +53,35 @@ const WANTED: &[InitFlags] = &[
     InitFlags::FUSE_DONT_MASK,
 ];
 
-pub(crate) struct Active<B> {
-    desk: Arc<Desk<B>>,
-    opening: Opening,
+pub(crate) struct ActiveFilesystem<B> {
+    dispatcher: Arc<Dispatcher<B>>,
+    policy: CachePolicy,
 }
 
-impl<B: Backend> Active<B> {
-    pub(crate) fn new(desk: Arc<Desk<B>>) -> Self {
+impl<B: Backend> ActiveFilesystem<B> {
+    pub(crate) fn new(dispatcher: Arc<Dispatcher<B>>) -> Self {
         Self {
-            desk,
-            opening: Opening::here(),
+            dispatcher,
+            policy: CachePolicy::for_running_kernel(),
         }
     }
 }
 
-impl<B: Backend> Active<B> {
+impl<B: Backend> ActiveFilesystem<B> {
     /// A change that makes a file and opens it.
     fn created(&self, reply: ReplyCreate, op: Op, flags: i32) {
-        let opening = self.opening;
-        let making = matches!(op, Op::CreateUnnamed { .. }).then(|| self.desk.orphans.make());
-        self.desk.change(reply, op, move |desk, outcome, reply| {
+        let policy = self.policy;
+        let creating = matches!(op, Op::CreateUnnamed { .. }).then(|| self.dispatcher.orphans.begin_creation());
+        self.dispatcher.change(reply, op, move |dispatcher, outcome, reply| {
             let found = inode(outcome);
             if found.1.nlink == 0 {
-                desk.orphans.add(found.0);
+                dispatcher.orphans.add(found.0);
             }
-            desk.entry(&found, reply, |attr, reply| {
+            dispatcher.entry(&found, reply, |attr, reply| {
                 let class = || Some(found.1.class);
-                let handle = handle(desk, found.0, flags, opening.way(flags, class));
-                drop(making);
-                let open_flags = opening.flags(handle) | closing(flags, class);
+                let handle = handle(dispatcher, found.0, flags, policy.mode(flags, class));
+                drop(creating);
+                let open_flags = policy.flags(handle) | flush_flags(flags, class);
                 reply.created(&TTL, attr, GENERATION, handle.number(), open_flags);
             });
         });
@@ -89,19 +89,19 @@ impl<B: Backend> Active<B> {
 }
 
 /// Counted before the kernel knows of it, for its closing may overtake the answer.
-fn handle<B: Backend>(desk: &Desk<B>, ino: Ino, flags: i32, way: Way) -> Handle {
-    desk.opens.opened(ino, Access::of(flags), way)
+fn handle<B: Backend>(dispatcher: &Dispatcher<B>, ino: Ino, flags: i32, mode: CacheMode) -> Handle {
+    dispatcher.open_files.opened(ino, Access::of(flags), mode)
 }
 
-fn closing(flags: i32, class: impl FnOnce() -> Option<Class>) -> FopenFlags {
-    if closes_by_itself(flags, class) {
+fn flush_flags(flags: i32, class: impl FnOnce() -> Option<Class>) -> FopenFlags {
+    if can_skip_flush(flags, class) {
         FopenFlags::FOPEN_NOFLUSH
     } else {
         FopenFlags::empty()
     }
 }
 
-impl<B: Backend> Filesystem for Active<B> {
+impl<B: Backend> Filesystem for ActiveFilesystem<B> {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
         for flag in WANTED {
             if config.add_capabilities(*flag).is_err() {
@@ -112,7 +112,7 @@ impl<B: Backend> Filesystem for Active<B> {
             }
         }
         if config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_err() {
-            self.opening.forbid_bypass();
+            self.policy.forbid_bypass();
         }
         // Both are in the range that fuser takes.
         let _ = config.set_max_write(MAX_WRITE as u32);
@@ -125,27 +125,27 @@ impl<B: Backend> Filesystem for Active<B> {
             return reply.refuse(Refusal::NameTooLong.into());
         }
         let (parent, name) = (ino(parent), bytes(name));
-        let find = move |desk: &Arc<Desk<B>>| match desk.backend.lookup(parent, &name) {
-            Ok((ino, inode)) => desk.describe(ino, &inode).map(Some),
+        let find = move |dispatcher: &Arc<Dispatcher<B>>| match dispatcher.backend.lookup(parent, &name) {
+            Ok((ino, inode)) => dispatcher.describe(ino, &inode).map(Some),
             Err(Failure::Refused(Refusal::NotFound)) => Ok(None),
             Err(failure) => Err(failure),
         };
-        self.desk.ask(reply, find, |_, found, reply| match found {
-            Some(attr) => reply.entry_with_ttls(&asked_ttl(&attr), &TTL, &attr, GENERATION),
+        self.dispatcher.query(reply, find, |_, found, reply| match found {
+            Some(attr) => reply.entry_with_ttls(&queried_ttl(&attr), &TTL, &attr, GENERATION),
             None => reply.entry(&TTL, &attr::absent(), GENERATION),
         });
     }
 
     fn forget(&self, _req: &Request, number: INodeNo, _nlookup: u64) {
-        self.desk.forget(ino(number));
+        self.dispatcher.forget(ino(number));
     }
 
     fn getattr(&self, _req: &Request, number: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
         let ino = ino(number);
-        self.desk.ask(
+        self.dispatcher.query(
             reply,
-            move |desk| desk.attr(ino),
-            |_, attr, reply| reply.attr(&asked_ttl(&attr), &attr),
+            move |dispatcher| dispatcher.attr(ino),
+            |_, attr, reply| reply.attr(&queried_ttl(&attr), &attr),
         );
     }
 
@@ -160,11 +160,12 @@ impl<B: Backend> Filesystem for Active<B> {
         reply: ReplyStatx,
     ) {
         let ino = ino(number);
-        let give = |_: &Arc<Desk<B>>, attr: FileAttr, reply: ReplyStatx| {
+        let respond = |_: &Arc<Dispatcher<B>>, attr: FileAttr, reply: ReplyStatx| {
             let btime = Some(attr.crtime);
-            reply.statx(&asked_ttl(&attr), &StatxAttr { btime, ..attr.into() });
+            reply.statx(&queried_ttl(&attr), &StatxAttr { btime, ..attr.into() });
         };
-        self.desk.ask(reply, move |desk| desk.attr(ino), give);
+        self.dispatcher
+            .query(reply, move |dispatcher| dispatcher.attr(ino), respond);
     }
 
     fn setattr(
@@ -199,7 +200,7 @@ impl<B: Backend> Filesystem for Active<B> {
             mtime: mtime.map(attr::set_time),
             clear_setid,
         };
-        self.desk.change(
+        self.dispatcher.change(
             reply,
             Op::SetAttr { ino: ino(number), set },
             move |_, outcome, reply| {
@@ -214,15 +215,16 @@ impl<B: Backend> Filesystem for Active<B> {
 
     fn readlink(&self, _req: &Request, number: INodeNo, reply: ReplyData) {
         let ino = ino(number);
-        let find = move |desk: &Arc<Desk<B>>| {
-            let inode = desk.backend.getattr(ino)?;
+        let find = move |dispatcher: &Arc<Dispatcher<B>>| {
+            let inode = dispatcher.backend.getattr(ino)?;
             if inode.is_symlink() {
                 Ok(inode.target)
             } else {
                 Err(Refusal::Invalid.into())
             }
         };
-        self.desk.ask(reply, find, |_, target, reply| reply.data(&target));
+        self.dispatcher
+            .query(reply, find, |_, target, reply| reply.data(&target));
     }
 
     fn mknod(
@@ -241,7 +243,7 @@ impl<B: Backend> Filesystem for Active<B> {
         } else {
             mode & libc::S_IFMT
         };
-        self.desk.change_entry(
+        self.dispatcher.change_entry(
             reply,
             create(
                 caller(req, umask),
@@ -266,26 +268,27 @@ impl<B: Backend> Filesystem for Active<B> {
     ) {
         let (caller, name, mode) = (caller(req, umask), bytes(name), libc::S_IFDIR | mode & 0o7777);
         let parent = ino(parent);
-        let rules = Arc::clone(&self.desk.options.classes);
+        let rules = Arc::clone(&self.dispatcher.options.classes);
         let named = name.clone();
-        let find = move |desk: &Arc<Desk<B>>| class::of_new(&*desk.backend, &rules, parent, &named);
-        let deadline_ms = self.desk.deadline_ms();
-        self.desk.ask_by(deadline_ms, reply, find, move |desk, class, reply| {
-            let op = Op::Create {
-                parent,
-                name,
-                mode,
-                rdev: 0,
-                target: Bytes::new(),
-                class,
-                caller,
-            };
-            desk.change_by(deadline_ms, Wait::Sequenced, reply, op, Desk::give_entry);
-        });
+        let find = move |dispatcher: &Arc<Dispatcher<B>>| class::of_new(&*dispatcher.backend, &rules, parent, &named);
+        let deadline_ms = self.dispatcher.deadline_ms();
+        self.dispatcher
+            .query_by(deadline_ms, reply, find, move |dispatcher, class, reply| {
+                let op = Op::Create {
+                    parent,
+                    name,
+                    mode,
+                    rdev: 0,
+                    target: Bytes::new(),
+                    class,
+                    caller,
+                };
+                dispatcher.change_by(deadline_ms, Wait::Sequenced, reply, op, Dispatcher::respond_with_entry);
+            });
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.desk.change_only(
+        self.dispatcher.change_only(
             reply,
             Op::Unlink {
                 parent: ino(parent),
@@ -296,7 +299,7 @@ impl<B: Backend> Filesystem for Active<B> {
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.desk.change_only(
+        self.dispatcher.change_only(
             reply,
             Op::Rmdir {
                 parent: ino(parent),
@@ -308,7 +311,7 @@ impl<B: Backend> Filesystem for Active<B> {
 
     fn symlink(&self, req: &Request, parent: INodeNo, name: &OsStr, target: &Path, _owner: Owner, reply: ReplyEntry) {
         let target = bytes(target.as_os_str());
-        self.desk.change_entry(
+        self.dispatcher.change_entry(
             reply,
             create(caller(req, 0), parent, name, libc::S_IFLNK | 0o777, 0, target),
         );
@@ -338,11 +341,11 @@ impl<B: Backend> Filesystem for Active<B> {
             how,
             caller: caller(req, 0),
         };
-        self.desk.change_only(reply, op);
+        self.dispatcher.change_only(reply, op);
     }
 
     fn link(&self, _req: &Request, number: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
-        self.desk.change_entry(
+        self.dispatcher.change_entry(
             reply,
             Op::Link {
                 ino: ino(number),
@@ -353,22 +356,23 @@ impl<B: Backend> Filesystem for Active<B> {
     }
 
     fn open(&self, _req: &Request, number: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
-        let (ino, flags, opening) = (ino(number), flags.0, self.opening);
-        let find = move |desk: &Arc<Desk<B>>| {
-            let class = || desk.backend.getattr(ino).ok().map(|inode| inode.class);
-            Ok((opening.way(flags, class), closing(flags, class)))
+        let (ino, flags, policy) = (ino(number), flags.0, self.policy);
+        let find = move |dispatcher: &Arc<Dispatcher<B>>| {
+            let class = || dispatcher.backend.getattr(ino).ok().map(|inode| inode.class);
+            Ok((policy.mode(flags, class), flush_flags(flags, class)))
         };
         // O_TRUNC comes as a setattr of its own.
-        self.desk.ask(reply, find, move |desk, (way, more), reply| {
-            let count = || handle(desk, ino, flags, way);
-            let admitted = match Access::of(flags).writes() {
-                true => desk.opens.deletions.admit(ino, reply, count),
-                false => Some((count(), reply)),
-            };
-            if let Some((handle, reply)) = admitted {
-                reply.opened(handle.number(), opening.flags(handle) | more);
-            }
-        });
+        self.dispatcher
+            .query(reply, find, move |dispatcher, (mode, more), reply| {
+                let count = || handle(dispatcher, ino, flags, mode);
+                let admitted = match Access::of(flags).writes() {
+                    true => dispatcher.open_files.deletions.admit(ino, reply, count),
+                    false => Some((count(), reply)),
+                };
+                if let Some((handle, reply)) = admitted {
+                    reply.opened(handle.number(), policy.flags(handle) | more);
+                }
+            });
     }
 
     fn release(
@@ -383,7 +387,7 @@ impl<B: Backend> Filesystem for Active<B> {
     ) {
         // Nobody waits for it.
         reply.ok();
-        self.desk.released(ino(number), Handle::of(fh));
+        self.dispatcher.released(ino(number), Handle::of(fh));
     }
 
     fn create(
@@ -439,7 +443,7 @@ impl<B: Backend> Filesystem for Active<B> {
         _lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        self.desk.read(reply, ino(number), offset, size as usize);
+        self.dispatcher.read(reply, ino(number), offset, size as usize);
     }
 
     fn write(
@@ -456,10 +460,10 @@ impl<B: Backend> Filesystem for Active<B> {
     ) {
         let reply = TimedWrite::begin(reply);
         let clear_setid = write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
-        let is_back = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let is_write_back = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let ino = ino(number);
-        let data = if is_back {
-            self.desk.punched.written_back(ino, offset, data)
+        let data = if is_write_back {
+            self.dispatcher.punches.mask_write_back(ino, offset, data)
         } else {
             Bytes::copy_from_slice(data)
         };
@@ -469,8 +473,8 @@ impl<B: Backend> Filesystem for Active<B> {
         } else {
             Wait::Sequenced
         };
-        if !is_back && flags.0 & libc::O_APPEND != 0 && self.desk.opens.is_doubted(ino) {
-            return self.desk.append(reply, wait, (ino, offset), data, clear_setid);
+        if !is_write_back && flags.0 & libc::O_APPEND != 0 && self.dispatcher.open_files.is_size_stale(ino) {
+            return self.dispatcher.append(reply, wait, (ino, offset), data, clear_setid);
         }
         let pages = offset..offset.saturating_add(data.len() as u64);
         let op = Op::Write {
@@ -479,68 +483,72 @@ impl<B: Backend> Filesystem for Active<B> {
             data,
             clear_setid,
         };
-        let give = |_: &Desk<B>, outcome, reply: TimedWrite| reply.written(written(&outcome));
-        if is_back {
-            self.desk.write_back(wait, reply, op, ino, give);
-        } else if Handle::of(fh).way == Way::Cached {
-            self.desk.write(wait, reply, op, (ino, pages), give);
-        } else if self.opening.must_invalidate(Handle::of(fh)) {
-            self.desk.change_when(wait, reply, op, move |desk, outcome, reply| {
-                // This is asked after the write is visible, so a reader that comes later gets the new bytes.
-                if desk.opens.had_reader(ino) {
-                    desk.doubts
-                        .forget_pages(ino, pages, move || reply.written(written(&outcome)));
-                } else {
-                    reply.written(written(&outcome));
-                }
-            });
+        let respond = |_: &Dispatcher<B>, outcome, reply: TimedWrite| reply.written(written(&outcome));
+        if is_write_back {
+            self.dispatcher.write_back(wait, reply, op, ino, respond);
+        } else if Handle::of(fh).mode == CacheMode::Cached {
+            self.dispatcher.write_cached(wait, reply, op, (ino, pages), respond);
+        } else if self.policy.must_invalidate(Handle::of(fh)) {
+            self.dispatcher
+                .change_when(wait, reply, op, move |dispatcher, outcome, reply| {
+                    // This is asked after the write is visible, so a reader that comes later gets the new bytes.
+                    if dispatcher.open_files.had_reader(ino) {
+                        dispatcher
+                            .invalidator
+                            .invalidate_pages(ino, pages, move || reply.written(written(&outcome)));
+                    } else {
+                        reply.written(written(&outcome));
+                    }
+                });
         } else {
-            self.desk.change_when(wait, reply, op, give);
+            self.dispatcher.change_when(wait, reply, op, respond);
         }
     }
 
     /// Every write has had its own answer; what the kernel wrote back from mappings it knows itself, and says at close.
     fn flush(&self, _req: &Request, number: INodeNo, fh: FileHandle, _lock_owner: LockOwner, reply: ReplyEmpty) {
         if Handle::of(fh).access.writes() {
-            self.desk.flush(reply, ino(number));
+            self.dispatcher.flush(reply, ino(number));
         } else {
-            let deadline_ms = self.desk.deadline_ms();
-            self.desk.answer(deadline_ms, reply, Ok(()), |(), reply| reply.ok());
+            let deadline_ms = self.dispatcher.deadline_ms();
+            self.dispatcher
+                .answer(deadline_ms, reply, Ok(()), |(), reply| reply.ok());
         }
     }
 
     fn fsync(&self, _req: &Request, number: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        self.desk.sync(self.desk.deadline_ms(), reply, ino(number));
+        self.dispatcher.sync(self.dispatcher.deadline_ms(), reply, ino(number));
     }
 
     fn fsyncdir(&self, _req: &Request, number: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        self.desk.sync(self.desk.deadline_ms(), reply, ino(number));
+        self.dispatcher.sync(self.dispatcher.deadline_ms(), reply, ino(number));
     }
 
     fn syncfs(&self, _req: &Request, _root: INodeNo, reply: ReplyEmpty) {
-        self.desk.when_committed(Scope::All, self.desk.deadline_ms(), reply);
+        self.dispatcher
+            .when_committed(Scope::All, self.dispatcher.deadline_ms(), reply);
     }
 
     fn opendir(&self, _req: &Request, _ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
-        let handle = self.desk.listings.open();
-        let deadline_ms = self.desk.deadline_ms();
-        self.desk.answer(deadline_ms, reply, Ok(()), move |(), reply| {
+        let handle = self.dispatcher.listings.open();
+        let deadline_ms = self.dispatcher.deadline_ms();
+        self.dispatcher.answer(deadline_ms, reply, Ok(()), move |(), reply| {
             reply.opened(handle, FopenFlags::empty());
         });
     }
 
     fn releasedir(&self, _req: &Request, _ino: INodeNo, fh: FileHandle, _flags: OpenFlags, reply: ReplyEmpty) {
-        self.desk.listings.close(fh);
+        self.dispatcher.listings.close(fh);
         reply.ok();
     }
 
     fn readdir(&self, _req: &Request, dir: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
-        let (dir, mut room) = (ino(dir), Room::plain(reply.remaining_capacity()));
-        let find = move |desk: &Arc<Desk<B>>| {
-            let end = desk.listing_end(dir, fh, offset)?;
+        let (dir, mut space) = (ino(dir), BufferSpace::plain(reply.remaining_capacity()));
+        let find = move |dispatcher: &Arc<Dispatcher<B>>| {
+            let end = dispatcher.listing_end(dir, fh, offset)?;
             let mut found = Vec::new();
-            directories::list(&*desk.backend, dir, (offset, end), PAGE, |entry| {
-                let fits = room.takes(&entry.name);
+            directories::list(&*dispatcher.backend, dir, (offset, end), PAGE, |entry| {
+                let fits = space.reserve(&entry.name);
                 if fits {
                     found.push(entry);
                 }
@@ -548,7 +556,7 @@ impl<B: Backend> Filesystem for Active<B> {
             })?;
             Ok(found)
         };
-        self.desk.ask(reply, find, |_, found, mut reply| {
+        self.dispatcher.query(reply, find, |_, found, mut reply| {
             for entry in found {
                 let name = OsStr::from_bytes(&entry.name);
                 if reply.add(INodeNo(entry.ino.0), entry.offset, entry.kind, name) {
@@ -560,26 +568,26 @@ impl<B: Backend> Filesystem for Active<B> {
     }
 
     fn readdirplus(&self, _req: &Request, dir: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectoryPlus) {
-        let (dir, mut room) = (ino(dir), Room::with_attributes(reply.remaining_capacity()));
-        let find = move |desk: &Arc<Desk<B>>| {
-            let end = desk.listing_end(dir, fh, offset)?;
+        let (dir, mut space) = (ino(dir), BufferSpace::with_attributes(reply.remaining_capacity()));
+        let find = move |dispatcher: &Arc<Dispatcher<B>>| {
+            let end = dispatcher.listing_end(dir, fh, offset)?;
             let mut found = Vec::new();
-            directories::list(&*desk.backend, dir, (offset, end), PAGE_PLUS, |entry| {
-                let inode = match desk.backend.getattr(entry.ino) {
+            directories::list(&*dispatcher.backend, dir, (offset, end), PAGE_PLUS, |entry| {
+                let inode = match dispatcher.backend.getattr(entry.ino) {
                     Ok(inode) => inode,
                     // Removed since it was listed.
                     Err(Failure::Refused(Refusal::NotFound)) => return Ok(false),
                     Err(failure) => return Err(failure),
                 };
-                let fits = room.takes(&entry.name);
+                let fits = space.reserve(&entry.name);
                 if fits {
-                    found.push((desk.describe(entry.ino, &inode)?, entry));
+                    found.push((dispatcher.describe(entry.ino, &inode)?, entry));
                 }
                 Ok(!fits)
             })?;
             Ok(found)
         };
-        self.desk.ask(reply, find, |_, found, mut reply| {
+        self.dispatcher.query(reply, find, |_, found, mut reply| {
             for (attr, entry) in found {
                 let name = OsStr::from_bytes(&entry.name);
                 if reply.add(attr.ino, entry.offset, name, &listed_ttl(&attr), &attr, GENERATION) {
@@ -591,8 +599,8 @@ impl<B: Backend> Filesystem for Active<B> {
     }
 
     fn statfs(&self, _req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
-        let find = |desk: &Arc<Desk<B>>| desk.backend.space();
-        self.desk.ask(reply, find, |_, space, reply| {
+        let find = |dispatcher: &Arc<Dispatcher<B>>| dispatcher.backend.space();
+        self.dispatcher.query(reply, find, |_, space, reply| {
             let (blocks, free) = (space.total / BLOCK, space.free / BLOCK);
             // Where inodes take what space there is: as many files as blocks.
             let files = if space.files == u64::MAX {
@@ -629,14 +637,14 @@ impl<B: Backend> Filesystem for Active<B> {
                 return reply.refuse(Refusal::Exists.into());
             }
             return match own.set(uid(req), ino(number), Some(value)) {
-                Ok(op) => self.desk.change_only(reply, op),
+                Ok(op) => self.dispatcher.change_only(reply, op),
                 Err(failure) => reply.refuse(failure),
             };
         }
         match xattr::supported(name.as_bytes()).and_then(|()| set_xattr_how(flags)) {
             Ok(how) => {
                 let (name, value) = (bytes(name), Bytes::copy_from_slice(value));
-                self.desk.change_only(
+                self.dispatcher.change_only(
                     reply,
                     Op::SetXattr {
                         ino: ino(number),
@@ -660,30 +668,30 @@ impl<B: Backend> Filesystem for Active<B> {
             return reply.refuse(failure);
         }
         let name = bytes(name);
-        let find = move |desk: &Arc<Desk<B>>| match own {
-            Some(own) => Ok(own.value(&desk.backend.getattr(ino)?)?.into()),
-            None => xattr::get(&desk.backend.xattrs(ino)?, &name),
+        let find = move |dispatcher: &Arc<Dispatcher<B>>| match own {
+            Some(own) => Ok(own.value(&dispatcher.backend.getattr(ino)?)?.into()),
+            None => xattr::get(&dispatcher.backend.xattrs(ino)?, &name),
         };
-        self.desk
-            .ask(reply, find, move |_, value, reply| sized(reply, &value, size));
+        self.dispatcher
+            .query(reply, find, move |_, value, reply| sized(reply, &value, size));
     }
 
     fn listxattr(&self, req: &Request, number: INodeNo, size: u32, reply: ReplyXattr) {
         let (ino, privileged) = (ino(number), uid(req) == 0);
-        let find = move |desk: &Arc<Desk<B>>| Ok(xattr::list(&desk.backend.xattrs(ino)?, privileged));
-        self.desk
-            .ask(reply, find, move |_, names, reply| sized(reply, &names, size));
+        let find = move |dispatcher: &Arc<Dispatcher<B>>| Ok(xattr::list(&dispatcher.backend.xattrs(ino)?, privileged));
+        self.dispatcher
+            .query(reply, find, move |_, names, reply| sized(reply, &names, size));
     }
 
     fn removexattr(&self, req: &Request, number: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         if let Some(own) = class::Attribute::named(name.as_bytes()) {
             return match own.set(uid(req), ino(number), None) {
-                Ok(op) => self.desk.change_only(reply, op),
+                Ok(op) => self.dispatcher.change_only(reply, op),
                 Err(failure) => reply.refuse(failure),
             };
         }
         match xattr::supported(name.as_bytes()) {
-            Ok(()) => self.desk.change_only(
+            Ok(()) => self.dispatcher.change_only(
                 reply,
                 Op::RemoveXattr {
                     ino: ino(number),
@@ -717,9 +725,9 @@ impl<B: Backend> Filesystem for Active<B> {
             clear_setid: uid(req) != 0,
         };
         match how {
-            Fallocate::Allocate | Fallocate::KeepSize => self.desk.change_only(reply, op),
+            Fallocate::Allocate | Fallocate::KeepSize => self.dispatcher.change_only(reply, op),
             Fallocate::Punch | Fallocate::Zero { .. } => {
-                self.desk
+                self.dispatcher
                     .punch(reply, op, ino(number), offset..offset.saturating_add(length));
             }
         }
@@ -727,8 +735,8 @@ impl<B: Backend> Filesystem for Active<B> {
 
     fn lseek(&self, _req: &Request, number: INodeNo, _fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
         let ino = ino(number);
-        let find = move |desk: &Arc<Desk<B>>| seek(&*desk.backend, ino, offset, whence);
-        self.desk.ask(reply, find, |_, found, reply| {
+        let find = move |dispatcher: &Arc<Dispatcher<B>>| seek(&*dispatcher.backend, ino, offset, whence);
+        self.dispatcher.query(reply, find, |_, found, reply| {
             match found.and_then(|at| i64::try_from(at).ok()) {
                 Some(at) => reply.offset(at),
                 None => reply.error(errno::NOTHING_FURTHER),

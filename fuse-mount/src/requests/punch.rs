@@ -1,10 +1,10 @@
 //! Punches holes and zeroes ranges, in step with the page cache.
 
 use crate::backend::Backend;
-use crate::cache::holes::Punching;
+use crate::cache::holes::PunchReply;
 use crate::protocol::reply::Refuse;
-use crate::read_pool::Asked;
-use crate::requests::dispatcher::Desk;
+use crate::read_pool::PendingReply;
+use crate::requests::dispatcher::Dispatcher;
 use fuser::ReplyEmpty;
 use holdfast_replicator::write::request::Wait;
 use holdfast_storage::plan::op::Op;
@@ -12,25 +12,25 @@ use holdfast_storage::types::Ino;
 use std::ops::Range;
 use std::sync::Arc;
 
-impl<B: Backend> Desk<B> {
+impl<B: Backend> Dispatcher<B> {
     /// Makes a hole or zeros, also of what the kernel writes back from mappings before it hears that they are there. Twice: once the
     /// kernel has forgotten its pages, whatever was on its way has arrived, some of it over the first hole perhaps.
     pub(crate) fn punch(self: &Arc<Self>, reply: ReplyEmpty, op: Op, ino: Ino, range: Range<u64>) {
         let deadline_ms = self.deadline_ms();
-        let under_way = self.punched.begin(ino, range.clone());
-        let desk = Arc::clone(self);
+        let guard = self.punches.begin(ino, range.clone());
+        let dispatcher = Arc::clone(self);
         self.change_by(
             deadline_ms,
             Wait::Sequenced,
             reply,
             op.clone(),
             move |also, _, reply| {
-                under_way.is_there();
+                guard.mark_stored();
                 let pages = range.clone();
-                also.without_pages(deadline_ms, Punching(reply, under_way), ino, pages, move |reply| {
-                    desk.change_by(deadline_ms, Wait::Sequenced, reply, op, move |also, _, reply| {
-                        also.without_pages(deadline_ms, reply, ino, range, |Punching(reply, under_way)| {
-                            drop(under_way);
+                also.after_invalidation(deadline_ms, PunchReply(reply, guard), ino, pages, move |reply| {
+                    dispatcher.change_by(deadline_ms, Wait::Sequenced, reply, op, move |also, _, reply| {
+                        also.after_invalidation(deadline_ms, reply, ino, range, |PunchReply(reply, guard)| {
+                            drop(guard);
                             reply.ok();
                         });
                     });
@@ -40,7 +40,7 @@ impl<B: Backend> Desk<B> {
     }
 
     /// Goes on with the reply once the kernel has written back and dropped those pages, unless the deadline comes first.
-    fn without_pages<R: Refuse>(
+    fn after_invalidation<R: Refuse>(
         &self,
         deadline_ms: u64,
         reply: R,
@@ -48,10 +48,10 @@ impl<B: Backend> Desk<B> {
         range: Range<u64>,
         then: impl FnOnce(R) + Send + 'static,
     ) {
-        let asked = Arc::new(Asked::new(reply));
-        self.reads.keep(deadline_ms, asked.clone());
-        self.doubts.forget_pages(ino, range, move || {
-            if let Some(reply) = asked.take() {
+        let pending = Arc::new(PendingReply::new(reply));
+        self.read_pool.watch(deadline_ms, pending.clone());
+        self.invalidator.invalidate_pages(ino, range, move || {
+            if let Some(reply) = pending.take() {
                 then(reply);
             }
         });

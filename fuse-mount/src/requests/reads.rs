@@ -2,8 +2,8 @@
 
 use crate::backend::Backend;
 use crate::protocol::attr;
-use crate::read_pool::Asked;
-use crate::requests::dispatcher::Desk;
+use crate::read_pool::PendingReply;
+use crate::requests::dispatcher::Dispatcher;
 use crate::traffic;
 use fuser::{FileAttr, ReplyData};
 use holdfast_replicator::write::request::Failure;
@@ -11,12 +11,12 @@ use holdfast_storage::meta::record::Inode;
 use holdfast_storage::types::Ino;
 use std::sync::Arc;
 
-impl<B: Backend> Desk<B> {
+impl<B: Backend> Dispatcher<B> {
     /// Bytes of a file. What has rotted here is mended from a peer first.
     pub(crate) fn read(self: &Arc<Self>, reply: ReplyData, ino: Ino, offset: u64, len: usize) {
         self.read_by(
             self.deadline_ms(),
-            Arc::new(Asked::new(reply)),
+            Arc::new(PendingReply::new(reply)),
             (ino, offset, len),
             true,
         );
@@ -25,21 +25,21 @@ impl<B: Backend> Desk<B> {
     fn read_by(
         self: &Arc<Self>,
         deadline_ms: u64,
-        asked: Arc<Asked<ReplyData>>,
+        pending: Arc<PendingReply<ReplyData>>,
         (ino, offset, len): (Ino, u64, usize),
-        may_mend: bool,
+        may_repair: bool,
     ) {
-        let (desk, also) = (Arc::clone(self), Arc::clone(&asked));
-        self.reads.run(deadline_ms, asked, move || {
-            let data = desk.backend.read(ino, offset, len);
-            if may_mend && matches!(data, Err(Failure::Rotten)) {
-                let then = Arc::clone(&desk);
-                let kept = Arc::clone(&also);
-                desk.reads.keep(deadline_ms, kept);
+        let (dispatcher, also) = (Arc::clone(self), Arc::clone(&pending));
+        self.read_pool.run(deadline_ms, pending, move || {
+            let data = dispatcher.backend.read(ino, offset, len);
+            if may_repair && matches!(data, Err(Failure::Rotten)) {
+                let then = Arc::clone(&dispatcher);
+                let watched = Arc::clone(&also);
+                dispatcher.read_pool.watch(deadline_ms, watched);
                 let again = move || then.read_by(deadline_ms, also, (ino, offset, len), false);
-                desk.backend.mend(ino, offset, len, Box::new(again));
+                dispatcher.backend.mend(ino, offset, len, Box::new(again));
             } else if let Some(reply) = also.take() {
-                desk.answer(deadline_ms, reply, data, |data, reply| {
+                dispatcher.answer(deadline_ms, reply, data, |data, reply| {
                     traffic::count_read(data.len());
                     reply.data(&data);
                 });
@@ -61,7 +61,7 @@ impl<B: Backend> Desk<B> {
     pub(crate) fn describe(&self, ino: Ino, inode: &Inode) -> Result<FileAttr, Failure> {
         let mut attr = attr::of(ino, inode)?;
         if attr::may_have_holes(inode)
-            && self.opens.writers_of(ino) == 0
+            && self.open_files.writers_of(ino) == 0
             && let Ok(taken) = self.backend.taken(ino, inode.size)
         {
             attr.blocks = taken / 512;

@@ -5,7 +5,7 @@
 //! a long one doesn't hold up the others.
 
 use crate::backend::Backend;
-use crate::cache::open_files::Opens;
+use crate::cache::open_files::OpenFiles;
 use holdfast_replicator::write::request::{Failure, Request, Wait};
 use holdfast_storage::meta::class::Close;
 use holdfast_storage::meta::record::Inode;
@@ -20,22 +20,22 @@ use std::time::Duration;
 use tracing::{debug, warn};
 
 /// Read and hashed in one go.
-const PIECE: usize = 1 << 20;
+const CHUNK: usize = 1 << 20;
 
 /// More files at once stay without a seal: each one closed and not yet hashed is a small amount of memory.
 const JOBS_MAX: usize = 16 << 10;
 
 /// A planned switch waits while there is one.
-pub(crate) struct Counted(Arc<AtomicUsize>);
+pub(crate) struct UnsealedGuard(Arc<AtomicUsize>);
 
-impl Counted {
+impl UnsealedGuard {
     fn new(count: &Arc<AtomicUsize>) -> Self {
         count.fetch_add(1, Ordering::Relaxed);
         Self(Arc::clone(count))
     }
 }
 
-impl Drop for Counted {
+impl Drop for UnsealedGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -48,18 +48,18 @@ struct Job {
     ctime: Time,
     hasher: Box<blake3::Hasher>,
     read: u64,
-    counted: Counted,
+    unsealed: UnsealedGuard,
 }
 
 impl Job {
-    fn new(ino: Ino, counted: Counted) -> Self {
+    fn new(ino: Ino, unsealed: UnsealedGuard) -> Self {
         Self {
             ino,
             size: 0,
             ctime: Time::default(),
             hasher: Box::default(),
             read: 0,
-            counted,
+            unsealed,
         }
     }
 }
@@ -118,12 +118,16 @@ pub(crate) struct Seals {
 }
 
 impl Seals {
-    pub(crate) fn begin<B: Backend>(backend: Arc<B>, opens: Arc<Opens>, deadline: Duration) -> io::Result<Self> {
+    pub(crate) fn begin<B: Backend>(
+        backend: Arc<B>,
+        open_files: Arc<OpenFiles>,
+        deadline: Duration,
+    ) -> io::Result<Self> {
         let queue = Arc::new(Queue::default());
         let count = backend.unsealed();
         let sealer = Sealer {
             backend,
-            opens,
+            open_files,
             deadline_ms: u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX),
             queue: Arc::clone(&queue),
         };
@@ -134,12 +138,12 @@ impl Seals {
     }
 
     /// For a file that may have to be sealed.
-    pub(crate) fn count(&self) -> Counted {
-        Counted::new(&self.count)
+    pub(crate) fn count(&self) -> UnsealedGuard {
+        UnsealedGuard::new(&self.count)
     }
 
-    pub(crate) fn seal(&self, ino: Ino, counted: Counted) {
-        self.queue.push(Job::new(ino, counted));
+    pub(crate) fn seal(&self, ino: Ino, unsealed: UnsealedGuard) {
+        self.queue.push(Job::new(ino, unsealed));
     }
 }
 
@@ -156,7 +160,7 @@ impl Drop for Seals {
 
 struct Sealer<B> {
     backend: Arc<B>,
-    opens: Arc<Opens>,
+    open_files: Arc<OpenFiles>,
     deadline_ms: u64,
     queue: Arc<Queue>,
 }
@@ -175,7 +179,7 @@ impl<B: Backend> Sealer<B> {
     /// anew.
     fn step(self: &Arc<Self>, mut job: Job) -> Result<(), Failure> {
         let inode = self.backend.getattr(job.ino)?;
-        if !is_to_be_sealed(&inode) || self.opens.writers_of(job.ino) > 0 {
+        if !is_to_be_sealed(&inode) || self.open_files.writers_of(job.ino) > 0 {
             return Ok(());
         }
         // No two changes have the same ctime, and nobody can set it.
@@ -183,25 +187,25 @@ impl<B: Backend> Sealer<B> {
             job = Job {
                 size: inode.size,
                 ctime: inode.ctime,
-                ..Job::new(job.ino, job.counted)
+                ..Job::new(job.ino, job.unsealed)
             };
         }
         let left = job.size - job.read;
         if left > 0 {
             // What isn't there reads as zeros, so that no piece is short but of a file that was cut meanwhile.
-            let data = self.backend.read(job.ino, job.read, left.min(PIECE as u64) as usize)?;
+            let data = self.backend.read(job.ino, job.read, left.min(CHUNK as u64) as usize)?;
             job.hasher.update(&data);
             job.read += data.len() as u64;
         }
         if job.read < job.size {
             self.queue.push(job);
         } else {
-            self.keep(job);
+            self.store_hash(job);
         }
         Ok(())
     }
 
-    fn keep(self: &Arc<Self>, job: Job) {
+    fn store_hash(self: &Arc<Self>, job: Job) {
         let op = Op::Seal {
             ino: job.ino,
             size: job.size,

@@ -1,12 +1,12 @@
 //! Handles `fsync`, `syncfs` and the closing of files.
 
 use crate::backend::Backend;
-use crate::cache::invalidation::WHOLE;
+use crate::cache::invalidation::WHOLE_FILE;
 use crate::cache::mode::Handle;
 use crate::protocol::attr;
 use crate::protocol::reply::Refuse;
-use crate::read_pool::Nobody;
-use crate::requests::dispatcher::Desk;
+use crate::read_pool::NoReply;
+use crate::requests::dispatcher::Dispatcher;
 use crate::requests::seal::is_to_be_sealed;
 use crate::traffic;
 use fuser::{Errno, ReplyEmpty};
@@ -16,10 +16,10 @@ use holdfast_storage::meta::class::Close;
 use holdfast_storage::types::Ino;
 use std::sync::Arc;
 
-impl<B: Backend> Desk<B> {
+impl<B: Backend> Dispatcher<B> {
     pub(crate) fn sync(&self, deadline_ms: u64, reply: ReplyEmpty, ino: Ino) {
-        if self.opens.has_lost(ino) {
-            self.forgive(ino);
+        if self.open_files.report_loss(ino) {
+            self.clear_loss(ino);
             traffic::FSYNCS.finish(boottime(), false);
             return reply.errno(Errno::EIO);
         }
@@ -39,40 +39,43 @@ impl<B: Backend> Desk<B> {
     }
 
     /// Once nobody relies any longer on what was lost, the kernel shows what is stored; only then is the loss forgotten.
-    fn forgive(&self, ino: Ino) {
-        if self.opens.may_forgive(ino) {
-            let opens = Arc::clone(&self.opens);
-            self.doubts.forget_pages(ino, WHOLE, move || opens.forgive(ino));
+    fn clear_loss(&self, ino: Ino) {
+        if self.open_files.begin_clearing_loss(ino) {
+            let open_files = Arc::clone(&self.open_files);
+            self.invalidator
+                .invalidate_pages(ino, WHOLE_FILE, move || open_files.finish_clearing_loss(ino));
         }
     }
 
     /// A descriptor of this file is being closed that may write.
     pub(crate) fn flush(self: &Arc<Self>, reply: ReplyEmpty, ino: Ino) {
-        let find = move |desk: &Arc<Self>| Ok(desk.backend.getattr(ino)?.class.profile().close);
+        let find = move |dispatcher: &Arc<Self>| Ok(dispatcher.backend.getattr(ino)?.class.profile().close);
         let deadline_ms = self.deadline_ms();
-        self.ask_by(deadline_ms, reply, find, move |desk, close, reply| match close {
+        self.query_by(deadline_ms, reply, find, move |dispatcher, close, reply| match close {
             Close::Nothing => reply.ok(),
-            Close::Durable | Close::Sealed => desk.sync(deadline_ms, reply, ino),
+            Close::Durable | Close::Sealed => dispatcher.sync(deadline_ms, reply, ino),
         });
     }
 
     /// Nothing refers any more to an open file, nor to a mapping of it.
     pub(crate) fn released(self: &Arc<Self>, ino: Ino, handle: Handle) {
-        if self.opens.closed(ino, handle) > 0 || !handle.access.writes() {
+        if self.open_files.closed(ino, handle) > 0 || !handle.access.writes() {
             return;
         }
-        self.forgive(ino);
-        let desk = Arc::clone(self);
+        self.clear_loss(ino);
+        let dispatcher = Arc::clone(self);
         // From here on, whatever readers are busy with.
-        let counted = self.seals.count();
-        self.reads.run(u64::MAX, Arc::new(Nobody), move || {
-            let Ok(inode) = desk.backend.getattr(ino) else { return };
+        let unsealed = self.seals.count();
+        self.read_pool.run(u64::MAX, Arc::new(NoReply), move || {
+            let Ok(inode) = dispatcher.backend.getattr(ino) else {
+                return;
+            };
             if is_to_be_sealed(&inode) {
-                desk.seals.seal(ino, counted);
+                dispatcher.seals.seal(ino, unsealed);
             }
             // While there was a writer it was told that there are none.
             if attr::may_have_holes(&inode) {
-                desk.doubts.forget_attributes(ino);
+                dispatcher.invalidator.invalidate_attributes(ino);
             }
         });
     }

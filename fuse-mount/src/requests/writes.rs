@@ -2,7 +2,7 @@
 
 use crate::backend::Backend;
 use crate::protocol::reply::{Refuse, written};
-use crate::requests::dispatcher::Desk;
+use crate::requests::dispatcher::Dispatcher;
 use crate::traffic::TimedWrite;
 use bytes::Bytes;
 use holdfast_replicator::write::request::{Failure, Wait};
@@ -10,7 +10,7 @@ use holdfast_storage::plan::op::{Op, Reply};
 use holdfast_storage::types::Ino;
 use std::sync::Arc;
 
-impl<B: Backend> Desk<B> {
+impl<B: Backend> Dispatcher<B> {
     /// As `change_when`, for pages of a mapping: no program waits for the answer. If it isn't known what is stored, the kernel
     /// is told to look.
     pub(crate) fn write_back<R: Refuse>(
@@ -19,19 +19,19 @@ impl<B: Backend> Desk<B> {
         reply: R,
         op: Op,
         ino: Ino,
-        give: impl FnOnce(&Self, Reply, R) + Send + 'static,
+        respond: impl FnOnce(&Self, Reply, R) + Send + 'static,
     ) {
         self.change_or(
             self.deadline_ms(),
             wait,
             reply,
             op,
-            give,
-            move |desk, failure, doubt, reply| {
-                desk.opens.lost(ino);
+            respond,
+            move |dispatcher, failure, invalidation, reply| {
+                dispatcher.open_files.record_loss(ino);
                 // What was refused is known: the pages stay as they are in memory, for a mapping that processes share must not jump back.
                 if !matches!(failure, Failure::Refused(_)) {
-                    desk.doubt(doubt);
+                    dispatcher.invalidate(invalidation);
                 }
                 reply.refuse(failure);
             },
@@ -44,15 +44,15 @@ impl<B: Backend> Desk<B> {
         self: &Arc<Self>,
         reply: TimedWrite,
         wait: Wait,
-        (ino, believed): (Ino, u64),
+        (ino, kernel_offset): (Ino, u64),
         data: Bytes,
         clear_setid: bool,
     ) {
         let deadline_ms = self.deadline_ms();
-        let find = move |desk: &Arc<Self>| Ok(desk.backend.getattr(ino)?.size);
-        self.ask_by(deadline_ms, reply, find, move |desk, offset, reply| {
-            if offset == believed {
-                desk.opens.settle(ino);
+        let find = move |dispatcher: &Arc<Self>| Ok(dispatcher.backend.getattr(ino)?.size);
+        self.query_by(deadline_ms, reply, find, move |dispatcher, offset, reply| {
+            if offset == kernel_offset {
+                dispatcher.open_files.confirm_size(ino);
             }
             let op = Op::Write {
                 ino,
@@ -60,11 +60,11 @@ impl<B: Backend> Desk<B> {
                 data,
                 clear_setid,
             };
-            desk.change_by(deadline_ms, wait, reply, op, move |desk, outcome, reply| {
+            dispatcher.change_by(deadline_ms, wait, reply, op, move |dispatcher, outcome, reply| {
                 reply.written(written(&outcome));
-                if offset != believed {
+                if offset != kernel_offset {
                     // It keeps the bytes where it believes that they are, and until it has the answer it holds those pages.
-                    desk.doubt_end(ino);
+                    dispatcher.invalidate_size(ino);
                 }
             });
         });
