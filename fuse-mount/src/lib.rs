@@ -2,6 +2,9 @@
 //!
 //! Nothing is decided here: what an operation changes is the planner's, when it is acknowledged is the replicator's.
 //! No FUSE thread waits for replication. `docs/semantics.md` says what each system call promises.
+//!
+//! Imports point one way: `snapshot`, `lifecycle`, `requests`, `recordings`, `cache`, `read_pool`, `protocol`,
+//! `options`, `backend`.
 
 pub mod backend;
 mod cache;

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// After this long every request has an answer.
+    /// Every request gets a reply within this time.
     pub deadline: Duration,
-    /// Directories that get a class when they are made.
+    /// The directories that get a class when they are created.
     pub classes: Arc<[ClassRule]>,
-    /// So many may read from the store at once; a disk that doesn't answer holds them all.
+    /// The number of threads that may read from the store at once. A stalled disk blocks all of them.
     pub readers: usize,
-    /// The rules at the start; `Recordings::set_rules` changes them.
+    /// The initial rules for recordings. `Recordings::set_rules` changes them.
     pub recordings: RecordingRules,
 }
 
@@ -28,10 +28,10 @@ impl Default for Options {
     }
 }
 
-/// A directory that gets a class when it is made.
+/// A directory that gets a class when it is created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClassRule {
-    /// From the mount's root.
+    /// The components of the path, starting at the mount's root.
     pub path: Vec<Bytes>,
     pub class: Class,
 }

@@ -1,16 +1,16 @@
-//! Questions that only the store can answer, perhaps from a disk that takes its time, or that never answers.
+//! Limits concurrent reads from the store and enforces their deadlines, because a disk may be slow or never respond.
 //!
-//! The mount's threads read for themselves: to hand a read to another thread costs more than most of them take. But only
-//! so many of them at once, so that some are always free for what needs no disk. A question that finds no place is left
-//! to the next thread that has finished reading. One that is still open at its deadline is refused by a thread that never
-//! reads; whoever reads for it then finds the reply taken.
+//! The FUSE threads run the reads themselves, since a hand-off to another thread costs more than most reads. Only a
+//! limited number read at once, so that some threads are always free for requests that need no disk. A query that finds
+//! no free slot is run by the next thread that finishes a read. If a query has no reply at its deadline, a thread that
+//! never reads fails it. The reading thread then finds that the reply is taken.
 
 use crate::protocol::reply::Refuse;
 use holdfast_replicator::write::request::Failure;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// A reply that two may want to give: who has read, and who refuses it at its deadline.
+/// A reply that only one of two threads sends: the one that finishes the read, or the one that enforces the deadline.
 pub(crate) struct PendingReply<R>(Mutex<Option<R>>);
 
 impl<R> PendingReply<R> {
@@ -35,7 +35,7 @@ impl<R: Refuse> Expire for PendingReply<R> {
     }
 }
 
-/// A reading for which nobody waits.
+/// Takes the place of the reply in a read that no request waits for.
 pub(crate) struct NoReply;
 
 impl Expire for NoReply {
@@ -52,9 +52,9 @@ struct Query {
 struct State {
     slots: Box<[Option<Query>]>,
     waiting: VecDeque<(Query, Read)>,
-    /// Something else than a read has to come first.
+    /// The queries that wait for something other than a read.
     watched: Vec<Query>,
-    /// The mount has: the kernel has told everybody who waited in it.
+    /// True once the mount has ended. The kernel has then already failed all waiting requests.
     ended: bool,
 }
 
@@ -74,7 +74,8 @@ impl ReadPool {
         self.0.lock().expect("no panic under the lock")
     }
 
-    /// Calls `read` in this thread, or leaves it to another one. Afterwards this thread takes over what was left meanwhile.
+    /// Calls `read` on this thread if a slot is free, and otherwise queues it. After its own read, this thread runs the
+    /// reads that were queued in the meantime.
     pub(crate) fn run(&self, deadline_ms: u64, pending: Arc<dyn Expire>, read: impl FnOnce() + Send + 'static) {
         let query = Query { deadline_ms, pending };
         let mut state = self.state();
@@ -94,12 +95,12 @@ impl ReadPool {
         }
     }
 
-    /// Refuses this question, too, if its deadline finds it unanswered.
+    /// Fails a request that is not waiting for a read if it has no reply at its deadline.
     pub(crate) fn watch(&self, deadline_ms: u64, pending: Arc<dyn Expire>) {
         self.state().watched.push(Query { deadline_ms, pending });
     }
 
-    /// Reads nothing more.
+    /// Fails the queued reads and all later ones.
     pub(crate) fn end(&self) {
         let mut state = self.state();
         state.ended = true;
@@ -115,7 +116,7 @@ impl ReadPool {
         read
     }
 
-    /// Refuses what should have had its answer by now.
+    /// Fails the queries whose deadline has passed.
     pub(crate) fn expire_until(&self, now_ms: u64) {
         let is_late = |query: &Query| query.deadline_ms <= now_ms;
         let pending = |query: &Query| Arc::clone(&query.pending);

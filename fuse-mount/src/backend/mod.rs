@@ -1,4 +1,5 @@
-//! What the mount asks of the rest of the daemon. `replica` implements it for the replicator; tests, in memory.
+//! The interface between the mount and the rest of the daemon. `replica` implements it for the replicator, and the
+//! tests implement it in memory.
 
 mod replica;
 
@@ -10,16 +11,17 @@ use holdfast_storage::types::Ino;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-/// Changes and waits never block; reads may touch the disk.
+/// The store behind a mount. Changes and waits never block the caller; reads may wait for the disk.
 pub trait Backend: Send + Sync + 'static {
     /// `request.done` is called by the request's deadline, on any thread. For a write, that may be before this returns.
     fn submit(&self, request: Request);
 
-    /// `done` is called once what `scope` covers is durable on a majority, by the deadline.
+    /// Calls `done` once everything in `scope` is durable on a quorum, and at the latest by the deadline.
     fn sync(&self, scope: Scope, deadline_ms: u64, done: Done<()>);
 
-    /// Calls `done` at once, in this thread, if the lease runs; holds it otherwise until it runs again, or fails it.
-    /// Every answer to a read goes through here, after the reading: a node whose lease has run out answers nothing.
+    /// Calls `done` at once on this thread if the lease is valid. Otherwise `done` waits until the lease is valid
+    /// again, or fails. Every reply to a read passes through here after the read, so a node with an expired lease
+    /// serves nothing.
     fn answer(&self, deadline_ms: u64, done: Done<()>);
 
     fn getattr(&self, ino: Ino) -> Result<Inode, Failure>;
@@ -27,41 +29,46 @@ pub trait Backend: Send + Sync + 'static {
     /// Fails with `Refusal::NotFound` if there is no such name.
     fn lookup(&self, parent: Ino, name: &[u8]) -> Result<(Ino, Inode), Failure>;
 
-    /// `limit` entries with cookies above `after`, in their order, without `.` and `..`; fewer only at the end.
+    /// Returns `limit` entries with cookies above `after`, in cookie order, without `.` and `..`. It returns fewer only
+    /// at the end of the directory.
     fn readdir(&self, dir: Ino, after: u64, limit: usize) -> Result<Vec<(u64, Child)>, Failure>;
 
-    /// Fewer than `len` bytes only where the file ends.
+    /// Returns `len` bytes, or fewer only at the end of the file.
     fn read(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes, Failure>;
 
-    /// Calls `then` once what made this read answer `Failure::Rotten` was mended, or can't be now; at the latest after a
-    /// few seconds. Perhaps at once and in this thread, else in one that may block.
+    /// Repairs the corruption that made this read fail with `Failure::Rotten`. Calls `then` within a few seconds, when
+    /// the repair is done or is not possible now. The call comes either at once on this thread, or on a thread that may
+    /// block.
     fn mend(&self, ino: Ino, offset: u64, len: usize, then: Box<dyn FnOnce() + Send>);
 
     fn xattrs(&self, ino: Ino) -> Result<Xattrs, Failure>;
 
-    /// Bytes that a file of this size takes on the disk.
+    /// Returns the bytes that the file, which has this size, occupies on the disk.
     fn taken(&self, ino: Ino, size: u64) -> Result<u64, Failure>;
 
-    /// Free is what may still be written.
+    /// Returns the size of the file system. The free space is the amount that may still be written.
     fn space(&self) -> Result<Space, Failure>;
 
-    /// First byte at or after `offset`, which lies inside the file, that isn't in a hole; none if only a hole follows.
+    /// Returns the first byte at or after `offset` that is not in a hole, or `None` if only a hole follows. `offset`
+    /// must lie inside the file.
     fn seek_data(&self, ino: Ino, offset: u64) -> Result<Option<u64>, Failure>;
 
-    /// First byte at or after `offset`, which lies inside the file, that is in a hole; the file's end counts as one.
+    /// Returns the first byte at or after `offset` that is in a hole. The end of the file counts as a hole. `offset`
+    /// must lie inside the file.
     fn seek_hole(&self, ino: Ino, offset: u64) -> Result<u64, Failure>;
 
-    /// Inodes that lost their last name before this mount began; nobody can have them open any more.
+    /// Returns the inodes that have no name. No program can still have one open that lost its last name before this
+    /// mount began.
     fn orphans(&self) -> Result<Vec<Ino>, Failure>;
 
-    /// The first records about recordings whose keys have this prefix. By default a backend has none.
+    /// Returns the first records about recordings whose keys have this prefix. By default a backend has none.
     fn records(&self, _prefix: &[u8], _limit: usize) -> Result<Vec<(Bytes, Bytes)>, Failure> {
         Ok(Vec::new())
     }
 
-    /// Counts files that are closed and wait for their seal: the role isn't given away before they have it.
+    /// Returns the counter of closed files that wait for their seal. A switchover waits until they are sealed.
     fn unsealed(&self) -> Arc<AtomicUsize>;
 
-    /// The clock of all deadlines, in milliseconds. It stands still during a hold.
+    /// Returns the time on the clock of all deadlines, in milliseconds. That clock stops during a hold.
     fn now_ms(&self) -> u64;
 }

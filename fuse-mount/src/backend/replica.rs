@@ -1,4 +1,4 @@
-//! The replicator's handle as the mount's backend.
+//! Implements the mount's backend for the replicator's handle.
 
 use crate::backend::Backend;
 use bytes::Bytes;
@@ -23,13 +23,14 @@ fn read<T>(replica: &Handle, read: impl FnOnce(&RealStore) -> Result<T, ReadErro
 fn failure(replica: &Handle, error: ReadError) -> Failure {
     match error {
         ReadError::Refused(refusal) => Failure::Refused(refusal),
-        // Said by whoever mends it, once. What only looks so, for it is just being written, is read again as well.
+        // The repair reports the corruption, once. A block that only looks corrupt because it is being written is also
+        // read again.
         ReadError::Store(StoreError::Rot { .. } | StoreError::InFlux { .. }) => Failure::Rotten,
         ReadError::Store(error) => unreadable(replica, &error),
     }
 }
 
-/// The application hears EIO; what is wrong is for the operator.
+/// Reports the cause of a failed read to the operator. The application only gets `EIO`.
 fn unreadable(replica: &Handle, error: &StoreError) -> Failure {
     error!(error = chain(error), "a read failed");
     replica.read_failed(error);
@@ -88,7 +89,7 @@ impl Backend for Handle {
     fn space(&self) -> Result<Space, Failure> {
         let space = self.store().space().map_err(|error| unreadable(self, &error))?;
         let free = self.view().latest().room.min(space.total);
-        // Without room for bytes there is none for files either, and the other way round.
+        // If there is no room for bytes, there is none for files either, and vice versa.
         let free_files = if free == 0 { 0 } else { space.free_files };
         Ok(Space {
             free,
@@ -102,7 +103,7 @@ impl Backend for Handle {
     }
 
     fn seek_hole(&self, ino: Ino, offset: u64) -> Result<u64, Failure> {
-        // Looks at every block before it.
+        // This examines every block before the hole.
         self.scanning(|| self.store().seek_hole(ino, offset))
             .map_err(|error| failure(self, error))
     }

@@ -15,7 +15,7 @@ enum Deletion {
     Done,
 }
 
-/// By the kernel's inode numbers.
+/// The daemon's deletions, indexed by the kernel's inode numbers.
 #[derive(Default)]
 pub(crate) struct Deletions(Mutex<HashMap<Ino, Deletion>>);
 

@@ -1,5 +1,7 @@
-//! Ranges of files that are being punched or zeroed. The kernel empties its own pages only after the answer: what it writes back from
-//! a mapping until then holds the old bytes, and must not lay them over the hole.
+//! Tracks the ranges of files that are being punched or zeroed.
+//!
+//! The kernel clears its own pages only after the reply. A mapped page that it writes back before then holds the old
+//! bytes, which must not overwrite the hole.
 
 use crate::protocol::reply::Refuse;
 use bytes::{Bytes, BytesMut};
@@ -15,15 +17,15 @@ pub(crate) struct Punches {
 }
 
 struct Punch {
-    /// Tells it from others of the same range.
+    /// Distinguishes this punch from others of the same range.
     number: u64,
     ino: Ino,
     range: Range<u64>,
-    /// The hole is there: what is written back into it counts as zeros.
+    /// True once the hole is stored. Bytes that are written back into it then count as zeros.
     is_stored: bool,
 }
 
-/// Ends it when it is dropped.
+/// Ends the tracking of a punch when it is dropped.
 pub(crate) struct PunchGuard {
     all: Arc<Punches>,
     number: u64,
@@ -49,7 +51,7 @@ impl Punches {
         }
     }
 
-    /// What is to be stored of bytes that the kernel writes back.
+    /// Returns the bytes to store for a write-back: `data`, with zeros where it overlaps a stored hole.
     pub(crate) fn mask_write_back(&self, ino: Ino, offset: u64, data: &[u8]) -> Bytes {
         let mut data = BytesMut::from(data);
         let end = offset + data.len() as u64;
@@ -64,7 +66,7 @@ impl Punches {
 }
 
 impl PunchGuard {
-    /// The hole is stored. What was being written back meanwhile may lie in it.
+    /// Records that the hole is stored. A write-back that was already in progress may still have put old bytes into it.
     pub(crate) fn mark_stored(&self) {
         let mut all = self.all.all();
         if let Some(own) = all.iter_mut().find(|punch| punch.number == self.number) {
@@ -79,8 +81,8 @@ impl Drop for PunchGuard {
     }
 }
 
-/// Of a hole that has been made once: nothing that goes wrong now may say that nothing was done. Whoever has its answer may write there
-/// again.
+/// The reply to a punch whose hole has been stored once. From then on, no error may claim that nothing was done. The
+/// tracking ends before the reply, because the caller may then write to the range again.
 pub(crate) struct PunchReply<R>(pub(crate) R, pub(crate) PunchGuard);
 
 impl<R: Refuse> Refuse for PunchReply<R> {
@@ -113,7 +115,7 @@ mod tests {
         assert!(punches.all().is_empty());
     }
 
-    /// The kernel may be told of the hole much later, and what is stored through a mapping until then is new.
+    /// The kernel may learn of the hole much later, and bytes that are stored through a mapping until then are new.
     #[test]
     fn a_failed_punch_no_longer_masks_write_back() {
         struct NoReply;

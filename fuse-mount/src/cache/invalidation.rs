@@ -1,9 +1,11 @@
-//! What the kernel may remember wrongly: after a change whose outcome isn't known it is told to forget.
+//! Invalidates the kernel's caches after a change whose outcome is unknown.
 //!
-//! The kernel keeps names for ever, attributes for long, and drops what a change made stale only if that change succeeded.
-//! The telling has threads of its own, for it may wait: for a directory in which a change is under way, for pages that are being
-//! written back, and for those of a write that isn't answered yet. One for each: who holds a directory may wait for a file, and that file's
-//! change for its pages to be forgotten.
+//! The kernel caches names forever and attributes for a long time. It drops what a change made stale only if that
+//! change succeeded.
+//!
+//! An invalidation may block on a directory that is being changed, on pages that are being written back, or on the
+//! pages of a write that has no reply yet. Each of the three cases has its own thread, because the holder of a
+//! directory's lock may wait for a file, and a change to that file may wait for the invalidation of its pages.
 
 use crate::cache::kernel::Kernel;
 use bytes::Bytes;
@@ -18,7 +20,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use tracing::debug;
 
-/// Names and an inode that a change concerned. Forgetting a name makes the kernel ask for its directory again, too.
+/// The names and the inode that a change affects. Invalidating a name also makes the kernel query its directory again.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Invalidation {
     pub(crate) ino: Option<Ino>,
@@ -58,26 +60,26 @@ impl Invalidation {
                 ino: Some(*ino),
                 names: [None, None],
             },
-            // None of them shows in what the kernel remembers.
+            // These operations change nothing that the kernel caches.
             Op::CreateUnnamed { .. } | Op::Seal { .. } | Op::Reap { .. } | Op::Steps(_) => Self::default(),
         }
     }
 }
 
-/// Pages of a file; then somebody goes on.
+/// A range of a file to invalidate, and the function to call afterward.
 struct PagesJob {
     ino: Ino,
     range: Range<u64>,
     then: Box<dyn FnOnce() + Send>,
 }
 
-/// Forgets pages of a write that has failed, with what it is given for that.
+/// A job that invalidates the pages of a failed write, using the function that it is given.
 type FailedWriteJob = Box<dyn FnOnce(&InvalidatePages<'_>) + Send>;
 
-/// Returns when the kernel has written back what was changed there through mappings.
+/// Invalidates a range, and returns once the kernel has written back what mappings changed in it.
 pub(crate) type InvalidatePages<'a> = dyn Fn(Ino, Range<u64>) + 'a;
 
-/// What the kernel is to forget. Sending fails only when the mount has ended.
+/// Queues work for the invalidation threads. Sending fails only when the mount has ended.
 pub(crate) struct Invalidator {
     names: Sender<(Ino, Bytes)>,
     pages: Sender<PagesJob>,
@@ -115,20 +117,21 @@ impl Invalidator {
         self.invalidate_pages(ino, 0..0, || {});
     }
 
-    /// Attributes, too. What was changed through mappings is written back first.
+    /// Invalidates these pages and the file's attributes, and calls `then`. The kernel first writes back what mappings
+    /// have changed.
     pub(crate) fn invalidate_pages(&self, ino: Ino, range: Range<u64>, then: impl FnOnce() + Send + 'static) {
         let then = Box::new(then);
         let _ = self.pages.send(PagesJob { ino, range, then });
     }
 
-    /// As `forget_pages`, of a write that isn't answered yet: `turn` is called when those before it are done.
+    /// Queues the invalidation for a failed write that has no reply yet. `job` runs when the earlier jobs are done.
     pub(crate) fn invalidate_failed_write(&self, job: impl FnOnce(&InvalidatePages<'_>) + Send + 'static) {
         let _ = self.failed.send(Box::new(job));
     }
 }
 
 impl InvalidationQueues {
-    /// Three threads, until the mount ends.
+    /// Starts the three invalidation threads, which run until the mount ends.
     pub(crate) fn spawn_threads(self, kernel: &Arc<Kernel>) -> io::Result<()> {
         let Self { names, pages, failed } = self;
         let also = Arc::clone(kernel);
@@ -160,7 +163,7 @@ impl InvalidationQueues {
 
 fn log_failure(result: io::Result<()>) {
     if let Err(error) = result {
-        // Most likely the mount is ending: nothing is remembered any longer.
+        // The mount is most likely ending, and then the kernel caches nothing any more.
         debug!(%error, "cannot invalidate the kernel's cache");
     }
 }

@@ -1,6 +1,6 @@
-//! What the kernel is told and asked of its own memory, beside the answers to its requests.
+//! Sends the notifications that invalidate or probe the kernel's caches.
 //!
-//! Only by threads that serve no requests: the kernel may wait in it for locks that running requests hold.
+//! Only threads that serve no requests may send them, because the kernel may wait for locks that running requests hold.
 
 use fuser::{INodeNo, Notifier};
 use holdfast_storage::types::Ino;
@@ -10,10 +10,10 @@ use std::io;
 use std::ops::Range;
 use std::os::fd::OwnedFd;
 
-/// FUSE_NOTIFY_INVAL_INODE of the kernel's include/uapi/linux/fuse.h.
+/// `FUSE_NOTIFY_INVAL_INODE` from the kernel's `include/uapi/linux/fuse.h`.
 const INVAL_INODE: i32 = 2;
 const INVAL_INODE_LEN: usize = 40;
-/// As its offset.
+/// The offset that makes an invalidation leave all pages cached.
 const NO_PAGES: i64 = -1;
 
 /// The kernel's side of one mount.
@@ -27,13 +27,13 @@ impl Kernel {
         Self { notifier, device }
     }
 
-    /// It asks again for this name, and for its directory.
+    /// Makes the kernel query this name and its directory again.
     pub(crate) fn invalidate_name(&self, parent: Ino, name: &OsStr) -> io::Result<()> {
         self.notifier.inval_entry(INodeNo(parent.0), name)
     }
 
-    /// It writes back what of these pages was changed through mappings, and asks for them and the inode's attributes again. No pages:
-    /// for the attributes alone.
+    /// Makes the kernel write back what mappings changed in these pages, and then query the pages and the inode's
+    /// attributes again. An empty range invalidates only the attributes.
     pub(crate) fn invalidate_pages(&self, ino: Ino, range: &Range<u64>) -> io::Result<()> {
         let [offset, len] =
             [range.start, range.end - range.start].map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX));
@@ -41,7 +41,8 @@ impl Kernel {
         self.notifier.inval_inode(INodeNo(ino.0), offset, len)
     }
 
-    /// Whether it has this inode in memory. Asked by making it drop the attributes; fuser hides that answer.
+    /// Returns true if the kernel has this inode in memory. The probe invalidates the attributes, and is written
+    /// directly to the device because fuser hides its result.
     pub(crate) fn holds(&self, ino: Ino) -> io::Result<bool> {
         match write(&self.device, &inval_attributes(ino)) {
             Ok(_) => Ok(true),
@@ -51,7 +52,7 @@ impl Kernel {
     }
 }
 
-/// `fuse_out_header` and `fuse_notify_inval_inode_out`; an offset below zero leaves the pages alone.
+/// Encodes `fuse_out_header` and `fuse_notify_inval_inode_out`. The negative offset leaves the pages cached.
 fn inval_attributes(ino: Ino) -> [u8; INVAL_INODE_LEN] {
     let mut message = [0; INVAL_INODE_LEN];
     message[0..4].copy_from_slice(&(INVAL_INODE_LEN as u32).to_ne_bytes());

@@ -1,7 +1,8 @@
-//! How the reads and writes of an open file meet the kernel's page cache.
+//! Decides whether the reads and writes of an open file use the kernel's page cache.
 //!
-//! Through it, a write that begins or ends within a page leaves a page of which the kernel knows a part, and each such
-//! page is a request of its own, one after the other: most writes of a recorder are two. Around it they are one.
+//! A cached write that begins or ends inside a page leaves a page of which the kernel knows only a part. The kernel
+//! sends each such page as a separate request, one after the other, so most writes of a recorder take two requests. A
+//! write that bypasses the cache takes one.
 
 use crate::linux::{self, Version};
 use fuser::{FileHandle, FopenFlags};
@@ -20,10 +21,10 @@ const ASSUME: &str = "HOLDFAST_ASSUME_LINUX";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CacheMode {
     Cached,
-    /// For small writes in order, in classes that are there for that. All who have the file open go around the cache, or none: a reader in it could see
-    /// the end of a write that is under way as zeros.
+    /// The mount bypasses the cache for small sequential writes, in the classes that expect them. Either all handles of
+    /// a file bypass the cache or none does, because a cached reader could see the end of a write in progress as zeros.
     Bypass,
-    /// As the program itself wants it.
+    /// The program itself asked for `O_DIRECT`.
     Direct,
 }
 
@@ -34,7 +35,7 @@ pub(crate) struct CachePolicy {
 }
 
 impl CachePolicy {
-    /// On this machine's kernel.
+    /// Returns the policy for this machine's kernel.
     pub(crate) fn for_running_kernel() -> Self {
         let assumed = std::env::var(ASSUME).map(|release| linux::version(&release));
         let (running, assumed) = (Self::on(linux::running()), Self::on(assumed.unwrap_or([u32::MAX; 3])));
@@ -61,7 +62,7 @@ impl CachePolicy {
         handle.mode == CacheMode::Bypass && !self.is_coherent
     }
 
-    /// What is best for this file; `class` is asked for only if it matters.
+    /// Returns the best mode for this file. It calls `class` only if the class matters.
     pub(crate) fn mode(self, flags: i32, class: impl FnOnce() -> Option<Class>) -> CacheMode {
         let only_written = flags & libc::O_ACCMODE == libc::O_WRONLY;
         if flags & libc::O_DIRECT != 0 {
@@ -73,8 +74,8 @@ impl CachePolicy {
         }
     }
 
-    /// What was cached stays right whoever opens the file, since nobody changes it but through this mount; and a mapping may have
-    /// what nothing else has.
+    /// Returns the flags for the reply to an open. Cached pages stay valid across opens, because files change only
+    /// through this mount. A mapping may also hold the only copy of some bytes.
     pub(crate) fn flags(self, handle: Handle) -> FopenFlags {
         match handle.mode {
             CacheMode::Cached => FopenFlags::FOPEN_KEEP_CACHE,
@@ -96,8 +97,8 @@ fn is_streamed(class: Class, flags: i32) -> bool {
     }
 }
 
-/// Whether closing need not be asked for, which costs the program a round trip. Only through a descriptor that may read and write
-/// can a mapping have been made that the kernel writes back at the close.
+/// Returns true if `close` needs no flush request, which would cost the program a round trip. Only a read-write
+/// descriptor can have a mapping that the kernel writes back at the close.
 pub(crate) fn can_skip_flush(flags: i32, class: impl FnOnce() -> Option<Class>) -> bool {
     match flags & libc::O_ACCMODE {
         libc::O_RDONLY => true,
@@ -106,7 +107,7 @@ pub(crate) fn can_skip_flush(flags: i32, class: impl FnOnce() -> Option<Class>) 
     }
 }
 
-/// All that is kept per open file: the kernel brings it back when it closes it.
+/// The whole state of one open file. It is encoded in the file handle, which the kernel passes back at the close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Handle {
     pub(crate) access: Access,
@@ -117,7 +118,7 @@ pub(crate) struct Handle {
 pub(crate) enum Access {
     Read,
     Write,
-    /// A mapping that processes share can be made of it.
+    /// Only this access allows a shared, writable mapping.
     ReadWrite,
 }
 

@@ -1,5 +1,7 @@
-//! How each inode is open: by how many that may write, for the last one to be closed is the end of a recording; through
-//! the page cache or around it; and of which inodes something was lost that the kernel took for written.
+//! Tracks how each inode is open.
+//!
+//! The writers are counted because the close of the last one ends a recording. The table also records the cache modes
+//! in use, and which inodes lost data that the kernel considers written.
 
 use crate::cache::deletions::Deletions;
 use crate::cache::mode::{Access, CacheMode, Handle};
@@ -15,7 +17,8 @@ pub(crate) struct OpenFiles {
     pub(crate) deletions: Deletions,
 }
 
-/// Where a million files are open each of them is open once, as a rule, and takes 24 bytes here instead of 40.
+/// The state of one inode. When a million files are open, most are open once, and each of those takes 24 bytes here
+/// instead of 40.
 enum Entry {
     Once(Handle),
     Counted(Box<Counts>),
@@ -24,7 +27,7 @@ enum Entry {
 #[derive(Clone, Default, PartialEq, Eq)]
 struct Counts {
     writers: u32,
-    /// Of those.
+    /// The number of writers that may also map the file.
     may_map: u32,
     cached: u32,
     bypass: u32,
@@ -32,18 +35,19 @@ struct Counts {
     /// True if the file has been opened for reading since it was last closed by all.
     had_reader: bool,
     loss: Option<Loss>,
-    /// The outcome of a change isn't known: the kernel may not know where the file ends.
+    /// True if the kernel may have the wrong size, because the outcome of a change is unknown.
     is_size_stale: bool,
-    /// So often it has been told to forget the file, and hasn't yet. Whoever opens the file after that asks where it ends.
+    /// The number of invalidations of the file that have not finished. An open after they finish queries the size
+    /// again.
     invalidations: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Loss {
     Unreported,
-    /// Some fsync has said so.
+    /// An `fsync` has reported the loss.
     Reported,
-    /// The kernel is dropping the pages that hold it.
+    /// The kernel is dropping the pages that hold the lost data.
     Clearing,
 }
 
@@ -60,7 +64,7 @@ impl Counts {
         }
     }
 
-    /// None: there is nothing to be known any more.
+    /// Returns the smallest form of this state, or `None` if nothing is left to track.
     fn into_entry(self) -> Option<Entry> {
         if self.is_idle() {
             return None;
@@ -137,7 +141,8 @@ impl OpenFiles {
         outcome
     }
 
-    /// With the way that it goes: who has the file open already decides.
+    /// Counts an open and returns its handle. The mode of the file's existing handles overrides `wanted`, unless that
+    /// is `Direct`.
     pub(crate) fn opened(&self, ino: Ino, access: Access, wanted: CacheMode) -> Handle {
         self.note_use(ino);
         self.change(ino, |counts| {
@@ -153,7 +158,8 @@ impl OpenFiles {
         })
     }
 
-    /// Whether somebody may have stored something that the kernel hasn't written back yet. A mapping keeps its file open.
+    /// Returns true if a mapping may hold changes that the kernel has not written back yet. A mapping keeps its file
+    /// open.
     pub(crate) fn may_be_mapped(&self, ino: Ino) -> bool {
         self.get(ino).may_map > 0
     }
@@ -171,7 +177,7 @@ impl OpenFiles {
         self.get(ino).writers
     }
 
-    /// How many writers are left.
+    /// Counts a close and returns the number of writers that remain.
     pub(crate) fn closed(&self, ino: Ino, handle: Handle) -> u32 {
         self.note_use(ino);
         self.change(ino, |counts| {
@@ -180,12 +186,13 @@ impl OpenFiles {
         })
     }
 
-    /// Pages of a mapping could not be written back. The kernel tells each open file once and then calls them clean.
+    /// Records that mapped pages could not be written back. The kernel reports that once to each open file, and then
+    /// treats the pages as clean.
     pub(crate) fn record_loss(&self, ino: Ino) {
         self.change(ino, |counts| counts.loss = Some(Loss::Unreported));
     }
 
-    /// Whether an fsync must fail for it, which is taken as having been told.
+    /// Returns true if an `fsync` must fail because data was lost, and marks the loss as reported.
     pub(crate) fn report_loss(&self, ino: Ino) -> bool {
         self.change(ino, |counts| {
             if counts.loss == Some(Loss::Unreported) {
@@ -195,8 +202,8 @@ impl OpenFiles {
         })
     }
 
-    /// Whether all who may rely on what was lost have closed the file, and one of them was told. True once: then the pages that hold it are
-    /// to be dropped, and `forgive` called.
+    /// Returns true, once, when all writers that may rely on the lost data have closed the file and the loss has been
+    /// reported. The caller must then invalidate the pages that hold the data and call `finish_clearing_loss`.
     pub(crate) fn begin_clearing_loss(&self, ino: Ino) -> bool {
         self.change(ino, |counts| {
             let ready = counts.writers == 0 && counts.loss == Some(Loss::Reported);
@@ -209,12 +216,12 @@ impl OpenFiles {
 
     pub(crate) fn finish_clearing_loss(&self, ino: Ino) {
         self.change(ino, |counts| {
-            // Something else may have been lost meanwhile.
+            // A new loss that was recorded in the meantime must stay.
             counts.loss.take_if(|loss| *loss == Loss::Clearing);
         });
     }
 
-    /// The kernel is being told to forget the file: `forgotten` follows.
+    /// Marks the cached size as stale while the file is being invalidated. `end_invalidation` must follow.
     pub(crate) fn begin_invalidation(&self, ino: Ino) {
         self.change(ino, |counts| {
             counts.is_size_stale = true;
@@ -228,7 +235,7 @@ impl OpenFiles {
         });
     }
 
-    /// The kernel has just shown that it knows where the file ends.
+    /// Records that the kernel has just used the correct size of the file.
     pub(crate) fn confirm_size(&self, ino: Ino) {
         self.change(ino, |counts| counts.is_size_stale = counts.invalidations > 0);
     }

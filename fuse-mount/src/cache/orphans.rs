@@ -1,19 +1,21 @@
-//! Inodes without names that the kernel still holds: open, mapped, or somebody's working directory. Once it holds
-//! one no more it may go for good.
+//! Tracks orphans: inodes without a name that the kernel still holds because they are open, mapped or a working
+//! directory. An orphan may be freed once the kernel no longer holds it.
 //!
-//! Only they are kept here. How often the kernel was told of each inode isn't counted, for it holds tens of millions;
-//! it is asked instead. That is enough because an inode without names has no way back into the kernel's memory: names are
-//! looked up under their directory's lock, under which they are removed, too, and nothing is looked up by number
-//! (FUSE_EXPORT_SUPPORT isn't asked for). Only one that never had a name can get one, from who has it open: so the store is asked
-//! for that before the kernel is.
+//! Only orphans are tracked. The mount keeps no lookup counts, because the kernel holds tens of millions of inodes; it
+//! asks the kernel instead. That is enough because an inode without a name cannot return to the kernel's memory. Names
+//! are looked up and removed under the same directory lock, and nothing is looked up by number (the mount does not
+//! request `FUSE_EXPORT_SUPPORT`).
+//!
+//! Only an orphan that never had a name can get one, from a program that has it open. The reaper therefore checks the
+//! store for a name before it asks the kernel.
 
 use holdfast_storage::types::Ino;
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// After a removal whose outcome isn't known, or a reaping that failed: looks at all orphans that the store has, for an hour. What isn't
-/// committed yet may be when a majority is back.
+/// The number of scans of the store's orphans after a removal with an unknown outcome, or after a failure to free an
+/// orphan. The scans span an hour, because an uncommitted change may still commit when the quorum returns.
 const SCANS: u32 = 360;
 
 #[derive(Default)]
@@ -23,7 +25,7 @@ pub(crate) struct Orphans {
     creating: AtomicUsize,
 }
 
-/// While it is there, a file without a name may be known to the store and not yet to the kernel.
+/// While this guard exists, the store may have an unnamed file that the kernel does not know yet.
 pub(crate) struct CreationGuard(Arc<Orphans>);
 
 impl Drop for CreationGuard {
@@ -46,7 +48,7 @@ impl Orphans {
         self.creating.load(Ordering::Acquire) > 0
     }
 
-    /// It has no name: before the kernel hears so, for it may forget the inode at once.
+    /// Records that an inode has no name. Call this before the reply, because the kernel may forget the inode at once.
     pub(crate) fn add(&self, ino: Ino) {
         self.known().insert(ino);
     }
@@ -55,19 +57,19 @@ impl Orphans {
         self.known().contains(&ino)
     }
 
-    /// Whether it was one: true only once.
+    /// Stops tracking an orphan. Only the first call for a tracked inode returns true.
     pub(crate) fn remove(&self, ino: Ino) -> bool {
         self.known().remove(&ino)
     }
 
-    /// There may be some that aren't known here.
+    /// Schedules scans, because the store may have orphans that are not tracked here.
     pub(crate) fn request_scans(&self) {
         self.scans_left.store(SCANS, Ordering::Relaxed);
     }
 
     pub(crate) fn take_scan(&self) -> bool {
         let left = self.scans_left.load(Ordering::Relaxed);
-        // A doubt that comes meanwhile stays.
+        // A concurrent `request_scans` must not be overwritten.
         left > 0
             && self
                 .scans_left

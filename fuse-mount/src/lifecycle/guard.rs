@@ -1,6 +1,6 @@
 //! A process beside the daemon that aborts the mount's connection when the daemon is killed.
 //!
-//! The kernel does that by itself when the last thread has gone. But one that tells it to forget something (`kernel`) may be waiting for
+//! The kernel does that by itself when the last thread has gone. But one that tells it to forget something (`cache::kernel`) may be waiting for
 //! a page or a directory that an unanswered request holds, and no signal ends that wait: the daemon would never end, nor that request.
 
 use crate::lifecycle::connection;

@@ -74,7 +74,7 @@ impl Mounted {
             source,
         };
         let readers = options.readers;
-        // The last of several looks sees what came of a request that was in doubt before the first.
+        // The last of several scans sees the outcome of a request that was still unknown before the first.
         let scan_interval = options.deadline;
         let open_files = Arc::new(OpenFiles::default());
         let read_pool = Arc::new(ReadPool::new(readers));

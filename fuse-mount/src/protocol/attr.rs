@@ -1,4 +1,4 @@
-//! Inodes as the kernel wants them, and the kernel's times as the planner wants them.
+//! Converts inodes to the kernel's attributes, and the kernel's times to the planner's.
 
 use fuser::{FileAttr, FileType, Generation, INodeNo, TimeOrNow};
 use holdfast_replicator::write::request::Failure;
@@ -8,13 +8,15 @@ use holdfast_storage::plan::op::{Refusal, SetTime};
 use holdfast_storage::types::{BLOCK, Ino, Time};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// How long the kernel may keep names: all changes go through this one kernel, so for ever.
+/// The kernel may cache names practically forever, because all changes go through this one kernel.
 pub(crate) const TTL: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// How long it may keep attributes that it asked for. It drops what a change makes stale, but an answer that was on its way
-/// meanwhile may bring that back; for some changes (in a directory, of an ACL, through a mapping) it doesn't notice that.
+/// Returns how long the kernel may cache attributes that it queried. The kernel drops what a change makes stale, but a
+/// reply that was already in flight may bring the old values back. It does not notice that for changes in a directory,
+/// to an ACL or through a mapping.
 ///
-/// Of a file with holes none is kept: who copies it by them has to know when somebody may store into them through a mapping.
+/// The attributes of a sparse file are not cached. A program that skips holes while copying must learn when a mapping
+/// may write into them.
 pub(crate) fn queried_ttl(attr: &FileAttr) -> Duration {
     let is_sparse = attr.kind == FileType::RegularFile && attr.blocks * 512 < attr.size;
     Duration::from_secs(match attr.kind {
@@ -24,7 +26,7 @@ pub(crate) fn queried_ttl(attr: &FileAttr) -> Duration {
     })
 }
 
-/// The same of what a change answers, which doesn't know of holes.
+/// Returns how long the kernel may cache the attributes in the reply to a change, which do not account for holes.
 pub(crate) fn changed_ttl(attr: &FileAttr) -> Duration {
     if attr.kind == FileType::RegularFile && attr.size > HOLES_FROM {
         Duration::ZERO
@@ -33,8 +35,9 @@ pub(crate) fn changed_ttl(attr: &FileAttr) -> Duration {
     }
 }
 
-/// How long it may keep what a listing brings along, the names included: a walk through a million files comes back to the first ones after
-/// minutes. Directories as above; of a file only an ACL or a mapping's time could be the one before.
+/// Returns how long the kernel may cache the names and attributes in a listing. The time is long because a walk through
+/// a million files returns to the first ones only after minutes. Directories keep `queried_ttl`. For a file, only an
+/// ACL or a time set through a mapping could be stale.
 pub(crate) fn listed_ttl(attr: &FileAttr) -> Duration {
     match queried_ttl(attr) {
         ttl if attr.kind == FileType::Directory || ttl.is_zero() => ttl,
@@ -58,10 +61,11 @@ pub(crate) fn kind(mode: u32) -> Result<FileType, Failure> {
     })
 }
 
-/// Smaller files aren't worth asking the disk.
+/// Files up to this size are not worth a disk access to look for holes.
 const HOLES_FROM: u64 = 64 << 10;
 
-/// Recordings and logs are written from their beginning to their end, and there may be a million of them.
+/// Returns true if the file is worth checking for holes. Recordings and logs are not: they are written sequentially,
+/// and there may be a million of them.
 pub(crate) fn may_have_holes(inode: &Inode) -> bool {
     inode.is_file() && inode.size > HOLES_FROM && !matches!(inode.class, Class::Recordings | Class::Logs)
 }
@@ -70,7 +74,7 @@ pub(crate) fn of(ino: Ino, inode: &Inode) -> Result<FileAttr, Failure> {
     Ok(FileAttr {
         ino: INodeNo(ino.0),
         size: inode.size,
-        // As if nothing were sparse: what a file takes is known to the disk alone.
+        // This assumes that the file has no holes, because only the disk knows how much it occupies.
         blocks: inode.size.div_ceil(BLOCK) * (BLOCK / 512),
         atime: system_time(inode.atime),
         mtime: system_time(inode.mtime),
@@ -87,7 +91,7 @@ pub(crate) fn of(ino: Ino, inode: &Inode) -> Result<FileAttr, Failure> {
     })
 }
 
-/// Inode 0: "there is no such name", to be remembered like one that is there.
+/// Returns attributes with inode 0, which make the kernel cache that a name does not exist.
 pub(crate) fn absent() -> FileAttr {
     FileAttr {
         ino: INodeNo(0),
@@ -126,7 +130,7 @@ pub(crate) fn set_time(time: TimeOrNow) -> SetTime {
     }
 }
 
-/// Nanoseconds count upwards from the whole second, also before 1970.
+/// Converts a time from the kernel. Nanoseconds count upward from the whole second, even before 1970.
 fn kernel_time(time: SystemTime) -> Time {
     match time.duration_since(UNIX_EPOCH) {
         Ok(since) => Time {

@@ -1,7 +1,7 @@
-//! Classes at the edge: which one a new directory gets, and the two attributes that show a file's class and seal.
+//! Finds the class of a new directory, and implements the two extended attributes that show a file's class and seal.
 //!
-//! The attributes can be asked for by name and are in no list: whatever copies lists of attributes (`cp -a`,
-//! `rsync -X`, `tar`) would carry them to other files, of which they aren't true.
+//! The attributes can be read by name but are never listed. Otherwise programs that copy attributes (`cp -a`, `rsync
+//! -X`, `tar`) would carry them to other files, for which they are wrong.
 
 use crate::backend::Backend;
 use crate::options::ClassRule;
@@ -64,7 +64,8 @@ impl Attribute {
         }
     }
 
-    /// `None` removes it: the class is then that of the directory again.
+    /// Returns the operation that sets the attribute. `None` removes it, so that the file has its directory's class
+    /// again.
     pub(crate) fn set(self, uid: u32, ino: Ino, value: Option<&[u8]>) -> Result<Op, Failure> {
         if uid != 0 || self == Self::Seal {
             return Err(Refusal::NotPermitted.into());

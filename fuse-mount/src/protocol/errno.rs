@@ -1,13 +1,13 @@
-//! Every errno that an application may see, and nowhere else in the project.
+//! Chooses every errno that an application may see. That choice belongs nowhere else in the project.
 //!
-//! EIO after a change means that its outcome isn't known: it may or may not have been carried out.
-//! EAGAIN means that nothing was done, for this node isn't the active one.
+//! `EIO` after a change means that the outcome is unknown: the change may or may not have been made. `EAGAIN` means
+//! that nothing was done, because this node is not the active one.
 
 use fuser::Errno;
 use holdfast_replicator::write::request::Failure;
 use holdfast_storage::plan::op::Refusal;
 
-/// Answer of a standby's mount to every name but its notice's.
+/// A standby's mount returns this for every name except that of its notice file.
 pub(crate) const NOT_ACTIVE_HERE: Errno = Errno::EAGAIN;
 pub(crate) const NO_SUCH_NAME: Errno = Errno::ENOENT;
 /// The kernel stops asking and does the operation its own way, or refuses it.
@@ -17,7 +17,7 @@ pub(crate) const LOOK_UP_AGAIN: Errno = Errno::ESTALE;
 pub(crate) const NO_IOCTL: Errno = Errno::ENOTTY;
 /// The value of an extended attribute, or the list of them, is larger than the caller's buffer.
 pub(crate) const BUFFER_TOO_SMALL: Errno = Errno::ERANGE;
-/// A seek found nothing before the end of the file, or began behind it.
+/// A seek found nothing before the end of the file, or began past the end.
 pub(crate) const NOTHING_FURTHER: Errno = Errno::ENXIO;
 
 pub(crate) fn of(failure: Failure) -> Errno {

@@ -10,7 +10,7 @@ use holdfast_storage::meta::record::Inode;
 use holdfast_storage::plan::op::Reply;
 use holdfast_storage::types::Ino;
 
-/// All replies of fuser can carry an error.
+/// A reply that can carry an error, as all of fuser's replies can.
 pub(crate) trait Refuse: Send + 'static {
     fn errno(self, errno: Errno);
 
@@ -48,7 +48,7 @@ refuse!(
     ReplyXattr,
 );
 
-/// The planner answers create, link and setattr with the inode.
+/// Extracts the inode that the planner returns for a create, link or setattr.
 pub(crate) fn inode(outcome: Reply) -> (Ino, Inode) {
     match outcome {
         Reply::Inode(ino, inode) => (ino, inode),
@@ -56,7 +56,7 @@ pub(crate) fn inode(outcome: Reply) -> (Ino, Inode) {
     }
 }
 
-/// The planner answers a write with its length.
+/// Extracts the length that the planner returns for a write.
 pub(crate) fn written(outcome: &Reply) -> u32 {
     match outcome {
         Reply::Written(len) => *len,

@@ -1,4 +1,4 @@
-//! The kernel's words in the planner's: numbers, names and flags.
+//! Translates the kernel's numbers, names and flags into the planner's types.
 
 use crate::backend::Backend;
 use crate::protocol::errno;
@@ -18,7 +18,7 @@ pub(crate) fn bytes(name: &OsStr) -> Bytes {
     Bytes::copy_from_slice(name.as_bytes())
 }
 
-/// The kernel withholds ids only on mounts that map them (FUSE_ALLOW_IDMAP), which isn't asked for.
+/// The kernel withholds ids only on id-mapped mounts, and this mount does not request `FUSE_ALLOW_IDMAP`.
 const NO_ID: u32 = u32::MAX;
 
 pub(crate) fn uid(req: &Request) -> u32 {
@@ -33,7 +33,7 @@ pub(crate) fn caller(req: &Request, umask: u32) -> Caller {
     }
 }
 
-/// The kernel leaves the umask to us (FUSE_DONT_MASK): with a default ACL it doesn't count.
+/// Builds a create operation. The kernel leaves the umask to us (`FUSE_DONT_MASK`), because a default ACL overrides it.
 pub(crate) fn create(caller: Caller, parent: INodeNo, name: &OsStr, mode: u32, rdev: u32, target: Bytes) -> Op {
     Op::Create {
         parent: ino(parent),
@@ -77,7 +77,8 @@ pub(crate) fn set_xattr_how(flags: i32) -> Result<SetXattr, Failure> {
     }
 }
 
-/// None: nothing of the kind before the end of the file, or the search began behind it, or before the beginning.
+/// Finds the next data or hole. Returns `None` if there is none before the end of the file, or if `offset` lies outside
+/// the file.
 pub(crate) fn seek(backend: &impl Backend, ino: Ino, offset: i64, whence: i32) -> Result<Option<u64>, Failure> {
     let Ok(offset) = u64::try_from(offset) else {
         return Ok(None);
@@ -92,7 +93,7 @@ pub(crate) fn seek(backend: &impl Backend, ino: Ino, offset: i64, whence: i32) -
     }
 }
 
-/// Size 0 asks how large a buffer is needed.
+/// Replies with `value` if it fits into `size` bytes. A size of 0 asks how large the buffer must be.
 pub(crate) fn sized(reply: ReplyXattr, value: &[u8], size: u32) {
     if size == 0 {
         reply.size(value.len() as u32);

@@ -1,7 +1,7 @@
-//! Which extended attributes there are, and how they are read.
+//! Defines which extended attributes are supported, and how they are read.
 //!
-//! POSIX ACLs are among them: the planner keeps them in step with the mode.
-//! File capabilities would have to go whenever a file changes, or a writer could run his own code with them: refused.
+//! POSIX ACLs are supported, and the planner keeps them consistent with the mode. File capabilities are refused. They
+//! would have to be removed whenever a file changes, or a writer could run its own code with them.
 
 use bytes::Bytes;
 use holdfast_replicator::write::request::Failure;
@@ -22,8 +22,11 @@ pub(crate) fn supported(name: &[u8]) -> Result<(), Failure> {
     }
 }
 
-/// `ls -l` asks each file for its SELinux label, unless the first one says that there is no such thing here: half of its time, on a file
-/// system where each question wakes a process. With SELinux the kernel answers itself.
+/// Returns the value of an attribute.
+///
+/// A missing SELinux label is reported as unsupported. Otherwise `ls -l` asks every file for its label, which takes
+/// half of its time on a file system where each request wakes a process. With SELinux enabled, the kernel answers that
+/// request itself.
 pub(crate) fn get(all: &Xattrs, name: &[u8]) -> Result<Bytes, Failure> {
     let missing = if name == b"security.selinux" {
         Refusal::NotSupported
@@ -33,7 +36,7 @@ pub(crate) fn get(all: &Xattrs, name: &[u8]) -> Result<Bytes, Failure> {
     all.0.get(name).cloned().ok_or(Failure::Refused(missing))
 }
 
-/// Names, each with a closing NUL; those of the system's own only for who may read them.
+/// Returns the names, each terminated by a NUL. Only a privileged caller sees the `trusted.` names.
 pub(crate) fn list(all: &Xattrs, privileged: bool) -> Bytes {
     let mut out = Vec::new();
     for name in all.0.keys().filter(|name| privileged || !name.starts_with(b"trusted.")) {

@@ -1,7 +1,8 @@
-//! The answer to a write that failed: the kernel has to forget its pages first.
+//! Handles writes through the page cache. If one fails, its pages must be invalidated before the reply.
 //!
-//! Before Linux 7.3 it takes them for never read, with all that a program has stored into them through a mapping: that has to be written
-//! back, or an `fsync` would say yes to what is gone. Since then it keeps them, and readers would get bytes that no disk has.
+//! Before Linux 7.3, the kernel marks those pages as never read, which discards what a program has stored in them
+//! through a mapping. That data must be written back first, or an `fsync` would succeed for data that is gone. From 7.3
+//! on, the kernel keeps the pages, and readers would get bytes that are on no disk.
 
 use crate::backend::Backend;
 use crate::linux::{self, Version};
@@ -19,14 +20,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 const KEEPS_REFUSED: Version = [7, 3, 0];
 
-/// The kernel holds the last page of some writes until they are answered, and waits for that itself here; no mapping has stored into such a
-/// one. The answer comes so long after that, and up to a look of `reads::watch` later.
+/// The kernel locks the last page of some writes until the reply, so the invalidation of that page waits for the reply
+/// too. No mapping has changed such a page. The reply is sent after this time, or up to one interval of
+/// `watch_deadlines` later.
 const LAST_PAGE_WAIT_MS: u64 = 50;
-/// Where many fail at once, or a disk stalls, none waits for longer than this for the pages before the last one, and each `fsync` of the
-/// file fails then.
+/// The longest wait for the pages before the last one, when many writes fail at once or a disk stalls. If it expires,
+/// each `fsync` of the file fails.
 const WRITE_BACK_WAIT_MS: u64 = 500;
 
-/// Says what went wrong with the write, whatever becomes of the pages.
+/// A reply that reports the write's own failure, whatever happens to the pages.
 struct FailedWrite<R>(R, Failure);
 
 impl<R: Refuse> Refuse for FailedWrite<R> {
@@ -36,12 +38,12 @@ impl<R: Refuse> Refuse for FailedWrite<R> {
     }
 }
 
-/// The answer that comes although what mappings have stored isn't written back.
+/// Sends the reply if the changes made through mappings are not written back in time.
 struct WriteBackTimeout<R, L> {
     pending: Arc<PendingReply<FailedWrite<R>>>,
-    /// But for the last page, whose writing back has an end of its own.
+    /// True once all pages are written back except the last, which has its own timeout.
     is_written_back: Arc<AtomicBool>,
-    /// So that `fsync` knows.
+    /// Records the loss, so that `fsync` reports it.
     record_loss: L,
 }
 
@@ -58,7 +60,7 @@ impl<R: Refuse, L: Fn() + Send + Sync> Expire for WriteBackTimeout<R, L> {
 }
 
 impl<B: Backend> Dispatcher<B> {
-    /// A write through the kernel's page cache.
+    /// Submits a write that came through the kernel's page cache.
     pub(crate) fn write_cached(
         self: &Arc<Self>,
         wait: Wait,
@@ -73,10 +75,10 @@ impl<B: Backend> Dispatcher<B> {
                 now.invalidate(invalidation);
             }
             let may_be_mapped = now.open_files.may_be_mapped(ino);
-            // After these two the whole file is forgotten, or the whole mount.
+            // After `Deadline` the whole file is invalidated, and after `Lost` the kernel drops the whole mount.
             let is_kept = linux::running() >= KEEPS_REFUSED && !matches!(failure, Failure::Deadline | Failure::Lost);
-            // What a mapping for reading shows of the refused bytes stays until the page is read: to forget it after the answer would
-            // take it from the next write.
+            // A read-only mapping may show the refused bytes until the page is read again. Invalidating the page after
+            // the reply would take it away from the next write.
             if !may_be_mapped && !is_kept {
                 return reply.refuse(failure);
             }
@@ -93,7 +95,8 @@ impl<B: Backend> Dispatcher<B> {
                 if dispatcher.backend.now_ms() > write_back_until_ms {
                     return;
                 }
-                // What lies behind the end nobody reads, and the kernel drops it when the file grows. A mapping has the last page whole.
+                // Nothing reads past the end of the file, and the kernel drops those bytes when the file grows. A
+                // mapping, however, sees the whole last page.
                 let size = dispatcher.backend.getattr(ino).map_or(pages.end, |inode| inode.size);
                 let seen = if may_be_mapped {
                     size.next_multiple_of(BLOCK)

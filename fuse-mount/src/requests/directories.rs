@@ -1,4 +1,4 @@
-//! A directory's entries in the order of their cookies, which stay theirs: a reader that comes back sees none twice.
+//! Lists a directory in cookie order. An entry keeps its cookie, so a reader that resumes sees no entry twice.
 
 use crate::backend::Backend;
 use crate::protocol::attr;
@@ -8,26 +8,26 @@ use fuser::{FileHandle, FileType};
 use holdfast_replicator::write::request::Failure;
 use holdfast_storage::types::Ino;
 
-/// Offsets of the two entries that aren't stored.
+/// The offsets of `.` and `..`, which are not stored.
 const SELF_OFFSET: u64 = 1;
 const PARENT_OFFSET: u64 = 2;
 
 pub(crate) struct DirEntry {
     pub(crate) ino: Ino,
-    /// Where reading goes on after it.
+    /// The offset at which the listing resumes after this entry.
     pub(crate) offset: u64,
     pub(crate) kind: FileType,
     pub(crate) name: Bytes,
 }
 
-/// Whether the caller's buffer has no room for the entry.
+/// True if the caller's buffer has no room for the entry.
 pub(crate) type Full = bool;
 
-/// `struct fuse_dirent` before the name, and `struct fuse_entry_out` before that.
+/// The sizes of `struct fuse_dirent`, which precedes the name, and of `struct fuse_entry_out`, which precedes both.
 const DIRENT: usize = 24;
 const ATTRIBUTES: usize = 128;
 
-/// What is left of the caller's buffer, by which it is known how much to read.
+/// The space that is left in the caller's buffer. It determines how many entries to read.
 pub(crate) struct BufferSpace {
     left: usize,
     header: usize,
@@ -45,7 +45,7 @@ impl BufferSpace {
         }
     }
 
-    /// Whether the entry fits, whose place is taken then.
+    /// Reserves space for an entry. Returns false if the entry does not fit.
     pub(crate) fn reserve(&mut self, name: &[u8]) -> bool {
         let needed = (self.header + name.len()).next_multiple_of(8);
         let left = self.left.checked_sub(needed);
@@ -54,7 +54,8 @@ impl BufferSpace {
     }
 }
 
-/// Hands entries after `offset` and before `end` to `add` until it is full; asks for `page` of them at a time.
+/// Passes the entries after `offset` and before `end` to `add` until the buffer is full. It reads `page` entries at a
+/// time.
 pub(crate) fn list(
     backend: &impl Backend,
     dir: Ino,
@@ -111,7 +112,7 @@ fn dots(backend: &impl Backend, dir: Ino, offset: u64) -> Result<Vec<DirEntry>, 
 }
 
 impl<B: Backend> Dispatcher<B> {
-    /// Where this reading of a directory stops.
+    /// Returns the cookie at which this listing of the directory stops.
     pub(crate) fn listing_end(&self, dir: Ino, handle: FileHandle, offset: u64) -> Result<u64, Failure> {
         if offset == 0 {
             self.listings.begin(handle, self.backend.getattr(dir)?.next_cookie);

@@ -1,4 +1,4 @@
-//! The way of a request through the mount: a deadline, the backend, the answer.
+//! Gives each request a deadline, passes it to the backend and sends the reply.
 
 use crate::backend::Backend;
 use crate::cache::holes::Punches;
@@ -21,10 +21,10 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// How late a question may be refused.
+/// A query may be failed up to this long after its deadline.
 const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What the requests of one mount share, and what their answers need after the request's own thread has gone on.
+/// The state that the requests of one mount share. Their replies still need it after the receiving thread has moved on.
 pub(crate) struct Dispatcher<B> {
     pub(crate) backend: Arc<B>,
     pub(crate) listings: Listings,
@@ -33,11 +33,11 @@ pub(crate) struct Dispatcher<B> {
     pub(crate) options: Options,
     pub(crate) invalidator: Invalidator,
     pub(crate) punches: Arc<Punches>,
-    /// Orphans that the kernel has let go of.
+    /// Sends the orphans that the kernel has forgotten to the reaper.
     pub(crate) forgotten: Sender<Ino>,
     pub(crate) seals: Seals,
     pub(crate) read_pool: Arc<ReadPool>,
-    /// Tells who watches the reads that the mount has ended.
+    /// Dropping this sender tells `watch_deadlines` that the mount has ended.
     pub(crate) _alive: Sender<Infallible>,
 }
 
@@ -47,7 +47,8 @@ impl<B: Backend> Dispatcher<B> {
         self.backend.now_ms().saturating_add(wait_ms)
     }
 
-    /// Hands `found` and the reply to `give` when it may be answered. That a thing isn't there is an answer, too.
+    /// Passes `found` and the reply to `respond` once the lease allows a reply. An error waits for the lease too,
+    /// because "not found" is also a statement about the data.
     pub(crate) fn answer<T, R>(
         &self,
         deadline_ms: u64,
@@ -65,7 +66,7 @@ impl<B: Backend> Dispatcher<B> {
         self.backend.answer(deadline_ms, Box::new(done));
     }
 
-    /// Answers with what `find` reads from the store.
+    /// Replies with what `find` reads from the store.
     pub(crate) fn query<T, R>(
         self: &Arc<Self>,
         reply: R,
@@ -78,7 +79,7 @@ impl<B: Backend> Dispatcher<B> {
         self.query_by(self.deadline_ms(), reply, find, respond);
     }
 
-    /// For a request that has more to do than this: it has one deadline for all of it.
+    /// Works like `query` with a given deadline, so that all steps of a request can share one.
     pub(crate) fn query_by<T, R>(
         self: &Arc<Self>,
         deadline_ms: u64,
@@ -102,7 +103,7 @@ impl<B: Backend> Dispatcher<B> {
         });
     }
 
-    /// A change that waits for what its class wants.
+    /// Submits a change that waits for as much durability as its class requires.
     pub(crate) fn change<R: Refuse>(
         self: &Arc<Self>,
         reply: R,
@@ -145,7 +146,8 @@ impl<B: Backend> Dispatcher<B> {
         );
     }
 
-    /// `failed` answers then, once an `fsync` that follows the answer would know.
+    /// Submits a change, and calls `respond` if it succeeds and `failed` if not. `failed` must reply only when an
+    /// `fsync` that follows the reply would know of the failure.
     pub(crate) fn change_or<R: Refuse>(
         self: &Arc<Self>,
         deadline_ms: u64,
@@ -191,7 +193,7 @@ impl<B: Backend> Dispatcher<B> {
         }
     }
 
-    /// The kernel may be wrong about where a file ends.
+    /// Invalidates a file for which the kernel may have the wrong size.
     pub(crate) fn invalidate_size(&self, ino: Ino) {
         self.open_files.begin_invalidation(ino);
         let open_files = Arc::clone(&self.open_files);
@@ -199,12 +201,12 @@ impl<B: Backend> Dispatcher<B> {
             .invalidate_pages(ino, WHOLE_FILE, move || open_files.end_invalidation(ino));
     }
 
-    /// A change that answers nothing but that it is done.
+    /// Submits a change whose reply carries no data.
     pub(crate) fn change_only(self: &Arc<Self>, reply: ReplyEmpty, op: Op) {
         self.change(reply, op, |_, _, reply| reply.ok());
     }
 
-    /// A change whose answer is the inode under a name.
+    /// Submits a change whose reply is a directory entry with its inode.
     pub(crate) fn change_entry(self: &Arc<Self>, reply: ReplyEntry, op: Op) {
         self.change(reply, op, Self::respond_with_entry);
     }
@@ -223,7 +225,7 @@ impl<B: Backend> Dispatcher<B> {
     }
 }
 
-/// Refuses what is late, until the mount ends.
+/// Fails the queries that have passed their deadline, until the mount ends.
 pub(crate) fn watch_deadlines<B: Backend>(ended: &Receiver<Infallible>, dispatcher: &Weak<Dispatcher<B>>) {
     while let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(DEADLINE_CHECK_INTERVAL) {
         if let Some(dispatcher) = dispatcher.upgrade() {

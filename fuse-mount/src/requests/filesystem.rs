@@ -1,4 +1,5 @@
-//! The kernel's requests: each is translated, handed on and answered. Nothing else happens here.
+//! Translates each of the kernel's requests, passes it to the dispatcher and builds the reply. Nothing else belongs
+//! here.
 
 use crate::backend::Backend;
 use crate::cache::mode::{Access, CacheMode, CachePolicy, Handle, can_skip_flush};
@@ -33,22 +34,25 @@ use std::sync::Arc;
 use std::time::SystemTime;
 use tracing::warn;
 
-/// Requests of its own (read-ahead, write-back of mappings) that the kernel has under way.
+/// The most background requests (read-ahead and write-back of mappings) that the kernel may have in flight.
 const MAX_BACKGROUND: u16 = 64;
 
-/// Entries read at a time; a buffer of the kernel holds some hundred, with attributes a quarter of that.
+/// The number of directory entries to read at a time. A kernel buffer holds roughly a hundred, or a quarter of that
+/// with attributes.
 const PAGE: usize = 128;
 const PAGE_PLUS: usize = 32;
 
-/// What makes the kernel keep what it knows, and ask in parallel. Not `FUSE_ASYNC_DIO`: of an asynchronous direct write it would drop its
-/// cached pages when that is sent, not when it is answered, and keep what was read in between.
+/// The features that let the kernel cache more and send requests in parallel.
+///
+/// `FUSE_ASYNC_DIO` is left out. With it, the kernel would drop the cached pages under an asynchronous direct write
+/// when it sends the request instead of at the reply, and would keep what was read in between.
 const WANTED: &[InitFlags] = &[
     InitFlags::FUSE_CACHE_SYMLINKS,
     InitFlags::FUSE_DO_READDIRPLUS,
     InitFlags::FUSE_PARALLEL_DIROPS,
-    // Set-id bits are ours to clear; without it the kernel asks for an attribute before every single write.
+    // The mount clears set-id bits itself. Without this flag, the kernel asks for an attribute before every write.
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
-    // The planner keeps ACLs and modes in step; the kernel checks both.
+    // The planner keeps ACLs and modes consistent, and the kernel checks both.
     InitFlags::FUSE_POSIX_ACL,
     InitFlags::FUSE_DONT_MASK,
 ];
@@ -68,7 +72,7 @@ impl<B: Backend> ActiveFilesystem<B> {
 }
 
 impl<B: Backend> ActiveFilesystem<B> {
-    /// A change that makes a file and opens it.
+    /// Submits a change that creates a file, and opens that file.
     fn created(&self, reply: ReplyCreate, op: Op, flags: i32) {
         let policy = self.policy;
         let creating = matches!(op, Op::CreateUnnamed { .. }).then(|| self.dispatcher.orphans.begin_creation());
@@ -88,7 +92,8 @@ impl<B: Backend> ActiveFilesystem<B> {
     }
 }
 
-/// Counted before the kernel knows of it, for its closing may overtake the answer.
+/// Counts an open and returns its handle. Call this before the reply, because the close may overtake the replying
+/// thread.
 fn handle<B: Backend>(dispatcher: &Dispatcher<B>, ino: Ino, flags: i32, mode: CacheMode) -> Handle {
     dispatcher.open_files.opened(ino, Access::of(flags), mode)
 }
@@ -114,7 +119,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         if config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_err() {
             self.policy.forbid_bypass();
         }
-        // Both are in the range that fuser takes.
+        // Both values are in the range that fuser accepts.
         let _ = config.set_max_write(MAX_WRITE as u32);
         let _ = config.set_max_background(MAX_BACKGROUND);
         Ok(())
@@ -149,7 +154,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         );
     }
 
-    /// What `getattr` says, and when the file was made.
+    /// Replies with the attributes of `getattr` and the file's creation time.
     fn statx(
         &self,
         _req: &Request,
@@ -189,7 +194,8 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
     ) {
         let nothing_set =
             [mode, uid, gid].iter().all(Option::is_none) && size.is_none() && atime.is_none() && mtime.is_none();
-        // With nothing to set, that is all that the request can be about: a chown that keeps user and group.
+        // A request that sets nothing is a chown that keeps the user and group, so it can only be meant to clear the
+        // set-id bits.
         let clear_setid = kill_suid_gid || nothing_set;
         let set = SetAttr {
             mode: mode.map(|mode| mode & 0o7777),
@@ -361,7 +367,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
             let class = || dispatcher.backend.getattr(ino).ok().map(|inode| inode.class);
             Ok((policy.mode(flags, class), flush_flags(flags, class)))
         };
-        // O_TRUNC comes as a setattr of its own.
+        // `O_TRUNC` arrives as a separate setattr request.
         self.dispatcher
             .query(reply, find, move |dispatcher, (mode, more), reply| {
                 let count = || handle(dispatcher, ino, flags, mode);
@@ -385,7 +391,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        // Nobody waits for it.
+        // No program waits for a release.
         reply.ok();
         self.dispatcher.released(ino(number), Handle::of(fh));
     }
@@ -467,7 +473,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         } else {
             Bytes::copy_from_slice(data)
         };
-        // O_SYNC contains O_DSYNC; the log being one, what is committed has all names before it.
+        // `O_SYNC` includes `O_DSYNC`. There is only one log, so committing a write also commits all earlier names.
         let wait = if flags.0 & libc::O_DSYNC != 0 {
             Wait::Committed
         } else {
@@ -505,7 +511,8 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         }
     }
 
-    /// Every write has had its own answer; what the kernel wrote back from mappings it knows itself, and says at close.
+    /// Handles a close. No write error is left to report, because every write had its own reply. The kernel itself
+    /// reports a failed write-back of a mapping at the close.
     fn flush(&self, _req: &Request, number: INodeNo, fh: FileHandle, _lock_owner: LockOwner, reply: ReplyEmpty) {
         if Handle::of(fh).access.writes() {
             self.dispatcher.flush(reply, ino(number));
@@ -575,7 +582,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
             directories::list(&*dispatcher.backend, dir, (offset, end), PAGE_PLUS, |entry| {
                 let inode = match dispatcher.backend.getattr(entry.ino) {
                     Ok(inode) => inode,
-                    // Removed since it was listed.
+                    // The entry was removed after it was listed.
                     Err(Failure::Refused(Refusal::NotFound)) => return Ok(false),
                     Err(failure) => return Err(failure),
                 };
@@ -602,7 +609,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         let find = |dispatcher: &Arc<Dispatcher<B>>| dispatcher.backend.space();
         self.dispatcher.query(reply, find, |_, space, reply| {
             let (blocks, free) = (space.total / BLOCK, space.free / BLOCK);
-            // Where inodes take what space there is: as many files as blocks.
+            // If only the free space limits the number of inodes, report as many files as blocks.
             let files = if space.files == u64::MAX {
                 (blocks, free)
             } else {
@@ -633,7 +640,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
     ) {
         if let Some(own) = class::Attribute::named(name.as_bytes()) {
             if flags & libc::XATTR_CREATE != 0 {
-                // Each file has one.
+                // Every file already has a class.
                 return reply.refuse(Refusal::Exists.into());
             }
             return match own.set(uid(req), ino(number), Some(value)) {
@@ -661,7 +668,8 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
 
     fn getxattr(&self, _req: &Request, number: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let (ino, own) = (ino(number), class::Attribute::named(name.as_bytes()));
-        // The kernel asks for one that isn't before the first write to each file: no reason to read.
+        // The kernel asks for an unsupported attribute before the first write to each file. That needs no read from the
+        // store.
         if own.is_none()
             && let Err(failure) = xattr::supported(name.as_bytes())
         {
@@ -721,7 +729,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
             offset,
             len: length,
             how,
-            // This request has no flag for it, and the kernel leaves the bits to us.
+            // This request has no flag for the set-id bits, and the kernel leaves them to us.
             clear_setid: uid(req) != 0,
         };
         match how {
@@ -789,7 +797,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         _flags: PollFlags,
         reply: ReplyPoll,
     ) {
-        // Files are always ready; the kernel says so itself from now on.
+        // Files are always ready, and after this reply the kernel reports that without asking.
         reply.error(errno::LEFT_TO_KERNEL);
     }
 }

@@ -1,6 +1,7 @@
-//! Where each reader of a directory stops: at the entries that came after it had begun. Without, who removes and makes
-//! names while reading (as a program does that replaces each file) would meet his own new entries for ever, since
-//! these always come last.
+//! Ends each listing of a directory before the entries that were created after the listing began.
+//!
+//! New entries always come last. Without this limit, a program that removes and creates names while it reads, for
+//! example to replace each file, would meet its own new entries forever.
 
 use fuser::FileHandle;
 use std::collections::HashMap;
@@ -10,7 +11,7 @@ use std::sync::{Mutex, MutexGuard};
 #[derive(Default)]
 pub(crate) struct Listings {
     opened: AtomicU64,
-    /// The cookie that the next new entry would have got.
+    /// Maps each handle to the cookie that the next new entry would have had when the listing began.
     ends: Mutex<HashMap<u64, u64>>,
 }
 
@@ -23,12 +24,12 @@ impl Listings {
         FileHandle(self.opened.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Reading begins, for the first time or anew (rewinddir).
+    /// Starts a listing, or restarts it after `rewinddir`.
     pub(crate) fn begin(&self, handle: FileHandle, end: u64) {
         self.ends().insert(handle.0, end);
     }
 
-    /// Reading goes on, also from a place of an earlier reading.
+    /// Returns the end of a listing that resumes, possibly from a position of an earlier listing.
     pub(crate) fn end(&self, handle: FileHandle) -> u64 {
         self.ends().get(&handle.0).copied().unwrap_or(u64::MAX)
     }

@@ -13,8 +13,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 impl<B: Backend> Dispatcher<B> {
-    /// Makes a hole or zeros, also of what the kernel writes back from mappings before it hears that they are there. Twice: once the
-    /// kernel has forgotten its pages, whatever was on its way has arrived, some of it over the first hole perhaps.
+    /// Punches or zeroes a range, including what the kernel writes back from mappings before it gets the reply.
+    ///
+    /// The operation runs twice. Once the pages are invalidated, every write-back that was in flight has arrived, and
+    /// some may have overwritten the first hole.
     pub(crate) fn punch(self: &Arc<Self>, reply: ReplyEmpty, op: Op, ino: Ino, range: Range<u64>) {
         let deadline_ms = self.deadline_ms();
         let guard = self.punches.begin(ino, range.clone());
@@ -39,7 +41,8 @@ impl<B: Backend> Dispatcher<B> {
         );
     }
 
-    /// Goes on with the reply once the kernel has written back and dropped those pages, unless the deadline comes first.
+    /// Passes the reply to `then` once the kernel has written back and dropped these pages, unless the deadline comes
+    /// first.
     fn after_invalidation<R: Refuse>(
         &self,
         deadline_ms: u64,

@@ -12,7 +12,7 @@ use holdfast_storage::types::Ino;
 use std::sync::Arc;
 
 impl<B: Backend> Dispatcher<B> {
-    /// Bytes of a file. What has rotted here is mended from a peer first.
+    /// Reads bytes of a file. Corrupt blocks are first repaired from a peer.
     pub(crate) fn read(self: &Arc<Self>, reply: ReplyData, ino: Ino, offset: u64, len: usize) {
         self.read_by(
             self.deadline_ms(),
@@ -50,14 +50,16 @@ impl<B: Backend> Dispatcher<B> {
     pub(crate) fn attr(&self, ino: Ino) -> Result<FileAttr, Failure> {
         let inode = self.backend.getattr(ino)?;
         if inode.nlink == 0 {
-            // The answer to the removal may have been lost.
+            // The result of the removal may have been lost.
             self.orphans.add(ino);
         }
         self.describe(ino, &inode)
     }
 
-    /// With what it takes on the disk, which has to be asked; if that can't say, as if it had no holes. So it is while somebody may write:
-    /// the kernel may have what was stored into one through a mapping, and `SEEK_DATA` doesn't know of that.
+    /// Returns the attributes, including the space that the file occupies on the disk.
+    ///
+    /// The file is reported without holes if the disk cannot be queried, and also while the file has a writer. The
+    /// kernel may then hold bytes that were stored into a hole through a mapping, which `SEEK_DATA` does not see.
     pub(crate) fn describe(&self, ino: Ino, inode: &Inode) -> Result<FileAttr, Failure> {
         let mut attr = attr::of(ino, inode)?;
         if attr::may_have_holes(inode)

@@ -12,20 +12,20 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tracing::{debug, warn};
 
-/// Files are often removed in bulk. Those that the kernel forgets within this time are reaped together, so that they share
-/// one wake-up of this thread and the messages to the peers.
+/// Files are often removed in bulk. Those that the kernel forgets within this time are reaped together, so that they
+/// share one wake-up of this thread and the messages to the peers.
 const BATCH_DELAY: Duration = Duration::from_millis(10);
-/// So many go at once: what somebody waits for comes behind them.
+/// Limits a batch, because the changes that programs wait for queue behind it.
 const BATCH_SIZE: usize = 256;
 
-/// Reaps orphans that the kernel says it has forgotten, until the mount ends.
+/// Frees the orphans that the kernel has forgotten, until the mount ends.
 pub(crate) fn serve<B: Backend>(
     forgotten: &Receiver<Ino>,
     kernel: &Kernel,
     dispatcher: &Weak<Dispatcher<B>>,
     scan_interval: Duration,
 ) {
-    // Those that earlier mounts left. Not before this one is there: the disk may take its time.
+    // Free the orphans that earlier mounts left. This happens only after mounting, because the disk may be slow.
     if let Some(dispatcher) = dispatcher.upgrade()
         && scan(kernel, &dispatcher).is_err()
     {
@@ -61,15 +61,17 @@ pub(crate) fn serve<B: Backend>(
     }
 }
 
-/// Its forgetting alone isn't enough: it may have been told of the inode again before that arrived.
+/// Frees an orphan unless the kernel holds it. A forget request alone proves nothing, because the kernel may have
+/// received the inode again before that request arrived.
 fn reap_unless_held<B: Backend>(ino: Ino, kernel: &Kernel, dispatcher: &Dispatcher<B>) -> io::Result<()> {
-    // From here on it is known again only if its last name goes later.
+    // From here on, the inode is tracked again only if it loses its last name later.
     if !dispatcher.orphans.remove(ino) {
         return Ok(());
     }
     match dispatcher.backend.getattr(ino) {
         Ok(inode) if inode.nlink == 0 => {}
-        // It has a name now, and may be in anybody's use; or it is gone, or damaged: then the next mount tries again.
+        // The inode now has a name and may be in use, or it is gone, or it is damaged. The next mount retries a damaged
+        // one.
         Ok(_) | Err(Failure::Refused(_) | Failure::Unreadable) => return Ok(()),
         Err(_) => {
             dispatcher.orphans.request_scans();
@@ -78,12 +80,12 @@ fn reap_unless_held<B: Backend>(ino: Ino, kernel: &Kernel, dispatcher: &Dispatch
     }
     if kernel.holds(ino)? {
         dispatcher.orphans.add(ino);
-        // That it has forgotten it may have been heard just before.
+        // The forget request may have arrived just before the inode was added again.
         if kernel.holds(ino)? || !dispatcher.orphans.remove(ino) {
             return Ok(());
         }
     }
-    // Brought into memory here: the loop would have to ask for them, and plan twice.
+    // Load the attributes into memory here. Otherwise the replicator's loop would have to fetch them and plan twice.
     let _ = dispatcher.backend.xattrs(ino);
     dispatcher.open_files.deletions.forget(ino);
     dispatcher.reap(ino);
@@ -93,7 +95,8 @@ fn reap_unless_held<B: Backend>(ino: Ino, kernel: &Kernel, dispatcher: &Dispatch
 fn scan<B: Backend>(kernel: &Kernel, dispatcher: &Dispatcher<B>) -> io::Result<()> {
     match dispatcher.backend.orphans() {
         Ok(orphans) => {
-            // One of them may be just being made. If it is ready by now, it is open.
+            // One of these files may still be in the middle of its creation. If the creation has finished by now, the
+            // file counts as open.
             if dispatcher.orphans.is_creating() {
                 dispatcher.orphans.request_scans();
                 return Ok(());
@@ -114,19 +117,19 @@ fn scan<B: Backend>(kernel: &Kernel, dispatcher: &Dispatcher<B>) -> io::Result<(
 }
 
 impl<B: Backend> Dispatcher<B> {
-    /// The kernel says that it has forgotten an inode.
+    /// Handles the kernel's report that it has forgotten an inode.
     pub(crate) fn forget(&self, ino: Ino) {
         if self.orphans.has(ino) {
-            // Fails only when the mount has ended.
+            // Sending fails only when the mount has ended.
             let _ = self.forgotten.send(ino);
         }
     }
 
-    /// The log carries it out after the removal of the last name, or neither.
+    /// Frees an orphan. The log applies this after the removal of the last name, or applies neither.
     pub(crate) fn reap(&self, ino: Ino) {
         let orphans = Arc::clone(&self.orphans);
         let done = move |outcome: Result<Reply, Failure>| match outcome {
-            // Refused: it is gone already.
+            // A refusal means that the inode is already gone.
             Ok(_) | Err(Failure::Refused(_)) => {}
             Err(failure) => {
                 debug!(%ino, %failure, "cannot free a deleted file");

@@ -1,8 +1,8 @@
-//! Seals recordings when their last writer has closed them: reads the whole file, and has its hash kept with it.
+//! Seals a recording when its last writer has closed it: reads the whole file and stores its hash with it.
 //!
-//! Begins at RELEASE and not at FLUSH: that comes for each copy of a descriptor, also where a program forks. Nobody waits
-//! for it, since the kernel waits for no RELEASE. One thread goes round all files under way a piece at a time, so that
-//! a long one doesn't hold up the others.
+//! Sealing starts at RELEASE, because FLUSH arrives for every copy of a descriptor, including those made by a fork. No
+//! program waits for the seal, since the kernel does not wait for RELEASE. One thread hashes the queued files in turn,
+//! one chunk at a time, so that a long file does not delay the others.
 
 use crate::backend::Backend;
 use crate::cache::open_files::OpenFiles;
@@ -19,13 +19,13 @@ use std::thread;
 use std::time::Duration;
 use tracing::{debug, warn};
 
-/// Read and hashed in one go.
+/// The number of bytes that are read and hashed in one step.
 const CHUNK: usize = 1 << 20;
 
-/// More files at once stay without a seal: each one closed and not yet hashed is a small amount of memory.
+/// Limits the queue, because each closed file uses a little memory until it is hashed. Further files get no seal.
 const JOBS_MAX: usize = 16 << 10;
 
-/// A planned switch waits while there is one.
+/// A switchover waits while one of these guards exists.
 pub(crate) struct UnsealedGuard(Arc<AtomicUsize>);
 
 impl UnsealedGuard {
@@ -41,7 +41,7 @@ impl Drop for UnsealedGuard {
     }
 }
 
-/// A file under way. It begins anew when it has changed meanwhile.
+/// A file that is being hashed. The job restarts if the file changes.
 struct Job {
     ino: Ino,
     size: u64,
@@ -67,7 +67,7 @@ impl Job {
 #[derive(Default)]
 struct State {
     jobs: VecDeque<Job>,
-    /// Those of the jobs: a file that is opened and closed again and again is read once.
+    /// The inodes in `jobs`. A file that is opened and closed repeatedly is read only once.
     inodes: HashSet<Ino>,
     ended: bool,
 }
@@ -98,7 +98,7 @@ impl Queue {
         self.changed.notify_one();
     }
 
-    /// None: the mount has ended.
+    /// Waits for the next job. Returns `None` when the mount has ended.
     fn pop(&self) -> Option<Job> {
         let state = self.state();
         let mut state = self
@@ -111,7 +111,7 @@ impl Queue {
     }
 }
 
-/// The thread ends when this is dropped; what isn't sealed by then stays without.
+/// The handle of the sealing thread, which ends when this is dropped. Files that are not sealed by then get no seal.
 pub(crate) struct Seals {
     queue: Arc<Queue>,
     count: Arc<AtomicUsize>,
@@ -137,7 +137,7 @@ impl Seals {
         Ok(Self { queue, count })
     }
 
-    /// For a file that may have to be sealed.
+    /// Counts a file that may have to be sealed.
     pub(crate) fn count(&self) -> UnsealedGuard {
         UnsealedGuard::new(&self.count)
     }
@@ -175,14 +175,14 @@ impl<B: Backend> Sealer<B> {
         }
     }
 
-    /// Reads one piece more, or has the hash of all kept. Ends for a file that has a writer again: its last close begins
-    /// anew.
+    /// Hashes one more chunk, and stores the hash after the last one. The job is dropped if the file has a writer
+    /// again, because the last close starts a new job.
     fn step(self: &Arc<Self>, mut job: Job) -> Result<(), Failure> {
         let inode = self.backend.getattr(job.ino)?;
         if !is_to_be_sealed(&inode) || self.open_files.writers_of(job.ino) > 0 {
             return Ok(());
         }
-        // No two changes have the same ctime, and nobody can set it.
+        // No two changes have the same ctime, and no program can set it.
         if (job.size, job.ctime) != (inode.size, inode.ctime) {
             job = Job {
                 size: inode.size,
@@ -192,7 +192,7 @@ impl<B: Backend> Sealer<B> {
         }
         let left = job.size - job.read;
         if left > 0 {
-            // What isn't there reads as zeros, so that no piece is short but of a file that was cut meanwhile.
+            // Holes read as zeros, so a chunk is short only if the file was truncated in the meantime.
             let data = self.backend.read(job.ino, job.read, left.min(CHUNK as u64) as usize)?;
             job.hasher.update(&data);
             job.read += data.len() as u64;
@@ -214,7 +214,7 @@ impl<B: Backend> Sealer<B> {
         };
         let queue = Arc::clone(&self.queue);
         let done = move |outcome: Result<Reply, Failure>| match outcome {
-            // A chmod or a rename came between.
+            // A chmod or a rename changed the file in the meantime.
             Ok(Reply::Sealed(false)) => queue.push(job),
             Ok(_) => {}
             Err(failure) => debug!(ino = %job.ino, %failure, "cannot seal a recording"),
@@ -228,7 +228,7 @@ impl<B: Backend> Sealer<B> {
     }
 }
 
-/// A file of a class that seals, which has a name and no seal.
+/// Returns true if this is a file whose class requires a seal, and it has a name but no seal yet.
 pub(crate) fn is_to_be_sealed(inode: &Inode) -> bool {
     inode.class.profile().close == Close::Sealed && inode.is_file() && inode.seal.is_none() && inode.nlink > 0
 }

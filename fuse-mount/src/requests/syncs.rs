@@ -38,7 +38,8 @@ impl<B: Backend> Dispatcher<B> {
         self.backend.sync(scope, deadline_ms, Box::new(done));
     }
 
-    /// Once nobody relies any longer on what was lost, the kernel shows what is stored; only then is the loss forgotten.
+    /// Clears a loss once no writer relies on the lost data. The pages are invalidated first, so that the kernel shows
+    /// what is stored.
     fn clear_loss(&self, ino: Ino) {
         if self.open_files.begin_clearing_loss(ino) {
             let open_files = Arc::clone(&self.open_files);
@@ -47,7 +48,7 @@ impl<B: Backend> Dispatcher<B> {
         }
     }
 
-    /// A descriptor of this file is being closed that may write.
+    /// Handles the close of a descriptor that may write to this file.
     pub(crate) fn flush(self: &Arc<Self>, reply: ReplyEmpty, ino: Ino) {
         let find = move |dispatcher: &Arc<Self>| Ok(dispatcher.backend.getattr(ino)?.class.profile().close);
         let deadline_ms = self.deadline_ms();
@@ -57,14 +58,14 @@ impl<B: Backend> Dispatcher<B> {
         });
     }
 
-    /// Nothing refers any more to an open file, nor to a mapping of it.
+    /// Handles the release of an open file, to which no descriptor or mapping refers any more.
     pub(crate) fn released(self: &Arc<Self>, ino: Ino, handle: Handle) {
         if self.open_files.closed(ino, handle) > 0 || !handle.access.writes() {
             return;
         }
         self.clear_loss(ino);
         let dispatcher = Arc::clone(self);
-        // From here on, whatever readers are busy with.
+        // The file counts as unsealed from now on, even if the read pool is busy.
         let unsealed = self.seals.count();
         self.read_pool.run(u64::MAX, Arc::new(NoReply), move || {
             let Ok(inode) = dispatcher.backend.getattr(ino) else {
@@ -73,7 +74,7 @@ impl<B: Backend> Dispatcher<B> {
             if is_to_be_sealed(&inode) {
                 dispatcher.seals.seal(ino, unsealed);
             }
-            // While there was a writer it was told that there are none.
+            // While the file had a writer, the kernel was told that it has no holes.
             if attr::may_have_holes(&inode) {
                 dispatcher.invalidator.invalidate_attributes(ino);
             }

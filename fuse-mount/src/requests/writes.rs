@@ -11,8 +11,8 @@ use holdfast_storage::types::Ino;
 use std::sync::Arc;
 
 impl<B: Backend> Dispatcher<B> {
-    /// As `change_when`, for pages of a mapping: no program waits for the answer. If it isn't known what is stored, the kernel
-    /// is told to look.
+    /// Works like `change_when` for the write-back of mapped pages, whose reply no program waits for. If the outcome is
+    /// unknown, the file is invalidated.
     pub(crate) fn write_back<R: Refuse>(
         self: &Arc<Self>,
         wait: Wait,
@@ -29,7 +29,8 @@ impl<B: Backend> Dispatcher<B> {
             respond,
             move |dispatcher, failure, invalidation, reply| {
                 dispatcher.open_files.record_loss(ino);
-                // What was refused is known: the pages stay as they are in memory, for a mapping that processes share must not jump back.
+                // A refusal is a known outcome. The pages then stay as they are in memory, because a shared mapping
+                // must not revert to older content.
                 if !matches!(failure, Failure::Refused(_)) {
                     dispatcher.invalidate(invalidation);
                 }
@@ -38,8 +39,8 @@ impl<B: Backend> Dispatcher<B> {
         );
     }
 
-    /// Adds to the end of a file of which the kernel may not know where it is: it goes by what it has heard last, and the outcome of a
-    /// change wasn't heard. `believed`: where it wants the bytes.
+    /// Appends to a file for which the kernel may have the wrong size. The kernel uses the last size that it saw, and
+    /// it missed the outcome of a change. `kernel_offset` is the offset that it asked for.
     pub(crate) fn append(
         self: &Arc<Self>,
         reply: TimedWrite,
@@ -63,7 +64,8 @@ impl<B: Backend> Dispatcher<B> {
             dispatcher.change_by(deadline_ms, wait, reply, op, move |dispatcher, outcome, reply| {
                 reply.written(written(&outcome));
                 if offset != kernel_offset {
-                    // It keeps the bytes where it believes that they are, and until it has the answer it holds those pages.
+                    // The kernel caches the bytes at its own, wrong offset, and it locks those pages until it has the
+                    // reply.
                     dispatcher.invalidate_size(ino);
                 }
             });
