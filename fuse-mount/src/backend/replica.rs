@@ -1,0 +1,123 @@
+//! Implements the mount's backend for the replicator's handle.
+
+use crate::backend::Backend;
+use bytes::Bytes;
+use holdfast_replicator::write::request::{Done, Failure, Request, Scope};
+use holdfast_replicator::{Handle, Rotten};
+use holdfast_storage::RealStore;
+use holdfast_storage::disk::Space;
+use holdfast_storage::error::{StoreError, chain};
+use holdfast_storage::meta::record::{Child, Inode, Xattrs};
+use holdfast_storage::store::ReadError;
+use holdfast_storage::types::Ino;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use tracing::error;
+
+fn read<T>(replica: &Handle, read: impl FnOnce(&RealStore) -> Result<T, ReadError>) -> Result<T, Failure> {
+    let read = replica.reading(|| read(replica.store()));
+    read.map_err(|error| failure(replica, error))
+}
+
+fn failure(replica: &Handle, error: ReadError) -> Failure {
+    match error {
+        ReadError::Refused(refusal) => Failure::Refused(refusal),
+        // The repair reports the corruption, once. A block that only looks corrupt because it is being written is also
+        // read again.
+        ReadError::Store(StoreError::Rot { .. } | StoreError::InFlux { .. }) => Failure::Rotten,
+        ReadError::Store(error) => unreadable(replica, &error),
+    }
+}
+
+/// Reports the cause of a failed read to the operator. The application only gets `EIO`.
+fn unreadable(replica: &Handle, error: &StoreError) -> Failure {
+    error!(error = chain(error), "a read failed");
+    replica.read_failed(error);
+    Failure::Unreadable
+}
+
+impl Backend for Handle {
+    fn submit(&self, request: Request) {
+        Handle::submit(self, request);
+    }
+
+    fn sync(&self, scope: Scope, deadline_ms: u64, done: Done<()>) {
+        Handle::sync(self, scope, deadline_ms, done);
+    }
+
+    fn answer(&self, deadline_ms: u64, done: Done<()>) {
+        Handle::answer(self, deadline_ms, done);
+    }
+
+    fn unsealed(&self) -> Arc<AtomicUsize> {
+        Handle::unsealed(self).clone()
+    }
+
+    fn getattr(&self, ino: Ino) -> Result<Inode, Failure> {
+        read(self, |store| store.inode(ino))
+    }
+
+    fn lookup(&self, parent: Ino, name: &[u8]) -> Result<(Ino, Inode), Failure> {
+        read(self, |store| store.lookup(parent, name))
+    }
+
+    fn readdir(&self, dir: Ino, after: u64, limit: usize) -> Result<Vec<(u64, Child)>, Failure> {
+        read(self, |store| store.readdir(dir, after, limit))
+    }
+
+    fn read(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes, Failure> {
+        read(self, |store| store.read(ino, offset, len))
+    }
+
+    fn mend(&self, ino: Ino, offset: u64, len: usize, then: Box<dyn FnOnce() + Send>) {
+        let rotten = Rotten { ino, offset, len, then };
+        if let Err(rotten) = self.mend_read(rotten) {
+            (rotten.then)();
+        }
+    }
+
+    fn xattrs(&self, ino: Ino) -> Result<Xattrs, Failure> {
+        read(self, |store| store.xattrs(ino))
+    }
+
+    fn taken(&self, ino: Ino, size: u64) -> Result<u64, Failure> {
+        let taken = self.reading(|| self.store().taken(ino, size));
+        taken.map_err(|error| unreadable(self, &error))
+    }
+
+    fn space(&self) -> Result<Space, Failure> {
+        let space = self.store().space().map_err(|error| unreadable(self, &error))?;
+        let free = self.view().latest().room.min(space.total);
+        // If there is no room for bytes, there is none for files either, and vice versa.
+        let free_files = if free == 0 { 0 } else { space.free_files };
+        Ok(Space {
+            free,
+            free_files,
+            ..space
+        })
+    }
+
+    fn seek_data(&self, ino: Ino, offset: u64) -> Result<Option<u64>, Failure> {
+        read(self, |store| store.seek_data(ino, offset))
+    }
+
+    fn seek_hole(&self, ino: Ino, offset: u64) -> Result<u64, Failure> {
+        // This examines every block before the hole.
+        self.scanning(|| self.store().seek_hole(ino, offset))
+            .map_err(|error| failure(self, error))
+    }
+
+    fn records(&self, prefix: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>, Failure> {
+        read(self, |store| Ok(store.own_values(prefix, prefix, limit)?))
+    }
+
+    fn orphans(&self) -> Result<Vec<Ino>, Failure> {
+        self.scanning(|| self.store().orphans())
+            .map_err(|error| unreadable(self, &error))
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.deadline_clock_ms()
+    }
+}

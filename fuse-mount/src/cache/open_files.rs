@@ -1,0 +1,325 @@
+//! Tracks how each inode is open.
+//!
+//! The writers are counted because the close of the last one ends a recording. The table also records the cache modes
+//! in use, and which inodes lost data that the kernel considers written.
+
+use crate::cache::deletions::Deletions;
+use crate::cache::mode::{Access, CacheMode, Handle};
+use holdfast_storage::types::Ino;
+use std::collections::{HashMap, HashSet};
+use std::sync::{Mutex, MutexGuard};
+
+#[derive(Default)]
+pub(crate) struct OpenFiles {
+    entries: Mutex<HashMap<Ino, Entry>>,
+    /// The files that were opened or closed since the daemon last asked. It is `None` while the daemon does not ask.
+    used: Mutex<Option<HashSet<Ino>>>,
+    pub(crate) deletions: Deletions,
+}
+
+/// The state of one inode. When a million files are open, most are open once, and each of those takes 24 bytes here
+/// instead of 40.
+enum Entry {
+    Once(Handle),
+    Counted(Box<Counts>),
+}
+
+#[derive(Clone, Default, PartialEq, Eq)]
+struct Counts {
+    writers: u32,
+    /// The number of writers that may also map the file.
+    may_map: u32,
+    cached: u32,
+    bypass: u32,
+    direct: u32,
+    /// True if the file has been opened for reading since it was last closed by all.
+    had_reader: bool,
+    loss: Option<Loss>,
+    /// True if the kernel may have the wrong size, because the outcome of a change is unknown.
+    is_size_stale: bool,
+    /// The number of invalidations of the file that have not finished. An open after they finish queries the size
+    /// again.
+    invalidations: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Loss {
+    Unreported,
+    /// An `fsync` has reported the loss.
+    Reported,
+    /// The kernel is dropping the pages that hold the lost data.
+    Clearing,
+}
+
+impl Counts {
+    fn of(entry: Option<&Entry>) -> Self {
+        match entry {
+            None => Self::default(),
+            Some(Entry::Counted(counts)) => (**counts).clone(),
+            Some(Entry::Once(handle)) => {
+                let mut counts = Self::default();
+                counts.open(*handle);
+                counts
+            }
+        }
+    }
+
+    /// Returns the smallest form of this state, or `None` if nothing is left to track.
+    fn into_entry(self) -> Option<Entry> {
+        if self.is_idle() {
+            return None;
+        }
+        let access = match (self.writers, self.may_map) {
+            (0, _) => Access::Read,
+            (_, 0) => Access::Write,
+            _ => Access::ReadWrite,
+        };
+        let modes = [CacheMode::Cached, CacheMode::Bypass, CacheMode::Direct].into_iter();
+        let once = modes.map(|mode| Entry::Once(Handle { access, mode }));
+        let same = once.into_iter().find(|once| Self::of(Some(once)) == self);
+        Some(same.unwrap_or_else(|| Entry::Counted(Box::new(self))))
+    }
+
+    fn count_mut(&mut self, mode: CacheMode) -> &mut u32 {
+        match mode {
+            CacheMode::Cached => &mut self.cached,
+            CacheMode::Bypass => &mut self.bypass,
+            CacheMode::Direct => &mut self.direct,
+        }
+    }
+
+    fn open(&mut self, Handle { access, mode }: Handle) {
+        *self.count_mut(mode) += 1;
+        self.had_reader |= access != Access::Write;
+        self.writers += u32::from(access.writes());
+        self.may_map += u32::from(access == Access::ReadWrite);
+    }
+
+    fn close(&mut self, Handle { access, mode }: Handle) {
+        let count = self.count_mut(mode);
+        *count = count.saturating_sub(1);
+        self.writers = self.writers.saturating_sub(u32::from(access.writes()));
+        self.may_map = self.may_map.saturating_sub(u32::from(access == Access::ReadWrite));
+    }
+
+    fn is_idle(&self) -> bool {
+        self.loss.is_none() && self.invalidations == 0 && !self.is_open()
+    }
+
+    fn is_open(&self) -> bool {
+        self.cached + self.bypass + self.direct > 0
+    }
+}
+
+impl OpenFiles {
+    fn entries(&self) -> MutexGuard<'_, HashMap<Ino, Entry>> {
+        self.entries.lock().expect("no panic under the lock")
+    }
+
+    pub(crate) fn used(&self) -> MutexGuard<'_, Option<HashSet<Ino>>> {
+        self.used.lock().expect("no panic under the lock")
+    }
+
+    fn note_use(&self, ino: Ino) {
+        if let Some(used) = &mut *self.used() {
+            used.insert(ino);
+        }
+    }
+
+    fn get(&self, ino: Ino) -> Counts {
+        Counts::of(self.entries().get(&ino))
+    }
+
+    fn change<T>(&self, ino: Ino, change: impl FnOnce(&mut Counts) -> T) -> T {
+        let mut entries = self.entries();
+        let mut counts = Counts::of(entries.get(&ino));
+        let outcome = change(&mut counts);
+        match counts.into_entry() {
+            Some(now) => drop(entries.insert(ino, now)),
+            None => drop(entries.remove(&ino)),
+        }
+        outcome
+    }
+
+    /// Counts an open and returns its handle. The mode of the file's existing handles overrides `wanted`, unless that
+    /// is `Direct`.
+    pub(crate) fn opened(&self, ino: Ino, access: Access, wanted: CacheMode) -> Handle {
+        self.note_use(ino);
+        self.change(ino, |counts| {
+            let mode = match wanted {
+                CacheMode::Direct => CacheMode::Direct,
+                CacheMode::Cached | CacheMode::Bypass if counts.cached > 0 => CacheMode::Cached,
+                CacheMode::Cached | CacheMode::Bypass if counts.bypass > 0 => CacheMode::Bypass,
+                wanted => wanted,
+            };
+            let handle = Handle { access, mode };
+            counts.open(handle);
+            handle
+        })
+    }
+
+    /// Returns true if a mapping may hold changes that the kernel has not written back yet. A mapping keeps its file
+    /// open.
+    pub(crate) fn may_be_mapped(&self, ino: Ino) -> bool {
+        self.get(ino).may_map > 0
+    }
+
+    /// Returns true if a mapping may have brought pages into the cache while the file has been open.
+    pub(crate) fn had_reader(&self, ino: Ino) -> bool {
+        self.get(ino).had_reader
+    }
+
+    pub(crate) fn is_open(&self, ino: Ino) -> bool {
+        self.get(ino).is_open()
+    }
+
+    pub(crate) fn writers_of(&self, ino: Ino) -> u32 {
+        self.get(ino).writers
+    }
+
+    /// Counts a close and returns the number of writers that remain.
+    pub(crate) fn closed(&self, ino: Ino, handle: Handle) -> u32 {
+        self.note_use(ino);
+        self.change(ino, |counts| {
+            counts.close(handle);
+            counts.writers
+        })
+    }
+
+    /// Records that mapped pages could not be written back. The kernel reports that once to each open file, and then
+    /// treats the pages as clean.
+    pub(crate) fn record_loss(&self, ino: Ino) {
+        self.change(ino, |counts| counts.loss = Some(Loss::Unreported));
+    }
+
+    /// Returns true if an `fsync` must fail because data was lost, and marks the loss as reported.
+    pub(crate) fn report_loss(&self, ino: Ino) -> bool {
+        self.change(ino, |counts| {
+            if counts.loss == Some(Loss::Unreported) {
+                counts.loss = Some(Loss::Reported);
+            }
+            counts.loss.is_some()
+        })
+    }
+
+    /// Returns true, once, when all writers that may rely on the lost data have closed the file and the loss has been
+    /// reported. The caller must then invalidate the pages that hold the data and call `finish_clearing_loss`.
+    pub(crate) fn begin_clearing_loss(&self, ino: Ino) -> bool {
+        self.change(ino, |counts| {
+            let ready = counts.writers == 0 && counts.loss == Some(Loss::Reported);
+            if ready {
+                counts.loss = Some(Loss::Clearing);
+            }
+            ready
+        })
+    }
+
+    pub(crate) fn finish_clearing_loss(&self, ino: Ino) {
+        self.change(ino, |counts| {
+            // A new loss that was recorded in the meantime must stay.
+            counts.loss.take_if(|loss| *loss == Loss::Clearing);
+        });
+    }
+
+    /// Marks the cached size as stale while the file is being invalidated. `end_invalidation` must follow.
+    pub(crate) fn begin_invalidation(&self, ino: Ino) {
+        self.change(ino, |counts| {
+            counts.is_size_stale = true;
+            counts.invalidations += 1;
+        });
+    }
+
+    pub(crate) fn end_invalidation(&self, ino: Ino) {
+        self.change(ino, |counts| {
+            counts.invalidations = counts.invalidations.saturating_sub(1);
+        });
+    }
+
+    /// Records that the kernel has just used the correct size of the file.
+    pub(crate) fn confirm_size(&self, ino: Ino) {
+        self.change(ino, |counts| counts.is_size_stale = counts.invalidations > 0);
+    }
+
+    pub(crate) fn is_size_stale(&self, ino: Ino) -> bool {
+        self.get(ino).is_size_stale
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_handles_bypass_the_cache_or_none() {
+        let open_files = OpenFiles::default();
+        let ino = Ino(7);
+        let open = |access, wanted| open_files.opened(ino, access, wanted);
+        let writer = open(Access::Write, CacheMode::Bypass);
+        assert_eq!(writer.mode, CacheMode::Bypass);
+        let reader = open(Access::Read, CacheMode::Cached);
+        assert_eq!(reader.mode, CacheMode::Bypass);
+        assert_eq!(open_files.closed(ino, writer), 0);
+        let late = open(Access::Read, CacheMode::Cached);
+        assert_eq!(late.mode, CacheMode::Bypass, "there is a mapping, perhaps");
+        open_files.closed(ino, reader);
+        open_files.closed(ino, late);
+        let reader = open(Access::Read, CacheMode::Cached);
+        assert_eq!(reader.mode, CacheMode::Cached);
+        assert_eq!(open(Access::Write, CacheMode::Direct).mode, CacheMode::Direct);
+        let writer = open(Access::Write, CacheMode::Bypass);
+        assert_eq!(writer.mode, CacheMode::Cached);
+        assert_eq!(open_files.writers_of(ino), 2);
+        assert_eq!(open_files.closed(ino, writer), 1);
+        assert!(!open_files.may_be_mapped(ino));
+        let both = open(Access::ReadWrite, CacheMode::Cached);
+        assert!(open_files.may_be_mapped(ino));
+        open_files.closed(ino, both);
+        assert!(!open_files.may_be_mapped(ino));
+    }
+
+    #[test]
+    fn a_loss_stays_until_it_is_reported_and_all_writers_have_closed() {
+        let open_files = OpenFiles::default();
+        let ino = Ino(7);
+        let writers = [(); 2].map(|()| open_files.opened(ino, Access::Write, CacheMode::Cached));
+        let reader = open_files.opened(ino, Access::Read, CacheMode::Cached);
+        open_files.record_loss(ino);
+        open_files.closed(ino, writers[0]);
+        assert!(open_files.report_loss(ino) && open_files.report_loss(ino));
+        assert!(!open_files.begin_clearing_loss(ino), "one has it open");
+        open_files.closed(ino, writers[1]);
+        assert!(open_files.begin_clearing_loss(ino) && !open_files.begin_clearing_loss(ino));
+        assert!(open_files.report_loss(ino), "the pages are still there");
+        open_files.finish_clearing_loss(ino);
+        assert!(!open_files.report_loss(ino));
+        open_files.record_loss(ino);
+        open_files.closed(ino, reader);
+        assert!(!open_files.begin_clearing_loss(ino), "nobody was told");
+        assert!(open_files.report_loss(ino) && open_files.begin_clearing_loss(ino));
+        open_files.record_loss(ino);
+        open_files.finish_clearing_loss(ino);
+        assert!(open_files.report_loss(ino), "something else was lost meanwhile");
+        assert!(open_files.begin_clearing_loss(ino));
+        open_files.finish_clearing_loss(ino);
+        assert!(open_files.entries().is_empty());
+    }
+
+    #[test]
+    fn a_size_is_stale_until_it_is_invalidated_and_confirmed() {
+        let open_files = OpenFiles::default();
+        let ino = Ino(7);
+        open_files.begin_invalidation(ino);
+        let writer = open_files.opened(ino, Access::Write, CacheMode::Cached);
+        open_files.closed(ino, writer);
+        assert!(open_files.is_size_stale(ino), "the kernel hasn't forgotten it");
+        let writer = open_files.opened(ino, Access::Write, CacheMode::Cached);
+        open_files.confirm_size(ino);
+        assert!(open_files.is_size_stale(ino), "that was before it forgot");
+        open_files.end_invalidation(ino);
+        assert!(open_files.is_size_stale(ino), "it hasn't asked");
+        open_files.confirm_size(ino);
+        assert!(!open_files.is_size_stale(ino));
+        open_files.closed(ino, writer);
+        assert!(open_files.entries().is_empty());
+    }
+}

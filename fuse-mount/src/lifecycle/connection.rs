@@ -1,0 +1,65 @@
+//! The kernel's end of a FUSE mount: aborting it frees everyone who waits in it, at once; unmounting alone does not.
+
+use crate::lifecycle::mount_table::Entry;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use tracing::{debug, warn};
+
+const CONTROL: &str = "/sys/fs/fuse/connections";
+
+/// Makes sure that connections can be aborted by number. systemd mounts it; small systems and containers may not.
+pub(crate) fn ensure_control(number: u32) {
+    let ours = Path::new(CONTROL).join(number.to_string());
+    if ours.exists() {
+        return;
+    }
+    if let Err(error) = mount("fusectl", CONTROL, "fusectl", MountFlags::empty(), None) {
+        warn!(%error, "cannot mount {CONTROL}; programs that hang on the mount can only be released with `umount -f`");
+    }
+}
+
+/// The kernel reads ahead 128 KiB by default; at that size the FUSE round trip dominates. With several requests of 1 MiB
+/// in flight, one thread verifies checksums while others wait for the disk.
+const READ_AHEAD_KIB: u32 = 4096;
+
+/// In a container this may not be to be written: then reading is slower.
+pub(crate) fn read_ahead(Entry { major, minor, .. }: &Entry) {
+    let suffix = if *major == 0 { "" } else { "-fuseblk" };
+    let path = format!("/sys/class/bdi/{major}:{minor}{suffix}/read_ahead_kb");
+    if let Err(error) = fs::write(&path, READ_AHEAD_KIB.to_string()) {
+        debug!(path, %error, "cannot raise the read-ahead size; the kernel's default stays in effect");
+    }
+}
+
+/// False once it was aborted, or the mount is gone for good: the device says so whoever still reads from it.
+pub(crate) fn is_up(device: &OwnedFd) -> bool {
+    let mut polled = [PollFd::new(device, PollFlags::empty())];
+    let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
+    match poll(&mut polled, Some(&at_once)) {
+        Ok(_) => !polled[0].revents().contains(PollFlags::ERR),
+        // Only a signal: the next look tells.
+        Err(_) => true,
+    }
+}
+
+/// Everyone who waits in the connection gets an error now, and so does everyone who comes later.
+pub(crate) fn abort(number: u32) -> io::Result<()> {
+    abort_file(number)?.write_all(b"1")
+}
+
+/// Any write to it aborts this connection, and never a later one of the same number.
+pub(crate) fn abort_file(number: u32) -> io::Result<File> {
+    File::options().write(true).open(format!("{CONTROL}/{number}/abort"))
+}
+
+/// Takes the mount off its path. MNT_FORCE aborts the connection once more, for where there is no control file system.
+pub(crate) fn detach(path: &Path) -> io::Result<()> {
+    Ok(unmount(
+        path,
+        UnmountFlags::FORCE | UnmountFlags::DETACH | UnmountFlags::NOFOLLOW,
+    )?)
+}

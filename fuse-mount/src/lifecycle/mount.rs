@@ -1,0 +1,308 @@
+//! A mount from its beginning to its end. mount(2) is called here and not by fuser, which up to 0.18 could unmount a newer
+//! mount of the same path when an old daemon died late.
+
+use crate::backend::Backend;
+use crate::cache::invalidation::Invalidator;
+use crate::cache::kernel::Kernel;
+use crate::cache::open_files::OpenFiles;
+use crate::cache::orphans::Orphans;
+use crate::error::MountError;
+use crate::lifecycle::connection;
+use crate::lifecycle::guard::Guard;
+use crate::lifecycle::loop_device::EmptyDevice;
+use crate::lifecycle::mount_point;
+use crate::lifecycle::mount_table::{self, ON_DEVICE, PLAIN, is_ours};
+use crate::lifecycle::reach::{self, Reach};
+use crate::lifecycle::session::{self, Ended};
+use crate::lifecycle::standby::Standby;
+use crate::linux::{self, Version};
+use crate::options::Options;
+use crate::read_pool::ReadPool;
+use crate::recordings::{Keeping, Recordings};
+use crate::requests::dispatcher::{self, Dispatcher};
+use crate::requests::filesystem::ActiveFilesystem;
+use crate::requests::listings::Listings;
+use crate::requests::reaper;
+use crate::requests::seal::Seals;
+use fuser::Filesystem;
+use holdfast_storage::types::{BLOCK, MAX_WRITE};
+use rustix::fs::{Mode, OFlags, open};
+use rustix::mount::{MountFlags, mount};
+use std::ffi::CString;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, mpsc};
+use std::thread;
+use std::time::Duration;
+use tracing::{info, warn};
+
+const SOURCE: &str = "holdfast";
+
+/// From this Linux on a mount on a block device hears of `sync` and `syncfs`. Before, no FUSE mount does.
+const PASSES_SYNC: Version = [6, 18, 0];
+
+/// How long threads may take to go once the connection is aborted; one may be reading from a slow disk.
+const LEAVE: Duration = Duration::from_secs(5);
+
+/// Threads that are free for changes while all the others read.
+const NEVER_READING: usize = 2;
+
+/// A standby's mount says one sentence.
+const STANDBY_THREADS: usize = 1;
+
+/// Dropping it aborts and detaches the mount; `end` waits for its threads, too.
+pub struct Mounted {
+    path: PathBuf,
+    connection: u32,
+    device: OwnedFd,
+    ended: Arc<Ended>,
+    /// The active node's.
+    read_pool: Option<Arc<ReadPool>>,
+    recordings: Option<Arc<Recordings>>,
+    guard: Option<Guard>,
+    stopped: bool,
+}
+
+impl Mounted {
+    /// The active node's mount.
+    pub fn active<B: Backend>(path: &Path, backend: Arc<B>, options: Options) -> Result<Self, MountError> {
+        let (invalidator, queues) = Invalidator::new();
+        let (forgetting, forgotten) = mpsc::channel();
+        let (alive, ended) = mpsc::channel();
+        let session_failed = |source| MountError::Session {
+            path: path.to_owned(),
+            source,
+        };
+        let readers = options.readers;
+        // The last of several scans sees the outcome of a request that was still unknown before the first.
+        let scan_interval = options.deadline;
+        let open_files = Arc::new(OpenFiles::default());
+        let read_pool = Arc::new(ReadPool::new(readers));
+        let orphans = Arc::<Orphans>::default();
+        let reaper = (Arc::clone(&orphans), forgetting.clone());
+        let recordings = Arc::new(Recordings::new(
+            backend.clone(),
+            Arc::clone(&open_files),
+            reaper,
+            &options,
+        ));
+        let backend = Arc::new(Keeping {
+            inner: backend,
+            recordings: Arc::clone(&recordings),
+            read_pool: Arc::clone(&read_pool),
+        });
+        let seals =
+            Seals::begin(Arc::clone(&backend), Arc::clone(&open_files), options.deadline).map_err(session_failed)?;
+        let dispatcher = Arc::new(Dispatcher {
+            backend,
+            listings: Listings::default(),
+            open_files,
+            orphans,
+            options,
+            invalidator,
+            punches: Arc::default(),
+            forgotten: forgetting,
+            seals,
+            read_pool: Arc::clone(&read_pool),
+            _alive: alive,
+        });
+        // The data are a PBX's: no program here needs set-id bits to take effect, no device node to be opened.
+        let flags = MountFlags::NOSUID | MountFlags::NODEV;
+        let (mut mounted, kernel) = begin(
+            path,
+            ActiveFilesystem::new(Arc::clone(&dispatcher)),
+            flags,
+            readers + NEVER_READING,
+        )?;
+        mounted.read_pool = Some(read_pool);
+        mounted.guard = Some(Guard::of(mounted.connection).map_err(session_failed)?);
+        let kernel = Arc::new(kernel);
+        recordings.mounted(&kernel);
+        mounted.recordings = Some(recordings);
+        let weak = Arc::downgrade(&dispatcher);
+        thread::Builder::new()
+            .name("fuse-late".into())
+            .spawn(move || dispatcher::watch_deadlines(&ended, &weak))
+            .map_err(session_failed)?;
+        queues.spawn_threads(&kernel).map_err(session_failed)?;
+        let weak = Arc::downgrade(&dispatcher);
+        thread::Builder::new()
+            .name("fuse-orphans".into())
+            .spawn(move || reaper::serve(&forgotten, &kernel, &weak, scan_interval))
+            .map_err(session_failed)?;
+        Ok(mounted)
+    }
+
+    /// The mount of a node that isn't active: read-only, with one file that holds what `notice` says.
+    pub fn standby(path: &Path, notice: Arc<dyn Fn() -> String + Send + Sync>) -> Result<Self, MountError> {
+        let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+        Ok(begin(path, Standby::new(notice), flags, STANDBY_THREADS)?.0)
+    }
+
+    /// Frees everyone who waits in it, takes it off its path, and waits some seconds for its threads.
+    pub fn end(mut self) {
+        self.stop();
+        if !self.ended.wait(LEAVE) {
+            warn!(path = %self.path.display(), "a FUSE thread is still busy {LEAVE:?} after the mount ended");
+        }
+    }
+
+    /// The recordings on the active node's mount.
+    pub fn recordings(&self) -> Option<&Arc<Recordings>> {
+        self.recordings.as_ref()
+    }
+
+    /// Number under /sys/fs/fuse/connections.
+    pub fn connection(&self) -> u32 {
+        self.connection
+    }
+
+    /// False once the mount was unmounted or aborted by whomever, even if a thread of it is still busy.
+    pub fn is_alive(&self) -> bool {
+        !self.ended.get() && connection::is_up(&self.device)
+    }
+
+    /// Whether the path still leads here. A mount that was detached or covered stays alive while a file in it is open.
+    pub fn reach(&self) -> Result<Reach, MountError> {
+        let look = || Ok(reach::of(&mount_table::read()?, self.connection, &self.path));
+        match look()? {
+            // The table is not read atomically, and a wrong verdict would end the role.
+            Reach::Lost => look(),
+            reached @ Reach::Reached { .. } => Ok(reached),
+        }
+    }
+
+    /// The connection first: clients in an uninterruptible wait are free at once, which detaching doesn't do.
+    /// Once only, and only while the session lives: afterwards the number may be another mount's.
+    fn stop(&mut self) {
+        if std::mem::replace(&mut self.stopped, true) {
+            return;
+        }
+        if self.is_alive()
+            && let Err(error) = connection::abort(self.connection)
+        {
+            warn!(connection = self.connection, %error, "cannot abort the FUSE connection; forcing an unmount instead");
+        }
+        if let Some(read_pool) = &self.read_pool {
+            read_pool.end();
+        }
+        // Another mount may have come to lie on the path since: that one stays.
+        match mount_table::on(&self.path) {
+            Ok(Some(entry)) if entry.connection() == self.connection => {
+                if let Err(error) = connection::detach(&self.path) {
+                    warn!(path = %self.path.display(), %error, "cannot detach the mount");
+                }
+            }
+            Ok(_) => {}
+            Err(error) => {
+                warn!(path = %self.path.display(), %error, "the aborted mount may remain; remove it with `umount -l`");
+            }
+        }
+    }
+}
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+fn begin(
+    path: &Path,
+    files: impl Filesystem,
+    flags: MountFlags,
+    threads: usize,
+) -> Result<(Mounted, Kernel), MountError> {
+    begin_on(mount_point::prepare(path)?, files, flags, threads)
+}
+
+/// `path` is an existing directory, named without symbolic links.
+pub(crate) fn begin_on(
+    path: PathBuf,
+    files: impl Filesystem,
+    flags: MountFlags,
+    threads: usize,
+) -> Result<(Mounted, Kernel), MountError> {
+    let device = open("/dev/fuse", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())
+        .map_err(|source| MountError::Device { source: source.into() })?;
+    mount_device(&device, &path, flags)?;
+    let Some(entry) = mount_table::on(&path)?.filter(is_ours) else {
+        return Err(MountError::Vanished { path });
+    };
+    let connection = entry.connection();
+    connection::ensure_control(connection);
+    let begun = device
+        .try_clone()
+        .and_then(|own| Ok((own.try_clone()?, own, session::serve(files, device, threads)?)));
+    match begun {
+        Ok((device, own, (ended, notifier))) => {
+            connection::read_ahead(&entry);
+            info!(path = %path.display(), connection, "mounted");
+            Ok((
+                Mounted {
+                    path,
+                    connection,
+                    device,
+                    ended,
+                    read_pool: None,
+                    recordings: None,
+                    guard: None,
+                    stopped: false,
+                },
+                Kernel::new(notifier, own),
+            ))
+        }
+        Err(source) => {
+            // Nobody serves it: it must not stay.
+            let _ = connection::detach(&path);
+            Err(MountError::Session { path, source })
+        }
+    }
+}
+
+fn mount_device(device: &OwnedFd, path: &Path, flags: MountFlags) -> Result<(), MountError> {
+    let data = format!(
+        "fd={},rootmode=40000,user_id=0,group_id=0,default_permissions,allow_other,max_read={MAX_WRITE}",
+        device.as_raw_fd()
+    );
+    let mount_as = |kind: &str, data: &str| {
+        let data = CString::new(data).expect("no NUL in numbers and words");
+        Ok(mount(SOURCE, path, kind, flags, data.as_c_str())?)
+    };
+    // What can't be written has nothing to sync.
+    if !flags.contains(MountFlags::RDONLY) && linux::running() >= PASSES_SYNC {
+        let on_device = || mount_as(ON_DEVICE, &format!("{data},blksize={BLOCK}"));
+        match EmptyDevice::new().and_then(|empty| empty.named(SOURCE, on_device)) {
+            Ok(()) => return Ok(()),
+            // No reason to leave the PBX without its files.
+            Err(error) => warn!(
+                %error,
+                "mounting without a loop device, so `sync` and `syncfs` do not wait for the disks (`fsync` does); \
+                 run `modprobe loop`, or give this container loop devices"
+            ),
+        }
+    }
+    mount_as(PLAIN, &data).map_err(|source| MountError::Mount {
+        path: path.to_owned(),
+        source,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_storage::types::Ino;
+
+    /// On that rests when the data of a removed file may go.
+    #[test]
+    fn the_kernel_says_which_inodes_it_holds() {
+        let path = std::env::temp_dir().join(format!("holdfast-holds-{}", std::process::id()));
+        let standby = Standby::new(Arc::new(|| String::from("not active here\n")));
+        let (mounted, kernel) = begin(&path, standby, MountFlags::RDONLY, STANDBY_THREADS).unwrap();
+        assert!(kernel.holds(Ino(1)).unwrap(), "the root of the mount");
+        assert!(!kernel.holds(Ino(4711)).unwrap(), "what it was never told of");
+        mounted.end();
+        mount_point::unseal(&path).unwrap();
+        std::fs::remove_dir(&path).unwrap();
+    }
+}

@@ -1,0 +1,49 @@
+//! The settings of the active node's mount.
+
+use bytes::Bytes;
+use holdfast_storage::meta::class::Class;
+use std::sync::Arc;
+use std::time::Duration;
+
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Every request gets a reply within this time.
+    pub deadline: Duration,
+    /// The directories that get a class when they are created.
+    pub classes: Arc<[ClassRule]>,
+    /// The number of threads that may read from the store at once. A stalled disk blocks all of them.
+    pub readers: usize,
+    /// The initial rules for recordings. `Recordings::set_rules` changes them.
+    pub recordings: RecordingRules,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            deadline: Duration::from_secs(10),
+            classes: Arc::default(),
+            readers: 8,
+            recordings: RecordingRules::default(),
+        }
+    }
+}
+
+/// A directory that gets a class when it is created.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClassRule {
+    /// The components of the path, starting at the mount's root.
+    pub path: Vec<Bytes>,
+    pub class: Class,
+}
+
+/// What the mount does about recordings. The default does nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RecordingRules {
+    pub keep_truncated: bool,
+    pub keep_replaced: bool,
+    pub keep_deleted: bool,
+    /// A larger file is not kept.
+    pub keep_bytes: u64,
+    /// Whether renames are reported as changes.
+    pub report_renames: bool,
+}

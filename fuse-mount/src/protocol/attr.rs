@@ -1,0 +1,173 @@
+//! Converts inodes to the kernel's attributes, and the kernel's times to the planner's.
+
+use fuser::{FileAttr, FileType, Generation, INodeNo, TimeOrNow};
+use holdfast_replicator::write::request::Failure;
+use holdfast_storage::meta::class::Class;
+use holdfast_storage::meta::record::Inode;
+use holdfast_storage::plan::op::{Refusal, SetTime};
+use holdfast_storage::types::{BLOCK, Ino, Time};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// The kernel may cache names practically forever, because all changes go through this one kernel.
+pub(crate) const TTL: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// Returns how long the kernel may cache attributes that it queried. The kernel drops what a change makes stale, but a
+/// reply that was already in flight may bring the old values back. It does not notice that for changes in a directory,
+/// to an ACL or through a mapping.
+///
+/// The attributes of a sparse file are not cached. A program that skips holes while copying must learn when a mapping
+/// may write into them.
+pub(crate) fn queried_ttl(attr: &FileAttr) -> Duration {
+    let is_sparse = attr.kind == FileType::RegularFile && attr.blocks * 512 < attr.size;
+    Duration::from_secs(match attr.kind {
+        FileType::Directory => 5,
+        _ if is_sparse => 0,
+        _ => 60,
+    })
+}
+
+/// Returns how long the kernel may cache the attributes in the reply to a change, which do not account for holes.
+pub(crate) fn changed_ttl(attr: &FileAttr) -> Duration {
+    if attr.kind == FileType::RegularFile && attr.size > HOLES_FROM {
+        Duration::ZERO
+    } else {
+        queried_ttl(attr)
+    }
+}
+
+/// Returns how long the kernel may cache the names and attributes in a listing. The time is long because a walk through
+/// a million files returns to the first ones only after minutes. Directories keep `queried_ttl`. For a file, only an
+/// ACL or a time set through a mapping could be stale.
+pub(crate) fn listed_ttl(attr: &FileAttr) -> Duration {
+    match queried_ttl(attr) {
+        ttl if attr.kind == FileType::Directory || ttl.is_zero() => ttl,
+        _ => Duration::from_secs(600),
+    }
+}
+
+/// Inode numbers are never reused.
+pub(crate) const GENERATION: Generation = Generation(0);
+
+pub(crate) fn kind(mode: u32) -> Result<FileType, Failure> {
+    Ok(match mode & libc::S_IFMT {
+        libc::S_IFREG => FileType::RegularFile,
+        libc::S_IFDIR => FileType::Directory,
+        libc::S_IFLNK => FileType::Symlink,
+        libc::S_IFIFO => FileType::NamedPipe,
+        libc::S_IFSOCK => FileType::Socket,
+        libc::S_IFCHR => FileType::CharDevice,
+        libc::S_IFBLK => FileType::BlockDevice,
+        _ => return Err(Refusal::Damaged.into()),
+    })
+}
+
+/// Files up to this size are not worth a disk access to look for holes.
+const HOLES_FROM: u64 = 64 << 10;
+
+/// Returns true if the file is worth checking for holes. Recordings and logs are not: they are written sequentially,
+/// and there may be a million of them.
+pub(crate) fn may_have_holes(inode: &Inode) -> bool {
+    inode.is_file() && inode.size > HOLES_FROM && !matches!(inode.class, Class::Recordings | Class::Logs)
+}
+
+pub(crate) fn of(ino: Ino, inode: &Inode) -> Result<FileAttr, Failure> {
+    Ok(FileAttr {
+        ino: INodeNo(ino.0),
+        size: inode.size,
+        // This assumes that the file has no holes, because only the disk knows how much it occupies.
+        blocks: inode.size.div_ceil(BLOCK) * (BLOCK / 512),
+        atime: system_time(inode.atime),
+        mtime: system_time(inode.mtime),
+        ctime: system_time(inode.ctime),
+        crtime: system_time(inode.btime),
+        kind: kind(inode.mode)?,
+        perm: (inode.mode & 0o7777) as u16,
+        nlink: inode.nlink,
+        uid: inode.uid,
+        gid: inode.gid,
+        rdev: inode.rdev,
+        blksize: BLOCK as u32,
+        flags: 0,
+    })
+}
+
+/// Returns attributes with inode 0, which make the kernel cache that a name does not exist.
+pub(crate) fn absent() -> FileAttr {
+    FileAttr {
+        ino: INodeNo(0),
+        size: 0,
+        blocks: 0,
+        atime: UNIX_EPOCH,
+        mtime: UNIX_EPOCH,
+        ctime: UNIX_EPOCH,
+        crtime: UNIX_EPOCH,
+        kind: FileType::RegularFile,
+        perm: 0,
+        nlink: 0,
+        uid: 0,
+        gid: 0,
+        rdev: 0,
+        blksize: 0,
+        flags: 0,
+    }
+}
+
+fn system_time(time: Time) -> SystemTime {
+    let whole = Duration::from_secs(time.secs.unsigned_abs());
+    let base = if time.secs < 0 {
+        UNIX_EPOCH.checked_sub(whole)
+    } else {
+        UNIX_EPOCH.checked_add(whole)
+    };
+    base.and_then(|base| base.checked_add(Duration::from_nanos(time.nanos.into())))
+        .unwrap_or(UNIX_EPOCH)
+}
+
+pub(crate) fn set_time(time: TimeOrNow) -> SetTime {
+    match time {
+        TimeOrNow::Now => SetTime::Now,
+        TimeOrNow::SpecificTime(time) => SetTime::To(kernel_time(time)),
+    }
+}
+
+/// Converts a time from the kernel. Nanoseconds count upward from the whole second, even before 1970.
+fn kernel_time(time: SystemTime) -> Time {
+    match time.duration_since(UNIX_EPOCH) {
+        Ok(since) => Time {
+            secs: since.as_secs() as i64,
+            nanos: since.subsec_nanos(),
+        },
+        Err(before) => {
+            let before = before.duration();
+            let (whole, rest) = (before.as_secs() as i64, before.subsec_nanos());
+            Time {
+                secs: whole.wrapping_neg() - i64::from(rest > 0),
+                nanos: if rest > 0 { 1_000_000_000 - rest } else { 0 },
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_before_1970_count_their_nanoseconds_upwards() {
+        let time = system_time(Time {
+            secs: -2,
+            nanos: 800_000_000,
+        });
+        assert_eq!(time, UNIX_EPOCH - Duration::from_millis(1200));
+    }
+
+    #[test]
+    fn times_go_to_the_kernel_and_back() {
+        for secs in [i64::MIN, i64::MIN + 1, -2, -1, 0, 1, i64::MAX] {
+            for nanos in [0, 1, 800_000_000, 999_999_999] {
+                let time = Time { secs, nanos };
+                assert_eq!(kernel_time(system_time(time)), time);
+            }
+        }
+    }
+}

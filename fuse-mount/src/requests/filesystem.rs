@@ -1,0 +1,803 @@
+//! Translates each of the kernel's requests, passes it to the dispatcher and builds the reply. Nothing else belongs
+//! here.
+
+use crate::backend::Backend;
+use crate::cache::mode::{Access, CacheMode, CachePolicy, Handle, can_skip_flush};
+use crate::protocol::attr::{self, GENERATION, TTL, changed_ttl, listed_ttl, queried_ttl};
+use crate::protocol::class;
+use crate::protocol::errno;
+use crate::protocol::reply::{Refuse, inode, written};
+use crate::protocol::translate::{
+    bytes, caller, create, fallocate_how, ino, rename_how, seek, set_xattr_how, sized, uid,
+};
+use crate::protocol::xattr;
+use crate::requests::directories::{self, BufferSpace};
+use crate::requests::dispatcher::Dispatcher;
+use crate::traffic::TimedWrite;
+use bytes::Bytes;
+use fuser::{
+    BsdFileFlags, CopyFileRangeFlags, FileAttr, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags, IoctlFlags,
+    KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags, ReplyAttr, ReplyBmap,
+    ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLseek,
+    ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, StatxAttr, StatxMask, TimeOrNow,
+    WriteFlags,
+};
+use holdfast_replicator::write::request::{Failure, Scope, Wait};
+use holdfast_storage::meta::class::Class;
+use holdfast_storage::plan::op::{Fallocate, Op, Refusal, SetAttr};
+use holdfast_storage::types::{BLOCK, Ino, MAX_NAME, MAX_WRITE};
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::SystemTime;
+use tracing::warn;
+
+/// The most background requests (read-ahead and write-back of mappings) that the kernel may have in flight.
+const MAX_BACKGROUND: u16 = 64;
+
+/// The number of directory entries to read at a time. A kernel buffer holds roughly a hundred, or a quarter of that
+/// with attributes.
+const PAGE: usize = 128;
+const PAGE_PLUS: usize = 32;
+
+/// The features that let the kernel cache more and send requests in parallel.
+///
+/// `FUSE_ASYNC_DIO` is left out. With it, the kernel would drop the cached pages under an asynchronous direct write
+/// when it sends the request instead of at the reply, and would keep what was read in between.
+const WANTED: &[InitFlags] = &[
+    InitFlags::FUSE_CACHE_SYMLINKS,
+    InitFlags::FUSE_DO_READDIRPLUS,
+    InitFlags::FUSE_PARALLEL_DIROPS,
+    // The mount clears set-id bits itself. Without this flag, the kernel asks for an attribute before every write.
+    InitFlags::FUSE_HANDLE_KILLPRIV_V2,
+    // The planner keeps ACLs and modes consistent, and the kernel checks both.
+    InitFlags::FUSE_POSIX_ACL,
+    InitFlags::FUSE_DONT_MASK,
+];
+
+pub(crate) struct ActiveFilesystem<B> {
+    dispatcher: Arc<Dispatcher<B>>,
+    policy: CachePolicy,
+}
+
+impl<B: Backend> ActiveFilesystem<B> {
+    pub(crate) fn new(dispatcher: Arc<Dispatcher<B>>) -> Self {
+        Self {
+            dispatcher,
+            policy: CachePolicy::for_running_kernel(),
+        }
+    }
+}
+
+impl<B: Backend> ActiveFilesystem<B> {
+    /// Submits a change that creates a file, and opens that file.
+    fn created(&self, reply: ReplyCreate, op: Op, flags: i32) {
+        let policy = self.policy;
+        let creating = matches!(op, Op::CreateUnnamed { .. }).then(|| self.dispatcher.orphans.begin_creation());
+        self.dispatcher.change(reply, op, move |dispatcher, outcome, reply| {
+            let found = inode(outcome);
+            if found.1.nlink == 0 {
+                dispatcher.orphans.add(found.0);
+            }
+            dispatcher.entry(&found, reply, |attr, reply| {
+                let class = || Some(found.1.class);
+                let handle = handle(dispatcher, found.0, flags, policy.mode(flags, class));
+                drop(creating);
+                let open_flags = policy.flags(handle) | flush_flags(flags, class);
+                reply.created(&TTL, attr, GENERATION, handle.number(), open_flags);
+            });
+        });
+    }
+}
+
+/// Counts an open and returns its handle. Call this before the reply, because the close may overtake the replying
+/// thread.
+fn handle<B: Backend>(dispatcher: &Dispatcher<B>, ino: Ino, flags: i32, mode: CacheMode) -> Handle {
+    dispatcher.open_files.opened(ino, Access::of(flags), mode)
+}
+
+fn flush_flags(flags: i32, class: impl FnOnce() -> Option<Class>) -> FopenFlags {
+    if can_skip_flush(flags, class) {
+        FopenFlags::FOPEN_NOFLUSH
+    } else {
+        FopenFlags::empty()
+    }
+}
+
+impl<B: Backend> Filesystem for ActiveFilesystem<B> {
+    fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        for flag in WANTED {
+            if config.add_capabilities(*flag).is_err() {
+                warn!(
+                    ?flag,
+                    "this kernel lacks a FUSE feature; Holdfast requires Linux 6.1 or newer"
+                );
+            }
+        }
+        if config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_err() {
+            self.policy.forbid_bypass();
+        }
+        // Both values are in the range that fuser accepts.
+        let _ = config.set_max_write(MAX_WRITE as u32);
+        let _ = config.set_max_background(MAX_BACKGROUND);
+        Ok(())
+    }
+
+    fn lookup(&self, _req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        if name.len() > MAX_NAME {
+            return reply.refuse(Refusal::NameTooLong.into());
+        }
+        let (parent, name) = (ino(parent), bytes(name));
+        let find = move |dispatcher: &Arc<Dispatcher<B>>| match dispatcher.backend.lookup(parent, &name) {
+            Ok((ino, inode)) => dispatcher.describe(ino, &inode).map(Some),
+            Err(Failure::Refused(Refusal::NotFound)) => Ok(None),
+            Err(failure) => Err(failure),
+        };
+        self.dispatcher.query(reply, find, |_, found, reply| match found {
+            Some(attr) => reply.entry_with_ttls(&queried_ttl(&attr), &TTL, &attr, GENERATION),
+            None => reply.entry(&TTL, &attr::absent(), GENERATION),
+        });
+    }
+
+    fn forget(&self, _req: &Request, number: INodeNo, _nlookup: u64) {
+        self.dispatcher.forget(ino(number));
+    }
+
+    fn getattr(&self, _req: &Request, number: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
+        let ino = ino(number);
+        self.dispatcher.query(
+            reply,
+            move |dispatcher| dispatcher.attr(ino),
+            |_, attr, reply| reply.attr(&queried_ttl(&attr), &attr),
+        );
+    }
+
+    /// Replies with the attributes of `getattr` and the file's creation time.
+    fn statx(
+        &self,
+        _req: &Request,
+        number: INodeNo,
+        _fh: Option<FileHandle>,
+        _flags: u32,
+        _mask: StatxMask,
+        reply: ReplyStatx,
+    ) {
+        let ino = ino(number);
+        let respond = |_: &Arc<Dispatcher<B>>, attr: FileAttr, reply: ReplyStatx| {
+            let btime = Some(attr.crtime);
+            reply.statx(&queried_ttl(&attr), &StatxAttr { btime, ..attr.into() });
+        };
+        self.dispatcher
+            .query(reply, move |dispatcher| dispatcher.attr(ino), respond);
+    }
+
+    fn setattr(
+        &self,
+        _req: &Request,
+        number: INodeNo,
+        mode: Option<u32>,
+        uid: Option<u32>,
+        gid: Option<u32>,
+        size: Option<u64>,
+        atime: Option<TimeOrNow>,
+        mtime: Option<TimeOrNow>,
+        _ctime: Option<SystemTime>,
+        _fh: Option<FileHandle>,
+        _crtime: Option<SystemTime>,
+        _chgtime: Option<SystemTime>,
+        _bkuptime: Option<SystemTime>,
+        _flags: Option<BsdFileFlags>,
+        kill_suid_gid: bool,
+        reply: ReplyAttr,
+    ) {
+        let nothing_set =
+            [mode, uid, gid].iter().all(Option::is_none) && size.is_none() && atime.is_none() && mtime.is_none();
+        // A request that sets nothing is a chown that keeps the user and group, so it can only be meant to clear the
+        // set-id bits.
+        let clear_setid = kill_suid_gid || nothing_set;
+        let set = SetAttr {
+            mode: mode.map(|mode| mode & 0o7777),
+            uid,
+            gid,
+            size,
+            atime: atime.map(attr::set_time),
+            mtime: mtime.map(attr::set_time),
+            clear_setid,
+        };
+        self.dispatcher.change(
+            reply,
+            Op::SetAttr { ino: ino(number), set },
+            move |_, outcome, reply| {
+                let (ino, inode) = inode(outcome);
+                match attr::of(ino, &inode) {
+                    Ok(attr) => reply.attr(&changed_ttl(&attr), &attr),
+                    Err(failure) => reply.refuse(failure),
+                }
+            },
+        );
+    }
+
+    fn readlink(&self, _req: &Request, number: INodeNo, reply: ReplyData) {
+        let ino = ino(number);
+        let find = move |dispatcher: &Arc<Dispatcher<B>>| {
+            let inode = dispatcher.backend.getattr(ino)?;
+            if inode.is_symlink() {
+                Ok(inode.target)
+            } else {
+                Err(Refusal::Invalid.into())
+            }
+        };
+        self.dispatcher
+            .query(reply, find, |_, target, reply| reply.data(&target));
+    }
+
+    fn mknod(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        rdev: u32,
+        _owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let kind = if mode & libc::S_IFMT == 0 {
+            libc::S_IFREG
+        } else {
+            mode & libc::S_IFMT
+        };
+        self.dispatcher.change_entry(
+            reply,
+            create(
+                caller(req, umask),
+                parent,
+                name,
+                kind | mode & 0o7777,
+                rdev,
+                Bytes::new(),
+            ),
+        );
+    }
+
+    fn mkdir(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        _owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let (caller, name, mode) = (caller(req, umask), bytes(name), libc::S_IFDIR | mode & 0o7777);
+        let parent = ino(parent);
+        let rules = Arc::clone(&self.dispatcher.options.classes);
+        let named = name.clone();
+        let find = move |dispatcher: &Arc<Dispatcher<B>>| class::of_new(&*dispatcher.backend, &rules, parent, &named);
+        let deadline_ms = self.dispatcher.deadline_ms();
+        self.dispatcher
+            .query_by(deadline_ms, reply, find, move |dispatcher, class, reply| {
+                let op = Op::Create {
+                    parent,
+                    name,
+                    mode,
+                    rdev: 0,
+                    target: Bytes::new(),
+                    class,
+                    caller,
+                };
+                dispatcher.change_by(deadline_ms, Wait::Sequenced, reply, op, Dispatcher::respond_with_entry);
+            });
+    }
+
+    fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        self.dispatcher.change_only(
+            reply,
+            Op::Unlink {
+                parent: ino(parent),
+                name: bytes(name),
+                caller: caller(req, 0),
+            },
+        );
+    }
+
+    fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        self.dispatcher.change_only(
+            reply,
+            Op::Rmdir {
+                parent: ino(parent),
+                name: bytes(name),
+                caller: caller(req, 0),
+            },
+        );
+    }
+
+    fn symlink(&self, req: &Request, parent: INodeNo, name: &OsStr, target: &Path, _owner: Owner, reply: ReplyEntry) {
+        let target = bytes(target.as_os_str());
+        self.dispatcher.change_entry(
+            reply,
+            create(caller(req, 0), parent, name, libc::S_IFLNK | 0o777, 0, target),
+        );
+    }
+
+    fn rename(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        newparent: INodeNo,
+        newname: &OsStr,
+        flags: RenameFlags,
+        _owner: Option<Owner>,
+        reply: ReplyEmpty,
+    ) {
+        let how = match rename_how(flags) {
+            Ok(how) => how,
+            Err(failure) => return reply.refuse(failure),
+        };
+        let (from_name, to_name) = (bytes(name), bytes(newname));
+        let op = Op::Rename {
+            from: ino(parent),
+            from_name,
+            to: ino(newparent),
+            to_name,
+            how,
+            caller: caller(req, 0),
+        };
+        self.dispatcher.change_only(reply, op);
+    }
+
+    fn link(&self, _req: &Request, number: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
+        self.dispatcher.change_entry(
+            reply,
+            Op::Link {
+                ino: ino(number),
+                parent: ino(newparent),
+                name: bytes(newname),
+            },
+        );
+    }
+
+    fn open(&self, _req: &Request, number: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
+        let (ino, flags, policy) = (ino(number), flags.0, self.policy);
+        let find = move |dispatcher: &Arc<Dispatcher<B>>| {
+            let class = || dispatcher.backend.getattr(ino).ok().map(|inode| inode.class);
+            Ok((policy.mode(flags, class), flush_flags(flags, class)))
+        };
+        // `O_TRUNC` arrives as a separate setattr request.
+        self.dispatcher
+            .query(reply, find, move |dispatcher, (mode, more), reply| {
+                let count = || handle(dispatcher, ino, flags, mode);
+                let admitted = match Access::of(flags).writes() {
+                    true => dispatcher.open_files.deletions.admit(ino, reply, count),
+                    false => Some((count(), reply)),
+                };
+                if let Some((handle, reply)) = admitted {
+                    reply.opened(handle.number(), policy.flags(handle) | more);
+                }
+            });
+    }
+
+    fn release(
+        &self,
+        _req: &Request,
+        number: INodeNo,
+        fh: FileHandle,
+        _flags: OpenFlags,
+        _lock_owner: Option<LockOwner>,
+        _flush: bool,
+        reply: ReplyEmpty,
+    ) {
+        // No program waits for a release.
+        reply.ok();
+        self.dispatcher.released(ino(number), Handle::of(fh));
+    }
+
+    fn create(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        _kill_suid_gid: bool,
+        _owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        let op = create(
+            caller(req, umask),
+            parent,
+            name,
+            libc::S_IFREG | mode & 0o7777,
+            0,
+            Bytes::new(),
+        );
+        self.created(reply, op, flags);
+    }
+
+    fn tmpfile(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        _kill_suid_gid: bool,
+        _owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        let op = Op::CreateUnnamed {
+            parent: ino(parent),
+            mode,
+            caller: caller(req, umask),
+        };
+        self.created(reply, op, flags);
+    }
+
+    fn read(
+        &self,
+        _req: &Request,
+        number: INodeNo,
+        _fh: FileHandle,
+        offset: u64,
+        size: u32,
+        _flags: OpenFlags,
+        _lock_owner: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        self.dispatcher.read(reply, ino(number), offset, size as usize);
+    }
+
+    fn write(
+        &self,
+        _req: &Request,
+        number: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        data: &[u8],
+        write_flags: WriteFlags,
+        flags: OpenFlags,
+        _lock_owner: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
+        let reply = TimedWrite::begin(reply);
+        let clear_setid = write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
+        let is_write_back = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let ino = ino(number);
+        let data = if is_write_back {
+            self.dispatcher.punches.mask_write_back(ino, offset, data)
+        } else {
+            Bytes::copy_from_slice(data)
+        };
+        // `O_SYNC` includes `O_DSYNC`. There is only one log, so committing a write also commits all earlier names.
+        let wait = if flags.0 & libc::O_DSYNC != 0 {
+            Wait::Committed
+        } else {
+            Wait::Sequenced
+        };
+        if !is_write_back && flags.0 & libc::O_APPEND != 0 && self.dispatcher.open_files.is_size_stale(ino) {
+            return self.dispatcher.append(reply, wait, (ino, offset), data, clear_setid);
+        }
+        let pages = offset..offset.saturating_add(data.len() as u64);
+        let op = Op::Write {
+            ino,
+            offset,
+            data,
+            clear_setid,
+        };
+        let respond = |_: &Dispatcher<B>, outcome, reply: TimedWrite| reply.written(written(&outcome));
+        if is_write_back {
+            self.dispatcher.write_back(wait, reply, op, ino, respond);
+        } else if Handle::of(fh).mode == CacheMode::Cached {
+            self.dispatcher.write_cached(wait, reply, op, (ino, pages), respond);
+        } else if self.policy.must_invalidate(Handle::of(fh)) {
+            self.dispatcher
+                .change_when(wait, reply, op, move |dispatcher, outcome, reply| {
+                    // This is asked after the write is visible, so a reader that comes later gets the new bytes.
+                    if dispatcher.open_files.had_reader(ino) {
+                        dispatcher
+                            .invalidator
+                            .invalidate_pages(ino, pages, move || reply.written(written(&outcome)));
+                    } else {
+                        reply.written(written(&outcome));
+                    }
+                });
+        } else {
+            self.dispatcher.change_when(wait, reply, op, respond);
+        }
+    }
+
+    /// Handles a close. No write error is left to report, because every write had its own reply. The kernel itself
+    /// reports a failed write-back of a mapping at the close.
+    fn flush(&self, _req: &Request, number: INodeNo, fh: FileHandle, _lock_owner: LockOwner, reply: ReplyEmpty) {
+        if Handle::of(fh).access.writes() {
+            self.dispatcher.flush(reply, ino(number));
+        } else {
+            let deadline_ms = self.dispatcher.deadline_ms();
+            self.dispatcher
+                .answer(deadline_ms, reply, Ok(()), |(), reply| reply.ok());
+        }
+    }
+
+    fn fsync(&self, _req: &Request, number: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+        self.dispatcher.sync(self.dispatcher.deadline_ms(), reply, ino(number));
+    }
+
+    fn fsyncdir(&self, _req: &Request, number: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+        self.dispatcher.sync(self.dispatcher.deadline_ms(), reply, ino(number));
+    }
+
+    fn syncfs(&self, _req: &Request, _root: INodeNo, reply: ReplyEmpty) {
+        self.dispatcher
+            .when_committed(Scope::All, self.dispatcher.deadline_ms(), reply);
+    }
+
+    fn opendir(&self, _req: &Request, _ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+        let handle = self.dispatcher.listings.open();
+        let deadline_ms = self.dispatcher.deadline_ms();
+        self.dispatcher.answer(deadline_ms, reply, Ok(()), move |(), reply| {
+            reply.opened(handle, FopenFlags::empty());
+        });
+    }
+
+    fn releasedir(&self, _req: &Request, _ino: INodeNo, fh: FileHandle, _flags: OpenFlags, reply: ReplyEmpty) {
+        self.dispatcher.listings.close(fh);
+        reply.ok();
+    }
+
+    fn readdir(&self, _req: &Request, dir: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
+        let (dir, mut space) = (ino(dir), BufferSpace::plain(reply.remaining_capacity()));
+        let find = move |dispatcher: &Arc<Dispatcher<B>>| {
+            let end = dispatcher.listing_end(dir, fh, offset)?;
+            let mut found = Vec::new();
+            directories::list(&*dispatcher.backend, dir, (offset, end), PAGE, |entry| {
+                let fits = space.reserve(&entry.name);
+                if fits {
+                    found.push(entry);
+                }
+                Ok(!fits)
+            })?;
+            Ok(found)
+        };
+        self.dispatcher.query(reply, find, |_, found, mut reply| {
+            for entry in found {
+                let name = OsStr::from_bytes(&entry.name);
+                if reply.add(INodeNo(entry.ino.0), entry.offset, entry.kind, name) {
+                    break;
+                }
+            }
+            reply.ok();
+        });
+    }
+
+    fn readdirplus(&self, _req: &Request, dir: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectoryPlus) {
+        let (dir, mut space) = (ino(dir), BufferSpace::with_attributes(reply.remaining_capacity()));
+        let find = move |dispatcher: &Arc<Dispatcher<B>>| {
+            let end = dispatcher.listing_end(dir, fh, offset)?;
+            let mut found = Vec::new();
+            directories::list(&*dispatcher.backend, dir, (offset, end), PAGE_PLUS, |entry| {
+                let inode = match dispatcher.backend.getattr(entry.ino) {
+                    Ok(inode) => inode,
+                    // The entry was removed after it was listed.
+                    Err(Failure::Refused(Refusal::NotFound)) => return Ok(false),
+                    Err(failure) => return Err(failure),
+                };
+                let fits = space.reserve(&entry.name);
+                if fits {
+                    found.push((dispatcher.describe(entry.ino, &inode)?, entry));
+                }
+                Ok(!fits)
+            })?;
+            Ok(found)
+        };
+        self.dispatcher.query(reply, find, |_, found, mut reply| {
+            for (attr, entry) in found {
+                let name = OsStr::from_bytes(&entry.name);
+                if reply.add(attr.ino, entry.offset, name, &listed_ttl(&attr), &attr, GENERATION) {
+                    break;
+                }
+            }
+            reply.ok();
+        });
+    }
+
+    fn statfs(&self, _req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
+        let find = |dispatcher: &Arc<Dispatcher<B>>| dispatcher.backend.space();
+        self.dispatcher.query(reply, find, |_, space, reply| {
+            let (blocks, free) = (space.total / BLOCK, space.free / BLOCK);
+            // If only the free space limits the number of inodes, report as many files as blocks.
+            let files = if space.files == u64::MAX {
+                (blocks, free)
+            } else {
+                (space.files, space.free_files)
+            };
+            reply.statfs(
+                blocks,
+                free,
+                free,
+                files.0,
+                files.1,
+                BLOCK as u32,
+                MAX_NAME as u32,
+                BLOCK as u32,
+            );
+        });
+    }
+
+    fn setxattr(
+        &self,
+        req: &Request,
+        number: INodeNo,
+        name: &OsStr,
+        value: &[u8],
+        flags: i32,
+        _position: u32,
+        reply: ReplyEmpty,
+    ) {
+        if let Some(own) = class::Attribute::named(name.as_bytes()) {
+            if flags & libc::XATTR_CREATE != 0 {
+                // Every file already has a class.
+                return reply.refuse(Refusal::Exists.into());
+            }
+            return match own.set(uid(req), ino(number), Some(value)) {
+                Ok(op) => self.dispatcher.change_only(reply, op),
+                Err(failure) => reply.refuse(failure),
+            };
+        }
+        match xattr::supported(name.as_bytes()).and_then(|()| set_xattr_how(flags)) {
+            Ok(how) => {
+                let (name, value) = (bytes(name), Bytes::copy_from_slice(value));
+                self.dispatcher.change_only(
+                    reply,
+                    Op::SetXattr {
+                        ino: ino(number),
+                        name,
+                        value,
+                        how,
+                        caller: caller(req, 0),
+                    },
+                );
+            }
+            Err(failure) => reply.refuse(failure),
+        }
+    }
+
+    fn getxattr(&self, _req: &Request, number: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        let (ino, own) = (ino(number), class::Attribute::named(name.as_bytes()));
+        // The kernel asks for an unsupported attribute before the first write to each file. That needs no read from the
+        // store.
+        if own.is_none()
+            && let Err(failure) = xattr::supported(name.as_bytes())
+        {
+            return reply.refuse(failure);
+        }
+        let name = bytes(name);
+        let find = move |dispatcher: &Arc<Dispatcher<B>>| match own {
+            Some(own) => Ok(own.value(&dispatcher.backend.getattr(ino)?)?.into()),
+            None => xattr::get(&dispatcher.backend.xattrs(ino)?, &name),
+        };
+        self.dispatcher
+            .query(reply, find, move |_, value, reply| sized(reply, &value, size));
+    }
+
+    fn listxattr(&self, req: &Request, number: INodeNo, size: u32, reply: ReplyXattr) {
+        let (ino, privileged) = (ino(number), uid(req) == 0);
+        let find = move |dispatcher: &Arc<Dispatcher<B>>| Ok(xattr::list(&dispatcher.backend.xattrs(ino)?, privileged));
+        self.dispatcher
+            .query(reply, find, move |_, names, reply| sized(reply, &names, size));
+    }
+
+    fn removexattr(&self, req: &Request, number: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        if let Some(own) = class::Attribute::named(name.as_bytes()) {
+            return match own.set(uid(req), ino(number), None) {
+                Ok(op) => self.dispatcher.change_only(reply, op),
+                Err(failure) => reply.refuse(failure),
+            };
+        }
+        match xattr::supported(name.as_bytes()) {
+            Ok(()) => self.dispatcher.change_only(
+                reply,
+                Op::RemoveXattr {
+                    ino: ino(number),
+                    name: bytes(name),
+                },
+            ),
+            Err(failure) => reply.refuse(failure),
+        }
+    }
+
+    fn fallocate(
+        &self,
+        req: &Request,
+        number: INodeNo,
+        _fh: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        let how = match fallocate_how(mode) {
+            Ok(how) => how,
+            Err(failure) => return reply.refuse(failure),
+        };
+        let op = Op::Fallocate {
+            ino: ino(number),
+            offset,
+            len: length,
+            how,
+            // This request has no flag for the set-id bits, and the kernel leaves them to us.
+            clear_setid: uid(req) != 0,
+        };
+        match how {
+            Fallocate::Allocate | Fallocate::KeepSize => self.dispatcher.change_only(reply, op),
+            Fallocate::Punch | Fallocate::Zero { .. } => {
+                self.dispatcher
+                    .punch(reply, op, ino(number), offset..offset.saturating_add(length));
+            }
+        }
+    }
+
+    fn lseek(&self, _req: &Request, number: INodeNo, _fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
+        let ino = ino(number);
+        let find = move |dispatcher: &Arc<Dispatcher<B>>| seek(&*dispatcher.backend, ino, offset, whence);
+        self.dispatcher.query(reply, find, |_, found, reply| {
+            match found.and_then(|at| i64::try_from(at).ok()) {
+                Some(at) => reply.offset(at),
+                None => reply.error(errno::NOTHING_FURTHER),
+            }
+        });
+    }
+
+    fn copy_file_range(
+        &self,
+        _req: &Request,
+        _ino_in: INodeNo,
+        _fh_in: FileHandle,
+        _offset_in: u64,
+        _ino_out: INodeNo,
+        _fh_out: FileHandle,
+        _offset_out: u64,
+        _len: u64,
+        _flags: CopyFileRangeFlags,
+        reply: ReplyWrite,
+    ) {
+        // The kernel reads and writes instead.
+        reply.error(errno::LEFT_TO_KERNEL);
+    }
+
+    fn ioctl(
+        &self,
+        _req: &Request,
+        _ino: INodeNo,
+        _fh: FileHandle,
+        _flags: IoctlFlags,
+        _cmd: u32,
+        _in_data: &[u8],
+        _out_size: u32,
+        reply: ReplyIoctl,
+    ) {
+        reply.error(errno::NO_IOCTL);
+    }
+
+    fn bmap(&self, _req: &Request, _ino: INodeNo, _blocksize: u32, _idx: u64, reply: ReplyBmap) {
+        reply.error(errno::LEFT_TO_KERNEL);
+    }
+
+    fn poll(
+        &self,
+        _req: &Request,
+        _ino: INodeNo,
+        _fh: FileHandle,
+        _ph: PollNotifier,
+        _events: PollEvents,
+        _flags: PollFlags,
+        reply: ReplyPoll,
+    ) {
+        // Files are always ready, and after this reply the kernel reports that without asking.
+        reply.error(errno::LEFT_TO_KERNEL);
+    }
+}

@@ -1,0 +1,40 @@
+//! Ends each listing of a directory before the entries that were created after the listing began.
+//!
+//! New entries always come last. Without this limit, a program that removes and creates names while it reads, for
+//! example to replace each file, would meet its own new entries forever.
+
+use fuser::FileHandle;
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard};
+
+#[derive(Default)]
+pub(crate) struct Listings {
+    opened: AtomicU64,
+    /// Maps each handle to the cookie that the next new entry would have had when the listing began.
+    ends: Mutex<HashMap<u64, u64>>,
+}
+
+impl Listings {
+    fn ends(&self) -> MutexGuard<'_, HashMap<u64, u64>> {
+        self.ends.lock().expect("no panic under the lock")
+    }
+
+    pub(crate) fn open(&self) -> FileHandle {
+        FileHandle(self.opened.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Starts a listing, or restarts it after `rewinddir`.
+    pub(crate) fn begin(&self, handle: FileHandle, end: u64) {
+        self.ends().insert(handle.0, end);
+    }
+
+    /// Returns the end of a listing that resumes, possibly from a position of an earlier listing.
+    pub(crate) fn end(&self, handle: FileHandle) -> u64 {
+        self.ends().get(&handle.0).copied().unwrap_or(u64::MAX)
+    }
+
+    pub(crate) fn close(&self, handle: FileHandle) {
+        self.ends().remove(&handle.0);
+    }
+}

@@ -1,0 +1,73 @@
+//! Reads file data and attributes.
+
+use crate::backend::Backend;
+use crate::protocol::attr;
+use crate::read_pool::PendingReply;
+use crate::requests::dispatcher::Dispatcher;
+use crate::traffic;
+use fuser::{FileAttr, ReplyData};
+use holdfast_replicator::write::request::Failure;
+use holdfast_storage::meta::record::Inode;
+use holdfast_storage::types::Ino;
+use std::sync::Arc;
+
+impl<B: Backend> Dispatcher<B> {
+    /// Reads bytes of a file. Corrupt blocks are first repaired from a peer.
+    pub(crate) fn read(self: &Arc<Self>, reply: ReplyData, ino: Ino, offset: u64, len: usize) {
+        self.read_by(
+            self.deadline_ms(),
+            Arc::new(PendingReply::new(reply)),
+            (ino, offset, len),
+            true,
+        );
+    }
+
+    fn read_by(
+        self: &Arc<Self>,
+        deadline_ms: u64,
+        pending: Arc<PendingReply<ReplyData>>,
+        (ino, offset, len): (Ino, u64, usize),
+        may_repair: bool,
+    ) {
+        let (dispatcher, also) = (Arc::clone(self), Arc::clone(&pending));
+        self.read_pool.run(deadline_ms, pending, move || {
+            let data = dispatcher.backend.read(ino, offset, len);
+            if may_repair && matches!(data, Err(Failure::Rotten)) {
+                let then = Arc::clone(&dispatcher);
+                let watched = Arc::clone(&also);
+                dispatcher.read_pool.watch(deadline_ms, watched);
+                let again = move || then.read_by(deadline_ms, also, (ino, offset, len), false);
+                dispatcher.backend.mend(ino, offset, len, Box::new(again));
+            } else if let Some(reply) = also.take() {
+                dispatcher.answer(deadline_ms, reply, data, |data, reply| {
+                    traffic::count_read(data.len());
+                    reply.data(&data);
+                });
+            }
+        });
+    }
+
+    pub(crate) fn attr(&self, ino: Ino) -> Result<FileAttr, Failure> {
+        let inode = self.backend.getattr(ino)?;
+        if inode.nlink == 0 {
+            // The result of the removal may have been lost.
+            self.orphans.add(ino);
+        }
+        self.describe(ino, &inode)
+    }
+
+    /// Returns the attributes, including the space that the file occupies on the disk.
+    ///
+    /// The file is reported without holes if the disk cannot be queried, and also while the file has a writer. The
+    /// kernel may then hold bytes that were stored into a hole through a mapping, which `SEEK_DATA` does not see.
+    pub(crate) fn describe(&self, ino: Ino, inode: &Inode) -> Result<FileAttr, Failure> {
+        let mut attr = attr::of(ino, inode)?;
+        if attr::may_have_holes(inode)
+            && self.open_files.writers_of(ino) == 0
+            && let Ok(taken) = self.backend.taken(ino, inode.size)
+        {
+            attr.blocks = taken / 512;
+        }
+        Ok(attr)
+    }
+}

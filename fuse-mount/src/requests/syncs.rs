@@ -1,0 +1,83 @@
+//! Handles `fsync`, `syncfs` and the closing of files.
+
+use crate::backend::Backend;
+use crate::cache::invalidation::WHOLE_FILE;
+use crate::cache::mode::Handle;
+use crate::protocol::attr;
+use crate::protocol::reply::Refuse;
+use crate::read_pool::NoReply;
+use crate::requests::dispatcher::Dispatcher;
+use crate::requests::seal::is_to_be_sealed;
+use crate::traffic;
+use fuser::{Errno, ReplyEmpty};
+use holdfast_replicator::runtime::clock::boottime;
+use holdfast_replicator::write::request::{Failure, Scope};
+use holdfast_storage::meta::class::Close;
+use holdfast_storage::types::Ino;
+use std::sync::Arc;
+
+impl<B: Backend> Dispatcher<B> {
+    pub(crate) fn sync(&self, deadline_ms: u64, reply: ReplyEmpty, ino: Ino) {
+        if self.open_files.report_loss(ino) {
+            self.clear_loss(ino);
+            traffic::FSYNCS.finish(boottime(), false);
+            return reply.errno(Errno::EIO);
+        }
+        self.when_committed(Scope::File(ino), deadline_ms, reply);
+    }
+
+    pub(crate) fn when_committed(&self, scope: Scope, deadline_ms: u64, reply: ReplyEmpty) {
+        let began = boottime();
+        let done = move |synced: Result<(), Failure>| {
+            traffic::FSYNCS.finish(began, synced.is_ok());
+            match synced {
+                Ok(()) => reply.ok(),
+                Err(failure) => reply.refuse(failure),
+            }
+        };
+        self.backend.sync(scope, deadline_ms, Box::new(done));
+    }
+
+    /// Clears a loss once no writer relies on the lost data. The pages are invalidated first, so that the kernel shows
+    /// what is stored.
+    fn clear_loss(&self, ino: Ino) {
+        if self.open_files.begin_clearing_loss(ino) {
+            let open_files = Arc::clone(&self.open_files);
+            self.invalidator
+                .invalidate_pages(ino, WHOLE_FILE, move || open_files.finish_clearing_loss(ino));
+        }
+    }
+
+    /// Handles the close of a descriptor that may write to this file.
+    pub(crate) fn flush(self: &Arc<Self>, reply: ReplyEmpty, ino: Ino) {
+        let find = move |dispatcher: &Arc<Self>| Ok(dispatcher.backend.getattr(ino)?.class.profile().close);
+        let deadline_ms = self.deadline_ms();
+        self.query_by(deadline_ms, reply, find, move |dispatcher, close, reply| match close {
+            Close::Nothing => reply.ok(),
+            Close::Durable | Close::Sealed => dispatcher.sync(deadline_ms, reply, ino),
+        });
+    }
+
+    /// Handles the release of an open file, to which no descriptor or mapping refers any more.
+    pub(crate) fn released(self: &Arc<Self>, ino: Ino, handle: Handle) {
+        if self.open_files.closed(ino, handle) > 0 || !handle.access.writes() {
+            return;
+        }
+        self.clear_loss(ino);
+        let dispatcher = Arc::clone(self);
+        // The file counts as unsealed from now on, even if the read pool is busy.
+        let unsealed = self.seals.count();
+        self.read_pool.run(u64::MAX, Arc::new(NoReply), move || {
+            let Ok(inode) = dispatcher.backend.getattr(ino) else {
+                return;
+            };
+            if is_to_be_sealed(&inode) {
+                dispatcher.seals.seal(ino, unsealed);
+            }
+            // While the file had a writer, the kernel was told that it has no holes.
+            if attr::may_have_holes(&inode) {
+                dispatcher.invalidator.invalidate_attributes(ino);
+            }
+        });
+    }
+}
