@@ -45,7 +45,8 @@ demo: setup
 	@scripts/demo.sh
 
 evening: setup
-	@scripts/demo.sh evening --minutes $(or $(MINUTES),4) $(if $(CALLS),--calls $(CALLS))
+	@scripts/demo.sh evening --minutes $(or $(MINUTES),4) $(if $(CALLS),--calls $(CALLS)) \
+		$(if $(WRITE_BEHIND),--write-behind)
 
 failover-report: setup
 	@scripts/demo.sh failover-report $(if $(RUNS),--runs $(RUNS)) $(if $(ONLY),--only $(ONLY)) $(if $(CALLS),--calls $(CALLS))
@@ -99,8 +100,9 @@ digest: setup
 	@scripts/digest.sh --rounds $(or $(ROUNDS),10)
 
 bench: setup
-	@scripts/bench.sh $(if $(ONLY),--only $(ONLY)) $(if $(ROUNDS),--rounds $(ROUNDS)) \
-		$(if $(SVG),--svg $(SVG),$(if $(ONLY),,--svg docs/benchmarks.svg))
+	@AGAINST=$(AGAINST) scripts/bench.sh $(if $(ONLY),--only $(ONLY)) $(if $(ROUNDS),--rounds $(ROUNDS)) \
+		$(if $(PLACES),--places $(PLACES)) $(if $(QUICK),--quick) \
+		$(if $(SVG),--svg $(SVG),$(if $(ONLY)$(PLACES),,--svg docs/benchmarks.svg))
 
 test: setup
 	@scripts/test.sh

@@ -11,6 +11,11 @@ if ! command -v glusterd >/dev/null; then
     DEBIAN_FRONTEND=noninteractive apt-get install --quiet --yes --no-install-recommends glusterfs-server glusterfs-client ||
         echo "bench: GlusterFS cannot be installed and is not measured"
 fi
-scripts/build.sh
+if [[ -n ${AGAINST:-} ]]; then
+    other=$(scripts/build-commit.sh "$AGAINST")
+    set -- --against "$other" "$@"
+else
+    scripts/build.sh
+fi
 echo
 exec "$CARGO_TARGET_DIR/release/holdfast-bench" "$@"

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use super::figures::{Better, Figure};
@@ -54,6 +54,10 @@ impl Measured {
 impl Builds {
     pub fn run(&self, dir: &Path) -> Result<String> {
         let length = Duration::from_secs(self.seconds);
+        ensure!(
+            !self.only.contains(&Load::WriteBehind),
+            "`builds` cannot measure write-behind; use `holdfast-bench --against DIR`"
+        );
         let (own, other) = (dir.join("lab"), dir.join("other"));
         let one = up(own, None)?;
         let two = up(other, Some(self.other.clone()))?;
@@ -113,7 +117,7 @@ fn measure(lab: &Lab, load: Load, length: Duration) -> Result<Measured> {
     let active = lab.wait_active(Duration::from_secs(30))?;
     let dir = prepared(load, &lab.node(&active).mnt(), true)?;
     let before = cluster_seconds(lab)?;
-    let figures = load.run(&dir, length)?;
+    let figures = load.run(&dir, length, 1)?;
     fs::remove_dir_all(&dir).with_context(|| format!("removing {}", dir.display()))?;
     // What was acknowledged is carried out.
     lab.wait_all_up_to_date(Duration::from_secs(60))?;

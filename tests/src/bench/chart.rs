@@ -7,7 +7,7 @@ use plotters::style::text_anchor::{HPos, Pos, VPos};
 const BAR: RGBColor = RGBColor(0x2f, 0x6f, 0xb5);
 const ROW_HEIGHT: u32 = 26;
 
-/// One workload: its name, how many times faster Holdfast was, and the target for that.
+/// One workload: its name, how many times faster Holdfast was, and the target for that, which is not drawn.
 pub struct Bar {
     pub name: &'static str,
     pub speedup: f64,
@@ -30,10 +30,7 @@ pub fn svg(bars: &[Bar]) -> Result<String> {
     let size = (820, 100 + ROW_HEIGHT * u32::try_from(bars.len())?);
     let root = SVGBackend::with_string(&mut svg, size).into_drawing_area();
     root.fill(&WHITE)?;
-    let longest = bars
-        .iter()
-        .map(|bar| bar.speedup.max(bar.target.unwrap_or(0.0)))
-        .fold(2.0, f64::max);
+    let longest = bars.iter().map(|bar| bar.speedup).fold(2.0, f64::max);
     let shortest = bars.iter().map(|bar| bar.speedup).fold(1.0, f64::min);
     let mut chart = ChartBuilder::on(&root)
         .caption("Holdfast's speed relative to GlusterFS", ("sans-serif", 20))
@@ -46,7 +43,7 @@ pub fn svg(bars: &[Bar]) -> Result<String> {
         .disable_mesh()
         .y_labels(0)
         .x_label_formatter(&axis_label)
-        .x_desc("Bars to the right of 1 × are faster. A black mark is the target.")
+        .x_desc("Bars to the right of 1 × are faster.")
         .label_style(("sans-serif", 15))
         .draw()?;
     let font = |horizontal| TextStyle::from(("sans-serif", 15)).pos(Pos::new(horizontal, VPos::Center));
@@ -57,13 +54,7 @@ pub fn svg(bars: &[Bar]) -> Result<String> {
             [(1.0, middle - 0.3), (bar.speedup, middle + 0.3)],
             BAR.filled(),
         ))?;
-        if let Some(target) = bar.target {
-            area.draw(&PathElement::new(
-                [(target, middle - 0.45), (target, middle + 0.45)],
-                BLACK.stroke_width(2),
-            ))?;
-        }
-        let end = bar.speedup.max(bar.target.unwrap_or(1.0)) * 1.06;
+        let end = bar.speedup.max(1.0) * 1.06;
         area.draw(&Text::new(
             format!("{:.1} ×", bar.speedup),
             (end, middle),

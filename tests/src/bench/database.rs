@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::figures::Figure;
+use super::usage::with_idle_share;
 use crate::clock::now;
 use crate::demo::postgresql::{AS_POSTGRES, postgres_ids, programs};
 use crate::process::run_ok;
@@ -45,19 +46,18 @@ impl Server {
 
     fn measure(&self, length: Duration) -> Result<Vec<Figure>> {
         let began = now();
-        self.client("pgbench", &["-q", "-i", "-s", SCALE, "postgres"])?;
-        let mut figures = vec![Figure::less("pgbench -i -s 10", "s", began.elapsed().as_secs_f64())];
+        let row = "pgbench -i -s 10";
+        let (_, idle) = with_idle_share(row, || self.client("pgbench", &["-q", "-i", "-s", SCALE, "postgres"]))?;
+        let mut figures = vec![Figure::less(row, "s", began.elapsed().as_secs_f64()), idle];
         let seconds = length.as_secs().max(1).to_string();
         for (clients, threads, row) in [("1", "1", "pgbench, 1 client"), ("8", "2", "pgbench, 8 clients")] {
-            let said = self.client(
-                "pgbench",
-                &["-n", "-c", clients, "-j", threads, "-T", &seconds, "postgres"],
-            )?;
+            let arguments = ["-n", "-c", clients, "-j", threads, "-T", &seconds, "postgres"];
+            let (said, idle) = with_idle_share(row, || self.client("pgbench", &arguments))?;
             let rate = said
                 .lines()
                 .find_map(|line| line.strip_prefix("tps = ")?.split_whitespace().next());
             let rate = rate.with_context(|| format!("pgbench gave no rate: {said}"))?;
-            figures.push(Figure::more(row, "TPS", rate.parse()?));
+            figures.extend([Figure::more(row, "TPS", rate.parse()?), idle]);
         }
         Ok(figures)
     }

@@ -4,24 +4,30 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use rand::RngExt as _;
+use rustix::fs::{XattrFlags, setxattr};
 
 use super::figures::{Figure, Laps, megabytes, rate};
 use crate::clock::{Deadline, now, pause};
+use crate::process::run_ok;
 
 pub const APPEND: usize = 4 << 10;
 pub const PAGE: usize = 8 << 10;
 const PAGES: u64 = 32 << 10;
 pub(super) const STREAM_MIB: usize = 768;
-const SMALL_FILES: usize = 1500;
+pub(super) const SMALL_FILES: usize = 1500;
+/// One pass over cached files is too short to time.
+const WARM_FOR: Duration = Duration::from_millis(200);
+const DU_PASSES: usize = 10;
 /// As PBX recorders do: 200 ms of a call at a time.
 const RECORDINGS: usize = 200;
-const PIECE: usize = 3200;
+pub(super) const PIECE: usize = 3200;
 const PIECE_EVERY: Duration = Duration::from_millis(200);
 const RECORDERS: usize = 4;
 
@@ -29,12 +35,19 @@ pub const APPEND_ROW: &str = "4 KiB append + fdatasync";
 pub const OVERWRITE_ROW: &str = "8 KiB overwrite + fdatasync";
 pub const TOGETHER_ROW: &str = "4 KiB append + fdatasync, 16 clients";
 pub const RECORD_ROW: &str = "200 recordings, 3200-byte writes";
+pub(super) const RECORD_DEFAULT_ROW: &str = "200 recordings, class default";
+pub(super) const WRITE_BEHIND_ROW: &str = "200 recordings, write-behind";
 pub const TOGETHER: usize = 16;
 
 pub(super) fn noise(len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
     rand::rng().fill(&mut bytes[..]);
     bytes
+}
+
+pub(super) fn set_class(dir: &Path, class: &str) -> Result<()> {
+    setxattr(dir, "holdfast.class", class.as_bytes(), XattrFlags::empty())
+        .with_context(|| format!("setting the class of {} to {class}", dir.display()))
 }
 
 fn create(path: &Path) -> Result<File> {
@@ -108,11 +121,15 @@ pub fn overwrite_and_sync(dir: &Path, length: Duration) -> Result<Vec<Figure>> {
 }
 
 pub fn stream(dir: &Path) -> Result<Vec<Figure>> {
+    stream_of(dir, STREAM_MIB)
+}
+
+pub(super) fn stream_of(dir: &Path, mib: usize) -> Result<Vec<Figure>> {
     let path = dir.join("stream");
     let (mut file, mut block) = (create(&path)?, noise(1 << 20));
-    let bytes = (STREAM_MIB * block.len()) as u64;
+    let bytes = (mib * block.len()) as u64;
     let began = now();
-    for _ in 0..STREAM_MIB {
+    for _ in 0..mib {
         file.write_all(&block)?;
     }
     file.sync_all()?;
@@ -132,16 +149,18 @@ pub fn stream(dir: &Path) -> Result<Vec<Figure>> {
 }
 
 pub fn small_files(dir: &Path) -> Result<Vec<Figure>> {
-    let paths: Vec<PathBuf> = (0..SMALL_FILES)
-        .map(|number| dir.join(format!("f{number:06}")))
-        .collect();
+    small_files_of(dir, SMALL_FILES)
+}
+
+pub(super) fn small_files_of(dir: &Path, count: usize) -> Result<Vec<Figure>> {
+    let paths: Vec<PathBuf> = (0..count).map(|number| dir.join(format!("f{number:06}"))).collect();
     let content = noise(4096);
     let each = |row, what: &dyn Fn(&Path) -> Result<()>| {
         let began = now();
         for path in &paths {
             what(path).with_context(|| format!("{row}: {}", path.display()))?;
         }
-        anyhow::Ok(Figure::more(row, "/s", rate(SMALL_FILES as f64, began.elapsed())))
+        anyhow::Ok(Figure::more(row, "/s", rate(count as f64, began.elapsed())))
     };
     let made = each("4 KiB files: create + fsync", &|path| {
         let mut file = create(path)?;
@@ -153,11 +172,36 @@ pub fn small_files(dir: &Path) -> Result<Vec<Figure>> {
         anyhow::ensure!(len == content.len() as u64, "{len} bytes long");
         Ok(())
     };
-    let warm = each("4 KiB files: stat, warm", &stat)?;
+    let mut figures = vec![made, each("4 KiB files: stat, first pass", &stat)?];
+    let (began, mut done) = (now(), 0);
+    while began.elapsed() < WARM_FOR {
+        paths.iter().try_for_each(|path| stat(path))?;
+        done += count;
+    }
+    figures.push(Figure::more(
+        "4 KiB files: stat, warm",
+        "/s",
+        rate(done as f64, began.elapsed()),
+    ));
+    // The floor's file system cannot list a directory.
+    if fs::read_dir(dir)?.all(|entry| entry.is_ok()) {
+        du(dir, 1)?;
+        let per_second = rate((DU_PASSES * count) as f64, du(dir, DU_PASSES)?);
+        figures.push(Figure::more("4 KiB files: du, warm", "/s", per_second));
+    }
     drop_caches()?;
     let cold = each("4 KiB files: stat, cold", &stat)?;
     let gone = each("4 KiB files: unlink", &|path| Ok(fs::remove_file(path)?))?;
-    Ok(vec![made, warm, cold, gone])
+    figures.extend([cold, gone]);
+    Ok(figures)
+}
+
+/// Times one `du` that walks the directory several times. Without `--count-links`, it would skip the repetitions.
+fn du(dir: &Path, passes: usize) -> Result<Duration> {
+    let (mut du, began) = (Command::new("du"), now());
+    du.args(["--summarize", "--count-links"]).args(vec![dir; passes]);
+    run_ok(&mut du, Duration::from_secs(120))?;
+    Ok(began.elapsed())
 }
 
 /// Many calls are recorded at once; nothing is synced before the end.
@@ -207,6 +251,13 @@ pub fn record(dir: &Path, length: Duration) -> Result<Vec<Figure>> {
         Figure::more(RECORD_ROW, "MB/s", megabytes(bytes.into_inner(), took)),
         Figure::less("200 recordings, p99 of a write", "µs", all.quantile(0.99)),
     ])
+}
+
+/// Runs `record` and reports its results under another name.
+pub(super) fn record_as(row: &'static str, dir: &Path, length: Duration) -> Result<Vec<Figure>> {
+    let rows = [row, format!("{row}, p99").leak()];
+    let figures = record(dir, length)?.into_iter().zip(rows);
+    Ok(figures.map(|(figure, row)| Figure { row, ..figure }).collect())
 }
 
 /// Calls that are recorded at their own pace, for as long as one likes.

@@ -2,6 +2,7 @@
 //! replicated write could cost beside them. What counts is the ratios of one run.
 
 mod aside;
+mod budget;
 pub mod builds;
 pub mod catch_up;
 pub mod chart;
@@ -17,3 +18,4 @@ pub mod run;
 mod targets;
 mod usage;
 mod variants;
+mod write_behind;

@@ -5,7 +5,9 @@ use std::fmt::Write as _;
 
 use super::chart::Bar;
 use super::figures::{Better, Figure};
+use super::files::{RECORD_DEFAULT_ROW, RECORD_ROW, WRITE_BEHIND_ROW};
 use super::targets::{self, Target};
+use super::usage::IDLE_UNIT;
 
 /// What was measured, by row and place, in the order in which the rows came first.
 #[derive(Default)]
@@ -19,6 +21,7 @@ pub const GLUSTER: &str = "GlusterFS";
 pub const FLOOR: &str = "floor";
 pub const FUSE: &str = "floor + FUSE";
 pub const HOLDFAST: &str = "Holdfast";
+pub(super) const OTHER: &str = "other build";
 
 impl Report {
     pub fn add(&mut self, place: &'static str, figure: Figure) {
@@ -36,40 +39,68 @@ impl Report {
         Some(f64::midpoint(sorted[low], sorted[high]))
     }
 
-    /// How many times better Holdfast did.
-    fn times_better(&self, figure: &Figure, than: &'static str) -> Option<f64> {
-        let (own, theirs) = (self.median(figure.row, HOLDFAST)?, self.median(figure.row, than)?);
-        Some(match figure.better {
-            Better::More => own / theirs,
-            Better::Less => theirs / own,
+    /// Returns the median, followed by the range if there were several rounds.
+    fn cell(&self, row: &'static str, place: &'static str) -> Option<String> {
+        let (median, values) = (number(self.median(row, place)?), self.values.get(&(row, place))?);
+        let [least, most] = [f64::min, f64::max].map(|pick| number(values.iter().copied().fold(values[0], pick)));
+        Some(if values.len() == 1 {
+            median
+        } else {
+            format!("{median} ({least}–{most})")
         })
     }
 
+    /// How many times better Holdfast did.
+    fn times_better(&self, figure: &Figure, than: &'static str) -> Option<f64> {
+        let theirs = match (self.median(figure.row, than), figure.row) {
+            // A system without classes or write-behind has only one way to record.
+            (None, RECORD_DEFAULT_ROW | WRITE_BEHIND_ROW) => self.median(RECORD_ROW, than)?,
+            (theirs, _) => theirs?,
+        };
+        let own = self.median(figure.row, HOLDFAST)?;
+        let times = match figure.better {
+            Better::More => own / theirs,
+            Better::Less => theirs / own,
+        };
+        (times.is_finite() && figure.unit != IDLE_UNIT).then_some(times)
+    }
+
     /// The row's target. A relative target is followed by the measured ratio, if the other place was measured.
-    fn target(&self, figure: &Figure) -> String {
-        match targets::of(figure.row) {
-            None => "–".to_owned(),
-            Some(Target::AtMost(limit)) => format!("at most {limit}"),
-            Some(Target::AtLeast(limit)) => format!("at least {limit}"),
-            Some(Target::Speedup(wanted, place)) => match self.times_better(figure, place) {
-                Some(measured) => format!("{wanted} × {place} (measured {measured:.2} ×)"),
-                None => format!("{wanted} × {place}"),
+    fn target(&self, figure: &Figure) -> Option<String> {
+        let own = self.median(figure.row, HOLDFAST)?;
+        let (text, is_missed) = match targets::of(figure.row)? {
+            Target::AtMost(limit) => (format!("at most {limit}"), own > limit),
+            Target::AtLeast(limit) => (format!("at least {limit}"), own < limit),
+            Target::Speedup(wanted, place) => match self.times_better(figure, place) {
+                Some(measured) => (
+                    format!("{wanted} × {place} (measured {measured:.2} ×)"),
+                    measured < wanted,
+                ),
+                None => (format!("{wanted} × {place}"), false),
             },
-        }
+        };
+        Some(if is_missed { text + ", missed" } else { text })
     }
 
     pub fn table(&self) -> String {
-        let mut out = String::new();
-        let places = [LOCAL, GLUSTER, FLOOR, FUSE, HOLDFAST];
-        let _ = writeln!(out, "| work | {} | against GlusterFS | target |", places.join(" | "));
-        let _ = writeln!(out, "|---|---|---|---|---|---|---|---|");
+        let is_measured = |place: &&str| self.values.keys().any(|(_, known)| known == place);
+        let places = [LOCAL, GLUSTER, FLOOR, FUSE, OTHER, HOLDFAST]
+            .into_iter()
+            .filter(is_measured);
+        let rivals = [GLUSTER, OTHER].into_iter().filter(is_measured);
+        let mut heads: Vec<String> = places.clone().map(str::to_owned).collect();
+        heads.extend(rivals.clone().map(|place| format!("against {place}")));
+        let mut out = format!(
+            "| work | {} | target |\n|{}\n",
+            heads.join(" | "),
+            "---|".repeat(heads.len() + 2)
+        );
         for figure in &self.rows {
-            let cell = |place| self.median(figure.row, place).map_or_else(|| "–".to_owned(), number);
-            let times = self.times_better(figure, GLUSTER);
-            let times = times.map_or_else(|| "–".to_owned(), |times| format!("{times:.1} ×"));
-            let cells = places.map(cell).join(" | ");
-            let (row, unit, target) = (figure.row, figure.unit, self.target(figure));
-            let _ = writeln!(out, "| {row}, {unit} | {cells} | {times} | {target} |");
+            let times = |place| Some(format!("{:.2} ×", self.times_better(figure, place)?));
+            let cells = places.clone().map(|place| self.cell(figure.row, place));
+            let cells = cells.chain(rivals.clone().map(times)).chain([self.target(figure)]);
+            let cells: Vec<String> = cells.map(|cell| cell.unwrap_or_else(|| "–".to_owned())).collect();
+            let _ = writeln!(out, "| {}, {} | {} |", figure.row, figure.unit, cells.join(" | "));
         }
         out
     }
@@ -118,14 +149,20 @@ mod tests {
     fn a_result_is_printed_beside_its_target() {
         let mut report = Report::default();
         report.add(HOLDFAST, Figure::less("pgbench -i -s 10", "s", 8.0));
-        report.add(LOCAL, Figure::less("pgbench -i -s 10", "s", 2.0));
+        report.add(OTHER, Figure::less("pgbench -i -s 10", "s", 2.0));
+        report.add(OTHER, Figure::more(RECORD_ROW, "MB/s", 20.0));
+        report.add(HOLDFAST, Figure::more(WRITE_BEHIND_ROW, "MB/s", 90.0));
         report.add(
             HOLDFAST,
             Figure::less("p99 during a check, relative to p99 without", "×", 2.5),
         );
         let table = report.table();
-        assert!(table.contains("| 0.4 × local disk (measured 0.25 ×) |"), "{table}");
-        assert!(table.contains("| 2.50 | – | at most 2 |"), "{table}");
+        assert!(
+            table.contains("| 2 × other build (measured 0.25 ×), missed |"),
+            "{table}"
+        );
+        assert!(table.contains("| 4 × other build (measured 4.50 ×) |"), "{table}");
+        assert!(table.contains("| 2.50 | – | at most 2, missed |"), "{table}");
     }
 
     #[test]
@@ -138,9 +175,9 @@ mod tests {
         report.add(LOCAL, Figure::more("stream", "MB/s", 12.34));
         let table = report.table();
         assert!(
-            table.contains("| append, µs | – | 1,500 | – | – | 200 | 7.5 × |"),
+            table.contains("| append, µs | – | 1,500 | 200 (100–300) | 7.50 × |"),
             "{table}"
         );
-        assert!(table.contains("| stream, MB/s | 12.3 | – | – | – | – | – |"), "{table}");
+        assert!(table.contains("| stream, MB/s | 12.3 | – | – | – | – |"), "{table}");
     }
 }

@@ -6,15 +6,17 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
-use rustix::fs::{XattrFlags, setxattr};
 
 use super::figures::Figure;
 use super::gluster::{self, Gluster};
-use super::report::{FLOOR, FUSE, GLUSTER, HOLDFAST, LOCAL, Report};
-use super::{database, files, floor, growth, usage, variants};
-use crate::lab::{Lab, LabOptions, Node};
+use super::report::{FLOOR, FUSE, GLUSTER, HOLDFAST, LOCAL, OTHER, Report};
+use super::{budget, database, files, floor, growth, usage, variants, write_behind};
+use crate::lab::{Lab, LabOptions, Node, delay};
 
 const LOG_MIB: u64 = 1024;
+const LIMIT: Duration = Duration::from_secs(60);
+/// With the time that the relay itself takes, this gives a round trip of about 1 ms.
+const LINK_DELAY: Duration = Duration::from_micros(450);
 const IDLE_FOR: Duration = Duration::from_secs(20);
 pub(super) const AMPLIFICATION_ROW: &str = "stream: disk bytes per byte, three nodes";
 
@@ -25,8 +27,19 @@ pub enum Load {
     Overwrite,
     Stream,
     Files,
+    /// 200 recordings in the class `recordings`.
     Record,
+    /// 200 recordings in the class `default`.
+    RecordDefault,
+    /// 200 recordings with `write_behind = true`.
+    WriteBehind,
     Postgresql,
+    /// Processor time and context switches per write, by thread and by node.
+    Budget,
+    /// Synced appends, recordings and PostgreSQL with a round trip of about 1 ms between the nodes.
+    Delay,
+    /// The acknowledged audio that a failover loses, with and without write-behind.
+    Loss,
     /// Processor time without any workload.
     Idle,
     /// Recordings with the page cache handled as on Linux 6.8.
@@ -37,39 +50,68 @@ pub enum Load {
     Growth,
 }
 
+/// A system that Holdfast is compared with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Place {
+    Local,
+    Gluster,
+    /// The least that a replicated write can cost, with and without FUSE.
+    Floor,
+    /// This build and that of `--against`. They are always measured.
+    Holdfast,
+}
+
 pub struct Settings {
     pub loads: Vec<Load>,
     pub rounds: u32,
     /// Of each load that goes on for as long as one likes.
     pub length: Duration,
     pub with_gluster: bool,
+    pub places: Vec<Place>,
+    /// The directory of another build's binaries.
+    pub against: Option<PathBuf>,
+    /// The length of the stream and the number of small files are divided by this.
+    pub divisor: usize,
 }
 
 impl Load {
-    pub(super) fn run(self, dir: &Path, length: Duration) -> Result<Vec<Figure>> {
+    pub(super) fn run(self, dir: &Path, length: Duration, divisor: usize) -> Result<Vec<Figure>> {
         match self {
             Self::Append => files::append_and_sync(dir, length),
             Self::Together => files::append_together(dir, length),
             Self::Overwrite => files::overwrite_and_sync(dir, length),
-            Self::Stream => files::stream(dir),
-            Self::Files => files::small_files(dir),
+            Self::Stream => files::stream_of(dir, files::STREAM_MIB / divisor),
+            Self::Files => files::small_files_of(dir, files::SMALL_FILES / divisor),
             Self::Record => files::record(dir, length),
+            Self::RecordDefault => files::record_as(files::RECORD_DEFAULT_ROW, dir, length),
+            Self::WriteBehind => files::record_as(files::WRITE_BEHIND_ROW, dir, length),
             Self::Postgresql => database::postgresql(dir, length),
-            Self::Idle | Self::OldKernel | Self::IoUring | Self::Growth => {
+            Self::Budget | Self::Delay | Self::Loss | Self::Idle | Self::OldKernel | Self::IoUring | Self::Growth => {
                 bail!("{self:?} is measured on Holdfast alone")
             }
         }
     }
 
-    /// Returns true if the workload runs in each place by turns.
+    /// Returns true if the workload runs on each build by turns.
     fn is_compared(self) -> bool {
-        !matches!(self, Self::Idle | Self::OldKernel | Self::IoUring | Self::Growth)
+        !matches!(
+            self,
+            Self::Loss | Self::Idle | Self::OldKernel | Self::IoUring | Self::Growth
+        )
+    }
+
+    /// Returns true if a compared workload also runs on the local disk and on GlusterFS.
+    fn runs_anywhere(self) -> bool {
+        !matches!(
+            self,
+            Self::RecordDefault | Self::WriteBehind | Self::Budget | Self::Delay
+        )
     }
 
     /// The class of the PBX's directory for such work, on our mount; the others have the default.
     fn class(self) -> Option<&'static str> {
         match self {
-            Self::Record => Some("recordings"),
+            Self::Record | Self::WriteBehind => Some("recordings"),
             Self::Postgresql => Some("database"),
             _ => None,
         }
@@ -101,8 +143,17 @@ pub fn run(dir: &Path, settings: &Settings) -> Result<Report> {
     let mut report = Report::default();
     let wants = |load| settings.loads.contains(&load);
     if wants(Load::Idle) || settings.loads.iter().any(|load| load.is_compared()) {
-        with_lab(dir, LabOptions::default(), |lab, active| {
-            compare(dir, lab, active, settings, &mut report)
+        with_lab(dir, LabOptions::default(), |lab, _| {
+            compare(dir, lab, settings, &mut report)
+        })?;
+    }
+    if wants(Load::Loss) {
+        with_lab(dir, LabOptions::default(), |lab, _| {
+            for round in 1..=settings.rounds {
+                println!("Loss, round {round} of {}", settings.rounds);
+                add_all(HOLDFAST, write_behind::lost_audio(lab)?, &mut report);
+            }
+            Ok(())
         })?;
     }
     for _ in 0..settings.rounds {
@@ -138,23 +189,46 @@ pub fn run(dir: &Path, settings: &Settings) -> Result<Report> {
 
 /// Runs `work` with a new lab and its active node.
 pub(super) fn with_lab<T>(dir: &Path, options: LabOptions, work: impl FnOnce(&Lab, &Node) -> Result<T>) -> Result<T> {
-    let lab = Lab::up(LabOptions {
-        dir: Some(dir.join("lab")),
-        log_mib: LOG_MIB,
-        ..options
-    })?;
-    let active = lab.wait_active(Duration::from_secs(30))?;
-    lab.wait_all_up_to_date(Duration::from_secs(30))?;
-    let outcome = work(&lab, lab.node(&active))?;
+    let lab = up(dir.join("lab"), options)?;
+    let outcome = work(&lab, active(&lab)?)?;
     lab.down(false)?;
     Ok(outcome)
 }
 
-fn compare(dir: &Path, lab: &Lab, active: &Node, settings: &Settings, report: &mut Report) -> Result<()> {
+fn up(dir: PathBuf, options: LabOptions) -> Result<Lab> {
+    let lab = Lab::up(LabOptions {
+        dir: Some(dir),
+        log_mib: LOG_MIB,
+        ..options
+    })?;
+    lab.wait_all_up_to_date(LIMIT)?;
+    Ok(lab)
+}
+
+fn active(lab: &Lab) -> Result<&Node> {
+    Ok(lab.node(&lab.wait_active(LIMIT)?))
+}
+
+fn compare(dir: &Path, lab: &Lab, settings: &Settings, report: &mut Report) -> Result<()> {
+    let start_other = |binaries| {
+        up(
+            dir.join("other"),
+            LabOptions {
+                binaries: Some(binaries),
+                ..LabOptions::default()
+            },
+        )
+    };
+    let other = settings.against.clone().map(start_other).transpose()?;
+    let mut builds = vec![(HOLDFAST, lab)];
+    builds.extend(other.iter().map(|other| (OTHER, other)));
     if settings.loads.contains(&Load::Idle) {
-        add(HOLDFAST, usage::idle(active, IDLE_FOR)?, report);
+        for (place, lab) in &builds {
+            add(place, usage::idle(active(lab)?, IDLE_FOR)?, report);
+        }
     }
-    let gluster = match settings.with_gluster {
+    let wants = |place| settings.places.contains(&place);
+    let gluster = match settings.with_gluster && wants(Place::Gluster) {
         true if gluster::is_installed() => {
             println!("starting GlusterFS for comparison");
             Some(Gluster::up(lab, &dir.join("gluster")).context("creating the GlusterFS volume")?)
@@ -167,17 +241,28 @@ fn compare(dir: &Path, lab: &Lab, active: &Node, settings: &Settings, report: &m
     };
     let local = dir.join("local");
     fs::create_dir(&local)?;
-    let mut places = vec![(LOCAL, local.clone())];
+    let mut places = Vec::from_iter(wants(Place::Local).then(|| (LOCAL, local.clone())));
     places.extend(gluster.iter().map(|gluster| (GLUSTER, gluster.mnt().to_owned())));
-    places.push((HOLDFAST, active.mnt()));
     for load in settings.loads.iter().filter(|load| load.is_compared()) {
         for round in 1..=settings.rounds {
             println!("{load:?}, round {round} of {}", settings.rounds);
-            let written = usage::written_bytes(lab)?;
-            measure(*load, &places, settings, report)?;
-            if *load == Load::Stream {
-                let per_byte = (usage::written_bytes(lab)? - written) / (files::STREAM_MIB << 20) as f64;
-                add(HOLDFAST, Figure::less(AMPLIFICATION_ROW, "×", per_byte), report);
+            for (place, root) in places.iter().filter(|_| load.runs_anywhere()) {
+                let figures = in_directory(*load, root, false, |dir| {
+                    load.run(dir, settings.length, settings.divisor)
+                });
+                add_all(place, figures.with_context(|| format!("{load:?} on {place}"))?, report);
+            }
+            for (place, lab) in &builds {
+                let figures = on_build(*load, place, lab, settings);
+                add_all(place, figures.with_context(|| format!("{load:?} on {place}"))?, report);
+            }
+            // The builds take turns at running first, because a workload may leave the disk busy.
+            builds.reverse();
+            if !wants(Place::Floor) {
+                continue;
+            }
+            if *load == Load::Budget {
+                add_all(FUSE, budget::of_floor(lab, &local, settings.length)?, report);
             }
             if let Some((size, at_once)) = load.floor() {
                 let mean =
@@ -190,17 +275,19 @@ fn compare(dir: &Path, lab: &Lab, active: &Node, settings: &Settings, report: &m
                 add(FLOOR, figure, report);
             }
             if let Some(size) = load.synced() {
-                let figures = floor::behind_fuse(lab, &local, size, |dir| load.run(dir, settings.length));
+                let figures = floor::behind_fuse(lab, &local, size, |dir| {
+                    load.run(dir, settings.length, settings.divisor)
+                });
                 for figure in figures.context("measuring the floor behind FUSE")? {
                     add(FUSE, figure, report);
                 }
             }
         }
     }
-    usage::peak_memory(lab, active)?
-        .into_iter()
-        .for_each(|figure| add(HOLDFAST, figure, report));
-    Ok(())
+    for (place, lab) in builds {
+        add_all(place, usage::peak_memory(lab, active(lab)?)?, report);
+    }
+    other.map_or(Ok(()), |other| other.down(false))
 }
 
 /// A folder for the load in this place, with the class of the PBX's if it is ours.
@@ -208,24 +295,74 @@ pub(super) fn prepared(load: Load, root: &Path, is_ours: bool) -> Result<PathBuf
     let dir = root.join(format!("bench-{load:?}").to_lowercase());
     fs::create_dir(&dir).with_context(|| format!("creating {}", dir.display()))?;
     if let Some(class) = load.class().filter(|_| is_ours) {
-        setxattr(&dir, "holdfast.class", class.as_bytes(), XattrFlags::empty())
-            .with_context(|| format!("setting the class of {} to {class}", dir.display()))?;
+        files::set_class(&dir, class)?;
     }
     Ok(dir)
 }
 
-fn measure(load: Load, places: &[(&'static str, PathBuf)], settings: &Settings, report: &mut Report) -> Result<()> {
-    for (place, root) in places {
-        let dir = prepared(load, root, *place == HOLDFAST)?;
-        let figures = load
-            .run(&dir, settings.length)
-            .with_context(|| format!("{load:?} on {place}"))?;
-        fs::remove_dir_all(&dir).with_context(|| format!("removing {}", dir.display()))?;
-        for figure in figures {
-            add(place, figure, report);
+/// Runs `work` in a new directory for the workload, and removes that directory.
+fn in_directory<T>(load: Load, root: &Path, is_ours: bool, work: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
+    let dir = prepared(load, root, is_ours)?;
+    let outcome = work(&dir)?;
+    fs::remove_dir_all(&dir).with_context(|| format!("removing {}", dir.display()))?;
+    Ok(outcome)
+}
+
+fn on_build(load: Load, place: &str, lab: &Lab, settings: &Settings) -> Result<Vec<Figure>> {
+    if load == Load::Delay {
+        return with_delay(place, lab, settings);
+    }
+    let active = active(lab)?;
+    if load == Load::WriteBehind {
+        match write_behind::set(active, true) {
+            Err(error) if place == OTHER => {
+                println!("  write-behind is not measured on the other build: {error:#}");
+                return Ok(Vec::new());
+            }
+            outcome => outcome?,
         }
     }
-    Ok(())
+    let written = usage::written_bytes(lab)?;
+    let mut figures = in_directory(load, &active.mnt(), true, |dir| match load {
+        Load::Budget => budget::of_cluster(lab, active, dir, settings.length),
+        _ => load.run(dir, settings.length, settings.divisor),
+    })?;
+    if load == Load::Stream {
+        let per_byte = (usage::written_bytes(lab)? - written) / ((files::STREAM_MIB / settings.divisor) << 20) as f64;
+        figures.push(Figure::less(AMPLIFICATION_ROW, "×", per_byte));
+    }
+    if load == Load::WriteBehind {
+        write_behind::set(active, false)?;
+    }
+    // The next measurement must not pay for this one's backlog.
+    lab.wait_all_up_to_date(LIMIT)?;
+    Ok(figures)
+}
+
+fn with_delay(place: &str, lab: &Lab, settings: &Settings) -> Result<Vec<Figure>> {
+    let mut all = Vec::new();
+    for load in [
+        Load::Append,
+        Load::Record,
+        Load::RecordDefault,
+        Load::WriteBehind,
+        Load::Postgresql,
+    ] {
+        let (mut figures, round_trip) = delay::during(lab.id(), LINK_DELAY, || on_build(load, place, lab, settings))?;
+        if !figures.is_empty() {
+            let row = format!("round trip during {load:?}").leak();
+            figures.push(Figure::less(row, "ms", round_trip.as_secs_f64() * 1000.0));
+        }
+        all.extend(figures.into_iter().map(|figure| Figure {
+            row: format!("1 ms link: {}", figure.row).leak(),
+            ..figure
+        }));
+    }
+    Ok(all)
+}
+
+fn add_all(place: &'static str, figures: Vec<Figure>, report: &mut Report) {
+    figures.into_iter().for_each(|figure| add(place, figure, report));
 }
 
 fn add(place: &'static str, figure: Figure, report: &mut Report) {
@@ -235,7 +372,7 @@ fn add(place: &'static str, figure: Figure, report: &mut Report) {
 
 pub(super) fn say(place: &str, figure: &Figure) {
     println!(
-        "  {place:<10} {:<34} {:>12.1} {}",
+        "  {place:<12} {:<64} {:>12.2} {}",
         figure.row, figure.value, figure.unit
     );
 }

@@ -1,11 +1,12 @@
 //! The target of each measured row. A report prints it beside the result; missing a target fails nothing.
+//! The targets relative to another build are meant for the release af2807b.
 
-use super::files::{APPEND_ROW, OVERWRITE_ROW, RECORD_ROW};
+use super::files::{APPEND_ROW, OVERWRITE_ROW, RECORD_DEFAULT_ROW, RECORD_ROW, WRITE_BEHIND_ROW};
 use super::growth;
-use super::report::{GLUSTER, LOCAL};
+use super::report::{GLUSTER, LOCAL, OTHER};
 use super::run::AMPLIFICATION_ROW;
 use super::usage::{IDLE_ROW, MEMORY_ROWS};
-use super::variants::OLD_KERNEL_ROW;
+use super::write_behind::SYNCHRONOUS_PREFIX;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Target {
@@ -22,23 +23,24 @@ pub(super) fn of(row: &str) -> Option<Target> {
     Some(match row {
         APPEND_ROW => Speedup(2.7, GLUSTER),
         OVERWRITE_ROW => Speedup(2.5, GLUSTER),
-        "stream: write + fsync" => Speedup(1.3, GLUSTER),
-        "stream: read, cold" => Speedup(1.5, GLUSTER),
-        "stream: read, warm" => Speedup(1.0, GLUSTER),
-        "4 KiB files: create + fsync" => Speedup(8.0, GLUSTER),
-        "4 KiB files: unlink" => Speedup(15.0, GLUSTER),
-        "pgbench -i -s 10" => Speedup(0.4, LOCAL),
-        "pgbench, 1 client" | "pgbench, 8 clients" => Speedup(0.65, LOCAL),
+        "stream: write + fsync" | "stream: read, cold" | "stream: read, warm" => Speedup(1.0, OTHER),
+        "4 KiB files: create + fsync" | "4 KiB files: unlink" => Speedup(1.0, OTHER),
+        "4 KiB files: stat, warm" => Speedup(0.5, LOCAL),
+        "pgbench -i -s 10" => Speedup(2.0, OTHER),
+        "pgbench, 1 client" => Speedup(0.65, LOCAL),
+        "pgbench, 8 clients" => Speedup(0.7, LOCAL),
         "catch-up on 64 MiB by a killed standby"
         | "catch-up on 64 MiB by the killed active node"
         | "catch-up on 64 MiB after a graceful stop, during recordings" => AtMost(1.5),
         "resync after 1 % of the store changed: data sent" => AtMost(5.0),
         "check rate relative to huge-page reads" => AtLeast(0.8),
-        RECORD_ROW | OLD_KERNEL_ROW => Speedup(7.0, GLUSTER),
+        RECORD_ROW => Speedup(1.5, OTHER),
+        RECORD_DEFAULT_ROW => Speedup(2.5, OTHER),
+        WRITE_BEHIND_ROW => Speedup(4.0, OTHER),
         AMPLIFICATION_ROW => AtMost(3.3),
         IDLE_ROW => AtMost(1.0),
-        _ if row == MEMORY_ROWS[0] => AtMost(256.0),
-        _ if row == MEMORY_ROWS[1] => AtMost(128.0),
+        _ if row.starts_with(SYNCHRONOUS_PREFIX) => AtMost(0.0),
+        _ if MEMORY_ROWS[..2].contains(&row) => AtMost(256.0),
         _ if row == MEMORY_ROWS[2] => AtMost(32.0),
         _ if row.starts_with(growth::ROW_PREFIX) => AtMost(1.25),
         _ if row.starts_with("p99 during ") => AtMost(2.0),

@@ -7,41 +7,16 @@ use anyhow::{Context, Result};
 
 use super::figures::Figure;
 use crate::clock::{now, pause};
+use crate::lab::usage::{number, processor_seconds};
 use crate::lab::{Lab, Node};
 
 pub(super) const IDLE_ROW: &str = "idle: daemon and agent of the active node";
+pub(super) const IDLE_UNIT: &str = "% of all cores";
 pub(super) const MEMORY_ROWS: [&str; 3] = [
     "peak memory: active daemon",
     "peak memory: standby",
     "peak memory: vip-agent",
 ];
-
-fn proc(node: &Node, daemon: &str) -> Result<String> {
-    let daemon = node
-        .daemon(daemon)
-        .with_context(|| format!("{daemon} is not running on {}", node.name()))?;
-    Ok(format!("/proc/{}", daemon.id.pid))
-}
-
-/// Returns the number after `label` in a file of the daemon's directory in `/proc`.
-fn number(node: &Node, daemon: &str, file: &str, label: &str) -> Result<f64> {
-    let path = format!("{}/{file}", proc(node, daemon)?);
-    let text = fs::read_to_string(&path).with_context(|| format!("reading {path}"))?;
-    let word = text
-        .lines()
-        .find_map(|line| line.strip_prefix(label)?.split_whitespace().next());
-    Ok(word.with_context(|| format!("{path} has no {label}"))?.parse()?)
-}
-
-/// Returns the processor time of a daemon so far, in seconds.
-pub(super) fn processor_seconds(node: &Node, daemon: &str) -> Result<f64> {
-    let path = format!("{}/stat", proc(node, daemon)?);
-    let stat = fs::read_to_string(&path).with_context(|| format!("reading {path}"))?;
-    // The program's name may contain anything. User and system time are the 12th and 13th field after it.
-    let fields = stat.rsplit_once(')').context("the program's name is missing")?.1;
-    let ticks = fields.split_ascii_whitespace().skip(11).take(2).map(str::parse::<f64>);
-    Ok(ticks.sum::<Result<f64, _>>()? / rustix::param::clock_ticks_per_second() as f64)
-}
 
 /// Returns the processor time of the three storage daemons so far, in seconds.
 pub(super) fn cluster_seconds(lab: &Lab) -> Result<f64> {
@@ -62,6 +37,23 @@ pub(super) fn idle(active: &Node, length: Duration) -> Result<Figure> {
     pause(length);
     let share = (used()? - before) / began.elapsed().as_secs_f64();
     Ok(Figure::less(IDLE_ROW, "% of a core", 100.0 * share))
+}
+
+/// Runs `work` and also returns the machine's idle share during it. Waiting for the disk counts as idle.
+pub(super) fn with_idle_share<T>(row: &str, work: impl FnOnce() -> Result<T>) -> Result<(T, Figure)> {
+    let idle_seconds_per_core = || {
+        let stat = fs::read_to_string("/proc/stat").context("reading /proc/stat")?;
+        let cores = stat.matches("\ncpu").count() as f64;
+        let ticks = stat.split_whitespace().skip(4).take(2).map(str::parse::<f64>);
+        anyhow::Ok(ticks.sum::<Result<f64, _>>()? / rustix::param::clock_ticks_per_second() as f64 / cores)
+    };
+    let (before, began) = (idle_seconds_per_core()?, now());
+    let outcome = work()?;
+    let share = (idle_seconds_per_core()? - before) / began.elapsed().as_secs_f64();
+    Ok((
+        outcome,
+        Figure::less(format!("{row}: idle").leak(), IDLE_UNIT, 100.0 * share),
+    ))
 }
 
 pub(super) fn peak_memory(lab: &Lab, active: &Node) -> Result<Vec<Figure>> {

@@ -10,10 +10,10 @@ use holdfast_tests::bench::builds::Builds;
 use holdfast_tests::bench::catch_up::CatchUp;
 use holdfast_tests::bench::many::{HoldOpen, Many};
 use holdfast_tests::bench::report::Report;
-use holdfast_tests::bench::run::{Load, Settings, run};
+use holdfast_tests::bench::run::{Load, Place, Settings, run};
 use holdfast_tests::bench::{chart, floor};
 use holdfast_tests::clock::pause;
-use holdfast_tests::lab::{mounts, take_down::take_down, temporary_folder};
+use holdfast_tests::lab::{mounts, options::find_binaries, take_down::take_down, temporary_folder};
 use holdfast_tests::signals::{self, clean_up_at_signals};
 
 /// Runs the same workloads on the local disk, on GlusterFS (if installed) and on Holdfast. Compare numbers only within one
@@ -30,11 +30,21 @@ struct Cli {
     /// Run only these workloads.
     #[arg(long, value_delimiter = ',')]
     only: Vec<Load>,
-    /// The number of runs of each workload. The table shows medians.
+    /// Measure only these systems.
+    #[arg(long, value_delimiter = ',', default_value = "local,gluster,floor,holdfast")]
+    places: Vec<Place>,
+    /// Also measure the build whose `holdfast` and `vip-agent` are in this directory.
+    #[arg(long, value_name = "DIR")]
+    against: Option<PathBuf>,
+    /// Use a third of the time, of the stream and of the small files. Run `idle`, `old-kernel`, `io-uring` and `growth`
+    /// only if --only names them.
+    #[arg(long)]
+    quick: bool,
+    /// The number of runs of each workload. The table shows medians and ranges.
     #[arg(long, default_value_t = 1)]
     rounds: u32,
     /// The duration of each timed workload.
-    #[arg(long, default_value_t = 6)]
+    #[arg(long, default_value_t = 6, default_value_if("quick", "true", "2"))]
     seconds: u64,
     /// Skip GlusterFS, even if it is installed.
     #[arg(long)]
@@ -86,15 +96,21 @@ fn main() -> ExitCode {
 
 fn compare(cli: &Cli) -> Result<()> {
     let loads = if cli.only.is_empty() {
-        Load::value_variants().to_vec()
+        let is_slow = |load: &Load| matches!(load, Load::Idle | Load::OldKernel | Load::IoUring | Load::Growth);
+        let all = Load::value_variants().iter().copied();
+        all.filter(|load| !(cli.quick && is_slow(load))).collect()
     } else {
         cli.only.clone()
     };
+    let locate = |dir| find_binaries(Some(&std::path::absolute(dir)?));
     let settings = Settings {
         loads,
         rounds: cli.rounds,
         length: Duration::from_secs(cli.seconds),
         with_gluster: !cli.without_gluster,
+        places: cli.places.clone(),
+        against: cli.against.as_ref().map(locate).transpose()?,
+        divisor: if cli.quick { 3 } else { 1 },
     };
     measure(cli.json.as_deref(), |dir| {
         let report = run(dir, &settings)?;

@@ -80,6 +80,11 @@ enum Part {
         /// The duration of the run.
         #[arg(long, default_value_t = 4)]
         minutes: u64,
+        /// The duration in seconds instead.
+        #[arg(long, conflicts_with = "minutes")]
+        seconds: Option<u64>,
+        #[command(flatten)]
+        options: evening::Options,
         /// The number of simultaneous recordings.
         #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=5000))]
         calls: u32,
@@ -120,8 +125,14 @@ fn main() -> ExitCode {
             let calls = calls.into();
             within_a_lab(|dir| Report { rows, runs, calls }.run(dir, &INTERRUPTED))
         }
-        Some(Part::Evening { minutes, calls }) => {
-            within_a_lab(|dir| evening::run(dir, Duration::from_secs(minutes * 60), calls, &INTERRUPTED))
+        Some(Part::Evening {
+            minutes,
+            seconds,
+            options,
+            calls,
+        }) => {
+            let length = Duration::from_secs(seconds.unwrap_or(minutes * 60));
+            within_a_lab(|dir| evening::run_with(dir, length, calls, &options, &INTERRUPTED))
         }
         Some(Part::Storage) => within_a_lab(|dir| run::run(dir, &INTERRUPTED)),
         None => within_a_lab(|dir| calls::run(dir, cli.calls.into(), &INTERRUPTED)),

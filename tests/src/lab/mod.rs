@@ -7,6 +7,7 @@
 pub mod cgroups;
 pub mod cluster_status;
 pub mod configure;
+pub(crate) mod delay;
 pub mod disk;
 pub mod mounts;
 pub mod names;
@@ -17,6 +18,7 @@ pub mod options;
 pub mod router;
 pub mod state;
 pub mod take_down;
+pub(crate) mod usage;
 
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};

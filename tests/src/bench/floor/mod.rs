@@ -159,6 +159,16 @@ pub fn measure(lab: &Lab, dir: &Path, size: usize, at_once: usize, length: Durat
 
 /// Runs `load` on a FUSE file system whose `fsync` is a record of `size` bytes on two of the lab's three hosts.
 pub fn behind_fuse<T>(lab: &Lab, dir: &Path, size: usize, load: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
+    behind_fuse_with_processes(lab, dir, size, |path, _| load(path))
+}
+
+/// Like `behind_fuse`. `load` also gets the directories in `/proc` of the FUSE server and of its two peers.
+pub(super) fn behind_fuse_with_processes<T>(
+    lab: &Lab,
+    dir: &Path,
+    size: usize,
+    load: impl FnOnce(&Path, &[String]) -> Result<T>,
+) -> Result<T> {
     let peers = Peers::start(lab, dir)?;
     let path = dir.join("floor-mount");
     fs::create_dir(&path)?;
@@ -166,7 +176,9 @@ pub fn behind_fuse<T>(lab: &Lab, dir: &Path, size: usize, load: impl FnOnce(&Pat
     words.extend([peers.own_log.display().to_string(), size.to_string()]);
     words.extend(peers.addresses.iter().cloned());
     let mount = Running::start(peers.host, &words)?;
-    let outcome = load(&path);
+    let processes = [&mount].into_iter().chain(&peers.running);
+    let processes: Vec<_> = processes.map(|running| format!("/proc/{}", running.0.id())).collect();
+    let outcome = load(&path, &processes);
     mounts::remove_below(&path, LIMIT)?;
     mount.ended()?;
     peers.end()?;
