@@ -192,6 +192,7 @@ fn check(event: control::check_event::Event) -> control::CheckEvent {
 
 fn classes() -> control::Classes {
     control::Classes {
+        write_behind: false,
         mount_path: "/mnt".into(),
         given: vec![control::GivenClass {
             path: "recordings".into(),
