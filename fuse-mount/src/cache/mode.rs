@@ -67,7 +67,7 @@ impl CachePolicy {
         let only_written = flags & libc::O_ACCMODE == libc::O_WRONLY;
         if flags & libc::O_DIRECT != 0 {
             CacheMode::Direct
-        } else if self.may_bypass && only_written && class().is_some_and(|class| is_streamed(class, flags)) {
+        } else if self.may_bypass && only_written && class().is_some_and(is_streamed) {
             CacheMode::Bypass
         } else {
             CacheMode::Cached
@@ -88,13 +88,11 @@ impl CachePolicy {
 }
 
 /// Returns true if a write-only file is probably written in order, in small pieces, and not read soon.
-fn is_streamed(class: Class, flags: i32) -> bool {
-    match class {
-        Class::Recordings | Class::Logs => true,
-        // An io_uring write that bypasses the cache does not advance the file position. Appends do not depend on it.
-        Class::Default => flags & libc::O_APPEND != 0,
-        Class::Database | Class::Prompts | Class::Durable => false,
-    }
+///
+/// Appends in `default` must stay cached. Every later open of the file would bypass the cache too, and its writes could
+/// then be overwritten by the write-back of a shared mapping.
+fn is_streamed(class: Class) -> bool {
+    matches!(class, Class::Recordings | Class::Logs)
 }
 
 /// Returns true if `close` needs no flush request, which would cost the program a round trip. Only a read-write
@@ -173,9 +171,7 @@ mod tests {
         );
         assert_eq!(mode(new, O_WRONLY, Class::Logs), CacheMode::Bypass);
         assert_eq!(mode("7.2.6", O_WRONLY | O_APPEND, Class::Logs), CacheMode::Bypass);
-        assert_eq!(mode(new, O_WRONLY | O_APPEND, Class::Default), CacheMode::Bypass);
-        assert_eq!(mode(new, O_WRONLY, Class::Default), CacheMode::Cached);
-        for class in [Class::Database, Class::Prompts, Class::Durable] {
+        for class in [Class::Default, Class::Database, Class::Prompts, Class::Durable] {
             assert_eq!(mode(new, O_WRONLY | O_APPEND, class), CacheMode::Cached, "{class:?}");
         }
         assert_eq!(mode(new, O_RDWR | O_APPEND, Class::Recordings), CacheMode::Cached);

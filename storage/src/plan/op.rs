@@ -220,7 +220,7 @@ pub enum Reply {
     Sealed(bool),
 }
 
-/// Why an operation is refused. fuse-mount/src/errno.rs has each one's errno.
+/// Why an operation is refused. fuse-mount/src/protocol/errno.rs has each one's errno.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error("no such file or directory")]
