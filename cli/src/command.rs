@@ -158,8 +158,8 @@ pub enum Config {
     /// Validate this node's configuration on all nodes, copy its shared sections to them and put it into effect
     ///
     /// The shared sections are [timers], [vip], [classes], [floors], [alerts], [recordings], [archive], [[unit]] and the
-    /// cluster's name. Each node keeps its other settings and its comments. Nothing changes on any node if one refuses or
-    /// cannot be reached.
+    /// cluster's name. Each node keeps its other settings and its comments. Nothing changes on any node if one refuses. One
+    /// node may be down; it installs the change when it returns.
     ///
     /// A unit whose commands change is restarted, and a removed unit is stopped. Both can interrupt calls. Changes to
     /// probes, alerts and the web page restart nothing.

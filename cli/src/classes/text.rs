@@ -58,12 +58,16 @@ pub(super) fn all(listed: &Classes) -> String {
         line(format!(
             "{:<12}{:<59}{}",
             class.name(),
-            change_waits(profile),
+            if class == Class::Recordings && listed.write_behind {
+                "a write is sequenced, or another change is received"
+            } else {
+                change_waits(profile)
+            },
             close_waits(profile)
         ));
     }
     if listed.write_behind {
-        line("recordings.write_behind is on: a write to a recording returns when it is sequenced.".into());
+        line("recordings.write_behind is on: a failover can lose the last 100 ms of writes to a recording.".into());
     }
     line("In every class, fsync waits until the file and all names are on two disks.".into());
     let last = Class::ALL

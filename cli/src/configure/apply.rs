@@ -167,7 +167,12 @@ fn changes(node: &NodeOutcome, is_committed: bool) -> String {
         .as_ref()
         .map_or(&prepared.changes, |activated| &activated.pending);
     let is_among = |change: &Change, list: &[Change]| list.iter().any(|other| other.key == change.key);
-    let is_followed = |change: &&Change| matches!(settings::section(&change.key), "web" | "alerts");
+    let is_followed = |change: &&Change| {
+        matches!(
+            settings::section(&change.key),
+            "web" | "alerts" | "recordings" | "archive"
+        )
+    };
     let immediate = prepared.changes.iter().filter(|change| !change.needs_restart);
     let (waiting, effective): (Vec<_>, Vec<_>) =
         immediate.partition(|change| is_committed && is_among(change, remaining));

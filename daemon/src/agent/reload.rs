@@ -49,6 +49,8 @@ impl super::AgentLink {
     /// The settings in effect that must be equal on all nodes.
     pub(crate) fn settings(&self) -> HashMap<String, String> {
         let mut settings = summary::settings(&self.local.config);
+        let write_behind = self.local.live.now().config.recordings.write_behind;
+        settings.insert("recordings.write_behind".to_owned(), write_behind.to_string());
         settings.extend(self.units_config().map(|units| ("unit".to_owned(), units.summary)));
         settings
     }

@@ -12,7 +12,7 @@ use rustix::thread::{UnshareFlags, unshare_unsafe};
 
 use super::figures::Figure;
 use super::files::set_class;
-use crate::clock::{now, pause};
+use crate::clock::{now, pause, wait_for};
 use crate::demo::{pattern::Pattern, unit::verify};
 use crate::lab::{Lab, LabOptions, Node, net, options::merge};
 use crate::process::run_ok;
@@ -65,12 +65,15 @@ fn lost_ms(lab: &Lab, dies: bool) -> Result<Vec<f64>> {
     let acknowledged: Vec<u64> = std::thread::scope(|scope| {
         let start = |call| scope.spawn(move || record(call, dir, stop));
         let writers: Vec<_> = (0..CALLS).map(start).collect();
+        let have_begun =
+            || (0..CALLS).all(|call| fs::metadata(dir.join(call.to_string())).is_ok_and(|file| file.len() > 0));
+        let begun = wait_for("the first writes", LIMIT, || Ok(have_begun().then_some(())));
         pause(Duration::from_millis(rand::random_range(500..1000)));
         let were_writing = writers.iter().all(|writer| !writer.is_finished());
         let outcome = fail_over(lab, old, dies);
         stop.store(true, Ordering::Relaxed);
         ensure!(were_writing, "a write to a recording failed before the fault");
-        outcome?;
+        begun.and(outcome)?;
         writers
             .into_iter()
             .map(|writer| writer.join().expect("a writer does not panic"))

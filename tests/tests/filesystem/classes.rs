@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use crate::common::classes::{CLASSES, directory_of};
 use crate::common::disks::Disks;
-use crate::common::{Held, PATIENCE, Pending, assert_same, content, lab, ready, start, wait_other, write};
+use crate::common::{
+    Held, PATIENCE, Pending, assert_same, content, lab, ready, start, wait_other, wait_problem, write,
+};
 use holdfast_tests::clock::pause;
 use holdfast_tests::lab::{LabOptions, Node};
 use rustix::fs::lgetxattr;
@@ -150,6 +152,23 @@ fn with_write_behind_only_writes_to_recordings_return_early() {
     closed.within(PATIENCE).expect("close returns").unwrap();
     assert_sealed(&call, b"audio");
     assert_same(&lab);
+}
+
+#[test]
+fn write_behind_on_one_node_is_reported_until_it_is_applied() {
+    let lab = lab(LabOptions::default());
+    let active = ready(&lab);
+    let mut config = File::options().append(true).open(active.files().config()).unwrap();
+    config.write_all(b"\n[recordings]\nwrite_behind = true\n").unwrap();
+    wait_problem(&active, "config-differs", &["recordings.write_behind"]);
+    let applied = active.exec_within(&["holdfast", "config", "apply"], PATIENCE).unwrap();
+    let applied = String::from_utf8(applied.stdout).unwrap();
+    assert!(
+        applied.contains("In effect now") && !applied.contains("never in effect"),
+        "{applied}"
+    );
+    let waited = active.exec_within(&["holdfast", "wait"], PATIENCE).unwrap();
+    assert!(waited.status.success(), "{waited:?}");
 }
 
 /// With the peers' disks held, what waits for a second disk doesn't return; all else does.
