@@ -8,7 +8,7 @@ use time::{Duration, OffsetDateTime};
 
 use crate::error::{Error, Result};
 
-/// From a day ago, for machines whose clocks are behind, for so many days.
+/// A certificate is valid from 1970, for clocks that are behind, until this many days after its creation.
 const VALID_DAYS: i64 = 20 * 365;
 
 pub struct Authority {
@@ -106,7 +106,7 @@ fn params(name: &str, dns: Vec<String>, now_unix_ms: u64) -> std::result::Result
     params.distinguished_name.push(DnType::CommonName, name);
     let seconds = i64::try_from(now_unix_ms / 1000).unwrap_or(0);
     let now = OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    params.not_before = now - Duration::days(1);
+    params.not_before = OffsetDateTime::UNIX_EPOCH;
     params.not_after = now + Duration::days(VALID_DAYS);
     Ok(params)
 }

@@ -6,8 +6,10 @@ use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use holdfast_config::{Config, Node};
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::{ClusterStatus, ClusterStatusRequest};
+use holdfast_proto::route::Route;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Streaming};
 
@@ -113,6 +115,16 @@ impl Daemon {
             },
         }
     }
+}
+
+/// Returns the way to a peer's control port, for a command that acts as this node.
+pub(crate) fn route(config: &Config, peer: &Node) -> anyhow::Result<Route> {
+    Ok(Route {
+        tls: config.tls.client()?,
+        from: config.cluster.nodes[config.this].address,
+        to: peer.control(),
+        name: peer.name.clone(),
+    })
 }
 
 fn no_daemon(socket: PathBuf, error: &tonic::transport::Error) -> Error {

@@ -37,6 +37,7 @@ pub mod summary;
 mod syntax;
 pub mod text;
 mod timers;
+pub mod tls;
 pub mod tls_files;
 mod types;
 mod units;

@@ -6,13 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use rustls::RootCertStore;
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
 use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, X509Certificate};
 
@@ -41,7 +39,7 @@ pub(crate) fn check(document: &Document, config: &Config, now: SystemTime) {
         && document.accept(cert.in_force(&chain[0], now)).is_some()
         && document.is_valid("node")
         && document.accept(cert.named(&chain[0], name)).is_some()
-        && let Some(Err(error)) = authorities.map(|authorities| signed(chain, authorities, name, now, &provider))
+        && let Some(Err(error)) = authorities.map(|authorities| signed(chain, authorities, name, now))
     {
         let (own, ca) = (cert.path.display(), config.tls.ca.display());
         document.report(cert.wrong(format!("{own} is not signed by the CA in {ca} ({error})"), RENEW));
@@ -136,10 +134,6 @@ impl File<'_> {
             let problem = format!("{file} expired on {}", day(validity.not_after));
             return Err(self.wrong(problem, CHECK_CLOCK));
         }
-        if now < validity.not_before.timestamp() {
-            let problem = format!("{file} is not valid before {}", day(validity.not_before));
-            return Err(self.wrong(problem, CHECK_CLOCK));
-        }
         Ok(())
     }
 
@@ -177,23 +171,14 @@ fn signed(
     authorities: Vec<CertificateDer<'_>>,
     node: &str,
     now: Duration,
-    provider: &Arc<CryptoProvider>,
 ) -> Result<(), Box<dyn std::error::Error>> {
-    let mut roots = RootCertStore::empty();
-    for authority in authorities {
-        roots.add(authority)?;
-    }
-    let (roots, now) = (Arc::new(roots), UnixTime::since_unix_epoch(now));
+    let (verifier, now) = (crate::tls::Verifier::new(authorities)?, UnixTime::since_unix_epoch(now));
     let [own, between @ ..] = chain else {
         return Err("no certificate".into());
     };
     let name = ServerName::try_from(node)?;
-    WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider))
-        .build()?
-        .verify_server_cert(own, between, &name, &[], now)?;
-    WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider))
-        .build()?
-        .verify_client_cert(own, between, now)?;
+    verifier.verify_server_cert(own, between, &name, &[], now)?;
+    verifier.verify_client_cert(own, between, now)?;
     Ok(())
 }
 
@@ -202,14 +187,7 @@ pub fn refusal(ca: &Path, certificate: &str, node: &str, now_unix_ms: u64) -> Op
     let accepted = || -> Result<(), Box<dyn std::error::Error>> {
         let authorities: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text::read_pem(ca)?.as_bytes()).collect();
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        signed(
-            &chain?,
-            authorities?,
-            node,
-            Duration::from_millis(now_unix_ms),
-            &provider,
-        )
+        signed(&chain?, authorities?, node, Duration::from_millis(now_unix_ms))
     };
     accepted().err().map(|error| error.to_string())
 }

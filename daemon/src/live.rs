@@ -11,7 +11,6 @@ use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_replicator::runtime::net::reach::Reach;
 use holdfast_replicator::runtime::net::tls::Tls;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -39,17 +38,9 @@ pub(crate) struct Current {
     /// As the file says it; this node's own address takes effect at its next start.
     pub(crate) cluster: Cluster,
     pub(crate) tls: Tls,
-    /// For those who make their TLS themselves.
-    pub(crate) pem: Pem,
     pub(crate) certificate_end: Option<End>,
     /// The whole file, if it has changed since the start.
     pub(crate) edited: Option<Config>,
-}
-
-pub(crate) struct Pem {
-    pub(crate) ca: Vec<u8>,
-    pub(crate) cert: Vec<u8>,
-    pub(crate) key: Vec<u8>,
 }
 
 /// Inode, change time and length of each file; another one for every change.
@@ -66,18 +57,8 @@ fn stamp(config: &Config) -> Stamp {
 
 impl Current {
     fn load(config: Config, cluster: Cluster) -> anyhow::Result<Self> {
-        let read = |path: &Path| {
-            text::read_pem(path)
-                .map(String::into_bytes)
-                .with_context(|| format!("reading {}", path.display()))
-        };
         let files = &config.tls;
         Ok(Self {
-            pem: Pem {
-                ca: read(&files.ca)?,
-                cert: read(&files.cert)?,
-                key: read(&files.key)?,
-            },
             tls: Tls::load(&files.ca, &files.cert, &files.key)?,
             certificate_end: first_end(files),
             edited: None,
@@ -194,7 +175,7 @@ impl Live {
     fn look_at(&self, seen: &mut Stamp) {
         let before = self.now();
         let stamp = stamp(&before.config);
-        // Another path, or a certificate that isn't valid yet, shows in no stamp.
+        // Another path, or a clock that was corrected, shows in no stamp.
         if *seen == stamp && self.fault().is_none() {
             return;
         }

@@ -1,5 +1,6 @@
-//! Generated types of everything that crosses a process or a machine. Never logic.
+//! Generated types of everything that crosses a process or a machine, and the channel that carries them. Never logic.
 
+pub mod route;
 mod secrets;
 
 /// Control, status and the agent's view of the lease (tonic).

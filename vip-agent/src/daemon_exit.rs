@@ -8,17 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use holdfast_config::text::read_pem;
 use holdfast_config::{Config, Node};
 use holdfast_proto::control::LeaseFacts;
 use holdfast_proto::failover::{self, exits_client::ExitsClient};
+use holdfast_proto::route::Route;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::net::UnixStream;
 use tokio::runtime::Handle;
-use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 use tracing::{info, warn};
 
 use crate::core::ExitNotice;
@@ -98,27 +97,24 @@ impl ExitReporter {
             let own = &config.cluster.nodes[config.this];
             let peers = config.cluster.nodes.iter();
             for peer in peers.filter(|peer| peer.name != own.name && !peer.removed) {
-                runtime.spawn(tell(peer.name.clone(), endpoint(&config, peer), notice));
+                runtime.spawn(tell(peer.name.clone(), route(&config, peer), notice));
             }
         });
     }
 }
 
-fn endpoint(config: &Config, peer: &Node) -> anyhow::Result<Endpoint> {
-    let read = |path: &std::path::Path| read_pem(path).with_context(|| format!("reading {}", path.display()));
-    let tls = ClientTlsConfig::new()
-        .ca_certificate(Certificate::from_pem(read(&config.tls.ca)?))
-        .identity(Identity::from_pem(read(&config.tls.cert)?, read(&config.tls.key)?))
-        .domain_name(&peer.name);
-    Ok(Endpoint::from_shared(format!("https://{}", peer.control()))?
-        .tls_config(tls)?
-        .local_address(Some(config.cluster.nodes[config.this].address))
-        .tcp_nodelay(true))
+fn route(config: &Config, peer: &Node) -> anyhow::Result<Route> {
+    Ok(Route {
+        tls: config.tls.client()?,
+        from: config.cluster.nodes[config.this].address,
+        to: peer.control(),
+        name: peer.name.clone(),
+    })
 }
 
-async fn tell(peer: String, endpoint: anyhow::Result<Endpoint>, ExitNotice { boot, term }: ExitNotice) {
+async fn tell(peer: String, route: anyhow::Result<Route>, ExitNotice { boot, term }: ExitNotice) {
     let call = async {
-        let mut client = ExitsClient::new(endpoint?.connect().await?);
+        let mut client = ExitsClient::new(route?.connect().await?);
         client.report(failover::ExitNotice { boot, term }).await?;
         anyhow::Ok(())
     };

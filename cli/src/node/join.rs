@@ -13,7 +13,7 @@ use holdfast_config::edit::{self, Elsewhere};
 use holdfast_config::limits::FILE_BYTES_MAX;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::{ConfigurationRequest, JoinToken, Member};
-use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
+use holdfast_proto::route::Route;
 
 use super::{pem, token};
 use crate::error::Error;
@@ -173,25 +173,21 @@ fn configuration(token: &JoinToken, own: IpAddr) -> anyhow::Result<String> {
 
 async fn ask(token: &JoinToken, door: &Member, own: IpAddr) -> anyhow::Result<String> {
     let ca: String = token.ca.iter().map(|der| pem::of_certificate(der)).collect();
-    let tls = ClientTlsConfig::new()
-        .ca_certificate(Certificate::from_pem(ca))
-        .identity(Identity::from_pem(
-            pem::of_certificate(&token.certificate),
-            pem::of_key(&token.key),
-        ))
-        .domain_name(&door.name);
+    let (certificate, key) = (pem::of_certificate(&token.certificate), pem::of_key(&token.key));
+    let tls = holdfast_config::tls::client(&ca, Some((&certificate, &key)))?;
     let address: IpAddr = door
         .address
         .parse()
         .context("the token has no valid address for this node")?;
     let port = u16::try_from(door.control_port).context("the token has no valid port for this node")?;
-    let endpoint = Endpoint::from_shared(format!("https://{}", SocketAddr::new(address, port)))?
-        .tls_config(tls)?
-        // Who calls from elsewhere isn't taken for the node.
-        .local_address(Some(own))
-        .connect_timeout(ANSWER_WITHIN);
+    let route = Route {
+        tls,
+        from: own,
+        to: SocketAddr::new(address, port),
+        name: door.name.clone(),
+    };
     let asked = async {
-        let mut client = ControlClient::new(endpoint.connect().await?);
+        let mut client = ControlClient::new(route.connect().await?);
         let answer = client.get_configuration(ConfigurationRequest {}).await;
         let answer = answer.map_err(|status| anyhow::anyhow!(words::refusal(&status)))?;
         let answer = answer.into_inner();

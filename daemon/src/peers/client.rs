@@ -5,15 +5,15 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use holdfast_config::Node;
+use holdfast_proto::route::Route;
 use tokio::sync::mpsc;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-use crate::live::{Current, Live, Pem};
+use crate::live::{Current, Live};
 use crate::sync::lock;
 use crate::words;
 
-const CONNECT_WITHIN: Duration = Duration::from_millis(1500);
 const ECHO_EVERY: Duration = Duration::from_secs(2);
 const ECHO_WITHIN: Duration = Duration::from_secs(3);
 
@@ -107,7 +107,7 @@ impl Client {
             .node(name)
             .filter(|peer| !peer.removed)
             .ok_or(PeerError::NotAMember)?;
-        channel(&current, peer).map_err(|error| PeerError::Unreachable(format!("{error:#}")))
+        Ok(channel(&current, peer))
     }
 
     pub(crate) async fn call<T, F: Future<Output = Result<Response<T>, Status>>>(
@@ -122,23 +122,19 @@ impl Client {
 }
 
 /// A lazily opened channel to a peer's control port, from the static address.
-fn channel(current: &Current, peer: &Node) -> anyhow::Result<Channel> {
-    let Pem { ca, cert, key } = &current.pem;
-    let tls = ClientTlsConfig::new()
-        .ca_certificate(Certificate::from_pem(ca))
-        .identity(Identity::from_pem(cert, key))
-        .domain_name(&peer.name)
-        // The handshake has no limit of its own, and one that hangs would hold up every later question.
-        .timeout(CONNECT_WITHIN);
-    let endpoint = Endpoint::from_shared(format!("https://{}", peer.control()))?
-        .tls_config(tls)?
-        .local_address(Some(current.own().address))
-        .connect_timeout(CONNECT_WITHIN)
-        // After a cut the same connection would stay silent for as long again.
-        .http2_keep_alive_interval(ECHO_EVERY)
-        .keep_alive_timeout(ECHO_WITHIN)
-        .tcp_nodelay(true);
-    Ok(endpoint.connect_lazy())
+fn channel(current: &Current, peer: &Node) -> Channel {
+    let route = Route {
+        tls: (*current.tls.client).clone(),
+        from: current.own().address,
+        to: peer.control(),
+        name: peer.name.clone(),
+    };
+    // After a cut the same connection would stay silent for as long again.
+    route.connect_lazy(|endpoint| {
+        endpoint
+            .http2_keep_alive_interval(ECHO_EVERY)
+            .keep_alive_timeout(ECHO_WITHIN)
+    })
 }
 
 /// Passes on what the active node says.

@@ -4,7 +4,6 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use holdfast_config::text::read_pem;
 use holdfast_config::{Config, Node};
 use holdfast_daemon::preflight::network::connect;
 use holdfast_proto::control::NodeStatusRequest;
@@ -13,7 +12,7 @@ use holdfast_proto::diagnostics::diagnostics_client::DiagnosticsClient;
 use holdfast_proto::diagnostics::{ConnectBackAnswer, ConnectBackRequest};
 use holdfast_replicator::runtime::clock::unix_ms;
 use tokio::time::timeout;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::Channel;
 
 use super::super::finding::{Check, Finding};
 use super::super::mtu::{self, PathMtu};
@@ -125,13 +124,7 @@ impl Probe<'_> {
     }
 
     async fn channel(&self) -> anyhow::Result<Channel> {
-        let files = &self.config.tls;
-        let tls = ClientTlsConfig::new()
-            .ca_certificate(Certificate::from_pem(read_pem(&files.ca)?))
-            .identity(Identity::from_pem(read_pem(&files.cert)?, read_pem(&files.key)?))
-            .domain_name(&self.peer.name);
-        let endpoint = Endpoint::from_shared(format!("https://{}", self.peer.control()))?.tls_config(tls)?;
-        Ok(endpoint.local_address(Some(self.own().address)).connect().await?)
+        Ok(crate::client::route(self.config, self.peer)?.connect().await?)
     }
 
     async fn ask(&self) -> Result<Answers, NoAnswer> {

@@ -2,10 +2,10 @@
 
 use crate::error::ReplicaError;
 use holdfast_config::text::read_pem;
+use holdfast_config::tls::{Verifier, certificates};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, ServerConfig};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -21,25 +21,18 @@ impl Tls {
         let failed =
             |what: &Path, error: &dyn std::fmt::Display| ReplicaError::Tls(format!("{}: {error}", what.display()));
         let read = |path: &Path| read_pem(path).map_err(|error| failed(path, &error));
-        let mut roots = RootCertStore::empty();
-        for found in CertificateDer::pem_slice_iter(read(ca)?.as_bytes()) {
-            roots
-                .add(found.map_err(|error| failed(ca, &error))?)
-                .map_err(|error| failed(ca, &error))?;
-        }
-        let roots = Arc::new(roots);
+        let verifier = certificates(&read(ca)?)
+            .and_then(Verifier::new)
+            .map_err(|error| failed(ca, &error))?;
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(read(cert)?.as_bytes()).collect();
         let chain = chain.map_err(|error| failed(cert, &error))?;
         let private = PrivateKeyDer::from_pem_slice(read(key)?.as_bytes()).map_err(|error| failed(key, &error))?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
-            .build()
-            .map_err(|error| failed(ca, &error))?;
         let server = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .and_then(|builder| {
                 builder
-                    .with_client_cert_verifier(verifier)
+                    .with_client_cert_verifier(verifier.clone())
                     .with_single_cert(chain.clone(), private.clone_key())
             })
             .map_err(|error| failed(cert, &error))?;
@@ -47,7 +40,8 @@ impl Tls {
             .with_protocol_versions(&[&rustls::version::TLS13])
             .and_then(|builder| {
                 builder
-                    .with_root_certificates(roots)
+                    .dangerous()
+                    .with_custom_certificate_verifier(verifier)
                     .with_client_auth_cert(chain, private)
             })
             .map_err(|error| failed(cert, &error))?;
@@ -67,7 +61,7 @@ impl Tls {
         let server = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions);
         let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(versions);
         let nobody = Arc::new(rustls::server::ResolvesServerCertUsingSni::new());
-        let roots = RootCertStore::empty();
+        let roots = rustls::RootCertStore::empty();
         Self {
             server: Arc::new(
                 server
