@@ -19,6 +19,8 @@ fi
 PATH=$root/scripts/bin:$PATH
 : "${CXX:=holdfast-cxx}"
 export PATH CXX CARGO_TARGET_DIR
+# Another checkout may have another commit; see commit/src/lib.rs.
+export HOLDFAST_CHECKOUT=$root
 
 needs_root_and_fuse() {
     ((EUID == 0)) || { echo "$1: this creates network namespaces and mounts; run it as root" >&2; exit 1; }

@@ -22,7 +22,7 @@ Messages refer to the manual as docs/PAGE.md. The package installs it in /usr/sh
 
 /// High availability for a PBX: a directory replicated on three servers, and a virtual IP address
 #[derive(Parser)]
-#[command(name = "holdfast", version, after_help = HELP)]
+#[command(name = "holdfast", version = holdfast_config::version::full(), after_help = HELP)]
 pub struct Arguments {
     #[command(subcommand)]
     pub command: Command,

@@ -10,6 +10,7 @@ use holdfast_daemon::escape::printable;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 fn main() -> ExitCode {
+    holdfast_config::version::init(holdfast_commit::commit!());
     let Arguments { command } = Arguments::try_parse().unwrap_or_else(|error| {
         // A monitor would take clap's exit code for a usage error, 2, for an outage.
         if error.use_stderr() && std::env::args_os().nth(1).is_some_and(|command| command == "health") {

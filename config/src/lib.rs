@@ -41,6 +41,7 @@ pub mod tls;
 pub mod tls_files;
 mod types;
 mod units;
+pub mod version;
 mod vip;
 mod watchdog;
 

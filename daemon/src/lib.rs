@@ -88,7 +88,7 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
     tracing::info!(
         cluster = config.cluster.name,
         node = config.cluster.nodes[config.this].name,
-        version = env!("CARGO_PKG_VERSION"),
+        version = holdfast_config::version::full(),
         "starting"
     );
     holdfast_monitoring::panics::install_hook();

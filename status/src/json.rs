@@ -154,6 +154,7 @@ fn node(cluster: &Cluster<'_>, node: &Node<'_>) -> Value {
         "unix_ms": status.unix_ms,
     });
     let (healthy_unix_ms, has_changed) = cluster.last_healthy_run(node).unzip();
+    document["commit"] = json!((!status.commit.is_empty()).then_some(&status.commit));
     document["pbx_last_healthy_unix_ms"] = healthy_unix_ms.into();
     document["software_changed_since"] = has_changed.flatten().into();
     document["snapshots"] = status

@@ -196,6 +196,14 @@ impl<'a> Node<'a> {
         self.status.agent.as_ref()
     }
 
+    /// Returns the daemon's version, with the commit if it reports one.
+    pub fn version(&self) -> String {
+        match self.status.commit.as_str() {
+            "" => self.status.version.clone(),
+            commit => format!("{} ({commit})", self.status.version),
+        }
+    }
+
     pub fn has_vip_gate(&self) -> bool {
         self.reachable && self.agent().is_some_and(|agent| agent.vip_gated)
     }

@@ -13,7 +13,7 @@ Examples:
 
 /// Hold the virtual IP address and run the PBX while this node is active
 #[derive(clap::Parser)]
-#[command(name = "vip-agent", version, after_help = HELP)]
+#[command(name = "vip-agent", version = holdfast_config::version::full(), after_help = HELP)]
 pub struct Arguments {
     /// This node's configuration, the same file that `holdfast serve` reads
     #[arg(long, value_name = "FILE", default_value = holdfast_config::defaults::CONFIG_FILE)]

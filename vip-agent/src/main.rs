@@ -10,6 +10,7 @@ use tracing::info;
 use vip_agent::Arguments;
 
 fn main() -> anyhow::Result<()> {
+    holdfast_config::version::init(holdfast_commit::commit!());
     let arguments = Arguments::parse();
     let _log = holdfast_logging::init("info").context("starting the log")?;
     // A reload reads the file again, after the change of directory below.

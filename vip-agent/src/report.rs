@@ -78,6 +78,7 @@ impl Reporter {
             vip_gate_problem: gate_problem.unwrap_or_default().to_owned(),
             interface: core.interface().unwrap_or_default().to_owned(),
             pid: self.pid,
+            version: holdfast_config::version::full().to_owned(),
             log_lines_dropped: holdfast_logging::dropped_lines(),
             notices: [notices(core), inventory.notices].concat(),
             pbx_stable: core.pbx_stable(now.boot),

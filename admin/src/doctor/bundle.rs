@@ -206,7 +206,7 @@ impl Contents {
             .lines()
             .find_map(|line| line.strip_prefix("PRETTY_NAME="))
             .unwrap_or_default();
-        let (version, kernel) = (env!("CARGO_PKG_VERSION"), kernel.release().to_string_lossy());
+        let (version, kernel) = (holdfast_config::version::full(), kernel.release().to_string_lossy());
         self.add(
             "system/versions.txt",
             &format!("holdfast {version}\nLinux {kernel}\n{system}\n"),

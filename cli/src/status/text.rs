@@ -53,7 +53,7 @@ pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> Str
     scrubs(&mut page, &cluster, clock);
     snapshots(&mut page, &cluster, clock);
     recordings(&mut page, &cluster);
-    io_engines(&mut page, &cluster);
+    software(&mut page, &cluster);
     page.finish()
 }
 
@@ -277,22 +277,24 @@ fn scrubs(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     }
 }
 
-/// Shows how the nodes access their disks, in one line for all that do it in the same way.
-fn io_engines(page: &mut Page, cluster: &Cluster<'_>) {
-    let mut engines = std::collections::BTreeMap::<_, Vec<_>>::new();
+/// Shows how the nodes access their disks and which version they run, in one line for all nodes that agree.
+fn software(page: &mut Page, cluster: &Cluster<'_>) {
+    let mut facts = std::collections::BTreeMap::<_, Vec<_>>::new();
     for node in cluster.nodes.iter().filter(|node| node.reachable) {
         let engine = match node.status.io_engine.as_str() {
-            "" => continue,
             "plain" => format!("plain system calls (io_uring: {})", node.status.io_uring_refusal),
             engine => engine.to_owned(),
         };
-        engines.entry(engine).or_default().push(node.name);
+        for fact in [("Disk I/O", engine), ("Version", node.version())] {
+            facts.entry(fact).or_default().push(node.name);
+        }
     }
-    if !engines.is_empty() {
+    facts.retain(|(_, value), _| !value.is_empty());
+    if !facts.is_empty() {
         page.gap();
     }
-    for (engine, nodes) in engines {
-        page.line("", &format!("Disk I/O: {engine} on {}", words::list(&nodes)));
+    for ((title, value), nodes) in facts {
+        page.line("", &format!("{title}: {value} on {}", words::list(&nodes)));
     }
 }
 

@@ -48,6 +48,7 @@ impl ReceiverControl {
             cannot_because: vec!["it is being resynced".into()],
             uptime_ms: unix_ms().saturating_sub(self.started_ms),
             version: env!("CARGO_PKG_VERSION").into(),
+            commit: holdfast_config::version::commit().into(),
             resident_bytes: resident_bytes(),
             unix_ms: unix_ms(),
             settings: summary::settings(&self.config),

@@ -119,6 +119,7 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         cannot_because,
         uptime_ms: unix_ms().saturating_sub(sources.started_ms),
         version: env!("CARGO_PKG_VERSION").into(),
+        commit: holdfast_config::version::commit().into(),
         store_free_bytes: space.free,
         store_total_bytes: space.total,
         resident_bytes: resident_bytes(),

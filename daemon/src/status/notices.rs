@@ -5,6 +5,7 @@ mod readiness;
 mod replica;
 mod snapshots;
 
+use holdfast_config::version;
 use holdfast_proto::control::{AgentReport, Notice};
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::View;
@@ -138,6 +139,21 @@ impl Notices<'_> {
         }
     }
 
+    fn version(&mut self, agent: Option<&AgentReport>) {
+        let running = version::full();
+        if version::is_replaced() {
+            self.raise(
+                Kind::RestartPending,
+                format!("a new package is installed, but {running} is still running"),
+            );
+        } else if agent.is_some_and(|agent| agent.version != running) {
+            self.raise(
+                Kind::RestartPending,
+                format!("the daemon is {running}, but vip-agent has another version"),
+            );
+        }
+    }
+
     fn panics(&mut self) {
         if let Some((place, at_ms)) = holdfast_monitoring::panics::last()
             && let Some(at) = self.recent(at_ms)
@@ -214,6 +230,7 @@ pub(crate) fn of(
     notices.replication();
     notices.snapshots();
     notices.configuration();
+    notices.version(agent);
     notices.panics();
     notices.dropped_log_lines(agent);
     notices

@@ -478,7 +478,14 @@ fn requests(out: &mut Out<'_>) -> fmt::Result {
 impl Scrape {
     fn process(&self, out: &mut Out<'_>) -> fmt::Result {
         let node = self.monitor.node.as_str();
-        let build = sample([("node", node), ("version", env!("CARGO_PKG_VERSION"))], 1);
+        let build = sample(
+            [
+                ("node", node),
+                ("version", env!("CARGO_PKG_VERSION")),
+                ("commit", holdfast_config::version::commit()),
+            ],
+            1,
+        );
         out.gauge("build_info", "The scraped node and its software version.", [build])?;
         let started = sample([], seconds(self.monitor.started_unix_ms));
         out.gauge("start_time_seconds", "When this node's daemon started.", [started])?;

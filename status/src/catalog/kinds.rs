@@ -406,6 +406,10 @@ kinds! {
         text: "The file was edited, and the change is not in effect.",
         advice: "[Apply it](operations.md#change-the-configuration), or undo the edit.",
     }
+    RestartPending, RESTART_PENDING = "restart-pending", Host, Info {
+        text: "A package is installed, but the node still runs the previous programs.",
+        advice: "Install it on all nodes, then run `holdfast cluster restart`, which interrupts calls once.",
+    }
     ConfigNotApplied, CONFIG_NOT_APPLIED = "config-not-applied", Host, Alarm {
         text: "The cluster has decided on a configuration that this node cannot install.",
         advice: "Fix the cause; the node retries every few seconds. Or run `holdfast config apply` with settings that \
@@ -484,7 +488,7 @@ kinds! {
     }
     WebUnavailable, WEB_UNAVAILABLE = "web-unavailable", Host, Info {
         text: "The HTTP port is in use, or a certificate, key or secret of [`[web]`](configuration.md#web) cannot \
-            be used.",
+            be used. An unusable file degrades health.",
         advice: "Correct what the message names. No restart is needed.",
     }
     InternalError, INTERNAL_ERROR = "internal-error", Host, Alarm {

@@ -116,6 +116,7 @@ function nodeFacts(node) {
     ["Free space", bytes(node.store_free_bytes)],
     ["Last scrub", node.scrub?.running ? "running" : scrub],
     ["Uptime", age(node.uptime_ms)],
+    ["Version", node.commit ? `${node.version} (${node.commit})` : node.version],
   ];
 }
 
@@ -135,6 +136,8 @@ function showNodes(status) {
     return made;
   };
   show("nodes", ...status.nodes.map(card));
+  const backup = status.backups.find((job) => job.name === "backup");
+  show("backup", `Last backup: ${backup ? `${clock(backup.succeeded_unix_ms)} on ${backup.node}` : "none"}`);
 }
 
 // Returns the tone and the label of the replication link between two nodes.
