@@ -1,4 +1,4 @@
-.PHONY: help setup build demo evening failover-report stalls soak pjdfstest kernel upgrade-test crash power torture many bench test test-all check checks sim mutations fuzz properties catch-up digest package docs
+.PHONY: help setup build demo evening failover-report stalls soak pjdfstest kernel install-test upgrade-test crash power torture many bench test test-all check checks sim mutations fuzz properties catch-up digest package docs
 
 help:
 	@echo "make demo        Carry 50 calls through failovers on this machine (root)"
@@ -11,6 +11,7 @@ help:
 	@echo "Longer tests (docs/testing.md has their options):"
 	@echo "make test-all    Run every test (root)"
 	@echo "make upgrade-test FROM=COMMIT  Upgrade from that commit under load (root)"
+	@echo "make install-test  Install with Cargo from Git, and run a drill (root)"
 	@echo "make soak        Run random faults for an hour, then all tests below (root)"
 	@echo "make evening     Crash a node under 1,000 recorded calls (root)"
 	@echo "make stalls      Check that saturated cores and stalls cause no failover (root)"
@@ -73,6 +74,9 @@ pjdfstest: setup
 
 kernel: setup
 	@scripts/kernel.sh $(SOURCE)
+
+install-test: setup
+	@scripts/install-test.sh
 
 upgrade-test: setup
 	@scripts/upgrade-test.sh $(FROM)

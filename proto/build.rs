@@ -11,6 +11,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "proto/failover.proto",
         "proto/recordings.proto",
         "proto/repair.proto",
+        "proto/setup.proto",
         "proto/snapshot.proto",
         "proto/stream.proto",
     ];
@@ -26,6 +27,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // See src/secrets.rs.
         .skip_debug([
             ".holdfast.control.JoinToken",
+            ".holdfast.control.SharedFile",
+            ".holdfast.setup.EnrolRequest",
+            ".holdfast.setup.MigrateRequest",
             ".holdfast.control.Configuration",
             ".holdfast.configure.ApplyRequest",
             ".holdfast.configure.PrepareRequest",

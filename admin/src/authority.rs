@@ -2,7 +2,9 @@
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    PublicKeyData, SanType,
 };
+use std::net::IpAddr;
 use std::path::Path;
 use time::{Duration, OffsetDateTime};
 
@@ -84,21 +86,49 @@ impl Authority {
 
     /// For both ends of a connection: each node is a server and a client of the others.
     pub fn certify(&self, node: &str) -> Result<Pair> {
+        self.certify_at(node, &[])
+    }
+
+    /// Like `certify`. HTTPS clients can also verify the certificate by these addresses.
+    pub fn certify_at(&self, node: &str, addresses: &[IpAddr]) -> Result<Pair> {
         let failed = |source| Error::Certificate {
             name: node.to_owned(),
             source,
         };
         let key = KeyPair::generate().map_err(failed)?;
-        let mut params = params(node, vec![node.to_owned()], self.now_unix_ms).map_err(failed)?;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        params.use_authority_key_identifier_extension = true;
-        let certificate = params.signed_by(&key, &self.issuer).map_err(failed)?;
         Ok(Pair {
-            certificate: certificate.pem(),
+            certificate: self.sign(node, addresses, &key).map_err(failed)?,
             key: key.serialize_pem(),
         })
     }
+
+    pub(crate) fn sign(
+        &self,
+        node: &str,
+        addresses: &[IpAddr],
+        key: &impl PublicKeyData,
+    ) -> std::result::Result<String, rcgen::Error> {
+        let mut params = params(node, vec![node.to_owned()], self.now_unix_ms)?;
+        params
+            .subject_alt_names
+            .extend(addresses.iter().copied().map(SanType::IpAddress));
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.use_authority_key_identifier_extension = true;
+        Ok(params.signed_by(key, &self.issuer)?.pem())
+    }
+}
+
+/// Returns the addresses at which a node's web server can be reached: its own and the VIPs.
+pub fn addresses_of(config: &holdfast_config::Config, node: &str) -> Vec<IpAddr> {
+    let own = config
+        .cluster
+        .nodes
+        .iter()
+        .filter(|it| it.name == node)
+        .map(|it| it.address);
+    own.chain(config.vip.iter().flat_map(|vip| vip.addresses()).map(|vip| vip.address))
+        .collect()
 }
 
 fn params(name: &str, dns: Vec<String>, now_unix_ms: u64) -> std::result::Result<CertificateParams, rcgen::Error> {

@@ -6,11 +6,15 @@ pub mod authority;
 pub mod check;
 pub mod client;
 pub mod doctor;
+pub mod enrolment;
 pub mod error;
 pub mod export;
 pub mod history;
 pub mod import;
+pub mod migrate;
+pub mod nodes;
 mod observer;
+pub mod restart;
 pub mod restore;
 
 use holdfast_daemon::{clock, escape, paths, words};

@@ -30,7 +30,12 @@ pub struct Arguments {
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Create the configuration and the certificates of a new cluster
+    Setup(crate::setup::Setup),
+    Migrate(crate::migrate::Migrate),
+    /// Restart all nodes, one at a time
+    #[command(subcommand, after_help = "Example:\n  holdfast cluster restart")]
+    Cluster(crate::cluster::Command),
+    /// Create the configuration and the certificates of a new cluster, to distribute them yourself
     #[command(after_help = "\
 Example:
   holdfast init --cluster pbx --node n1=10.0.0.131 --node n2=10.0.0.132 --node n3=10.0.0.133 \\
@@ -90,7 +95,7 @@ Example:
     /// Drain, replace, move or remove a node, or renew its certificate
     #[command(subcommand, after_help = "Example:\n  holdfast node drain n2")]
     Node(node::Node),
-    /// Join this machine to a cluster with a token from `holdfast node replace`, and start it
+    /// Join this machine to a cluster with a token from `holdfast setup` or `holdfast node replace`, and start it
     #[command(after_help = "Example:\n  holdfast join --file /root/token")]
     Join(node::Join),
     /// Restart the cluster from this node's replica after both other nodes are permanently lost
@@ -170,6 +175,9 @@ pub enum Config {
 impl Command {
     pub fn run(self) -> anyhow::Result<ExitCode> {
         match self {
+            Self::Setup(setup) => return setup.run(),
+            Self::Migrate(migrate) => migrate.run()?,
+            Self::Cluster(command) => command.run()?,
             Self::Init(init) => init.run()?,
             Self::Serve { config } => serve::run(holdfast_config::load(&config)?)?,
             Self::Status(status) => return Ok(status.run()?),

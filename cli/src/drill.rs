@@ -3,11 +3,10 @@
 mod all;
 
 use std::fmt::Write as _;
-use std::io::{self, BufRead as _, Write as _};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use clap::Args;
 use holdfast_daemon::report::view::phases;
 use holdfast_proto::failover::drill_client::DrillClient;
@@ -46,6 +45,15 @@ pub struct Drill {
 }
 
 impl Drill {
+    pub(crate) fn confirmed(target: Target) -> Self {
+        Self {
+            all: false,
+            yes: true,
+            json: false,
+            target,
+        }
+    }
+
     pub fn run(self) -> anyhow::Result<ExitCode> {
         if self.all {
             return all::run(&self);
@@ -87,15 +95,9 @@ impl Drill {
 }
 
 fn confirm(who: &str) -> anyhow::Result<()> {
-    let _ = write!(
-        io::stderr(),
-        "This makes {who} fail. Its PBX is killed, and calls are interrupted.\nContinue? [y/N] "
-    );
-    let mut line = Vec::new();
-    let read = io::stdin().lock().read_until(b'\n', &mut line);
-    read.context("reading the confirmation")?;
+    let question = format!("This makes {who} fail. Its PBX is killed, and calls are interrupted.\nContinue?");
     ensure!(
-        matches!(line.trim_ascii().to_ascii_lowercase().as_slice(), b"y" | b"yes"),
+        crate::question::confirm(&question)?,
         "the drill was not confirmed; nothing was changed. Answer yes, or pass --yes"
     );
     Ok(())

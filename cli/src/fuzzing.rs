@@ -43,6 +43,9 @@ pub fn notes(data: &[u8]) {
 /// What somebody pasted as a join token.
 pub fn token(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
+    if let Some(Ok(short)) = holdfast_admin::enrolment::Token::find(text) {
+        assert!(text.contains(&short.encode()));
+    }
     if let Ok(read) = token::decode(text) {
         assert_eq!(
             token::decode(&token::encode(&read)).expect("what this software writes"),

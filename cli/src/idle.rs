@@ -12,7 +12,7 @@ use crate::output::say;
 
 const POLL: Duration = Duration::from_millis(500);
 
-#[derive(Args)]
+#[derive(Args, Default)]
 pub struct WhenIdle {
     /// First wait until the units' `calls_command` reports no calls
     #[arg(long)]

@@ -21,6 +21,13 @@ pub struct Target {
 }
 
 impl Target {
+    pub(crate) fn of(config: &holdfast_config::Config) -> Self {
+        Self {
+            socket: Some(config.socket.clone()),
+            config: None,
+        }
+    }
+
     pub fn resolve(&self) -> Result<PathBuf> {
         if let Some(socket) = &self.socket {
             return Ok(socket.clone());
@@ -50,9 +57,16 @@ impl Target {
 
 /// Runs a command's conversation with the daemon.
 pub fn block_on<T>(conversation: impl Future<Output = Result<T>>) -> Result<T> {
+    run(conversation)
+}
+
+/// Like `block_on`, with any type of error.
+pub(crate) fn run<T, E: From<Error>>(
+    work: impl Future<Output = std::result::Result<T, E>>,
+) -> std::result::Result<T, E> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(Error::Runtime)?;
-    runtime.block_on(conversation)
+    runtime.block_on(work)
 }

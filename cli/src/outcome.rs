@@ -15,7 +15,7 @@ use crate::orders;
 
 pub(crate) const POLL: Duration = Duration::from_millis(200);
 /// The peers' reports lag, and a program may exit right after its start, so a good state must last this long.
-const STEADY_FOR: Duration = Duration::from_secs(2);
+pub(crate) const STEADY_FOR: Duration = Duration::from_secs(2);
 /// A takeover has failed when no unit has been starting for this long.
 const STALLED_FOR: Duration = Duration::from_secs(30);
 /// The units' own timeouts usually end a start earlier, but they do not apply during maintenance.
@@ -210,6 +210,14 @@ fn service(cluster: &Cluster<'_>) -> State {
     } else {
         State::Stalled(format!("the PBX is not healthy on {name}: {units}"))
     }
+}
+
+/// Returns the state of the first node that is not ready.
+pub(crate) fn every_node_ready(cluster: &Cluster<'_>) -> State {
+    let mut states = cluster.nodes.iter().map(|node| readiness(cluster, node.name));
+    states
+        .find(|state| !matches!(state, State::Good(_)))
+        .unwrap_or(State::Good(String::new()))
 }
 
 /// A standby is ready if it could take over, and the active node if it serves.

@@ -1,6 +1,7 @@
 //! Changes a configuration file as an operator would: whatever else is in it, comments too, stays as it is.
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::Path;
 
 use toml_edit::{DocumentMut, Item, TableLike, Value};
@@ -74,7 +75,31 @@ pub fn for_node(text: &str, node: &str, file: &Path, paths: &Elsewhere) -> Resul
             set(tls, key, name.into(), None);
         }
     }
+    // A web server that listens on the other node's own address listens on this node's.
+    let (_, config) = checked(&document.file, &changed)?;
+    if let Some(web) = changed.get_mut("web").and_then(Item::as_table_like_mut)
+        && let Some(Ok(listen)) = web.get("listen").and_then(Item::as_str).map(str::parse::<SocketAddr>)
+        && config.cluster.nodes.iter().any(|node| node.address == listen.ip())
+    {
+        let own = SocketAddr::new(config.cluster.nodes[config.this].address, listen.port());
+        set(web, "listen", own.to_string().into(), None);
+    }
     checked(&document.file, &changed)
+}
+
+/// Returns the text with these strings set, each given as table, key and value.
+pub fn with_values(file: &Path, text: &str, values: &[(&str, &str, &str)]) -> Result<(String, Config), ConfigError> {
+    let mut changed = parse(&Document::of(file, text))?;
+    for &(table, key, value) in values {
+        if let Some(table) = changed
+            .entry(table)
+            .or_insert_with(toml_edit::table)
+            .as_table_like_mut()
+        {
+            set(table, key, value.into(), None);
+        }
+    }
+    checked(file, &changed)
 }
 
 /// Puts the text in the file's place at once, or leaves the file as it is. Owner and mode stay; a link stays one.

@@ -7,7 +7,7 @@ use crate::peers::{Peers, admit, asking};
 use crate::repair::Repairer;
 use crate::status::Sources;
 use crate::sync::blocking;
-use crate::{check, classes, status};
+use crate::{check, classes, host, status};
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::control_server::Control;
 use holdfast_proto::control::{
@@ -100,12 +100,13 @@ impl Control for ControlService {
     ) -> Result<Response<Configuration>, Status> {
         asking(&self.local, &request, None)?;
         let file = self.local.config.file.clone();
-        let text = tokio::fs::read(&file)
-            .await
-            .map(|bytes| holdfast_config::text::decode(&bytes));
-        let text = text.map_err(|error| Status::internal(format!("reading {}: {error}", file.display())))?;
+        let configuration = blocking(move || host::files::configuration(&file)).await?;
+        let configuration = configuration.map_err(|error| Status::internal(format!("{error:#}")))?;
         let revision = self.local.live.now().cluster.revision;
-        Ok(Response::new(Configuration { text, revision }))
+        Ok(Response::new(Configuration {
+            revision,
+            ..configuration
+        }))
     }
 
     /// This node's own disk, whoever is active.

@@ -17,6 +17,7 @@ mod exits;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
+pub mod host;
 mod integrity;
 pub mod last_heard;
 mod listen;

@@ -21,6 +21,7 @@ use holdfast_proto::failover::drill_server::DrillServer;
 use holdfast_proto::failover::exits_server::ExitsServer;
 use holdfast_proto::recordings::recordings_server::RecordingsServer;
 use holdfast_proto::repair::repair_server::RepairServer;
+use holdfast_proto::setup::host_server::HostServer;
 use holdfast_replicator::NodeId;
 use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_replicator::runtime::net::reach::Reach;
@@ -38,6 +39,7 @@ use crate::control::ControlService;
 use crate::diagnostics::DiagnosticsService;
 use crate::drill::DrillService;
 use crate::exits::ExitService;
+use crate::host::HostService;
 use crate::integrity::Integrity;
 use crate::live::Live;
 use crate::local::LocalNode;
@@ -124,6 +126,11 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>) -> (Routes,
         register: register(),
     }))
     .add_service(DrillServer::new(DrillService {
+        local: local(),
+        peers: peers(),
+        register: register(),
+    }))
+    .add_service(HostServer::new(HostService {
         local: local(),
         peers: peers(),
         register: register(),

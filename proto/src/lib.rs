@@ -68,3 +68,9 @@ pub mod events {
     #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]
     tonic::include_proto!("holdfast.events");
 }
+
+/// Enrolment, migration and restarts (tonic).
+pub mod setup {
+    #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]
+    tonic::include_proto!("holdfast.setup");
+}

@@ -3,7 +3,8 @@
 use std::fmt;
 
 use crate::configure::{ApplyRequest, PrepareRequest};
-use crate::control::{Configuration, JoinToken};
+use crate::control::{Configuration, JoinToken, SharedFile};
+use crate::setup::{EnrolRequest, MigrateRequest};
 
 macro_rules! opaque_debug {
     ($($message:ident),*) => {$(
@@ -15,4 +16,12 @@ macro_rules! opaque_debug {
     )*};
 }
 
-opaque_debug!(ApplyRequest, Configuration, JoinToken, PrepareRequest);
+opaque_debug!(
+    ApplyRequest,
+    Configuration,
+    EnrolRequest,
+    JoinToken,
+    MigrateRequest,
+    PrepareRequest,
+    SharedFile
+);

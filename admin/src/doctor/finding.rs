@@ -75,6 +75,13 @@ impl Report {
         self.findings.iter().filter(|finding| finding.status == status).count() as u64
     }
 
+    /// Like `text`, with only the warnings and the failures.
+    pub fn problems(&self) -> String {
+        let mut report = self.clone();
+        report.findings.retain(|finding| finding.status >= Status::Warning);
+        report.text().trim_start().to_owned()
+    }
+
     pub fn text(&self) -> String {
         let mut text = String::new();
         for finding in &self.findings {

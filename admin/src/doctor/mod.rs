@@ -26,6 +26,18 @@ pub use node::Node;
 
 /// Runs every check. `store_path` overrides the configured one, and `wait` is how long to wait for the peers' doctors.
 pub async fn examine(node: &Node, store_path: Option<PathBuf>, wait: Duration) -> Report {
+    let mut report = examine_machine(node, store_path);
+    let (config, findings) = (node.config(), &mut report.findings);
+    findings.extend(network::check(node, wait).await);
+    findings.extend(docker::check(config).await);
+    findings.extend(archive::check(config).await);
+    findings.extend(timers::check(node).await);
+    findings.extend(node.cluster_findings());
+    report
+}
+
+/// Runs the checks that need neither the other nodes nor a daemon.
+pub fn examine_machine(node: &Node, store_path: Option<PathBuf>) -> Report {
     let config = node.config();
     let mut findings = vec![
         system::kernel(),
@@ -47,11 +59,7 @@ pub async fn examine(node: &Node, store_path: Option<PathBuf>, wait: Duration) -
             config.map(|config| config.timers.clone()).unwrap_or_default(),
         ));
     }
-    findings.extend(network::check(node, wait).await);
-    findings.extend(docker::check(config).await);
-    findings.extend(archive::check(config).await);
-    findings.extend(timers::check(node).await);
-    findings.extend(node.cluster_findings());
+
     Report {
         node: config.map(|config| config.cluster.nodes[config.this].name.clone()),
         findings,

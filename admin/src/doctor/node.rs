@@ -82,7 +82,7 @@ impl Node {
         let file = escape::path(&self.file);
         let Some(review) = &self.review else {
             let advice =
-                "Create one with `holdfast init` (docs/install.md), then run doctor again to test the network.";
+                "Create one with `holdfast setup` (docs/install.md), then run doctor again to test the network.";
             return vec![CONFIGURATION.skipped(format!("{file} does not exist yet."), advice)];
         };
         let finding = |found: holdfast_config::Finding| {

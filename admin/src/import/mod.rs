@@ -48,11 +48,24 @@ pub struct Imported {
     /// The target matches the source.
     pub is_whole: bool,
     pub summary: String,
+    /// Some files cannot be imported, as opposed to files that only changed during the pass.
+    pub has_problems: bool,
+    /// The problems and notes of `summary`, without its advice.
+    pub findings: String,
 }
 
 impl Import<'_> {
     /// Makes one pass.
     pub fn run(&self, observer: &dyn Observer) -> anyhow::Result<Imported> {
+        self.run_then(observer, || Ok(()))
+    }
+
+    /// Like `run`. A complete final pass calls `retire_source`, and can be repeated until that has succeeded.
+    pub fn run_then(
+        &self,
+        observer: &dyn Observer,
+        retire_source: impl FnOnce() -> anyhow::Result<()>,
+    ) -> anyhow::Result<Imported> {
         let source = absolute(self.source)?;
         let into = place(self.mount, self.into)?;
         apart(&source, &into, self.mount)?;
@@ -83,13 +96,24 @@ impl Import<'_> {
             "everything was imported but may not be on two disks yet; see `holdfast status`, then repeat the command:",
         )?;
         if self.last && whole {
+            retire_source()?;
             finish(&into, &report)?;
         }
         Ok(Imported {
             is_whole: whole,
+            has_problems: report.has_problems(),
+            findings: report.found(self.report),
             summary: report.text(self.last, self.accept, &source, self.report),
         })
     }
+}
+
+/// Ends an import that was interrupted after its source had been retired.
+pub fn unmark(into: &Path) -> Result<()> {
+    if mark(into)?.is_some() {
+        finish(into, &report::Report::default())?;
+    }
+    Ok(())
 }
 
 /// Makes `into` a verified copy of `source`, except for the paths in `keep`.

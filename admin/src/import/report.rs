@@ -72,6 +72,10 @@ impl Report {
         locked(&self.changing).is_empty() && (accepted || locked(&self.problems).is_empty())
     }
 
+    pub(super) fn has_problems(&self) -> bool {
+        !locked(&self.problems).is_empty()
+    }
+
     pub(super) fn lines(&self) -> String {
         let mut out = String::new();
         for (kind, list) in [
@@ -108,7 +112,7 @@ impl Report {
         out.push_str(&match (last, problems.is_empty(), changing.is_empty()) {
             (true, true, true) => format!(
                 "The import is complete{} and on two disks. Keep the source until you no longer need a rollback.\nDo \
-                 not start the PBX yet, because it would still use {}. Continue with step 4 of \"Procedure\" in \
+                 not start the PBX yet, because it would still use {}. Continue with \"Import by hand\" in \
                  docs/migrate.md; vip-agent then starts the PBX.\n",
                 if locked(&self.notes).is_empty() {
                     ""
@@ -129,7 +133,7 @@ impl Report {
             (true, false, true) if accept => format!(
                 "The import is complete and on two disks, except for the files listed above. Keep the source, and \
                  recover those files manually if you can.\nDo not start the PBX yet, because it would still use {}. \
-                 Continue with step 4 of \"Procedure\" in docs/migrate.md; vip-agent then starts the PBX.\n",
+                 Continue with \"Import by hand\" in docs/migrate.md; vip-agent then starts the PBX.\n",
                 escape::path(source)
             ),
             (_, false, _) => {

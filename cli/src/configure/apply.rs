@@ -68,6 +68,23 @@ impl Apply {
     }
 }
 
+/// Applies a file that the caller has checked on all nodes, and prints nothing.
+pub(crate) async fn apply_checked(target: &Target, text: String) -> anyhow::Result<()> {
+    let (daemon, mut client) = connect(target).await?;
+    let request = ApplyRequest {
+        text: Some(text),
+        dry_run: false,
+        force: true,
+    };
+    let problems = problems(&daemon.answer(WITHIN, client.apply(request)).await?);
+    anyhow::ensure!(
+        problems.is_empty(),
+        "applying the configuration: {}",
+        problems.join("\n")
+    );
+    Ok(())
+}
+
 /// What went wrong, followed by the state in which that leaves the nodes. Empty after a success.
 fn problems(answer: &ApplyAnswer) -> Vec<String> {
     let mut problems = Vec::new();
@@ -153,8 +170,8 @@ fn report(answer: &ApplyAnswer) -> String {
         text += "Restart nothing until all three nodes are back, or the cluster loses its quorum.\n";
     }
     if needs_restart {
-        text += "To finish, run `systemctl restart holdfast vip-agent` on one node at a time, the active one last.\n\
-                 Restarting the active node interrupts calls. See \"Change the configuration\" in docs/operations.md.\n";
+        text +=
+            "To finish, run `holdfast cluster restart`. It interrupts calls once if the active node needs a restart.\n";
     }
     text
 }

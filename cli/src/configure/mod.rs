@@ -12,13 +12,14 @@ use tonic::transport::Channel;
 use crate::error::Result;
 use crate::local::{Daemon, Target};
 pub use apply::Apply;
+pub(crate) use apply::apply_checked;
 pub use diff::Diff;
 
 /// Three nodes' settings, each from a file of the largest size.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// These commands are needed most when the file has an error, so that does not keep them from finding the socket.
-async fn connect(target: &Target) -> Result<(Daemon, CoordinatorClient<Channel>)> {
+pub(crate) async fn connect(target: &Target) -> Result<(Daemon, CoordinatorClient<Channel>)> {
     let review = target.config.as_deref().and_then(|file| Review::of_file(file).ok());
     let review = review.filter(|review| review.is_valid("socket"));
     let socket = review.and_then(|review| Some(review.draft()?.socket.clone()));

@@ -16,7 +16,7 @@ use serde_json::json;
 use super::{Drill, confirm, to_json, to_text};
 use crate::local::{Daemon, block_on};
 use crate::orders;
-use crate::outcome::{Show, State, WaitForPbx, Waiter, readiness};
+use crate::outcome::{Show, State, WaitForPbx, Waiter, every_node_ready};
 use crate::output::say;
 use crate::switchover::switch;
 
@@ -140,11 +140,9 @@ fn all_ready(cluster: &Cluster<'_>, active: &str) -> State {
     if let Some(node) = cluster.nodes.iter().find(has_failed) {
         return State::Failed(format!("the PBX has failed on {}: {}", node.name, node.why_not_ready()));
     }
-    let mut states = cluster.nodes.iter().map(|node| readiness(cluster, node.name));
-    match states.find(|state| !matches!(state, State::Good(_))) {
-        Some(state) => state,
-        None if cluster.status.active == active => State::Good(String::new()),
-        None => State::Stalled(format!("{active} is no longer active")),
+    match every_node_ready(cluster) {
+        State::Good(_) if cluster.status.active != active => State::Stalled(format!("{active} is no longer active")),
+        state => state,
     }
 }
 

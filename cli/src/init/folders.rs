@@ -6,9 +6,10 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use holdfast_config::{Config, Node};
+use holdfast_daemon::host::files::WEB_TOKEN;
 
 use super::profile::{Placeholders, Profile};
-use crate::authority::{Authority, Pair};
+use crate::authority::{Authority, Pair, addresses_of};
 use crate::error::{Error, Result};
 
 pub(super) struct Folders {
@@ -70,10 +71,10 @@ impl Folders {
         file(&ca.join("ca.key"), 0o600, &key)
     }
 
-    pub(super) fn write_node(&self, config: &Config, authority: &Authority) -> Result<()> {
+    pub(super) fn write_node(&self, config: &Config, authority: &Authority, web_token: &str) -> Result<()> {
         let name = &config.cluster.nodes[config.this].name;
         folder(&self.beside.join(name))?;
-        let Pair { certificate, key } = authority.certify(name)?;
+        let Pair { certificate, key } = authority.certify_at(name, &addresses_of(config, name))?;
         file(
             &config.file,
             0o644,
@@ -81,6 +82,7 @@ impl Folders {
         )?;
         file(&config.tls.ca, 0o644, &authority.own().certificate)?;
         file(&config.tls.cert, 0o644, &certificate)?;
+        file(&config.file.with_file_name(WEB_TOKEN), 0o600, web_token)?;
         file(&config.tls.key, 0o600, &key)
     }
 

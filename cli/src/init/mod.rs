@@ -16,7 +16,7 @@ use crate::authority::Authority;
 use crate::clock::Clock;
 use crate::error::{Error, Result};
 use crate::output;
-use profile::Placeholders;
+pub(crate) use profile::Placeholders;
 pub use profile::Profile;
 
 #[derive(Debug, Args)]
@@ -69,6 +69,11 @@ impl Init {
 
     /// Makes `out` with a directory for each node and one for the CA.
     pub fn create(&self, clock: Clock) -> Result<Vec<Node>> {
+        self.create_for(clock, |_| true)
+    }
+
+    /// Like `create`, but only the chosen nodes get a directory and a key.
+    pub(crate) fn create_for(&self, clock: Clock, is_chosen: impl Fn(&Node) -> bool) -> Result<Vec<Node>> {
         let nodes = parse::nodes(&self.nodes)?;
         let is_ipv6 = nodes.iter().any(|node| node.address.is_ipv6());
         let vip = self.vip.as_deref().map(|vip| parse::vip(vip, is_ipv6)).transpose()?;
@@ -76,20 +81,21 @@ impl Init {
         let folders = folders::Folders::begin(&self.out)?;
         let (authority, cluster_id) = Authority::new(&self.cluster, clock.now_unix_ms)?;
         folders.write_authority(&authority)?;
-        for this in 0..nodes.len() {
+        let web_token = format!("{:032x}{:032x}\n", rand::random::<u128>(), rand::random::<u128>());
+        for this in (0..nodes.len()).filter(|this| is_chosen(&nodes[*this])) {
             let mut config = self.config(&nodes, this, vip, &cluster_id, folders.path());
             if self.virtual_machines {
                 tolerate_pauses(&mut config);
             }
             // The names become directories, so they are checked before one of them can lead out of `out`.
             check_names(&config)?;
-            folders.write_node(&config, &authority)?;
+            folders.write_node(&config, &authority, &web_token)?;
             if let Some((profile, (vip, _))) = self.profile.zip(vip) {
                 let placeholders = Placeholders::new(vip, &config.mount.path, self.public_address)?;
                 folders::write_profile(&config, profile, &placeholders)?;
             }
         }
-        for node in &nodes {
+        for node in nodes.iter().filter(|node| is_chosen(node)) {
             holdfast_config::load(&folders.config_of(node)).map_err(from_the_plan)?;
         }
         folders.finish()?;
@@ -179,7 +185,7 @@ impl Init {
             text += &format!("1. {}\n", self.profile.map_or(add_units, Profile::first_step));
             "holdfast vip-agent"
         } else {
-            text += "1. Add no units and do not start vip-agent until docs/migrate.md tells you to.\n";
+            text += "1. Add no units. `holdfast migrate` adds them and the VIP later; see docs/migrate.md.\n";
             "holdfast"
         };
         text += "2. Copy each directory to its machine. Debian's sshd accepts root only with an SSH key.\n";

@@ -12,7 +12,7 @@ pub fn node(text: &str) -> Result<Node> {
 }
 
 /// Parses all `--node` arguments. Host names resolve to IPv4, unless another node has an IPv6 address.
-pub(super) fn nodes(texts: &[String]) -> Result<Vec<Node>> {
+pub(crate) fn nodes(texts: &[String]) -> Result<Vec<Node>> {
     let is_ipv6 = |text: &String| text.matches(':').count() > 1;
     let prefers_ipv6 = texts.iter().any(is_ipv6);
     let nodes = texts.iter().map(|text| node_of_family(text, prefers_ipv6));
@@ -66,7 +66,7 @@ pub(crate) fn address_and_port(flag: &str, text: &str, prefers_ipv6: bool) -> Re
 }
 
 /// `10.0.0.130/24` or `pbx.example.com/24`.
-pub(super) fn vip(text: &str, prefers_ipv6: bool) -> Result<(IpAddr, u8)> {
+pub(crate) fn vip(text: &str, prefers_ipv6: bool) -> Result<(IpAddr, u8)> {
     let wrong = || expected("--vip", "ADDRESS/PREFIX, such as 10.0.0.130/24", &format!("{text:?}"));
     let (host, prefix) = text.trim().split_once('/').ok_or_else(wrong)?;
     let prefix = prefix.parse().map_err(|_| wrong())?;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
 use holdfast_config::{ClassRule, Mount};
+use holdfast_proto::control::SharedFile;
 
 use crate::error::{Error, Result};
 
@@ -53,7 +54,7 @@ impl Profile {
     }
 
     /// The template of the `[[unit]]` tables.
-    pub(super) fn units(self) -> &'static str {
+    pub(crate) fn units(self) -> &'static str {
         match self {
             Self::Portsip => include_str!("../../../deploy/profiles/portsip/units.toml"),
             Self::Kamailio => include_str!("../../../deploy/profiles/kamailio/units.toml"),
@@ -67,6 +68,16 @@ impl Profile {
         }
     }
 
+    /// Returns `files` with their placeholders filled, and with paths relative to the configuration's directory.
+    pub(crate) fn shared_files(self, placeholders: &Placeholders<'_>) -> Vec<SharedFile> {
+        let fill = |file: &File| SharedFile {
+            path: format!("{}/{}", self.name(), file.name),
+            mode: file.mode,
+            contents: placeholders.fill(file.template).into(),
+        };
+        self.files().iter().map(fill).collect()
+    }
+
     /// The mount path when `--mount` is not given.
     pub(super) fn mount(self) -> PathBuf {
         match self {
@@ -75,7 +86,7 @@ impl Profile {
         }
     }
 
-    pub(super) fn classes(self) -> Vec<ClassRule> {
+    pub(crate) fn classes(self) -> Vec<ClassRule> {
         let rule = |path: &str, class: &str| ClassRule {
             path: path.into(),
             class: class.to_owned(),
@@ -111,7 +122,7 @@ impl Profile {
 }
 
 /// The values of the placeholders in a profile's templates.
-pub(super) struct Placeholders<'a> {
+pub(crate) struct Placeholders<'a> {
     vip: IpAddr,
     mount: &'a str,
     public_address: Option<IpAddr>,
@@ -119,11 +130,11 @@ pub(super) struct Placeholders<'a> {
 
 impl<'a> Placeholders<'a> {
     /// Refuses a mount path that would end the TOML string that it is put into.
-    pub(super) fn new(vip: IpAddr, mount: &'a Path, public_address: Option<IpAddr>) -> Result<Self> {
+    pub(crate) fn new(vip: IpAddr, mount: &'a Path, public_address: Option<IpAddr>) -> Result<Self> {
         let is_plain = |path: &&str| !path.contains(|c: char| c.is_control() || "\"'\\".contains(c));
         let mount = mount.to_str().filter(is_plain).ok_or_else(|| Error::Argument {
             text: mount.display().to_string(),
-            right: "with --profile, the mount path must be UTF-8 without quotes, backslashes or control characters",
+            right: "with a profile or a migration, the mount path must be UTF-8 without quotes, backslashes or control characters",
         })?;
         Ok(Self {
             vip,
@@ -133,7 +144,7 @@ impl<'a> Placeholders<'a> {
     }
 
     /// Replaces `{vip}`, `{mnt}` and `{public_address}`. An IPv6 VIP gets brackets where a port follows it.
-    pub(super) fn fill(&self, template: &str) -> String {
+    pub(crate) fn fill(&self, template: &str) -> String {
         let vip_before_port = match self.vip {
             IpAddr::V4(vip) => format!("{vip}:"),
             IpAddr::V6(vip) => format!("[{vip}]:"),

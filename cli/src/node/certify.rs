@@ -7,14 +7,14 @@ use clap::Args;
 use holdfast_config::{atomic_file, tls_files};
 
 use super::change::Here;
-use crate::authority::{Authority, Pair};
+use crate::authority::{Authority, Pair, addresses_of};
 use crate::clock::Clock;
 use crate::init::folders::file;
 use crate::output::print;
 
 #[derive(Args)]
 pub struct Certify {
-    /// The directory `ca` that `holdfast init` created, with ca.pem and ca.key
+    /// The directory `ca` from `holdfast setup` or `holdfast init`, with ca.pem and ca.key
     #[arg(long, value_name = "DIR")]
     ca: PathBuf,
     /// Create the files for this other node, in --out
@@ -37,7 +37,7 @@ impl Certify {
             let names: Vec<&str> = config.cluster.nodes.iter().map(|known| known.name.as_str()).collect();
             bail!("--node: expected one of {}; got {node:?}", names.join(", "));
         }
-        let pair = Authority::load(&self.ca, now)?.certify(node)?;
+        let pair = Authority::load(&self.ca, now)?.certify_at(node, &addresses_of(&config, node))?;
         if let Some(why) = tls_files::refusal(&config.tls.ca, &pair.certificate, node, now) {
             bail!(
                 "the CA in {} is not trusted by {} ({why}); name this cluster's CA with --ca",

@@ -3,30 +3,32 @@
 use std::io::{BufRead, ErrorKind, Read as _};
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
+use holdfast_admin::enrolment::{self, Token};
 use holdfast_config::Config;
 use holdfast_config::edit::{self, Elsewhere};
 use holdfast_config::limits::FILE_BYTES_MAX;
+use holdfast_config::text::read_pem;
+use holdfast_daemon::host::files;
+use holdfast_daemon::preflight::network::is_local;
 use holdfast_proto::control::control_client::ControlClient;
-use holdfast_proto::control::{ConfigurationRequest, JoinToken, Member};
+use holdfast_proto::control::{Configuration, ConfigurationRequest, JoinToken, Member, SharedFile};
 use holdfast_proto::route::Route;
 
 use super::{pem, token};
-use crate::error::Error;
-use crate::init::folders::file;
-use crate::local::block_on;
-use crate::output::{complain, print};
+use crate::install::{self, file};
+use crate::local::{self, block_on};
+use crate::output::say;
 use crate::words;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Args)]
 pub struct Join {
-    /// The token that `holdfast node replace` printed on another node
+    /// The token that `holdfast setup` or `holdfast node replace` printed on another node
     #[arg(required_unless_present = "file")]
     token: Option<String>,
     /// Read the token from this file, which may be the saved output of that command; - is standard input
@@ -49,34 +51,61 @@ pub struct Join {
     no_start: bool,
 }
 
-/// What is to be in the folder.
-struct Files {
-    config: String,
-    ca: String,
-    certificate: String,
-    key: String,
-}
-
 impl Join {
     pub fn run(self) -> anyhow::Result<()> {
-        let token = token::decode(&self.text()?)?;
+        let text = self.text()?;
         let into = std::path::absolute(&self.into).with_context(|| self.into.display().to_string())?;
-        for name in ["holdfast.toml", "ca.pem", "node.pem", "node.key"] {
-            let path = into.join(name);
-            ensure!(
-                !path.exists(),
-                "{} exists, so this machine is a node already, or was one. Move the contents of {} away first",
-                path.display(),
-                into.display()
-            );
+        match Token::find(&text) {
+            Some(token) => self.enrol(&token?, &into),
+            None => self.replace(&token::decode(&text)?, &into),
         }
+    }
+
+    /// Joins a new cluster. The key waits in `join.key` until the node has started, so that the command can be repeated.
+    fn enrol(&self, token: &Token, into: &Path) -> anyhow::Result<()> {
+        ensure!(
+            is_local(token.node),
+            "this token is for the server with the address {}. Use the line that `holdfast setup` printed for this one",
+            token.node
+        );
+        let (_lock, key_file) = (install::lock(into)?, into.join("join.key"));
+        if read_pem(&into.join("ca.pem")).is_ok_and(|ca| token.pins(&ca)) {
+            ensure!(
+                key_file.exists(),
+                "this machine has used its token and is a node already; see `holdfast status`"
+            );
+        } else {
+            install::refuse_existing(into)?;
+        }
+        let config = if into.join(install::CONFIG).exists() {
+            install::write(into, &[], install::check_machine)?
+        } else {
+            files::install(into, &[file("join.key", 0o600, enrolment::new_key()?)], &mut Vec::new())?;
+            let key = read_pem(&key_file).context("reading join.key")?;
+            let (ca, answer) = local::run(enrolment::enrol(token, &key))?;
+            let identity = [ca, answer.certificate, key];
+            let (all, _) = self.files(into, &answer.node, identity, answer.configuration.unwrap_or_default())?;
+            install::write(into, &all, install::check_machine)?
+        };
+        self.start(&config, false)?;
+        std::fs::remove_file(key_file).context("removing join.key")?;
+        Ok(say(
+            "This node has joined. `holdfast setup` continues on the first server.",
+        )?)
+    }
+
+    /// Takes the place of a failed node.
+    fn replace(&self, token: &JoinToken, into: &Path) -> anyhow::Result<()> {
+        let _lock = install::lock(into)?;
+        install::refuse_existing(into)?;
         let own: IpAddr = token
             .address
             .parse()
             .context("the token has no valid address for this machine")?;
         is_here(&token.node, own)?;
-        let text = configuration(&token, own)?;
-        let (text, config) = edit::for_node(&text, &token.node, &into.join("holdfast.toml"), &self.elsewhere())?;
+        let theirs = configuration(token, own)?;
+        let with_backups = theirs.backup_timer;
+        let (all, config) = self.files(into, &token.node, identity(token), theirs)?;
         let found = config.cluster.nodes[config.this].address;
         ensure!(
             found == own,
@@ -84,21 +113,30 @@ impl Join {
             token.node,
             token.node
         );
+        self.start(&install::write(into, &all, |_| Ok(()))?, with_backups)?;
+        Ok(say(
+            "The resync begins automatically; `holdfast wait --timeout 8h` returns when the cluster is healthy.",
+        )?)
+    }
+
+    /// Turns another node's files into this node's. The configuration comes last, so it exists only with all others.
+    fn files(
+        &self,
+        into: &Path,
+        node: &str,
+        [ca, certificate, key]: [String; 3],
+        theirs: Configuration,
+    ) -> anyhow::Result<(Vec<SharedFile>, Config)> {
+        let (text, config) = edit::for_node(&theirs.text, node, &into.join(install::CONFIG), &self.elsewhere())?;
         is_free(&config.store.path)?;
-        let files = Files {
-            config: text,
-            ca: token.ca.iter().map(|der| pem::of_certificate(der)).collect(),
-            certificate: pem::of_certificate(&token.certificate),
-            key: pem::of_key(&token.key),
-        };
-        write(&into, &files)?;
-        print(&format!(
-            "{} of cluster {}: the configuration is in {}\n",
-            token.node,
-            config.cluster.name,
-            into.display()
-        ))?;
-        self.start(&config)
+        let mut all = vec![
+            file("ca.pem", 0o644, ca),
+            file("node.pem", 0o644, certificate),
+            file("node.key", 0o600, key),
+        ];
+        all.extend(theirs.files);
+        all.push(file(install::CONFIG, edit::safe_mode(0o644, "", &text), text));
+        Ok((all, config))
     }
 
     fn elsewhere(&self) -> Elsewhere {
@@ -121,46 +159,22 @@ impl Join {
         read.with_context(|| format!("reading the token from {}", file.display()))
     }
 
-    fn start(&self, config: &Config) -> anyhow::Result<()> {
-        const START: [&str; 5] = ["systemctl", "enable", "--now", "holdfast", "vip-agent"];
-        let words = START.join(" ");
-        let by_hand =
-            self.no_start || self.into != Path::new("/etc/holdfast") || !Path::new("/run/systemd/system").exists();
-        if by_hand {
-            let (words, also) = if self.no_start {
-                let also = " (also enable vip-agent, which starts the PBX, if the other nodes run it)";
-                ("systemctl enable --now holdfast", also)
-            } else {
-                (words.as_str(), "")
-            };
-            print(&format!(
-                "Next, run `{words}`{also}, or start `holdfast serve --config {}` in another way.\nThe resync begins automatically; `holdfast wait --timeout 8h` returns when the cluster is healthy.\n",
-                config.file.display()
-            ))?;
-            return Ok(());
-        }
-        complain(&words);
-        let status = Command::new(START[0])
-            .args(&START[1..])
-            .status()
-            .context("starting systemctl")?;
-        ensure!(
-            status.success(),
-            "`{words}` failed ({status}); see `journalctl -u holdfast -u vip-agent`. The configuration is installed, so fix the cause and run that command again"
-        );
-        print(
-            "Started. The resync begins automatically; `holdfast wait --timeout 8h` returns when the cluster is healthy.\n",
-        )?;
-        Ok(())
+    fn start(&self, config: &Config, with_backups: bool) -> anyhow::Result<()> {
+        let (node, cluster) = (&config.cluster.nodes[config.this].name, &config.cluster.name);
+        say(&format!(
+            "{node} of cluster {cluster}: the configuration is in {}",
+            self.into.display()
+        ))?;
+        install::start(config, with_backups, self.no_start)
     }
 }
 
 /// From the first of the nodes that answers, as its own.
-fn configuration(token: &JoinToken, own: IpAddr) -> anyhow::Result<String> {
+fn configuration(token: &JoinToken, own: IpAddr) -> anyhow::Result<Configuration> {
     let mut why = Vec::new();
     for door in &token.doors {
         match block_on(async { Ok(ask(token, door, own).await) })? {
-            Ok(text) => return Ok(text),
+            Ok(answer) => return Ok(answer),
             Err(error) => why.push(format!("{} ({}): {error:#}", door.name, door.address)),
         }
     }
@@ -171,9 +185,17 @@ fn configuration(token: &JoinToken, own: IpAddr) -> anyhow::Result<String> {
     )
 }
 
-async fn ask(token: &JoinToken, door: &Member, own: IpAddr) -> anyhow::Result<String> {
-    let ca: String = token.ca.iter().map(|der| pem::of_certificate(der)).collect();
-    let (certificate, key) = (pem::of_certificate(&token.certificate), pem::of_key(&token.key));
+/// Returns the CA's certificates, the node's certificate and its key, as PEM.
+fn identity(token: &JoinToken) -> [String; 3] {
+    [
+        token.ca.iter().map(|der| pem::of_certificate(der)).collect(),
+        pem::of_certificate(&token.certificate),
+        pem::of_key(&token.key),
+    ]
+}
+
+async fn ask(token: &JoinToken, door: &Member, own: IpAddr) -> anyhow::Result<Configuration> {
+    let [ca, certificate, key] = identity(token);
     let tls = holdfast_config::tls::client(&ca, Some((&certificate, &key)))?;
     let address: IpAddr = door
         .address
@@ -195,7 +217,7 @@ async fn ask(token: &JoinToken, door: &Member, own: IpAddr) -> anyhow::Result<St
             answer.revision >= token.revision,
             "it does not know the new node's address yet; try again in a few seconds"
         );
-        anyhow::Ok(answer.text)
+        anyhow::Ok(answer)
     };
     tokio::time::timeout(ANSWER_WITHIN, asked)
         .await
@@ -247,6 +269,9 @@ fn pasted(from: &mut impl BufRead) -> std::io::Result<String> {
             .filter(|byte| matches!(byte, 1..128))
             .map(char::from)
             .collect();
+        if token.is_empty() && Token::find(&line).is_some() {
+            return Ok(line);
+        }
         let is_blank = line.trim().is_empty();
         has_text |= !is_blank;
         blank_lines = if is_blank && has_text { blank_lines + 1 } else { 0 };
@@ -258,44 +283,6 @@ fn pasted(from: &mut impl BufRead) -> std::io::Result<String> {
         }
     }
     Ok(token)
-}
-
-/// All of them, and checked as the daemon will; or none.
-fn write(into: &Path, files: &Files) -> anyhow::Result<()> {
-    std::fs::create_dir_all(into).with_context(|| format!("creating {}", into.display()))?;
-    let all = [
-        ("ca.pem", 0o644, &files.ca),
-        ("node.pem", 0o644, &files.certificate),
-        ("node.key", 0o600, &files.key),
-        (
-            "holdfast.toml",
-            edit::safe_mode(0o644, "", &files.config),
-            &files.config,
-        ),
-    ];
-    let mut written = Vec::new();
-    let write = || -> anyhow::Result<()> {
-        for (name, mode, text) in all {
-            let path = into.join(name);
-            let made = file(&path, mode, text);
-            // One that was there a moment later is another `join`'s.
-            let is_theirs =
-                matches!(&made, Err(Error::File { source, .. }) if source.kind() == ErrorKind::AlreadyExists);
-            if !is_theirs {
-                written.push(path);
-            }
-            made?;
-        }
-        holdfast_config::load(&into.join("holdfast.toml"))?;
-        Ok(())
-    };
-    let outcome = { write }();
-    if outcome.is_err() {
-        for path in written {
-            let _ = std::fs::remove_file(path);
-        }
-    }
-    outcome
 }
 
 #[cfg(test)]

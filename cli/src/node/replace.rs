@@ -10,7 +10,7 @@ use holdfast_proto::control::change_request::Change;
 
 use super::change::{Here, change, find, place, who};
 use super::{pem, token};
-use crate::authority::Authority;
+use crate::authority::{Authority, addresses_of};
 use crate::clock::Clock;
 use crate::init::folders;
 use crate::output::print;
@@ -23,7 +23,7 @@ pub struct Replace {
     /// port is the control port
     #[arg(long, value_name = "ADDR[:PORT]")]
     addr: Option<String>,
-    /// The directory `ca` that `holdfast init` created, with ca.pem and ca.key
+    /// The directory `ca` from `holdfast setup` or `holdfast init`, with ca.pem and ca.key
     #[arg(long, value_name = "DIR")]
     ca: PathBuf,
     /// Write the token into this file instead of showing it
@@ -35,10 +35,14 @@ pub struct Replace {
 
 impl Replace {
     pub fn run(self) -> anyhow::Result<()> {
-        let config = self.here.config()?;
+        let mut config = self.here.config()?;
         let now = Clock::read().now_unix_ms;
         let authority = Authority::load(&self.ca, now)?;
-        let pair = authority.certify(&self.node)?;
+        let member = place(&config, &self.node, self.addr.as_deref())?;
+        for node in config.cluster.nodes.iter_mut().filter(|node| node.name == self.node) {
+            node.address = member.address.parse().unwrap_or(node.address);
+        }
+        let pair = authority.certify_at(&self.node, &addresses_of(&config, &self.node))?;
         // Before anything is changed.
         if let Some(why) = tls_files::refusal(&config.tls.ca, &pair.certificate, &self.node, now) {
             bail!(
@@ -56,11 +60,7 @@ impl Replace {
             .as_deref()
             .map(|path| folders::create(path, 0o600))
             .transpose()?;
-        let answer = change(
-            &config,
-            place(&config, &self.node, self.addr.as_deref())?,
-            Change::Replace,
-        );
+        let answer = change(&config, member, Change::Replace);
         if let (Err(_), Some(file)) = (&answer, &self.out) {
             // Empty; the error that led here is the one to report.
             let _ = std::fs::remove_file(file);

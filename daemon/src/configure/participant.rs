@@ -126,7 +126,7 @@ impl ParticipantService {
         };
         let mut review = Review::of_text(file, &text);
         preflight::check(&mut review);
-        let mut prepared = self.judge(&review, request.force);
+        let mut prepared = self.judge(&review, &present, request.force);
         if let Some(config) = review.config() {
             let before = Review::of_text(file, &present);
             if let Some(draft) = before.draft() {
@@ -166,7 +166,7 @@ impl ParticipantService {
     }
 
     /// Refuses errors, and warnings that the configuration in effect does not have.
-    fn judge(&self, review: &Review, force: bool) -> Prepared {
+    fn judge(&self, review: &Review, present: &str, force: bool) -> Prepared {
         let mut findings = review.findings();
         let refusal = match review.config() {
             None => "the new configuration has errors",
@@ -176,7 +176,15 @@ impl ParticipantService {
             Some(config) => {
                 let mut running = Review::of_text(&config.file, &render(&self.in_effect.config(config).0));
                 preflight::check(&mut running);
-                let known = running.findings();
+                let mut known = running.findings();
+                // `render` leaves these sections out. The daemon follows them in the file, so that is what is in effect.
+                let mut file = Review::of_text(&config.file, present);
+                preflight::check(&mut file);
+                known.extend(
+                    file.findings()
+                        .into_iter()
+                        .filter(|found| matches!(settings::section(&found.key), "web" | "alerts")),
+                );
                 findings.retain(|found| !known.iter().any(|known| known.message == found.message));
                 let has_warnings = findings.iter().any(|found| found.severity == Severity::Warning);
                 match has_warnings && !force {

@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use holdfast_config::monitoring::{Credentials, Web};
+use holdfast_config::monitoring::{Credentials, FileError, Web};
+use holdfast_proto::control::Notice;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -65,13 +66,21 @@ pub(crate) async fn run(monitor: Arc<Monitor>) {
             Some(web) => refresh(&monitor, web, &mut server).await,
             None => Ok(()),
         };
+        // A node that lacks its token or its certificate is incomplete, which degrades health.
+        let serious = result.as_ref().is_err_and(|error| error.is::<FileError>());
         let error = result.err().map(|error| match server {
             Some(_) => format!("the web server keeps its previous certificate and secrets: {error:#}"),
             None => format!("the web page and the metrics are not served: {error:#}"),
         });
         if error != last_error {
             error.iter().for_each(|error| tracing::warn!("{error}"));
-            monitor.set_fault("web", error.clone().map(|what| Kind::WebUnavailable.notice(what)));
+            monitor.set_fault(
+                "web",
+                error.clone().map(|what| Notice {
+                    serious,
+                    ..Kind::WebUnavailable.notice(what)
+                }),
+            );
             last_error = error;
         }
         tokio::select! {

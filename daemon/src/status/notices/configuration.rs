@@ -27,15 +27,6 @@ impl Notices<'_> {
         }
     }
 
-    /// The advice for a change that takes a restart, which depends on the role.
-    fn how_to_restart(&self) -> &'static str {
-        if self.serves() {
-            "run `holdfast switchover`, which interrupts calls, and then `systemctl restart holdfast vip-agent` on this node"
-        } else {
-            "run `systemctl restart holdfast vip-agent` on this node while both other nodes are healthy"
-        }
-    }
-
     fn files(&mut self) {
         let live = &self.sources.local.live;
         if let Some((why, since)) = live.fault() {
@@ -91,7 +82,7 @@ impl Notices<'_> {
             ["[[unit]]"] if self.sources.agent.units_config().is_some() => {
                 "run `systemctl reload vip-agent`, which restarts the units whose commands changed"
             }
-            _ => self.how_to_restart(),
+            _ => "run `holdfast config apply` and `holdfast cluster restart`, which can interrupt calls",
         };
         let (path, edited) = (escape::path(&running.file), words::list(&edited));
         let what = format!("changes to {edited} are not in effect yet, in {path}");
@@ -106,11 +97,9 @@ impl Notices<'_> {
         // The two may differ by one segment, which is at most a sixteenth of the log.
         let exceeds = |one: u64, other: u64| one > other + other / 16;
         let advice = if exceeds(configured, actual) {
-            format!(
-                "The log grows at a start after a graceful stop, if the volume has room; the journal of the last start \
-                 gives the reason. Make room, then {}.",
-                self.how_to_restart()
-            )
+            "The log grows at a start after a graceful stop, if the volume has room; the journal of the last start \
+             gives the reason. Make room, then run `holdfast cluster restart --all`, which interrupts calls."
+                .to_owned()
         } else if exceeds(actual, configured) {
             "A log never shrinks, and a larger one does no harm. Set `store.log_mib` to the actual size.".to_owned()
         } else {

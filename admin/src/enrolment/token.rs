@@ -1,0 +1,103 @@
+//! The short token that `holdfast setup` prints. It holds no key.
+
+use std::net::IpAddr;
+
+use anyhow::Context as _;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
+const HEAD: &str = "hf2.";
+/// The checksum keeps a mistyped token from contacting a wrong address.
+const CHECKSUM_BYTES: usize = 5;
+
+#[derive(Clone, PartialEq, Eq)]
+pub struct Token {
+    pub(super) secret: [u8; 16],
+    /// The fingerprint of the CA.
+    pub(super) pin: [u8; 16],
+    /// Where `holdfast setup` runs.
+    pub(super) server: IpAddr,
+    /// The only address from which the token works.
+    pub node: IpAddr,
+}
+
+pub(super) fn pin(ca: &str) -> [u8; 16] {
+    *blake3::hash(ca.as_bytes())
+        .as_bytes()
+        .first_chunk()
+        .expect("a hash has 32 bytes")
+}
+
+impl Token {
+    pub fn pins(&self, ca: &str) -> bool {
+        self.pin == pin(ca)
+    }
+
+    pub fn encode(&self) -> String {
+        let mut body = [self.secret, self.pin].concat();
+        for address in [self.server, self.node] {
+            match address {
+                IpAddr::V4(address) => body.extend(address.octets()),
+                IpAddr::V6(address) => body.extend(address.octets()),
+            }
+        }
+        format!(
+            "{HEAD}{}",
+            URL_SAFE_NO_PAD.encode([&blake3::hash(&body).as_bytes()[..CHECKSUM_BYTES], &body].concat())
+        )
+    }
+
+    /// Returns `None` if no word of the text begins like such a token.
+    pub fn find(text: &str) -> Option<anyhow::Result<Self>> {
+        let word = text.split_whitespace().find_map(|word| word.strip_prefix(HEAD))?;
+        Some(
+            Self::decode(word)
+                .context("the token is cut short or was changed. Copy the whole line that `holdfast setup` printed"),
+        )
+    }
+
+    fn decode(word: &str) -> Option<Self> {
+        let bytes = URL_SAFE_NO_PAD.decode(word).ok()?;
+        let (checksum, body) = bytes.split_at_checked(CHECKSUM_BYTES)?;
+        let (&secret, rest) = body.split_first_chunk()?;
+        let (&pin, addresses) = rest.split_first_chunk()?;
+        let (server, node) = addresses.split_at(addresses.len() / 2);
+        let address = |octets: &[u8]| {
+            <[u8; 4]>::try_from(octets)
+                .map(IpAddr::from)
+                .or_else(|_| <[u8; 16]>::try_from(octets).map(IpAddr::from))
+                .ok()
+        };
+        blake3::hash(body).as_bytes().starts_with(checksum).then_some(Self {
+            secret,
+            pin,
+            server: address(server)?,
+            node: address(node)?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_survives_pasting_but_no_change() {
+        for addresses in [["10.0.0.131", "10.0.0.132"], ["fd00::1", "fd00::2"]] {
+            let [server, node] = addresses.map(|address| address.parse().unwrap());
+            let token = Token {
+                secret: [7; 16],
+                pin: pin("ca"),
+                server,
+                node,
+            };
+            let text = token.encode();
+            assert!(Token::find(&format!("  holdfast join {text}\r\n")).unwrap().unwrap() == token);
+            for at in HEAD.len()..text.len() {
+                let mut changed = text.clone();
+                changed.replace_range(at..=at, if &text[at..=at] == "A" { "B" } else { "A" });
+                assert!(Token::find(&changed).unwrap().is_err() && Token::find(&text[..at]).unwrap().is_err());
+            }
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Decides where `holdfast migrate` begins. This is pure.
+//!
+//! 1. The old directory is the valid copy until it is set aside, which happens only after a complete final pass. Until
+//!    then, a repeated command stops the PBX and makes the final pass again.
+//! 2. Afterwards nothing is imported, because a pass would delete what the PBX has written to the cluster.
+//! 3. Nothing is imported into a cluster that has units.
+
+pub mod old_pbx;
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Facts {
+    /// The directory holds something other than Holdfast's mount.
+    pub has_old_data: bool,
+    pub is_set_aside: bool,
+    /// A cut-over of this directory was confirmed on this node and has not finished.
+    pub is_begun: bool,
+    pub has_units: bool,
+    /// The directory is the mount path in this node's file.
+    pub is_mount: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stage {
+    Import,
+    Configure,
+    Start,
+    Finished,
+}
+
+impl Facts {
+    pub fn stage(self) -> Result<Stage, &'static str> {
+        match self {
+            Self {
+                has_units: true,
+                is_mount: false,
+                ..
+            }
+            | Self {
+                has_units: true,
+                has_old_data: true,
+                ..
+            } => Err("the cluster has units already. Use `holdfast import --into` to add data"),
+            Self {
+                has_units: true,
+                is_begun: true,
+                ..
+            } => Ok(Stage::Start),
+            Self { has_units: true, .. } => Ok(Stage::Finished),
+            Self {
+                has_old_data: true,
+                is_mount: false,
+                ..
+            } => Ok(Stage::Import),
+            Self {
+                has_old_data: false,
+                is_set_aside: true,
+                is_begun: true,
+                ..
+            } => Ok(Stage::Configure),
+            Self { is_mount: true, .. } => {
+                Err("it is the cluster's mount path. Finish a migration on the node where it began")
+            }
+            _ => Err("it is missing or empty. Name the PBX's data directory, on the node that runs the PBX"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interruption_after_any_change_resumes_at_the_right_stage() {
+        let mut facts = Facts::default();
+        let mut after = |change: fn(&mut Facts)| {
+            change(&mut facts);
+            facts.stage().ok()
+        };
+        assert_eq!(after(|it| it.has_old_data = true), Some(Stage::Import));
+        assert_eq!(after(|it| it.is_begun = true), Some(Stage::Import));
+        // The volume is not mounted after a reboot.
+        assert_eq!(after(|it| it.has_old_data = false), None);
+        assert_eq!(after(|it| it.is_set_aside = true), Some(Stage::Configure));
+        assert_eq!(after(|it| it.is_mount = true), Some(Stage::Configure));
+        assert_eq!(after(|it| it.has_units = true), Some(Stage::Start));
+        assert_eq!(after(|it| it.is_begun = false), Some(Stage::Finished));
+        assert_eq!(after(|it| it.has_old_data = true), None);
+    }
+}

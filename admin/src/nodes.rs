@@ -1,0 +1,75 @@
+//! Asks any of the three nodes, by its position in the configuration. Peers are asked directly, because the local
+//! daemon may be restarting, or be too old to pass on what they answer.
+
+use std::error::Error as _;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow};
+use holdfast_config::Config;
+use holdfast_proto::control::control_client::ControlClient;
+use holdfast_proto::control::{ClusterStatus, ClusterStatusRequest};
+use holdfast_proto::setup::host_client::HostClient;
+use holdfast_proto::setup::{MigrateRequest, RestartRequest};
+use tokio::time::timeout;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use crate::client::{ANSWER_WITHIN, Daemon, route};
+use crate::words;
+
+/// A change may wait for systemd to stop a service.
+const CHANGE_WITHIN: Duration = Duration::from_secs(300);
+
+pub struct Nodes<'a>(pub &'a Config);
+
+impl Nodes<'_> {
+    pub fn name(&self, node: usize) -> &str {
+        &self.0.cluster.nodes[node].name
+    }
+
+    /// Returns the cluster as that node sees it.
+    pub async fn status(&self, node: usize) -> Result<ClusterStatus> {
+        let request = async |to| ControlClient::new(to).get_cluster_status(ClusterStatusRequest {}).await;
+        Ok(self.call(node, ANSWER_WITHIN, request).await?.into_inner())
+    }
+
+    pub async fn restart(&self, node: usize, request: RestartRequest) -> Result<()> {
+        self.call(node, CHANGE_WITHIN, async |to| {
+            match HostClient::new(to).restart(request).await {
+                // The daemon may stop before it has answered.
+                Err(status) if status.source().is_some() => Ok(()),
+                answer => answer.map(drop),
+            }
+        })
+        .await
+    }
+
+    pub async fn migrate(&self, node: usize, request: MigrateRequest) -> Result<()> {
+        self.call(node, CHANGE_WITHIN, async |to| {
+            HostClient::new(to).migrate(request).await.map(drop)
+        })
+        .await
+    }
+
+    async fn call<T>(
+        &self,
+        node: usize,
+        limit: Duration,
+        request: impl AsyncFnOnce(Channel) -> Result<T, Status>,
+    ) -> Result<T> {
+        let config = self.0;
+        let answer = async {
+            let channel = match node == config.this {
+                true => Daemon::connect(config.socket.clone()).await?.channel(),
+                false => route(config, &config.cluster.nodes[node])?.connect_lazy(|endpoint| endpoint),
+            };
+            let answer = timeout(limit, request(channel)).await.context("it does not answer")?;
+            answer.map_err(|status| match status.code() {
+                Code::Unimplemented => anyhow!("it runs an older release or is being resynced"),
+                Code::FailedPrecondition => anyhow!("{}", status.message()),
+                _ => anyhow!(words::refusal(&status)),
+            })
+        };
+        answer.await.context(self.name(node).to_owned())
+    }
+}

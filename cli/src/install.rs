@@ -1,0 +1,97 @@
+//! The last steps of `holdfast setup` and `holdfast join`: writing a node's files, checking the machine and starting it.
+
+use std::path::Path;
+
+use anyhow::{Result, anyhow, ensure};
+use holdfast_admin::doctor::{self, Status};
+use holdfast_config::{Config, Store, defaults};
+use holdfast_daemon::host::{files, run};
+use holdfast_daemon::preflight::find_program;
+use holdfast_proto::control::SharedFile;
+
+use crate::escape;
+use crate::local::block_on;
+use crate::output::{print, say};
+
+pub(crate) const CONFIG: &str = "holdfast.toml";
+
+pub(crate) fn file(path: &str, mode: u32, contents: impl Into<Vec<u8>>) -> SharedFile {
+    SharedFile {
+        path: path.to_owned(),
+        mode,
+        contents: contents.into(),
+    }
+}
+
+/// Creates the directory, and keeps a second `setup` or `join` out of it until the result is dropped.
+pub(crate) fn lock(into: &Path) -> Result<std::fs::File> {
+    let name = escape::path(into);
+    let directory = std::fs::create_dir_all(into).and_then(|()| std::fs::File::open(into));
+    let directory = directory.map_err(|error| anyhow!("opening {name}: {error}"))?;
+    let locked = rustix::fs::flock(&directory, rustix::fs::FlockOperation::NonBlockingLockExclusive);
+    ensure!(
+        locked.is_ok(),
+        "another `holdfast setup` or `holdfast join` is using {name}"
+    );
+    Ok(directory)
+}
+
+pub(crate) fn refuse_existing(into: &Path) -> Result<()> {
+    for path in [CONFIG, "ca.pem", "node.pem", "node.key"].map(|name| into.join(name)) {
+        ensure!(
+            !path.exists(),
+            "{} exists, so this machine is a node already, or was one. Move the contents of {} away first",
+            path.display(),
+            into.display()
+        );
+    }
+    Ok(())
+}
+
+/// Writes the files, and removes those that it wrote unless the daemon would accept them and `check` passes.
+pub(crate) fn write(into: &Path, all: &[SharedFile], check: fn(&Config) -> Result<()>) -> Result<Config> {
+    let mut written = Vec::new();
+    let outcome = files::install(into, all, &mut written).and_then(|()| {
+        let config = holdfast_config::load(&into.join(CONFIG))?;
+        check(&config).map(|()| config)
+    });
+    outcome.inspect_err(|_| written.iter().rev().for_each(|path| drop(std::fs::remove_file(path))))
+}
+
+pub(crate) fn check_machine(config: &Config) -> Result<()> {
+    let report = doctor::examine_machine(&block_on(doctor::Node::find(None, Some(config.file.clone())))?, None);
+    print(&report.problems())?;
+    ensure!(
+        report.count(Status::Failed) == 0,
+        "this machine is not ready. Fix what has failed or change the options, then repeat the command"
+    );
+    Ok(())
+}
+
+/// Enables and starts the services, or tells the operator to if systemd would not use this configuration.
+pub(crate) fn start(config: &Config, with_backups: bool, by_hand: bool) -> Result<()> {
+    let mut words = vec!["systemctl", "enable", "--now", "holdfast", "vip-agent"];
+    if with_backups {
+        words.push("holdfast-backup.timer");
+        if find_program("restic").is_none() {
+            say("The cluster makes backups, so run `apt install restic` here.")?;
+        }
+    }
+    let line = words.join(" ");
+    if by_hand || config.file != Path::new(defaults::CONFIG_FILE) || !Path::new("/run/systemd/system").exists() {
+        return Ok(say(&format!(
+            "Next, run `{line}`, or start `holdfast serve --config {}` in another way.",
+            escape::path(&config.file)
+        ))?);
+    }
+    if !config.store.path.starts_with(Store::default().path) {
+        let text = format!("[Unit]\nRequiresMountsFor={:?}\n", config.store.path).replace('%', "%%");
+        files::install(
+            Path::new("/etc/systemd/system"),
+            &[file("holdfast.service.d/store.conf", 0o644, text)],
+            &mut Vec::new(),
+        )?;
+    }
+    say("Starting the services.")?;
+    run(&words).map_err(|error| anyhow!("{error:#}\nThe configuration is installed. See `journalctl -u holdfast -u vip-agent`, fix the cause and run `{line}`."))
+}

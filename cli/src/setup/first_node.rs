@@ -1,0 +1,237 @@
+//! Completes the options of `holdfast setup` by detection and questions, and writes the first node's files.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Args;
+use holdfast_admin::enrolment;
+use holdfast_config::monitoring::WEB_PORT;
+use holdfast_config::{Config, edit};
+use holdfast_daemon::host::files::WEB_TOKEN;
+use holdfast_daemon::preflight::network::{connect, interfaces, is_local};
+
+use crate::clock::Clock;
+use crate::init::{Init, Placeholders, Profile, parse};
+use crate::install::{self, CONFIG, file};
+use crate::output::say;
+use crate::{escape, local, question};
+
+#[derive(Args)]
+pub(super) struct Options {
+    /// A server's static address. Give the other two, or all three [default names: n1, n2 and n3]
+    #[arg(long = "node", value_name = "[NAME=]ADDR")]
+    nodes: Vec<String>,
+    /// The virtual IP address (VIP) of a new PBX. It must not be in use
+    #[arg(long, value_name = "ADDR/PREFIX")]
+    vip: Option<String>,
+    /// Configure no VIP, because `holdfast migrate` adds the address of a running PBX later
+    #[arg(long, conflicts_with_all = ["vip", "profile"])]
+    no_vip: bool,
+    /// The cluster's name
+    #[arg(long, value_name = "NAME", default_value = "pbx")]
+    cluster: String,
+    /// Start this PBX with empty data. It must be installed on all three servers
+    #[arg(long, value_name = "PBX")]
+    profile: Option<Profile>,
+    /// With `--profile kamailio`: the address that phones use, if a router maps it to the VIP
+    #[arg(long, value_name = "ADDR", requires = "profile")]
+    public_address: Option<IpAddr>,
+    /// The directory of each node's replica [default: /var/lib/holdfast]
+    #[arg(long, value_name = "PATH")]
+    store: Option<PathBuf>,
+    /// The mount point, which must be empty [default: the profile's, or /srv/holdfast]
+    #[arg(long, value_name = "PATH")]
+    mount: Option<PathBuf>,
+    /// The size of the replicated log in MiB [default: 1024]
+    #[arg(long, value_name = "N")]
+    log_mib: Option<u64>,
+    /// Serve the status page and the metrics to the network, with HTTPS and the token in web.token
+    #[arg(long)]
+    web: bool,
+    /// Tolerate pauses of up to 7 s. A dead node is then replaced after 8 s instead of 1 s
+    #[arg(long)]
+    virtual_machines: bool,
+}
+
+impl Options {
+    /// Writes this node's files and the CA, unless an earlier run has.
+    pub(super) fn install(&self, into: &Path) -> Result<Config> {
+        if into.join(CONFIG).exists() {
+            return self.resume(into);
+        }
+        install::refuse_existing(into)?;
+        ensure!(
+            !into.join("ca/ca.key").exists(),
+            "{} holds the CA of another cluster. Move it away first",
+            escape::path(into.join("ca"))
+        );
+        let (nodes, vip) = (self.nodes()?, self.vip()?);
+        let own = parse::nodes(&nodes)?.into_iter().find(|node| is_local(node.address));
+        let own = own.context("--node: expected this server's address among the three; got none that it has")?;
+        let draft = tempfile::tempdir_in(into).context("creating a temporary directory")?;
+        let init = Init {
+            cluster: self.cluster.clone(),
+            nodes,
+            vip,
+            out: draft.path().join("cluster"),
+            store: self.store.clone(),
+            mount: self
+                .mount
+                .clone()
+                .or(self.profile.is_none().then(|| "/srv/holdfast".into())),
+            interface: None,
+            socket: None,
+            log_mib: self.log_mib,
+            profile: self.profile,
+            public_address: self.public_address,
+            virtual_machines: self.virtual_machines,
+        };
+        init.create_for(Clock::read(), |node| *node == own)?;
+        let read = |directory: &str, name: &str| fs::read_to_string(init.out.join(directory).join(name));
+        let mut all = Vec::new();
+        for (directory, name, mode) in [
+            ("", "ca/ca.key", 0o600),
+            ("", "ca/ca.pem", 0o644),
+            (&own.name, "ca.pem", 0o644),
+            (&own.name, "node.pem", 0o644),
+            (&own.name, "node.key", 0o600),
+            (&own.name, WEB_TOKEN, 0o600),
+        ] {
+            all.push(file(name, mode, read(directory, name)?));
+        }
+        let listen = SocketAddr::new(any_address(own.address), WEB_PORT).to_string();
+        let web = [
+            ("web", "listen", &*listen),
+            ("web", "cert", "node.pem"),
+            ("web", "key", "node.key"),
+            ("web", "token_file", WEB_TOKEN),
+        ];
+        let (text, config) = edit::with_values(
+            &into.join(CONFIG),
+            &read(&own.name, CONFIG)?,
+            if self.web { &web } else { &[] },
+        )?;
+        drop(draft);
+        if let Some(vip) = &config.vip {
+            local::run(refuse_used(own.address, vip.address))?;
+            if let Some(profile) = self.profile {
+                all.extend(profile.shared_files(&Placeholders::new(
+                    vip.address,
+                    &config.mount.path,
+                    self.public_address,
+                )?));
+            }
+        }
+        all.push(file(CONFIG, 0o644, text));
+        say(&format!(
+            "This server is {} ({}) of cluster {}.",
+            own.name, own.address, config.cluster.name
+        ))?;
+        install::write(into, &all, install::check_machine)
+    }
+
+    fn resume(&self, into: &Path) -> Result<Config> {
+        let config = install::write(into, &[], install::check_machine)?;
+        let name = escape::path(&config.file);
+        let is_known = |node: &holdfast_config::Node| config.cluster.nodes.iter().any(|it| it.address == node.address);
+        ensure!(
+            parse::nodes(&named(&self.nodes))?.iter().all(is_known),
+            "{name} has other nodes than --node. To begin again, see \"Uninstall\" in docs/install.md"
+        );
+        say(&format!(
+            "Continuing with {name}. Options do not change an existing configuration."
+        ))?;
+        Ok(config)
+    }
+
+    /// Returns the three nodes as `holdfast init` takes them.
+    fn nodes(&self) -> Result<Vec<String>> {
+        let mut nodes = self.nodes.clone();
+        ensure!(
+            nodes.len() <= 3,
+            "--node: expected two or three servers; got {}",
+            nodes.len()
+        );
+        for which in ["second", "third"].iter().skip(nodes.len()) {
+            nodes.push(question::require(
+                &format!("Static address of the {which} server:"),
+                "--node",
+            )?);
+        }
+        if nodes.len() == 2 {
+            let own = match own_address(parse::nodes(&named(&nodes))?[0].control()) {
+                Some(address) => address.to_string(),
+                None => question::require(
+                    "Static address of this server (not the address that phones use):",
+                    "--node",
+                )?,
+            };
+            nodes.insert(0, own);
+        }
+        Ok(named(&nodes))
+    }
+
+    fn vip(&self) -> Result<Option<String>> {
+        const QUESTION: &str = "Unused address for the VIP, such as 10.0.0.130/24";
+        Ok(match self.profile {
+            _ if self.no_vip || self.vip.is_some() => self.vip.clone(),
+            Some(_) => Some(question::require(&format!("{QUESTION}:"), "--vip")?),
+            None => Some(question::ask(&format!(
+                "{QUESTION} (leave it empty if the PBX already runs):"
+            ))?)
+            .filter(|vip| !vip.is_empty()),
+        })
+    }
+}
+
+fn named(nodes: &[String]) -> Vec<String> {
+    let name = |(number, node): (u8, &String)| {
+        if node.contains('=') {
+            node.clone()
+        } else {
+            format!("n{number}={node}")
+        }
+    };
+    (1..).zip(nodes).map(name).collect()
+}
+
+fn any_address(like: IpAddr) -> IpAddr {
+    if like.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    }
+}
+
+/// Returns the source address towards a peer; nothing is sent. If its interface has another address, either could be
+/// the PBX's, and the operator must choose.
+fn own_address(peer: SocketAddr) -> Option<IpAddr> {
+    let socket = UdpSocket::bind((any_address(peer.ip()), 0)).ok()?;
+    let own = socket.connect(peer).and_then(|()| socket.local_addr()).ok()?.ip();
+    let interface = interfaces().ok()?.into_iter().find(|it| it.addresses.contains(&own))?;
+    let is_candidate = |address: &&IpAddr| match address {
+        IpAddr::V4(_) => own.is_ipv4(),
+        IpAddr::V6(address) => own.is_ipv6() && !address.is_unicast_link_local(),
+    };
+    (interface.addresses.iter().filter(is_candidate).count() == 1).then_some(own)
+}
+
+/// The cluster would take the address away from a running PBX. A host behind a firewall still answers ARP.
+async fn refuse_used(own: IpAddr, vip: IpAddr) -> Result<()> {
+    let connected = connect(own, SocketAddr::new(vip, enrolment::PORT)).await;
+    let answers = connected
+        .err()
+        .is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused);
+    let neighbors = fs::read_to_string("/proc/net/arp").unwrap_or_default();
+    let is_neighbor = neighbors
+        .lines()
+        .any(|line| line.starts_with(&format!("{vip} ")) && line.contains(" 0x2 "));
+    ensure!(
+        !answers && !is_neighbor,
+        "the VIP {vip} is in use. If it is the address of a running PBX, pass --no-vip now, and give the address to `holdfast migrate`"
+    );
+    Ok(())
+}

@@ -1,0 +1,47 @@
+//! Reads a process's mount table, without touching any mount.
+
+use std::path::{Path, PathBuf};
+
+pub struct Mount {
+    /// The file system's `MAJOR:MINOR`.
+    pub device: String,
+    /// The directory of that file system which is mounted.
+    pub root: PathBuf,
+    pub point: PathBuf,
+}
+
+impl Mount {
+    pub fn is_drbd(&self) -> bool {
+        self.device.starts_with("147:")
+    }
+}
+
+/// Returns the directory of each process in /proc.
+pub fn processes() -> impl Iterator<Item = PathBuf> {
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries
+        .filter(|entry| entry.file_name().to_string_lossy().parse::<u32>().is_ok())
+        .map(|entry| entry.path())
+}
+
+/// Returns nothing if the process has ended.
+pub fn of(process: &Path) -> Vec<Mount> {
+    let table = std::fs::read(process.join("mountinfo")).unwrap_or_default();
+    let parse = |line: &str| {
+        let mut fields = line.split(' ').skip(2).map(|field| field.replace("\\040", " "));
+        Some(Mount {
+            device: fields.next()?,
+            root: fields.next()?.into(),
+            point: fields.next()?.into(),
+        })
+    };
+    String::from_utf8_lossy(&table).lines().filter_map(parse).collect()
+}
+
+/// Returns the mount that contains a path without symbolic links.
+pub fn containing(path: &Path) -> Option<Mount> {
+    let above = of(Path::new("/proc/self"))
+        .into_iter()
+        .filter(|mount| path.starts_with(&mount.point));
+    above.max_by_key(|mount| mount.point.as_os_str().len())
+}

@@ -1,0 +1,95 @@
+//! Has systemd restart this node's services.
+//!
+//! A node announces its restart before it asks its peers for their state. Of two nodes that are asked at the same
+//! time, at least one therefore sees the other and refuses.
+
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use holdfast_config::ConfigError;
+use holdfast_proto::control::control_client::ControlClient;
+use holdfast_proto::control::{NodeStatus, NodeStatusRequest, RestartState, Role};
+use holdfast_proto::setup::RestartRequest;
+
+use super::HostService;
+use crate::local::LocalNode;
+use crate::orders;
+use crate::sync::blocking;
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+
+static INSTANCE: LazyLock<u64> = LazyLock::new(rand::random);
+static UNDER_WAY: AtomicBool = AtomicBool::new(false);
+static IS_SERVICE: LazyLock<bool> = LazyLock::new(|| {
+    let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    cgroups.lines().any(|line| line.ends_with("/holdfast.service"))
+});
+
+pub(crate) fn state() -> RestartState {
+    RestartState {
+        instance: *INSTANCE,
+        automatic: *IS_SERVICE,
+        under_way: UNDER_WAY.load(Ordering::SeqCst),
+    }
+}
+
+/// Returns true if the node can be one of the two that keep the quorum.
+pub fn is_up(status: &NodeStatus) -> bool {
+    matches!(status.role(), Role::Active | Role::Standby)
+        && !status.forgetful
+        && !status.restart.is_some_and(|restart| restart.under_way)
+}
+
+pub(super) async fn run(host: HostService, request: RestartRequest) -> Result<()> {
+    ensure!(*IS_SERVICE, "its daemon does not run as holdfast.service");
+    ensure!(request.instance == *INSTANCE, "it has been restarted meanwhile");
+    if UNDER_WAY.swap(true, Ordering::SeqCst) {
+        return Ok(());
+    }
+    let outcome = check_and_restart(host, request.in_place).await;
+    UNDER_WAY.store(outcome.is_ok(), Ordering::SeqCst);
+    outcome
+}
+
+async fn check_and_restart(host: HostService, in_place: bool) -> Result<()> {
+    for peer in host
+        .local
+        .config
+        .cluster
+        .nodes
+        .iter()
+        .filter(|node| *node != host.local.node())
+    {
+        let request = |to| async { ControlClient::new(to).get_node_status(NodeStatusRequest {}).await };
+        let status = host.peers.client.call(&peer.name, ANSWER_WITHIN, request).await;
+        ensure!(
+            status.as_ref().is_ok_and(is_up),
+            "{} is not up, so the cluster would lose its quorum",
+            peer.name
+        );
+    }
+    let is_standby = host.local.view().reported_role() == Role::Standby;
+    ensure!(
+        is_standby || (in_place && host.register.is_on(orders::STOP)),
+        "it is no longer a standby"
+    );
+    blocking(move || restart(&host.local)).await?
+}
+
+fn restart(local: &LocalNode) -> Result<()> {
+    let next = holdfast_config::load(&local.config.file).map_err(ConfigError::without_secrets)?;
+    let needs_agent = next.vip.is_some() || !next.units.is_empty();
+    if needs_agent && !local.needs_agent() {
+        super::run(&["systemctl", "enable", "vip-agent"])?;
+    }
+    tracing::info!("restarting both services at an operator's request");
+    super::run(&[
+        "systemctl",
+        "--no-block",
+        if needs_agent { "restart" } else { "try-restart" },
+        "vip-agent",
+        "holdfast",
+    ])
+}

@@ -1,0 +1,26 @@
+#!/usr/bin/env bash
+# Installs the last commit with `cargo install --git`, and runs a failover drill with the installed programs.
+# Usage: install-test.sh [OPTIONS FOR CARGO INSTALL]
+set -euo pipefail
+cd "$(dirname "$0")/.."
+# shellcheck source=/dev/null
+. scripts/env.sh
+
+needs_root_and_fuse install-test
+work=$(mktemp --directory --tmpdir=/var/tmp holdfast-install-XXXXXX)
+lab() { "$work/bin/holdfast-lab" "$1" --dir "$work/lab" "${@:2}"; }
+trap '[[ ! -d $work/lab ]] || lab down; rm -rf --one-file-system "$work"' EXIT
+
+# The lab runs the programs in its own directory.
+[[ -x $CARGO_TARGET_DIR/release/holdfast-lab ]] || scripts/build.sh
+install -D --target-directory "$work/bin" "$CARGO_TARGET_DIR/release/holdfast-lab"
+cargo install --locked --root "$work" --git "file://$PWD" --rev "$(git rev-parse HEAD)" "$@" holdfast vip-agent
+for program in holdfast vip-agent; do
+    "$work/bin/$program" --version | grep --fixed-strings "($(git rev-parse HEAD | cut -c 1-7)"
+done
+
+lab up --log-mib 64
+for node in n1 n2 n3; do
+    lab exec n1 -- holdfast wait --node "$node" --timeout 1m
+done
+lab exec n1 -- holdfast drill --yes
