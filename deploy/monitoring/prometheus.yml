@@ -14,5 +14,5 @@ scrape_configs:
     tls_config:
       ca_file: holdfast-ca.pem
     static_configs:
-      # Each name must resolve to the node and be in its certificate. A node's own certificate has the node's name.
+      # A node's own certificate has its name and its address, so either works here.
       - targets: ["n1:7402", "n2:7402", "n3:7402"]

@@ -82,7 +82,7 @@ fn pauses(timers: &Timers, events: &[Value]) -> Finding {
                 seconds(pause_ms)
             ),
             format!(
-                "If such pauses recur, set timers.election_ticks = {}. See \"Virtual machines\" in docs/operations.md.",
+                "If such pauses recur, set timers.election_ticks = {}. See \"Virtual machines\" in docs/configuration.md.",
                 (pause_ms + 1000).div_ceil(tick_ms).min(1000)
             ),
         ),

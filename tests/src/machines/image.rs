@@ -45,3 +45,21 @@ fn suite() -> Result<String> {
         .trim_matches('"')
         .to_owned())
 }
+
+/// Like `prepare`, with Docker and the packages of the Kamailio profile.
+pub(super) fn prepare_with_pbx() -> Result<PathBuf> {
+    let base = prepare()?;
+    let image = base.with_extension("pbx");
+    if !image.exists() {
+        let fresh = tempfile::Builder::new().prefix("machine-new-").tempdir_in(SHARED)?;
+        let root = fresh.path().join("root");
+        run_ok(
+            Command::new("sh")
+                .args(["-c", include_str!("add-pbx.sh"), "sh"])
+                .args([&base, &root]),
+            LIMIT,
+        )?;
+        fs::rename(root, &image).context("renaming the system image")?;
+    }
+    Ok(image)
+}

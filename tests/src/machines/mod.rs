@@ -48,7 +48,7 @@ impl Machines {
     /// Boots three machines with a cluster on them. `configuration` is added to each node's file; each unit, a name and its
     /// text, is known to systemd and not started by it.
     pub fn boot(configuration: &str, units: &[(&str, &str)]) -> Result<Self> {
-        let mut machines = Self::prepare(ADDRESSES, VIP)?;
+        let mut machines = Self::prepare(ADDRESSES, VIP, image::prepare)?;
         let files = machines.make_configuration()?;
         let package = machines.dir.join("holdfast.deb");
         build_package(&package)?;
@@ -61,7 +61,14 @@ impl Machines {
 
     /// Boots three machines without Holdfast, on a private /24 network.
     pub fn boot_empty(addresses: [&'static str; 3], vip: &'static str) -> Result<Self> {
-        let mut machines = Self::prepare(addresses, vip)?;
+        let mut machines = Self::prepare(addresses, vip, image::prepare)?;
+        machines.power_on(0..NODES.len())?;
+        Ok(machines)
+    }
+
+    /// Like `boot_empty`, with the programs that the profiles need.
+    pub fn boot_with_pbx(addresses: [&'static str; 3], vip: &'static str) -> Result<Self> {
+        let mut machines = Self::prepare(addresses, vip, image::prepare_with_pbx)?;
         machines.power_on(0..NODES.len())?;
         Ok(machines)
     }
@@ -81,10 +88,10 @@ impl Machines {
         ip(&["netns", "exec", &self.switch, "ping", "-c", "1", "-W", "1", self.vip])
     }
 
-    fn prepare(addresses: [&'static str; 3], vip: &'static str) -> Result<Self> {
+    fn prepare(addresses: [&'static str; 3], vip: &'static str, image: fn() -> Result<PathBuf>) -> Result<Self> {
         ensure!(rustix::process::geteuid().is_root(), "booting containers requires root");
         sweep();
-        let image = image::prepare()?;
+        let image = image()?;
         let dir = tempfile::Builder::new().prefix(PREFIX).tempdir_in(FOLDERS)?.keep();
         process::own(&dir)?;
         let id = dir.file_name().map(|name| name.to_string_lossy().replace(PREFIX, ""));

@@ -2,6 +2,7 @@
 
 mod configuration;
 mod doctor;
+mod guides;
 mod import;
 mod nodes;
 mod package;

@@ -143,3 +143,49 @@ fn a_certificate_that_runs_out_soon_is_warned_of() {
     assert!(said.contains("expires on") && said.contains("in 30 days"), "{said}");
     wait_logged(&node, "holdfast", &["the certificate", "in 30 days"]);
 }
+
+/// Earlier releases gave certificates a start date. One in the future is the same as a clock that is behind.
+#[test]
+fn certificates_that_are_not_valid_yet_work_for_every_connection() {
+    let lab = lab(LabOptions::default());
+    let conf = lab.dir().join("conf");
+    let read = |name: &str| fs::read_to_string(conf.join(name)).unwrap();
+    let key = |name: &str| rcgen::KeyPair::from_pem(&read(name)).unwrap();
+    let issuer = rcgen::Issuer::from_ca_cert_pem(&read("ca/ca.pem"), key("ca/ca.key")).unwrap();
+    for node in lab.nodes() {
+        node.kill().unwrap();
+        let mut params = rcgen::CertificateParams::new([node.name().to_owned()]).unwrap();
+        params.distinguished_name.push(rcgen::DnType::CommonName, node.name());
+        params.not_before = rcgen::date_time_ymd(2200, 1, 1);
+        let certificate = params
+            .signed_by(&key(&format!("{}/node.key", node.name())), &issuer)
+            .unwrap();
+        fs::write(conf.join(node.name()).join("node.pem"), certificate.pem()).unwrap();
+    }
+    for node in lab.nodes() {
+        node.start().unwrap();
+    }
+    let old = ready(&lab);
+    let doctor = String::from_utf8(old.exec_within(&["holdfast", "doctor"], PATIENCE).unwrap().stdout).unwrap();
+    assert_eq!(doctor.matches("agrees with this one").count(), 2, "{doctor}");
+    old.kill_daemon("holdfast").unwrap();
+    wait_logged(&old, "vip-agent", &["reported the daemon's exit"]);
+
+    let (new, token, into) = (wait_other(&lab, &old), old.dir().join("token"), old.dir().join("new"));
+    let mut replace = new.command("holdfast").unwrap();
+    replace
+        .args(["node", "replace", old.name(), "--ca"])
+        .arg(conf.join("ca"));
+    run_ok(
+        replace
+            .arg("--config")
+            .arg(new.files().config())
+            .arg("--out")
+            .arg(&token),
+        PATIENCE,
+    )
+    .unwrap();
+    let mut join = old.command("holdfast").unwrap();
+    join.args(["join", "--file"]).arg(token).arg("--into").arg(&into);
+    run_ok(join.arg("--store").arg(into.join("store")), PATIENCE).unwrap();
+}

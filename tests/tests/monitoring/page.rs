@@ -46,6 +46,8 @@ fn the_page_follows_a_failover_and_says_when_it_is_stale() {
         &lab.vip().to_string(),
     );
     browser.wait_text("#units", "healthy");
+    browser.wait_text("#nodes", env!("CARGO_PKG_VERSION"));
+    browser.wait_text("#backup", "Last backup: none");
     browser.wait_text("#links", "in sync");
     browser.wait_text("#plot-throughput .legend", "KiB/s");
     browser.wait_text("#verdict", "Healthy");

@@ -1,0 +1,13 @@
+#!/bin/sh
+# Copies the system image $1 to $2, and installs what the profiles need. None of it starts at boot.
+set -eu
+cp --archive "$1" "$2"
+printf '#!/bin/sh\nexit 101\n' >"$2/usr/sbin/policy-rc.d"
+chmod +x "$2/usr/sbin/policy-rc.d"
+sed --in-place '/ubuntu/s/ main$/ main universe/' "$2/etc/apt/sources.list"
+chroot "$2" apt-get update
+DEBIAN_FRONTEND=noninteractive chroot "$2" apt-get install --yes --no-install-recommends \
+    docker.io kamailio kamailio-postgres-modules rtpengine-daemon redis-server postgresql
+chroot "$2" systemctl mask kamailio rtpengine-daemon redis-server postgresql
+chroot "$2" systemctl disable docker.service docker.socket containerd
+rm "$2/usr/sbin/policy-rc.d"

@@ -1,0 +1,98 @@
+//! Bad tokens, interruptions and failures leave a state from which the operator can continue or go back.
+
+use super::*;
+
+#[test]
+fn bad_tokens_are_refused_and_a_bad_package_reaches_one_node() {
+    let machines = Machines::boot_empty(ADDRESSES, VIP).unwrap();
+    let [n1, n2, n3] = install(&machines);
+    sh(n3, &format!("ip address add {VIP}/24 dev eth0"));
+    refused(n1, "holdfast setup", "--node");
+    refused(n1, &format!("{QUICK_SETUP} --vip {VIP}/24"), "is in use");
+    refused(n1, &format!("{QUICK_SETUP} --mount /usr/share"), "is not empty");
+
+    let setup = Terminal::start(n1, &format!("{QUICK_SETUP} --expires 1s"), "");
+    let expired = setup.joins();
+    setup.finish(1);
+    refused(n2, &expired[0], "has expired");
+    let setup = Terminal::start(n1, QUICK_SETUP, "");
+    let joins = setup.joins();
+    refused(n2, &expired[0], "not from the running");
+    refused(n2, &joins[1], "for the server with the address 10.0.0.133");
+    refused(n2, &joins[0].to_lowercase(), "was changed");
+    refused(n2, &format!("{} --mount /usr/share", joins[0]), "is not empty");
+    sh(n2, &joins[0]);
+    refused(n2, &joins[0], "has used its token");
+    refused(n2, &format!("{} --into /root/other", joins[0]), "was used already");
+    setup.kill_at("no answer from n3");
+    let setup = Terminal::start(n1, "holdfast setup", "");
+    let [join] = setup.joins().try_into().unwrap();
+    sh(n3, &join);
+    setup.finish(0);
+
+    sh(n1, "holdfast status | grep '^n1 is active' || holdfast switchover n1");
+    for machine in [n2, n3] {
+        sh(machine, "mv /usr/bin/holdfast /root; cp /bin/false /usr/bin/holdfast");
+    }
+    let untouched = n3.main_process("holdfast").unwrap();
+    for _ in 0..2 {
+        refused(n1, "holdfast cluster restart --timeout 5s", "n2 does not answer");
+    }
+    assert_eq!(n3.main_process("holdfast").unwrap(), untouched);
+    for machine in [n2, n3] {
+        sh(machine, "install /root/holdfast /usr/bin");
+    }
+    assert_eq!(
+        sh(n1, "holdfast cluster restart --all").matches("Restarting").count(),
+        3
+    );
+}
+
+#[test]
+fn a_migration_can_be_repeated_and_says_how_to_go_back() {
+    let machines = Machines::boot_empty(ADDRESSES, VIP).unwrap();
+    let [n1, n2, n3] = install(&machines);
+    set_up(&machines, QUICK_SETUP, "");
+    start_single_server(n2);
+    let ([migrate, _], pbx) = (blocks("migrate", "Procedure"), n2.main_process("pbx").unwrap());
+    refused(n1, &migrate, "missing or empty");
+    sh(
+        n3,
+        "cp /bin/sleep /root/pacemakerd; systemd-run --unit pacemaker /root/pacemakerd 1000",
+    );
+    refused(n2, &migrate, "pcs property set maintenance-mode=true");
+    sh(n3, "systemctl stop pacemaker");
+    refused(n2, &migrate.replace("pbx.service", "typo"), "does not exist");
+    refused(n2, &migrate, "not confirmed");
+    let migrate = migrate + " --yes";
+    refused(n2, &format!("{migrate} --stop true"), "still in use by sh");
+    assert_eq!(n2.main_process("pbx").unwrap(), pbx);
+
+    write(n2, "/root/broken", "");
+    for moment in ["Making the final pass", "Configuring", "Restarting n3"] {
+        Terminal::start(n2, &migrate, "").kill_at(moment);
+    }
+    let output = refused(n2, &migrate, "To go back");
+    sh(
+        n2,
+        &format!(
+            "cmp /var/lib/pbx/calls /var/lib/pbx.before-holdfast/calls; rm /root/broken; {migrate}; holdfast wait"
+        ),
+    );
+    assert_eq!(active(&machines).name(), "n2");
+
+    let step = |number: &str| {
+        output
+            .lines()
+            .find_map(|line| line.strip_prefix(number)?.split_once(": "))
+            .unwrap()
+            .1
+    };
+    for machine in [n2, n1, n3] {
+        sh(machine, step("  1."));
+    }
+    sh(n2, step("  2."));
+    assert_eq!(sh(n2, "cat /var/lib/pbx/starts"), "n2");
+    start_single_server(n2);
+    wait_output(n2, "cat /var/lib/pbx/starts", "n2\nn2");
+}

@@ -1,0 +1,170 @@
+//! The manual, followed on three booted machines. The commands are read from its pages.
+
+mod course;
+mod mistakes;
+mod profiles;
+
+use std::fs;
+use std::time::Duration;
+
+use holdfast_tests::clock::wait_for;
+use holdfast_tests::machines::{Machine, Machines};
+
+const PATIENCE: Duration = Duration::from_secs(120);
+const ADDRESSES: [&str; 3] = ["10.0.0.131", "10.0.0.132", "10.0.0.133"];
+const VIP: &str = "10.0.0.130";
+const QUICK_SETUP: &str = "holdfast setup --node 10.0.0.132 --node 10.0.0.133 --log-mib 64";
+
+/// The PBX notes each start, and notes each call in its data and then outside it.
+const PBX: &str = "
+[Service]
+ExecStartPre=/usr/bin/test ! -e /root/broken
+ExecStart=/bin/sh -ec 'cd /var/lib/pbx; hostname >>starts; exec 3>>calls; \
+    while sleep 0.1; do call=$(date +%%s%%N); echo $$call >&3; echo $$call >>/root/calls; done'
+[Install]
+WantedBy=multi-user.target
+";
+
+/// Returns the shell blocks of a section, and fails if it has others than the test expects.
+#[track_caller]
+fn blocks<const N: usize>(page: &str, heading: &str) -> [String; N] {
+    let page = fs::read_to_string(format!("../docs/{page}.md")).unwrap();
+    let section = page
+        .split_once(&format!("# {heading}\n"))
+        .unwrap()
+        .1
+        .split("\n##")
+        .next()
+        .unwrap();
+    let blocks = section
+        .split("```sh\n")
+        .skip(1)
+        .map(|rest| rest.split("```").next().unwrap().trim().to_owned());
+    Vec::from_iter(blocks).try_into().unwrap()
+}
+
+#[track_caller]
+fn sh(machine: &Machine, script: &str) -> String {
+    let output = machine
+        .try_run(&format!("exec 2>&1; (set -e\n{script}\n); echo \"exit $?\""))
+        .unwrap();
+    eprintln!("{}# {script}\n{output}", machine.name());
+    output
+        .strip_suffix("exit 0")
+        .expect("the command succeeds")
+        .trim_end()
+        .to_owned()
+}
+
+#[track_caller]
+fn refused(machine: &Machine, command: &str, because: &str) -> String {
+    let output = sh(machine, &format!("! {command}"));
+    assert!(output.contains(because), "{because:?} is missing");
+    output
+}
+
+fn write(machine: &Machine, path: &str, text: &str) {
+    fs::write(machine.root().unwrap() + path, text).unwrap();
+}
+
+/// Waits until the command prints these words.
+#[track_caller]
+fn wait_output(machine: &Machine, command: &str, words: &str) -> String {
+    let printed = wait_for(words, PATIENCE, || {
+        let output = machine.try_run(command)?;
+        anyhow::ensure!(output.contains(words), "{output}");
+        Ok(Some(output))
+    });
+    printed.unwrap()
+}
+
+/// A command that keeps running in a terminal of its own.
+struct Terminal<'a>(&'a Machine);
+
+impl<'a> Terminal<'a> {
+    fn start(machine: &'a Machine, command: &str, answers: &str) -> Self {
+        write(machine, "/root/in", answers);
+        write(machine, "/root/out", "");
+        sh(
+            machine,
+            &format!("cd /root; (set +e; {command} <in & echo $! >pid; wait $!; echo \"[exit $?]\") >out 2>&1 &"),
+        );
+        Self(machine)
+    }
+
+    #[track_caller]
+    fn wait(&self, words: &str) -> String {
+        let output = wait_for(words, PATIENCE, || {
+            let output = fs::read_to_string(self.0.root()? + "/root/out")?;
+            anyhow::ensure!(output.contains(words) || output.contains("[exit "), "{output}");
+            Ok(Some(output))
+        })
+        .unwrap();
+        assert!(output.contains(words), "{words:?} is missing:\n{output}");
+        output
+    }
+
+    #[track_caller]
+    fn finish(self, code: u8) -> String {
+        let output = self.wait(&format!("[exit {code}]"));
+        eprintln!("{output}");
+        output
+    }
+
+    #[track_caller]
+    fn kill_at(self, words: &str) {
+        self.wait(words);
+        sh(self.0, "kill -KILL $(cat /root/pid)");
+        self.finish(137);
+    }
+
+    /// Returns the page's command with each token that setup has printed.
+    fn joins(&self) -> Vec<String> {
+        let ([join], output) = (blocks("install", "3. Join the other two"), self.wait("Each token"));
+        output
+            .lines()
+            .filter_map(|line| line.strip_prefix("  holdfast join "))
+            .map(|token| join.replace("TOKEN", token))
+            .collect()
+    }
+}
+
+fn install(machines: &Machines) -> &[Machine; 3] {
+    let ([command], directory) = (
+        blocks("install", "1. Install the package"),
+        tempfile::tempdir().unwrap(),
+    );
+    let package = super::package::package_in(directory.path());
+    for machine in machines.all() {
+        // The machines cannot download recommended packages, and nobody answers apt's question.
+        write(
+            machine,
+            "/etc/apt/apt.conf.d/offline",
+            r#"APT::Install-Recommends "false"; APT::Get::Assume-Yes "true";"#,
+        );
+        write(machine, "/etc/systemd/system/pbx.service", PBX);
+        fs::copy(&package, machine.root().unwrap() + "/tmp/holdfast.deb").unwrap();
+        machine.try_run(&command).unwrap();
+        assert_eq!(machine.unit_state("holdfast").unwrap(), "inactive");
+    }
+    machines.all().try_into().unwrap()
+}
+
+fn set_up(machines: &Machines, command: &str, answers: &str) -> String {
+    let setup = Terminal::start(&machines.all()[0], command, answers);
+    for (machine, join) in machines.all()[1..].iter().zip(setup.joins()) {
+        sh(machine, &join);
+    }
+    setup.finish(0)
+}
+
+fn start_single_server(machine: &Machine) {
+    sh(
+        machine,
+        &format!("ip address add {VIP}/24 dev eth0; mkdir -p /var/lib/pbx; systemctl enable --now pbx"),
+    );
+}
+
+fn active(machines: &Machines) -> &Machine {
+    machines.wait_active_other_than("nobody").unwrap()
+}
