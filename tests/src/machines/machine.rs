@@ -102,6 +102,12 @@ impl Machine {
         command.arg(format!("--bind={}:/var/lib/holdfast", self.dir.join("store").display()));
         command.args(["--boot", "--private-network", "--bind=/dev/fuse", "--capability=all"]);
         command.args(["--register=no", "--keep-unit", "--console=pipe"]);
+        if self.dir.join("root/usr/bin/docker").exists() {
+            // Docker needs these calls, and cgroups that it can write to.
+            command
+                .arg("--system-call-filter=@keyring bpf")
+                .env("SYSTEMD_NSPAWN_UNIFIED_HIERARCHY", "1");
+        }
         command
             .stdin(Stdio::null())
             .stdout(console.try_clone()?)

@@ -1,8 +1,9 @@
 //! A rolling upgrade from the binaries of an earlier commit, which `make upgrade-test` builds.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::options::find_binaries;
@@ -94,4 +95,25 @@ fn a_rolling_upgrade_with_failovers_keeps_everything_that_was_acknowledged() {
     assert_run_from(&nodes, &new);
     let check = nodes[0].exec_within(&["holdfast", "check"], TEST_LIMIT).unwrap();
     assert!(check.status.success(), "{check:?}");
+}
+
+/// The lab has no systemd, so the command asks for each restart even if there is no earlier release.
+#[test]
+fn cluster_restart_asks_for_each_node_that_it_cannot_restart() {
+    let new = find_binaries(None).unwrap();
+    let lab = old_lab(&std::env::var_os("HOLDFAST_UPGRADE_FROM").map_or(new.clone(), PathBuf::from));
+    let first = ready(&lab);
+    let mut command = first.command(new.join("holdfast")).unwrap();
+    command
+        .args(["cluster", "restart", "--all", "--timeout", "30s", "--config"])
+        .arg(first.files().config());
+    let (mut restart, mut asked) = (command.stdout(Stdio::piped()).spawn().unwrap(), Vec::new());
+    for line in BufReader::new(restart.stdout.take().unwrap()).lines() {
+        if let Some((name, _)) = line.unwrap().split_once(" runs an older release") {
+            assert_ne!(ready(&lab).name(), name);
+            asked.push(upgrade(&lab, lab.node(name), &new));
+        }
+    }
+    assert!(restart.wait().unwrap().success());
+    assert_eq!((asked.len(), asked[2].name()), (3, first.name()));
 }
