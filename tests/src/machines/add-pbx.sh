@@ -11,3 +11,5 @@ DEBIAN_FRONTEND=noninteractive chroot "$2" apt-get install --yes --no-install-re
 chroot "$2" systemctl mask kamailio rtpengine-daemon redis-server postgresql
 chroot "$2" systemctl disable docker.service docker.socket containerd
 rm "$2/usr/sbin/policy-rc.d"
+chroot "$2" apt-get clean
+find "$2/var/lib/apt/lists" -type f -delete
