@@ -308,6 +308,7 @@ fn kinds() -> Vec<Kind> {
             control::Configuration {
                 text: "text".into(),
                 revision: 0,
+                ..Default::default()
             },
         ),
         kind(

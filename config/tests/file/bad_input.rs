@@ -580,8 +580,8 @@ fn certificates_out_of_their_time() {
     let folder = Folder::good();
     for (from_days, to_days, is_accepted) in [(-10, -1, false), (1000, 2000, true)] {
         folder.certify(&params("n1", from_days, to_days));
-        assert_eq!(holdfast_config::load(&folder.config()).is_ok(), is_accepted);
-        let certificate = std::fs::read_to_string(folder.path("node.pem")).unwrap();
+        assert_eq!(load(&folder.config()).is_ok(), is_accepted);
+        let certificate = fs::read_to_string(folder.path("node.pem")).unwrap();
         let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
         let by_peers = holdfast_config::tls_files::refusal(&folder.path("ca.pem"), &certificate, "n1", now_ms);
         assert_eq!(by_peers.is_none(), is_accepted, "{by_peers:?}");
