@@ -37,9 +37,11 @@ pub mod summary;
 mod syntax;
 pub mod text;
 mod timers;
+pub mod tls;
 pub mod tls_files;
 mod types;
 mod units;
+pub mod version;
 mod vip;
 mod watchdog;
 

@@ -17,6 +17,7 @@ mod exits;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
+pub mod host;
 mod integrity;
 pub mod last_heard;
 mod listen;
@@ -88,7 +89,7 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
     tracing::info!(
         cluster = config.cluster.name,
         node = config.cluster.nodes[config.this].name,
-        version = env!("CARGO_PKG_VERSION"),
+        version = holdfast_config::version::full(),
         "starting"
     );
     holdfast_monitoring::panics::install_hook();

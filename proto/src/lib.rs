@@ -1,5 +1,6 @@
-//! Generated types of everything that crosses a process or a machine. Never logic.
+//! Generated types of everything that crosses a process or a machine, and the channel that carries them. Never logic.
 
+pub mod route;
 mod secrets;
 
 /// Control, status and the agent's view of the lease (tonic).
@@ -66,4 +67,10 @@ pub mod repair {
 pub mod events {
     #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]
     tonic::include_proto!("holdfast.events");
+}
+
+/// Enrolment, migration and restarts (tonic).
+pub mod setup {
+    #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]
+    tonic::include_proto!("holdfast.setup");
 }

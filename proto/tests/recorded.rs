@@ -309,6 +309,7 @@ fn kinds() -> Vec<Kind> {
             control::Configuration {
                 text: "text".into(),
                 revision: 0,
+                ..Default::default()
             },
         ),
         kind(

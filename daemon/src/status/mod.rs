@@ -119,11 +119,13 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         cannot_because,
         uptime_ms: unix_ms().saturating_sub(sources.started_ms),
         version: env!("CARGO_PKG_VERSION").into(),
+        commit: holdfast_config::version::commit().into(),
         store_free_bytes: space.free,
         store_total_bytes: space.total,
         resident_bytes: resident_bytes(),
         unix_ms: unix_ms(),
         guards_restores: true,
+        restart: Some(crate::host::restart_state()),
         io_engine: io_uring_refusal().map_or("io_uring", |_| "plain").into(),
         io_uring_refusal: io_uring_refusal().unwrap_or_default().into(),
 
