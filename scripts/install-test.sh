@@ -14,9 +14,10 @@ trap '[[ ! -d $work/lab ]] || lab down; rm -rf --one-file-system "$work"' EXIT
 # The lab runs the programs in its own directory.
 [[ -x $CARGO_TARGET_DIR/release/holdfast-lab ]] || scripts/build.sh
 install -D --target-directory "$work/bin" "$CARGO_TARGET_DIR/release/holdfast-lab"
-cargo install --locked --root "$work" --git "file://$PWD" --rev "$(git rev-parse HEAD)" "$@" holdfast vip-agent
+commit=$(git rev-parse HEAD)
+cargo install --locked --root "$work" --git "file://$PWD" --rev "$commit" "$@" holdfast vip-agent
 for program in holdfast vip-agent; do
-    "$work/bin/$program" --version | grep --fixed-strings "($(git rev-parse HEAD | cut -c 1-7)"
+    "$work/bin/$program" --version | grep --fixed-strings "(${commit:0:7}"
 done
 
 lab up --log-mib 64

@@ -73,7 +73,7 @@ pub enum Error {
     },
     #[error(
         "an import from {from} into {} is unfinished. Finish it with --final, or choose another directory with \
-         --into. If {from} has only moved to another path or disk, run `setfattr -x trusted.holdfast.import {}`, \
+         --into. If {from} was the wrong source or has moved, run `setfattr -x trusted.holdfast.import {}`, \
          empty the directory and import again",
         escape::path(into),
         escape::path(into)

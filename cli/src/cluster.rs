@@ -59,8 +59,17 @@ impl Command {
             config,
         } = self;
         let config = holdfast_config::load(&config)?;
+        ensure!(
+            !idle.when_idle || config.units.iter().any(|unit| !unit.calls_command.is_empty()),
+            "--when-idle needs a unit with a `calls_command`; see docs/units.md. Nothing was restarted"
+        );
         local::run(async {
             check_files(&config).await?;
+            let status = Nodes(&config).status(config.this).await.unwrap_or_default();
+            ensure!(
+                Cluster::of(&status).order(orders::MAINTENANCE).is_none(),
+                "a restart may move the PBX, so run `holdfast maintenance off` first. Nothing was restarted"
+            );
             let outcome = restart(&config, if all { Scope::All } else { Scope::Outdated }, &idle, timeout).await;
             outcome.map_err(|error| {
                 anyhow!("{error:#}\nNo further node is restarted. See `holdfast status`, then repeat the command.")

@@ -16,7 +16,7 @@ const POLL: Duration = Duration::from_millis(500);
 pub struct WhenIdle {
     /// First wait until the units' `calls_command` reports no calls
     #[arg(long)]
-    when_idle: bool,
+    pub(crate) when_idle: bool,
     /// With --when-idle: give up after this long, such as 30m, and change nothing [default: no limit]
     #[arg(long, value_name = "DURATION", requires = "when_idle", value_parser = parse_deadline)]
     deadline: Option<Duration>,

@@ -1,5 +1,7 @@
 //! The last steps of `holdfast setup` and `holdfast join`: writing a node's files, checking the machine and starting it.
 
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use anyhow::{Result, anyhow, ensure};
@@ -7,6 +9,7 @@ use holdfast_admin::doctor::{self, Status};
 use holdfast_config::{Config, Store, defaults};
 use holdfast_daemon::host::{files, run};
 use holdfast_daemon::preflight::find_program;
+use holdfast_daemon::preflight::network::connect;
 use holdfast_proto::control::SharedFile;
 
 use crate::escape;
@@ -94,4 +97,21 @@ pub(crate) fn start(config: &Config, with_backups: bool, by_hand: bool) -> Resul
     }
     say("Starting the services.")?;
     run(&words).map_err(|error| anyhow!("{error:#}\nThe configuration is installed. See `journalctl -u holdfast -u vip-agent`, fix the cause and run `{line}`."))
+}
+
+/// Returns true if a host has the address, which the cluster would take from it. A host behind a firewall still answers ARP.
+pub(crate) fn is_in_use(own: IpAddr, vip: IpAddr) -> Result<bool> {
+    let connected = block_on(async {
+        Ok(connect(own, SocketAddr::new(vip, holdfast_admin::enrolment::PORT))
+            .await
+            .map(drop))
+    })?;
+    let answers = connected
+        .err()
+        .is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused);
+    let neighbors = std::fs::read_to_string("/proc/net/arp").unwrap_or_default();
+    Ok(answers
+        || neighbors
+            .lines()
+            .any(|line| line.starts_with(&format!("{vip} ")) && line.contains(" 0x2 ")))
 }

@@ -14,6 +14,7 @@ use holdfast_config::preflight::files::resolve_parent;
 use holdfast_config::{Config, atomic_file, defaults, edit, text};
 use holdfast_daemon::host::migration::{aside, is_occupied};
 use holdfast_daemon::host::{self, mounts};
+use holdfast_daemon::preflight::network::is_local;
 use holdfast_daemon::report::view::Cluster;
 use holdfast_proto::control::SwitchoverRequest;
 use holdfast_proto::setup::MigrateRequest;
@@ -25,7 +26,7 @@ use crate::init::{Placeholders, Profile, parse};
 use crate::local::{self, Target};
 use crate::outcome::{WaitForPbx, Waiter, every_node_ready};
 use crate::output::{Terminal, print, say};
-use crate::{cluster, escape, operate, orders, question, switchover, words};
+use crate::{cluster, escape, install, operate, orders, question, switchover, words};
 
 /// This file is next to the configuration from the confirmation until the PBX is healthy. It holds the directory's path.
 const MARKER: &str = "migrating";
@@ -104,7 +105,10 @@ impl Migrate {
         let stage = facts.stage().map_err(|why| anyhow!("cannot migrate {name}: {why}"))?;
         let request = match stage {
             Stage::Finished => return Ok(say(&format!("{name} is in the cluster already. Nothing was changed."))?),
-            Stage::Start => None,
+            Stage::Start => {
+                say("The units and the VIP are configured already. To correct them, use `holdfast config apply`.")?;
+                None
+            }
             Stage::Import | Stage::Configure => Some(self.request(&config)?),
         };
         let mut stop = None;
@@ -190,6 +194,7 @@ impl Migrate {
             text,
             files: files.unwrap_or_default(),
             check_only: false,
+            unconfirmed: false,
         })
     }
 
@@ -210,15 +215,23 @@ impl Migrate {
 
     /// Does all that is possible while the PBX runs. Returns the commands that stop it, once the operator has agreed.
     fn prepare(&self, config: &Config, request: &MigrateRequest, is_begun: bool) -> Result<Vec<Vec<String>>> {
-        local::run(check_nodes(config, request))?;
+        local::run(check_nodes(
+            config,
+            &MigrateRequest {
+                unconfirmed: true,
+                ..request.clone()
+            },
+        ))?;
+        let future = holdfast_config::parse_without_keys(&config.file, &request.text)?;
+        let about_vip = describe_vip(config, &future)?;
         let stop = match &self.stop {
             Some(command) => vec![vec!["sh".into(), "-c".into(), command.clone()]],
-            None => old_pbx::stop_commands(&holdfast_config::parse_without_keys(&config.file, &request.text)?.units)?,
+            None => old_pbx::stop_commands(&future.units)?,
         };
         if !is_begun {
             local::run(self.become_active(config))?;
         }
-        let mut pass_time = Duration::ZERO;
+        let (mut pass_time, mut findings) = (Duration::ZERO, String::new());
         for what in ["the data", "what has changed meanwhile"] {
             say(&format!("Importing {what}."))?;
             let began = Stopwatch::start();
@@ -229,14 +242,16 @@ impl Migrate {
                 "{}Fix these files, or leave them out with --accept.",
                 imported.findings
             );
+            findings = imported.findings;
         }
+        print(&findings)?;
         let downtime = words::duration((pass_time + CUT_OVER).as_secs());
         say(&format!(
             "\nThe PBX will be down for about {downtime}, plus the time that it needs to stop and start.\nIt is stopped with:"
         ))?;
         stop.iter()
             .try_for_each(|words| say(&format!("  {}", escape::printable(&words.join(" ")))))?;
-        say("Holdfast then manages the VIP. Remove it from this server's network files before the next reboot.")?;
+        say(&about_vip)?;
         ensure!(
             self.yes || question::confirm("Stop the PBX now?")?,
             "the migration was not confirmed. Repeat the command when you are ready; it imports only the changes"
@@ -289,17 +304,41 @@ impl Migrate {
         local::run(hold_here(config, true))?;
         let status = local::run(Nodes(config).status(config.this))?;
         ensure!(status.active == status.asked, "this node is no longer active");
-        say("Stopping the PBX.")?;
+        say("Stopping the PBX. If this command is interrupted, the PBX stays down until you repeat it.")?;
         stop.iter().try_for_each(|words| host::run(words))?;
         let users = old_pbx::users(&self.directory);
         ensure!(users.is_empty(), "the data is still in use by {}", words::list(&users));
         say("Making the final pass.")?;
-        let set_aside = || local::run(Nodes(config).migrate(config.this, request.clone()));
+        let set_aside = || {
+            // This is the last moment at which the PBX can simply be started as before.
+            local::run(check_nodes(config, request))?;
+            local::run(Nodes(config).migrate(config.this, request.clone()))
+        };
         let imported = self.import(config, true).run_then(&Terminal, set_aside)?;
         print(&imported.findings)?;
         ensure!(imported.is_whole, "the final pass is incomplete");
         Ok(())
     }
+}
+
+/// Returns what the operator must know about the VIP before confirming, and refuses the address of another host.
+fn describe_vip(config: &Config, future: &Config) -> Result<String> {
+    let vip = future.vip.as_ref().context("the new configuration has no VIP")?.address;
+    if config.vip.is_some() {
+        return Ok(format!("Phones must then use the cluster's VIP, {vip}."));
+    }
+    if is_local(vip) {
+        return Ok(format!(
+            "Holdfast then manages {vip}. Afterwards, remove it from this server's network files."
+        ));
+    }
+    ensure!(
+        !install::is_in_use(config.cluster.nodes[config.this].address, vip)?,
+        "--vip: another host has {vip}. Give the address at which phones reach this server"
+    );
+    Ok(format!(
+        "WARNING: this server does not have {vip} now. Only phones that use {vip} will survive a failover."
+    ))
 }
 
 async fn check_nodes(config: &Config, request: &MigrateRequest) -> Result<()> {
@@ -343,13 +382,18 @@ async fn start(config: &Config, directory: &Path, request: Option<MigrateRequest
         }
         apply_checked(&target, request.text).await?;
     }
-    // The order to stop ends only after the restarts. A daemon that does not answer may be in the middle of its own.
-    if nodes
-        .status(config.this)
-        .await
-        .ok()
-        .is_none_or(|status| Cluster::of(&status).order(orders::STOP).is_some())
-    {
+    // This node is restarted last. If its daemon does not answer, it may be in the middle of that.
+    let status = nodes.status(config.this).await.unwrap_or_default();
+    let seen = Cluster::of(&status);
+    let is_restarted = seen
+        .asked()
+        .is_some_and(|node| Path::new(&node.status.mount_path) == directory);
+    let is_stopped = seen.order(orders::STOP).is_some();
+    if is_stopped || !is_restarted {
+        // The operator may have ended the order after an interruption.
+        if !is_stopped && seen.asked().is_some() {
+            hold_here(config, true).await?;
+        }
         cluster::restart(config, Scope::InPlace, &WhenIdle::default(), NODE_WITHIN).await?;
         import::unmark(directory)?;
     }

@@ -77,17 +77,19 @@ impl Join {
         } else {
             install::refuse_existing(into)?;
         }
+        let mut with_backups = false;
         let config = if into.join(install::CONFIG).exists() {
             install::write(into, &[], install::check_machine)?
         } else {
             files::install(into, &[file("join.key", 0o600, enrolment::new_key()?)], &mut Vec::new())?;
             let key = read_pem(&key_file).context("reading join.key")?;
             let (ca, answer) = local::run(enrolment::enrol(token, &key))?;
+            with_backups = answer.configuration.as_ref().is_some_and(|it| it.backup_timer);
             let identity = [ca, answer.certificate, key];
             let (all, _) = self.files(into, &answer.node, identity, answer.configuration.unwrap_or_default())?;
             install::write(into, &all, install::check_machine)?
         };
-        self.start(&config, false)?;
+        self.start(&config, with_backups)?;
         std::fs::remove_file(key_file).context("removing join.key")?;
         Ok(say(
             "This node has joined. `holdfast setup` continues on the first server.",

@@ -1,23 +1,21 @@
 //! Completes the options of `holdfast setup` by detection and questions, and writes the first node's files.
 
 use std::fs;
-use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
-use holdfast_admin::enrolment;
 use holdfast_config::monitoring::WEB_PORT;
 use holdfast_config::{Config, edit};
 use holdfast_daemon::host::files::WEB_TOKEN;
-use holdfast_daemon::preflight::network::{connect, interfaces, is_local};
+use holdfast_daemon::preflight::network::{interfaces, is_local};
 
 use crate::clock::Clock;
 use crate::init::{Init, Placeholders, Profile, parse};
 use crate::install::{self, CONFIG, file};
 use crate::output::say;
-use crate::{escape, local, question};
+use crate::{escape, question};
 
 #[derive(Args)]
 pub(super) struct Options {
@@ -116,7 +114,12 @@ impl Options {
         )?;
         drop(draft);
         if let Some(vip) = &config.vip {
-            local::run(refuse_used(own.address, vip.address))?;
+            ensure!(
+                !install::is_in_use(own.address, vip.address)?,
+                "the VIP {} is in use. If it is the address of a running PBX, pass --no-vip now, and give the address \
+                 to `holdfast migrate`",
+                vip.address
+            );
             if let Some(profile) = self.profile {
                 all.extend(profile.shared_files(&Placeholders::new(
                     vip.address,
@@ -217,21 +220,4 @@ fn own_address(peer: SocketAddr) -> Option<IpAddr> {
         IpAddr::V6(address) => own.is_ipv6() && !address.is_unicast_link_local(),
     };
     (interface.addresses.iter().filter(is_candidate).count() == 1).then_some(own)
-}
-
-/// The cluster would take the address away from a running PBX. A host behind a firewall still answers ARP.
-async fn refuse_used(own: IpAddr, vip: IpAddr) -> Result<()> {
-    let connected = connect(own, SocketAddr::new(vip, enrolment::PORT)).await;
-    let answers = connected
-        .err()
-        .is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused);
-    let neighbors = fs::read_to_string("/proc/net/arp").unwrap_or_default();
-    let is_neighbor = neighbors
-        .lines()
-        .any(|line| line.starts_with(&format!("{vip} ")) && line.contains(" 0x2 "));
-    ensure!(
-        !answers && !is_neighbor,
-        "the VIP {vip} is in use. If it is the address of a running PBX, pass --no-vip now, and give the address to `holdfast migrate`"
-    );
-    Ok(())
 }

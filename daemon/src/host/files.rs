@@ -17,7 +17,7 @@ use crate::escape;
 pub const WEB_TOKEN: &str = "web.token";
 /// All files must fit into one gRPC message, so a large program is left out.
 const FILE_BYTES_MAX: u64 = 512 << 10;
-const SYSTEMD: &str = "/etc/systemd/system";
+pub(super) const SYSTEMD: &str = "/etc/systemd/system";
 
 /// Reads a node's configuration and the shared files that exist.
 pub fn configuration(file: &Path) -> Result<Configuration> {
@@ -78,7 +78,7 @@ fn named_by_backup(settings: &str) -> impl Iterator<Item = PathBuf> {
         .map(|(_, value)| value.trim_matches(['"', '\'']).into())
 }
 
-fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+pub(super) fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(directory)
         .into_iter()
         .flatten()

@@ -38,7 +38,10 @@ pub(super) fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> 
         &[("mount", "path", &directory.to_string_lossy())],
     )?;
     files::install(&file.with_file_name(""), &request.files, &mut Vec::new())?;
-    let obstacles = obstacles(running, &future)?;
+    let mut obstacles = obstacles(running, &future)?;
+    if !(request.check_only && request.unconfirmed) {
+        obstacles.extend(old_managers(directory));
+    }
     ensure!(obstacles.is_empty(), "{}", obstacles.join("\n  "));
     if request.check_only {
         return Ok(());
@@ -74,13 +77,7 @@ fn obstacles(running: &Config, future: &Config) -> Result<Vec<String>> {
     let (directory, runs_pbx) = (&future.mount.path, future.this == running.this);
     let (name, kept) = (escape::path(directory), escape::path(aside(directory)));
     let mut found = Vec::new();
-    if mounts::processes().any(|process| fs::read(process.join("comm")).is_ok_and(|name| name == b"pacemakerd\n")) {
-        found.push(
-            "Pacemaker is running and would restart the PBX. Run `pcs property set maintenance-mode=true` once, then \
-             `systemctl disable --now pacemaker` on each node. The PBX keeps running"
-                .to_owned(),
-        );
-    }
+
     if let Some(volume) =
         mounts::containing(directory).filter(|it| it.is_drbd() && !(runs_pbx && it.point == *directory))
     {
@@ -90,11 +87,7 @@ fn obstacles(running: &Config, future: &Config) -> Result<Vec<String>> {
              `umount {point} && drbdadm secondary all` there"
         ));
     }
-    if is_in_fstab(&text::read(Path::new("/etc/fstab")).unwrap_or_default(), directory) {
-        found.push(format!(
-            "/etc/fstab mounts a volume in {name}. Change that path to {kept}, and leave the volume mounted"
-        ));
-    }
+
     if is_occupied(directory) && aside(directory).symlink_metadata().is_ok() {
         found.push(format!(
             "{kept} exists already. Rename it, because {name} gets that name"
@@ -114,6 +107,17 @@ fn obstacles(running: &Config, future: &Config) -> Result<Vec<String>> {
         found.extend(vip_interface(vip, &interfaces()?).err());
     }
     for unit in &future.units {
+        if let UnitControl::Systemd { unit } = &unit.control
+            && let file = Path::new(files::SYSTEMD).join(unit)
+            && file.is_symlink()
+            && file.is_file()
+        {
+            found.push(format!(
+                "{} is a link, which disabling the service would delete. If it is an alias, use the service's real \
+                 name. Otherwise replace the link with a copy",
+                escape::path(file)
+            ));
+        }
         let faults = preflight::unit(unit, directory).faults;
         found.extend(
             faults
@@ -122,6 +126,37 @@ fn obstacles(running: &Config, future: &Config) -> Result<Vec<String>> {
         );
     }
     Ok(found)
+}
+
+/// Returns what still starts the old PBX or mounts its data. These must stay until the operator confirms the cut-over.
+fn old_managers(directory: &Path) -> Vec<String> {
+    let (name, kept) = (escape::path(directory), escape::path(aside(directory)));
+    let mut found = Vec::new();
+    if mounts::processes().any(|process| fs::read(process.join("comm")).is_ok_and(|name| name == b"pacemakerd\n")) {
+        found.push(
+            "Pacemaker is running and would restart the PBX. Run `pcs property set maintenance-mode=true` once, then \
+             `systemctl disable --now pacemaker` on each node. The PBX keeps running"
+                .to_owned(),
+        );
+    }
+    if is_in_fstab(&text::read(Path::new("/etc/fstab")).unwrap_or_default(), directory) {
+        found.push(format!(
+            "/etc/fstab mounts a volume in {name}. Change that path to {kept}, and leave the volume mounted"
+        ));
+    }
+    for file in
+        files::entries(Path::new(files::SYSTEMD)).filter(|file| file.extension().is_some_and(|it| it == "mount"))
+    {
+        let unit = text::read(&file).unwrap_or_default();
+        let mut assignments = unit.lines().filter_map(|line| line.split_once('='));
+        if assignments.any(|(key, point)| key.trim() == "Where" && Path::new(point.trim()).starts_with(directory)) {
+            found.push(format!(
+                "{} mounts a volume in {name}. Disable that unit and move its file away, but leave the volume mounted",
+                escape::path(file)
+            ));
+        }
+    }
+    found
 }
 
 fn is_in_fstab(fstab: &str, directory: &Path) -> bool {

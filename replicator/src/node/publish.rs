@@ -21,6 +21,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let shown = &self.view;
         if shown.role != self.role
             || shown.reign != self.epoch
+            || shown.has_settled != self.core.has_settled()
             || shown.leader != self.known_leader()
             || shown.lease_until_ms != self.shared.gate.lease_until_ms()
             || shown.handover.is_some() != self.switchover.is_some()
@@ -108,6 +109,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             ungated_lease_until_ms: core.ungated_lease_until_ms().min(self.shared.gate.lease_until_ms()),
             knows_only_gated_vips: core.knows_only_gated_vips(),
             vip_not_before_ms: self.vip_not_before_ms,
+            has_settled: core.has_settled(),
             forgetful: core.is_forgetful(),
             durable_alone_ms: core.durable_alone_ms(),
             crashed_together_ms: core.crashed_together_ms(),

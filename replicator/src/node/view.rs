@@ -39,6 +39,8 @@ pub struct View {
     /// True if no lease in which this node took part can have left a VIP without a gate.
     pub knows_only_gated_vips: bool,
     pub vip_not_before_ms: u64,
+    /// False for one election timeout after the start, during which no leader gives this node the role.
+    pub has_settled: bool,
     pub forgetful: bool,
     pub durable_alone_ms: Option<u64>,
     pub crashed_together_ms: Option<u64>,

@@ -55,6 +55,9 @@ pub(crate) fn cannot_take_over(
     if sources.integrity.odd_one_out().as_ref() == Some(&sources.local.node().name) {
         because.push("its replica differs from the other two".into());
     }
+    if because.is_empty() && !view.has_settled {
+        because.push("it has just started".into());
+    }
     because
 }
 

@@ -11,7 +11,8 @@ fn bad_tokens_are_refused_and_a_bad_package_reaches_one_node() {
     refused(n1, &format!("{QUICK_SETUP} --vip {VIP}/24"), "is in use");
     refused(n1, &format!("{QUICK_SETUP} --mount /usr/share"), "is not empty");
 
-    let setup = Terminal::start(n1, &format!("{QUICK_SETUP} --expires 1s"), "");
+    // With these timers, a restarted node needs eight seconds before it can take over.
+    let setup = Terminal::start(n1, &format!("{QUICK_SETUP} --virtual-machines --expires 1s"), "");
     let expired = setup.joins();
     setup.finish(1);
     refused(n2, &expired[0], "has expired");
@@ -34,6 +35,10 @@ fn bad_tokens_are_refused_and_a_bad_package_reaches_one_node() {
     for machine in [n2, n3] {
         sh(machine, "mv /usr/bin/holdfast /root; cp /bin/false /usr/bin/holdfast");
     }
+    sh(n1, "holdfast maintenance on");
+    refused(n1, "holdfast cluster restart", "maintenance off");
+    sh(n1, "holdfast maintenance off");
+    refused(n1, "holdfast cluster restart --when-idle", "calls_command");
     let untouched = n3.main_process("holdfast").unwrap();
     for _ in 0..2 {
         refused(n1, "holdfast cluster restart --timeout 5s", "n2 does not answer");
@@ -60,10 +65,26 @@ fn a_migration_can_be_repeated_and_says_how_to_go_back() {
         n3,
         "cp /bin/sleep /root/pacemakerd; systemd-run --unit pacemaker /root/pacemakerd 1000",
     );
-    refused(n2, &migrate, "pcs property set maintenance-mode=true");
-    sh(n3, "systemctl stop pacemaker");
+    write(
+        n3,
+        "/etc/systemd/system/var-lib-pbx.mount",
+        "[Mount]\nWhere=/var/lib/pbx\n",
+    );
+    let output = refused(n2, &migrate.replace(VIP, "10.0.0.13"), "not confirmed");
+    assert!(output.contains("does not have 10.0.0.13 now"));
+    let output = refused(
+        n2,
+        &format!("{migrate} --yes"),
+        "pcs property set maintenance-mode=true",
+    );
+    assert!(output.contains("var-lib-pbx.mount"));
+    sh(
+        n3,
+        "systemctl stop pacemaker; cd /etc/systemd/system; rm var-lib-pbx.mount; ln -s pbx.service alias.service",
+    );
+    refused(n2, &migrate.replace("pbx.service", "alias"), "is a link");
     refused(n2, &migrate.replace("pbx.service", "typo"), "does not exist");
-    refused(n2, &migrate, "not confirmed");
+
     let migrate = migrate + " --yes";
     refused(n2, &format!("{migrate} --stop true"), "still in use by sh");
     assert_eq!(n2.main_process("pbx").unwrap(), pbx);
@@ -72,6 +93,7 @@ fn a_migration_can_be_repeated_and_says_how_to_go_back() {
     for moment in ["Making the final pass", "Configuring", "Restarting n3"] {
         Terminal::start(n2, &migrate, "").kill_at(moment);
     }
+    sh(n2, "holdfast pbx start || true");
     let output = refused(n2, &migrate, "To go back");
     sh(
         n2,

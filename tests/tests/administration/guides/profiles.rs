@@ -28,7 +28,7 @@ fn a_volume_is_migrated_with_the_files_and_classes_of_the_kamailio_profile() {
         install -d -o redis -g redis /var/lib/pbx/redis; systemctl start pbx",
     );
     let migrate = "holdfast migrate /var/lib/pbx --profile kamailio --yes";
-    refused(n1, migrate, "/etc/fstab");
+    refused(n1, &format!("{migrate} --stop true"), "/etc/fstab");
     write(n1, "/etc/fstab", "");
     refused(n1, migrate, "--stop");
     sh(n1, &format!("{migrate} --stop 'systemctl stop pbx'"));
