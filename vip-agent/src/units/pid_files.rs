@@ -9,6 +9,8 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use tracing::warn;
 use walkdir::WalkDir;
@@ -23,8 +25,18 @@ const FILE_BYTES_MAX: u64 = 4096;
 /// File times come from a coarse clock.
 const CLOCK_SLACK_MS: i64 = 20;
 
+/// The start and the checks of every unit may search at the same time, so they take turns.
+static SEARCH: Mutex<()> = Mutex::new(());
+static RENAMED: AtomicU64 = AtomicU64::new(0);
+
+/// Returns how many files all searches have renamed so far.
+pub(super) fn renamed() -> u64 {
+    RENAMED.load(Ordering::SeqCst)
+}
+
 /// Blocks. Returns true if it has renamed a file.
 pub(super) fn set_aside_stale(mount: &Path, role_began: UnixMs) -> bool {
+    let _turn = SEARCH.lock();
     let (mut directories, mut has_renamed) = (vec![mount.to_owned()], false);
     for _ in 0..DEPTH_MAX {
         let level = std::mem::take(&mut directories)
@@ -49,6 +61,7 @@ pub(super) fn set_aside_stale(mount: &Path, role_began: UnixMs) -> bool {
                             "set aside a pid file from an earlier active node, which names an unrelated process"
                         );
                         has_renamed = true;
+                        RENAMED.fetch_add(1, Ordering::SeqCst);
                     }
                     Err(error) => warn!(?path, %error, "cannot set aside a stale pid file"),
                 }

@@ -204,9 +204,14 @@ impl Runner {
                 Control::Ocf(ocf) => ocf.start().await,
             }
         };
+        let renamed_before = super::pid_files::renamed();
         let mut done = start().await;
         let has_started_nothing = done.is_err() || self.ownership.is_cgroup_empty();
-        if has_started_nothing && self.compose().is_none() && self.ownership.set_aside_pid_files().await {
+        // A check may have set the file aside after it had misled the start.
+        if has_started_nothing
+            && self.compose().is_none()
+            && (self.ownership.set_aside_pid_files().await || super::pid_files::renamed() > renamed_before)
+        {
             done = start().await;
         }
         self.has_failed_to_start.store(done.is_err(), Ordering::Relaxed);
