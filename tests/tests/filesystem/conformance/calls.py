@@ -14,6 +14,7 @@ import socket
 import stat
 import struct
 import sys
+import time
 
 libc = ctypes.CDLL(None, use_errno=True)
 libc.opendir.restype = libc.readdir64.restype = ctypes.c_void_p
@@ -760,7 +761,15 @@ def without_a_name():
 
 
 def space_taken():
-    takes = lambda: os.stat("f").st_blocks * 512
+    def takes():
+        # A file shows no holes while it has a writer, and the kernel reports a close only after it has returned.
+        for _ in range(20):
+            taken = os.stat("f").st_blocks * 512
+            if taken < 50 << 20:
+                break
+            time.sleep(0.05)
+        return taken
+
     make("f", b"x" * 300000)
     say("all of what was written", lambda: 300000 <= takes() < 400000)
     os.truncate("f", 50 << 20)
