@@ -88,13 +88,24 @@ impl World {
             let machine = &self.machines[id as usize - 1];
             if machine.daemon.is_some() && machine.address != machine.address_of(id) {
                 self.stop(id, 200_000);
-            } else if machine.daemon.is_some() && (1..=3).all(|peer| peer == id || !self.finds(peer, id)) {
+            } else if machine.daemon.is_some() && (1..=3).all(|peer| peer == id || !self.passes_address_on(peer, id)) {
                 self.repeat_move(id);
             }
         }
         if self.addresses_have_converged().is_err() {
             self.schedule(SECOND / 2, Whom::World, What::FinishMove);
         }
+    }
+
+    /// Nobody adopts addresses from a node that has lost its data. The operator first waits for that node's resync.
+    fn passes_address_on(&self, peer: u64, moved: u64) -> bool {
+        let is_empty = || {
+            self.machines[peer as usize - 1]
+                .membership()
+                .is_none_or(|known| known.history == 0)
+        };
+        let has_waited = self.calm && self.now_us > self.plan.ends_us + 15 * SECOND;
+        self.finds(peer, moved) && !(has_waited && is_empty())
     }
 
     /// Tells another node where `moved` is: the active node, or any that accepts the command if none is active.
