@@ -227,7 +227,7 @@ fn verdict_lines(outcome: Outcome, verdict: &CheckVerdict, is_limited: bool) -> 
     }
     // A check that stops at --max-ranges lists the remaining data as one entry. All other entries are nodes.
     if outcome == Outcome::Incomplete && verdict.not_checked.len() > usize::from(is_limited) {
-        text += "  Bring these nodes back (see `holdfast status`), then check again.\n";
+        text += "  `holdfast status` shows what to do about these nodes. Then check again.\n";
     }
     text
 }
@@ -333,7 +333,7 @@ mod tests {
             "{text}"
         );
         let limited = |entries: &[&str]| verdict_lines(Outcome::Incomplete, &verdict(true, 0, entries), true);
-        assert!(!limited(&["the remaining data"]).contains("Bring these nodes back"));
-        assert!(limited(&["n3: not reached", "the remaining data"]).contains("Bring these nodes back"));
+        assert!(!limited(&["the remaining data"]).contains("about these nodes"));
+        assert!(limited(&["n3: not reached", "the remaining data"]).contains("about these nodes"));
     }
 }

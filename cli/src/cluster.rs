@@ -163,6 +163,13 @@ pub(crate) async fn restart(config: &Config, scope: Scope, idle: &WhenIdle, time
             ))?,
             Step::SwitchOver => {
                 idle.wait(&Target::of(config), Interrupts::Active).await?;
+                // The wait may have lasted for hours.
+                ensure!(
+                    Cluster::of(&nodes.status(config.this).await?)
+                        .order(orders::MAINTENANCE)
+                        .is_none(),
+                    "maintenance is on, so the PBX is not moved. Run `holdfast maintenance off` first"
+                );
                 switchover::switch(
                     &config.socket,
                     SwitchoverRequest::default(),

@@ -57,6 +57,7 @@ Example:
     /// Print the cluster's health in one line, with Nagios exit codes
     Health(health::Health),
     Wait(crate::wait::Wait),
+    IfActive(crate::if_active::IfActive),
     /// Show the cluster's history: failovers, problems, restarts of units, repairs and commands
     Events(crate::events::Events),
     /// Test the delivery of alerts
@@ -162,9 +163,9 @@ pub enum Config {
     Diff(configure::Diff),
     /// Validate this node's configuration on all nodes, copy its shared sections to them and put it into effect
     ///
-    /// The shared sections are [timers], [vip], [classes], [floors], [alerts], [recordings], [archive], [[unit]] and the
-    /// cluster's name. Each node keeps its other settings and its comments. Nothing changes on any node if one refuses. One
-    /// node may be down; it installs the change when it returns.
+    /// The shared sections are [timers], [vip], [classes], [floors], [alerts], [recordings], [archive], [[unit]], the
+    /// cluster's name, the priorities and failback. Each node keeps its other settings and its comments. Nothing changes on
+    /// any node if one refuses. One node may be down; it installs the change when it returns.
     ///
     /// A unit whose commands change is restarted, and a removed unit is stopped. Both can interrupt calls. Changes to
     /// probes, alerts and the web page restart nothing.
@@ -183,6 +184,7 @@ impl Command {
             Self::Status(status) => return Ok(status.run()?),
             Self::Health(health) => return Ok(health.run()?),
             Self::Wait(wait) => wait.run()?,
+            Self::IfActive(job) => return job.run(),
             Self::Events(events) => events.run()?,
             Self::Alerts(alerts) => alerts.run()?,
             Self::Check(check) => return check.run(),
@@ -220,6 +222,7 @@ impl Command {
             Self::Status(_) | Self::Check(_) | Self::Scrub(_) => 2,
             Self::Recordings(crate::recordings::Recordings::Verify { .. }) => 2,
             Self::Health(_) => health::UNKNOWN,
+            Self::IfActive(_) => crate::if_active::FAILED,
             Self::Config(Config::Diff(_)) | Self::Doctor(_) => 2,
             Self::Snapshot(crate::snapshot::Snapshot::Run(_)) => crate::snapshot::RUN_FAILED,
             _ => 1,

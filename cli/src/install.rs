@@ -1,7 +1,7 @@
 //! The last steps of `holdfast setup` and `holdfast join`: writing a node's files, checking the machine and starting it.
 
 use std::io::ErrorKind;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use anyhow::{Result, anyhow, ensure};
@@ -99,16 +99,28 @@ pub(crate) fn start(config: &Config, with_backups: bool, by_hand: bool) -> Resul
     run(&words).map_err(|error| anyhow!("{error:#}\nThe configuration is installed. See `journalctl -u holdfast -u vip-agent`, fix the cause and run `{line}`."))
 }
 
-/// Returns true if a host has the address, which the cluster would take from it. A host behind a firewall still answers ARP.
-pub(crate) fn is_in_use(own: IpAddr, vip: IpAddr) -> Result<bool> {
-    let connected = block_on(async {
-        Ok(connect(own, SocketAddr::new(vip, holdfast_admin::enrolment::PORT))
-            .await
-            .map(drop))
-    })?;
-    let answers = connected
+/// Returns true if a host accepts or refuses a connection to the address.
+pub(crate) fn answers(address: IpAddr) -> Result<bool> {
+    let to = SocketAddr::new(address, holdfast_admin::enrolment::PORT);
+    let connected = block_on(async { Ok(connect(any_address(address), to).await) })?;
+    Ok(connected
         .err()
-        .is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused);
+        .is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused))
+}
+
+pub(crate) fn any_address(like: IpAddr) -> IpAddr {
+    if like.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    }
+}
+
+/// Returns true if a host has the address, which the cluster would take from it. A host behind a firewall still answers ARP.
+pub(crate) fn is_in_use(vip: IpAddr) -> Result<bool> {
+    // The kernel may remember a holder that has died. Without `ip`, that entry counts until it expires.
+    let _ = run(&["ip", "neighbour", "flush", "to", &vip.to_string()]);
+    let answers = answers(vip)?;
     let neighbors = std::fs::read_to_string("/proc/net/arp").unwrap_or_default();
     Ok(answers
         || neighbors

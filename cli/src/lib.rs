@@ -21,6 +21,7 @@ pub mod export;
 pub mod fuzzing;
 pub mod health;
 pub mod idle;
+mod if_active;
 pub mod import;
 pub mod init;
 mod install;

@@ -220,7 +220,7 @@ pub(crate) fn every_node_ready(cluster: &Cluster<'_>) -> State {
         .unwrap_or(State::Good(String::new()))
 }
 
-/// A standby is ready if it could take over, and the active node if it serves.
+/// A standby is ready if it could take over or only its priority prevents that, and the active node if it serves.
 pub(crate) fn readiness(cluster: &Cluster<'_>, name: &str) -> State {
     let Some(node) = cluster.nodes.iter().find(|node| node.name == name) else {
         let names = Vec::from_iter(cluster.nodes.iter().map(|node| node.name)).join(", ");
@@ -233,6 +233,8 @@ pub(crate) fn readiness(cluster: &Cluster<'_>, name: &str) -> State {
         }
     } else if node.could_take_over() {
         State::Good(format!("{name} could take over."))
+    } else if node.is_ready() {
+        State::Good(format!("{name} is up to date and votes."))
     } else if node.reachable {
         State::Stalled(format!("{name} could not take over: {}", node.why_not_ready()))
     } else {

@@ -1,11 +1,13 @@
 //! `holdfast recover`: two nodes are gone for good, and the third is to go on. Says what may be missing, asks, and makes
 //! this node's replica the beginning of a new history; the others' old stores are refused from then on.
 
+mod alone;
+
 use std::fs::File;
 use std::io::{BufRead as _, Write as _};
 use std::path::PathBuf;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use holdfast_admin::export::lock;
 use holdfast_config::Config;
@@ -35,7 +37,8 @@ docs/troubleshooting.md first.
 
 Examples:
   holdfast recover
-  holdfast recover --force";
+  holdfast recover --force
+  holdfast recover --alone";
 
 #[derive(Args)]
 #[command(after_help = HELP)]
@@ -43,9 +46,13 @@ pub struct Recover {
     /// The configuration of this node, whose daemon must be stopped
     #[arg(long, value_name = "FILE", default_value = holdfast_config::defaults::CONFIG_FILE)]
     config: PathBuf,
-    /// Recover after a confirmation. Without this flag, only show what would be lost
+    /// Recover after a confirmation, and serve once a second node has the data. Without this flag or --alone, only show
+    /// what would be lost
     #[arg(long)]
     force: bool,
+    /// Recover after a confirmation, and serve at once from this one disk. Both other nodes must be off and stay off
+    #[arg(long)]
+    alone: bool,
 }
 
 impl Recover {
@@ -53,21 +60,42 @@ impl Recover {
         let config = holdfast_config::load_without_keys(&self.config)?;
         let store = &config.store.path;
         let _held_until_the_end = lock(store)?;
-        if self.go_on(&config)? {
+        let warnings = if self.alone {
+            alone::check(&config)?
+        } else {
+            String::new()
+        };
+        if self.go_on(&config)? && !self.alone {
+            print(&next_steps(&config, false))?;
             return Ok(());
         }
         let opened = open_store(&config)?;
         recover::check(&opened)?;
-        complain(&statement(&config, &opened));
-        if !self.force {
-            complain("Nothing was changed. To recover, repeat the command with --force.");
+        ensure!(
+            !self.alone || opened.recovered.last.0 > 0,
+            "this node's store is empty, so there is nothing to serve. Check `store.path` and that its volume is mounted"
+        );
+        complain(&(statement(&config, &opened, self.alone)? + &warnings));
+        if !self.force && !self.alone {
+            complain(
+                "Nothing was changed. To recover, repeat the command with --force, or with --alone to serve at once.",
+            );
             return Ok(());
         }
+        if self.alone {
+            let others: Vec<&str> = others(&config).collect();
+            alone::confirm(others[0], others[1])?;
+        }
         ask(&config.cluster.name)?;
+        if self.alone {
+            // The questions may have been open for a long time.
+            alone::check(&config)?;
+        }
         let epoch: u64 = rand::rng().random_range(1..=u64::MAX);
         // Before anything is changed: an interrupted one must not be without.
         let begun = json!({
             "recovery": "begun",
+            "alone": self.alone,
             "last_index": opened.recovered.last.0,
             "term": opened.recovered.hard_state.term.0,
             "stopped_in_order": opened.clean,
@@ -76,11 +104,15 @@ impl Recover {
         record(&config, begun)?;
         open::unmark(&opened)?;
         let last = recover::force(opened, epoch, rand::rng().random())?;
+        if self.alone {
+            let disk = RealDisk::open(store).with_context(|| format!("opening {}", escape::path(store)))?;
+            recover::allow_alone(&disk, Rocks::open(&store.join("meta"))?, last, config.this as u64 + 1)?;
+        }
         record(&config, json!({"recovery": "done", "last_index": last.0}))?;
         print(&format!(
             "done: the cluster continues from this replica at log entry {last}; recorded in {}\n{}",
             escape::path(store.join(RECORD)),
-            next_steps(&config)
+            next_steps(&config, self.alone)
         ))?;
         Ok(())
     }
@@ -92,7 +124,7 @@ impl Recover {
         let store = &config.store.path;
         let disk =
             RealDisk::open(store).with_context(|| format!("opening the store directory {}", escape::path(store)))?;
-        let Some(identity) = Identity::read(&disk)?.filter(|_| self.force) else {
+        let Some(identity) = Identity::read(&disk)?.filter(|_| self.force || self.alone) else {
             return Ok(false);
         };
         if !recover::is_under_way(&disk)? {
@@ -107,8 +139,7 @@ impl Recover {
         )?;
         print(&format!(
             "done: the interrupted recovery is finished; the cluster continues from this replica at log entry \
-             {last}\n{}",
-            next_steps(config)
+             {last}\n"
         ))?;
         Ok(true)
     }
@@ -128,7 +159,7 @@ fn open_store(config: &Config) -> anyhow::Result<Opened<RealDisk, Rocks>> {
     Ok(open::open_to_read(disk, meta, identity)?)
 }
 
-fn statement(config: &Config, opened: &Opened<RealDisk, Rocks>) -> String {
+fn statement(config: &Config, opened: &Opened<RealDisk, Rocks>, is_alone: bool) -> anyhow::Result<String> {
     let node = &config.cluster.nodes[config.this].name;
     let others: Vec<&str> = others(config).collect();
     let (one, two) = (others[0], others[1]);
@@ -149,17 +180,29 @@ fn statement(config: &Config, opened: &Opened<RealDisk, Rocks>) -> String {
     } else {
         "It had an unclean shutdown, so changes that it received but had not synced may be missing."
     };
-    let heard = last_heard(node, LastHeard::read(&config.store.path));
-    format!(
+    let then = if is_alone {
+        alone::consequences(node, one, two)
+    } else {
+        format!(
+            "With --force, the cluster continues from this replica and refuses the old stores of {one} and {two}. Erase \
+             both: if they start together and reach no new node, they serve their outdated data. Service resumes when \
+             one new node has been resynced, so that every commit is on two disks again."
+        )
+    };
+    let heard = match recover::outlived(opened.store.data.disk())? {
+        Some(by) => format!(
+            "WARNING: this store is obsolete. {} has served since an earlier recovery, and all that it wrote would be lost.",
+            escape::printable(&by)
+        ),
+        None => last_heard(node, LastHeard::read(&config.store.path)),
+    };
+    Ok(format!(
         "{node}'s replica of cluster {} ends at log entry {last}, {changed}.\n{end}\n\nChanges that {one} and {two} \
          acknowledged but {node} did not receive will be lost permanently. This affects new files and the ends of \
          files that were being written.\n{files}{heard}\n\nIf the store of {one} or of {two} still exists, do not \
-         continue. Bring that node back instead: two nodes form a quorum automatically, and nothing is lost.\n\nWith \
-         --force, the cluster continues from this replica and refuses the old stores of {one} and {two}. Erase both: \
-         if they start together and reach no new node, they serve their outdated data. Service resumes when one new \
-         node has been resynced, so that every commit is on two disks again.",
+         continue. Bring that node back instead: two nodes form a quorum automatically, and nothing is lost.\n\n{then}",
         config.cluster.name
-    )
+    ))
 }
 
 /// What this node lacked when nobody led any more.
@@ -247,12 +290,20 @@ fn record(config: &Config, mut line: Value) -> anyhow::Result<()> {
         .with_context(|| format!("writing {}", escape::path(&path)))
 }
 
-fn next_steps(config: &Config) -> String {
+fn next_steps(config: &Config, is_alone: bool) -> String {
+    let (at_start, after_resync) = if is_alone {
+        (
+            " \n     The PBX then starts, unless `holdfast status` shows a drain or a stop.",
+            "The quorum returns",
+        )
+    } else {
+        ("", "Service resumes")
+    };
     let others: Vec<&str> = others(config).collect();
     format!(
-        "Next steps:\n  1. Start this node: `systemctl start holdfast vip-agent`.\n  2. Run `holdfast node replace \
+        "Next steps:\n  1. Start this node: `systemctl start holdfast vip-agent`.{at_start}\n  2. Run `holdfast node replace \
          {} --ca DIR` here, with --addr if the new machine has another address.\n     Run the command that it prints \
-         on the new machine. Service resumes when the resync has finished; `holdfast status` shows its progress.\n  \
+         on the new machine. {after_resync} when the resync has finished; `holdfast status` shows its progress.\n  \
          3. Repeat step 2 for {}.\n",
         others[0], others[1]
     )

@@ -25,6 +25,11 @@ pub(crate) fn complete(document: &Document) -> Result<(Config, Monitoring), Conf
 pub(crate) fn draft(document: &Document) -> Option<(Config, Monitoring)> {
     let raw = document.parse()?;
     version(document, raw.version);
+    let priorities = raw
+        .cluster
+        .as_ref()
+        .map(|raw| crate::priority::check(document, raw))
+        .unwrap_or_default();
     let cluster = cluster::check(document, raw.cluster);
     let timers = timers::check(document, &raw.timers);
     let config = Config {
@@ -42,9 +47,11 @@ pub(crate) fn draft(document: &Document) -> Option<(Config, Monitoring)> {
         watchdog: raw.watchdog.map(|raw| watchdog::check(document, raw)),
         units: units::check(document, raw.unit),
         cluster,
+        priorities,
         timers,
     };
     paths::apart(document, &config);
+    paths::links_apart(document, &config);
     crate::recordings::apart(document, &config);
     let monitoring = monitoring::check(document, raw.web, raw.alerts, &config.cluster.nodes[config.this]);
     Some((config, monitoring))

@@ -161,6 +161,7 @@ impl Unit {
             calls_command: Vec::new(),
             probe_services: std::collections::BTreeMap::new(),
             compare: Vec::new(),
+            links: Vec::new(),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use toml_edit::{DocumentMut, Item, TableLike, Value};
 
@@ -102,6 +102,37 @@ pub fn with_values(file: &Path, text: &str, values: &[(&str, &str, &str)]) -> Re
     checked(file, &changed)
 }
 
+/// Returns the text with these paths added to the `links` of the first unit, unless a unit has them.
+pub fn with_links(file: &Path, text: &str, links: &[PathBuf]) -> Result<(String, Config), ConfigError> {
+    let mut changed = parse(&Document::of(file, text))?;
+    let units = checked(file, &changed)?.1.units;
+    let new = links
+        .iter()
+        .filter(|link| units.iter().all(|unit| !unit.links.contains(link)));
+    if let Some(first) = units.first().filter(|_| new.clone().next().is_some()) {
+        let all = first
+            .links
+            .iter()
+            .chain(new)
+            .map(|link| link.to_string_lossy().into_owned());
+        changed["unit"][0]["links"] = Item::Value(all.collect());
+    }
+    checked(file, &changed)
+}
+
+/// Returns the text with this key of this table set to true.
+pub fn with_flag(file: &Path, text: &str, table: &str, key: &str) -> Result<(String, Config), ConfigError> {
+    let mut changed = parse(&Document::of(file, text))?;
+    if let Some(table) = changed
+        .entry(table)
+        .or_insert_with(toml_edit::table)
+        .as_table_like_mut()
+    {
+        set(table, key, true.into(), None);
+    }
+    checked(file, &changed)
+}
+
 /// Puts the text in the file's place at once, or leaves the file as it is. Owner and mode stay; a link stays one.
 pub fn replace(file: &Path, text: &str) -> io::Result<()> {
     atomic_file::rewrite(file, text.as_bytes())
@@ -122,7 +153,7 @@ fn checked(file: &Path, text: &DocumentMut) -> Result<(String, Config), ConfigEr
 }
 
 /// As `[[cluster.nodes]]`, or as a list of `{ … }`.
-fn node_at(text: &mut DocumentMut, index: usize) -> Option<&mut dyn TableLike> {
+pub(crate) fn node_at(text: &mut DocumentMut, index: usize) -> Option<&mut dyn TableLike> {
     match text.get_mut("cluster")?.as_table_like_mut()?.get_mut("nodes")? {
         Item::ArrayOfTables(tables) => tables.get_mut(index).map(|table| table as &mut dyn TableLike),
         Item::Value(Value::Array(list)) => list.get_mut(index)?.as_inline_table_mut().map(|table| table as _),
@@ -131,7 +162,7 @@ fn node_at(text: &mut DocumentMut, index: usize) -> Option<&mut dyn TableLike> {
 }
 
 /// What a missing key means needn't be written.
-fn set(table: &mut dyn TableLike, key: &str, mut value: Value, default: Option<Value>) {
+pub(crate) fn set(table: &mut dyn TableLike, key: &str, mut value: Value, default: Option<Value>) {
     let same = |one: &Value, other: &Value| one.to_string().trim() == other.to_string().trim();
     match table.get_mut(key).and_then(Item::as_value_mut) {
         Some(had) if same(had, &value) => {}

@@ -24,6 +24,7 @@ pub mod monitoring;
 mod network;
 mod paths;
 pub mod preflight;
+mod priority;
 mod privacy;
 mod quantity;
 mod raw;
@@ -53,6 +54,8 @@ use std::time::{Duration, SystemTime};
 use document::Document;
 pub use error::ConfigError;
 pub use network::same_network;
+pub use paths::link_target;
+pub use priority::Priorities;
 pub use render::render;
 pub use review::{Finding, Review, Severity};
 pub use schema::keys;
@@ -94,6 +97,7 @@ pub struct Config {
     /// The file that it came from.
     pub file: PathBuf,
     pub cluster: Cluster,
+    pub priorities: Priorities,
     /// This machine: an index into `cluster.nodes`.
     pub this: usize,
     pub tls: Tls,
@@ -322,6 +326,8 @@ pub struct Unit {
     pub calls_command: Vec<String>,
     /// Files and directories whose contents must be equal on all nodes.
     pub compare: Vec<PathBuf>,
+    /// Paths that must be symbolic links into the mount; see `link_target`.
+    pub links: Vec<PathBuf>,
 }
 
 impl Unit {

@@ -27,6 +27,11 @@ pub(crate) fn warnings(config: &Config) -> Vec<(String, String)> {
     for (index, unit) in config.units.iter().enumerate() {
         lint.unit(&format!("unit[{index}]"), unit);
     }
+    let counts_no_calls = !config.units.is_empty() && config.units.iter().all(|unit| unit.calls_command.is_empty());
+    if config.priorities.failback_after.is_some() && counts_no_calls {
+        let message = "failback waits for an idle PBX, so it never happens unless a unit has a `calls_command`";
+        lint.0.push(("cluster.failback".to_owned(), message.to_owned()));
+    }
     lint.0
 }
 

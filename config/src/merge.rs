@@ -3,12 +3,12 @@
 use std::mem::take;
 use std::path::Path;
 
-use toml_edit::{ArrayOfTables, Decor, DocumentMut, Item, Key, RawString, Table};
+use toml_edit::{ArrayOfTables, Decor, DocumentMut, Item, Key, RawString, Table, TableLike};
 
-use crate::check;
 use crate::document::Document;
 use crate::error::ConfigError;
 use crate::settings::{self, OWN_KEY, SHARED_TABLES, Settings};
+use crate::{check, edit};
 
 /// The text of `file` with the shared sections of `source`. `text` is that file's present text.
 ///
@@ -16,7 +16,7 @@ use crate::settings::{self, OWN_KEY, SHARED_TABLES, Settings};
 pub fn with_shared(file: &Path, text: &str, source: &str) -> Result<String, ConfigError> {
     let (own, theirs) = (Document::of(file, text), Document::of(file, source));
     let wanted = shared_settings(&theirs)?;
-    let (mut target, source) = (editable(&own)?, editable(&theirs)?);
+    let (mut target, mut source) = (editable(&own)?, editable(&theirs)?);
     let present = shared_settings(&own).ok();
     let differs = |section: &str| {
         let differs = |present| settings::differing(present, &wanted).any(|key| settings::section(key) == section);
@@ -28,6 +28,7 @@ pub fn with_shared(file: &Path, text: &str, source: &str) -> Result<String, Conf
         orphans: String::new(),
         end: isize::MAX / 2,
     };
+    copy_priorities(&mut target, &mut source);
     let root = target.as_table_mut();
     if let Some((cluster, name)) = root
         .get_mut("cluster")
@@ -58,6 +59,27 @@ pub fn with_shared(file: &Path, text: &str, source: &str) -> Result<String, Conf
     } else {
         merged
     })
+}
+
+fn copy_priorities(target: &mut DocumentMut, source: &mut DocumentMut) {
+    let copy = |target: &mut dyn TableLike, source: &dyn TableLike, key| match source.get(key).and_then(Item::as_value)
+    {
+        Some(value) => edit::set(target, key, value.clone().decorated(" ", ""), None),
+        None => drop(target.remove(key)),
+    };
+    for index in 0..3 {
+        if let Some((target, source)) = edit::node_at(target, index).zip(edit::node_at(source, index)) {
+            copy(target, source, "priority");
+        }
+    }
+    if let Some((target, source)) = target
+        .get_mut("cluster")
+        .and_then(Item::as_table_like_mut)
+        .zip(source["cluster"].as_table_like())
+    {
+        copy(target, source, "failback");
+        copy(target, source, "failback_after_s");
+    }
 }
 
 fn shared_settings(document: &Document) -> Result<Settings, ConfigError> {

@@ -69,6 +69,41 @@ pub(crate) fn apart(document: &Document, config: &Config) {
     }
 }
 
+/// Returns where one of a unit's `links` must point: the same path below the mount.
+pub fn link_target(mount: &Path, link: &Path) -> PathBuf {
+    mount.join(link.strip_prefix("/").unwrap_or(link))
+}
+
+/// A linked directory exists only on the active node, so it must hold nothing that Holdfast needs, and no other link.
+pub(crate) fn links_apart(document: &Document, config: &Config) {
+    let own = [
+        &config.mount.path,
+        &config.store.path,
+        &config.socket,
+        &config.file,
+        &config.tls.key,
+    ];
+    for (index, unit) in config.units.iter().enumerate() {
+        for link in &unit.links {
+            let others = config
+                .units
+                .iter()
+                .flat_map(|unit| &unit.links)
+                .filter(|other| *other != link);
+            let mut taken = own.into_iter().chain(others).filter(|path| path.is_absolute());
+            if let Some(other) = taken.find(|other| other.starts_with(link) || link.starts_with(other)) {
+                let what =
+                    "a directory that overlaps neither another link nor Holdfast's mount, store and configuration";
+                document.report(document.expected(
+                    &format!("unit[{index}].links"),
+                    what,
+                    format!("{link:?} and {other:?}"),
+                ));
+            }
+        }
+    }
+}
+
 /// Checks an absolute path. `default` is also the example in the error message.
 pub(crate) fn absolute(document: &Document, key: &str, raw: Option<String>, default: PathBuf) -> PathBuf {
     let what = format!("an absolute path below / without \"..\", such as {default:?}");

@@ -47,6 +47,8 @@ pub(crate) struct Cluster {
     pub(crate) name: Option<String>,
     pub(crate) id: Option<String>,
     pub(crate) revision: Option<u64>,
+    pub(crate) failback: Option<bool>,
+    pub(crate) failback_after_s: Option<u64>,
     #[serde(default)]
     pub(crate) nodes: Vec<Node>,
 }
@@ -59,6 +61,7 @@ pub(crate) struct Node {
     pub(crate) replication_port: Option<u64>,
     pub(crate) control_port: Option<u64>,
     pub(crate) removed: Option<bool>,
+    pub(crate) priority: Option<u64>,
 }
 
 #[derive(Default, Deserialize)]
@@ -170,4 +173,5 @@ pub(crate) struct Unit {
     pub(crate) needs_vip: Option<bool>,
     pub(crate) calls_command: Option<Vec<String>>,
     pub(crate) compare: Option<Vec<String>>,
+    pub(crate) links: Option<Vec<String>>,
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use crate::check::to_ms;
 use crate::defaults::{INIT_HOLD, MIB};
-use crate::{ClassRule, Cluster, Config, Floors, Scrub, Timers, Tls, Vip, Watchdog};
+use crate::{ClassRule, Cluster, Config, Floors, Priorities, Scrub, Timers, Tls, Vip, Watchdog};
 
 /// The text of `config.file`. The TLS files are named relative to its folder where they lie in it.
 /// Durations are written in whole milliseconds, `vip.valid` in whole seconds, the log in whole MiB.
@@ -20,7 +20,7 @@ pub fn render(config: &Config) -> String {
 pub(crate) fn render_with(config: &Config, sections: &str) -> String {
     let mut out = String::new();
     head(&mut out, config);
-    cluster(&mut out, &config.cluster);
+    cluster(&mut out, &config.cluster, config.priorities);
     tls(&mut out, &config.tls, config.file.parent().unwrap_or(Path::new("/")));
     places(&mut out, config);
     scrub(&mut out, &config.scrub);
@@ -72,7 +72,8 @@ fn head(out: &mut String, config: &Config) {
     line!(out, "socket = {}", path(&config.socket));
 }
 
-fn cluster(out: &mut String, cluster: &Cluster) {
+/// Priorities and failback are written only if they are used, because an older release refuses a file that has them.
+fn cluster(out: &mut String, cluster: &Cluster, priorities: Priorities) {
     line!(out, "");
     line!(out, "[cluster]");
     line!(out, "name = {}", quoted(&cluster.name));
@@ -86,17 +87,28 @@ fn cluster(out: &mut String, cluster: &Cluster) {
         "# Incremented by `holdfast node`. Nodes adopt the addresses with the highest revision."
     );
     line!(out, "revision = {}", cluster.revision);
+    if let Some(after) = priorities.failback_after {
+        line!(out, "failback = true");
+        line!(out, "failback_after_s = {}", after.as_secs());
+    }
     line!(out, "");
     line!(
         out,
         "# List exactly three nodes, in the same order in every file. Use static addresses, never the VIP."
     );
-    for node in &cluster.nodes {
+    for (index, node) in cluster.nodes.iter().enumerate() {
         line!(out, "[[cluster.nodes]]");
         line!(out, "name = {}", quoted(&node.name));
         line!(out, "address = {}", quoted(&node.address.to_string()));
         line!(out, "replication_port = {}", node.replication_port);
         line!(out, "control_port = {}", node.control_port);
+        if let Some(priority) = priorities
+            .of_nodes
+            .get(index)
+            .filter(|it| **it != crate::priority::DEFAULT)
+        {
+            line!(out, "priority = {priority}");
+        }
         if node.removed {
             line!(out, "removed = true");
         }

@@ -21,7 +21,15 @@ pub(crate) const OWN_KEY: &str = "vip.interface";
 /// True if `holdfast config apply` distributes the key.
 pub fn is_shared(key: &str) -> bool {
     let section = section(key);
-    key == "cluster.name" || section == "unit" || (SHARED_TABLES.contains(&section) && key != OWN_KEY)
+    key == "cluster.name"
+        || is_priority(key)
+        || section == "unit"
+        || (SHARED_TABLES.contains(&section) && key != OWN_KEY)
+}
+
+/// True for a node's priority and for the failback settings.
+pub fn is_priority(key: &str) -> bool {
+    key.starts_with("cluster.failback") || (key.starts_with("cluster.nodes.") && key.ends_with(".priority"))
 }
 
 /// True if the key must have the same value on all nodes. `holdfast node` keeps the addresses the same.

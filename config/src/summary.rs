@@ -25,11 +25,22 @@ pub fn settings(config: &Config) -> HashMap<String, String> {
                     .map(|rule| format!("{} {}", rule.path.display(), rule.class)),
             ),
         ),
+        ("cluster", Some(priorities(config))),
         ("floors", Some(floors(config.floors))),
         ("timers", Some(timers(&config.timers))),
     ];
     let said = all.map(|(name, value)| (name.to_owned(), value.unwrap_or_else(|| NONE.into())));
     said.into_iter().collect()
+}
+
+/// Describes the nodes' priorities and the failback.
+pub fn priorities(config: &Config) -> String {
+    let nodes = config.cluster.nodes.iter().zip(config.priorities.of_nodes);
+    let nodes = Vec::from_iter(nodes.map(|(node, priority)| format!("{}={priority}", node.name))).join(" ");
+    match config.priorities.failback_after {
+        Some(after) => format!("priorities {nodes}, failback after {} s", after.as_secs()),
+        None => format!("priorities {nodes}, no failback"),
+    }
 }
 
 /// The VIPs after the first, each as `ADDRESS/PREFIX`.

@@ -253,9 +253,14 @@ async fn serve(local: &Arc<LocalNode>, monitor: Arc<Monitor>, replica: &Replica,
     Ok(ended)
 }
 
-/// A forced recovery is complete when this node, or the one that it follows, is active again.
+/// A forced recovery is complete when this node, or the one that it follows, is active with a quorum. A node that is
+/// alone needs none for that, so it waits for a peer to catch up.
 fn has_recovered(local: &LocalNode, peers: &Peers) -> bool {
-    let leader = local.view().leader.and_then(|id| peers.heard(&local.name_of(id)));
+    let view = local.view();
+    if view.alone {
+        return view.has_second_replica;
+    }
+    let leader = view.leader.and_then(|id| peers.heard(&local.name_of(id)));
     local.is_active() || leader.is_some_and(|status| status.role() == holdfast_proto::control::Role::Active)
 }
 

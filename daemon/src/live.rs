@@ -358,6 +358,10 @@ fn load(before: &Current) -> anyhow::Result<Current> {
     config.cluster.nodes[known.this] = own;
     config.tls = found.tls.clone();
     config.recordings = found.recordings.clone();
+    // vip-agent has or lacks the units since its start, so a change to or from priority 0 needs a restart.
+    if found.never_serves() == known.never_serves() {
+        config.priorities = found.priorities;
+    }
     let mut current = Current::load(config, found.cluster.clone())?;
     current.edited = Some(found);
     Ok(current)

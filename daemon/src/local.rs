@@ -41,6 +41,24 @@ impl LocalNode {
             .collect()
     }
 
+    /// Returns the names of the nodes that may run the PBX.
+    pub(crate) fn servers(&self) -> Vec<String> {
+        if self.view().alone {
+            return vec![self.node().name.clone()];
+        }
+        let current = self.live.now();
+        let nodes = current
+            .config
+            .cluster
+            .nodes
+            .iter()
+            .zip(current.config.priorities.of_nodes);
+        nodes
+            .filter(|(node, priority)| !node.removed && *priority > 0)
+            .map(|(node, _)| node.name.clone())
+            .collect()
+    }
+
     pub(crate) fn node(&self) -> &Node {
         &self.config.cluster.nodes[self.config.this]
     }

@@ -111,8 +111,8 @@ impl OperatorService {
         let mut next = self.register.current();
         orders::merge(&mut next, &changes);
         let is_drained = |node: &String| orders::in_force(&next, &orders::drain(node)).is_some();
-        if drains && self.local.members().iter().all(is_drained) {
-            let why = "every other node is drained already. Undrain one first, or use `holdfast pbx stop`. Nothing was changed";
+        if drains && self.local.servers().iter().all(is_drained) {
+            let why = "every other node is drained already or cannot serve. Undrain one first, or use `holdfast pbx stop`. Nothing was changed";
             return Err(Status::failed_precondition(why));
         }
         Ok(changes)

@@ -48,5 +48,6 @@ pub(crate) fn options(config: &Config, protocol: u32) -> Options {
         units_stop: units_stop(config),
         needs_agent: config.vip.is_some() || !config.units.is_empty(),
         has_vip: config.vip.is_some(),
+        never_serves: config.never_serves(),
     }
 }

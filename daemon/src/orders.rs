@@ -194,6 +194,10 @@ impl Environment for Register {
         }
     }
 
+    fn is_alone(&self) -> bool {
+        self.local.view().alone
+    }
+
     fn stop_of_peers(&self) -> u64 {
         self.local.view().stop_of_peers()
     }

@@ -5,6 +5,7 @@ use crate::monitor::Monitor;
 use holdfast_config::Config;
 use holdfast_proto::control::Failover;
 use holdfast_replicator::Handle;
+use holdfast_replicator::node::eligibility::FAILBACK;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::{self, View};
 use holdfast_status::view::phases;
@@ -102,6 +103,9 @@ fn record_promotion(monitor: &Monitor, config: &Config, view: &View, recorded: &
         return;
     }
     let mut draft = promotion(&monitor.node, &monitor.roles.describe(config, raw)).with("term", moments.term);
+    if moments.given_away.as_deref() == Some(FAILBACK) {
+        draft.message.insert_str(0, "failback: ");
+    }
     let revision = earlier.map_or(0, |earlier| earlier.revision + 1);
     if let Some(earlier) = earlier {
         draft.id.clone_from(&earlier.id);

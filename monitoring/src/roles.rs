@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use holdfast_proto::control::Failover;
 use holdfast_proto::events::Handover;
-use holdfast_replicator::node::eligibility::{DRAINED, PLANNED};
+use holdfast_replicator::node::eligibility::{DRAINED, FAILBACK, PLANNED};
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::{self, View};
 use holdfast_replicator::runtime::clock::boottime_ms;
@@ -70,7 +70,7 @@ impl Roles {
     pub(crate) fn complete(&self, moments: &view::Failover) -> view::Failover {
         let state = self.state();
         let mut moments = moments.clone();
-        let former = state.leaders.range(..moments.term).next_back();
+        let former = state.leaders.range(..moments.election_term()).next_back();
         moments.from = moments.from.or(former.map(|(_, leader)| *leader));
         if let Some((handover, began_ms)) = state.peer_handover
             && moments.given_away.is_some()
@@ -91,7 +91,7 @@ impl Roles {
 
     fn is_drill(&self, moments: &view::Failover) -> bool {
         let state = self.state();
-        let former = state.leaders.range(..moments.term).next_back();
+        let former = state.leaders.range(..moments.election_term()).next_back();
         moments.given_away.is_none() && former.is_some_and(|(term, _)| Some(*term) == state.drill_term)
     }
 
@@ -128,14 +128,14 @@ impl Roles {
             units_ms: since(moments.units_ms),
             first_write_ms: since(moments.first_write_ms),
             calls: self.calls_before(moments),
-            planned: matches!(moments.given_away.as_deref(), Some(PLANNED | DRAINED)),
+            planned: matches!(moments.given_away.as_deref(), Some(PLANNED | DRAINED | FAILBACK)),
             drill,
             reason: match moments.given_away.as_deref() {
                 Some(PLANNED) => format!("planned, from {from}"),
                 Some(why) => format!("{from} handed over: {why}"),
                 None if drill => "this was a drill".into(),
                 None if moments.after_exit => "the daemon of the former active node exited".into(),
-                None if moments.term == 1 => "first election".into(),
+                None if moments.election_term() == 1 => "first election".into(),
                 None => "the former active node stopped answering".into(),
             },
             from,
@@ -148,7 +148,11 @@ impl Roles {
 
     /// Returns the number of calls that were in progress when this failover began.
     pub(crate) fn calls_before(&self, moments: &view::Failover) -> Option<u64> {
-        let (count, heard_ms) = self.state().calls?;
+        // A failback waits for the last call, so a count that was heard earlier is out of date.
+        let (count, heard_ms) = self
+            .state()
+            .calls
+            .filter(|_| moments.given_away.as_deref() != Some(FAILBACK))?;
         (moments.began_ms.saturating_sub(CALLS_VALID_MS)..=moments.lease_ms)
             .contains(&heard_ms)
             .then_some(count)

@@ -366,6 +366,7 @@ fn kinds() -> Vec<Kind> {
         kind(
             "copy-begin",
             copy::BeginRequest {
+                follows_survivor: false,
                 node: "n3".into(),
                 begun: true,
                 protocol: 2,

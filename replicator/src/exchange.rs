@@ -74,7 +74,8 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
                 resynced: trust.resynced.as_of.0,
                 agreed: trust.agreed.0,
             }),
-            recovering: self.shared.is_recovering(),
+            recovering: self.shared.awaits_first_peer(),
+            alone: view.alone,
             history: self.shared.lineage.history(),
             members: Some(self.members),
             ..NodeStatus::default()

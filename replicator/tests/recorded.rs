@@ -46,6 +46,10 @@ fn messages() -> Vec<(&'static str, PeerMessage)> {
         .into();
     });
     let state = stream::NodeState {
+        priority: None,
+        healthy_replica: false,
+        last_resort: false,
+        alone: false,
         forgetful: true,
         last_term: 7,
         last_index: 44,
@@ -81,6 +85,7 @@ fn messages() -> Vec<(&'static str, PeerMessage)> {
         next: Bytes::from_static(b"next"),
     };
     let handover = stream::Handover {
+        relay: None,
         outage_ms: 0,
         term: 7,
         vip_released: true,
@@ -135,6 +140,7 @@ fn greetings() -> Vec<(&'static str, stream::Frame)> {
         succeeds: Vec::new(),
     };
     let refused = stream::Refused {
+        history: 0,
         why: "a reason".into(),
         succeeds: Vec::new(),
     };

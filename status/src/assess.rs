@@ -98,7 +98,7 @@ fn add_unexplained(cluster: &Cluster<'_>, links: &network::Links<'_>, problems: 
         let is_explained = problems.iter().any(is_about_it)
             || links.is_cut_from_leader(node.name)
             || service::has_failed_there_too(cluster, node);
-        if node.could_take_over() || is_explained || matches!(node.role, Role::Active | Role::Handover) {
+        if node.is_ready() || is_explained || matches!(node.role, Role::Active | Role::Handover) {
             continue;
         }
         let summary = format!("{} could not take over: {}", node.name, node.why_not_ready());
@@ -120,6 +120,9 @@ pub fn headline(status: &ClusterStatus, assessment: &Assessment) -> String {
     let state = match (assessment.health, cluster.active()) {
         (Health::Critical, _) => "no service".to_owned(),
         (_, None) => "the active node does not answer status queries".to_owned(),
+        (_, Some(active)) if active.status.alone => {
+            format!("{} is serving alone; its disk has the only copy", active.name)
+        }
         (_, Some(active)) if ready.is_empty() => format!("{} is serving; no standby could take over", active.name),
         (_, Some(active)) => format!("{} is serving; {} could take over", active.name, words::list(&ready)),
     };

@@ -139,6 +139,8 @@ fn node(cluster: &Cluster<'_>, node: &Node<'_>) -> Value {
         "agent_phase": agent.map(|agent| &agent.phase),
         "eligible": agent.map(|agent| agent.eligible),
         "units": agent.map_or_else(Vec::new, |agent| agent.units.iter().map(unit).collect()),
+        "priority": status.priority,
+        "alone": node.reachable && status.alone,
         "could_take_over": node.could_take_over(),
         "cannot_because": cannot_because(node),
         "software_differences": status.software_differences,

@@ -67,7 +67,12 @@ impl<'a> Links<'a> {
 
     fn failure(&self, from: &'a Node<'a>, to: &'a Node<'a>) -> Option<Failure<'a>> {
         let link = from.link(to.name)?;
-        if to.removed || !self.is_up(to) || !self.has_settled(from) || !self.has_settled(to) {
+        // An obsolete node is refused on purpose, and has a problem of its own.
+        let is_obsolete = from
+            .notices()
+            .chain(to.notices())
+            .any(|notice| notice.id == Kind::StoreObsolete);
+        if to.removed || is_obsolete || !self.is_up(to) || !self.has_settled(from) || !self.has_settled(to) {
             return None;
         }
         let failing = |connection: &'a Option<Connection>, for_ms| {

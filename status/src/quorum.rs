@@ -10,11 +10,13 @@ use crate::words;
 pub(super) fn problems(cluster: &Cluster<'_>, links: &Links<'_>) -> Vec<Problem> {
     let removed = cluster.nodes.iter().filter(|node| node.removed && !node.reachable);
     let mut problems: Vec<Problem> = removed.map(removed_node).collect();
-    let is_down = |node: &&Node<'_>| !node.removed && !links.is_up(node);
+    // The operator has given the other nodes up, and must not be told to start them.
+    let is_alone = cluster.nodes.iter().any(|node| node.reachable && node.status.alone);
+    let is_down = |node: &&Node<'_>| !node.removed && !links.is_up(node) && !is_alone;
     let down: Vec<&Node<'_>> = cluster.nodes.iter().filter(is_down).collect();
     let up = cluster.nodes.iter().filter(|node| links.is_up(node)).count();
     // A node that serves holds the lease, so it has a quorum whatever its status queries say.
-    if up < 2 && !cluster.active().is_some_and(|active| active.status.writable) {
+    if up < 2 && !is_alone && !cluster.active().is_some_and(|active| active.status.writable) {
         problems.push(no_quorum(cluster, &down));
         return problems;
     }
@@ -30,7 +32,9 @@ fn no_quorum(cluster: &Cluster<'_>, down: &[&Node<'_>]) -> Problem {
     let summary = format!("{asked} has no quorum: it cannot reach {}", words::list(&names));
     let mut advice = format!("{asked} cannot serve until it reaches a second node. Start one, or fix the network.");
     if down.len() > 1 {
-        advice += &format!(" If only {asked} is disconnected, run `holdfast status` on another node.");
+        advice += &format!(
+            " If only {asked} is disconnected, run `holdfast status` on another node. If both are lost, see `holdfast recover --help`."
+        );
     }
     let since = down.iter().map(|node| node.last_heard_unix_ms).max().unwrap_or(0);
     Problem::new(Kind::NoQuorum, summary)
@@ -122,7 +126,12 @@ fn conflicting_claims(cluster: &Cluster<'_>) -> Vec<Problem> {
     );
     if active.len() > 1 {
         let summary = format!("{} each report that they are active", words::list(&active));
-        let advice = format!("{ASK_AGAIN} disconnect the node with the lower term.");
+        let advice = match current.clone().any(|node| cluster.has_other_data(node)) {
+            true => {
+                "They have different data. Decide which is correct, and disconnect the other node at once.".to_owned()
+            }
+            false => format!("{ASK_AGAIN} disconnect the node with the lower term."),
+        };
         problems.push(Problem::new(Kind::MultipleActive, summary).advice(advice));
     }
     let holders = Vec::from_iter(current.filter(|node| node.holds_vip()).map(|node| node.name));

@@ -102,6 +102,8 @@ impl Review<'_> {
         let name = self.node.name;
         let effect = if self.is_active {
             "nothing holds the VIP or supervises the PBX"
+        } else if self.node.never_serves() {
+            "it does not probe the VIP"
         } else {
             "it cannot take over"
         };
@@ -242,6 +244,16 @@ impl Review<'_> {
         {
             let summary = format!("{}, although this node is not active", self.describe(unit));
             self.add(Problem::new(Kind::UnitStray, summary).about(&unit.name));
+        }
+        if self.node.never_serves() {
+            // It never holds the VIP, so it needs neither the phones' routes nor the trunks.
+            return self.problems.retain(|problem| {
+                !problem.is_any(&[
+                    Kind::VipRoutesDiffer,
+                    Kind::VipTargetUnreachable,
+                    Kind::VipTargetUnverified,
+                ])
+            });
         }
         if agent.eligible || self.problems.iter().any(is_agent_alarm) || has_failed_there_too(self.cluster, self.node) {
             return;

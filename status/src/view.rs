@@ -28,19 +28,28 @@ pub struct Node<'a> {
 
 impl<'a> Cluster<'a> {
     pub fn of(status: &'a ClusterStatus) -> Self {
+        let mut cluster = Self {
+            status,
+            orders: Orders::default(),
+            nodes: status.nodes.iter().map(Node::of).collect(),
+        };
         let mut orders = Orders::default();
-        for theirs in status
+        for theirs in cluster
             .nodes
             .iter()
-            .filter_map(|peer| peer.status.as_ref()?.orders.as_ref())
+            .filter(|node| !cluster.has_other_data(node))
+            .flat_map(|node| &node.status.orders)
         {
             orders::merge(&mut orders, theirs);
         }
-        Self {
-            status,
-            orders,
-            nodes: status.nodes.iter().map(Node::of).collect(),
-        }
+        cluster.orders = orders;
+        cluster
+    }
+
+    /// Returns true if the node has another file system than the active one, or else than the one that was asked.
+    pub(crate) fn has_other_data(&self, node: &Node<'_>) -> bool {
+        let own = self.active().or(self.asked()).map_or(0, |own| own.status.history);
+        own != 0 && node.status.history != 0 && node.status.history != own
     }
 
     /// The active node, if there is one that can be reached.
@@ -75,7 +84,9 @@ impl<'a> Cluster<'a> {
         let (with, without): (Vec<&Node<'a>>, Vec<_>) = self.nodes.iter().partition(has_data);
         let all_answer = self.nodes.iter().all(|node| node.reachable);
         match (with.as_slice(), without.as_slice()) {
-            ([last], [one, other]) if all_answer && self.active().is_none() && !last.status.recovering => {
+            ([last], [one, other])
+                if all_answer && self.active().is_none() && !last.status.recovering && !last.status.alone =>
+            {
                 Some((last.name, format!("{} and {}", one.name, other.name)))
             }
             _ => None,
@@ -215,6 +226,16 @@ impl<'a> Node<'a> {
 
     pub fn could_take_over(&self) -> bool {
         self.reachable && self.status.could_take_over
+    }
+
+    pub fn never_serves(&self) -> bool {
+        self.status.priority == Some(0)
+    }
+
+    /// Returns true if this standby could take over, or if priority 0 is the only reason why not.
+    pub fn is_ready(&self) -> bool {
+        self.could_take_over()
+            || (self.never_serves() && self.role == Role::Standby && self.status.cannot_because.len() == 1)
     }
 
     /// Returns the reasons why an answering node could not take over, as a clause.

@@ -119,10 +119,13 @@ impl Helpers {
         crate::restart::listen(event_sender.clone())?;
         units::reap_orphans();
         // The previous agent's units are adopted first. A reload then turns them into those of the file.
-        let previous = handoff::load(&config.file, &config.socket).map(|previous| previous.units);
+        let previous = handoff::load(&config.file, &config.socket);
         let has_predecessor = previous.is_some();
         let adopted = Config {
-            units: previous.unwrap_or_else(|| config.units.clone()),
+            priorities: previous
+                .as_ref()
+                .map_or(config.priorities, |previous| previous.priorities),
+            units: previous.map_or_else(|| config.units.clone(), |previous| previous.units),
             ..Config::clone(config)
         };
         let (cluster, pbx_is_up) = (Arc::new(ClusterView::default()), watch::Sender::new(false));
@@ -140,7 +143,7 @@ impl Helpers {
             requests,
             results,
         };
-        handoff::save(config, adopted.units.clone());
+        handoff::save(&adopted, adopted.units.clone());
         if has_predecessor {
             reloader.begin();
         }
@@ -388,7 +391,7 @@ impl Agent {
             Ok(units) => {
                 self.units.extend(&units);
                 self.checker.follow(&units.configs());
-                let reloaded = units.0.iter().map(|member| ReloadedUnit {
+                let reloaded = units.members.iter().map(|member| ReloadedUnit {
                     id: member.id,
                     policy: (&member.config).into(),
                     is_changed: member.is_changed,

@@ -40,7 +40,7 @@ impl Reloader {
         let adopted = self.builder.current().configs();
 
         let read = read_units(&self.config, &adopted);
-        if read.as_ref() == Ok(&adopted) {
+        if read.as_ref() == Ok(&adopted) && self.builder.current().members.len() == self.config.own_units().len() {
             return;
         }
         let units = read.map(|units| self.apply(units));
@@ -50,7 +50,7 @@ impl Reloader {
 
     fn apply(&mut self, units: Vec<Unit>) -> UnitSet {
         handoff::save(&self.config, units.clone());
-        let units = self.builder.rebuild(units);
+        let units = self.builder.rebuild(units, self.config.never_serves());
         self.surveyor.follow(&units);
         units
     }
@@ -87,7 +87,7 @@ fn read_units(started_with: &Config, in_use: &[Unit]) -> Result<Vec<Unit>, Strin
         return Err("the first unit of a node without a VIP needs `systemctl restart holdfast vip-agent`".to_owned());
     }
     // A mistyped path would otherwise stop a working unit and cause a failover.
-    for unit in &found.units {
+    for unit in found.units.iter().filter(|_| !started_with.never_serves()) {
         let is_new = |program: &&Path| !in_use.iter().flat_map(programs).any(|known| known == *program);
         let is_local = |program: &&Path| !program.starts_with(&started_with.mount.path);
         for program in programs(unit).filter(is_new).filter(is_local) {

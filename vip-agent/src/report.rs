@@ -123,6 +123,7 @@ fn units_config(units: &UnitSet) -> UnitsConfig {
     UnitsConfig {
         fingerprint: units_fingerprint(&configs),
         summary: units_summary(&configs),
+        probes_only: !units.probed_only.is_empty(),
         stop_timeout_ms: units.stop_timeout().as_millis() as u64,
         ..UnitsConfig::default()
     }

@@ -48,7 +48,7 @@ impl Surveyor {
     pub(crate) fn new(config: &Config) -> (Self, watch::Receiver<Inventory>) {
         let (inventory, receiver) = watch::channel(Inventory::default());
         let surveyor = Self {
-            vip: config.vip.clone(),
+            vip: config.vip.clone().filter(|_| !config.never_serves()),
             mount: config.mount.path.clone(),
             inventory,
             tasks: Vec::new(),
@@ -58,7 +58,7 @@ impl Surveyor {
 
     /// Surveys these units from now on. Must be called inside a runtime.
     pub(crate) fn follow(&mut self, units: &UnitSet) {
-        let surveys = units.0.iter().map(|member| Survey {
+        let surveys = units.members.iter().map(|member| Survey {
             unit: member.config.name.clone(),
             runner: member.runner.clone(),
             critical: member.config.critical,
@@ -66,13 +66,13 @@ impl Surveyor {
             paths: member.config.compare.iter().map(|path| (path.clone(), None)).collect(),
         });
         let needs = Needs {
-            units: units.configs(),
+            units: units.members.iter().map(|member| member.config.clone()).collect(),
             vip: self.vip.clone(),
             mount: self.mount.clone(),
         };
         let critical = Vec::from_iter(
             units
-                .0
+                .members
                 .iter()
                 .filter(|member| member.config.critical)
                 .map(|member| member.runner.clone()),

@@ -140,6 +140,7 @@ fn config(folder: &Path) -> Config {
         key: file("node.key"),
     };
     Config {
+        priorities: Default::default(),
         file: file("holdfast.toml"),
         cluster: Cluster {
             name: "test".to_owned(),

@@ -20,7 +20,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) async fn check(config: Option<&Config>) -> Vec<Finding> {
-    let units = config.iter().flat_map(|config| &config.units);
+    let units = config.iter().flat_map(|config| config.own_units());
     let sockets = units.filter_map(|unit| match &unit.control {
         UnitControl::Compose(compose) => docker_socket(compose),
         _ => None,

@@ -15,7 +15,7 @@ pub struct Facts {
     /// A cut-over of this directory was confirmed on this node and has not finished.
     pub is_begun: bool,
     pub has_units: bool,
-    /// The directory is the mount path in this node's file.
+    /// This node's file has the directory as the mount path or as a link.
     pub is_mount: bool,
 }
 

@@ -188,7 +188,7 @@ fn changes(node: &NodeOutcome, is_committed: bool) -> String {
         matches!(
             settings::section(&change.key),
             "web" | "alerts" | "recordings" | "archive"
-        )
+        ) || (settings::is_priority(&change.key) && !is_among(change, &prepared.changes))
     };
     let immediate = prepared.changes.iter().filter(|change| !change.needs_restart);
     let (waiting, effective): (Vec<_>, Vec<_>) =

@@ -63,6 +63,7 @@ pub(super) fn run(drill: &Drill) -> Result<ExitCode> {
     let remaining = Cluster::of(&status)
         .nodes
         .iter()
+        .filter(|node| !node.never_serves())
         .map(|node| node.name.to_owned())
         .collect();
     let mut results = Vec::new();

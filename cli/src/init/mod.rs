@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use clap::Args;
 use holdfast_config::defaults::{INIT_FLOORS, INIT_HOLD, MIB, SOCKET};
-use holdfast_config::{Cluster, Config, ConfigError, Mount, Node, Scrub, Store, Timers, Tls, Vip};
+use holdfast_config::{Cluster, Config, ConfigError, Mount, Node, Priorities, Scrub, Store, Timers, Tls, Vip};
 
 use crate::authority::Authority;
 use crate::clock::Clock;
@@ -58,6 +58,9 @@ pub struct Init {
     /// Tolerate pauses of up to 7 s, as in backups and live migration. A dead node is then replaced after 8 s instead of 1 s
     #[arg(long)]
     pub virtual_machines: bool,
+    /// A node's priority [default: 1]. The highest is preferred. A node with 0 replicates and votes, but needs no PBX
+    #[arg(long = "priority", value_name = "NAME=N")]
+    pub priorities: Vec<String>,
 }
 
 impl Init {
@@ -78,19 +81,21 @@ impl Init {
         let is_ipv6 = nodes.iter().any(|node| node.address.is_ipv6());
         let vip = self.vip.as_deref().map(|vip| parse::vip(vip, is_ipv6)).transpose()?;
         self.check_profile(vip.map(|(address, _)| address))?;
+        let priorities = parse::priorities(&self.priorities, &nodes)?;
         let folders = folders::Folders::begin(&self.out)?;
         let (authority, cluster_id) = Authority::new(&self.cluster, clock.now_unix_ms)?;
         folders.write_authority(&authority)?;
         let web_token = format!("{:032x}{:032x}\n", rand::random::<u128>(), rand::random::<u128>());
         for this in (0..nodes.len()).filter(|this| is_chosen(&nodes[*this])) {
             let mut config = self.config(&nodes, this, vip, &cluster_id, folders.path());
+            config.priorities = priorities;
             if self.virtual_machines {
                 tolerate_pauses(&mut config);
             }
             // The names become directories, so they are checked before one of them can lead out of `out`.
             check_names(&config)?;
             folders.write_node(&config, &authority, &web_token)?;
-            if let Some((profile, (vip, _))) = self.profile.zip(vip) {
+            if let Some((profile, (vip, _))) = self.profile.filter(|it| !it.needs_migration()).zip(vip) {
                 let placeholders = Placeholders::new(vip, &config.mount.path, self.public_address)?;
                 folders::write_profile(&config, profile, &placeholders)?;
             }
@@ -133,6 +138,7 @@ impl Init {
                 revision: 0,
                 nodes: nodes.to_vec(),
             },
+            priorities: Priorities::default(),
             this,
             tls,
             store: Store {

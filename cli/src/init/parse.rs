@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 
 use holdfast_config::Node;
+use holdfast_config::Priorities;
 
 use crate::error::{Error, Result};
 
@@ -116,6 +117,25 @@ pub(crate) fn expected(flag: &str, what: &str, got: &str) -> Error {
         problem: format!("expected {what}"),
         right: format!("got {got}"),
     }
+}
+
+/// Parses the options `--priority NAME=N`. The configuration's own checks limit the values.
+pub(crate) fn priorities(options: &[String], nodes: &[Node]) -> Result<Priorities> {
+    let mut priorities = Priorities::default();
+    for text in options {
+        let parsed = text.split_once('=').and_then(|(name, number)| {
+            Some((
+                nodes.iter().take(3).position(|node| node.name == name)?,
+                number.parse().ok()?,
+            ))
+        });
+        let (index, priority) = parsed.ok_or_else(|| Error::Argument {
+            text: text.clone(),
+            right: "--priority: expected the name of one of the nodes and a number, such as n3=0",
+        })?;
+        priorities.of_nodes[index] = priority;
+    }
+    Ok(priorities)
 }
 
 #[cfg(test)]

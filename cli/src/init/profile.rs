@@ -16,6 +16,8 @@ pub enum Profile {
     Portsip,
     /// Kamailio, rtpengine, Redis and PostgreSQL from the distribution's packages
     Kamailio,
+    /// Asterisk and MariaDB from the distribution's packages
+    Asterisk,
 }
 
 /// A file in the profile's subdirectory of each node's configuration directory.
@@ -46,11 +48,22 @@ const KAMAILIO_FILES: &[File] = &[
 ];
 
 impl Profile {
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Portsip => "portsip",
             Self::Kamailio => "kamailio",
+            Self::Asterisk => "asterisk",
         }
+    }
+
+    /// Returns true if the PBX cannot start with empty data, so that only `holdfast migrate` adds its units.
+    pub(crate) fn needs_migration(self) -> bool {
+        self == Self::Asterisk
+    }
+
+    /// Returns true if the PBX never reopens a recording that a failover has interrupted.
+    pub(crate) fn repairs_recordings(self) -> bool {
+        self == Self::Asterisk
     }
 
     /// The template of the `[[unit]]` tables.
@@ -58,12 +71,13 @@ impl Profile {
         match self {
             Self::Portsip => include_str!("../../../deploy/profiles/portsip/units.toml"),
             Self::Kamailio => include_str!("../../../deploy/profiles/kamailio/units.toml"),
+            Self::Asterisk => include_str!("../../../deploy/profiles/asterisk/units.toml"),
         }
     }
 
     pub(super) fn files(self) -> &'static [File] {
         match self {
-            Self::Portsip => &[],
+            Self::Portsip | Self::Asterisk => &[],
             Self::Kamailio => KAMAILIO_FILES,
         }
     }
@@ -83,6 +97,7 @@ impl Profile {
         match self {
             Self::Portsip => Mount::default().path,
             Self::Kamailio => PathBuf::from("/var/lib/pbx"),
+            Self::Asterisk => PathBuf::from("/srv/holdfast"),
         }
     }
 
@@ -97,6 +112,14 @@ impl Profile {
                 rule("postgresql", "database"),
                 rule("recordings", "recordings"),
                 rule("redis", "database"),
+            ],
+            Self::Asterisk => vec![
+                rule("var/lib/mysql", "database"),
+                rule("var/log/asterisk", "logs"),
+                // Call records must not be lost with the last lines of a log.
+                rule("var/log/asterisk/cdr-csv", "default"),
+                rule("var/log/asterisk/cdr-custom", "default"),
+                rule("var/spool/asterisk/monitor", "recordings"),
             ],
         }
     }
@@ -116,6 +139,10 @@ impl Profile {
                  Registering and calling need a subscriber's password, and calls go only to registered subscribers.\n   \
                  SIP and audio are not encrypted, and every call is recorded. To add subscribers or change the settings,\n   \
                  see /usr/share/holdfast/docs/kamailio.md."
+            }
+            Self::Asterisk => {
+                "Install Asterisk and MariaDB on each PBX server. When the cluster runs, add them with\n   \
+                 `holdfast migrate --profile asterisk`; see /usr/share/holdfast/docs/asterisk.md."
             }
         }
     }

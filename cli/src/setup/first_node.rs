@@ -1,7 +1,7 @@
 //! Completes the options of `holdfast setup` by detection and questions, and writes the first node's files.
 
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
@@ -13,7 +13,7 @@ use holdfast_daemon::preflight::network::{interfaces, is_local};
 
 use crate::clock::Clock;
 use crate::init::{Init, Placeholders, Profile, parse};
-use crate::install::{self, CONFIG, file};
+use crate::install::{self, CONFIG, any_address, file};
 use crate::output::say;
 use crate::{escape, question};
 
@@ -31,9 +31,9 @@ pub(super) struct Options {
     /// The cluster's name
     #[arg(long, value_name = "NAME", default_value = "pbx")]
     cluster: String,
-    /// Start this PBX with empty data. It must be installed on all three servers
+    /// Start this PBX with empty data. It must be installed on the servers. Asterisk starts with `holdfast migrate`
     #[arg(long, value_name = "PBX")]
-    profile: Option<Profile>,
+    pub(super) profile: Option<Profile>,
     /// With `--profile kamailio`: the address that phones use, if a router maps it to the VIP
     #[arg(long, value_name = "ADDR", requires = "profile")]
     public_address: Option<IpAddr>,
@@ -52,6 +52,9 @@ pub(super) struct Options {
     /// Tolerate pauses of up to 7 s. A dead node is then replaced after 8 s instead of 1 s
     #[arg(long)]
     virtual_machines: bool,
+    /// A server's priority [default: 1]. The highest is preferred. A server with 0 replicates and votes, but needs no PBX
+    #[arg(long = "priority", value_name = "NAME=N")]
+    priorities: Vec<String>,
 }
 
 impl Options {
@@ -86,6 +89,7 @@ impl Options {
             profile: self.profile,
             public_address: self.public_address,
             virtual_machines: self.virtual_machines,
+            priorities: self.priorities.clone(),
         };
         init.create_for(Clock::read(), |node| *node == own)?;
         let read = |directory: &str, name: &str| fs::read_to_string(init.out.join(directory).join(name));
@@ -115,7 +119,7 @@ impl Options {
         drop(draft);
         if let Some(vip) = &config.vip {
             ensure!(
-                !install::is_in_use(own.address, vip.address)?,
+                !install::is_in_use(vip.address)?,
                 "the VIP {} is in use. If it is the address of a running PBX, pass --no-vip now, and give the address \
                  to `holdfast migrate`",
                 vip.address
@@ -199,14 +203,6 @@ fn named(nodes: &[String]) -> Vec<String> {
         }
     };
     (1..).zip(nodes).map(name).collect()
-}
-
-fn any_address(like: IpAddr) -> IpAddr {
-    if like.is_ipv4() {
-        Ipv4Addr::UNSPECIFIED.into()
-    } else {
-        Ipv6Addr::UNSPECIFIED.into()
-    }
 }
 
 /// Returns the source address towards a peer; nothing is sent. If its interface has another address, either could be

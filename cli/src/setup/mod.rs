@@ -75,7 +75,12 @@ impl Setup {
                 escape::path(&ca)
             ))?;
         }
-        if config.units.is_empty() {
+        if let Some(profile) = self.options.profile.filter(|it| it.needs_migration()) {
+            say(&format!(
+                "\nNext, run `holdfast migrate --profile {}` on the server that has the PBX's data.",
+                profile.name()
+            ))?;
+        } else if config.units.is_empty() {
             say(
                 "\nTo take a running PBX into the cluster, run `holdfast migrate` on its server; see docs/migrate.md.",
             )?;

@@ -153,7 +153,11 @@ fn healthy_runs(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     }
     page.gap();
     page.styled("", "The PBX last ran healthily", BOLD);
-    for node in cluster.nodes.iter().filter(|node| !node.removed) {
+    for node in cluster
+        .nodes
+        .iter()
+        .filter(|node| !node.removed && !node.never_serves())
+    {
         let text = match cluster.last_healthy_run(node) {
             None => "never; `holdfast drill --all` proves every node".to_owned(),
             Some((unix_ms, has_changed)) => {

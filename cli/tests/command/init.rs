@@ -263,7 +263,7 @@ fn every_profile_is_filled_in_for_ipv4_and_ipv6() {
 fn wrong_profile_arguments_are_refused() {
     let with_vip = |more: &[&'static str]| [&NODES[..], &["--vip", "10.0.0.130/24"], more].concat();
     refused(&[&NODES[..], &["--profile", "kamailio"]].concat(), &["--vip"]);
-    refused(&with_vip(&["--profile", "asterisk"]), &["portsip", "kamailio"]);
+    refused(&with_vip(&["--profile", "unknown-pbx"]), &["portsip", "kamailio"]);
     refused(
         &with_vip(&["--profile", "portsip", "--mount", "/srv/a\"b"]),
         &["quotes"],

@@ -73,6 +73,33 @@ pub fn can_be_directory(path: &Path) -> Result<(), String> {
     Err(format!("expected a directory; got {existing:?}, which is {kind}"))
 }
 
+/// Returns the absolute path that a link's contents name, without looking into the mount.
+fn leads_to(link: &Path, contents: &Path) -> PathBuf {
+    let mut path = PathBuf::new();
+    for part in resolve_parent(link).with_file_name(contents).components() {
+        match part {
+            Component::ParentDir => drop(path.pop()),
+            part => path.push(part),
+        }
+    }
+    path
+}
+
+/// Checks that `link` points to its place in the mount.
+pub fn is_linked(link: &Path, mount: &Path) -> Result<(), String> {
+    let target = crate::link_target(mount, link);
+    let found = match (fs::read_link(link), fs::symlink_metadata(link)) {
+        (Ok(found), _) if leads_to(link, &found) == target => return Ok(()),
+        (Ok(found), _) => format!("a link to {found:?}"),
+        (_, Ok(found)) => kind(&found).to_owned(),
+        (_, Err(error)) if error.kind() == ErrorKind::NotFound => "nothing".to_owned(),
+        (_, Err(error)) => error.to_string(),
+    };
+    Err(format!(
+        "expected a link to {target:?} at {link:?}; got {found}. See \"Links\" in docs/migrate.md"
+    ))
+}
+
 pub fn kind(found: &Metadata) -> &'static str {
     let kind = found.file_type();
     let names = [

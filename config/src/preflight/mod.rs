@@ -77,6 +77,9 @@ pub fn unit(unit: &Unit, mount: &Path) -> Checked {
     for (key, words) in unit.commands() {
         checked.command(key, words, mount);
     }
+    for link in &unit.links {
+        checked.note("links", files::is_linked(link, mount));
+    }
     match &unit.control {
         UnitControl::Command { .. } => {}
         UnitControl::Systemd { unit } => systemd::check(unit, mount, &mut checked),

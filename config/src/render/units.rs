@@ -45,9 +45,11 @@ pub(super) fn render(out: &mut String, units: &[Unit]) {
         line!(out, "stop_timeout_ms = {}", to_ms(unit.stop_timeout));
         line!(out, "restarts = {}", unit.restarts);
         line!(out, "restart_window_ms = {}", to_ms(unit.restart_window));
-        if !unit.compare.is_empty() {
-            let paths: Vec<String> = unit.compare.iter().map(|file| path(file)).collect();
-            line!(out, "compare = [{}]", paths.join(", "));
+        for (key, paths) in [("compare", &unit.compare), ("links", &unit.links)] {
+            if !paths.is_empty() {
+                let paths: Vec<String> = paths.iter().map(|file| path(file)).collect();
+                line!(out, "{key} = [{}]", paths.join(", "));
+            }
         }
         if unit.internal {
             line!(out, "internal = true");

@@ -133,6 +133,12 @@ impl Entry<'_> {
             compare: compare
                 .filter_map(|path| self.path("compare", Some(path), "/etc/pbx"))
                 .collect(),
+            links: raw
+                .links
+                .into_iter()
+                .flatten()
+                .map(|path| crate::paths::absolute(self.document, &self.key("links"), Some(path), "/etc/pbx".into()))
+                .collect(),
             after: raw.after,
             calls_command: self.command("calls_command", raw.calls_command),
             ..default

@@ -178,3 +178,26 @@ fn a_replacement_leaves_the_old_file_or_the_new_one_with_a_backup() {
         ["new", GOOD]
     );
 }
+
+#[test]
+fn priorities_and_links_are_shared_and_absent_unless_used() {
+    let source = GOOD
+        .replace("[cluster]", "[cluster]\nfailback = true\nfailback_after_s = \"5m\"")
+        .replace(".133\"", ".133\"\npriority = 0")
+        + "calls_command = [\"/bin/calls\"]\nlinks = [\"/etc//pbx/\"]\n";
+    let (plain, wanted) = (settings_of(GOOD), settings_of(&source));
+    assert_eq!(wanted.len(), plain.len() + 5);
+    assert_eq!(wanted["unit.pbx.links"], r#"["/etc/pbx"]"#);
+    assert_eq!(settings_of(&merged(GOOD, &source)), wanted);
+    assert_eq!(merged(&source, GOOD), GOOD);
+    for (from, to, complaint) in [
+        (".132\"", ".132\"\npriority = 0", "at most one node with priority 0"),
+        ("/etc//pbx/", "/etc", "overlaps"),
+        ("/etc//pbx/", "/var/lib/portsip/db", "overlaps"),
+        ("/etc//pbx/", "/opt/a\", \"/opt/a/b", "overlaps"),
+        ("/etc//pbx/", "pbx", "absolute path"),
+    ] {
+        let error = with_shared(Path::new(FILE), GOOD, &source.replace(from, to)).unwrap_err();
+        assert!(error.to_string().contains(complaint), "{error}");
+    }
+}

@@ -85,7 +85,7 @@ impl AgentLink {
 
     /// Returns why the PBX would not work on this standby. On the active node, the units themselves show that.
     pub(crate) fn obstacles(&self) -> Vec<String> {
-        if self.local.view().role != Role::None {
+        if self.local.view().role != Role::None || self.local.config.never_serves() {
             return Vec::new();
         }
         let state = self.state();
@@ -107,6 +107,11 @@ impl AgentLink {
 
     pub(crate) fn is_drained(&self) -> bool {
         self.register.is_on(&orders::drain(&self.local.node().name))
+    }
+
+    /// Returns true if vip-agent has priority 0 and so would start no PBX, although the daemon has another priority.
+    pub(crate) fn lacks_units(&self) -> bool {
+        !self.local.config.never_serves() && self.units_config().is_some_and(|units| units.probes_only)
     }
 
     pub(crate) fn hear_active(&self, agent: &AgentReport) {
@@ -144,12 +149,19 @@ impl AgentLink {
     /// Tells the loop what the agent says, whether this machine can mount, and whether it is drained.
     fn tell_agent_facts(&self) {
         let (drained, software_differs) = (
-            self.is_drained(),
+            self.is_drained() || self.lacks_units(),
             (!self.software_differences().is_empty() || !self.obstacles().is_empty()) && !self.is_forced(),
         );
         let stop_order = holdfast_replicator::register::stop_in_force(&self.register.current());
+        let current = self.local.live.now();
+        // An operator who has stopped the PBX or begun maintenance may be working on this node's mount.
+        let may_move = stop_order == 0 && !self.register.is_on(orders::MAINTENANCE);
         let state = self.state();
+        let is_idle = state.agent.as_ref().and_then(|agent| agent.calls.as_ref()?.count) == Some(0);
+        let failback_after = current.config.priorities.failback_after.filter(|_| may_move && is_idle);
         let facts = AgentFacts {
+            priority: current.config.priority(),
+            failback_after_ms: failback_after.map(|after| after.as_millis() as u64),
             software_differs: software_differs && state.agent.is_some(),
             stop_order,
             drained,

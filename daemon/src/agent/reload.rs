@@ -51,6 +51,7 @@ impl super::AgentLink {
         let mut settings = summary::settings(&self.local.config);
         let write_behind = self.local.live.now().config.recordings.write_behind;
         settings.insert("recordings.write_behind".to_owned(), write_behind.to_string());
+        settings.insert("cluster".to_owned(), summary::priorities(&self.local.live.now().config));
         settings.extend(self.units_config().map(|units| ("unit".to_owned(), units.summary)));
         settings
     }

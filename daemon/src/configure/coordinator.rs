@@ -178,7 +178,12 @@ async fn apply(
             break;
         }
     }
-    let verdict = configuration::verdict(&Vec::from_iter(parts.iter().map(Part::vote)));
+    let votes = Vec::from_iter(parts.iter().map(Part::vote));
+    let verdict = if service.local.view().alone {
+        configuration::verdict_alone(&votes)
+    } else {
+        configuration::verdict(&votes)
+    };
     let commits = !dry_run && verdict == Verdict::CommitEach;
     let outcome = match verdict {
         Verdict::Abort => {

@@ -52,9 +52,14 @@ impl InEffect {
     /// so they are never pending.
     pub(super) fn pending(&self, wanted: &Config) -> Vec<Change> {
         let (running, knows_units) = self.config(wanted);
-        // It follows `[recordings]` and `[archive]` too.
+        // It follows `[recordings]` and `[archive]` too, and the priorities unless its own changes to or from 0.
         let running = Config {
             recordings: wanted.recordings.clone(),
+            priorities: if wanted.never_serves() == running.never_serves() {
+                wanted.priorities
+            } else {
+                running.priorities
+            },
             ..running
         };
         let flatten = |config| settings::of(config, &Monitoring::default());
@@ -81,6 +86,7 @@ impl InEffect {
             change.needs_restart = match settings::section(&change.key) {
                 "unit" => !reloads_units,
                 "tls" => false,
+                "cluster" if settings::is_priority(&change.key) => true,
                 "cluster" => change.key == "cluster.name" || change.key.starts_with(&own),
                 _ => true,
             };

@@ -1,10 +1,11 @@
 //! One node's part in `holdfast migrate`. Nothing here deletes or overwrites data.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use holdfast_config::{Config, UnitControl, edit, preflight, text};
+use holdfast_config::{Config, Unit, UnitControl, edit, link_target, preflight, text};
 use holdfast_fuse_mount::{Occupant, occupant};
 use holdfast_proto::setup::MigrateRequest;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -28,6 +29,23 @@ pub fn is_occupied(directory: &Path) -> bool {
     }
 }
 
+/// Returns the links of all units, in the order in which a migration creates them.
+pub fn links(units: &[Unit]) -> BTreeSet<PathBuf> {
+    units.iter().flat_map(|unit| unit.links.clone()).collect()
+}
+
+/// Returns the units that this node will run.
+fn own_units<'a>(running: &Config, future: &'a Config) -> &'a [Unit] {
+    if running.never_serves() { &[] } else { &future.units }
+}
+
+/// Returns the links that this node still lacks.
+fn missing_links(running: &Config, future: &Config) -> Vec<PathBuf> {
+    let all = links(own_units(running, future)).into_iter();
+    all.filter(|link| preflight::files::is_linked(link, &future.mount.path).is_err())
+        .collect()
+}
+
 pub(super) fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
     let file = &running.file;
     let future = holdfast_config::parse_without_keys(file, &request.text)?;
@@ -40,18 +58,24 @@ pub(super) fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> 
     files::install(&file.with_file_name(""), &request.files, &mut Vec::new())?;
     let mut obstacles = obstacles(running, &future)?;
     if !(request.check_only && request.unconfirmed) {
-        obstacles.extend(old_managers(directory));
+        obstacles.extend(old_managers(
+            &[vec![directory.clone()], missing_links(running, &future)].concat(),
+        )?);
     }
     ensure!(obstacles.is_empty(), "{}", obstacles.join("\n  "));
     if request.check_only {
         return Ok(());
     }
-    for unit in &future.units {
+    for unit in own_units(running, &future) {
         if let UnitControl::Systemd { unit } = &unit.control {
             run(&["systemctl", "disable", "--now", "--", unit])?;
         }
     }
     set_aside(directory).with_context(|| format!("setting {} aside", escape::path(directory)))?;
+    for link in missing_links(running, &future) {
+        replace_with_link(&link, directory)
+            .with_context(|| format!("replacing {} with a link", escape::path(&link)))?;
+    }
     if let Some((interface, vip)) = foreign_vip(running, &future)? {
         // Otherwise removing the first address of a network removes this node's own address with it.
         fs::write(format!("/proc/sys/net/ipv4/conf/{interface}/promote_secondaries"), "1")
@@ -98,6 +122,15 @@ fn obstacles(running: &Config, future: &Config) -> Result<Vec<String>> {
             "{name} is a file or a symbolic link. Replace it with a directory or a bind mount"
         ));
     }
+    for link in missing_links(running, future) {
+        if link.symlink_metadata().is_ok() && aside(&link).symlink_metadata().is_ok() && !is_vacated(&link) {
+            found.push(format!(
+                "{} exists already. Rename it, because {} gets that name",
+                escape::path(aside(&link)),
+                escape::path(&link)
+            ));
+        }
+    }
     match foreign_vip(running, future)? {
         Some((interface, vip)) if !runs_pbx => found.push(format!("it has the VIP. If the PBX runs there, migrate there. Otherwise run `ip address flush dev {interface} to {vip}`")),
         Some(_) if find_program("ip").is_none() => found.push("`ip` is missing. Install the package iproute2".to_owned()),
@@ -106,7 +139,7 @@ fn obstacles(running: &Config, future: &Config) -> Result<Vec<String>> {
     if let Some(vip) = future.vip.as_ref().filter(|_| running.vip.is_none()) {
         found.extend(vip_interface(vip, &interfaces()?).err());
     }
-    for unit in &future.units {
+    for unit in own_units(running, future) {
         if let UnitControl::Systemd { unit } = &unit.control
             && let file = Path::new(files::SYSTEMD).join(unit)
             && file.is_symlink()
@@ -118,7 +151,14 @@ fn obstacles(running: &Config, future: &Config) -> Result<Vec<String>> {
                 escape::path(file)
             ));
         }
-        let faults = preflight::unit(unit, directory).faults;
+        let faults = preflight::unit(
+            &Unit {
+                links: Vec::new(),
+                ..unit.clone()
+            },
+            directory,
+        )
+        .faults;
         found.extend(
             faults
                 .iter()
@@ -129,8 +169,7 @@ fn obstacles(running: &Config, future: &Config) -> Result<Vec<String>> {
 }
 
 /// Returns what still starts the old PBX or mounts its data. These must stay until the operator confirms the cut-over.
-fn old_managers(directory: &Path) -> Vec<String> {
-    let (name, kept) = (escape::path(directory), escape::path(aside(directory)));
+fn old_managers(directories: &[PathBuf]) -> Result<Vec<String>> {
     let mut found = Vec::new();
     if mounts::processes().any(|process| fs::read(process.join("comm")).is_ok_and(|name| name == b"pacemakerd\n")) {
         found.push(
@@ -139,7 +178,22 @@ fn old_managers(directory: &Path) -> Vec<String> {
                 .to_owned(),
         );
     }
-    if is_in_fstab(&text::read(Path::new("/etc/fstab")).unwrap_or_default(), directory) {
+    for directory in directories {
+        found.extend(boot_mounts(directory)?);
+    }
+    Ok(found)
+}
+
+/// Returns what would mount a volume in the directory at the next boot.
+fn boot_mounts(directory: &Path) -> Result<Vec<String>> {
+    let (name, kept) = (escape::path(directory), escape::path(aside(directory)));
+    // A masked unit is a link to /dev/null.
+    let read = |file: &Path| match file.is_file() {
+        true => text::read(file).with_context(|| format!("reading {}", escape::path(file))),
+        false => Ok(String::new()),
+    };
+    let mut found = Vec::new();
+    if is_in_fstab(&read(Path::new("/etc/fstab"))?, directory) {
         found.push(format!(
             "/etc/fstab mounts a volume in {name}. Change that path to {kept}, and leave the volume mounted"
         ));
@@ -147,7 +201,7 @@ fn old_managers(directory: &Path) -> Vec<String> {
     for file in
         files::entries(Path::new(files::SYSTEMD)).filter(|file| file.extension().is_some_and(|it| it == "mount"))
     {
-        let unit = text::read(&file).unwrap_or_default();
+        let unit = read(&file)?;
         let mut assignments = unit.lines().filter_map(|line| line.split_once('='));
         if assignments.any(|(key, point)| key.trim() == "Where" && Path::new(point.trim()).starts_with(directory)) {
             found.push(format!(
@@ -156,7 +210,7 @@ fn old_managers(directory: &Path) -> Vec<String> {
             ));
         }
     }
-    found
+    Ok(found)
 }
 
 fn is_in_fstab(fstab: &str, directory: &Path) -> bool {
@@ -164,6 +218,28 @@ fn is_in_fstab(fstab: &str, directory: &Path) -> bool {
     lines
         .filter_map(|line| line.split_whitespace().nth(1))
         .any(|point| Path::new(&point.replace("\\040", " ")).starts_with(directory))
+}
+
+/// Returns true for the empty mount point that remains when a volume has been set aside.
+fn is_vacated(directory: &Path) -> bool {
+    let kept = aside(directory);
+    occupant(&kept).is_some() && !directory.is_symlink() && directory.is_dir() && !is_occupied(directory)
+}
+
+/// Sets aside whatever is at `link`, which may itself be a link to a DRBD volume. Each step can be repeated.
+fn replace_with_link(link: &Path, mount: &Path) -> Result<()> {
+    if !link.is_symlink() {
+        set_aside(link)?;
+    }
+    if is_vacated(link) {
+        fs::remove_dir(link)?;
+    } else if link.symlink_metadata().is_ok() {
+        renameat_with(CWD, link, CWD, aside(link), RenameFlags::NOREPLACE)?;
+    }
+    let parent = link.with_file_name("");
+    fs::create_dir_all(&parent)?;
+    std::os::unix::fs::symlink(link_target(mount, link), link)?;
+    Ok(fs::File::open(parent)?.sync_all()?)
 }
 
 /// A directory is renamed, and a volume is mounted at the other name instead.

@@ -13,6 +13,9 @@ impl Machine<'_> {
 
     pub(super) fn units(&mut self) {
         let config = self.config;
+        if config.never_serves() {
+            return;
+        }
         for (index, unit) in config.units.iter().enumerate() {
             self.report_all(&format!("unit[{index}]"), preflight::unit(unit, &config.mount.path));
         }

@@ -33,7 +33,7 @@ pub(crate) async fn follow(local: Arc<LocalNode>, peers: Arc<Peers>, agent: Arc<
             let accounts;
             (accounts, owners) = blocking(look).await.unwrap_or_default();
             agent.set_readiness(accounts, Vec::new());
-        } else {
+        } else if !local.config.never_serves() {
             let active = local.active().and_then(|name| peers.heard(&name));
             last_active = active.filter(|status| status.role() == Role::Active).or(last_active);
             let Some(active) = last_active.clone() else { continue };

@@ -125,6 +125,7 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         resident_bytes: resident_bytes(),
         unix_ms: unix_ms(),
         guards_restores: true,
+        priority: Some(sources.local.live.now().config.priority()),
         restart: Some(crate::host::restart_state()),
         io_engine: io_uring_refusal().map_or("io_uring", |_| "plain").into(),
         io_uring_refusal: io_uring_refusal().unwrap_or_default().into(),

@@ -221,6 +221,11 @@ fn nodes(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
         flag(|node| node.could_take_over()),
     )?;
     out.gauge(
+        "node_never_serves",
+        "1 if the node has priority 0.",
+        flag(|node| node.never_serves()),
+    )?;
+    out.gauge(
         "node_vip_held",
         "1 if the node holds the VIP.",
         flag(|node| node.holds_vip()),

@@ -52,6 +52,10 @@ pub enum ChangeRefusal {
         "no node is active, so the new machine could not be resynced. See `holdfast status`, and replace {0} when a node is active"
     )]
     NoActiveNode(String),
+    #[error(
+        "this node has the only replica since `holdfast recover`. Add a second one with `holdfast node replace` first"
+    )]
+    OnlyReplica,
 }
 
 /// Why a node cannot be one of the two that form the quorum.
@@ -117,6 +121,7 @@ impl Snapshot {
                 Err(ChangeRefusal::StillReplicates { name, is_active })
             }
             _ if answers => Err(ChangeRefusal::StillAnswers(name)),
+            Change::Remove if self.is_recovering => Err(ChangeRefusal::OnlyReplica),
             Change::Remove => self.has_quorum_without(node, name),
             Change::Replace if self.is_recovering => Ok(()),
             Change::Replace => self.can_resync_replacement(node, name),

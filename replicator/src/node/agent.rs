@@ -37,6 +37,10 @@ pub struct AgentFacts {
     pub no_carrier: bool,
     /// The agent kills the PBX instead of holding it.
     pub ends_hold: bool,
+    /// This node's priority. 0 counts as the default, because only `Config::never_serves` keeps a node from serving.
+    pub priority: u32,
+    /// How long a preferred node must have been ready. It is `None` unless failback is on and the PBX is idle.
+    pub failback_after_ms: Option<u64>,
 }
 
 impl AgentFacts {

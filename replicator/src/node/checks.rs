@@ -59,6 +59,14 @@ impl Checks {
     }
 }
 
+/// The check entry that marks the end of a resync. It asks for no keys.
+pub fn end_mark() -> CheckPart {
+    CheckPart::Meta {
+        from: Bytes::from_static(b"\xff"),
+        limit: 0,
+    }
+}
+
 /// Returns `None` if a peer's result is malformed.
 pub(crate) fn decode_result(part: stream::CheckPart) -> Option<Found> {
     let (sums, rest) = part.sums.as_chunks();
@@ -105,7 +113,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         part: CheckPart,
         results: ReplyTo<(NodeId, Part)>,
     ) -> Result<LogIndex, CheckError> {
-        if !self.role.accepts() {
+        if !(self.role.accepts() || (part == end_mark() && self.leads_without_role())) {
             return Err(CheckError::NotActive);
         }
         self.checks.count += 1;

@@ -30,6 +30,8 @@ pub struct Config {
     /// True if this node is ineligible until vip-agent reports.
     pub needs_agent: bool,
     pub has_vip: bool,
+    /// True if this node has priority 0. Other priorities can change, and come with `AgentFacts`.
+    pub never_serves: bool,
     /// Seeds the election timeouts, and tells the starts of this node apart.
     pub seed: u64,
     pub floors: Floors,
@@ -76,6 +78,10 @@ impl Config {
 
     pub(super) fn peers(&self) -> impl Iterator<Item = NodeId> {
         self.names.keys().copied().filter(|id| *id != self.id)
+    }
+
+    pub(super) fn vip_wait_ticks(&self) -> u64 {
+        self.vip_wait_ms.div_ceil(self.tick_ms)
     }
 
     pub(super) fn election_ms(&self) -> u64 {

@@ -24,6 +24,8 @@ const AGENT_OBJECTS_TOO: &str = "its PBX or its address doesn't come up either";
 const PBX_FAILED: &str = "the PBX failed on it, and restarts did not help";
 /// The reason for a switchover from a drained node. Nodes of other releases compare this value.
 pub const DRAINED: &str = "it is drained";
+/// The reason for a failback. Nodes of other releases compare this value.
+pub const FAILBACK: &str = "failback to a node with a higher priority";
 const OUT_OF_ROOM: &str = "its disk is out of space, and both standbys have room";
 /// The largest backlog of unapplied entries on an eligible node: twice what an active node allows. A slow disk may fall
 /// behind by the whole log, all of which must be applied before the node can serve.
@@ -45,7 +47,7 @@ pub struct Sight<'a> {
     /// This is `None` if the node is configured without a vip-agent.
     pub agent: Option<&'a AgentFacts>,
     pub can_mount: bool,
-    /// An operator has drained this node.
+    /// An operator has drained this node, or has given it priority 0.
     pub drained: bool,
     pub halted: Option<&'a str>,
     pub disk: Option<&'a Fault>,
@@ -89,14 +91,22 @@ pub enum Leave {
 
 impl Sight<'_> {
     /// Returns true if the node could serve, disregarding its disk, its data and an earlier PBX failure.
-    fn could_serve(&self) -> bool {
+    pub(super) fn could_serve(&self) -> bool {
         let agrees = |agent: &AgentFacts| agent.connected && (agent.eligible || agent.last_resort);
         self.halted.is_none() && self.can_mount && !self.drained && self.agent.is_none_or(agrees)
     }
 
     fn is_at_its_best(&self) -> bool {
         let pbx_is_well = self.agent.is_none_or(|agent| agent.eligible && !agent.software_differs);
-        self.disk.is_none() && self.has_room && !self.differs && self.unapplied <= UNAPPLIED_MAX && pbx_is_well
+        self.has_healthy_replica() && pbx_is_well
+    }
+
+    pub(super) fn has_healthy_replica(&self) -> bool {
+        self.halted.is_none()
+            && self.disk.is_none()
+            && self.has_room
+            && !self.differs
+            && self.unapplied <= UNAPPLIED_MAX
     }
 
     pub fn is_eligible(&self) -> bool {
@@ -146,7 +156,7 @@ impl Sight<'_> {
 
     fn came_from_a_slow_disk(&self) -> bool {
         self.came
-            .is_some_and(|(why, at_ms)| why != PLANNED && self.now_ms < at_ms + SETTLE_MS)
+            .is_some_and(|(why, at_ms)| why != PLANNED && why != FAILBACK && self.now_ms < at_ms + SETTLE_MS)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Gives the role away when this node is unfit for it, as `Eligibility` decides, and withdraws a node whose disk failed.
 
-use super::eligibility::PLANNED;
+use super::eligibility::{FAILBACK, PLANNED};
 use super::eligibility::{Leave, Others, Sight};
 use super::role::Role;
 use super::{Node, SwitchoverError};
@@ -26,7 +26,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             role: self.role,
             agent: self.config.needs_agent.then_some(agent),
             can_mount: !agent.cannot_mount,
-            drained: agent.drained,
+            drained: agent.drained || self.config.never_serves,
             halted: self.halted.as_deref(),
             disk: self.disk_trouble.as_ref().map(|trouble| &trouble.fault),
             has_room: self.has_room(),
@@ -64,6 +64,42 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.best_standby().or_else(fallback).map(NodeId)
     }
 
+    /// Returns the best standby if its priority is higher than this node's.
+    fn preferred_standby(&self) -> Option<u64> {
+        self.best_standby()
+            .filter(|id| self.core.priority_of(*id) > self.core.priority && self.divergent != Some(NodeId(*id)))
+    }
+
+    /// Passes a leadership that this node has just won to a standby with a higher priority, before anything is started.
+    pub(super) fn yield_to_preferred(&mut self) {
+        if self.role != Role::None
+            || !self.core.may_relay()
+            || self.core.is_transferring()
+            || !self.preference.may_yield(self.now.boot_ms)
+        {
+            return;
+        }
+        if let Some(to) = self
+            .preferred_standby()
+            .filter(|id| self.core.is_followed_by(*id) && !self.core.has_replaced(*id))
+        {
+            self.preference.note_yield(self.now.boot_ms);
+            self.transfer_leadership(NodeId(to), "its priority is lower".into(), true);
+        }
+    }
+
+    pub(super) fn fail_back(&mut self) {
+        let preferred = self
+            .preferred_standby()
+            .filter(|_| matches!(self.role, Role::Active { .. }));
+        if self
+            .preference
+            .fails_back(self.now.boot_ms, preferred, self.agent.failback_after_ms)
+        {
+            self.begin_switchover(None, FAILBACK.into(), None);
+        }
+    }
+
     /// Starts a switchover for the causes that need no patience: vip-agent is being stopped, or the VIP has no carrier.
     pub(super) fn leave_at_once(&mut self) {
         let (now_ms, agent) = (self.now.boot_ms, &self.agent);
@@ -85,9 +121,16 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
     pub(super) fn leave_if_unfit(&mut self) {
         let now_ms = self.now.boot_ms;
+        // Waiting will not make such a leader serve, so any node that would is better.
+        let only_leads = self.role == Role::None && self.sight().drained;
+        let last_resort = || {
+            self.core
+                .last_resort(now_ms, self.divergent.map(|id| id.0))
+                .filter(|_| only_leads)
+        };
         let others = Others {
             best_standby: self.best_standby(),
-            second_best: self.second_best(),
+            second_best: self.second_best().or_else(last_resort),
             are_all_eligible: self.core.are_all_eligible(now_ms),
             go_on_alone: self.core.go_on_alone(now_ms, self.sequencer.is_full()),
             have_more_room: self.is_full_alone(),
@@ -102,8 +145,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 tracing::warn!(why, "this node is not fit to be active");
                 self.begin_switchover(None, why, None);
             }
+            Some(Leave::Transfer { to, .. }) if only_leads && !self.core.is_followed_by(to) => {}
             Some(Leave::Transfer { to, why }) => {
-                self.transfer_leadership(NodeId(to), why);
+                self.transfer_leadership(NodeId(to), why, only_leads);
                 if !matches!(self.role, Role::None | Role::Lost { .. }) {
                     self.lose_role();
                 }
@@ -111,13 +155,21 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
-    /// Transfers the leadership without a confirmation that the virtual IP is released.
-    fn transfer_leadership(&mut self, to: NodeId, reason: String) {
+    /// Transfers the leadership without a confirmation that the virtual IP is released. With `is_relay`, a winner
+    /// that has not served lets its successor continue the same failover.
+    fn transfer_leadership(&mut self, to: NodeId, reason: String, is_relay: bool) {
+        let (now_ms, heard_ms) = (self.now.boot_ms, self.previous_leader_heard_ms);
+        let relay = self.core.relay(now_ms, self.config.vip_wait_ms).filter(|_| is_relay);
         let handover = stream::Handover {
             term: self.core.term(),
             vip_released: false,
-            outage_ms: 0,
+            outage_ms: if relay.is_some() && heard_ms > 0 {
+                now_ms.saturating_sub(heard_ms)
+            } else {
+                0
+            },
             reason,
+            relay,
         };
         let messages = self.core.transfer(to.0, &handover);
         self.send(messages);
@@ -134,7 +186,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             && let Some(to) = self.best_standby().or_else(|| self.second_best())
         {
             // This saves the others the election timeout.
-            self.transfer_leadership(NodeId(to), why.clone());
+            self.transfer_leadership(NodeId(to), why.clone(), false);
             let last_messages = self.core.output().send;
             self.send(last_messages);
         }

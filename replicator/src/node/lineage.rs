@@ -1,5 +1,5 @@
 //! Tracks which file system this node's store replicates, and from which ones that descends through forced recoveries.
-//! If another file system descends from this one, two nodes serve the successor and this node must never lead again.
+//! If another file system descends from this one, the successor is served elsewhere and this node must never lead again.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,6 +21,8 @@ pub struct Lineage {
     elsewhere: OnceLock<String>,
     /// The CLOCK_BOOTTIME at which a member last connected with a different file system.
     disputed_ms: AtomicU64,
+    /// The same, for a file system that this one has not superseded.
+    rival_ms: AtomicU64,
 }
 
 impl Lineage {
@@ -77,12 +79,26 @@ impl Lineage {
     /// Returns false if a member's handshake shows a different file system than this node has, and records the dispute.
     pub fn admits(&self, peer: &str, history: u64, succeeds: &[u64], now_ms: u64) -> bool {
         self.hear(peer, succeeds);
+        self.note_rival(history, now_ms);
         let own = self.history();
         let is_other = own != 0 && history != 0 && history != own;
         if is_other {
             self.disputed_ms.store(now_ms.max(1), Ordering::Relaxed);
         }
         !is_other
+    }
+
+    /// Records contact with a member whose file system neither is this one nor gives way to it.
+    pub(crate) fn note_rival(&self, history: u64, now_ms: u64) {
+        if history != 0 && history != self.history() && !self.succeeds.contains(&history) {
+            self.rival_ms.store(now_ms.max(1), Ordering::Relaxed);
+        }
+    }
+
+    /// Returns true if there was such contact recently, for example with a node that was recovered separately.
+    pub fn has_rival(&self, now_ms: u64) -> bool {
+        let last = self.rival_ms.load(Ordering::Relaxed);
+        last != 0 && now_ms <= last + DISPUTED_MS
     }
 
     /// Returns true if a member with a different file system connected recently.

@@ -9,7 +9,7 @@
 
 mod agent;
 mod carrier;
-mod checks;
+pub(crate) mod checks;
 mod config;
 mod direct_write;
 pub mod disk_health;
@@ -25,6 +25,7 @@ pub mod last_changed;
 pub mod lineage;
 mod peers;
 mod placement;
+mod priority;
 mod promotion;
 mod publish;
 mod recipient;
@@ -37,6 +38,7 @@ mod shared;
 mod start;
 mod stop;
 pub mod store_ids;
+mod survivor;
 pub mod switchover;
 mod switchover_driver;
 mod tick;
@@ -104,9 +106,12 @@ pub struct Node<D: Disk, M: Meta> {
     isolated_until_ms: u64,
     /// True once the root directory is in the store or in a committed entry.
     has_root: bool,
+    /// The last term in which this node has proposed to delete the survivor's record.
+    survivor_deleted_in: u64,
 
     agent: AgentFacts,
     eligibility: eligibility::Eligibility,
+    preference: priority::Preference,
     stall: hold::Stall,
     carrier: carrier::CarrierLoss,
     /// When this node last served the phones. A switchover reports its time without service from there.

@@ -35,6 +35,7 @@ impl<O: OldEntries> Core<O> {
 
 impl<D: Disk, M: Meta> Node<D, M> {
     pub(super) fn step_role(&mut self) {
+        self.yield_to_preferred();
         let was = self.role;
         let facts = self.core.facts_for(was, self.now.boot_ms, self.may_serve());
         let facts = Facts {
@@ -44,6 +45,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
         };
         let role = was.step(&facts, self.suspension_ms());
         self.role = role;
+        if (was, role) != (Role::None, Role::None) {
+            self.core.note_role();
+        }
         self.update_deadline_clock(facts.lease_until_ms);
         let gate = &self.shared.gate;
         gate.set_lease(if role == Role::None { 0 } else { facts.lease_until_ms });
@@ -76,6 +80,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.vip_not_before_ms = now_ms.saturating_add(self.core.address_wait_ms(self.config.vip_wait_ms));
         let outage = self.core.handover_outage();
         let (began_ms, detected_ms) = outage.unwrap_or((self.previous_leader_heard_ms, self.core.campaign_ms));
+        let relay = given.and_then(|(_, handover)| handover.relay);
+        let given = given.filter(|_| relay.is_none());
         self.served_ms = now_ms;
         self.failover = Some(Failover {
             term,
@@ -85,7 +91,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             lease_ms: now_ms,
             from: given.map(|(id, _)| id),
             given_away: given.map(|(_, handover)| handover.reason.clone()),
-            after_exit: self.core.succeeds_exited_leader(),
+            after_exit: relay.map_or(self.core.succeeds_exited_leader(), |relay| relay.after_exit),
+            is_relayed: relay.is_some(),
             ..Failover::default()
         });
         self.sequencer.end();
@@ -107,6 +114,11 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.has_root = self.has_root || committed.iter().any(creates_root);
     }
 
+    /// Returns true for a leader with a current replica that does not serve, such as one with priority 0.
+    pub(super) fn leads_without_role(&self) -> bool {
+        self.role == Role::None && self.halted.is_none() && self.core.has_applied_own_term()
+    }
+
     /// Appends an entry that no client asked for.
     pub(super) fn sequence_own(&mut self, effects: Vec<Effect>) -> Option<LogIndex> {
         let term = Term(self.core.term());
@@ -114,7 +126,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let encoded =
             admission::admit(&entry).inspect_err(|why| tracing::error!(%why, "refused an internal log entry"));
         let index = self.core.propose(encoded.ok()?)?;
-        self.shared.store.overlay.sequence(index, &entry.effects);
+        // Only the end of a role clears the overlay of entries that were never committed.
+        if self.role != Role::None {
+            self.shared.store.overlay.sequence(index, &entry.effects);
+        }
         Some(index)
     }
 

@@ -42,9 +42,14 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let (shown, core) = (&self.view, &self.core);
         let is_settled = |(id, view): (&u64, &PeerView)| {
             let state = core.peer(*id).and_then(|peer| peer.state);
-            let is_same =
-                state.is_some_and(|state| state.eligible && !state.forgetful && state.last_index == view.last_index);
-            is_same && view.up && view.eligible && !view.forgetful && self.peers.get(id).is_some_and(|now| now.up)
+            let is_same = state.is_some_and(|state| {
+                state.eligible == view.eligible && !state.forgetful && state.last_index == view.last_index
+            });
+            is_same
+                && view.up
+                && (view.eligible || core.priority_of(*id) == 0)
+                && !view.forgetful
+                && self.peers.get(id).is_some_and(|now| now.up)
         };
         [shown.sequenced, shown.durable, shown.committed, shown.applied] == [core.last(); 4]
             && shown.leader.is_some()
@@ -107,10 +112,18 @@ impl<D: Disk, M: Meta> Node<D, M> {
             first: core.first(),
             lease_until_ms: self.shared.gate.lease_until_ms(),
             ungated_lease_until_ms: core.ungated_lease_until_ms().min(self.shared.gate.lease_until_ms()),
+            idle_lease_until_ms: if self.leads_without_role() {
+                core.lease_until_ms()
+            } else {
+                0
+            },
             knows_only_gated_vips: core.knows_only_gated_vips(),
             vip_not_before_ms: self.vip_not_before_ms,
             has_settled: core.has_settled(),
             forgetful: core.is_forgetful(),
+            alone: core.is_alone(),
+            survivor: core.survivor(),
+            has_second_replica: core.is_alone() && core.has_second_replica(),
             durable_alone_ms: core.durable_alone_ms(),
             crashed_together_ms: core.crashed_together_ms(),
             peers: self.peers.clone(),

@@ -4,7 +4,7 @@ use super::eligibility::PLANNED;
 use super::role::Role;
 use super::worker::{ApplyWork, KeysWanted};
 use super::{Action, Actions, AgentFacts, Command, Node, Observation};
-use crate::raft::core::Core;
+use crate::raft::core::{Core, DEFAULT_PRIORITY};
 use crate::raft::memory_log::OldEntries;
 use crate::write::epoch::RoleEpoch;
 use crate::write::request::{Failure, Request};
@@ -147,7 +147,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
         if facts.units_healthy && !self.agent.units_healthy {
             self.mark_failover(|failover| &mut failover.units_ms);
         }
-        self.core.set_vip_ungated(facts.vip_ungated);
+        if !self.config.never_serves {
+            self.core.priority = facts.priority.max(DEFAULT_PRIORITY);
+            self.core.set_vip_ungated(facts.vip_ungated);
+        }
         self.agent = facts;
     }
 

@@ -11,8 +11,10 @@ use crate::write::fsync_cache::FsyncCache;
 use crate::write::gate::Gate;
 use crate::write::request::Scope;
 use holdfast_storage::disk::Disk;
+use holdfast_storage::error::StoreError;
 use holdfast_storage::log::LogReader;
 use holdfast_storage::meta::Meta;
+use holdfast_storage::open::recover;
 use holdfast_storage::store::Store;
 use holdfast_storage::types::LogIndex;
 use std::sync::Arc;
@@ -36,6 +38,8 @@ pub struct Shared<D: Disk, M: Meta> {
     pub(crate) interrupted_until: LogIndex,
     /// True from a forced recovery until a second node has the data.
     pub(crate) recovering: AtomicBool,
+    /// True while the metadata has the record of `holdfast recover --alone`.
+    pub(super) names_survivor: AtomicBool,
     pub(crate) drops: Drops,
     pub(crate) before_crash: BeforeCrash<D>,
     pub(super) fsync_cache: Arc<FsyncCache>,
@@ -57,6 +61,18 @@ impl<D: Disk, M: Meta> Shared<D, M> {
 
     pub fn is_recovering(&self) -> bool {
         self.recovering.load(Ordering::Relaxed)
+    }
+
+    /// Returns true after a forced recovery that serves nothing until a second node has the data.
+    pub fn awaits_first_peer(&self) -> bool {
+        self.is_recovering() && !self.names_survivor.load(Ordering::Relaxed)
+    }
+
+    /// Removes the recovery mark from the disk. A node that serves alone then requires a quorum again.
+    pub fn end_recovery(&self) -> Result<(), StoreError> {
+        recover::end(self.store.data.disk())?;
+        self.recovering.store(false, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Returns true if everything up to `last_before` has been applied since this start.

@@ -49,7 +49,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
         now: Now,
         slew_ppm: i64,
     ) -> Result<Started<D, M>, ReplicaError> {
-        let shared = Arc::new(share(&opened)?);
+        let survivor = recover::survivor(&opened.store.meta)?;
+        let shared = Arc::new(share(&opened, survivor.is_some())?);
         let core_config = core_config(&config, &shared, slew_ppm)?;
         let recovered = &opened.recovered;
         let core_start = CoreStart {
@@ -64,6 +65,12 @@ impl<D: Disk, M: Meta> Node<D, M> {
         core.data_elsewhere = shared.lineage.elsewhere().is_some();
         core.grace_ms = config.grace_ms;
         core.hold_ms = config.hold_ms;
+        if config.never_serves {
+            (core.priority, core.eligible, core.second_best) = (0, false, false);
+        }
+        if let Some(survivor) = survivor {
+            core.start_with_survivor(survivor, shared.is_recovering(), config.vip_wait_ticks());
+        }
         shared.store.placements.retain_after(core.needed_after());
         let view = View {
             boot: config.seed,
@@ -75,6 +82,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             checkpointed: opened.checkpoint.0,
             first: recovered.first.0,
             candidate: true,
+            alone: core.is_alone(),
+            survivor,
             has_room: true,
             ..View::default()
         };
@@ -107,6 +116,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             isolated_until_ms: 0,
             agent: AgentFacts::default(),
             eligibility: Default::default(),
+            preference: Default::default(),
+            survivor_deleted_in: 0,
             stall: Default::default(),
             carrier: Default::default(),
             served_ms: 0,
@@ -137,7 +148,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
     }
 }
 
-fn share<D: Disk, M: Meta>(opened: &Opened<D, M>) -> Result<Shared<D, M>, StoreError> {
+fn share<D: Disk, M: Meta>(opened: &Opened<D, M>, names_survivor: bool) -> Result<Shared<D, M>, StoreError> {
     let last = opened.recovered.last;
     let interrupted_until = if opened.clean { LogIndex::ZERO } else { last };
     let is_recovering = recover::is_recovering(opened.store.data.disk())?;
@@ -147,12 +158,13 @@ fn share<D: Disk, M: Meta>(opened: &Opened<D, M>) -> Result<Shared<D, M>, StoreE
         log: opened.log.reader(),
         log_bytes: opened.log.geometry().total_bytes(),
         gate: Arc::default(),
-        lineage: Arc::new(lineage(&opened.store, is_recovering)?),
+        lineage: Arc::new(lineage(&opened.store, is_recovering && !names_survivor)?),
         health: DiskHealth::default(),
         kept: Kept::default(),
         last_before: last.max(opened.identity.joined),
         interrupted_until,
         recovering: AtomicBool::new(is_recovering),
+        names_survivor: AtomicBool::new(names_survivor),
         drops: Drops::default(),
         before_crash: BeforeCrash::new(&opened.log, interrupted_until),
         fsync_cache: Arc::default(),
@@ -164,11 +176,11 @@ fn share<D: Disk, M: Meta>(opened: &Opened<D, M>) -> Result<Shared<D, M>, StoreE
 }
 
 /// Reads what the peers are told about this store, and what was known about it before the last stop.
-fn lineage<D: Disk, M: Meta>(store: &Store<D, M>, is_recovering: bool) -> Result<Lineage, StoreError> {
+fn lineage<D: Disk, M: Meta>(store: &Store<D, M>, awaits_first_peer: bool) -> Result<Lineage, StoreError> {
     let (meta, disk) = (&store.meta, store.data.disk());
     let lineage = Lineage::new(resync::history(meta)?, resync::succeeds(meta)?);
     // This cannot wait for the first tick: an old node that connects before it keeps that connection and is never told.
-    if !is_recovering {
+    if !awaits_first_peer {
         lineage.tell();
     }
     if let Some(by) = recover::outlived(disk)? {

@@ -109,6 +109,7 @@ impl Switchover {
                     vip_released: self.vip_released,
                     reason: self.reason.clone(),
                     outage_ms: 0,
+                    relay: None,
                 })
             }
             Step::Flushing if facts.now_ms >= self.since_ms + FLUSH_MAX_MS => {

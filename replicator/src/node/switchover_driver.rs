@@ -39,6 +39,7 @@ pub enum SwitchoverError {
 
 fn describe(why: Unfit) -> String {
     match why {
+        Unfit::NeverServes => "has priority 0, so it never runs the PBX".into(),
         Unfit::NotReached => "is not reachable".into(),
         Unfit::Differs => "has a divergent replica: run `holdfast check --repair` first".into(),
         Unfit::NotEligible => "reports that it cannot take over: `holdfast status` shows why".into(),

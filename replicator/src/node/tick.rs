@@ -19,7 +19,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.ticks += 1;
         if let Some(peer) = self.shared.lineage.outlived() {
             self.withdraw(format!(
-                "{peer} and another node have continued without this one after a forced recovery"
+                "{peer} has continued without this node after a forced recovery"
             ));
         }
         if self.withdrawn {
@@ -35,6 +35,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         if !is_idle || self.ticks.is_multiple_of(IDLE_PROBE_TICKS) {
             self.actions.push(Action::Probe);
         }
+        self.return_to_quorum();
         self.update_room();
         self.update_placement();
         self.update_stall();
@@ -42,6 +43,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
         // A node that has just started cannot vote yet, so no leader could transfer the role to it.
         let sight = self.sight();
         let (is_eligible, is_second_best) = (sight.is_eligible(), sight.is_second_best());
+        (self.core.healthy_replica, self.core.last_resort) = (
+            sight.has_healthy_replica(),
+            sight.could_serve() && self.core.has_settled(),
+        );
         self.core.eligible = is_eligible && self.core.has_settled();
         self.core.second_best = is_second_best && self.core.has_settled();
         self.checks.forget_abandoned();
@@ -55,6 +60,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.parked.expire(deadline_clock_ms);
         self.leave_at_once();
         self.leave_if_unfit();
+        self.fail_back();
     }
 
     pub(super) fn on_report(&mut self, report: Report) {

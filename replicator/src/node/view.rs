@@ -34,6 +34,8 @@ pub struct View {
     pub checkpointed: u64,
     pub first: u64,
     pub lease_until_ms: u64,
+    /// The end of the lease of a leader that does not serve. It can still resync the node that would.
+    pub idle_lease_until_ms: u64,
     /// The end of the part of the lease under which an agent without a gate may hold the VIP.
     pub ungated_lease_until_ms: u64,
     /// True if no lease in which this node took part can have left a VIP without a gate.
@@ -42,6 +44,12 @@ pub struct View {
     /// False for one election timeout after the start, during which no leader gives this node the role.
     pub has_settled: bool,
     pub forgetful: bool,
+    /// True while this node commits without a quorum, after `holdfast recover --alone`.
+    pub alone: bool,
+    /// The node on which that command was run, until this replica has recorded that the quorum is back.
+    pub survivor: Option<u64>,
+    /// True if this node is alone and a peer has caught up. The driver then calls `Shared::end_recovery`.
+    pub has_second_replica: bool,
     pub durable_alone_ms: Option<u64>,
     pub crashed_together_ms: Option<u64>,
     pub peers: BTreeMap<u64, PeerView>,
@@ -148,4 +156,13 @@ pub struct Failover {
     pub after_exit: bool,
     /// True if the previous active node has reported `began_ms`, the end of its service.
     pub is_begin_reported: bool,
+    /// True if another node won the election and passed the leadership on without serving.
+    pub is_relayed: bool,
+}
+
+impl Failover {
+    /// Returns the term in which the previous active node was replaced.
+    pub fn election_term(&self) -> u64 {
+        self.term.saturating_sub(self.is_relayed.into())
+    }
 }

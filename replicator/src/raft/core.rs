@@ -12,10 +12,12 @@ mod leader_exit;
 mod outage;
 mod output;
 mod progress;
+mod relay;
 mod room;
 mod sound;
 mod standby;
 mod step;
+mod survivor;
 mod vip_gate;
 
 pub use delivery::Stall;
@@ -36,6 +38,8 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{RawNode, StateRole};
 use std::collections::{BTreeMap, VecDeque};
 
+/// The priority of a node that reports none.
+pub(crate) const DEFAULT_PRIORITY: u32 = 1;
 /// A peer counts as present for this long after its last state message.
 pub const HERE_MS: u64 = 1500;
 /// The longest interval between two state messages.
@@ -197,6 +201,17 @@ pub struct Core<O: OldEntries> {
     transfer: Option<Transfer>,
     /// A term in which this node campaigned because the previous leader asked it to.
     asked_to_lead: u64,
+    /// When this node last became the leader.
+    elected_ms: u64,
+    /// The last term during which this node had an active role.
+    role_term: u64,
+    quorum: survivor::Quorum,
+    /// See `Lineage::has_rival`.
+    pub(crate) has_rival: bool,
+    /// This field and the next two are reported to the peers; `NodeState` describes them.
+    pub(crate) priority: u32,
+    pub(crate) healthy_replica: bool,
+    pub(crate) last_resort: bool,
     /// This field and the next four are reported to peers. The core does not compute them.
     pub eligible: bool,
     pub second_best: bool,
@@ -308,6 +323,13 @@ impl<O: OldEntries> Core<O> {
             left_at: 0,
             transfer: None,
             asked_to_lead: 0,
+            elected_ms: 0,
+            role_term: 0,
+            quorum: survivor::Quorum::Normal,
+            has_rival: false,
+            priority: DEFAULT_PRIORITY,
+            healthy_replica: true,
+            last_resort: false,
             eligible: true,
             second_best: true,
             store_free: 0,
@@ -348,6 +370,7 @@ impl<O: OldEntries> Core<O> {
         if self.is_leader() {
             self.leader_heard_ms = now_ms;
             self.node.tick();
+            self.renew_own_lease();
             self.observe_delivery();
             self.give_up_failed_transfer();
         } else if self.may_campaign() {
@@ -363,6 +386,7 @@ impl<O: OldEntries> Core<O> {
             // The promise to the last leader must still expire. Otherwise this node could never vote again.
             let elapsed = &mut self.node.raft.election_elapsed;
             *elapsed = (*elapsed + 1).min(self.config.election_ticks as usize);
+            self.forget_silent_survivor();
         }
         self.after_step();
         self.campaign_early();

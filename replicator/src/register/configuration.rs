@@ -48,6 +48,14 @@ pub fn verdict(votes: &[Vote]) -> Verdict {
     }
 }
 
+/// Like `verdict`, for a coordinator that serves alone and so needs no peer.
+pub fn verdict_alone(votes: &[Vote]) -> Verdict {
+    match votes.contains(&Vote::Accepts) && !votes.contains(&Vote::Refuses) {
+        true => Verdict::Decide,
+        false => Verdict::Abort,
+    }
+}
+
 pub async fn decide(node: &impl Environment, decision: &Decision) -> Result<(), WriteError> {
     let reserved = reserve(node).await?;
     store(

@@ -9,6 +9,7 @@
 //! 3. A key that only one node writes at a time needs no reservation. See [`record`].
 //! 4. A node reads the register from a quorum before it starts units.
 //! 5. Each node merges the copy in its peers' status, so a node that was away catches up.
+//! 6. A node that serves alone is its own quorum, as it is for the log.
 
 pub mod configuration;
 pub mod turns;
@@ -43,6 +44,10 @@ pub trait Environment {
     fn send(&self, peer: &str, orders: Orders) -> impl Future<Output = Result<Orders, String>>;
     /// Returns the highest [`stop_in_force`] that a connected peer has sent on the replication stream.
     fn stop_of_peers(&self) -> u64;
+    /// Returns true while this node needs no quorum, after `holdfast recover --alone`.
+    fn is_alone(&self) -> bool {
+        false
+    }
 }
 
 /// Each text names a node that did not take part, and the reason.
@@ -77,6 +82,9 @@ async fn exchange(node: &impl Environment, sent: &Orders, wanted: usize) -> Resu
             .then_some(())
             .ok_or_else(|| format!("{name}: it runs an older release"))
     };
+    if node.is_alone() {
+        return ask(node.own_name()).await.map(|()| Vec::new()).map_err(|why| vec![why]);
+    }
     let names = std::iter::once(node.own_name()).chain(node.peer_names());
     let mut asked = Vec::from_iter(names.map(|name| Box::pin(ask(name))));
     let (mut stored, mut failures) = (0, Vec::new());
@@ -178,6 +186,9 @@ pub fn stop_in_force(copy: &Orders) -> u64 {
 ///
 /// If no peer answers, the node goes by its own copy, unless the replication stream shows that it has missed a stop.
 pub async fn read_before_start(node: &impl Environment) -> bool {
+    if node.is_alone() {
+        return true;
+    }
     let read_peer = |peer: String| async move {
         while !fetch(node, &peer).await {
             node.pause(RETRY_MS).await;

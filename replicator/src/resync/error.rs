@@ -43,6 +43,8 @@ pub enum ResyncError {
     /// The message of a peer, the transport, the log or the store. No decision depends on its text.
     #[error("{0}")]
     Reported(String),
+    #[error("it serves alone, which the release on the new node does not support. Upgrade the new node")]
+    OlderReceiver,
 }
 
 /// An error and the node that it concerns.

@@ -39,6 +39,7 @@ impl OfferWatch {
 pub fn begin_request(given_up: &GivenUp, has_begun: bool) -> BeginRequest {
     BeginRequest {
         begun: has_begun,
+        follows_survivor: true,
         store: given_up.store.clone(),
         log_term: given_up.last.0.0,
         log_end: given_up.last.1.0,

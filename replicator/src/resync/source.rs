@@ -7,12 +7,12 @@ use crate::node::store_ids;
 use crate::node::view::{PeerView, View};
 use crate::raft::core::HERE_MS;
 use crate::{Gate, NodeId};
-use bytes::Bytes;
+
 use holdfast_proto::copy::BeginRequest;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::integrity::repair::Since;
 use holdfast_storage::log::LogReader;
-use holdfast_storage::log::effects::CheckPart;
+
 use holdfast_storage::meta::Meta;
 use holdfast_storage::resync::{GivenUp, Joint};
 use holdfast_storage::store::Store;
@@ -28,14 +28,6 @@ pub fn given_up<D: Disk>(store: &str, log: &LogReader<D>, last: LogIndex, term: 
     GivenUp {
         store: store.to_owned(),
         last: (log.term(last).unwrap_or(term), last),
-    }
-}
-
-/// The check entry that marks the end of a resync. It asks for no keys.
-pub fn end_mark() -> CheckPart {
-    CheckPart::Meta {
-        from: Bytes::from_static(b"\xff"),
-        limit: 0,
     }
 }
 
@@ -95,7 +87,7 @@ impl<D: Disk, M: Meta> Shared<D, M> {
             kept: &self.kept,
             store: &self.store,
             log: &self.log,
-            is_recovering: self.is_recovering(),
+            is_recovering: self.awaits_first_peer(),
             last_before: self.last_before,
             now_ms,
         }
@@ -138,6 +130,9 @@ impl<D: Disk, M: Meta> Source<'_, D, M> {
         if is_divergent {
             return Err(ResyncError::DivergentSource);
         }
+        if self.view.survivor.is_some() && !request.follows_survivor {
+            return Err(ResyncError::OlderReceiver);
+        }
         let given_up = GivenUp {
             store: request.store.clone(),
             last: (Term(request.log_term), LogIndex(request.log_end)),
@@ -169,7 +164,7 @@ impl<D: Disk, M: Meta> Source<'_, D, M> {
     }
 
     fn has_lease(&self) -> bool {
-        self.gate.may_answer(self.now_ms)
+        self.gate.may_answer(self.now_ms) || self.now_ms < self.view.idle_lease_until_ms
     }
 
     /// A recovered replica counts as leading, because nothing changes on it and no other node can lead.
@@ -226,7 +221,7 @@ enum EndState {
 }
 
 pub enum EndStep {
-    /// Append [`end_mark`] to the log, and call `Ending::marked` with its index.
+    /// Append [`super::end_mark`] to the log, and call `Ending::marked` with its index.
     Mark,
     /// Call `Ending::step` again with a newer view.
     Wait,

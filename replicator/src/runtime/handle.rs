@@ -24,7 +24,7 @@ use holdfast_storage::open::recover;
 use holdfast_storage::plan::op::Op;
 use holdfast_storage::snapshot::RealSnapshot;
 use holdfast_storage::types::{Ino, LogIndex};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::mpsc;
 
@@ -170,9 +170,7 @@ impl Handle {
 
     /// Ends a forced recovery once there is a quorum again.
     pub fn end_recovery(&self) -> Result<(), StoreError> {
-        recover::end(self.shared.store.data.disk())?;
-        self.shared.recovering.store(false, Ordering::Relaxed);
-        Ok(())
+        self.shared.end_recovery()
     }
 
     pub fn lineage(&self) -> &Lineage {

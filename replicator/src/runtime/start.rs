@@ -59,6 +59,8 @@ pub struct Options {
     pub needs_agent: bool,
     /// True if there is a virtual IP to hold.
     pub has_vip: bool,
+    /// True if this node has priority 0.
+    pub never_serves: bool,
     /// A write that takes longer counts as stalled.
     pub disk_stall: Duration,
 }
@@ -95,6 +97,7 @@ impl Options {
             disk_stall_ms: ms(self.disk_stall),
             needs_agent: self.needs_agent,
             has_vip: self.has_vip,
+            never_serves: self.never_serves,
             seed: rand::rng().random(),
             floors: self.floors,
             limits: Limits::default(),

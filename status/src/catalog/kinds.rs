@@ -208,8 +208,18 @@ kinds! {
         text: "A restore is running or was [interrupted](backup.md#an-interrupted-restore). No node starts the PBX.",
         advice: "Wait, or run `holdfast backup restore` on the active node.",
     }
+    ServingAlone, SERVING_ALONE = "serving-alone", Data, Alarm {
+        text: "The node serves without a quorum. Its disk has the only copy of the data.",
+        advice: "Keep the lost nodes off. Add a machine with `holdfast node replace NAME --ca DIR`, and the quorum \
+            returns automatically. See [Two nodes are lost](#two-nodes-are-lost).",
+    }
+    RecoveryConflict, RECOVERY_CONFLICT = "recovery-conflict", Data, Alarm {
+        text: "A node that was told to serve alone reaches a node with other data that it has not superseded.",
+        advice: "Decide which data is correct, and run `systemctl disable --now vip-agent holdfast` on the other \
+            side. This node does not begin to serve while both run.",
+    }
     RecoveryWaiting, RECOVERY_WAITING = "recovery-waiting", Data, Alarm {
-        text: "A recovered node waits for its first peer.",
+        text: "A recovered node waits for its first peer, or a new node waits for the one that served alone.",
         advice: "Service resumes when one peer has been resynced. Add a machine with `holdfast node replace NAME --ca \
             DIR`, or start a lost node that still has its configuration with an empty store. See [Two nodes are \
             lost](#two-nodes-are-lost).",

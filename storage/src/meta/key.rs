@@ -96,5 +96,7 @@ pub fn tail_number(key: &[u8]) -> Option<u64> {
 pub const EPOCH: &str = "epoch";
 /// Value: the histories (u64, little-endian) from which this one goes on since forced recoveries.
 pub const SUCCEEDS: &str = "succeeds";
+/// Value: the Raft id (u64, little-endian) of the node that was told to serve alone. A log entry deletes it.
+pub const SURVIVOR: &str = "survivor";
 /// Value: the number of the next new inode (u64, little-endian).
 pub const NEXT_INO: &str = "next-ino";

@@ -253,6 +253,33 @@ pub fn go_on<D: Disk, M: Meta>(disk: &D, meta: M, identity: &Identity) -> Result
     steps(disk, applier, rest, identity)
 }
 
+/// Lets the node with this Raft id serve without a quorum. Its store must not have run since `force` returned `last`.
+/// A crash leaves either this or an ordinary forced recovery.
+pub fn allow_alone<D: Disk, M: Meta>(disk: &D, meta: M, last: LogIndex, id: u64) -> Result<(), StoreError> {
+    let store = Arc::new(Store::new(disk.clone(), meta, last));
+    let survivor = Key {
+        key: key::own(key::SURVIVOR),
+        value: Some(Bytes::copy_from_slice(&id.to_le_bytes())),
+    };
+    Applier::new(store, Redo::default())?.mend_keys(&[survivor], &Since::default())?;
+    Ok(())
+}
+
+/// Returns the node that `allow_alone` has named, unless this replica has applied the entry that restores the quorum.
+pub fn survivor(meta: &impl Meta) -> Result<Option<u64>, StoreError> {
+    let decode = |value: Bytes| {
+        value
+            .as_ref()
+            .try_into()
+            .map(u64::from_le_bytes)
+            .map_err(|_| StoreError::Identity {
+                path: "meta".into(),
+                why: "the record of `holdfast recover --alone` is corrupt. Resync this node or recover it again".into(),
+            })
+    };
+    meta.get(&key::own(key::SURVIVOR))?.map(decode).transpose()
+}
+
 /// Once more, if it was interrupted: then some of it is there.
 fn begin_history<D: Disk, M: Meta>(applier: &mut Applier<D, M>, epoch: u64) -> Result<(), StoreError> {
     let put = |name, value: &[u8]| Key {
@@ -270,6 +297,11 @@ fn begin_history<D: Disk, M: Meta>(applier: &mut Applier<D, M>, epoch: u64) -> R
         let succeeds: Vec<u8> = succeeds.into_iter().flat_map(u64::to_le_bytes).collect();
         keys.push(put(key::SUCCEEDS, &succeeds));
     }
+    // The permission to serve alone does not carry over from an earlier recovery.
+    keys.push(Key {
+        key: key::own(key::SURVIVOR),
+        value: None,
+    });
     keys.push(epoch);
     applier.mend_keys(&keys, &Since::default())?;
     Ok(())

@@ -80,6 +80,8 @@ impl World {
         }
         if let Some(mut report) = report {
             report.stop_order = self.machines[id as usize - 1].register.stop_in_force();
+            (report.priority, report.failback_after_ms) =
+                (self.machines[id as usize - 1].priority, self.failback_after_ms);
             let arrives_us = now_us + self.random.between(50, 2000);
             let heard_us = &mut self.machines[id as usize - 1].agent_heard_us;
             *heard_us = arrives_us.max(*heard_us + 1);

@@ -399,7 +399,7 @@ impl World {
             }
             Some((index, term, Wait::Received)) => {
                 self.figures.received += 1;
-                if order.term(index).is_none() {
+                if order.term(index).is_none() && !self.was_alone_at(index) {
                     let received = &mut self.judge.received;
                     let verdict = received.acknowledged(index, term, &self.machines, running.ends);
                     verdicts.push(("what is received stays", verdict));

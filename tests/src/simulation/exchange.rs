@@ -42,6 +42,7 @@ impl World {
         let whom = Whom::Daemon(id, self.machines[id as usize - 1].start);
         self.schedule(1000 * exchange::EVERY_MS, whom, What::Exchange);
         self.ask_peers(id);
+        self.end_recovery(id);
     }
 
     pub(super) fn ask_peers(&mut self, id: u64) {

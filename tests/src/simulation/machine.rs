@@ -70,6 +70,8 @@ pub struct Machine {
     pub store_ids: StoreIdFile,
     /// These take effect at the next start.
     pub timers: Timers,
+    /// A change to or from 0 takes effect at the next start.
+    pub priority: u32,
     pub geometry: Geometry,
     pub kernel: Kernel,
     pub daemon: Option<Daemon>,
@@ -132,6 +134,7 @@ impl Machine {
             meta: SimMeta::new(),
             store_ids: StoreIdFile::default(),
             timers: Timers::default(),
+            priority: 1,
             geometry,
             kernel: Kernel::default(),
             daemon: None,
@@ -204,7 +207,7 @@ impl Machine {
                 false,
             )?))
         } else {
-            let config = timers::node_config(self.id, &self.timers, random.next());
+            let config = timers::node_config(self.id, &self.timers, self.priority, random.next());
             let (disk, store_ids) = ((&self.disk, &self.meta), self.store_ids.load());
             let replica = Replica::start(config, disk, identity, store_ids, self.clock.read(now_us))?;
             self.memory.saved_trust = Trust::load(&self.disk, replica.shared.lineage.history(), NodeId(self.id))?;

@@ -40,6 +40,7 @@ mod sequences;
 mod shrink;
 mod store_id_file;
 mod strike;
+mod survivor;
 mod timers;
 mod trace;
 mod vip_mix;

@@ -78,6 +78,8 @@ pub enum Kind {
     SwitchRestarts,
     /// All three disks hang.
     ArrayStalls,
+    /// Two machines are destroyed, and the operator lets the third serve alone.
+    TwoAreLost,
 }
 
 impl Kind {
@@ -187,6 +189,7 @@ impl Plan {
         move_nodes(seed, ends_us, &mut faults);
         revert_machines(seed, ends_us, &mut faults);
         interrupt_all(seed, ends_us, &mut faults);
+        lose_two(seed, ends_us, &mut faults);
         Self { faults, ends_us }
     }
 }
@@ -263,6 +266,19 @@ fn interrupt_all(seed: u64, ends_us: u64, faults: &mut Vec<Fault>) {
     if random.chance(300) {
         let kind = |random: &mut Random| random.one_of(&[Kind::SwitchRestarts, Kind::ArrayStalls]);
         add(&mut random, 3, 3 * SECOND..ends_us, kind, faults);
+    }
+}
+
+fn lose_two(seed: u64, ends_us: u64, faults: &mut Vec<Fault>) {
+    let mut random = Random::of(seed, 25);
+    if random.chance(250) {
+        add(
+            &mut random,
+            4,
+            3 * SECOND..ends_us * 2 / 3,
+            |_| Kind::TwoAreLost,
+            faults,
+        );
     }
 }
 

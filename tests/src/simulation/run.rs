@@ -4,6 +4,7 @@ use super::clock::SECOND;
 use super::figures::Figures;
 use super::plan::Plan;
 use super::promises::{Broken, addresses_converge};
+use super::random::Random;
 use super::scenarios::Scenario;
 use super::world::{Options, What, Whom, World};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -29,7 +30,14 @@ pub struct Outcome {
 }
 
 pub fn run(options: &Options) -> Outcome {
-    let world = World::new(options, Plan::drawn(options.seed));
+    let mut world = World::new(options, Plan::drawn(options.seed));
+    let mut random = Random::of(options.seed, 24);
+    if random.chance(350) {
+        let mut priorities = random.one_of(&[[1, 1, 0], [2, 1, 0], [3, 2, 1]]);
+        priorities.rotate_left(random.between(0, 3) as usize);
+        world.set_priorities(priorities);
+        world.failback_after_ms = random.chance(400).then_some(3000);
+    }
     judge(options, world, |world| {
         world.run_until(world.plan.ends_us, |_| false);
     })

@@ -55,6 +55,7 @@ impl World {
                 | Kind::LogRots
                 | Kind::Diverge
                 | Kind::Revert
+                | Kind::TwoAreLost
         ) {
             self.struck(fault.kind);
         }
@@ -180,6 +181,7 @@ impl World {
                 self.schedule_revert(id, &mut dice);
             }
             Kind::NewDisk => self.new_disk(any, pause),
+            Kind::TwoAreLost => self.lose_two(any, &mut dice),
             Kind::Away => {
                 let long = dice.between(8, 20) * SECOND;
                 self.machines[any as usize - 1].away_until_us = now_us + long;
@@ -347,17 +349,19 @@ impl World {
         let sound = |machine: &Machine| {
             machine.rot.is_empty() && !machine.is_tampered && machine.whole && !machine.disk.is_harmed()
         };
-        self.machines.iter().all(|machine| machine.id == id || sound(machine))
+        self.machines.iter().all(|machine| machine.id == id || sound(machine)) && !self.has_survivor()
     }
 
     /// One of the other machines has all, and no other's copy is in doubt; one may be getting it, or lack what came since it was away.
     fn another_is_sound(&self, id: u64) -> bool {
         let mut others = self.machines.iter().filter(|machine| machine.id != id);
         let undamaged = |machine: &Machine| machine.rot.is_empty() && !machine.disk.is_harmed();
-        others.clone().all(undamaged) && others.any(|machine| machine.whole && self.has_all(machine))
+        !self.has_survivor()
+            && others.clone().all(undamaged)
+            && others.any(|machine| machine.whole && self.has_all(machine))
     }
 
-    fn has_all(&self, machine: &Machine) -> bool {
+    pub(super) fn has_all(&self, machine: &Machine) -> bool {
         let replica = machine.replica();
         replica.is_some_and(|replica| replica.core().durable() >= self.judge.order.last())
     }

@@ -20,7 +20,7 @@ pub const CLIENTS: usize = 4;
 pub const DEADLINE_MS: u64 = 8000;
 
 /// `seed` also decides whether the apply worker reads most entries back from the log, as one that falls behind does.
-pub fn node_config(id: u64, timers: &Timers, seed: u64) -> Config {
+pub fn node_config(id: u64, timers: &Timers, priority: u32, seed: u64) -> Config {
     Config {
         id: NodeId(id),
         names: (1..=3).map(|id| (NodeId(id), format!("n{id}"))).collect(),
@@ -36,6 +36,7 @@ pub fn node_config(id: u64, timers: &Timers, seed: u64) -> Config {
         disk_stall_ms: timers.disk_stall.as_millis() as u64,
         needs_agent: true,
         has_vip: true,
+        never_serves: priority == 0,
         seed,
         floors: Default::default(),
         // A simulated disk has a few MiB, and a run lasts a minute.

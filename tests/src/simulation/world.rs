@@ -121,6 +121,8 @@ pub struct World {
     pub has_register: bool,
     /// The setting `recordings.write_behind`.
     pub(super) write_behind: bool,
+    /// This is set if failback is on and the PBX is idle.
+    pub(super) failback_after_ms: Option<u64>,
 }
 
 impl World {
@@ -155,6 +157,7 @@ impl World {
             ended_us: 0,
             calm: false,
             has_register: false,
+            failback_after_ms: None,
             write_behind: Random::of(seed, 23).chance(300),
         };
         if options.lying_disks {
@@ -426,7 +429,8 @@ impl World {
             replica
                 .is_some_and(|replica| replica.core().durable() >= index && replica.core().term_at(index) == Some(term))
         };
-        (self.now_us > self.ended_us + 10 * SECOND).then(|| self.machines.iter().filter(has_synced).count())
+        (self.now_us > self.ended_us + 10 * SECOND && !self.was_alone_at(index))
+            .then(|| self.machines.iter().filter(has_synced).count())
     }
 
     fn role_changed(&mut self, id: u64, was: Role, role: Role) {
@@ -493,6 +497,10 @@ impl World {
     /// A node becomes active: what it will show is what is applied there, and it has all that was promised.
     fn promoted(&mut self, id: u64) {
         self.figures.roles += 1;
+        if self.machines[id as usize - 1].priority == 0 {
+            self.judge
+                .blame(self.now_us, "priority 0 never serves", format!("n{id} is promoted"));
+        }
         let (now_us, machine) = (self.now_us, &mut self.machines[id as usize - 1]);
         let Some(Daemon::Replica(replica)) = &machine.daemon else {
             return;

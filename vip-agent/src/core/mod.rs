@@ -167,7 +167,7 @@ impl From<&Config> for Policy {
                 renew_every: vip.renew_every,
                 renew_min_lease: vip.renew_min_lease,
             }),
-            units: config.units.iter().map(UnitPolicy::from).collect(),
+            units: config.own_units().iter().map(UnitPolicy::from).collect(),
             grace: config.timers.grace,
         }
     }

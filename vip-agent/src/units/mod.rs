@@ -127,7 +127,7 @@ impl Units {
 
     /// Adds the units that are new.
     pub(crate) fn extend(&mut self, units: &UnitSet) {
-        for member in &units.0 {
+        for member in &units.members {
             self.slots.entry(member.id).or_insert_with(|| Slot {
                 runner: member.runner.clone(),
                 job: None,
@@ -140,7 +140,7 @@ impl Units {
     pub(crate) fn retain(&mut self, units: &UnitSet) {
         let (kept, retired) = std::mem::take(&mut self.slots)
             .into_iter()
-            .partition(|(id, _)| units.0.iter().any(|member| member.id == *id));
+            .partition(|(id, _)| units.members.iter().any(|member| member.id == *id));
         self.slots = kept;
         for slot in retired.into_values() {
             // A `stop` or `kill` command that is still running must not reach the unit's successor.

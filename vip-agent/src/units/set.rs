@@ -20,16 +20,24 @@ pub(crate) struct Member {
 
 /// The units in the order of the configuration.
 #[derive(Clone, Default)]
-pub(crate) struct UnitSet(pub Vec<Member>);
+pub(crate) struct UnitSet {
+    pub members: Vec<Member>,
+    /// A node with priority 0 has no members. It only sends the probes of these units to the VIP.
+    pub probed_only: Vec<Unit>,
+}
 
 impl UnitSet {
     pub(crate) fn configs(&self) -> Vec<Unit> {
-        self.0.iter().map(|member| member.config.clone()).collect()
+        self.members
+            .iter()
+            .map(|member| member.config.clone())
+            .chain(self.probed_only.clone())
+            .collect()
     }
 
     /// How long the units may take to stop, one after the other.
     pub(crate) fn stop_timeout(&self) -> Duration {
-        self.0.iter().map(|member| member.config.stop_timeout).sum()
+        self.members.iter().map(|member| member.config.stop_timeout).sum()
     }
 }
 
@@ -57,7 +65,14 @@ impl UnitBuilder {
         if let Err(error) = builder.environment.write_file(&file) {
             warn!(%error, "cannot write the units' environment to {}", file.display());
         }
-        builder.current = UnitSet(config.units.iter().map(|unit| builder.add(unit.clone())).collect());
+        builder.current.members = config
+            .own_units()
+            .iter()
+            .map(|unit| builder.add(unit.clone()))
+            .collect();
+        if config.never_serves() {
+            builder.current.probed_only.clone_from(&config.units);
+        }
         builder
     }
 
@@ -66,8 +81,11 @@ impl UnitBuilder {
     }
 
     /// A unit that keeps running keeps its id and its runner, which uses the new settings from now on.
-    pub(crate) fn rebuild(&mut self, units: Vec<Unit>) -> UnitSet {
-        let old = std::mem::take(&mut self.current).0;
+    pub(crate) fn rebuild(&mut self, mut units: Vec<Unit>, never_serves: bool) -> UnitSet {
+        let old = std::mem::take(&mut self.current).members;
+        if never_serves {
+            self.current.probed_only = std::mem::take(&mut units);
+        }
         let is_removed = |member: &&Member| units.iter().all(|unit| unit.name != member.config.name);
         for member in old.iter().filter(is_removed) {
             info!(unit = member.config.name, "reload: the unit is removed");
@@ -87,7 +105,7 @@ impl UnitBuilder {
                     self.add(unit)
                 }
             };
-            self.current.0.push(member);
+            self.current.members.push(member);
         }
         self.current.clone()
     }

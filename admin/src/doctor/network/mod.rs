@@ -35,6 +35,10 @@ pub(super) async fn check(node: &Node, wait: Duration) -> Vec<Finding> {
     } else {
         None
     };
+    let views = node.status.iter().flat_map(|status| &status.nodes);
+    let is_alone = views
+        .clone()
+        .any(|view| view.reachable && view.status.as_ref().is_some_and(|it| it.alone));
     let probe = |index: usize| {
         let peer = &config.cluster.nodes[(config.this + index) % 3];
         let probe = Probe {
@@ -43,9 +47,19 @@ pub(super) async fn check(node: &Node, wait: Duration) -> Vec<Finding> {
             listener: listener.as_ref(),
             has_certificates: node.is_valid("tls"),
         };
+        let is_lost = is_alone
+            && views
+                .clone()
+                .nth((config.this + index) % 3)
+                .is_some_and(|view| !view.reachable);
         async move {
             if peer.removed {
                 Vec::new()
+            } else if is_lost {
+                vec![PORTS.skipped(
+                    format!("{} was given up with `holdfast recover --alone`.", peer.name),
+                    "Keep it off until its store is erased.",
+                )]
             } else {
                 probe.run(wait).await
             }

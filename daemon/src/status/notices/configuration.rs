@@ -65,7 +65,10 @@ impl Notices<'_> {
         };
         let sections = [
             ("`socket`", running.socket != file.socket),
-            ("[cluster]", running.cluster.name != file.cluster.name),
+            (
+                "[cluster]",
+                running.cluster.name != file.cluster.name || running.never_serves() != file.never_serves(),
+            ),
             ("[store]", running.store != file.store),
             ("[mount]", running.mount != file.mount),
             ("[scrub]", running.scrub != file.scrub),

@@ -15,13 +15,19 @@ pub(crate) fn cannot_take_over(
     mount_fault: Option<&(String, u64)>,
     offer: Option<String>,
 ) -> Vec<String> {
-    let mut because = Vec::new();
+    let (mut because, serves) = (Vec::new(), !sources.local.config.never_serves());
     match agent {
         None if sources.local.needs_agent() => because.push("vip-agent is not connected".into()),
-        Some(report) if !report.eligible => because.extend(report.not_eligible_because.clone()),
+        Some(report) if !report.eligible && serves => because.extend(report.not_eligible_because.clone()),
         _ => {}
     }
-    if sources.agent.is_drained() {
+    if sources.agent.lacks_units() {
+        because.push("vip-agent was started with priority 0; run `holdfast cluster restart --all`".into());
+    }
+    if view.survivor.is_some_and(|id| id != sources.local.id().0) {
+        because.push("it is still joining after `holdfast recover --alone`".into());
+    }
+    if sources.agent.is_drained() && serves {
         because.push("it is drained".into());
     }
     if !sources.agent.software_differences().is_empty() {
@@ -57,6 +63,9 @@ pub(crate) fn cannot_take_over(
     }
     if because.is_empty() && !view.has_settled {
         because.push("it has just started".into());
+    }
+    if !serves {
+        because.push("its priority is 0".into());
     }
     because
 }

@@ -20,8 +20,7 @@ impl Notices<'_> {
     fn store(&mut self) {
         let handle = &self.sources.local.handle;
         if let Some(peer) = handle.lineage().outlived() {
-            let what =
-                format!("its data predates a forced recovery: {peer} and another node have continued without it");
+            let what = format!("its data predates a forced recovery: {peer} has continued without it");
             self.raise(Kind::StoreObsolete, what);
         } else if let Some(why) = &self.view.halted {
             self.raise(Kind::NodeHalted, format!("halted to protect its data: {why}"));
@@ -34,7 +33,31 @@ impl Notices<'_> {
             );
             self.advise(Kind::StoreEmpty, what, advice);
         }
-        if handle.is_recovering() {
+        let own = self.sources.local.id().0;
+        match self.view.survivor {
+            Some(id) if id == own && self.view.role.accepts() => {
+                self.raise(
+                    Kind::ServingAlone,
+                    "serving alone after `holdfast recover --alone`: fsync means one disk, and no node can take over",
+                );
+            }
+            Some(id) if id != own && self.view.leader.is_none() => {
+                let name = self.sources.local.name_of(id);
+                let what = format!("waiting for {name}, which served alone and may have newer data");
+                let advice = format!(
+                    "Start {name} or fix the network. If it is lost, stop the other new node and follow \"Two nodes are lost\" in docs/troubleshooting.md on this node."
+                );
+                self.advise(Kind::RecoveryWaiting, what, advice);
+            }
+            _ => {}
+        }
+        if self.view.alone && handle.lineage().has_rival(self.now_ms) {
+            self.raise(
+                Kind::RecoveryConflict,
+                "another running node has different data, from a recovery or a new cluster of its own",
+            );
+        }
+        if handle.shared().awaits_first_peer() {
             let what = "waiting for its first new peer after `holdfast recover`";
             self.raise(Kind::RecoveryWaiting, what);
         }

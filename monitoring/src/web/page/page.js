@@ -111,8 +111,8 @@ function nodeFacts(node) {
   return [
     node.role === "active"
       ? ["Mount", node.writable ? "serving" : "not serving"]
-      : ["Can take over", node.could_take_over ? "yes" : "no"],
-    ...healthyRun(node),
+      : ["Can take over", node.could_take_over ? "yes" : node.priority === 0 ? "never (priority 0)" : "no"],
+    ...(node.priority === 0 ? [] : healthyRun(node)),
     ["Free space", bytes(node.store_free_bytes)],
     ["Last scrub", node.scrub?.running ? "running" : scrub],
     ["Uptime", age(node.uptime_ms)],

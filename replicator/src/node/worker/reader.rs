@@ -8,9 +8,11 @@ use holdfast_storage::error::StoreError;
 use holdfast_storage::log::LogReader;
 use holdfast_storage::meta::Meta;
 use holdfast_storage::meta::key::Key;
+use holdfast_storage::open::recover;
 use holdfast_storage::resync;
 use holdfast_storage::types::LogIndex;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// The keys that the request with this number needs in memory.
 pub struct KeysWanted {
@@ -71,6 +73,11 @@ impl<D: Disk, M: Meta> Reader<D, M> {
         let is_new = lineage.history() == 0 && applied > LogIndex::ZERO;
         // A failed read is not an empty store: it marks the disk as unreadable, and the next probe tries again.
         let history = is_new.then(|| self.watched(|| resync::history(&store.meta)));
+        let names_survivor = &self.shared.names_survivor;
+        if names_survivor.load(Ordering::Relaxed) && matches!(self.watched(|| recover::survivor(&store.meta)), Ok(None))
+        {
+            names_survivor.store(false, Ordering::Relaxed);
+        }
         Probe {
             applied,
             space: self.shared.health.reading(|| store.space()).ok(),

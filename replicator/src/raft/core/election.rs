@@ -47,7 +47,10 @@ impl<O: OldEntries> Core<O> {
     }
 
     pub(super) fn may_campaign(&self) -> bool {
-        !self.abstains() && !self.lets_another_stand() && self.may_elect(self.position())
+        !self.abstains()
+            && !self.lets_another_stand()
+            && self.may_elect(self.position())
+            && self.survivor_allows_campaign()
     }
 
     fn abstains(&self) -> bool {

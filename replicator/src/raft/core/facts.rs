@@ -105,8 +105,12 @@ impl<O: OldEntries> Core<O> {
         self.peers.get(&id)
     }
 
-    /// Returns the index up to which a second node has this leader's entries, at least in memory.
+    /// Returns the index up to which a second node has this leader's entries, at least in memory. A node that is
+    /// alone waits for no second one.
     pub fn received(&self) -> u64 {
+        if self.is_alone() {
+            return self.last();
+        }
         let received = self.peers.keys().map(|id| self.confirmed_by(*id).0);
         received.max().unwrap_or(0).max(self.committed())
     }
@@ -178,6 +182,7 @@ impl<O: OldEntries> Core<O> {
         match given {
             _ if self.succeeds_exited_leader() => 0,
             Some(handover) if handover.vip_released => 0,
+            Some(Handover { relay: Some(relay), .. }) => relay.vip_wait_ms,
             None if self.asked_to_lead != self.term() => after_ms,
             _ => lease_ms.saturating_add(after_ms),
         }

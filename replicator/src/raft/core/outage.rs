@@ -15,7 +15,7 @@ const HEAD_START_MAX_MS: u64 = 5000;
 /// The leader from which this node last accepted a message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Followed {
-    id: u64,
+    pub(super) id: u64,
     term: u64,
     /// The end of the promises from before this leader. An earlier leader's agent may still rely on them.
     earlier_silence_tick: u64,

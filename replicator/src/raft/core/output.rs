@@ -196,6 +196,10 @@ impl<O: OldEntries> Core<O> {
             store_headroom: self.store_headroom,
             store_total: self.store_total,
             stop_order: self.stop_order,
+            priority: Some(self.priority),
+            healthy_replica: self.healthy_replica,
+            last_resort: self.last_resort,
+            alone: self.reports_alone(),
         };
         let (sent, at) = &self.state_sent;
         // A change that affects elections is sent at once, and so is a change between full and not full. Everything

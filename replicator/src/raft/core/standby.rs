@@ -1,6 +1,6 @@
 //! Decides which peers could take over from this node.
 
-use super::{Core, HERE_MS, Peer};
+use super::{Core, DEFAULT_PRIORITY, HERE_MS, Peer};
 use crate::raft::memory_log::OldEntries;
 use holdfast_proto::stream::NodeState;
 use holdfast_storage::types::LogIndex;
@@ -19,6 +19,8 @@ pub enum Unfit {
     LeftBehind,
     /// It lacks this many bytes of the log.
     Behind(u64),
+    /// Its priority is 0.
+    NeverServes,
 }
 
 /// The free space of a node that has been silent for this long is ignored, because the node may have stopped.
@@ -30,7 +32,8 @@ impl<O: OldEntries> Core<O> {
         let state = self.peer(id).and_then(|peer| heard(peer, now_ms));
         match state.ok_or(Unfit::NotReached)? {
             _ if odd_one_out == Some(id) => Err(Unfit::Differs),
-            state if !state.eligible => Err(Unfit::NotEligible),
+            state if state.priority == Some(0) => Err(Unfit::NeverServes),
+            state if !state.eligible || self.survivor().is_some() => Err(Unfit::NotEligible),
             state => self.has_all(id, &state),
         }
     }
@@ -55,7 +58,8 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// Returns the most up-to-date peer that can take over. A divergent replica is chosen only if there is no other.
+    /// Returns the peer with the highest priority that can take over, and of two equal ones the more up to date. A
+    /// divergent replica, or a leader that has just been replaced, is chosen only if there is no other.
     pub fn best_standby(&self, now_ms: u64, odd_one_out: Option<u64>) -> Option<u64> {
         self.best_of(now_ms, odd_one_out, |state| state.eligible)
     }
@@ -65,22 +69,34 @@ impl<O: OldEntries> Core<O> {
         self.best_of(now_ms, odd_one_out, |state| state.second_best)
     }
 
+    /// Like `second_best`, but also accepts a peer on which the PBX has failed before.
+    pub(crate) fn last_resort(&self, now_ms: u64, divergent: Option<u64>) -> Option<u64> {
+        self.best_of(now_ms, divergent, |state| state.last_resort)
+    }
+
+    pub(crate) fn priority_of(&self, id: u64) -> u32 {
+        self.peer(id)
+            .and_then(|peer| peer.state?.priority)
+            .unwrap_or(DEFAULT_PRIORITY)
+    }
+
     fn best_of(&self, now_ms: u64, odd_one_out: Option<u64>, would_do: fn(&NodeState) -> bool) -> Option<u64> {
         let fit = |(id, peer): (&u64, &Peer)| {
             let state = heard(peer, now_ms)?;
-            let is_fit = would_do(&state) && self.has_all(*id, &state).is_ok();
-            is_fit.then_some((odd_one_out != Some(*id), state.last_index, *id))
+            let is_fit = would_do(&state) && self.has_all(*id, &state).is_ok() && self.survivor().is_none();
+            let preference = (!self.has_replaced(*id), self.priority_of(*id));
+            is_fit.then_some((odd_one_out != Some(*id), preference, state.last_index, *id))
         };
         self.peers.iter().filter_map(fit).max().map(|(.., id)| id)
     }
 
-    /// Returns true if all peers are heard and report that they are eligible.
+    /// Returns true if all peers are heard and report that they are eligible. A node with priority 0 only needs
+    /// a healthy replica.
     pub fn are_all_eligible(&self, now_ms: u64) -> bool {
         let says = |id: &u64| self.peer(*id).and_then(|peer| heard(peer, now_ms));
-        self.config
-            .peers
-            .iter()
-            .all(|id| says(id).is_some_and(|state| state.eligible))
+        self.config.peers.iter().all(|id| {
+            says(id).is_some_and(|state| state.eligible || (state.priority == Some(0) && state.healthy_replica))
+        })
     }
 
     /// Returns true if both peers are present and have recently synced entries that this node's disk has not, so that
@@ -96,13 +112,16 @@ impl<O: OldEntries> Core<O> {
     /// Returns the bytes that both this node and the standby with more space can still store, after their unapplied
     /// entries. The first argument is this node's free space and last applied index.
     pub fn least_room(&self, (own, applied): (u64, LogIndex), free: impl Fn(&NodeState) -> u64) -> u64 {
-        let here = |peer: &Peer| peer.state.filter(|_| peer.heard_ms + ROOM_MS > self.now_ms);
+        let here = |peer: &Peer| {
+            peer.state
+                .filter(|_| peer.heard_ms + ROOM_MS > self.now_ms && !self.is_alone())
+        };
         let states = self.peers.values().filter_map(here);
         let standby = states.map(|state| self.room(free(&state), state.applied)).max();
         standby.unwrap_or(u64::MAX).min(self.room(own, applied.0))
     }
 }
 
-fn heard(peer: &Peer, now_ms: u64) -> Option<NodeState> {
+pub(super) fn heard(peer: &Peer, now_ms: u64) -> Option<NodeState> {
     peer.state.filter(|_| peer.heard_ms + HERE_MS > now_ms)
 }

@@ -16,7 +16,7 @@ impl<O: OldEntries> Core<O> {
         } = raft;
         let (from, term, kind) = (message.from, message.term, message.msg_type);
         match kind {
-            _ if !self.is_sound(&message) => return,
+            _ if !self.is_sound(&message) || self.ignores_while_alone(kind) => return,
             MessageType::MsgHeartbeat if self.is_stuck() => return,
             // What was still on its way from a leader that has exited must not renew the promise to it.
             MessageType::MsgAppend | MessageType::MsgHeartbeat if term == self.term() && self.has_leader_exited() => {
@@ -81,6 +81,7 @@ impl<O: OldEntries> Core<O> {
             if role == StateRole::Leader && (was_role != StateRole::Leader || was_term != term) {
                 self.lease.begin(term);
                 self.led_term = term;
+                self.elected_ms = self.now_ms;
                 // The lease starts with the first heartbeat, which raft-rs would send only one interval later.
                 self.node.ping();
                 self.own_first = Some(self.last());

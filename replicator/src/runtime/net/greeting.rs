@@ -171,6 +171,7 @@ pub(super) async fn accept(
         let refused = Frame {
             body: Some(Body::Refused(Refused {
                 why: why.clone(),
+                history: local.lineage.history(),
                 succeeds: local.lineage.succeeds().to_vec(),
             })),
         };
@@ -189,7 +190,11 @@ pub(super) async fn open(
 ) -> io::Result<Hello> {
     send(stream, &hello(local)).await?;
     // TLS has already verified the peer's certificate.
-    let theirs = hello_of(stream, |refused| local.lineage.hear(expected, &refused.succeeds)).await?;
+    let theirs = hello_of(stream, |refused| {
+        local.lineage.hear(expected, &refused.succeeds);
+        local.lineage.note_rival(refused.history, boottime_ms());
+    })
+    .await?;
     if let Some(why) = fault(local, &theirs, Some(expected)).or_else(|| another_history(local, &theirs)) {
         return Err(invalid(why));
     }

@@ -37,6 +37,9 @@ impl World {
     pub(in crate::simulation) fn is_well(&self) -> Result<(), String> {
         self.copies_have_ended()?;
         let active = self.serving()?;
+        if self.has_survivor() {
+            return Err("the quorum has not returned after a node served alone".into());
+        }
         let last = self.machines[active as usize - 1]
             .replica()
             .map_or(0, |replica| replica.core().last());

@@ -1,6 +1,7 @@
 //! What must hold whatever happens; one file a promise. The first that is broken ends the run.
 
 pub mod addresses_converge;
+mod alone_ends_once;
 pub mod answers_are_linearizable;
 mod consensus;
 mod copies_end;
@@ -41,6 +42,7 @@ pub struct Broken {
 #[derive(Default)]
 pub struct Judge {
     pub consensus: consensus::Consensus,
+    pub alone: alone_ends_once::Alone,
     pub order: OneOrder,
     pub durable: DurableStays,
     pub received: ReceivedStays,
@@ -76,6 +78,8 @@ impl World {
             machine.was_damaged |= machine.is_tampered || machine.has_faulty_reads || !machine.rot.is_empty();
         }
         let now_us = self.now_us;
+        let alone = self.judge.alone.check(&self.machines);
+        self.judge.judge(now_us, "only the operator suspends the quorum", alone);
         let writer = one_writer::check(&self.machines, now_us);
         self.judge.judge(now_us, "one writer", writer);
         let held = holds_are_safe::check(&mut self.machines);

@@ -65,6 +65,11 @@ impl OneOrder {
         self.proposed.insert((index, term), change);
     }
 
+    /// Forgets the entries that only lost nodes had, because the survivor may use their terms again.
+    pub fn forget_proposals(&mut self) {
+        self.proposed.clear();
+    }
+
     pub fn proposed(&self, index: u64, term: u64) -> Option<&Change> {
         self.proposed.get(&(index, term))
     }

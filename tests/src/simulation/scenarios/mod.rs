@@ -8,9 +8,11 @@ mod hazards;
 mod holds;
 mod leases;
 mod placement;
+mod priorities;
 mod register;
 mod reverts;
 mod script;
+mod survivor;
 mod takeover;
 
 use super::world::World;
@@ -81,4 +83,12 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     register::an_acknowledged_order_outranks_every_failed_one,
     register::a_configuration_reaches_all_nodes_or_none,
     register::one_node_at_a_time_has_the_turn,
+    priorities::a_winner_with_priority_zero_hands_over_at_once,
+    priorities::a_winner_with_priority_zero_accepts_the_last_resort,
+    priorities::the_higher_priority_takes_over_and_nothing_fails_back,
+    priorities::failback_waits_for_a_stable_node_and_an_idle_pbx,
+    survivor::the_quorum_returns_without_an_interruption_and_for_good,
+    survivor::two_new_nodes_do_not_replace_the_survivor,
+    survivor::old_nodes_stand_down,
+    priorities::a_leader_with_priority_zero_resyncs_a_new_disk,
 ];

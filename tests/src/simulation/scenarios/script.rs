@@ -73,7 +73,7 @@ impl World {
                 core.is_some_and(|core| {
                     core.leader() == Some(active)
                         && !core.is_forgetful()
-                        && core.eligible
+                        && (core.eligible || (machine.priority == 0 && core.has_settled()))
                         && core.durable() >= committed
                 })
             })
@@ -92,6 +92,13 @@ impl World {
     pub(in crate::simulation) fn set_hold(&mut self, us: u64) {
         for machine in &mut self.machines {
             machine.timers.hold = std::time::Duration::from_micros(us);
+        }
+    }
+
+    /// Call this before the daemons start.
+    pub(in crate::simulation) fn set_priorities(&mut self, priorities: [u32; 3]) {
+        for (machine, priority) in self.machines.iter_mut().zip(priorities) {
+            machine.priority = priority;
         }
     }
 

@@ -1,0 +1,62 @@
+//! `holdfast if-active`: runs a job that every node schedules only on the one that has the files.
+
+use std::ffi::OsString;
+use std::io::ErrorKind;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitCode};
+
+use anyhow::{Context as _, Result};
+use clap::Args;
+use holdfast_proto::control::{NodeStatusRequest, Role};
+
+use crate::escape;
+use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
+
+/// This is also the code with which `ExecCondition=` fails a unit instead of skipping it.
+pub(crate) const FAILED: u8 = 255;
+
+/// Run a command only on the active node, for cron jobs and logrotate
+///
+/// On a standby, or if no daemon listens on the socket, it prints nothing and runs nothing. It does not ask whether the
+/// PBX runs. The role is checked once, so a job that is running during a failover loses its files. It needs root or the
+/// group holdfast.
+///
+/// Exit code: that of COMMAND, or 0 if it was not run. Without COMMAND: 0 on the active node, 1 elsewhere. 255 means
+/// that the role is unknown or that COMMAND could not be started.
+#[derive(Args)]
+#[command(after_help = "Example:\n  holdfast if-active -- /usr/local/bin/export-call-records")]
+pub struct IfActive {
+    /// The program and its arguments
+    #[arg(value_name = "COMMAND", trailing_var_arg = true)]
+    command: Vec<OsString>,
+    #[command(flatten)]
+    target: Target,
+}
+
+impl IfActive {
+    pub fn run(self) -> Result<ExitCode> {
+        match (self.command.split_first(), self.is_active()?) {
+            (Some((program, arguments)), true) => Err(Command::new(program).args(arguments).exec())
+                .with_context(|| format!("starting {}", escape::path(program))),
+            (Some(_), false) | (None, true) => Ok(ExitCode::SUCCESS),
+            (None, false) => Ok(ExitCode::FAILURE),
+        }
+    }
+
+    fn is_active(&self) -> Result<bool> {
+        let socket = self.target.resolve()?;
+        if UnixStream::connect(&socket)
+            .is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused))
+        {
+            return Ok(false);
+        }
+        let status = block_on(async {
+            let daemon = Daemon::connect(socket).await?;
+            daemon
+                .answer(ANSWER_WITHIN, daemon.client().get_node_status(NodeStatusRequest {}))
+                .await
+        })?;
+        Ok(status.role() == Role::Active && status.writable)
+    }
+}

@@ -1,0 +1,124 @@
+//! Where the PBX keeps its data, and how it finds that data after a migration.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use holdfast_admin::migrate::Facts;
+use holdfast_config::preflight::files::is_linked;
+use holdfast_config::{Config, link_target};
+use holdfast_daemon::host::migration::{aside, is_occupied, links};
+use holdfast_daemon::host::mounts;
+
+use crate::{escape, words};
+
+pub(super) enum Data {
+    /// The one directory becomes the mount point.
+    Mounted(PathBuf),
+    /// Each directory becomes a link into the present mount. They are sorted, and there is at least one.
+    Linked(Vec<PathBuf>),
+}
+
+impl Data {
+    pub(super) fn directories(&self) -> &[PathBuf] {
+        match self {
+            Self::Mounted(directory) => std::slice::from_ref(directory),
+            Self::Linked(directories) => directories,
+        }
+    }
+
+    /// Returns the mount path after the migration.
+    pub(super) fn mount<'a>(&'a self, config: &'a Config) -> &'a Path {
+        match self {
+            Self::Mounted(directory) => directory,
+            Self::Linked(_) => &config.mount.path,
+        }
+    }
+
+    /// Returns the place of a directory's copy, relative to the mount.
+    pub(super) fn place<'a>(&self, directory: &'a Path) -> &'a Path {
+        match self {
+            Self::Mounted(_) => Path::new(""),
+            Self::Linked(_) => directory.strip_prefix("/").unwrap_or(directory),
+        }
+    }
+
+    /// Lists the directories for the operator, each changed by `rename`.
+    pub(super) fn names(&self, rename: fn(&Path) -> PathBuf) -> String {
+        words::list(&Vec::from_iter(
+            self.directories().iter().map(|it| escape::path(rename(it))),
+        ))
+    }
+
+    /// Returns the contents of the marker file: one directory a line.
+    pub(super) fn marker(&self) -> String {
+        Vec::from_iter(self.directories().iter().map(|it| it.to_string_lossy())).join("\n")
+    }
+
+    /// The directories are set aside in their order after all final passes, so the first one stands for all of them.
+    pub(super) fn facts(&self, config: &Config, is_begun: bool) -> Facts {
+        let first = &self.directories()[0];
+        let (has_old_data, is_mount) = match self {
+            Self::Mounted(_) => (is_occupied(first), config.mount.path == *first),
+            Self::Linked(all) => (
+                is_linked(first, &config.mount.path).is_err() && first.is_dir(),
+                all.iter().all(|it| links(&config.units).contains(it)),
+            ),
+        };
+        Facts {
+            has_old_data,
+            is_set_aside: aside(first).exists(),
+            is_begun,
+            has_units: !config.units.is_empty(),
+            is_mount,
+        }
+    }
+
+    /// Creates the directories above the copies, so that the PBX's users can pass through them whatever the umask is.
+    pub(super) fn create_parents(&self, mount: &Path) -> Result<()> {
+        let Self::Linked(directories) = self else { return Ok(()) };
+        for parent in directories
+            .iter()
+            .flat_map(|it| it.ancestors().skip(1))
+            .map(|it| link_target(mount, it))
+        {
+            fs::create_dir_all(&parent)
+                .and_then(|()| fs::set_permissions(&parent, fs::Permissions::from_mode(0o755)))
+                .with_context(|| format!("creating {}", escape::path(&parent)))?;
+        }
+        Ok(())
+    }
+
+    /// Tells the operator how to undo an unfinished cut-over.
+    pub(super) fn way_back(&self, config: &Config) -> String {
+        if self.facts(config, true).has_old_data {
+            return "To go back, enable and start the PBX as before. Its data is unchanged.".to_owned();
+        }
+        let moved = self.directories().iter().filter(|it| aside(it).exists());
+        let restore = Vec::from_iter(moved.map(|it| self.restore_command(it))).join("; ");
+        format!(
+            "To go back to the data as it was when the PBX stopped:\n  \
+             1. On each node, this one first: systemctl disable --now vip-agent holdfast\n  \
+             2. On this node: {restore}\n  \
+             3. Give this server the PBX's address again, then enable and start the PBX.\n\
+             See \"Rollback\" in docs/migrate.md."
+        )
+    }
+
+    fn restore_command(&self, directory: &Path) -> String {
+        let quoted = |path: &Path| format!("'{}'", escape::path(path).replace('\'', r"'\''"));
+        let (name, kept) = (quoted(directory), quoted(&aside(directory)));
+        let release = if matches!(self, Self::Linked(_)) {
+            "rm -f"
+        } else {
+            "chattr -i"
+        };
+        match mounts::containing(&aside(directory)) {
+            Some(volume) if volume.point == aside(directory) => {
+                format!("{release} {name}; mkdir -p {name}; mount --rbind {kept} {name}")
+            }
+            _ => format!("{release} {name}; mv -T {kept} {name}"),
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! The checks and warnings of `holdfast recover --alone`.
+
+use std::io::ErrorKind;
+
+use anyhow::{Result, bail, ensure};
+use holdfast_config::{Config, Node};
+use holdfast_daemon::preflight::network::{connect, is_local};
+
+use crate::{escape, install, local, question};
+
+/// Refuses unless this node can serve and no other host seems to. Returns warnings about machines that are still on.
+pub(super) fn check(config: &Config) -> Result<String> {
+    let own = &config.cluster.nodes[config.this];
+    ensure!(
+        !config.never_serves(),
+        "{} has priority 0, so it cannot serve. Install the PBX here, remove its `priority` from {} and restart \
+         vip-agent. Or use --force and add a PBX server. Nothing was changed",
+        own.name,
+        escape::path(&config.file)
+    );
+    ensure!(
+        is_local(own.address),
+        "this machine does not have {}, so it cannot look for the other nodes. Fix its network. Nothing was changed",
+        own.address
+    );
+    let [one, other] = [1, 2].map(|step| check_peer(own, &config.cluster.nodes[(config.this + step) % 3]));
+    let warnings = local::run(async { tokio::try_join!(one, other) })?;
+    if let Some(vip) = &config.vip {
+        // Where an API moves the address, the network itself answers ARP requests for it.
+        let trusts_arp = vip.probe && vip.commands.acquire.is_empty();
+        for address in vip
+            .addresses()
+            .into_iter()
+            .map(|vip| vip.address)
+            .filter(|address| !is_local(*address))
+        {
+            let is_held = if trusts_arp {
+                install::is_in_use(address)?
+            } else {
+                install::answers(address)?
+            };
+            ensure!(
+                !is_held,
+                "another host holds the VIP {address}, so the PBX may still be running. Find that host first. Nothing was changed"
+            );
+        }
+    }
+    Ok(warnings.0 + &warnings.1)
+}
+
+async fn check_peer(own: &Node, peer: &Node) -> Result<String> {
+    let (name, address) = (&peer.name, peer.address);
+    match tokio::join!(
+        connect(own.address, peer.replication()),
+        connect(own.address, peer.control())
+    ) {
+        (Ok(()), _) | (_, Ok(())) => bail!(
+            "{name} ({address}) still answers. Start this node again and see `holdfast status`: if the two form a \
+             quorum, nothing is lost. If they cannot, switch {name} off first. Nothing was changed"
+        ),
+        (Err(error), _) if error.kind() == ErrorKind::ConnectionRefused => Ok(format!(
+            "\nWARNING: the machine at {address} is on, but Holdfast does not answer there. If that is {name} with its \
+             store, start Holdfast there or fix its firewall instead."
+        )),
+        _ => Ok(String::new()),
+    }
+}
+
+pub(super) fn consequences(node: &str, one: &str, two: &str) -> String {
+    format!(
+        "With --alone, {node} serves at once and its disk has the only copy. Until a second node has joined, a crash \
+         loses the writes that were not synced, and a disk failure loses everything.\n\n{one} and {two} must be off and \
+         stay off until their stores are erased. If both run and cannot reach {node}, they serve their own data with a \
+         second PBX, and the two sets of data can never be merged."
+    )
+}
+
+pub(super) fn confirm(one: &str, two: &str) -> Result<()> {
+    ensure!(
+        question::confirm(&format!("Are {one} and {two} off, and will they stay off?"))?,
+        "the recovery was not confirmed; nothing was changed"
+    );
+    Ok(())
+}

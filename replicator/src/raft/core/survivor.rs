@@ -1,0 +1,143 @@
+//! Lets the last node commit without a quorum after `holdfast recover --alone` (docs/adr/0043-serving-alone.md).
+//!
+//! 1. While the survivor is alone, it is the only voter and grants itself the lease. Its peers are learners.
+//! 2. Its metadata names it, and a resync copies that. A peer with that record campaigns only if the survivor is
+//!    present, is no longer alone, and has no newer log. Two new nodes therefore cannot replace it.
+//! 3. When a peer has caught up, the survivor first removes its recovery mark from the disk and then counts three
+//!    voters. Only another recovery writes that mark, so a restart cannot make it alone again.
+//! 4. It tells its peers only when its own lease and the VIP under it have expired, because no peer has promised to
+//!    respect that lease.
+//! 5. The leader then deletes the record with a log entry. That entry follows all that was committed on one disk, so
+//!    ordinary elections are safe once it is committed.
+//! 6. A survivor does not elect itself while it reaches a node with a rival history, which may be serving too.
+
+use super::Core;
+use super::standby::heard;
+use crate::raft::memory_log::OldEntries;
+use raft::eraftpb::{ConfChange, ConfChangeType, MessageType};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Quorum {
+    Normal,
+    /// This node is the survivor and the only voter.
+    Alone,
+    /// This node is the survivor and counts three voters again. Rule 4 applies until this tick.
+    Returning {
+        until_tick: u64,
+    },
+    /// This node was resynced from that survivor.
+    Joining {
+        survivor: u64,
+    },
+}
+
+impl<O: OldEntries> Core<O> {
+    /// Call this before the first event if the metadata names a survivor. `is_marked` tells whether this node's store
+    /// has the recovery mark. `vip_wait_ticks` is how long its VIP may outlast a lease.
+    pub(crate) fn start_with_survivor(&mut self, survivor: u64, is_marked: bool, vip_wait_ticks: u64) {
+        if survivor != self.config.id {
+            self.quorum = Quorum::Joining { survivor };
+        } else if is_marked {
+            // No other node has anything that this one has acknowledged and lost.
+            (self.quorum, self.forgetful) = (Quorum::Alone, None);
+            self.change_peers(ConfChangeType::AddLearnerNode);
+        } else {
+            self.require_quorum(vip_wait_ticks);
+        }
+    }
+
+    /// Counts three voters again. The recovery mark must be gone from the disk.
+    pub(crate) fn require_quorum(&mut self, vip_wait_ticks: u64) {
+        // Twice the time leaves room for any drift or slew of the clock.
+        let until_tick = self.ticks + 2 * (u64::from(self.config.silent_ticks) + vip_wait_ticks);
+        self.quorum = Quorum::Returning { until_tick };
+        self.change_peers(ConfChangeType::AddNode);
+    }
+
+    /// Records that the entry of rule 5 is applied.
+    pub(crate) fn forget_survivor(&mut self) {
+        assert!(
+            !self.is_alone(),
+            "the survivor's record was deleted while it was the only voter"
+        );
+        self.quorum = Quorum::Normal;
+    }
+
+    fn change_peers(&mut self, change_type: ConfChangeType) {
+        for &node_id in &self.config.peers {
+            let change = ConfChange {
+                change_type,
+                node_id,
+                ..ConfChange::default()
+            };
+            self.node
+                .apply_conf_change(&change)
+                .expect("one voter changes at a time, and this node stays one");
+        }
+    }
+
+    /// Returns true while this node commits without a quorum.
+    pub fn is_alone(&self) -> bool {
+        self.quorum == Quorum::Alone
+    }
+
+    /// Returns the survivor, until this node has applied the entry of rule 5.
+    pub fn survivor(&self) -> Option<u64> {
+        match self.quorum {
+            Quorum::Normal => None,
+            Quorum::Alone | Quorum::Returning { .. } => Some(self.config.id),
+            Quorum::Joining { survivor } => Some(survivor),
+        }
+    }
+
+    /// Returns true while the peers must take this node to be alone (rule 4).
+    pub(crate) fn reports_alone(&self) -> bool {
+        self.is_alone() || matches!(self.quorum, Quorum::Returning { until_tick } if self.ticks < until_tick)
+    }
+
+    /// Returns true if a peer has synced the end of its resync and keeps up, so that requiring it delays nothing.
+    pub(crate) fn has_second_replica(&self) -> bool {
+        self.peers.iter().any(|(id, peer)| {
+            let synced = self.confirmed_by(*id).1;
+            let is_healthy = peer.state.is_some_and(|state| state.healthy_replica);
+            synced >= peer.joined.max(1) && is_healthy && self.could_vote(*id, self.now_ms)
+        })
+    }
+
+    /// Applies rule 2.
+    pub(super) fn survivor_allows_campaign(&self) -> bool {
+        match self.quorum {
+            Quorum::Normal | Quorum::Returning { .. } => true,
+            // A single voter wins at once, and raft-rs requires the log of a new leader to be durable.
+            Quorum::Alone => !self.has_rival && self.held.is_empty() && self.durable() == self.last(),
+            Quorum::Joining { survivor } => {
+                let (own, state) = (
+                    self.position(),
+                    self.peer(survivor).and_then(|peer| heard(peer, self.now_ms)),
+                );
+                state.is_some_and(|state| !state.alone && (own.term, own.index) >= (state.last_term, state.last_index))
+            }
+        }
+    }
+
+    /// A node normally forgets a silent leader when it campaigns, which rule 2 may prevent for good.
+    pub(super) fn forget_silent_survivor(&mut self) {
+        if self.survivor().is_some() && self.node.raft.election_elapsed >= self.config.election_ticks as usize {
+            self.node.raft.leader_id = raft::INVALID_ID;
+        }
+    }
+
+    /// The only voter follows nobody and votes for nobody else.
+    pub(super) fn ignores_while_alone(&self, kind: MessageType) -> bool {
+        self.is_alone() && !matches!(kind, MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse)
+    }
+
+    /// The only voter answers its own heartbeat.
+    pub(super) fn renew_own_lease(&mut self) {
+        if self.is_alone() {
+            let (id, now_ms) = (self.config.id, self.now_ms);
+            self.lease.answered(self.term(), id, now_ms, 0, now_ms);
+            self.hear_vip_gated(id, MessageType::MsgHeartbeatResponse, now_ms, false);
+        }
+    }
+}
