@@ -48,15 +48,22 @@ fn suite() -> Result<String> {
 
 /// Like `prepare`, with Docker and the packages of the Kamailio profile.
 pub(super) fn prepare_with_pbx() -> Result<PathBuf> {
+    extend("pbx", include_str!("add-pbx.sh"))
+}
+
+/// Like `prepare`, with the packages of the Asterisk profile.
+pub(super) fn prepare_with_asterisk() -> Result<PathBuf> {
+    extend("asterisk", include_str!("add-asterisk.sh"))
+}
+
+fn extend(name: &str, script: &str) -> Result<PathBuf> {
     let base = prepare()?;
-    let image = base.with_extension("pbx");
+    let image = base.with_extension(name);
     if !image.exists() {
         let fresh = tempfile::Builder::new().prefix("machine-new-").tempdir_in(SHARED)?;
         let root = fresh.path().join("root");
         run_ok(
-            Command::new("sh")
-                .args(["-c", include_str!("add-pbx.sh"), "sh"])
-                .args([&base, &root]),
+            Command::new("sh").args(["-c", script, "sh"]).args([&base, &root]),
             LIMIT,
         )?;
         fs::rename(root, &image).context("renaming the system image")?;

@@ -31,8 +31,9 @@ impl Machine {
             fs::create_dir_all(dir.join(folder))?;
         }
         let [upper, work, root] = ["upper", "work", "root"].map(|folder| dir.join(folder));
+        // Without `redirect_dir`, a directory of the image cannot be renamed.
         let layers = format!(
-            "lowerdir={},upperdir={},workdir={}",
+            "lowerdir={},upperdir={},workdir={},redirect_dir=on",
             image.display(),
             upper.display(),
             work.display()

@@ -16,7 +16,7 @@ use serde_json::Value;
 pub use machine::Machine;
 
 use crate::clock::wait_for;
-use crate::lab::{mounts, options::find_binaries};
+use crate::lab::{mounts, netns::Netns, options::find_binaries};
 use crate::process::{self, run_ok};
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -48,7 +48,7 @@ impl Machines {
     /// Boots three machines with a cluster on them. `configuration` is added to each node's file; each unit, a name and its
     /// text, is known to systemd and not started by it.
     pub fn boot(configuration: &str, units: &[(&str, &str)]) -> Result<Self> {
-        let mut machines = Self::prepare(ADDRESSES, VIP, image::prepare)?;
+        let mut machines = Self::prepare(ADDRESSES, VIP, [image::prepare; 3])?;
         let files = machines.make_configuration()?;
         let package = machines.dir.join("holdfast.deb");
         build_package(&package)?;
@@ -61,16 +61,50 @@ impl Machines {
 
     /// Boots three machines without Holdfast, on a private /24 network.
     pub fn boot_empty(addresses: [&'static str; 3], vip: &'static str) -> Result<Self> {
-        let mut machines = Self::prepare(addresses, vip, image::prepare)?;
+        let mut machines = Self::prepare(addresses, vip, [image::prepare; 3])?;
         machines.power_on(0..NODES.len())?;
         Ok(machines)
     }
 
     /// Like `boot_empty`, with the programs that the profiles need.
     pub fn boot_with_pbx(addresses: [&'static str; 3], vip: &'static str) -> Result<Self> {
-        let mut machines = Self::prepare(addresses, vip, image::prepare_with_pbx)?;
+        let mut machines = Self::prepare(addresses, vip, [image::prepare_with_pbx; 3])?;
         machines.power_on(0..NODES.len())?;
         Ok(machines)
+    }
+
+    /// Like `boot_empty`, with Asterisk and MariaDB on the first two machines.
+    pub fn boot_with_asterisk(addresses: [&'static str; 3], vip: &'static str) -> Result<Self> {
+        let mut machines = Self::prepare(
+            addresses,
+            vip,
+            [
+                image::prepare_with_asterisk,
+                image::prepare_with_asterisk,
+                image::prepare,
+            ],
+        )?;
+        machines.power_on(0..NODES.len())?;
+        Ok(machines)
+    }
+
+    /// Returns the network namespace of the switch, which has the address .254.
+    pub fn switch_netns(&self) -> Netns {
+        Netns::named(&self.switch)
+    }
+
+    /// Pulls a machine's network cable, or plugs it in.
+    pub fn set_link(&self, name: &str, is_up: bool) -> Result<()> {
+        let number = NODES
+            .iter()
+            .position(|node| *node == name)
+            .with_context(|| format!("there is no machine {name}"))?;
+        self.switch(&[
+            "link",
+            "set",
+            &format!("port{number}"),
+            if is_up { "up" } else { "down" },
+        ])
     }
 
     /// Boots a machine that has gone down.
@@ -88,10 +122,10 @@ impl Machines {
         ip(&["netns", "exec", &self.switch, "ping", "-c", "1", "-W", "1", self.vip])
     }
 
-    fn prepare(addresses: [&'static str; 3], vip: &'static str, image: fn() -> Result<PathBuf>) -> Result<Self> {
+    fn prepare(addresses: [&'static str; 3], vip: &'static str, images: [fn() -> Result<PathBuf>; 3]) -> Result<Self> {
         ensure!(rustix::process::geteuid().is_root(), "booting containers requires root");
         sweep();
-        let image = image()?;
+
         let dir = tempfile::Builder::new().prefix(PREFIX).tempdir_in(FOLDERS)?.keep();
         process::own(&dir)?;
         let id = dir.file_name().map(|name| name.to_string_lossy().replace(PREFIX, ""));
@@ -103,8 +137,8 @@ impl Machines {
             machines: Vec::new(),
         };
         machines.make_switch()?;
-        for name in NODES {
-            let machine = Machine::prepare(&machines.dir.join(name), name, &image)?;
+        for (name, image) in NODES.into_iter().zip(images) {
+            let machine = Machine::prepare(&machines.dir.join(name), name, &image()?)?;
             machines.machines.push(machine);
         }
         Ok(machines)

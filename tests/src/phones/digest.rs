@@ -8,8 +8,9 @@ use super::Account;
 pub(super) fn credentials(account: &Account, challenge: &str, method: &str, uri: &str, cnonce: &str) -> Result<String> {
     let parameter = |name: &str| {
         let value = challenge
-            .split_once(&format!(" {name}=\""))
-            .and_then(|(_, rest)| rest.split('"').next());
+            .split([' ', ','])
+            .find_map(|part| part.strip_prefix(&format!("{name}=\"")))
+            .and_then(|rest| rest.split('"').next());
         value.with_context(|| format!("the challenge {challenge:?} has no {name}"))
     };
     let hash = |parts: &[&str]| format!("{:x}", md5::compute(parts.join(":")));

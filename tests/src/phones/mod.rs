@@ -7,6 +7,7 @@ pub mod audio;
 mod call;
 mod digest;
 mod message;
+mod pbx_call;
 mod phone;
 pub mod rtp;
 
@@ -17,6 +18,7 @@ use anyhow::{Context, Result};
 
 use crate::lab::netns::Netns;
 pub use call::{Call, Side};
+pub use pbx_call::PbxCall;
 pub use phone::{Account, Phone};
 
 const SIP_PORT: u16 = 5060;

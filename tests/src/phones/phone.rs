@@ -168,12 +168,17 @@ impl Phone {
 
     /// The next waiting message from the server that belongs to `request`. Others are left over and are dropped.
     pub(super) fn receive(&self, request: &Message) -> Result<Option<Message>> {
+        self.receive_if(|message| message.belongs_to(request))
+    }
+
+    /// Like `receive`, for any kind of message.
+    pub(super) fn receive_if(&self, is_wanted: impl Fn(&Message) -> bool) -> Result<Option<Message>> {
         let mut buffer = [0; 8192];
         loop {
             match self.socket.recv_from(&mut buffer) {
                 Ok((length, source)) if source == self.server => {
                     let message = Message::parse(&buffer[..length])?;
-                    if message.belongs_to(request) {
+                    if is_wanted(&message) {
                         return Ok(Some(message));
                     }
                 }

@@ -7,4 +7,5 @@ mod import;
 mod nodes;
 mod package;
 pub(crate) mod recover;
+mod survivor;
 mod systemd;

@@ -42,7 +42,7 @@ fn beyond_the_log(active: &Node) {
     written.within(PATIENCE).expect("writing ends").unwrap();
 }
 
-fn put_aside(lab: &Lab, node: &Node) -> std::path::PathBuf {
+pub(super) fn put_aside(lab: &Lab, node: &Node) -> std::path::PathBuf {
     node.kill().unwrap();
     let aside = lab.dir().join(format!("old-{}", node.name()));
     fs::rename(node.dir().join("store"), &aside).unwrap();

@@ -4,6 +4,7 @@ mod containers;
 mod ocf;
 mod outcomes;
 mod planned_work;
+mod priorities;
 mod readiness;
 mod reload;
 
@@ -57,7 +58,7 @@ fn kill_pbx(node: &Node) {
 }
 
 /// Runs `holdfast` on the node, and returns its output or, if it fails, its error message.
-fn holdfast(node: &Node, arguments: &str) -> Result<String, String> {
+pub(crate) fn holdfast(node: &Node, arguments: &str) -> Result<String, String> {
     let words: Vec<&str> = ["holdfast"].into_iter().chain(arguments.split(' ')).collect();
     let output = node.exec_within(&words, seconds(90)).unwrap();
     if output.status.success() {

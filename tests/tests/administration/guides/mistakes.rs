@@ -118,3 +118,43 @@ fn a_migration_can_be_repeated_and_says_how_to_go_back() {
     start_single_server(n2);
     wait_output(n2, "cat /var/lib/pbx/starts", "n2\nn2");
 }
+
+#[test]
+fn a_migration_of_several_directories_can_be_repeated_and_undone() {
+    let machines = Machines::boot_empty(ADDRESSES, VIP).unwrap();
+    let [n1, n2, _] = install(&machines);
+    set_up(&machines, QUICK_SETUP, "");
+    start_single_server(n1);
+    // The directories are a link to another volume, an empty directory, a plain one and a mount point.
+    sh(
+        n1,
+        "mkdir -p /drbd/etc /opt/empty /var/spool/pbx; ln -s /drbd/etc /etc/pbx; mount -t tmpfs none /var/spool/pbx
+        echo settings >/etc/pbx/file; echo mail >/var/spool/pbx/file",
+    );
+    sh(n2, "ln -s /drbd/etc /etc/pbx");
+    let migrate =
+        format!("holdfast migrate --service pbx --vip {VIP}/24 --yes /var/spool/pbx /var/lib/pbx /etc/pbx /opt/empty");
+    refused(n1, &format!("{migrate} /var/spool"), "overlaps");
+    refused(n1, &format!("{migrate} /var/typo"), "is not a directory");
+    write(n1, "/root/broken", "");
+    for moment in ["Making the final pass", "Configuring"] {
+        Terminal::start(n1, &migrate, "").kill_at(moment);
+    }
+    refused(n1, &migrate.replace("/etc/pbx", ""), "with the same directories");
+    let output = refused(n1, &migrate, "To go back");
+    sh(
+        n1,
+        &format!("rm /root/broken; {migrate}; holdfast wait; holdfast switchover n2"),
+    );
+    let files = "cat /etc/pbx/file /var/spool/pbx/file /var/lib/pbx/starts; ls /opt/empty/";
+    assert_eq!(sh(n2, files), "settings\nmail\nn1\nn1\nn2");
+    assert!(sh(n1, &migrate).contains("Nothing was changed"));
+    sh(
+        n1,
+        output
+            .lines()
+            .find_map(|line| line.strip_prefix("  2. On this node: "))
+            .unwrap(),
+    );
+    assert_eq!(sh(n1, files), "settings\nmail\nn1");
+}

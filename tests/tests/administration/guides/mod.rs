@@ -1,5 +1,6 @@
 //! The manual, followed on three booted machines. The commands are read from its pages.
 
+mod asterisk;
 mod course;
 mod mistakes;
 mod profiles;

@@ -1,0 +1,15 @@
+#!/bin/sh
+# Copies the system image $1 to $2, and installs what the Asterisk profile needs. The services do not start at boot.
+set -eu
+cp --archive "$1" "$2"
+printf '#!/bin/sh\nexit 101\n' >"$2/usr/sbin/policy-rc.d"
+chmod +x "$2/usr/sbin/policy-rc.d"
+# Debian 12 has no Asterisk, but it runs the package of Debian 11.
+sed --in-place '/ubuntu/s/ main$/ main universe/; / bookworm /{p;s/ bookworm / bullseye /}' "$2/etc/apt/sources.list"
+chroot "$2" apt-get update
+DEBIAN_FRONTEND=noninteractive chroot "$2" apt-get install --yes --no-install-recommends \
+    asterisk asterisk-voicemail mariadb-server odbc-mariadb logrotate
+chroot "$2" systemctl disable asterisk mariadb
+rm "$2/usr/sbin/policy-rc.d"
+chroot "$2" apt-get clean
+find "$2/var/lib/apt/lists" -type f -delete

@@ -1,0 +1,98 @@
+//! One phone's call with a PBX that ends each dialog itself, as Asterisk does.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+
+use super::audio::Stream;
+use super::message::Message;
+use super::phone::{Phone, wait_for_datagram};
+use super::{Network, unique};
+use crate::clock::Deadline;
+
+const LIMIT: Duration = Duration::from_secs(30);
+
+/// The phone sends audio until this value is dropped.
+pub struct PbxCall<'a> {
+    phone: &'a Phone,
+    bye: Message,
+    stream: Arc<Stream>,
+}
+
+impl<'a> PbxCall<'a> {
+    /// Calls a number, and returns when the PBX has answered.
+    pub fn dial(network: &Network, phone: &'a Phone, number: &str) -> Result<Self> {
+        let (socket, uri) = (network.socket()?, format!("sip:{number}@{}", network.server.ip()));
+        let (audio, call_id, from) = (
+            socket.local_addr()?,
+            unique(),
+            format!("<{}>;tag={}", phone.uri(), unique()),
+        );
+        let request = |method, uri: &str, to: &str, sequence| {
+            phone
+                .request(method, uri, sequence)
+                .with("From", &from)
+                .with("To", to)
+                .with("Call-ID", &call_id)
+        };
+        let invite = |sequence| {
+            request("INVITE", &uri, &format!("<{uri}>"), sequence)
+                .with("Contact", phone.contact())
+                .with_audio(audio)
+        };
+        let answer = phone.authenticate(invite, None, Deadline::after(LIMIT))?;
+        let (target, to) = (answer.contact()?, answer.header("To")?);
+        phone.send(&request("ACK", target, to, 2))?;
+        Ok(Self {
+            phone,
+            bye: request("BYE", target, to, 3),
+            stream: network.audio.add(socket, answer.audio()?),
+        })
+    }
+
+    /// Waits until the phone is called, and answers.
+    pub fn answer(network: &Network, phone: &'a Phone) -> Result<Self> {
+        let (socket, deadline) = (network.socket()?, Deadline::after(LIMIT));
+        let begins_dialog =
+            |it: &Message| it.method() == "INVITE" && it.header("To").is_ok_and(|to| !to.contains(";tag="));
+        let invite = loop {
+            if let Some(invite) = phone.receive_if(begins_dialog)? {
+                break invite;
+            }
+            ensure!(!deadline.passed(), "{} was not called", phone.uri());
+            wait_for_datagram([phone], deadline)?;
+        };
+        let answer = invite
+            .ok(&unique())?
+            .with("Contact", phone.contact())
+            .with_audio(socket.local_addr()?);
+        phone.send(&answer)?;
+        let bye = phone
+            .request("BYE", invite.contact()?, 1)
+            .with("From", answer.header("To")?)
+            .with("To", invite.header("From")?)
+            .with("Call-ID", invite.header("Call-ID")?);
+        Ok(Self {
+            phone,
+            bye,
+            stream: network.audio.add(socket, invite.audio()?),
+        })
+    }
+
+    pub fn hang_up(self) -> Result<()> {
+        let response = self.phone.transact(&self.bye, None, Deadline::after(LIMIT))?;
+        ensure!(
+            response.status() == Some(200),
+            "the PBX answered {:?}",
+            response.start_line()
+        );
+        Ok(())
+    }
+}
+
+impl Drop for PbxCall<'_> {
+    fn drop(&mut self) {
+        self.stream.stop();
+    }
+}
