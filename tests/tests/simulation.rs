@@ -10,9 +10,12 @@ const SAMPLE: u64 = 220;
 
 /// Found more in memory than a short log holds, nodes that nobody could copy a store from, and faults of the simulation itself. Seeds from before faults were drawn as they are now show
 /// nothing of what they found, and are gone.
-const KNOWN: [u64; 12] = [
+const KNOWN: [u64; 15] = [
     1071,
     59_018,
+    60_398,
+    60_496,
+    60_554,
     40_004_883,
     70_000_492,
     90_002_914,

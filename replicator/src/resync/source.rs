@@ -268,7 +268,8 @@ impl Ending {
                 if !source.covers(receiver, &self.session.given_up, basis.checkpoint) {
                     return Err(refusal);
                 }
-                done(view.sequenced, basis.checkpoint_term.0, 0)
+                // A source that was itself just resynced has data from beyond the end of its log.
+                done(view.sequenced.max(source.last_before.0), basis.checkpoint_term.0, 0)
             }
             EndState::Marking { .. } => Ok(EndStep::Mark),
             EndState::Committing { term, index, until_ms } => {

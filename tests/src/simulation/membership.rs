@@ -133,6 +133,10 @@ impl World {
             return;
         };
         if let Some(why) = known.adoption(from, status) {
+            // A node that crashes before its first checkpoint counts as empty, and gives up a move that it has not passed on.
+            if why == membership::Adoption::Serving && self.judge.addresses.as_ref() == Some(&known.members) {
+                self.judge.addresses = None;
+            }
             let adopted = membership::adopted(&known.members, known.id, theirs, why);
             self.write_members(id, adopted.expect("all nodes have the same names"));
         }
