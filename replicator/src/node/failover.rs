@@ -145,7 +145,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 tracing::warn!(why, "this node is not fit to be active");
                 self.begin_switchover(None, why, None);
             }
-            Some(Leave::Transfer { to, .. }) if only_leads && !self.core.is_followed_by(to) => {}
+            Some(Leave::Transfer { to, .. }) if self.role == Role::None && !self.core.is_followed_by(to) => {}
             Some(Leave::Transfer { to, why }) => {
                 self.transfer_leadership(NodeId(to), why, only_leads);
                 if !matches!(self.role, Role::None | Role::Lost { .. }) {

@@ -91,4 +91,5 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     survivor::two_new_nodes_do_not_replace_the_survivor,
     survivor::old_nodes_stand_down,
     priorities::a_leader_with_priority_zero_resyncs_a_new_disk,
+    priorities::a_winner_does_not_hand_over_to_the_node_that_has_died,
 ];

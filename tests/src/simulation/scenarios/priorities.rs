@@ -129,3 +129,17 @@ pub fn a_leader_with_priority_zero_resyncs_a_new_disk(world: &mut World) {
     world.boot(1);
     assert_eq!(world.expect_service(3 * FAILOVER_US), 1);
 }
+
+/// The winner is only second best, and the last report of the dead node says that it is eligible.
+pub fn a_winner_does_not_hand_over_to_the_node_that_has_died(world: &mut World) {
+    world.set_priorities([1, 1, 0]);
+    world.make_active(1);
+    world.hang_disk(2, 6 * SECOND);
+    world.run_for(8 * SECOND);
+    world.fail_towards(1, 2);
+    let core = world.replica(2).core();
+    assert!(!core.eligible);
+    let term = core.term();
+    world.expect_successor(1);
+    assert_eq!(world.replica(2).role().term(), term);
+}
