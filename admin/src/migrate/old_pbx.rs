@@ -6,12 +6,13 @@ use std::path::Path;
 
 use anyhow::{Result, bail};
 use holdfast_config::{Compose, Unit, UnitControl};
+use holdfast_daemon::host::migration::with_triggers;
 use holdfast_daemon::host::{mounts, run};
 
 /// Returns the commands that stop the units, the last unit first.
 pub fn stop_commands(units: &[Unit]) -> Result<Vec<Vec<String>>> {
     let command = |unit: &Unit| match &unit.control {
-        UnitControl::Systemd { unit } => Ok(vec!["systemctl".into(), "stop".into(), unit.clone()]),
+        UnitControl::Systemd { unit } => Ok([vec!["systemctl".into(), "stop".into()], with_triggers(unit)?].concat()),
         UnitControl::Compose(compose) => stop_compose(compose, unit.stop_timeout.as_secs()),
         _ => bail!(
             "unit {} is neither a systemd service nor a Compose project. Pass the command that stops the running PBX with --stop",

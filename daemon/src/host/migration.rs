@@ -34,6 +34,16 @@ pub fn links(units: &[Unit]) -> BTreeSet<PathBuf> {
     units.iter().flat_map(|unit| unit.links.clone()).collect()
 }
 
+/// Returns the sockets, timers and paths that would start a service on demand, followed by the service itself.
+pub fn with_triggers(service: &str) -> Result<Vec<String>> {
+    let triggers = super::output(&["systemctl", "show", "--property=TriggeredBy", "--value", "--", service])?;
+    Ok(triggers
+        .split_whitespace()
+        .chain([service])
+        .map(str::to_owned)
+        .collect())
+}
+
 /// Returns the units that this node will run.
 fn own_units<'a>(running: &Config, future: &'a Config) -> &'a [Unit] {
     if running.never_serves() { &[] } else { &future.units }
@@ -68,7 +78,9 @@ pub(super) fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> 
     }
     for unit in own_units(running, &future) {
         if let UnitControl::Systemd { unit } = &unit.control {
-            run(&["systemctl", "disable", "--now", "--", unit])?;
+            for name in with_triggers(unit)? {
+                run(&["systemctl", "disable", "--now", "--", &name])?;
+            }
         }
     }
     set_aside(directory).with_context(|| format!("setting {} aside", escape::path(directory)))?;

@@ -52,6 +52,11 @@ fn answer(outcome: anyhow::Result<()>) -> Result<Response<Done>, Status> {
 
 /// Runs a program without a shell. The error quotes the command and its complaint.
 pub fn run(words: &[impl AsRef<str>]) -> anyhow::Result<()> {
+    output(words).map(drop)
+}
+
+/// Like `run`, and returns what the program has printed.
+fn output(words: &[impl AsRef<str>]) -> anyhow::Result<String> {
     let words = Vec::from_iter(words.iter().map(AsRef::as_ref));
     let output = Command::new(words[0])
         .args(&words[1..])
@@ -67,5 +72,5 @@ pub fn run(words: &[impl AsRef<str>]) -> anyhow::Result<()> {
         output.status,
         complaint.trim()
     );
-    Ok(())
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -32,6 +32,7 @@ fn registrations_voicemail_call_records_and_recordings_survive_a_cut() {
     let [n1, n2, n3] = install(&machines);
     for server in [n1, n2] {
         write(server, "/etc/odbc.ini", ODBC);
+        sh(server, "systemctl enable --now mariadb.socket");
     }
     let [setup, migrate] = blocks("asterisk", "Set up");
     set_up(&machines, &format!("{setup} --log-mib 256"), "");
@@ -45,6 +46,7 @@ fn registrations_voicemail_call_records_and_recordings_survive_a_cut() {
         "holdfast wait; holdfast config validate --strict; test ! -L /etc/asterisk",
     );
 
+    sh(n2, "! systemctl is-active mariadb.socket");
     let network = Network::new(machines.switch_netns(), [10, 0, 0, 254].into(), VIP.parse().unwrap());
     let [one, two] = ["101", "102"].map(|name| {
         network
