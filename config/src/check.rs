@@ -28,7 +28,7 @@ pub(crate) fn draft(document: &Document) -> Option<(Config, Monitoring)> {
     let priorities = raw
         .cluster
         .as_ref()
-        .map(|raw| crate::priority::check(document, raw))
+        .map(|raw| cluster::priorities(document, raw))
         .unwrap_or_default();
     let cluster = cluster::check(document, raw.cluster);
     let timers = timers::check(document, &raw.timers);

@@ -1,10 +1,13 @@
 //! Checks `[cluster]`, its three nodes, and which of them this machine is.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
 use crate::check::is_word;
 use crate::document::Document;
-use crate::{Cluster, Node, defaults, network, raw};
+use crate::{Cluster, Node, Priorities, defaults, network, priority, raw};
+
+const FAILBACK_AFTER_S: u64 = 600;
 
 /// The result always has three nodes. After an error, some of them may be substitutes.
 pub(crate) fn check(document: &Document, raw: Option<raw::Cluster>) -> Cluster {
@@ -115,4 +118,27 @@ pub(crate) fn this(document: &Document, node: Option<String>, cluster: &Cluster)
         document.report(document.wrong("node", format!("{name} was removed from the cluster"), advice));
     }
     position.unwrap_or(0)
+}
+
+pub(crate) fn priorities(document: &Document, raw: &raw::Cluster) -> Priorities {
+    let mut of_nodes = [priority::DEFAULT; 3];
+    for (index, node) in raw.nodes.iter().take(3).enumerate() {
+        let key = format!("cluster.nodes[{index}].priority");
+        let priority = document.number(&key, node.priority, priority::DEFAULT, 0..=1000);
+        if priority == 0 && of_nodes.contains(&0) {
+            let what = "at most one node with priority 0, because a failover needs two that can serve";
+            document.report(document.expected(&key, what, "another one"));
+        }
+        of_nodes[index] = priority;
+    }
+    let after_s = document.number(
+        "cluster.failback_after_s",
+        raw.failback_after_s,
+        FAILBACK_AFTER_S,
+        1..=604_800,
+    );
+    Priorities {
+        of_nodes,
+        failback_after: (raw.failback == Some(true)).then(|| Duration::from_secs(after_s)),
+    }
 }

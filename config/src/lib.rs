@@ -11,6 +11,7 @@ mod cluster;
 pub mod defaults;
 mod document;
 pub mod edit;
+mod editable;
 mod error;
 mod floors;
 #[cfg(any(test, fuzzing))]

@@ -8,7 +8,7 @@ use toml_edit::{ArrayOfTables, Decor, DocumentMut, Item, Key, RawString, Table, 
 use crate::document::Document;
 use crate::error::ConfigError;
 use crate::settings::{self, OWN_KEY, SHARED_TABLES, Settings};
-use crate::{check, edit};
+use crate::{check, editable};
 
 /// The text of `file` with the shared sections of `source`. `text` is that file's present text.
 ///
@@ -64,11 +64,11 @@ pub fn with_shared(file: &Path, text: &str, source: &str) -> Result<String, Conf
 fn copy_priorities(target: &mut DocumentMut, source: &mut DocumentMut) {
     let copy = |target: &mut dyn TableLike, source: &dyn TableLike, key| match source.get(key).and_then(Item::as_value)
     {
-        Some(value) => edit::set(target, key, value.clone().decorated(" ", ""), None),
+        Some(value) => editable::set(target, key, value.clone().decorated(" ", ""), None),
         None => drop(target.remove(key)),
     };
     for index in 0..3 {
-        if let Some((target, source)) = edit::node_at(target, index).zip(edit::node_at(source, index)) {
+        if let Some((target, source)) = editable::node_at(target, index).zip(editable::node_at(source, index)) {
             copy(target, source, "priority");
         }
     }

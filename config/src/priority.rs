@@ -1,12 +1,10 @@
-//! Checks the nodes' priorities and the failback settings in `[cluster]`.
+//! The nodes' priorities and the failback settings in `[cluster]`.
 
 use std::time::Duration;
 
-use crate::document::Document;
-use crate::{Config, Unit, raw};
+use crate::{Config, Unit};
 
 pub(crate) const DEFAULT: u32 = 1;
-const FAILBACK_AFTER_S: u64 = 600;
 
 /// Which nodes run the PBX. Unlike the addresses, these settings are distributed by `holdfast config apply`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,28 +37,5 @@ impl Config {
     /// Returns the units that this node must be able to run.
     pub fn own_units(&self) -> &[Unit] {
         if self.never_serves() { &[] } else { &self.units }
-    }
-}
-
-pub(crate) fn check(document: &Document, raw: &raw::Cluster) -> Priorities {
-    let mut of_nodes = [DEFAULT; 3];
-    for (index, node) in raw.nodes.iter().take(3).enumerate() {
-        let key = format!("cluster.nodes[{index}].priority");
-        let priority = document.number(&key, node.priority, DEFAULT, 0..=1000);
-        if priority == 0 && of_nodes.contains(&0) {
-            let what = "at most one node with priority 0, because a failover needs two that can serve";
-            document.report(document.expected(&key, what, "another one"));
-        }
-        of_nodes[index] = priority;
-    }
-    let after_s = document.number(
-        "cluster.failback_after_s",
-        raw.failback_after_s,
-        FAILBACK_AFTER_S,
-        1..=604_800,
-    );
-    Priorities {
-        of_nodes,
-        failback_after: (raw.failback == Some(true)).then(|| Duration::from_secs(after_s)),
     }
 }

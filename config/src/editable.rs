@@ -1,0 +1,26 @@
+//! Finds and sets values in a TOML document without disturbing its comments.
+
+use toml_edit::{DocumentMut, Item, TableLike, Value};
+
+/// As `[[cluster.nodes]]`, or as a list of `{ … }`.
+pub(crate) fn node_at(text: &mut DocumentMut, index: usize) -> Option<&mut dyn TableLike> {
+    match text.get_mut("cluster")?.as_table_like_mut()?.get_mut("nodes")? {
+        Item::ArrayOfTables(tables) => tables.get_mut(index).map(|table| table as &mut dyn TableLike),
+        Item::Value(Value::Array(list)) => list.get_mut(index)?.as_inline_table_mut().map(|table| table as _),
+        _ => None,
+    }
+}
+
+/// What a missing key means needn't be written.
+pub(crate) fn set(table: &mut dyn TableLike, key: &str, mut value: Value, default: Option<Value>) {
+    let same = |one: &Value, other: &Value| one.to_string().trim() == other.to_string().trim();
+    match table.get_mut(key).and_then(Item::as_value_mut) {
+        Some(had) if same(had, &value) => {}
+        Some(had) => {
+            *value.decor_mut() = had.decor().clone();
+            *had = value;
+        }
+        None if default.is_some_and(|default| same(&default, &value)) => {}
+        None => drop(table.insert(key, Item::Value(value))),
+    }
+}
