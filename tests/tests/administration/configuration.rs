@@ -227,7 +227,11 @@ fn a_node_that_was_down_installs_the_change_from_any_peer_and_only_once() {
     .unwrap();
     editor.start().unwrap();
     ready(&lab);
-    assert_says(config(&away, &["diff"]), 0, &["in effect"]);
+    // vip-agent reloads a moment after the file is installed.
+    wait_for("the reload", PATIENCE, || {
+        Ok((config(&away, &["diff"]).0 == 0).then_some(()))
+    })
+    .unwrap();
 
     away.kill().unwrap();
     edit(&away, "secret-probe", "own-probe");

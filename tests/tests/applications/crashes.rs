@@ -53,6 +53,8 @@ impl Server {
         // Left by a server that was killed; its process id may be somebody else's now.
         drop(fs::remove_file(data.join("postmaster.pid")));
         drop(fs::remove_file(sockets.join(".s.PGSQL.5432.lock")));
+        // Unlike an option on the command line, this one can be changed by a test.
+        fs::write(data.join("postgresql.auto.conf"), "checkpoint_timeout = 30s\n").unwrap();
         let mut command = node.command("unshare").unwrap();
         let [setpriv, options @ ..] = AS_POSTGRES;
         command.args(["--ipc", "--", setpriv]).args(options);
@@ -62,7 +64,6 @@ impl Server {
             "dynamic_shared_memory_type=sysv",
             "shared_buffers=16MB",
             "max_wal_size=32MB",
-            "checkpoint_timeout=30s",
             "log_min_messages=fatal",
         ] {
             command.args(["-c", setting]);

@@ -319,6 +319,9 @@ fn a_database_on_a_full_store_keeps_every_commit() {
     for node in lab.nodes() {
         leave_free(disks.of(node.name()), "ballast", 512 + 40);
     }
+    // A checkpoint creates files, so PostgreSQL would panic as it does on any full disk. None must fall due.
+    server.sql("ALTER SYSTEM SET checkpoint_timeout = '1h'");
+    server.sql("SELECT pg_reload_conf()");
     fill_until_refused(&lab, &active);
     // What changes rows in their place goes on; what needs room is refused.
     let counted = (0..200)
