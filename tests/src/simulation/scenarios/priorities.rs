@@ -5,6 +5,8 @@ use crate::simulation::agent::Agent;
 use crate::simulation::clock::SECOND;
 use crate::simulation::timers::VIP_WAIT_MS;
 use crate::simulation::world::World;
+use holdfast_replicator::NodeId;
+use holdfast_replicator::node::Command;
 use holdfast_replicator::node::role::Role;
 
 impl World {
@@ -134,12 +136,12 @@ pub fn a_leader_with_priority_zero_resyncs_a_new_disk(world: &mut World) {
 pub fn a_winner_does_not_hand_over_to_the_node_that_has_died(world: &mut World) {
     world.set_priorities([1, 1, 0]);
     world.make_active(1);
-    world.hang_disk(2, 6 * SECOND);
-    world.run_for(8 * SECOND);
+    world.daemon(2, Command::Divergent(Some(NodeId(2))).into());
     world.fail_towards(1, 2);
     let core = world.replica(2).core();
     assert!(!core.eligible);
     let term = core.term();
     world.expect_successor(1);
     assert_eq!(world.replica(2).role().term(), term);
+    world.daemon(2, Command::Divergent(None).into());
 }
