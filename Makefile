@@ -1,10 +1,14 @@
 .PHONY: help setup build demo evening failover-report stalls soak pjdfstest kernel install-test upgrade-test crash power torture many bench test test-all check checks sim mutations fuzz properties catch-up digest package docs
 
+# The scripts use the optimised build unless they are told otherwise.
+quick = HOLDFAST_PROFILE=$(if $(QUICK),dev,release)
+
 help:
 	@echo "make demo        Carry 50 calls through failovers on this machine (root)"
 	@echo "make test        Run the checks to pass before a commit (root)"
-	@echo "make build       Build the release binaries"
-	@echo "make package     Build the Debian package"
+	@echo "make test ONLY=PATTERN  Build and run only the tests whose names contain it (root)"
+	@echo "make build       Build the optimised binaries"
+	@echo "make package     Build the Debian package; QUICK=1 packages the quick build"
 	@echo "make docs        Regenerate the command reference, docs/cli.md"
 	@echo "make check       Run the formatters and linters"
 	@echo
@@ -43,7 +47,7 @@ build: setup
 	@scripts/build.sh
 
 demo: setup
-	@scripts/demo.sh
+	@HOLDFAST_PROFILE=$(if $(OPTIMISED),release,dev) scripts/demo.sh
 
 evening: setup
 	@scripts/demo.sh evening --minutes $(or $(MINUTES),4) $(if $(CALLS),--calls $(CALLS)) \
@@ -59,10 +63,10 @@ soak: setup
 	@scripts/soak.sh
 
 sim: setup
-	@SEEDS=$(or $(SEEDS),1000) FROM=$(FROM) SEED=$(SEED) scripts/sim.sh
+	@$(quick) SEEDS=$(or $(SEEDS),1000) FROM=$(FROM) SEED=$(SEED) scripts/sim.sh
 
 mutations: setup
-	@SEEDS=$(or $(SEEDS),3000) scripts/mutations.sh
+	@$(quick) SEEDS=$(or $(SEEDS),3000) scripts/mutations.sh
 
 fuzz: setup
 	@SECONDS_EACH=$(or $(SECONDS_EACH),60) TARGET=$(TARGET) scripts/fuzz.sh
@@ -80,13 +84,13 @@ install-test: setup
 	@scripts/install-test.sh
 
 upgrade-test: setup
-	@scripts/upgrade-test.sh $(FROM)
+	@$(quick) scripts/upgrade-test.sh $(FROM)
 
 crash: setup
 	@scripts/crash.sh $(or $(CYCLES),200) $(SEED)
 
 power: setup
-	@scripts/power.sh $(or $(CUTS),100) $(SEED)
+	@$(quick) scripts/power.sh $(or $(CUTS),100) $(SEED)
 
 checks: setup
 	@scripts/checks.sh $(or $(MINUTES),60)
@@ -109,17 +113,17 @@ bench: setup
 		$(if $(SVG),--svg $(SVG),$(if $(ONLY)$(PLACES),,--svg docs/benchmarks.svg))
 
 test: setup
-	@scripts/test.sh
+	@scripts/test.sh $(if $(ONLY),only "$$ONLY")
 
 test-all:
 	@scripts/setup.sh all
 	@scripts/test.sh all
 
 package: setup
-	@scripts/package.sh
+	@$(quick) scripts/package.sh
 
 docs: setup
-	@scripts/docs.sh
+	@HOLDFAST_PROFILE=dev scripts/docs.sh
 
 check: setup
 	@scripts/check.sh

@@ -3,7 +3,6 @@
 # Usage: build-commit.sh COMMIT
 set -euo pipefail
 cd "$(dirname "$0")/.."
-# shellcheck source=/dev/null
 . scripts/env.sh
 
 if ! commit=$(git rev-parse --quiet --verify "${1:-}^{commit}"); then
@@ -12,19 +11,26 @@ if ! commit=$(git rev-parse --quiet --verify "${1:-}^{commit}"); then
 fi
 scripts/build.sh >&2
 
-old=$CARGO_TARGET_DIR/commits/$commit
+output=$(basename "$programs")
+old=$CARGO_TARGET_DIR/commits/$commit/$output
 if [[ ! -d $old ]]; then
     echo "build: building $commit" >&2
     # The work directory is outside the checkout, whose cargo configuration would otherwise apply.
     work=$(mktemp --directory --tmpdir=/var/tmp holdfast-commit-XXXXXX)
     trap 'rm -rf "$work"' EXIT
-    mkdir --parents "$work/target/release" "$old.new"
-    # A copy of the compiled dependencies saves building RocksDB and leaves this tree's binaries alone.
-    cp --archive "$CARGO_TARGET_DIR"/release/{.fingerprint,build,deps} "$work/target/release"
+    mkdir --parents "$work/target/$output" "$old.new"
+    # A copy of the compiled dependencies saves building them and leaves this tree's binaries alone.
+    cp --archive "$programs"/{.fingerprint,build,deps} "$work/target/$output"
     # Each file gets the current time, so cargo compiles this project's crates again.
     git archive "$commit" | tar --extract --touch --directory "$work"
-    (cd "$work" && cargo build --release --locked --workspace --target-dir target --bin={holdfast,vip-agent,holdfast-lab})
-    cp "$work"/target/release/{holdfast,vip-agent,holdfast-lab} "$old.new"
+    # The commit may have no quick build, or one with other settings.
+    sed --quiet '/^\[profile.dev\]/,$p' Cargo.toml >"$work/quick.toml"
+    cd "$work"
+    # Another version of RocksDB needs its own library.
+    grep --quiet --fixed-strings "$(grep '^rocksdb = ' "$root/Cargo.toml")" Cargo.toml || unset ROCKSDB_LIB_DIR
+    cargo build --config quick.toml --profile "$profile" --locked --workspace --target-dir target \
+        --bin={holdfast,vip-agent,holdfast-lab}
+    cp "target/$output"/{holdfast,vip-agent,holdfast-lab} "$old.new"
     mv "$old.new" "$old"
 fi
 echo "$old"

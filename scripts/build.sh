@@ -1,16 +1,20 @@
 #!/usr/bin/env bash
-# Builds the release binaries and nothing else.
+# Builds the programs and nothing else.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/env.sh
 
-if ! compgen -G "$CARGO_TARGET_DIR/release/deps/liblibrocksdb_sys-*.rlib" >/dev/null; then
-    echo "build: the first build compiles RocksDB and takes about 22 minutes on two cores"
-fi
+scripts/rocksdb.sh
 # The whole workspace, whatever is wanted of it: a smaller choice has other features and is compiled anew.
-cargo build --release --workspace --bins --locked
+cargo build --profile "$profile" --workspace --bins --locked
+# Root's optimised programs are also at a path that does not depend on the checkout.
+if [[ $profile == release && $cache == /var/cache/holdfast ]] && ! printenv CARGO_TARGET_DIR >/dev/null; then
+    install -D --target-directory "$cache/target/release" \
+        "$programs"/{holdfast,vip-agent,holdfast-{bench,demo,lab,power,release,sim,torture}}
+    programs=$cache/target/release
+fi
 echo
 echo "build: done"
 for name in holdfast vip-agent holdfast-lab holdfast-demo holdfast-power holdfast-bench; do
-    printf '  %s\n' "$CARGO_TARGET_DIR/release/$name"
+    printf '  %s\n' "$programs/$name"
 done

@@ -2,7 +2,6 @@
 # Formatting, lints and type checks, the dependency rules of deny.toml, and whether the patches in tests/ apply.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-# shellcheck source=/dev/null
 . scripts/env.sh
 
 # Prints the scripts whose first line or file name matches, except those that scripts/lint-exempt.txt lists.
@@ -29,11 +28,12 @@ echo "check: rustfmt"
 cargo fmt --check
 cargo fmt --check --manifest-path fuzz/Cargo.toml
 echo "check: clippy"
-cargo clippy --release --locked --workspace --all-targets -- -D warnings
+scripts/rocksdb.sh
+cargo clippy --locked --workspace --all-targets -- -D warnings
 echo "check: the fuzz targets compile"
-RUSTFLAGS="--cfg fuzzing" cargo check --locked --manifest-path fuzz/Cargo.toml --target-dir "$CARGO_TARGET_DIR-fuzz"
+RUSTFLAGS="--cfg fuzzing" cargo check --locked --manifest-path fuzz/Cargo.toml --target-dir "$CARGO_TARGET_DIR/fuzz"
 
-# Checkouts share a target directory, so a path that is compiled in may name another checkout.
+# `make kernel` and the builds of other commits run programs outside the tree that they were compiled in.
 echo "check: no program has the checkout's path compiled in"
 if grep --recursive --line-number --include='*.rs' --exclude-dir=target --fixed-strings 'env!("CARGO_MANIFEST_DIR")' .; then
     echo "check: use a path relative to the package's directory, in which tests run" >&2
@@ -48,7 +48,7 @@ done
 
 echo "check: shellcheck"
 mapfile -t shell < <(scripts_of 'sh|bash' sh)
-shellcheck "${shell[@]}"
+shellcheck --external-sources "${shell[@]}"
 
 mapfile -t python < <(scripts_of 'python3?' py)
 if ((${#python[@]} > 0)); then

@@ -8,4 +8,9 @@ cd "$(dirname "$0")/.."
 needs_root_and_fuse demo
 scripts/build.sh
 echo
-exec "$CARGO_TARGET_DIR/release/holdfast-demo" "$@"
+if [[ $profile == dev ]]; then
+    echo "demo: this is the quick build, whose calls are silent for longer; \`make demo OPTIMISED=1\` gives the manual's figures"
+else
+    echo "demo: this is the optimised build"
+fi
+exec "$programs/holdfast-demo" "$@"

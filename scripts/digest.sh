@@ -10,4 +10,4 @@ scripts/build.sh
 echo "digest: building the daemons without the digest"
 scripts/patched-build.sh --bins <tests/builds/without_digest.patch
 echo
-"$CARGO_TARGET_DIR/release/holdfast-bench" builds --other "$CARGO_TARGET_DIR-mutants/release" --target 0.97 "$@"
+"$CARGO_TARGET_DIR/release/holdfast-bench" builds --other "$patched_programs" --target 0.97 "$@"

@@ -1,26 +1,31 @@
-# Sourced by the Makefile's commands and by the scripts: one target folder and one compiler cache for all of them.
-# RocksDB takes minutes to compile, so what was built must outlive a checkout.
+# Sourced by the scripts, and by a shell in which you run cargo yourself.
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-shared=/var/cache/holdfast
 
 command -v cargo >/dev/null || PATH=$HOME/.cargo/bin:$PATH
 
-if [[ -z ${CARGO_TARGET_DIR:-} ]]; then
-    CARGO_TARGET_DIR=$root/target
-    [[ -w $shared/target ]] && CARGO_TARGET_DIR=$shared/target
-fi
-if command -v ccache >/dev/null; then
-    : "${CC:=ccache gcc}"
-    [[ -w $shared/ccache ]] && : "${CCACHE_DIR:=$shared/ccache}"
-    export CC ${CCACHE_DIR:+CCACHE_DIR}
-fi
-# CXX is a bare name, because cargo compiles RocksDB again when its value changes, as a path would with the checkout.
-PATH=$root/scripts/bin:$PATH
-: "${CXX:=holdfast-cxx}"
-export PATH CXX CARGO_TARGET_DIR
-# Another checkout may have another commit; see commit/src/lib.rs.
-export HOLDFAST_CHECKOUT=$root
+# Checkouts must not share a target directory. Cargo names a crate's files without the checkout's path and compares
+# modification times, so it would take one checkout's objects for another's. The default is therefore not exported.
+CARGO_TARGET_DIR=$(printenv CARGO_TARGET_DIR || echo "$root/target")
+
+# HOLDFAST_PROFILE=dev selects the quick build instead of the optimised one.
+profile=${HOLDFAST_PROFILE:-release}
+programs=$CARGO_TARGET_DIR/${profile/dev/debug}
+patched_programs=$CARGO_TARGET_DIR/patched/${profile/dev/debug}
+
+cache=/var/cache/holdfast
+((EUID == 0)) || cache=${XDG_CACHE_HOME:-$HOME/.cache}/holdfast
+
+# All builds link the one RocksDB library that scripts/rocksdb.sh compiles. The directory's name covers what the library
+# depends on: the version, the features, the compiler and its flags.
+ROCKSDB_LIB_DIR=$cache/rocksdb/$(
+    {
+        grep --after-context=1 --line-regexp 'name = "librocksdb-sys"' "$root/Cargo.lock"
+        grep '^rocksdb = ' "$root/Cargo.toml"
+        echo "${CXX:-$(g++ --version 2>&1)} ${CXXFLAGS:-} ${RUSTFLAGS:-}"
+    } | sha256sum | cut --characters=-16
+)
+export PATH ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
 
 needs_root_and_fuse() {
     ((EUID == 0)) || { echo "$1: this creates network namespaces and mounts; run it as root" >&2; exit 1; }

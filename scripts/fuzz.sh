@@ -14,7 +14,7 @@ cd "$(dirname "$0")/.."
 
 each=${SECONDS_EACH:-60}
 # A folder of its own: everything in it is compiled with counters, and without RocksDB.
-export CARGO_TARGET_DIR=$CARGO_TARGET_DIR-fuzz
+export CARGO_TARGET_DIR=$CARGO_TARGET_DIR/fuzz
 host=$(rustc -vV | sed -n 's/^host: //p')
 binaries=$CARGO_TARGET_DIR/$host/release
 work=$CARGO_TARGET_DIR/inputs

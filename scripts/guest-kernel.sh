@@ -6,7 +6,6 @@
 #   DIRECTORY   compiles the kernel source in that directory
 set -euo pipefail
 cd "$(dirname "$0")/.."
-# shellcheck source=/dev/null
 . scripts/env.sh
 
 fail() { echo "kernel: $*" >&2; exit 1; }

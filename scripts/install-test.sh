@@ -3,7 +3,6 @@
 # Usage: install-test.sh [OPTIONS FOR CARGO INSTALL]
 set -euo pipefail
 cd "$(dirname "$0")/.."
-# shellcheck source=/dev/null
 . scripts/env.sh
 
 needs_root_and_fuse install-test
@@ -14,8 +13,10 @@ trap '[[ ! -d $work/lab ]] || lab down; rm -rf --one-file-system "$work"' EXIT
 # The lab runs the programs in its own directory.
 [[ -x $CARGO_TARGET_DIR/release/holdfast-lab ]] || scripts/build.sh
 install -D --target-directory "$work/bin" "$CARGO_TARGET_DIR/release/holdfast-lab"
+# A user has no prebuilt RocksDB.
+unset ROCKSDB_LIB_DIR ROCKSDB_STATIC
 commit=$(git rev-parse HEAD)
-cargo install --locked --root "$work" --git "file://$PWD" --rev "$commit" "$@" holdfast vip-agent
+CXX=$root/scripts/bin/holdfast-cxx cargo install --locked --root "$work" --git "file://$PWD" --rev "$commit" "$@" holdfast vip-agent
 for program in holdfast vip-agent; do
     "$work/bin/$program" --version | grep --fixed-strings "(${commit:0:7}"
 done

@@ -6,7 +6,6 @@
 #   SIMULATOR   names a holdfast-sim that already has the mutations, so that nothing is built
 set -euo pipefail
 cd "$(dirname "$0")/.."
-# shellcheck source=/dev/null
 . scripts/env.sh
 
 seeds=${SEEDS:-3000}
@@ -27,7 +26,7 @@ done
 if [[ -z ${SIMULATOR:-} ]]; then
     echo "mutations: building the simulation with all mutations"
     cat "${patches[@]}" | scripts/patched-build.sh --quiet --no-default-features --bin holdfast-sim
-    SIMULATOR=$CARGO_TARGET_DIR-mutants/release/holdfast-sim
+    SIMULATOR=$patched_programs/holdfast-sim
 fi
 
 # Runs COUNT seeds from FIRST with a mutation. If one breaks a promise, this succeeds and sets `kind`, `seed` and `found`.

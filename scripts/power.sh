@@ -9,14 +9,14 @@ cd "$(dirname "$0")/.."
 
 needs_root_and_fuse power
 scripts/build.sh
-program=$CARGO_TARGET_DIR/release/holdfast-power
+program=$programs/holdfast-power
 options=(--cuts "$1")
 [[ -z ${2:-} ]] || options+=(--seed "$2")
 if [[ -n ${MUTATION:-} ]]; then
     grep --quiet "bug(\"$MUTATION\")" tests/mutations/*.patch ||
         { echo "power: no patch in tests/mutations/ has $MUTATION" >&2; exit 1; }
     cat tests/mutations/*.patch | scripts/patched-build.sh --bins
-    HOLDFAST_BUG=$MUTATION "$program" "${options[@]}" --binaries "$CARGO_TARGET_DIR-mutants/release"
+    HOLDFAST_BUG=$MUTATION "$program" "${options[@]}" --binaries "$patched_programs"
     exit
 fi
 echo

@@ -5,6 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/env.sh
 
+scripts/rocksdb.sh
 export PROPTEST_CASES=${1:-5000}
 export PROPTEST_RNG_SEED=${2:-$((RANDOM << 15 | RANDOM))}
 echo "properties: $PROPTEST_CASES cases each, PROPTEST_RNG_SEED=$PROPTEST_RNG_SEED"

@@ -8,7 +8,7 @@ fail() { echo "setup: $*" >&2; exit 1; }
 
 packages=(
     # to build
-    g++ libclang-dev clang make ccache git
+    g++ libclang-dev clang make git
     # to build the package, and to test it
     debhelper lintian
     # to run the tests and the lints
@@ -108,11 +108,7 @@ check_rust() {
 }
 
 shared_folders() {
-    local shared=/var/cache/holdfast
-    if ((EUID == 0)); then
-        mkdir --parents "$shared/target" "$shared/ccache"
-        say "builds go to $shared/target"
-    fi
+    ((EUID != 0)) || mkdir --parents /var/cache/holdfast
 }
 
 check_fuse() {

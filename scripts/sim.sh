@@ -5,12 +5,13 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/env.sh
 
+scripts/rocksdb.sh
 # Without --workspace the dependencies would get other features and be compiled again.
-cargo build --release --locked --workspace --bin holdfast-sim
+cargo build --profile "$profile" --locked --workspace --bin holdfast-sim
 if [[ -n ${SEED:-} ]]; then
-    exec "$CARGO_TARGET_DIR/release/holdfast-sim" --seed "$SEED" "$@"
+    exec "$programs/holdfast-sim" --seed "$SEED" "$@"
 fi
 # Others each time: what one run has tried another needn't.
 : "${SEEDS:=1000}" "${FROM:=$((RANDOM * 32768 + RANDOM))}"
 echo "sim: $SEEDS seeds from $FROM on"
-exec "$CARGO_TARGET_DIR/release/holdfast-sim" --seeds "$SEEDS" --from "$FROM" "$@"
+exec "$programs/holdfast-sim" --seeds "$SEEDS" --from "$FROM" "$@"

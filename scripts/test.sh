@@ -1,21 +1,29 @@
 #!/usr/bin/env bash
-# Usage: test.sh        the gate: lints, unit and property tests, and the cluster tests that tests/gate.txt lists
-#        test.sh all    the same with every cluster test, and a minute of fuzzing for each decoder
+# Usage: test.sh                the gate: lints, unit and property tests, and the cluster tests that tests/gate.txt lists
+#        test.sh all            the same with the optimised build and every cluster test, and a minute of fuzzing for each decoder
+#        test.sh only PATTERN   the tests whose names contain PATTERN, and no lints
 # The last line is `N passed, N failed, N skipped`; the exit code says the same.
 # A step that fails without naming a failed test (formatting, a lint, a test program that crashed) counts as one.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
-# shellcheck source=/dev/null
+
+scope=${1:-gate}
+pattern=${2:-}
+case $scope in
+gate) steps=6 HOLDFAST_PROFILE=dev ;;
+all) steps=7 HOLDFAST_PROFILE=release ;;
+only) steps=2 HOLDFAST_PROFILE=dev ;;
+*) echo "usage: test.sh [all | only PATTERN]" >&2; exit 2 ;;
+esac
+if [[ $scope == only && ! $pattern =~ ^(::)?([[:alnum:]_]+(::)?)+$ ]]; then
+    echo "test: ONLY must be part of a test's name, such as failover::a_cut; got '$pattern'" >&2
+    exit 2
+fi
+export HOLDFAST_PROFILE
 . scripts/env.sh
 # shellcheck source=/dev/null
 . scripts/sum.sh
 
-scope=${1:-gate}
-case $scope in
-gate) steps=6 ;;
-all) steps=7 ;;
-*) echo "usage: test.sh [all]" >&2; exit 2 ;;
-esac
 # Cluster tests mostly wait, so more of them run at once than there are cores.
 cluster_jobs=${JOBS:-3}
 
@@ -108,22 +116,31 @@ cluster_jobs_for() {
     done
 }
 
-# One build with one set of features serves every step. It includes the programs that the cluster tests start.
-scripts/source-times.sh restore
-build=(cargo test --release --locked --workspace --no-run)
-step "build" "${build[@]}" || finish
-"${build[@]}" --message-format=json 2>/dev/null | jq --raw-output '
-    select(.profile.test and .executable) | (.manifest_path | rtrimstr("/Cargo.toml")) as $directory
-    | ["\($directory | split("/") | last): \(.target.kind[0]) \(.target.name)", $directory, .executable] | @tsv' |
-    sort >"$work/programs"
+# shellcheck disable=SC2016 # The inner shell expands its arguments.
+step "build" bash -c 'scripts/build-tests.sh "${@:2}" >"$1"' - "$work/programs" ${pattern:+"$pattern"} || finish
 clusters=$(awk -F '\t' '$1 == "tests: test clusters" { print $3 }' "$work/programs")
 grep --invert-match '^tests: test clusters' "$work/programs" >"$work/unit"
 
+# Prints the names of a program's tests that contain the pattern, without the ignored ones.
+tests_in() {
+    comm -23 <("$1" --list "$pattern" | sort) <("$1" --list --ignored "$pattern" | sort) | sed --quiet 's/: test$//p'
+}
+
+if [[ $scope == only ]]; then
+    while IFS=$'\t' read -r title directory program; do
+        tests_in "$program" | while read -r name; do
+            printf '%s\t%s\t%s\t%s\n' "${title%%:*}: $name" "$directory" "$program" "$name"
+        done
+    done <"$work/programs" >"$work/matching"
+    [[ -s $work/matching ]] || { need "no test has '$pattern' in its name"; finish; }
+    step "tests that match $pattern" scripts/run-tests.sh "${JOBS:-1}" "$work/matching"
+    finish
+fi
+
 step "format and lints" scripts/check.sh
-scripts/source-times.sh save
 
 if [[ $scope == all ]]; then
-    "$clusters" --list | sed --quiet 's/: test$//p'
+    tests_in "$clusters"
 else
     names_in tests/gate.txt
 fi >"$work/selected"
@@ -132,7 +149,7 @@ grep --line-regexp --fixed-strings --invert-match --file "$work/exclusive" "$wor
 grep --line-regexp --fixed-strings --file "$work/exclusive" "$work/selected" | cluster_jobs_for >"$work/alone"
 
 step "unit and property tests, simulations, the fuzz corpus" scripts/run-tests.sh 1 "$work/unit"
-step "examples in the API documentation" cargo test --release --locked --workspace --doc
+step "examples in the API documentation" cargo test --profile "$HOLDFAST_PROFILE" --locked --workspace --doc
 if [[ $scope == all ]]; then
     echo "test: the fuzzers are built and run at low priority during the cluster tests; their results follow those"
     (

@@ -3,10 +3,9 @@
 # Usage: upgrade-test.sh COMMIT
 set -euo pipefail
 cd "$(dirname "$0")/.."
-# shellcheck source=/dev/null
 . scripts/env.sh
 
 needs_root_and_fuse upgrade-test
 old=$(scripts/build-commit.sh "${1:-}")
 
-HOLDFAST_UPGRADE_FROM=$old cargo test --release --locked --workspace --test clusters -- --nocapture versions::upgrade::
+HOLDFAST_UPGRADE_FROM=$old cargo test --profile "$profile" --locked --workspace --test clusters -- --nocapture versions::upgrade::

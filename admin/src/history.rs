@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::time::Duration;
 
-use holdfast_daemon::events::Event;
+use holdfast_monitoring::events::Event;
 use holdfast_proto::events::events_client::EventsClient;
 use holdfast_proto::events::{Cursor, ReadRequest};
 

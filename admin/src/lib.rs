@@ -17,5 +17,8 @@ mod observer;
 pub mod restart;
 pub mod restore;
 
-use holdfast_daemon::{clock, escape, paths, words};
+use holdfast_host::paths;
+use holdfast_logging::escape;
+use holdfast_monitoring::clock;
+use holdfast_status::words;
 pub use observer::Observer;

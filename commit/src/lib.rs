@@ -11,9 +11,8 @@ use proc_macro::TokenStream;
 pub fn commit(_: TokenStream) -> TokenStream {
     let root = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default()).join("..");
     let commit = rev_parse(&root, &["--short=7", "HEAD"]).unwrap_or_else(|| "unknown".to_owned());
-    // Cargo compiles the caller again when an included file or a variable changes. scripts/env.sh sets this variable,
-    // because checkouts may share a target directory.
-    let mut inputs = r#"const _: Option<&str> = option_env!("HOLDFAST_CHECKOUT");"#.to_owned();
+    // Cargo compiles the caller again when an included file changes.
+    let mut inputs = String::new();
     for name in ["HEAD", "logs/HEAD"] {
         let file = rev_parse(&root, &["--git-path", name]).map(|path| root.join(path));
         inputs.extend(

@@ -4,6 +4,7 @@
 //! crate has been checked: exactly three distinct nodes, timers that keep the VIP inequality, files
 //! that exist with the right modes. No I/O beyond reading the file and the certificates belongs here.
 
+pub mod agent_arguments;
 pub mod atomic_file;
 mod check;
 mod classes;

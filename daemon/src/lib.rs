@@ -29,9 +29,7 @@ mod notify;
 mod operator;
 mod options;
 pub mod orders;
-pub mod paths;
 mod peers;
-pub mod preflight;
 mod readiness;
 mod recordings;
 mod repair;
@@ -44,6 +42,7 @@ mod switchover;
 mod sync;
 mod wiring;
 
+pub use holdfast_host::{paths, preflight};
 pub use holdfast_logging::escape;
 pub use holdfast_monitoring::clock;
 pub use holdfast_status::{self as report, words};

@@ -27,6 +27,6 @@ pub mod process;
 pub mod seccomp;
 #[cfg(feature = "clusters")]
 pub mod signals;
-pub mod simulation;
+pub use holdfast_simulation as simulation;
 #[cfg(feature = "clusters")]
 pub mod torture;

@@ -12,7 +12,6 @@ mod lab;
 mod layers;
 mod monitoring;
 mod recordings;
-mod released_paths;
 mod replication;
 mod snapshots;
 mod supervision;

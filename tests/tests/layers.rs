@@ -117,6 +117,8 @@ fn the_list_of_modules_in_import_cycles_only_shrinks() {
         .unwrap()
         .iter()
         .map(|it| it.as_str().unwrap())
+        // The simulator is one model, to whose `World` all of its modules add methods.
+        .filter(|member| *member != "tests/simulation")
     {
         found.extend(
             modules_in_cycles(&Path::new("..").join(member).join("src"))
@@ -167,7 +169,7 @@ fn our_own_code_uses_no_compat_path() {
     let manifest: toml::Table = std::fs::read_to_string("../Cargo.toml").unwrap().parse().unwrap();
     let members = manifest["workspace"]["members"].as_array().unwrap().iter();
     let mut files = Vec::from_iter(members.flat_map(|it| sources(&Path::new("..").join(it.as_str().unwrap()))));
-    files.retain(|file| file.extension().is_some_and(|it| it == "rs") && !file.ends_with("released_paths.rs"));
+    files.retain(|file| file.extension().is_some_and(|it| it == "rs") && !file.starts_with("../tests/compatibility"));
     let mut found = BTreeSet::new();
     for krate in ["storage", "replicator"] {
         let names = compat_names(krate);

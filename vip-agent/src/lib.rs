@@ -14,7 +14,6 @@
 
 mod agent;
 mod announce;
-mod arguments;
 mod clock;
 mod connections;
 pub mod core;
@@ -47,10 +46,10 @@ mod vips;
 mod watchdog;
 
 pub use agent::{Shutdown, run};
-pub use arguments::Arguments;
 pub use clock::{BootMs, Now, UnixMs};
 pub use error::{Error, Result};
 pub use handoff::load_config;
+pub use holdfast_config::agent_arguments::Arguments;
 pub use lease::{Facts, Orders, Role, Standing};
 pub use realtime::lock_memory;
 pub use report::role_report;

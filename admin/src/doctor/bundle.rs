@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use holdfast_config::text;
-use holdfast_daemon::escape;
-use holdfast_daemon::preflight::find_program;
+use holdfast_host::preflight::find_program;
+use holdfast_logging::escape;
 use tempfile::NamedTempFile;
 use tokio::process::Command;
 

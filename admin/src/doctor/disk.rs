@@ -8,8 +8,8 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use holdfast_config::{Store, Timers};
-use holdfast_daemon::escape;
-use holdfast_daemon::preflight::{existing_ancestor, store_file_system};
+use holdfast_host::preflight::{existing_ancestor, store_file_system};
+use holdfast_logging::escape;
 use holdfast_replicator::runtime::clock::boottime;
 use holdfast_storage::types::{BLOCK, MAX_FILE};
 use rustix::fs::{FallocateFlags, OFlags, fallocate, fcntl_setfl, statvfs};

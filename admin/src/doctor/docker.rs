@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use holdfast_config::{Config, UnitControl};
-use holdfast_daemon::escape;
-use holdfast_daemon::preflight::{docker_socket, find_program};
+use holdfast_host::preflight::{docker_socket, find_program};
+use holdfast_logging::escape;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::process::Command;

@@ -1,6 +1,6 @@
 //! The result of one check, and the report in its two forms.
 
-use holdfast_daemon::escape::printable;
+use holdfast_logging::escape::printable;
 use serde::Serialize;
 use serde_json::{Value, json};
 

@@ -5,11 +5,12 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
 use holdfast_config::{Config, Review, Severity, defaults, settings};
-use holdfast_daemon::report::{self, assess};
-use holdfast_daemon::{escape, preflight};
+use holdfast_host::preflight;
+use holdfast_logging::escape;
 use holdfast_proto::control::ClusterStatus;
 use holdfast_proto::diagnostics::LocateRequest;
 use holdfast_proto::diagnostics::diagnostics_client::DiagnosticsClient;
+use holdfast_status::{self as report, assess};
 use rustix::fs::Access;
 use rustix::io::Errno;
 

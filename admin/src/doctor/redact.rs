@@ -103,7 +103,7 @@ impl Redactor {
         if secret.len() >= 4 {
             let escaped = [
                 secret.escape_debug().to_string(),
-                holdfast_daemon::escape::escape(secret),
+                holdfast_logging::escape::escape(secret),
             ];
             self.secrets.extend(escaped.into_iter().chain([secret.to_owned()]));
         }

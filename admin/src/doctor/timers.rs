@@ -2,8 +2,8 @@
 
 use holdfast_config::Timers;
 use holdfast_config::defaults::INIT_HOLD;
-use holdfast_daemon::events::kind;
-use holdfast_daemon::words::seconds;
+use holdfast_monitoring::events::kind;
+use holdfast_status::words::seconds;
 use serde_json::Value;
 
 use super::finding::{Check, Finding};

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_config::{Config, Node, tls};
-use holdfast_daemon::host::files;
+use holdfast_host::files;
 use holdfast_proto::setup::{EnrolAnswer, EnrolRequest};
 use prost::Message;
 use rcgen::{KeyPair, PublicKeyData as _, SubjectPublicKeyInfo};

@@ -28,7 +28,7 @@ pub(super) fn is_kept(name: &OsStr) -> bool {
         && !name.starts_with(b"trusted.SGI_")
         && name != MARK.as_bytes()
         && name != VOLUME.as_bytes()
-        && name != holdfast_daemon::backup::RESTORE_MARKER.as_bytes()
+        && name != holdfast_host::RESTORE_MARKER.as_bytes()
 }
 
 pub(super) fn all(path: &Path) -> Result<Attributes> {

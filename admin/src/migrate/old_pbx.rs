@@ -6,8 +6,8 @@ use std::path::Path;
 
 use anyhow::{Result, bail};
 use holdfast_config::{Compose, Unit, UnitControl};
-use holdfast_daemon::host::migration::with_triggers;
-use holdfast_daemon::host::{mounts, run};
+use holdfast_host::migration::with_triggers;
+use holdfast_host::{mounts, run};
 
 /// Returns the commands that stop the units, the last unit first.
 pub fn stop_commands(units: &[Unit]) -> Result<Vec<Vec<String>>> {

@@ -75,7 +75,10 @@ fn write(what: Kind, directory: &Path) -> std::io::Result<()> {
 }
 
 fn programs() -> [Command; 2] {
-    [crate::command::Arguments::command(), vip_agent::Arguments::command()]
+    [
+        crate::command::Arguments::command(),
+        holdfast_config::agent_arguments::Arguments::command(),
+    ]
 }
 
 /// Returns both programs and all their visible subcommands, each with its full name, such as `holdfast pbx stop`.

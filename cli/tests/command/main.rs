@@ -2,6 +2,7 @@
 
 mod daemon;
 mod doctor;
+mod export;
 mod init;
 mod manual;
 mod questions;

@@ -4,7 +4,7 @@ mod health;
 mod restore;
 
 pub(crate) use health::{record_outcome, server};
-pub use restore::RESTORE_MARKER;
+pub use holdfast_host::{RESTORE_MARKER, SETTINGS_FILE};
 pub(crate) use restore::{RestoreGuard, refuse_during_restore};
 
 use std::sync::Arc;
@@ -15,8 +15,6 @@ use std::time::Duration;
 use crate::local::LocalNode;
 use crate::orders::Register;
 
-/// The backup job's settings. The file lies next to the configuration.
-pub const SETTINGS_FILE: &str = "backup.env";
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Reads what the notices need from the disks, so that a status query does not wait for them.

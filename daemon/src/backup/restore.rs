@@ -8,10 +8,8 @@ use holdfast_status::Kind;
 use holdfast_storage::types::Ino;
 use tonic::Status;
 
+use super::RESTORE_MARKER;
 use crate::local::LocalNode;
-
-/// The extended attribute that the root directory has during `holdfast backup restore`.
-pub const RESTORE_MARKER: &str = "trusted.holdfast.restore";
 
 /// Attributes that cannot be read may hold the marker.
 pub(super) fn is_unfinished(local: &LocalNode) -> bool {

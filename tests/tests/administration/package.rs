@@ -29,8 +29,17 @@ fn the_package_is_lintian_clean_and_complete() {
     assert!(lintian.status.success(), "{}", String::from_utf8_lossy(&lintian.stdout));
 
     let files = run_ok(Command::new("dpkg-deb").arg("--contents").arg(&package), PATIENCE).unwrap();
-    let commands = holdfast::generate::commands().into_iter();
-    let man_pages = commands.map(|(name, _)| format!("man/man1/{}.1.gz", name.replace(' ', "-")));
+    // Another test keeps this page up to date. It has one heading for each command.
+    let reference = std::fs::read_to_string("../docs/cli.md").unwrap();
+    let commands = reference.lines().filter_map(|line| line.strip_prefix("## "));
+    let commands = Vec::from_iter(commands.filter(|name| name.starts_with("holdfast") || *name == "vip-agent"));
+    assert!(
+        commands.contains(&"holdfast pbx stop") && commands.contains(&"vip-agent"),
+        "{commands:?}"
+    );
+    let man_pages = commands
+        .iter()
+        .map(|name| format!("man/man1/{}.1.gz", name.replace(' ', "-")));
     let others = [
         "bash-completion/completions/holdfast",
         "bash-completion/completions/vip-agent",

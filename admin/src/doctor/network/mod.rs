@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::time::Duration;
 
 use holdfast_config::{Config, defaults};
-use holdfast_daemon::preflight::network::{interfaces, is_local, vip_interface};
+use holdfast_host::preflight::network::{interfaces, is_local, vip_interface};
 
 use super::finding::{Check, Finding};
 use super::node::Node;

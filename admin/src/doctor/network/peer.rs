@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use holdfast_config::{Config, Node};
-use holdfast_daemon::preflight::network::connect;
+use holdfast_host::preflight::network::connect;
 use holdfast_proto::control::NodeStatusRequest;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::diagnostics::diagnostics_client::DiagnosticsClient;

@@ -1,0 +1,21 @@
+//! The command line of `vip-agent`. It is in this crate so that `holdfast generate` can document it without the agent.
+
+use std::path::PathBuf;
+
+const HELP: &str = "\
+Stopping or restarting the agent on the active node stops the PBX, which interrupts calls.
+
+SIGHUP reloads the [[unit]] sections. That interrupts calls only if it removes a unit or changes what a unit starts.
+
+Examples:
+  vip-agent --config /etc/holdfast/holdfast.toml
+  systemctl reload vip-agent";
+
+/// Hold the virtual IP address and run the PBX while this node is active
+#[derive(clap::Parser)]
+#[command(name = "vip-agent", version = crate::version::full(), after_help = HELP)]
+pub struct Arguments {
+    /// This node's configuration, the same file that `holdfast serve` reads
+    #[arg(long, value_name = "FILE", default_value = crate::defaults::CONFIG_FILE)]
+    pub config: PathBuf,
+}

@@ -1,0 +1,119 @@
+//! The files that a new node gets with its configuration. They are chosen by name, because the configuration's
+//! directory also holds this node's key and possibly the CA's.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use holdfast_config::{Config, ConfigError, atomic_file, defaults, text};
+use holdfast_proto::control::{Configuration, SharedFile};
+
+use crate::SETTINGS_FILE;
+use crate::escape;
+
+/// `init` and `setup` write one token for the whole cluster into this file.
+pub const WEB_TOKEN: &str = "web.token";
+/// All files must fit into one gRPC message, so a large program is left out.
+const FILE_BYTES_MAX: u64 = 512 << 10;
+pub(super) const SYSTEMD: &str = "/etc/systemd/system";
+
+/// Reads a node's configuration and the shared files that exist.
+pub fn configuration(file: &Path) -> Result<Configuration> {
+    let (config, monitoring) = holdfast_config::load_with_monitoring(file).map_err(ConfigError::without_secrets)?;
+    let directory = config.file.parent().unwrap_or(Path::new("/"));
+    let mut paths = BTreeSet::from([WEB_TOKEN, SETTINGS_FILE].map(|name| directory.join(name)));
+    let named = [
+        monitoring.web.map(|web| [web.token_file, web.password_file]),
+        monitoring
+            .alerts
+            .webhook
+            .map(|webhook| [webhook.token_file, webhook.ca]),
+        config
+            .recordings
+            .archive
+            .clone()
+            .map(|archive| [archive.credentials_file, archive.ca]),
+    ];
+    paths.extend(named.into_iter().flatten().flatten().flatten());
+    paths.extend(named_by_backup(
+        &text::read(&directory.join(SETTINGS_FILE)).unwrap_or_default(),
+    ));
+    let scripts = of_units(&config).chain(monitoring.alerts.command.iter().map(|words| PathBuf::from(&words[0])));
+    paths.extend(scripts.filter(|path| path.starts_with(directory) && *path != config.tls.key));
+    let systemd = (config.file == Path::new(defaults::CONFIG_FILE)).then_some(Path::new(SYSTEMD));
+    for drop_ins in ["holdfast-backup.timer.d", "holdfast-backup.service.d"] {
+        paths.extend(systemd.iter().flat_map(|systemd| entries(&systemd.join(drop_ins))));
+    }
+    paths.retain(|path| !path.starts_with(&config.mount.path));
+    Ok(Configuration {
+        text: text::read(file).with_context(|| format!("reading {}", escape::path(file)))?,
+        revision: config.cluster.revision,
+        files: paths
+            .iter()
+            .filter_map(|path| read(directory, path).transpose())
+            .collect::<Result<_>>()?,
+        backup_timer: systemd.is_some_and(|systemd| systemd.join("timers.target.wants/holdfast-backup.timer").exists()),
+    })
+}
+
+/// Returns the units' programs, and what they compare between the nodes.
+fn of_units(config: &Config) -> impl Iterator<Item = PathBuf> {
+    let commands = config.units.iter().flat_map(|unit| unit.commands());
+    let compared = config
+        .units
+        .iter()
+        .flat_map(|unit| &unit.compare)
+        .filter(|path| !path.starts_with(&config.mount.path));
+    commands
+        .map(|(_, words)| PathBuf::from(&words[0]))
+        .chain(compared.flat_map(|path| entries(path).chain([path.clone()])))
+}
+
+fn named_by_backup(settings: &str) -> impl Iterator<Item = PathBuf> {
+    let assignments = settings.lines().filter_map(|line| line.trim().split_once('='));
+    assignments
+        .filter(|(name, _)| ["RESTIC_PASSWORD_FILE", "RESTIC_REPOSITORY_FILE", "RESTIC_CACERT"].contains(name))
+        .map(|(_, value)| value.trim_matches(['"', '\'']).into())
+}
+
+pub(super) fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
+}
+
+fn read(directory: &Path, path: &Path) -> Result<Option<SharedFile>> {
+    let Some(found) = fs::metadata(path)
+        .ok()
+        .filter(|found| found.is_file() && found.len() <= FILE_BYTES_MAX)
+    else {
+        return Ok(None);
+    };
+    Ok(Some(SharedFile {
+        path: path
+            .strip_prefix(directory)
+            .unwrap_or(path)
+            .to_string_lossy()
+            .into_owned(),
+        mode: found.mode() & 0o777,
+        contents: fs::read(path).with_context(|| format!("reading {}", escape::path(path)))?,
+    }))
+}
+
+/// Writes the files in their order, and adds each to `written`. A file that exists is left as it is.
+pub fn install(directory: &Path, files: &[SharedFile], written: &mut Vec<PathBuf>) -> Result<()> {
+    for file in files {
+        let path = directory.join(&file.path);
+        if !path.exists() {
+            fs::create_dir_all(path.parent().unwrap_or(directory))
+                .and_then(|()| atomic_file::write(&path, &file.contents, file.mode))
+                .with_context(|| format!("writing {}", escape::path(&path)))?;
+            written.push(path);
+        }
+    }
+    Ok(())
+}

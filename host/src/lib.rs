@@ -1,0 +1,43 @@
+//! Examines and changes the server that Holdfast runs on. The daemon and the administrator's tools share this code.
+
+pub mod files;
+pub mod migration;
+pub mod mounts;
+pub mod paths;
+pub mod preflight;
+
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, ensure};
+use holdfast_logging::escape;
+use holdfast_status::words;
+
+/// The backup job's settings. The file lies next to the configuration.
+pub const SETTINGS_FILE: &str = "backup.env";
+/// The extended attribute that the root directory has during `holdfast backup restore`.
+pub const RESTORE_MARKER: &str = "trusted.holdfast.restore";
+
+/// Runs a program without a shell. The error quotes the command and its complaint.
+pub fn run(words: &[impl AsRef<str>]) -> anyhow::Result<()> {
+    output(words).map(drop)
+}
+
+/// Like `run`, and returns what the program has printed.
+fn output(words: &[impl AsRef<str>]) -> anyhow::Result<String> {
+    let words = Vec::from_iter(words.iter().map(AsRef::as_ref));
+    let output = Command::new(words[0])
+        .args(&words[1..])
+        .env_remove("NOTIFY_SOCKET")
+        .stdin(Stdio::null())
+        .output();
+    let output = output.with_context(|| format!("starting {}", words[0]))?;
+    let complaint = String::from_utf8_lossy(&output.stderr);
+    ensure!(
+        output.status.success(),
+        "`{}` failed ({}): {}",
+        words.join(" "),
+        output.status,
+        complaint.trim()
+    );
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}

@@ -1,0 +1,272 @@
+//! One node's part in `holdfast migrate`. Nothing here deletes or overwrites data.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use holdfast_config::{Config, Unit, UnitControl, edit, link_target, preflight, text};
+use holdfast_fuse_mount::{Occupant, occupant};
+use holdfast_proto::setup::MigrateRequest;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::mount::{UnmountFlags, mount_bind_recursive, unmount};
+
+use super::{files, mounts, run};
+use crate::escape;
+use crate::preflight::find_program;
+use crate::preflight::network::{interfaces, vip_interface};
+
+/// Returns where the old contents of a directory are kept.
+pub fn aside(directory: &Path) -> PathBuf {
+    format!("{}.before-holdfast", directory.display()).into()
+}
+
+/// Returns true if something must be set aside before Holdfast can mount there.
+pub fn is_occupied(directory: &Path) -> bool {
+    match occupant(directory) {
+        Some(occupant) => matches!(occupant, Occupant::Other { .. }),
+        None => fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some()),
+    }
+}
+
+/// Returns the links of all units, in the order in which a migration creates them.
+pub fn links(units: &[Unit]) -> BTreeSet<PathBuf> {
+    units.iter().flat_map(|unit| unit.links.clone()).collect()
+}
+
+/// Returns the sockets, timers and paths that would start a service on demand, followed by the service itself.
+pub fn with_triggers(service: &str) -> Result<Vec<String>> {
+    let triggers = super::output(&["systemctl", "show", "--property=TriggeredBy", "--value", "--", service])?;
+    Ok(triggers
+        .split_whitespace()
+        .chain([service])
+        .map(str::to_owned)
+        .collect())
+}
+
+/// Returns the units that this node will run.
+fn own_units<'a>(running: &Config, future: &'a Config) -> &'a [Unit] {
+    if running.never_serves() { &[] } else { &future.units }
+}
+
+/// Returns the links that this node still lacks.
+fn missing_links(running: &Config, future: &Config) -> Vec<PathBuf> {
+    let all = links(own_units(running, future)).into_iter();
+    all.filter(|link| preflight::files::is_linked(link, &future.mount.path).is_err())
+        .collect()
+}
+
+pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
+    let file = &running.file;
+    let future = holdfast_config::parse_without_keys(file, &request.text)?;
+    let directory = &future.mount.path;
+    let (edited, _) = edit::with_values(
+        file,
+        &text::read(file)?,
+        &[("mount", "path", &directory.to_string_lossy())],
+    )?;
+    files::install(&file.with_file_name(""), &request.files, &mut Vec::new())?;
+    let mut obstacles = obstacles(running, &future)?;
+    if !(request.check_only && request.unconfirmed) {
+        obstacles.extend(old_managers(
+            &[vec![directory.clone()], missing_links(running, &future)].concat(),
+        )?);
+    }
+    ensure!(obstacles.is_empty(), "{}", obstacles.join("\n  "));
+    if request.check_only {
+        return Ok(());
+    }
+    for unit in own_units(running, &future) {
+        if let UnitControl::Systemd { unit } = &unit.control {
+            for name in with_triggers(unit)? {
+                run(&["systemctl", "disable", "--now", "--", &name])?;
+            }
+        }
+    }
+    set_aside(directory).with_context(|| format!("setting {} aside", escape::path(directory)))?;
+    for link in missing_links(running, &future) {
+        replace_with_link(&link, directory)
+            .with_context(|| format!("replacing {} with a link", escape::path(&link)))?;
+    }
+    if let Some((interface, vip)) = foreign_vip(running, &future)? {
+        // Otherwise removing the first address of a network removes this node's own address with it.
+        fs::write(format!("/proc/sys/net/ipv4/conf/{interface}/promote_secondaries"), "1")
+            .context("setting promote_secondaries")?;
+        run(&["ip", "address", "flush", "dev", &interface, "to", &vip])?;
+    }
+    edit::replace(file, &edited).with_context(|| format!("writing {}", escape::path(file)))
+}
+
+/// Returns the interface and the address if this machine has the future VIP, and vip-agent has not added it.
+fn foreign_vip(running: &Config, future: &Config) -> Result<Option<(String, String)>> {
+    let Some(vip) = future.vip.as_ref().filter(|_| running.vip.is_none()) else {
+        return Ok(None);
+    };
+    let holder = interfaces()?
+        .into_iter()
+        .find(|interface| interface.addresses.contains(&vip.address));
+    Ok(holder.map(|interface| (interface.name, vip.address.to_string())))
+}
+
+/// Returns everything that would make the cut-over fail on this node, each with what to do.
+fn obstacles(running: &Config, future: &Config) -> Result<Vec<String>> {
+    let (directory, runs_pbx) = (&future.mount.path, future.this == running.this);
+    let (name, kept) = (escape::path(directory), escape::path(aside(directory)));
+    let mut found = Vec::new();
+
+    if let Some(volume) =
+        mounts::containing(directory).filter(|it| it.is_drbd() && !(runs_pbx && it.point == *directory))
+    {
+        let point = escape::path(volume.point);
+        found.push(format!(
+            "DRBD holds {point}. If the PBX uses it, migrate that directory on that node. Otherwise run \
+             `umount {point} && drbdadm secondary all` there"
+        ));
+    }
+
+    if is_occupied(directory) && aside(directory).symlink_metadata().is_ok() {
+        found.push(format!(
+            "{kept} exists already. Rename it, because {name} gets that name"
+        ));
+    }
+    if occupant(directory).is_none() && directory.symlink_metadata().is_ok_and(|it| !it.is_dir()) {
+        found.push(format!(
+            "{name} is a file or a symbolic link. Replace it with a directory or a bind mount"
+        ));
+    }
+    for link in missing_links(running, future) {
+        if link.symlink_metadata().is_ok() && aside(&link).symlink_metadata().is_ok() && !is_vacated(&link) {
+            found.push(format!(
+                "{} exists already. Rename it, because {} gets that name",
+                escape::path(aside(&link)),
+                escape::path(&link)
+            ));
+        }
+    }
+    match foreign_vip(running, future)? {
+        Some((interface, vip)) if !runs_pbx => found.push(format!("it has the VIP. If the PBX runs there, migrate there. Otherwise run `ip address flush dev {interface} to {vip}`")),
+        Some(_) if find_program("ip").is_none() => found.push("`ip` is missing. Install the package iproute2".to_owned()),
+        _ => {}
+    }
+    if let Some(vip) = future.vip.as_ref().filter(|_| running.vip.is_none()) {
+        found.extend(vip_interface(vip, &interfaces()?).err());
+    }
+    for unit in own_units(running, future) {
+        if let UnitControl::Systemd { unit } = &unit.control
+            && let file = Path::new(files::SYSTEMD).join(unit)
+            && file.is_symlink()
+            && file.is_file()
+        {
+            found.push(format!(
+                "{} is a link, which disabling the service would delete. If it is an alias, use the service's real \
+                 name. Otherwise replace the link with a copy",
+                escape::path(file)
+            ));
+        }
+        let faults = preflight::unit(
+            &Unit {
+                links: Vec::new(),
+                ..unit.clone()
+            },
+            directory,
+        )
+        .faults;
+        found.extend(
+            faults
+                .iter()
+                .map(|fault| format!("unit {}: {}", unit.name, fault.message)),
+        );
+    }
+    Ok(found)
+}
+
+/// Returns what still starts the old PBX or mounts its data. These must stay until the operator confirms the cut-over.
+fn old_managers(directories: &[PathBuf]) -> Result<Vec<String>> {
+    let mut found = Vec::new();
+    if mounts::processes().any(|process| fs::read(process.join("comm")).is_ok_and(|name| name == b"pacemakerd\n")) {
+        found.push(
+            "Pacemaker is running and would restart the PBX. Run `pcs property set maintenance-mode=true` once, then \
+             `systemctl disable --now pacemaker` on each node. The PBX keeps running"
+                .to_owned(),
+        );
+    }
+    for directory in directories {
+        found.extend(boot_mounts(directory)?);
+    }
+    Ok(found)
+}
+
+/// Returns what would mount a volume in the directory at the next boot.
+fn boot_mounts(directory: &Path) -> Result<Vec<String>> {
+    let (name, kept) = (escape::path(directory), escape::path(aside(directory)));
+    // A masked unit is a link to /dev/null.
+    let read = |file: &Path| match file.is_file() {
+        true => text::read(file).with_context(|| format!("reading {}", escape::path(file))),
+        false => Ok(String::new()),
+    };
+    let mut found = Vec::new();
+    if is_in_fstab(&read(Path::new("/etc/fstab"))?, directory) {
+        found.push(format!(
+            "/etc/fstab mounts a volume in {name}. Change that path to {kept}, and leave the volume mounted"
+        ));
+    }
+    for file in
+        files::entries(Path::new(files::SYSTEMD)).filter(|file| file.extension().is_some_and(|it| it == "mount"))
+    {
+        let unit = read(&file)?;
+        let mut assignments = unit.lines().filter_map(|line| line.split_once('='));
+        if assignments.any(|(key, point)| key.trim() == "Where" && Path::new(point.trim()).starts_with(directory)) {
+            found.push(format!(
+                "{} mounts a volume in {name}. Disable that unit and move its file away, but leave the volume mounted",
+                escape::path(file)
+            ));
+        }
+    }
+    Ok(found)
+}
+
+fn is_in_fstab(fstab: &str, directory: &Path) -> bool {
+    let lines = fstab.lines().filter(|line| !line.trim_start().starts_with('#'));
+    lines
+        .filter_map(|line| line.split_whitespace().nth(1))
+        .any(|point| Path::new(&point.replace("\\040", " ")).starts_with(directory))
+}
+
+/// Returns true for the empty mount point that remains when a volume has been set aside.
+fn is_vacated(directory: &Path) -> bool {
+    let kept = aside(directory);
+    occupant(&kept).is_some() && !directory.is_symlink() && directory.is_dir() && !is_occupied(directory)
+}
+
+/// Sets aside whatever is at `link`, which may itself be a link to a DRBD volume. Each step can be repeated.
+fn replace_with_link(link: &Path, mount: &Path) -> Result<()> {
+    if !link.is_symlink() {
+        set_aside(link)?;
+    }
+    if is_vacated(link) {
+        fs::remove_dir(link)?;
+    } else if link.symlink_metadata().is_ok() {
+        renameat_with(CWD, link, CWD, aside(link), RenameFlags::NOREPLACE)?;
+    }
+    let parent = link.with_file_name("");
+    fs::create_dir_all(&parent)?;
+    std::os::unix::fs::symlink(link_target(mount, link), link)?;
+    Ok(fs::File::open(parent)?.sync_all()?)
+}
+
+/// A directory is renamed, and a volume is mounted at the other name instead.
+fn set_aside(directory: &Path) -> Result<()> {
+    let mut kept = aside(directory);
+    if matches!(occupant(directory), Some(Occupant::Other { .. })) {
+        fs::create_dir(&kept)?;
+        mount_bind_recursive(directory, &kept)?;
+        unmount(directory, UnmountFlags::DETACH)?;
+        // The volume may have hidden files in its mount point.
+        kept.as_mut_os_string().push("-hidden");
+    }
+    if is_occupied(directory) {
+        renameat_with(CWD, directory, CWD, &kept, RenameFlags::NOREPLACE)?;
+        fs::File::open(kept.with_file_name("."))?.sync_all()?;
+    }
+    Ok(())
+}

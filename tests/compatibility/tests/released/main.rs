@@ -1,0 +1,4 @@
+//! Uses the public Rust items of the releases. There is nothing to run: this program stops compiling when an item is
+//! removed or changed.
+
+mod d0b5a97;

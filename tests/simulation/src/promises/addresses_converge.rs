@@ -1,0 +1,21 @@
+//! After a node has been moved, all three nodes come to have the same membership and listen where it says.
+
+use crate::world::World;
+
+pub const PROMISE: &str = "addresses converge";
+
+impl World {
+    pub(crate) fn addresses_have_converged(&self) -> Result<(), String> {
+        let expected = self.judge.addresses.as_ref().unwrap_or(&self.machines[0].members);
+        for machine in &self.machines {
+            let id = machine.id;
+            if machine.members != *expected {
+                return Err(format!("n{id} has {:?} instead of {expected:?}", machine.members));
+            }
+            if machine.address != machine.address_of(id) {
+                return Err(format!("n{id} still listens on {}", machine.address));
+            }
+        }
+        Ok(())
+    }
+}

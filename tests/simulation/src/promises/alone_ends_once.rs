@@ -1,0 +1,33 @@
+//! Only the node that the operator has recovered commits without a quorum, and never again once it has required one.
+
+use crate::machine::Machine;
+use crate::world::World;
+
+#[derive(Default)]
+pub struct Alone {
+    /// The node that may be alone.
+    pub allowed: Option<u64>,
+    /// The end of its log when it was last seen alone.
+    last_index: u64,
+}
+
+impl Alone {
+    pub fn check(&mut self, machines: &[Machine]) -> Result<(), String> {
+        for replica in machines.iter().filter_map(Machine::replica) {
+            match (replica.core().is_alone(), self.allowed == Some(replica.id)) {
+                (true, false) => return Err(format!("n{} is the only voter", replica.id)),
+                (true, true) => self.last_index = replica.core().last(),
+                (false, true) => self.allowed = None,
+                (false, false) => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+impl World {
+    /// Returns true if this entry may have been acknowledged by one node. What is committed must stay all the same.
+    pub(crate) fn was_alone_at(&self, index: u64) -> bool {
+        self.judge.alone.allowed.is_some() || index <= self.judge.alone.last_index
+    }
+}

@@ -1,0 +1,96 @@
+//! What must hold whatever happens; one file a promise. The first that is broken ends the run.
+
+pub mod addresses_converge;
+mod alone_ends_once;
+pub mod answers_are_linearizable;
+mod consensus;
+mod copies_end;
+mod divergence_is_repaired;
+mod durable_stays;
+mod every_request_ends;
+mod files_have_their_history;
+pub mod holds_are_safe;
+mod it_recovers;
+mod log_is_bounded;
+mod memory_is_bounded;
+mod no_stale_read;
+mod one_address;
+mod one_order;
+pub mod one_writer;
+mod received_stays;
+mod replicas_agree;
+mod rot_is_not_served;
+
+pub use durable_stays::DurableStays;
+pub use every_request_ends::LATE_MS;
+pub use files_have_their_history::Shadow;
+pub use one_order::OneOrder;
+pub use received_stays::ReceivedStays;
+pub use replicas_agree::ReplicasAgree;
+pub use rot_is_not_served::Rot;
+
+use super::world::World;
+use holdfast_proto::control::Members;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Broken {
+    pub promise: &'static str,
+    pub facts: String,
+    pub at_us: u64,
+}
+
+#[derive(Default)]
+pub struct Judge {
+    pub consensus: consensus::Consensus,
+    pub alone: alone_ends_once::Alone,
+    pub order: OneOrder,
+    pub durable: DurableStays,
+    pub received: ReceivedStays,
+    pub agree: ReplicasAgree,
+    /// The membership after the last move. A node that loses its store may give up a move that it has not passed on.
+    pub addresses: Option<Members>,
+    pub broken: Option<Broken>,
+}
+
+impl Judge {
+    pub fn blame(&mut self, at_us: u64, promise: &'static str, facts: impl Into<String>) {
+        let facts = facts.into();
+        self.broken.get_or_insert(Broken { promise, facts, at_us });
+    }
+
+    pub fn judge(&mut self, at_us: u64, promise: &'static str, verdict: Result<(), String>) {
+        if let Err(facts) = verdict {
+            self.blame(at_us, promise, facts);
+        }
+    }
+}
+
+impl World {
+    /// At each fault, and at the end: it takes a look at the disks.
+    pub(crate) fn measure_logs(&mut self) {
+        let bounded = log_is_bounded::check(&self.machines);
+        self.judge.judge(self.now_us, "the log is bounded", bounded);
+    }
+
+    /// After each event.
+    pub(crate) fn suspect(&mut self) {
+        for machine in &mut self.machines {
+            machine.was_damaged |= machine.is_tampered || machine.has_faulty_reads || !machine.rot.is_empty();
+        }
+        let now_us = self.now_us;
+        let alone = self.judge.alone.check(&self.machines);
+        self.judge.judge(now_us, "only the operator suspends the quorum", alone);
+        let writer = one_writer::check(&self.machines, now_us);
+        self.judge.judge(now_us, "one writer", writer);
+        let held = holds_are_safe::check(&mut self.machines);
+        self.judge.judge(now_us, holds_are_safe::PROMISE, held);
+        let consensus = self.judge.consensus.check(&self.machines, now_us);
+        self.judge.judge(now_us, "consensus", consensus);
+        let address = one_address::check(&self.machines, now_us);
+        self.judge.judge(now_us, "one address", address);
+        let bounded = memory_is_bounded::check(&self.machines);
+        self.judge.judge(now_us, "memory is bounded", bounded);
+        let received = self.judge.received.look(&self.machines);
+        self.judge.judge(now_us, "what is received stays", received);
+    }
+}

@@ -1,0 +1,100 @@
+//! All changes form one log: what one node calls committed at an index, all do, for ever.
+
+use crate::model::Change;
+use holdfast_storage::apply::Committed;
+use holdfast_storage::log::effects::{self, Effect};
+use holdfast_storage::types::{BLOCK, Ino};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub struct Entry {
+    pub term: u64,
+    hash: blake3::Hash,
+    /// What a client asked for; none of what the nodes themselves put into the log.
+    pub change: Option<Change>,
+}
+
+#[derive(Default)]
+pub struct OneOrder {
+    /// The committed log, from index 1 on.
+    pub truth: Vec<Entry>,
+    /// What is proposed and not known to be committed, by index and term.
+    proposed: BTreeMap<(u64, u64), Change>,
+}
+
+/// Hashes an entry without the whole blocks of its writes, because redo leaves out those that the log has placed. Other
+/// promises compare the bytes of the files.
+fn fingerprint(entry: &Committed) -> blake3::Hash {
+    let Ok(mut decoded) = effects::Entry::decode(entry.index, &entry.data) else {
+        return blake3::hash(&entry.data);
+    };
+    for effect in &mut decoded.effects {
+        if let Effect::Write { offset, data, .. } = effect {
+            let (start, end) = (
+                offset.next_multiple_of(BLOCK),
+                (*offset + data.len() as u64) / BLOCK * BLOCK,
+            );
+            if start < end {
+                let mut bytes = data.to_vec();
+                bytes[(start - *offset) as usize..(end - *offset) as usize].fill(0);
+                *data = bytes.into();
+            }
+        }
+    }
+    blake3::hash(&decoded.encode())
+}
+
+impl OneOrder {
+    pub fn last(&self) -> u64 {
+        self.truth.len() as u64
+    }
+
+    pub fn term(&self, index: u64) -> Option<u64> {
+        Some(self.truth.get(index.checked_sub(1)? as usize)?.term)
+    }
+
+    /// Files whose bytes these entries of a log change, given with their terms: the last ones may not be known to be committed yet.
+    pub fn written(&self, entries: impl Iterator<Item = (u64, u64)>) -> BTreeSet<Ino> {
+        let change = |(index, term): (u64, u64)| match self.truth.get(index as usize - 1) {
+            Some(entry) => entry.change.as_ref(),
+            None => self.proposed(index, term),
+        };
+        entries.filter_map(|entry| change(entry)?.writes()).collect()
+    }
+
+    pub fn propose(&mut self, index: u64, term: u64, change: Change) {
+        self.proposed.insert((index, term), change);
+    }
+
+    /// Forgets the entries that only lost nodes had, because the survivor may use their terms again.
+    pub fn forget_proposals(&mut self) {
+        self.proposed.clear();
+    }
+
+    pub fn proposed(&self, index: u64, term: u64) -> Option<&Change> {
+        self.proposed.get(&(index, term))
+    }
+
+    /// True: it is the next one.
+    pub fn committed(&mut self, node: u64, entry: &Committed) -> Result<bool, String> {
+        let (index, term, hash) = (entry.index.0, entry.term.0, fingerprint(entry));
+        if index == self.last() + 1 {
+            let change = self.proposed.get(&(index, term)).cloned();
+            self.proposed = self.proposed.split_off(&(index + 1, 0));
+            self.truth.push(Entry { term, hash, change });
+            return Ok(true);
+        }
+        let Some(known) = index.checked_sub(1).and_then(|at| self.truth.get(at as usize)) else {
+            return Err(format!(
+                "n{node} calls entry {index} committed, {} is the last one known",
+                self.last()
+            ));
+        };
+        if (known.term, known.hash) != (term, hash) {
+            return Err(format!(
+                "entry {index} was committed in term {}; n{node} calls another one of term {term} committed there",
+                known.term
+            ));
+        }
+        Ok(false)
+    }
+}

@@ -1,0 +1,37 @@
+//! At most one node accepts changes and answers: it has a role that does, and its lease runs by its own clock.
+
+use crate::machine::Machine;
+
+pub fn check(machines: &[Machine], now_us: u64) -> Result<(), String> {
+    let writers: Vec<String> = machines
+        .iter()
+        .filter(|machine| writes(machine, now_us))
+        .map(|machine| {
+            let role = machine.replica().map(|replica| replica.role());
+            format!("n{} ({role:?})", machine.id)
+        })
+        .collect();
+    if writers.len() > 1 {
+        return Err(format!("{} both accept changes", writers.join(" and ")));
+    }
+    Ok(())
+}
+
+/// A node that acknowledges a request does so under its lease, so no other node accepts changes at that moment.
+pub fn acknowledged(by: u64, machines: &[Machine], now_us: u64) -> Result<(), String> {
+    match machines
+        .iter()
+        .find(|machine| machine.id != by && writes(machine, now_us))
+    {
+        Some(other) => Err(format!(
+            "n{by} acknowledges a request while n{} accepts changes",
+            other.id
+        )),
+        None => Ok(()),
+    }
+}
+
+fn writes(machine: &Machine, now_us: u64) -> bool {
+    let replica = machine.replica();
+    replica.is_some_and(|replica| replica.may_answer(machine.clock.at_ms(now_us)))
+}

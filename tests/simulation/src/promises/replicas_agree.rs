@@ -1,0 +1,69 @@
+//! Replicas at the same entry have the same state: the product's own check, at entries of the log, and all keys at the end.
+
+use crate::look;
+use crate::machine::Machine;
+use holdfast_storage::integrity::check::{Found, Part};
+use std::collections::BTreeMap;
+
+#[derive(Default)]
+pub struct ReplicasAgree {
+    /// By the entry that asked: who found what first.
+    found: BTreeMap<u64, (u64, Found)>,
+    pub compared: u64,
+}
+
+impl ReplicasAgree {
+    /// A replica whose blocks are known to be rotten says so, or nothing; what redo may have taken for sound is left out.
+    pub fn found(&mut self, machine: &Machine, part: Part) -> Result<(), String> {
+        let Ok(found) = part.found else { return Ok(()) };
+        // A digest counts the marks of damaged blocks.
+        let is_digest = found.hash.len() != blake3::OUT_LEN;
+        let may_differ = machine.is_tampered || machine.rot.is_in_doubt();
+        if found.is_damaged() || may_differ || (is_digest && !machine.rot.is_empty()) {
+            return Ok(());
+        }
+        let (node, known) = self
+            .found
+            .entry(part.index.0)
+            .or_insert_with(|| (machine.id, found.clone()));
+        if *node != machine.id {
+            self.compared += 1;
+        }
+        if known.hash != found.hash {
+            let what = difference(known, &found);
+            return Err(format!(
+                "n{node} and n{} differ at entry {}: {what}",
+                machine.id, part.index
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn difference(one: &Found, other: &Found) -> String {
+    let keys = |of: &Found| BTreeMap::from_iter(of.keys.iter().cloned());
+    let (ones, others) = (keys(one), keys(other));
+    let mut all = ones.keys().chain(others.keys());
+    if let Some(key) = all.find(|key| ones.get(*key) != others.get(*key)) {
+        return format!("key {key:?}: {:?} and {:?}", ones.get(key), others.get(key));
+    }
+    let block = one.sums.iter().zip(&other.sums).position(|(one, other)| one != other);
+    block.map_or("a digest".into(), |block| format!("block {block} of that part"))
+}
+
+/// All replicas have applied the same.
+pub fn at_the_end(machines: &[Machine]) -> Result<(), String> {
+    let mut first = None;
+    for machine in machines
+        .iter()
+        .filter(|machine| machine.rot.is_empty() && !machine.is_tampered)
+    {
+        let Some(replica) = machine.replica() else { continue };
+        let hash = look::hash(&replica.store)?;
+        let (node, known) = *first.get_or_insert((machine.id, hash));
+        if known != hash {
+            return Err(format!("n{node} and n{} hold different keys at the end", machine.id));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,122 @@
+//! What happens to a replica, and what comes of it.
+
+use super::workers::Work;
+use crate::random::Random;
+use bytes::Bytes;
+use holdfast_replicator::NodeId;
+use holdfast_replicator::node::{self, Command, PeerEvent};
+use holdfast_replicator::raft::wire::{PeerMessage, RaftMessage};
+use holdfast_replicator::write::sequencer::Now;
+use holdfast_storage::apply::Committed;
+use holdfast_storage::integrity::check::Part;
+use holdfast_storage::plan::op::Op;
+use holdfast_storage::types::{LogIndex, Term};
+
+pub enum Event {
+    /// This goes to the node as it is.
+    Node(node::Event),
+    Tick,
+    /// The round that the node asked for is due.
+    Wake,
+    /// A worker's piece of work has taken its time.
+    Work(Work),
+}
+
+impl From<Command> for Event {
+    fn from(command: Command) -> Self {
+        Self::Node(node::Event::Command(command))
+    }
+}
+
+impl Event {
+    pub fn peer(peer: u64, event: PeerEvent) -> Self {
+        Self::Node(node::Event::Peer(NodeId(peer), event))
+    }
+
+    pub fn message(&self) -> Option<(NodeId, &PeerMessage)> {
+        match self {
+            Self::Node(node::Event::Peer(from, PeerEvent::Message(message))) => Some((*from, message)),
+            _ => None,
+        }
+    }
+
+    /// Returns true if a hung disk delays this event.
+    pub fn needs_disk(&self) -> bool {
+        matches!(self, Self::Work(Work::Log | Work::Apply | Work::Checkpoint(_)))
+    }
+
+    /// Describes the event for a trace.
+    pub fn describe(&self) -> String {
+        match self.message() {
+            Some((from, PeerMessage::Raft(RaftMessage { message, .. }))) => format!(
+                "from n{from}: {:?} term {} log_term {} index {} entries {} commit {} reject {} hint {}",
+                message.msg_type,
+                message.term,
+                message.log_term,
+                message.index,
+                message.entries.len(),
+                message.commit,
+                message.reject,
+                message.reject_hint,
+            ),
+            Some((from, message)) => format!("from n{from}: {message:?}"),
+            None => self.name().to_owned(),
+        }
+    }
+
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Tick => "tick",
+            Self::Wake => "wake",
+            Self::Work(Work::Log) => "log",
+            Self::Work(Work::Apply) => "apply",
+            Self::Work(Work::PollCheckpoint | Work::Checkpoint(_) | Work::Trim(_)) => "checkpoint",
+            Self::Work(Work::Keys(_) | Work::Entries(_)) => "read",
+            Self::Node(node::Event::Peer(_, PeerEvent::Message(_))) => "message",
+            Self::Node(node::Event::Peer(..)) => "connection",
+            Self::Node(node::Event::Command(Command::Submit(..) | Command::Sync { .. })) => "request",
+            Self::Node(node::Event::Command(Command::Agent(_))) => "agent",
+            Self::Node(_) => "command",
+        }
+    }
+}
+
+/// An entry that a node has made for a client's operation.
+pub struct Sequenced {
+    pub op: Op,
+    pub index: LogIndex,
+    pub term: Term,
+    pub data: Bytes,
+}
+
+/// One moment of a replica: its clocks, and everything that leaves it.
+pub struct Turn<'a> {
+    pub now: Now,
+    pub slew_ppm: i64,
+    pub random: &'a mut Random,
+    pub send: Vec<(u64, PeerMessage)>,
+    /// Events with their delays in microseconds.
+    pub later: Vec<(u64, Event)>,
+    pub committed: Vec<Committed>,
+    pub sequenced: Vec<Sequenced>,
+    /// This replica's results of checks.
+    pub parts: Vec<Part>,
+    /// True if the node has published a view, which its agent then hears of.
+    pub publish: bool,
+}
+
+impl<'a> Turn<'a> {
+    pub fn new((now, slew_ppm): (Now, i64), random: &'a mut Random) -> Self {
+        Self {
+            now,
+            slew_ppm,
+            random,
+            send: Vec::new(),
+            later: Vec::new(),
+            committed: Vec::new(),
+            sequenced: Vec::new(),
+            parts: Vec::new(),
+            publish: false,
+        }
+    }
+}

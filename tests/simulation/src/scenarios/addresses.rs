@@ -1,0 +1,54 @@
+//! Scenarios in which a node gets another address. The end of each run requires that all nodes have the same addresses.
+
+use super::script::FAILOVER_US;
+use crate::clock::SECOND;
+use crate::world::World;
+use holdfast_replicator::membership::{ChangeRefusal, Spread, spread};
+
+/// Waits until each node has seen both others healthy, and returns the active one.
+fn settle(world: &mut World) -> u64 {
+    let has_converged = |world: &World| world.addresses_have_converged().is_ok();
+    world.expect_within(FAILOVER_US, "all nodes use the same addresses", has_converged);
+    world.expect_recovery();
+    world.run_for(2 * SECOND);
+    world.expect_recovery()
+}
+
+/// The command runs on any node. Then that node or another one fails before the change has spread.
+pub fn standbys_move_while_nodes_fail(world: &mut World) {
+    for _ in 0..3 {
+        let active = settle(world);
+        let (moved, other) = world.others(active);
+        let on = world.random.between(1, 4);
+        assert!(matches!(
+            world.move_node(on, active),
+            Err(ChangeRefusal::MovesActive(_))
+        ));
+        world.move_node(on, moved).expect("all nodes are healthy");
+        let failing = world.random.one_of(&[on, moved, other]);
+        if world.random.chance(500) {
+            world.cut_power(failing);
+        } else {
+            world.cut_off(failing);
+        }
+        world.run_between(1000, 4 * SECOND);
+        world.restore_everything();
+    }
+    settle(world);
+    world.expect_nothing_lost();
+}
+
+/// Two changes get the same revision, so neither spreads. The conflict is reported, and repeating the command ends it.
+pub fn two_operators_move_a_node_at_once(world: &mut World) {
+    let active = settle(world);
+    let (moved, other) = world.others(active);
+    let first = world.move_node(active, moved).expect("all nodes are healthy");
+    world
+        .move_node(other, moved)
+        .expect("it has not heard of the first change");
+    world.run_for(5 * SECOND);
+    let theirs = &world.machines[other as usize - 1].members;
+    assert_eq!(spread(Some(theirs), &first), Spread::Conflict);
+    world.move_node(active, moved).expect("the other two are healthy");
+    settle(world);
+}

@@ -1,0 +1,100 @@
+//! Scenarios that repeat one narrow window, which a random run hits only now and then. The promises judge the outcome.
+
+use super::script::{FAILOVER_US, FOR_GOOD, NODES};
+use crate::agent::Agent;
+use crate::clock::SECOND;
+use crate::disk;
+use crate::plan::Kind;
+use crate::random::Random;
+use crate::world::World;
+
+fn strike(world: &mut World, kind: Kind, active: u64) {
+    let mut dice = Random::of(world.random.next(), 0);
+    world.strike_in_turn(kind, active, &mut dice);
+}
+
+/// The fetched block must not replace what was written while it was on its way.
+pub fn blocks_are_overwritten_during_their_repair(world: &mut World) {
+    for _ in 0..10 {
+        let active = world.expect_recovery();
+        strike(world, Kind::RotUnderWrites, active);
+        world.run_for(SECOND);
+        world.read(active, None);
+    }
+}
+
+/// Requests fail at their deadline although the lease goes on.
+pub fn the_disks_of_both_standbys_hang(world: &mut World) {
+    let active = world.expect_recovery();
+    strike(world, Kind::StandbysHang, active);
+    world.run_for(15 * SECOND);
+}
+
+/// The node gives the leadership away at once, so it must stop answering although its lease has time left.
+pub fn the_log_of_the_active_node_fails(world: &mut World) {
+    for _ in 0..3 {
+        let active = world.expect_recovery();
+        world.run_for(SECOND);
+        let machine = &mut world.machines[active as usize - 1];
+        machine.disk.refuse(disk::Kind::Log, true);
+        machine.has_faulty_reads = true;
+        world.expect_successor(active);
+        world.disk_is_mended(active, true);
+    }
+}
+
+/// A node gets the role back within its grace period, after another node has written.
+pub fn the_role_returns_within_the_grace_period(world: &mut World) {
+    for _ in 0..3 {
+        let first = world.expect_recovery();
+        world.run_for(SECOND);
+        world.cut_off(first);
+        let second = world.expect_successor(first);
+        world.run_for(SECOND / 5);
+        world.net.heal();
+        world.run_for(SECOND / 2);
+        world.switch_over(second, Some(first));
+        world.run_for(2 * SECOND);
+    }
+}
+
+/// The agent hangs just before the lease expires, and it has no gate, so only the address's lifetime ends it.
+pub fn the_agent_hangs_as_the_lease_expires(world: &mut World) {
+    world.vip_mix.ungated_agents = 1000;
+    world.expect_recovery();
+    world.clients.rest_until_us = FOR_GOOD;
+    for _ in 0..12 {
+        let has_address = |world: &World| {
+            let holds = |id: u64| world.machines[id as usize - 1].kernel.holds(world.now_us);
+            world.active().is_some_and(holds)
+        };
+        world.expect_within(FAILOVER_US, "the active node holds the address", has_address);
+        world.run_between(SECOND / 2, SECOND);
+        let Some(active) = world.active() else { continue };
+        world.cut_off(active);
+        let is_about_to_expire = |world: &World| {
+            let now_ms = world.machines[active as usize - 1].clock.at_ms(world.now_us);
+            !world.replica(active).may_answer(now_ms + 20)
+        };
+        world.expect_within(FAILOVER_US, "the lease expires", is_about_to_expire);
+        world.machines[active as usize - 1].freeze_agent(world.now_us + 2 * SECOND);
+        world.run_for(2 * SECOND);
+        world.net.heal();
+    }
+}
+
+/// Every node gives up on the PBX. One of them must still take the role, and start the PBX soon after the cause is gone.
+pub fn the_pbx_fails_on_all_nodes(world: &mut World) {
+    world.expect_recovery();
+    world.clients.rest_until_us = FOR_GOOD;
+    for id in NODES {
+        let machine = &mut world.machines[id as usize - 1];
+        (machine.pbx_broken_until_us, machine.unit_runs) = (FOR_GOOD, false);
+        machine.agent.iter_mut().for_each(Agent::loses_unit);
+    }
+    world.run_for(40 * SECOND);
+    let active = world.active_or(1);
+    world.cut_off(active);
+    world.expect_successor(active);
+    world.run_for(15 * SECOND);
+}

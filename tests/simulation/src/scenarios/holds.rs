@@ -1,0 +1,119 @@
+//! Scenarios in which no node can take over, so the active node holds its PBX.
+
+use super::script::{FAILOVER_US, FOR_GOOD, NODES};
+use crate::choice::make;
+use crate::clock::SECOND;
+use crate::world::World;
+use holdfast_storage::types::Ino;
+
+const HOLD_US: u64 = 30 * SECOND;
+
+impl World {
+    fn serve_with_hold(&mut self) -> u64 {
+        self.set_hold(HOLD_US);
+        let active = self.expect_recovery();
+        self.run_for(3 * SECOND);
+        active
+    }
+
+    fn is_held(&self, id: u64) -> bool {
+        let kernel = &self.machines[id as usize - 1].kernel;
+        kernel.is_unit_frozen && !kernel.holds(self.now_us)
+    }
+
+    fn has_no_pbx(&self, id: u64) -> bool {
+        !self.machines[id as usize - 1].unit_runs
+    }
+
+    /// Runs for this long, and fails if the PBX or a request fails meanwhile.
+    fn run_unharmed(&mut self, id: u64, us: u64) {
+        let (epoch, failed) = (self.epoch_of(id), self.clients.failed);
+        let is_harmed =
+            |world: &Self| world.has_no_pbx(id) || world.epoch_of(id) != epoch || world.clients.failed > failed;
+        assert!(
+            !self.run_until(self.now_us + us, is_harmed),
+            "the PBX was killed or got an error"
+        );
+    }
+
+    fn expect_thaw(&mut self, id: u64) {
+        self.run_unharmed(id, 4 * SECOND);
+        assert!(self.active() == Some(id) && !self.machines[id as usize - 1].kernel.is_unit_frozen);
+    }
+}
+
+/// The agent crashes during the hold, and the standbys' ports return first.
+pub fn the_pbx_is_held_while_the_switch_restarts(world: &mut World) {
+    let active = world.serve_with_hold();
+    let (standby, _) = world.others(active);
+    world.isolate(standby, world.now_us + 15 * SECOND);
+    world.isolate(active, world.now_us + 18 * SECOND);
+    world.run_unharmed(active, 8 * SECOND);
+
+    world.kill_agent(active);
+    world.run_unharmed(active, SECOND);
+    world.start_agent(active);
+    world.run_unharmed(active, 8 * SECOND);
+    assert!(world.is_held(active));
+    world.expect_thaw(active);
+}
+
+pub fn the_pbx_is_held_while_both_standbys_are_down_or_all_nodes_pause(world: &mut World) {
+    let active = world.serve_with_hold();
+    let (one, other) = world.others(active);
+    world.cut_power(one);
+    world.cut_power(other);
+    world.run_unharmed(active, 15 * SECOND);
+    assert!(world.is_held(active));
+    world.restore_everything();
+    world.expect_thaw(active);
+
+    for machine in &mut world.machines {
+        machine.freeze_daemon(world.now_us + 20 * SECOND);
+        machine.freeze_agent(world.now_us + 20 * SECOND);
+    }
+    world.run_unharmed(active, 20 * SECOND);
+    world.expect_thaw(active);
+}
+
+/// The active node's disk is the last to return.
+pub fn a_stall_of_all_disks_is_held_and_forgiven(world: &mut World) {
+    let active = world.serve_with_hold();
+    NODES
+        .into_iter()
+        .for_each(|id| world.hang_disk(id, if id == active { 22 } else { 20 } * SECOND));
+    world.run_unharmed(active, 19 * SECOND);
+    assert!(world.is_held(active));
+    world.expect_thaw(active);
+    for _ in 0..12 {
+        world.run_unharmed(active, SECOND);
+        assert!(NODES.iter().all(|id| world.replica(*id).core().eligible));
+    }
+}
+
+pub fn a_held_pbx_is_killed_when_another_node_has_served_or_the_hold_ends(world: &mut World) {
+    let old = world.serve_with_hold();
+    world.cut_off(old);
+    world.run_for(2 * SECOND);
+    let new = world.active().expect("the hold does not delay a failover");
+    world.expect_within(4 * SECOND, "the PBX is held", |world| world.is_held(old));
+    world.perform(new, make((Ino::ROOT, "written meanwhile".into()), None, false));
+    world.run_for(SECOND);
+    world.restore_everything();
+    world.expect_within(SECOND, "the old PBX is killed", |world| world.has_no_pbx(old));
+
+    let active = world.serve_with_hold();
+    NODES.into_iter().for_each(|id| world.cut_off(id));
+    world.run_unharmed(active, HOLD_US);
+    let has_ended = |world: &World| world.has_no_pbx(active) && world.replica(active).node.waiting_requests() == 0;
+    world.expect_within(5 * SECOND, "the hold ends", has_ended);
+}
+
+/// The held node is heard, but hears nothing, so it cannot win the election that the standbys leave to it.
+pub fn a_deaf_held_node_does_not_block_the_failover(world: &mut World) {
+    let old = world.serve_with_hold();
+    NODES.into_iter().for_each(|id| world.net.cut(id, old, FOR_GOOD));
+    world.expect_within(FAILOVER_US, "another node is active", |world| {
+        world.active().is_some_and(|id| id != old)
+    });
+}

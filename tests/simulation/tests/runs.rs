@@ -1,0 +1,125 @@
+//! The whole product in one thread under a virtual clock: a sample of seeds, and those that once found something. `make sim` runs
+//! more, and repeats one.
+
+use holdfast_simulation::{Options, Outcome, SCENARIOS, run, run_scenario, shrink};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+const SAMPLE: u64 = 220;
+
+/// Found more in memory than a short log holds, nodes that nobody could copy a store from, and faults of the simulation itself. Seeds from before faults were drawn as they are now show
+/// nothing of what they found, and are gone.
+const KNOWN: [u64; 15] = [
+    1071,
+    59_018,
+    60_398,
+    60_496,
+    60_554,
+    40_004_883,
+    70_000_492,
+    90_002_914,
+    90_007_046,
+    300_008_939,
+    510_006_101,
+    1_225_002_258,
+    1_225_107_660,
+    1_226_018_633,
+    1_226_030_035,
+];
+
+fn outcome_of(seed: u64) -> Outcome {
+    run(&Options {
+        seed,
+        ..Options::default()
+    })
+}
+
+fn must_be_kept(outcome: &Outcome) {
+    if let Some(broken) = &outcome.broken {
+        panic!(
+            "{}\nseed {} breaks a promise after {:.3} s: {}: {}\nmake it small with: SEEDS=1 FROM={} make sim",
+            outcome.story.join("\n"),
+            outcome.seed,
+            broken.at_us as f64 / 1e6,
+            broken.promise,
+            broken.facts,
+            outcome.seed
+        );
+    }
+}
+
+#[test]
+fn every_promise_is_kept_in_a_sample_of_runs() {
+    let (next, failed) = (AtomicU64::new(1), Mutex::new(Vec::new()));
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    std::thread::scope(|scope| {
+        for _ in 0..cores {
+            scope.spawn(|| {
+                loop {
+                    let seed = next.fetch_add(1, Ordering::Relaxed);
+                    if seed > SAMPLE {
+                        return;
+                    }
+                    let outcome = outcome_of(seed);
+                    if outcome.broken.is_some() {
+                        failed.lock().unwrap().push(outcome);
+                    }
+                }
+            });
+        }
+    });
+    failed.into_inner().unwrap().iter().for_each(must_be_kept);
+}
+
+#[test]
+fn every_promise_is_kept_where_one_was_broken_once() {
+    KNOWN.into_iter().for_each(|seed| must_be_kept(&outcome_of(seed)));
+}
+
+/// `holdfast-sim --scenarios` plays the same scenario for the same seed.
+#[test]
+fn every_scenario_comes_out_as_it_must() {
+    for (seed, scenario) in (0..4 * SCENARIOS.len() as u64).zip(SCENARIOS.iter().cycle()) {
+        let options = Options {
+            seed,
+            ..Options::default()
+        };
+        let outcome = run_scenario(&options, scenario);
+        assert_eq!(
+            outcome.broken,
+            None,
+            "{}\n{}: repeat it with `holdfast-sim --scenarios --seed {seed}`",
+            outcome.story.join("\n"),
+            scenario.name
+        );
+    }
+}
+
+#[test]
+fn a_seed_is_a_whole_run() {
+    for seed in [5, 10_001] {
+        let (one, again, other) = (outcome_of(seed), outcome_of(seed), outcome_of(seed + 1));
+        assert_eq!((&one.trace, &one.figures), (&again.trace, &again.figures));
+        assert_ne!(one.trace, other.trace);
+        assert!(one.figures.acknowledged() > 0 && !one.figures.faults.is_empty());
+    }
+}
+
+/// No software keeps its promises on a disk that calls synced what isn't: a simulation that finds nothing here looks at nothing.
+#[test]
+fn a_disk_that_lies_is_found_out() {
+    let found = (1..=20).find_map(|seed| {
+        let options = Options {
+            seed,
+            lying_disks: true,
+            ..Options::default()
+        };
+        let outcome = run(&options);
+        outcome.broken.is_some().then_some((options, outcome))
+    });
+    let (options, outcome) = found.expect("one of twenty runs breaks a promise");
+    let promise = outcome.broken.as_ref().unwrap().promise;
+    let (smaller, skip) = shrink(&options, outcome);
+    assert!(!skip.is_empty(), "faults that don't matter are left out");
+    assert_eq!(smaller.broken.unwrap().promise, promise);
+}
