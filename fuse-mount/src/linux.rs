@@ -7,7 +7,7 @@ pub(crate) fn running() -> Version {
     version(&rustix::system::uname().release().to_string_lossy())
 }
 
-pub(crate) fn version(release: &str) -> Version {
+fn version(release: &str) -> Version {
     let mut numbers = release
         .split(|at: char| !at.is_ascii_digit())
         .map(|number| number.parse().unwrap_or(0));

@@ -23,9 +23,9 @@ fn judge_kernel(release: &str) -> Finding {
             format!("Linux {release} is older than 6.1, which Holdfast requires."),
             "Install a newer kernel and reboot.",
         ),
-        version if version < [6, 8] => check.ok(format!(
-            "Linux {release} is supported. Before 6.6, a failover waits for the VIP to expire. Before 6.8, writes to \
-             recordings and logs are slower. Before 6.18, fsync waits for replication, but sync and syncfs do not."
+        version if version < [6, 6] => check.ok(format!(
+            "Linux {release} is supported. Before 6.6, a failover waits for the VIP to expire. Before 6.18, fsync \
+             waits for replication, but sync and syncfs do not."
         )),
         version if version < [6, 18] => check.ok(format!(
             "Linux {release} is supported. Before 6.18, fsync waits for replication, but sync and syncfs do not."

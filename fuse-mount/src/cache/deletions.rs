@@ -25,9 +25,12 @@ impl Deletions {
     }
 
     /// Calls `count` and returns the reply if the file may be opened. No deletion begins meanwhile.
-    pub(crate) fn admit<T>(&self, ino: Ino, reply: ReplyOpen, count: impl FnOnce() -> T) -> Option<(T, ReplyOpen)> {
+    pub(crate) fn admit(&self, ino: Ino, reply: ReplyOpen, count: impl FnOnce()) -> Option<ReplyOpen> {
         match self.all().get_mut(&ino) {
-            None => return Some((count(), reply)),
+            None => {
+                count();
+                return Some(reply);
+            }
             Some(Deletion::Running(waiting)) => waiting.push(reply),
             Some(Deletion::Done) => reply.error(errno::LOOK_UP_AGAIN),
         }

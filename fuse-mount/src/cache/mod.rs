@@ -2,10 +2,10 @@
 //!
 //! Nothing here calls the backend; `requests` does that.
 
+pub(crate) mod access;
 mod deletions;
 pub(crate) mod holes;
 pub(crate) mod invalidation;
 pub(crate) mod kernel;
-pub(crate) mod mode;
 pub(crate) mod open_files;
 pub(crate) mod orphans;

@@ -1,10 +1,10 @@
 //! Tracks how each inode is open.
 //!
-//! The writers are counted because the close of the last one ends a recording. The table also records the cache modes
-//! in use, and which inodes lost data that the kernel considers written.
+//! The writers are counted because the close of the last one ends a recording. The table also records which inodes
+//! lost data that the kernel considers written.
 
+use crate::cache::access::Access;
 use crate::cache::deletions::Deletions;
-use crate::cache::mode::{Access, CacheMode, Handle};
 use holdfast_storage::types::Ino;
 use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard};
@@ -18,22 +18,18 @@ pub(crate) struct OpenFiles {
 }
 
 /// The state of one inode. When a million files are open, most are open once, and each of those takes 24 bytes here
-/// instead of 40.
+/// instead of 32.
 enum Entry {
-    Once(Handle),
+    Once(Access),
     Counted(Box<Counts>),
 }
 
 #[derive(Clone, Default, PartialEq, Eq)]
 struct Counts {
+    handles: u32,
     writers: u32,
     /// The number of writers that may also map the file.
     may_map: u32,
-    cached: u32,
-    bypass: u32,
-    direct: u32,
-    /// True if the file has been opened for reading since it was last closed by all.
-    had_reader: bool,
     loss: Option<Loss>,
     /// True if the kernel may have the wrong size, because the outcome of a change is unknown.
     is_size_stale: bool,
@@ -56,9 +52,9 @@ impl Counts {
         match entry {
             None => Self::default(),
             Some(Entry::Counted(counts)) => (**counts).clone(),
-            Some(Entry::Once(handle)) => {
+            Some(Entry::Once(access)) => {
                 let mut counts = Self::default();
-                counts.open(*handle);
+                counts.open(*access);
                 counts
             }
         }
@@ -74,30 +70,22 @@ impl Counts {
             (_, 0) => Access::Write,
             _ => Access::ReadWrite,
         };
-        let modes = [CacheMode::Cached, CacheMode::Bypass, CacheMode::Direct].into_iter();
-        let once = modes.map(|mode| Entry::Once(Handle { access, mode }));
-        let same = once.into_iter().find(|once| Self::of(Some(once)) == self);
-        Some(same.unwrap_or_else(|| Entry::Counted(Box::new(self))))
-    }
-
-    fn count_mut(&mut self, mode: CacheMode) -> &mut u32 {
-        match mode {
-            CacheMode::Cached => &mut self.cached,
-            CacheMode::Bypass => &mut self.bypass,
-            CacheMode::Direct => &mut self.direct,
+        let once = Entry::Once(access);
+        if Self::of(Some(&once)) == self {
+            Some(once)
+        } else {
+            Some(Entry::Counted(Box::new(self)))
         }
     }
 
-    fn open(&mut self, Handle { access, mode }: Handle) {
-        *self.count_mut(mode) += 1;
-        self.had_reader |= access != Access::Write;
+    fn open(&mut self, access: Access) {
+        self.handles += 1;
         self.writers += u32::from(access.writes());
         self.may_map += u32::from(access == Access::ReadWrite);
     }
 
-    fn close(&mut self, Handle { access, mode }: Handle) {
-        let count = self.count_mut(mode);
-        *count = count.saturating_sub(1);
+    fn close(&mut self, access: Access) {
+        self.handles = self.handles.saturating_sub(1);
         self.writers = self.writers.saturating_sub(u32::from(access.writes()));
         self.may_map = self.may_map.saturating_sub(u32::from(access == Access::ReadWrite));
     }
@@ -107,7 +95,7 @@ impl Counts {
     }
 
     fn is_open(&self) -> bool {
-        self.cached + self.bypass + self.direct > 0
+        self.handles > 0
     }
 }
 
@@ -141,32 +129,16 @@ impl OpenFiles {
         outcome
     }
 
-    /// Counts an open and returns its handle. The mode of the file's existing handles overrides `wanted`, unless that
-    /// is `Direct`.
-    pub(crate) fn opened(&self, ino: Ino, access: Access, wanted: CacheMode) -> Handle {
+    /// Counts an open. Call this before the reply, because the close may overtake the replying thread.
+    pub(crate) fn opened(&self, ino: Ino, access: Access) {
         self.note_use(ino);
-        self.change(ino, |counts| {
-            let mode = match wanted {
-                CacheMode::Direct => CacheMode::Direct,
-                CacheMode::Cached | CacheMode::Bypass if counts.cached > 0 => CacheMode::Cached,
-                CacheMode::Cached | CacheMode::Bypass if counts.bypass > 0 => CacheMode::Bypass,
-                wanted => wanted,
-            };
-            let handle = Handle { access, mode };
-            counts.open(handle);
-            handle
-        })
+        self.change(ino, |counts| counts.open(access));
     }
 
     /// Returns true if a mapping may hold changes that the kernel has not written back yet. A mapping keeps its file
     /// open.
     pub(crate) fn may_be_mapped(&self, ino: Ino) -> bool {
         self.get(ino).may_map > 0
-    }
-
-    /// Returns true if a mapping may have brought pages into the cache while the file has been open.
-    pub(crate) fn had_reader(&self, ino: Ino) -> bool {
-        self.get(ino).had_reader
     }
 
     pub(crate) fn is_open(&self, ino: Ino) -> bool {
@@ -178,10 +150,10 @@ impl OpenFiles {
     }
 
     /// Counts a close and returns the number of writers that remain.
-    pub(crate) fn closed(&self, ino: Ino, handle: Handle) -> u32 {
+    pub(crate) fn closed(&self, ino: Ino, access: Access) -> u32 {
         self.note_use(ino);
         self.change(ino, |counts| {
-            counts.close(handle);
+            counts.close(access);
             counts.writers
         })
     }
@@ -250,50 +222,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_handles_bypass_the_cache_or_none() {
+    fn writers_and_possible_mappings_are_counted() {
         let open_files = OpenFiles::default();
         let ino = Ino(7);
-        let open = |access, wanted| open_files.opened(ino, access, wanted);
-        let writer = open(Access::Write, CacheMode::Bypass);
-        assert_eq!(writer.mode, CacheMode::Bypass);
-        let reader = open(Access::Read, CacheMode::Cached);
-        assert_eq!(reader.mode, CacheMode::Bypass);
-        assert_eq!(open_files.closed(ino, writer), 0);
-        let late = open(Access::Read, CacheMode::Cached);
-        assert_eq!(late.mode, CacheMode::Bypass, "there is a mapping, perhaps");
-        open_files.closed(ino, reader);
-        open_files.closed(ino, late);
-        let reader = open(Access::Read, CacheMode::Cached);
-        assert_eq!(reader.mode, CacheMode::Cached);
-        assert_eq!(open(Access::Write, CacheMode::Direct).mode, CacheMode::Direct);
-        let writer = open(Access::Write, CacheMode::Bypass);
-        assert_eq!(writer.mode, CacheMode::Cached);
-        assert_eq!(open_files.writers_of(ino), 2);
-        assert_eq!(open_files.closed(ino, writer), 1);
+        open_files.opened(ino, Access::Read);
+        open_files.opened(ino, Access::Write);
         assert!(!open_files.may_be_mapped(ino));
-        let both = open(Access::ReadWrite, CacheMode::Cached);
+        open_files.opened(ino, Access::ReadWrite);
         assert!(open_files.may_be_mapped(ino));
-        open_files.closed(ino, both);
+        assert_eq!(open_files.writers_of(ino), 2);
+        assert_eq!(open_files.closed(ino, Access::ReadWrite), 1);
         assert!(!open_files.may_be_mapped(ino));
+        assert_eq!(open_files.closed(ino, Access::Write), 0);
+        assert!(open_files.is_open(ino));
+        open_files.closed(ino, Access::Read);
+        assert!(open_files.entries().is_empty());
     }
 
     #[test]
     fn a_loss_stays_until_it_is_reported_and_all_writers_have_closed() {
         let open_files = OpenFiles::default();
         let ino = Ino(7);
-        let writers = [(); 2].map(|()| open_files.opened(ino, Access::Write, CacheMode::Cached));
-        let reader = open_files.opened(ino, Access::Read, CacheMode::Cached);
+        for access in [Access::Write, Access::Write, Access::Read] {
+            open_files.opened(ino, access);
+        }
         open_files.record_loss(ino);
-        open_files.closed(ino, writers[0]);
+        open_files.closed(ino, Access::Write);
         assert!(open_files.report_loss(ino) && open_files.report_loss(ino));
         assert!(!open_files.begin_clearing_loss(ino), "one has it open");
-        open_files.closed(ino, writers[1]);
+        open_files.closed(ino, Access::Write);
         assert!(open_files.begin_clearing_loss(ino) && !open_files.begin_clearing_loss(ino));
         assert!(open_files.report_loss(ino), "the pages are still there");
         open_files.finish_clearing_loss(ino);
         assert!(!open_files.report_loss(ino));
         open_files.record_loss(ino);
-        open_files.closed(ino, reader);
+        open_files.closed(ino, Access::Read);
         assert!(!open_files.begin_clearing_loss(ino), "nobody was told");
         assert!(open_files.report_loss(ino) && open_files.begin_clearing_loss(ino));
         open_files.record_loss(ino);
@@ -309,17 +272,17 @@ mod tests {
         let open_files = OpenFiles::default();
         let ino = Ino(7);
         open_files.begin_invalidation(ino);
-        let writer = open_files.opened(ino, Access::Write, CacheMode::Cached);
-        open_files.closed(ino, writer);
+        open_files.opened(ino, Access::Write);
+        open_files.closed(ino, Access::Write);
         assert!(open_files.is_size_stale(ino), "the kernel hasn't forgotten it");
-        let writer = open_files.opened(ino, Access::Write, CacheMode::Cached);
+        open_files.opened(ino, Access::Write);
         open_files.confirm_size(ino);
         assert!(open_files.is_size_stale(ino), "that was before it forgot");
         open_files.end_invalidation(ino);
         assert!(open_files.is_size_stale(ino), "it hasn't asked");
         open_files.confirm_size(ino);
         assert!(!open_files.is_size_stale(ino));
-        open_files.closed(ino, writer);
+        open_files.closed(ino, Access::Write);
         assert!(open_files.entries().is_empty());
     }
 }

@@ -60,7 +60,10 @@ impl<R: Refuse, L: Fn() + Send + Sync> Expire for WriteBackTimeout<R, L> {
 }
 
 impl<B: Backend> Dispatcher<B> {
-    /// Submits a write that came through the kernel's page cache.
+    /// Submits a program's write, whose bytes the kernel may already have copied into the page cache.
+    ///
+    /// That includes writes to a file that was opened with `O_DIRECT`. The program can clear the flag with `fcntl`, and
+    /// the kernel falls back to the cache if it cannot invalidate a page.
     pub(crate) fn write_cached(
         self: &Arc<Self>,
         wait: Wait,

@@ -110,17 +110,7 @@ impl<B: Backend> Dispatcher<B> {
         op: Op,
         respond: impl FnOnce(&Self, Reply, R) + Send + 'static,
     ) {
-        self.change_when(Wait::Sequenced, reply, op, respond);
-    }
-
-    pub(crate) fn change_when<R: Refuse>(
-        self: &Arc<Self>,
-        wait: Wait,
-        reply: R,
-        op: Op,
-        respond: impl FnOnce(&Self, Reply, R) + Send + 'static,
-    ) {
-        self.change_by(self.deadline_ms(), wait, reply, op, respond);
+        self.change_by(self.deadline_ms(), Wait::Sequenced, reply, op, respond);
     }
 
     pub(crate) fn change_by<R: Refuse>(

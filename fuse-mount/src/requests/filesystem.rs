@@ -2,7 +2,7 @@
 //! here.
 
 use crate::backend::Backend;
-use crate::cache::mode::{Access, CacheMode, CachePolicy, Handle, can_skip_flush};
+use crate::cache::access::Access;
 use crate::protocol::attr::{self, GENERATION, TTL, changed_ttl, listed_ttl, queried_ttl};
 use crate::protocol::class;
 use crate::protocol::errno;
@@ -23,9 +23,8 @@ use fuser::{
     WriteFlags,
 };
 use holdfast_replicator::write::request::{Failure, Scope, Wait};
-use holdfast_storage::meta::class::Class;
 use holdfast_storage::plan::op::{Fallocate, Op, Refusal, SetAttr};
-use holdfast_storage::types::{BLOCK, Ino, MAX_NAME, MAX_WRITE};
+use holdfast_storage::types::{BLOCK, MAX_NAME, MAX_WRITE};
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -59,22 +58,18 @@ const WANTED: &[InitFlags] = &[
 
 pub(crate) struct ActiveFilesystem<B> {
     dispatcher: Arc<Dispatcher<B>>,
-    policy: CachePolicy,
 }
 
 impl<B: Backend> ActiveFilesystem<B> {
     pub(crate) fn new(dispatcher: Arc<Dispatcher<B>>) -> Self {
-        Self {
-            dispatcher,
-            policy: CachePolicy::for_running_kernel(),
-        }
+        Self { dispatcher }
     }
 }
 
 impl<B: Backend> ActiveFilesystem<B> {
     /// Submits a change that creates a file, and opens that file.
     fn created(&self, reply: ReplyCreate, op: Op, flags: i32) {
-        let policy = self.policy;
+        let access = Access::from_flags(flags);
         let creating = matches!(op, Op::CreateUnnamed { .. }).then(|| self.dispatcher.orphans.begin_creation());
         self.dispatcher.change(reply, op, move |dispatcher, outcome, reply| {
             let found = inode(outcome);
@@ -82,27 +77,12 @@ impl<B: Backend> ActiveFilesystem<B> {
                 dispatcher.orphans.add(found.0);
             }
             dispatcher.entry(&found, reply, |attr, reply| {
-                let class = || Some(found.1.class);
-                let handle = handle(dispatcher, found.0, flags, policy.mode(flags, class));
+                dispatcher.open_files.opened(found.0, access);
                 drop(creating);
-                let open_flags = policy.flags(handle) | flush_flags(flags, class);
-                reply.created(&TTL, attr, GENERATION, handle.number(), open_flags);
+                let reply_flags = access.reply_flags(|| Some(found.1.class));
+                reply.created(&TTL, attr, GENERATION, access.to_handle(), reply_flags);
             });
         });
-    }
-}
-
-/// Counts an open and returns its handle. Call this before the reply, because the close may overtake the replying
-/// thread.
-fn handle<B: Backend>(dispatcher: &Dispatcher<B>, ino: Ino, flags: i32, mode: CacheMode) -> Handle {
-    dispatcher.open_files.opened(ino, Access::of(flags), mode)
-}
-
-fn flush_flags(flags: i32, class: impl FnOnce() -> Option<Class>) -> FopenFlags {
-    if can_skip_flush(flags, class) {
-        FopenFlags::FOPEN_NOFLUSH
-    } else {
-        FopenFlags::empty()
     }
 }
 
@@ -115,9 +95,6 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
                     "this kernel lacks a FUSE feature; Holdfast requires Linux 6.1 or newer"
                 );
             }
-        }
-        if config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_err() {
-            self.policy.forbid_bypass();
         }
         // Both values are in the range that fuser accepts.
         let _ = config.set_max_write(MAX_WRITE as u32);
@@ -362,21 +339,23 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
     }
 
     fn open(&self, _req: &Request, number: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
-        let (ino, flags, policy) = (ino(number), flags.0, self.policy);
+        let (ino, access) = (ino(number), Access::from_flags(flags.0));
         let find = move |dispatcher: &Arc<Dispatcher<B>>| {
             let class = || dispatcher.backend.getattr(ino).ok().map(|inode| inode.class);
-            Ok((policy.mode(flags, class), flush_flags(flags, class)))
+            Ok(access.reply_flags(class))
         };
         // `O_TRUNC` arrives as a separate setattr request.
         self.dispatcher
-            .query(reply, find, move |dispatcher, (mode, more), reply| {
-                let count = || handle(dispatcher, ino, flags, mode);
-                let admitted = match Access::of(flags).writes() {
-                    true => dispatcher.open_files.deletions.admit(ino, reply, count),
-                    false => Some((count(), reply)),
+            .query(reply, find, move |dispatcher, reply_flags, reply| {
+                let count = || dispatcher.open_files.opened(ino, access);
+                let admitted = if access.writes() {
+                    dispatcher.open_files.deletions.admit(ino, reply, count)
+                } else {
+                    count();
+                    Some(reply)
                 };
-                if let Some((handle, reply)) = admitted {
-                    reply.opened(handle.number(), policy.flags(handle) | more);
+                if let Some(reply) = admitted {
+                    reply.opened(access.to_handle(), reply_flags);
                 }
             });
     }
@@ -393,7 +372,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
     ) {
         // No program waits for a release.
         reply.ok();
-        self.dispatcher.released(ino(number), Handle::of(fh));
+        self.dispatcher.released(ino(number), Access::from_handle(fh));
     }
 
     fn create(
@@ -456,7 +435,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         &self,
         _req: &Request,
         number: INodeNo,
-        fh: FileHandle,
+        _fh: FileHandle,
         offset: u64,
         data: &[u8],
         write_flags: WriteFlags,
@@ -492,29 +471,15 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
         let respond = |_: &Dispatcher<B>, outcome, reply: TimedWrite| reply.written(written(&outcome));
         if is_write_back {
             self.dispatcher.write_back(wait, reply, op, ino, respond);
-        } else if Handle::of(fh).mode == CacheMode::Cached {
-            self.dispatcher.write_cached(wait, reply, op, (ino, pages), respond);
-        } else if self.policy.must_invalidate(Handle::of(fh)) {
-            self.dispatcher
-                .change_when(wait, reply, op, move |dispatcher, outcome, reply| {
-                    // This is asked after the write is visible, so a reader that comes later gets the new bytes.
-                    if dispatcher.open_files.had_reader(ino) {
-                        dispatcher
-                            .invalidator
-                            .invalidate_pages(ino, pages, move || reply.written(written(&outcome)));
-                    } else {
-                        reply.written(written(&outcome));
-                    }
-                });
         } else {
-            self.dispatcher.change_when(wait, reply, op, respond);
+            self.dispatcher.write_cached(wait, reply, op, (ino, pages), respond);
         }
     }
 
     /// Handles a close. No write error is left to report, because every write had its own reply. The kernel itself
     /// reports a failed write-back of a mapping at the close.
     fn flush(&self, _req: &Request, number: INodeNo, fh: FileHandle, _lock_owner: LockOwner, reply: ReplyEmpty) {
-        if Handle::of(fh).access.writes() {
+        if Access::from_handle(fh).writes() {
             self.dispatcher.flush(reply, ino(number));
         } else {
             let deadline_ms = self.dispatcher.deadline_ms();

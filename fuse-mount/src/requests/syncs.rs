@@ -1,8 +1,8 @@
 //! Handles `fsync`, `syncfs` and the closing of files.
 
 use crate::backend::Backend;
+use crate::cache::access::Access;
 use crate::cache::invalidation::WHOLE_FILE;
-use crate::cache::mode::Handle;
 use crate::protocol::attr;
 use crate::protocol::reply::Refuse;
 use crate::read_pool::NoReply;
@@ -59,8 +59,8 @@ impl<B: Backend> Dispatcher<B> {
     }
 
     /// Handles the release of an open file, to which no descriptor or mapping refers any more.
-    pub(crate) fn released(self: &Arc<Self>, ino: Ino, handle: Handle) {
-        if self.open_files.closed(ino, handle) > 0 || !handle.access.writes() {
+    pub(crate) fn released(self: &Arc<Self>, ino: Ino, access: Access) {
+        if self.open_files.closed(ino, access) > 0 || !access.writes() {
             return;
         }
         self.clear_loss(ino);

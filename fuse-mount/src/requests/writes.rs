@@ -11,8 +11,8 @@ use holdfast_storage::types::Ino;
 use std::sync::Arc;
 
 impl<B: Backend> Dispatcher<B> {
-    /// Works like `change_when` for the write-back of mapped pages, whose reply no program waits for. If the outcome is
-    /// unknown, the file is invalidated.
+    /// Submits the write-back of mapped pages, whose reply no program waits for. If the outcome is unknown, the file is
+    /// invalidated.
     pub(crate) fn write_back<R: Refuse>(
         self: &Arc<Self>,
         wait: Wait,

@@ -3,7 +3,7 @@ use holdfast_fuse_mount::Backend as _;
 use holdfast_replicator::write::request::{Failure, Wait};
 use holdfast_storage::plan::op::Refusal;
 use holdfast_storage::types::Ino;
-use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
+use rustix::fs::{FallocateFlags, OFlags, SeekFrom, fallocate, fcntl_setfl, seek};
 use rustix::io::Errno;
 use rustix::mm::{MapFlags, MsyncFlags, ProtFlags, mmap, msync, munmap};
 use std::fs::{self, File, OpenOptions};
@@ -20,6 +20,11 @@ fn read_write(path: &std::path::Path) -> File {
         .truncate(false)
         .open(path)
         .unwrap()
+}
+
+fn open_direct(path: &std::path::Path) -> File {
+    let mut options = OpenOptions::new();
+    options.write(true).custom_flags(libc::O_DIRECT).open(path).unwrap()
 }
 
 #[test]
@@ -254,6 +259,42 @@ impl Drop for Page {
         let _synced = self.sync();
         // SAFETY: nothing uses the mapping after this.
         let _gone = unsafe { munmap(self.0, 4096) };
+    }
+}
+
+#[test]
+fn direct_writes_and_a_mapping_can_take_turns_in_one_page() {
+    let fs = Fixture::new();
+    let path = fs.path("mapped");
+    let mut expected = [0; 4096];
+    fs::write(&path, expected).unwrap();
+    let direct = open_direct(&path);
+    let page = Page::of(&read_write(&path));
+    for turn in 1..8_u8 {
+        let at = usize::from(turn) * 512;
+        page.store(turn);
+        direct.write_all_at(&[turn; 512], at as u64).unwrap();
+        expected[0] = turn;
+        expected[at..at + 512].fill(turn);
+    }
+    page.sync().unwrap();
+    let ino = Ino(direct.metadata().unwrap().ino());
+    assert!(fs.backend.read(ino, 0, 4096).unwrap()[..] == expected[..]);
+    assert!(fs::read(&path).unwrap() == expected);
+}
+
+/// `dd` clears `O_DIRECT` in this way before it writes a partial block.
+#[test]
+fn a_refused_write_is_never_read_even_if_o_direct_was_cleared() {
+    let fs = Fixture::new();
+    let path = fs.path("a");
+    fs::write(&path, [1; 4096]).unwrap();
+    let file = open_direct(&path);
+    for flags in [OFlags::DIRECT, OFlags::empty()] {
+        fcntl_setfl(&file, flags).unwrap();
+        fs.backend.fail_next(Failure::Refused(Refusal::NoSpace));
+        assert_eq!(errno(file.write_at(&[2; 4096], 0)), libc::ENOSPC);
+        assert!(fs::read(&path).unwrap() == [1; 4096], "{flags:?}");
     }
 }
 

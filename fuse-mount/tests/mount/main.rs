@@ -10,6 +10,7 @@ mod killed;
 mod life;
 mod memory;
 mod names;
+mod page_cache;
 #[path = "../../../tests/skip.rs"]
 mod skip;
 mod standby;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ pub(super) fn of_cluster(lab: &Lab, active: &Node, dir: &Path, length: Duration)
         let dir = dir.join(name);
         fs::create_dir(&dir)?;
         set_class(&dir, class)?;
-        let file = operation.create(&dir.join("file"), 0)?;
+        let file = operation.create(&dir.join("file"))?;
         figures.extend(operation.measure(name, &file, &processes, length, settle)?);
         // The file is removed while it is open, so that it is not sealed during the next measurement.
         fs::remove_dir_all(&dir)?;
@@ -56,13 +56,7 @@ pub(super) fn of_floor(lab: &Lab, dir: &Path, length: Duration) -> Result<Vec<Fi
     floor::behind_fuse_with_processes(lab, dir, PAGE, |mount, processes| {
         let mut figures = Vec::new();
         for (operation, name, _) in OPERATIONS {
-            // Holdfast bypasses the page cache for recordings, which keeps each write in one request.
-            let flags = if operation == Operation::Received {
-                libc::O_DIRECT
-            } else {
-                0
-            };
-            let file = operation.create(&mount.join(name), flags)?;
+            let file = operation.create(&mount.join(name))?;
             figures.extend(operation.measure(name, &file, processes, length, || Ok(()))?);
         }
         Ok(figures)
@@ -70,9 +64,9 @@ pub(super) fn of_floor(lab: &Lab, dir: &Path, length: Duration) -> Result<Vec<Fi
 }
 
 impl Operation {
-    fn create(self, path: &Path, flags: i32) -> Result<File> {
+    fn create(self, path: &Path) -> Result<File> {
         let mut options = File::options();
-        options.create_new(true).write(true).custom_flags(flags);
+        options.create_new(true).write(true);
         options.append(self == Self::Received).read(self != Self::Received);
         let file = options
             .open(path)

@@ -28,6 +28,7 @@ pub enum Load {
     Stream,
     Files,
     /// 200 recordings in the class `recordings`.
+    #[value(alias = "old-kernel")]
     Record,
     /// 200 recordings in the class `default`.
     RecordDefault,
@@ -42,7 +43,9 @@ pub enum Load {
     Loss,
     /// Processor time without any workload.
     Idle,
-    /// Recordings with the page cache handled as on Linux 6.8.
+    /// The same workload as `Record`. The name remains for compatibility.
+    #[doc(hidden)]
+    #[value(skip)]
     OldKernel,
     /// The gain of io_uring over plain system calls.
     IoUring,
@@ -82,11 +85,11 @@ impl Load {
             Self::Overwrite => files::overwrite_and_sync(dir, length),
             Self::Stream => files::stream_of(dir, files::STREAM_MIB / divisor),
             Self::Files => files::small_files_of(dir, files::SMALL_FILES / divisor),
-            Self::Record => files::record(dir, length),
+            Self::Record | Self::OldKernel => files::record(dir, length),
             Self::RecordDefault => files::record_as(files::RECORD_DEFAULT_ROW, dir, length),
             Self::WriteBehind => files::record_as(files::WRITE_BEHIND_ROW, dir, length),
             Self::Postgresql => database::postgresql(dir, length),
-            Self::Budget | Self::Delay | Self::Loss | Self::Idle | Self::OldKernel | Self::IoUring | Self::Growth => {
+            Self::Budget | Self::Delay | Self::Loss | Self::Idle | Self::IoUring | Self::Growth => {
                 bail!("{self:?} is measured on Holdfast alone")
             }
         }
@@ -94,10 +97,7 @@ impl Load {
 
     /// Returns true if the workload runs on each build by turns.
     fn is_compared(self) -> bool {
-        !matches!(
-            self,
-            Self::Loss | Self::Idle | Self::OldKernel | Self::IoUring | Self::Growth
-        )
+        !matches!(self, Self::Loss | Self::Idle | Self::IoUring | Self::Growth)
     }
 
     /// Returns true if a compared workload also runs on the local disk and on GlusterFS.
@@ -111,7 +111,7 @@ impl Load {
     /// The class of the PBX's directory for such work, on our mount; the others have the default.
     fn class(self) -> Option<&'static str> {
         match self {
-            Self::Record | Self::WriteBehind => Some("recordings"),
+            Self::Record | Self::OldKernel | Self::WriteBehind => Some("recordings"),
             Self::Postgresql => Some("database"),
             _ => None,
         }
@@ -157,14 +157,6 @@ pub fn run(dir: &Path, settings: &Settings) -> Result<Report> {
         })?;
     }
     for _ in 0..settings.rounds {
-        if wants(Load::OldKernel) {
-            let figure = variants::recordings_on_old_kernel(dir, settings.length)?;
-            // GlusterFS behaves the same on either kernel.
-            if let Some(value) = report.median(files::RECORD_ROW, GLUSTER) {
-                report.add(GLUSTER, Figure { value, ..figure });
-            }
-            add(HOLDFAST, figure, &mut report);
-        }
         if wants(Load::IoUring) {
             variants::io_uring_gain(dir)?
                 .into_iter()

@@ -1,29 +1,19 @@
-//! Holdfast on kernels other than this one: without io_uring, and with the page cache of Linux 6.8.
+//! Compares Holdfast with and without io_uring.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
 use super::figures::{Figure, megabytes};
 use super::files;
-use super::run::{Load, prepared, with_lab};
+use super::run::with_lab;
 use crate::clock::now;
 use crate::lab::{Lab, LabOptions};
 use crate::seccomp::without_io_uring;
 
-pub(super) const OLD_KERNEL_ROW: &str = "200 recordings, as on Linux 6.8";
 const MIB: u64 = 384;
-
-pub(super) fn recordings_on_old_kernel(dir: &Path, length: Duration) -> Result<Figure> {
-    let options = LabOptions::default().env("HOLDFAST_ASSUME_LINUX", "6.8");
-    with_lab(dir, options, |_, active| {
-        let figures = files::record(&prepared(Load::Record, &active.mnt(), true)?, length)?;
-        Ok(Figure::more(OLD_KERNEL_ROW, "MB/s", figures[0].value))
-    })
-}
 
 /// Returns the speed of each workload with io_uring, relative to plain system calls.
 pub(super) fn io_uring_gain(dir: &Path) -> Result<Vec<Figure>> {

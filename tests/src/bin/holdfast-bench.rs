@@ -36,8 +36,8 @@ struct Cli {
     /// Also measure the build whose `holdfast` and `vip-agent` are in this directory.
     #[arg(long, value_name = "DIR")]
     against: Option<PathBuf>,
-    /// Use a third of the time, of the stream and of the small files. Run `idle`, `old-kernel`, `io-uring` and `growth`
-    /// only if --only names them.
+    /// Use a third of the time, of the stream and of the small files. Run `idle`, `io-uring` and `growth` only if
+    /// --only names them.
     #[arg(long)]
     quick: bool,
     /// The number of runs of each workload. The table shows medians and ranges.
@@ -96,7 +96,7 @@ fn main() -> ExitCode {
 
 fn compare(cli: &Cli) -> Result<()> {
     let loads = if cli.only.is_empty() {
-        let is_slow = |load: &Load| matches!(load, Load::Idle | Load::OldKernel | Load::IoUring | Load::Growth);
+        let is_slow = |load: &Load| matches!(load, Load::Idle | Load::IoUring | Load::Growth);
         let all = Load::value_variants().iter().copied();
         all.filter(|load| !(cli.quick && is_slow(load))).collect()
     } else {

@@ -106,7 +106,7 @@ impl Files {
             let how = how | OFlags::CLOEXEC | OFlags::CREATE;
             openat(&folder, name, how, Mode::from_raw_mode(0o600)).map_err(|errno| fault("open", errno))
         };
-        // Some append around the page cache, if nobody reads through it, and some through it.
+        // The mount handles a close and a failed write differently if the descriptor could have a mapping.
         let append = if (owner / 2).is_multiple_of(2) {
             OFlags::WRONLY
         } else {

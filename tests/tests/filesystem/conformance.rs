@@ -54,7 +54,7 @@ fn system_calls_answer_as_on_a_local_file_system() {
     let active = ready(&lab);
     let there = fresh(Path::new("/var/tmp"));
     let there = calls(there.path().to_owned());
-    // What a class promises beyond, no call says. The kernel takes other ways to files of recordings.
+    // What a class promises beyond, no call says. Recordings differ in their close and in how holes are reported.
     for class in ["default", "database", "recordings"] {
         println!("class {class}");
         let here = fresh(&directory_of(class, &active.mnt()));

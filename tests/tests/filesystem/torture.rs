@@ -41,7 +41,7 @@ fn a_local_file_system_does_what_the_model_says() {
     assert!(figures.operations > 10_000, "{figures:?}");
 }
 
-/// Without faults nothing is excused. Files of some classes are opened around the page cache.
+/// Without faults nothing is excused.
 #[test]
 fn each_class_does_what_the_model_says() {
     let lab = lab(LabOptions {

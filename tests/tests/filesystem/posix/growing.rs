@@ -1,6 +1,5 @@
 //! A file that one program writes to its end, and that others read and have mapped meanwhile: whatever is read is what
-//! was written, and what a write has returned for is there. On new kernels such writes go around the page cache, unless
-//! somebody has the file open already.
+//! was written, and what a write has returned for is there.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
