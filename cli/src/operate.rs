@@ -73,12 +73,12 @@ impl Pbx {
         block_on(async {
             match self {
                 Self::Stop(target) => {
-                    let (daemon, _) = give(&target, &[(orders::STOP, true)]).await?;
-                    let done = if reachable(&daemon.cluster().await?).count() > 1 {
+                    let (daemon, given) = give(&target, &[(orders::STOP, true)]).await?;
+                    let done = if orders::in_force(&given, orders::STOP).is_some() {
                         "The PBX is stopped. It stays stopped until `holdfast pbx start`."
                     } else {
-                        "The PBX is stopped on this node, which reaches no other. If another node has taken over, its PBX \
-                         stops too when the network returns. It stays stopped until `holdfast pbx start`."
+                        "The PBX is stopped on this node only, because there is no quorum. Another node may run it. If \
+                         this node becomes active again instead, it stays stopped until `holdfast pbx start`."
                     };
                     wait_for_pbx(&daemon, done, |agent| {
                         agent.units.iter().all(|unit| unit.state == "stopped")
@@ -196,13 +196,16 @@ pub(crate) async fn give(target: &Target, set: &[(&str, bool)]) -> Result<(Daemo
     };
     let mut client = OperatorClient::new(daemon.channel());
     let answer = daemon.answer(ORDER_WITHIN, client.give(request)).await?;
-    for node in &answer.not_stored {
+    let stored = answer.orders.unwrap_or_default();
+    // A stop without a quorum stays on its node.
+    let is_local = set == [(orders::STOP, true)] && orders::in_force(&stored, orders::STOP).is_none();
+    for node in answer.not_stored.iter().filter(|_| !is_local) {
         say(&format!(
             "One node will receive this command when it is reachable again ({node})."
         ))?;
     }
     tokio::time::sleep(TAKES_EFFECT_WITHIN).await;
-    Ok((daemon, answer.orders.unwrap_or_default()))
+    Ok((daemon, stored))
 }
 
 fn reachable(cluster: &ClusterStatus) -> impl Iterator<Item = &NodeStatus> {

@@ -2,6 +2,7 @@
 //! this node's replica the beginning of a new history; the others' old stores are refused from then on.
 
 mod alone;
+mod empty;
 
 use std::fs::File;
 use std::io::{BufRead as _, Write as _};
@@ -38,12 +39,13 @@ docs/troubleshooting.md first.
 Examples:
   holdfast recover
   holdfast recover --force
-  holdfast recover --alone";
+  holdfast recover --alone
+  holdfast recover --empty";
 
 #[derive(Args)]
 #[command(after_help = HELP)]
 pub struct Recover {
-    /// The configuration of this node, whose daemon must be stopped
+    /// The configuration of this node, whose daemon must be stopped, except with --empty
     #[arg(long, value_name = "FILE", default_value = holdfast_config::defaults::CONFIG_FILE)]
     config: PathBuf,
     /// Recover after a confirmation, and serve once a second node has the data. Without this flag or --alone, only show
@@ -53,11 +55,17 @@ pub struct Recover {
     /// Recover after a confirmation, and serve at once from this one disk. Both other nodes must be off and stay off
     #[arg(long)]
     alone: bool,
+    /// All three stores are lost: let the running nodes create an empty file system, after a confirmation
+    #[arg(long, conflicts_with_all = ["force", "alone"])]
+    empty: bool,
 }
 
 impl Recover {
     pub fn run(self) -> anyhow::Result<()> {
         let config = holdfast_config::load_without_keys(&self.config)?;
+        if self.empty {
+            return empty::run(&config);
+        }
         let store = &config.store.path;
         let _held_until_the_end = lock(store)?;
         let warnings = if self.alone {

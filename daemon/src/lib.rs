@@ -32,6 +32,7 @@ pub mod orders;
 mod peers;
 mod readiness;
 mod recordings;
+mod recovery;
 mod repair;
 mod resync;
 pub mod snapshot;
@@ -57,7 +58,6 @@ use holdfast_replicator::runtime::clock::boottime_ms;
 use holdfast_replicator::runtime::net::PROTOCOL;
 use holdfast_replicator::runtime::resync::Receiver;
 use holdfast_storage::RealStore;
-use holdfast_storage::error::StoreError;
 use live::Live;
 use options::options;
 use resync::Outcome;
@@ -177,15 +177,6 @@ enum Ended {
     NeedsResync,
 }
 
-/// What the next start must know. If not, it is tried again with the next look.
-fn is_noted(written: &Result<(), StoreError>, what: &str) -> bool {
-    if let Err(error) = written {
-        let error = holdfast_storage::error::chain(error);
-        tracing::error!(error, "cannot record in the store that {what}; retrying");
-    }
-    written.is_ok()
-}
-
 fn listened(stop: &mut Option<Stop>) -> anyhow::Result<Stop> {
     match stop {
         Some(stop) => Ok(stop.clone()),
@@ -202,7 +193,7 @@ async fn serve(local: &Arc<LocalNode>, monitor: Arc<Monitor>, replica: &Replica,
     notify::send(notify::State::Ready);
     let mut watchdog = tokio::time::interval(std::time::Duration::from_secs(1));
     let mut offers = OfferWatch::default();
-    let (mut is_outlived_noted, mut is_elsewhere_noted) = (false, false);
+    let mut recorder = recovery::Recorder::default();
     let ended = loop {
         tokio::select! {
             () = stop.said() => break Ended::Stopped,
@@ -213,13 +204,7 @@ async fn serve(local: &Arc<LocalNode>, monitor: Arc<Monitor>, replica: &Replica,
                     local.handle.end_recovery()?;
                     tracing::info!("the forced recovery is complete: two nodes have all the data again");
                 }
-                let lineage = local.handle.lineage();
-                if let Some(by) = lineage.outlived().filter(|_| !is_outlived_noted) {
-                    is_outlived_noted = is_noted(&local.handle.note_outlived(by), "its data predates a forced recovery");
-                }
-                if let Some(at) = lineage.elsewhere().filter(|_| !is_elsewhere_noted) {
-                    is_elsewhere_noted = is_noted(&local.handle.note_elsewhere(at), "another node has the data");
-                }
+                recorder.record(local);
                 if parts.offers.is_agreed(&mut offers).await {
                     break Ended::NeedsResync;
                 }

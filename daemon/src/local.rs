@@ -7,7 +7,7 @@ use holdfast_proto::control::NodeStatus;
 use holdfast_replicator::exchange::Local;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::View;
-use holdfast_replicator::{Handle, NodeId, membership};
+use holdfast_replicator::{Handle, NodeId};
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::meta::rocks::Rocks;
 
@@ -27,8 +27,14 @@ impl LocalNode {
         self.config.vip.is_some() || !self.config.units.is_empty()
     }
 
+    /// See `Local::is_foreign`.
     pub(crate) fn is_of_another_history(&self, status: &NodeStatus) -> bool {
-        membership::is_of_another_history(self.handle.lineage().history(), status)
+        self.for_exchange(&self.view()).is_foreign(NodeId(status.id), status)
+    }
+
+    /// See `Local::screen`.
+    pub(crate) fn screen(&self, from: NodeId, status: &mut NodeStatus) {
+        self.for_exchange(&self.view()).screen(from, status);
     }
 
     /// Returns the names of all nodes that were not removed.

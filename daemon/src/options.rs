@@ -1,6 +1,6 @@
 //! Turns the configuration into the replicator's options.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use holdfast_config::Config;
 use holdfast_replicator::Options;
@@ -17,7 +17,7 @@ pub(crate) fn options(config: &Config, protocol: u32) -> Options {
     Options {
         protocol,
         store: config.store.path.clone(),
-        beside: config.file.parent().map_or_else(|| ".".into(), Path::to_path_buf),
+        beside: directory_of(config),
         log_bytes: config.store.log_bytes,
         floors: space::floors(config),
         cluster_id: config.cluster.id.clone(),
@@ -50,4 +50,9 @@ pub(crate) fn options(config: &Config, protocol: u32) -> Options {
         has_vip: config.vip.is_some(),
         never_serves: config.never_serves(),
     }
+}
+
+/// Returns the directory of the configuration file.
+pub(crate) fn directory_of(config: &Config) -> PathBuf {
+    config.file.parent().map_or_else(|| ".".into(), Path::to_path_buf)
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use holdfast_proto::control::NodeStatus;
 use holdfast_proto::control::Orders;
 use holdfast_proto::control::operator_client::OperatorClient;
+use holdfast_replicator::node::lineage::Lineage;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::register::{self, Environment};
 use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
@@ -41,21 +42,23 @@ impl Register {
             tracing::error!(%error, "cannot read the operator's orders from the store; taking them from the peers");
             Orders::default()
         });
-        Self {
+        let register = Self {
             local,
             peers,
             current: watch::Sender::new(orders.clone()),
             stored: watch::Sender::new(orders),
             clear_heard_ms: boottime_ms().into(),
             confirmed_term: AtomicU64::new(0),
-        }
+        };
+        register::history::settle(&register);
+        register
     }
 
     /// Returns the copy without the configuration, which may hold secrets.
     pub(crate) fn current(&self) -> Orders {
         Orders {
             by_key: self.current.borrow().by_key.clone(),
-            configuration: None,
+            ..Orders::default()
         }
     }
 
@@ -93,13 +96,13 @@ impl Register {
     }
 
     pub(crate) fn hear(self: &Arc<Self>, status: &NodeStatus) {
-        if !self.local.is_of_another_history(status) && register::hear(&**self, status) {
+        if register::hear(&**self, status) {
             let (this, peer) = (self.clone(), status.name.clone());
             tokio::spawn(async move { register::fetch(&*this, &peer).await });
         }
     }
 
-    /// Refuses the copy of a peer that belongs to another file system, such as the one before a forced recovery.
+    /// Refuses a peer whose last status showed other data. An older release does not name the history of its orders.
     pub(crate) fn check_history(&self, peer: &str) -> Result<(), String> {
         match self.peers.heard(peer) {
             Some(status) if self.local.is_of_another_history(&status) => Err("it has a different file system".into()),
@@ -115,7 +118,11 @@ impl Register {
     pub(crate) async fn confirm_at_promotion(self: Arc<Self>) {
         let mut views = self.local.handle.view();
         loop {
-            let role = views.take().role;
+            let view = views.take();
+            let role = view.role;
+            if view.leader.is_some_and(|leader| leader != self.local.id().0) {
+                register::end_local_stop(&*self);
+            }
             if matches!(role, Role::Promoting { .. } | Role::Active { .. }) && !self.is_confirmed_in(role.term()) {
                 if !register::read_before_start(&*self).await {
                     tracing::warn!("no peer answers on the control port; this node follows the orders that it has");
@@ -196,6 +203,15 @@ impl Environment for Register {
 
     fn is_alone(&self) -> bool {
         self.local.view().alone
+    }
+
+    fn lineage(&self) -> Option<Arc<Lineage>> {
+        Some(self.local.handle.shared().lineage.clone())
+    }
+
+    fn assign_history(&self, history: u64, keeps_orders: bool) {
+        self.current
+            .send_modify(|copy| register::history::assign(copy, history, keeps_orders));
     }
 
     fn stop_of_peers(&self) -> u64 {

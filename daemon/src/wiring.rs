@@ -20,6 +20,8 @@ use holdfast_proto::diagnostics::diagnostics_server::DiagnosticsServer;
 use holdfast_proto::failover::drill_server::DrillServer;
 use holdfast_proto::failover::exits_server::ExitsServer;
 use holdfast_proto::recordings::recordings_server::RecordingsServer;
+use holdfast_proto::recovery::founding_server::FoundingServer;
+use holdfast_proto::recovery::moves_server::MovesServer;
 use holdfast_proto::repair::repair_server::RepairServer;
 use holdfast_proto::setup::host_server::HostServer;
 use holdfast_replicator::NodeId;
@@ -50,6 +52,7 @@ use crate::orders::Register;
 use crate::peers::Peers;
 use crate::recordings::RecordingsService;
 use crate::recordings::Sessions;
+use crate::recovery::{self, FoundingService, MovesService};
 use crate::repair::{RepairService, Repairer};
 use crate::resync::Offers;
 use crate::resync::ResyncService;
@@ -159,11 +162,16 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>) -> (Routes,
             local: local(),
             peers: peers(),
         }))
+        .add_service(FoundingServer::new(FoundingService(local())))
         .add_service(backup::server(&parts.register))
         .add_service(RecordingsServer::new(RecordingsService(parts.recordings.clone())))
         .add_service(AgentServer::new(AgentService(parts.agent.clone())));
     let port = both
         .add_service(ExitsServer::new(ExitService(local())))
+        .add_service(MovesServer::new(MovesService {
+            local: local(),
+            peers: peers(),
+        }))
         .add_service(ParticipantServer::new(parts.installer.clone()))
         .add_service(snapshot::barrier_server(&parts.local))
         .add_service(CopyServer::new(ResyncService::new(repairer.clone())))
@@ -228,6 +236,7 @@ fn hear(parts: &Sources, from: NodeId, status: &NodeStatus) {
     parts.register.hear(status);
     parts.integrity.hear_trust(from, status);
     membership::hear(&parts.local, &parts.peers, from, status);
+    recovery::announce_move(&parts.local, &parts.peers, status);
     let is_active = status.role() == Role::Active && parts.local.active().as_ref() == Some(&status.name);
     if let Some(agent) = status.agent.as_ref().filter(|_| is_active) {
         parts.agent.hear_active(agent);

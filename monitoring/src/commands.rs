@@ -11,6 +11,7 @@ use holdfast_proto::configure::ApplyRequest;
 use holdfast_proto::control::change_request::Change;
 use holdfast_proto::control::{ChangeRequest, CheckRequest, OrderRequest, SwitchoverRequest};
 use holdfast_proto::failover::DrillRequest;
+use holdfast_proto::recovery::ConfirmRequest;
 use holdfast_proto::snapshot::{CreateRequest, DeleteRequest, RecordRequest, record_request::Fact};
 use holdfast_replicator::runtime::clock::unix_ms;
 use prost::Message as _;
@@ -51,6 +52,9 @@ fn describer(path: &str) -> Option<Describe> {
                 .then(|| "check --repair".into())
         },
         "/holdfast.failover.Drill/Run" => |bytes| (!DrillRequest::decode(bytes).ok()?.dry_run).then(|| "drill".into()),
+        "/holdfast.recovery.Founding/Confirm" => {
+            |bytes| (!ConfirmRequest::decode(bytes).ok()?.dry_run).then(|| "recover --empty".into())
+        }
         "/holdfast.control.Control/Scrub" => |_| Some("scrub".into()),
         "/holdfast.control.Operator/Give" => |bytes| Some(order(&OrderRequest::decode(bytes).ok()?)),
         "/holdfast.control.Places/Change" => |bytes| node_change(&ChangeRequest::decode(bytes).ok()?),

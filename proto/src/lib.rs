@@ -74,3 +74,15 @@ pub mod setup {
     #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]
     tonic::include_proto!("holdfast.setup");
 }
+
+/// What the nodes tell each other about the origin of their data.
+pub mod history {
+    #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]
+    tonic::include_proto!("holdfast.history");
+}
+
+/// The confirmation of an empty file system, and the announcement of a move (tonic).
+pub mod recovery {
+    #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]
+    tonic::include_proto!("holdfast.recovery");
+}

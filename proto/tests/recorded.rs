@@ -384,8 +384,7 @@ fn kinds() -> Vec<Kind> {
                 keys: 2,
                 checkpoint: 3,
                 history: 4,
-                inodes: 0,
-                succeeds: Vec::new(),
+                ..Default::default()
             },
         ),
         kind("copy-pieces", copy::PiecesRequest { session: 1 }),

@@ -1,14 +1,17 @@
 //! Keeps the released paths, names and signatures working. New code must not use this module.
 
 use crate::integrity::Write;
+use crate::node::lineage::{Introduction, Lineage};
 use crate::raft::core::Core;
 use crate::raft::memory_log::OldEntries;
 use crate::raft::wire::PeerMessage;
 use crate::runtime::handle::Handle;
 use crate::{NodeId, node::Recipient};
+use holdfast_storage::error::StoreError;
 use holdfast_storage::integrity::check::Part;
 use holdfast_storage::integrity::repair::{Block, Key, Mended};
 use holdfast_storage::log::effects::CheckPart;
+use holdfast_storage::open::recover;
 use holdfast_storage::types::{LogIndex, Term};
 use tokio::sync::mpsc;
 
@@ -19,7 +22,29 @@ impl<O: OldEntries> Core<O> {
     }
 }
 
+impl Lineage {
+    /// Does what `meet` does, for a peer that reports no standing.
+    pub fn admits(&self, peer: &str, history: u64, succeeds: &[u64], now_ms: u64) -> bool {
+        let theirs = Introduction {
+            history,
+            succeeds: succeeds.to_vec(),
+            ..Introduction::default()
+        };
+        self.meet(0, peer, &theirs, now_ms)
+    }
+}
+
 impl Handle {
+    /// Records on disk that this replica is superseded, so that the next start knows it without contacting a peer.
+    pub fn note_outlived(&self, by: &str) -> Result<(), StoreError> {
+        recover::outlive(self.store().data.disk(), by)
+    }
+
+    /// Records on disk which node has the data, so that two nodes with empty stores do not create a new file system.
+    pub fn note_elsewhere(&self, at: &str) -> Result<(), StoreError> {
+        recover::note_elsewhere(self.store().data.disk(), at)
+    }
+
     /// Does what `switch_over` does, and returns the error as text.
     pub async fn hand_over(&self, to: Option<String>) -> Result<String, String> {
         self.switch_over(to).await.map_err(|error| error.to_string())

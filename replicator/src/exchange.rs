@@ -63,6 +63,7 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
             id: self.id.0,
             role: view.reported_role().into(),
             leader: name_of(&self.members, view.leader.map(NodeId)),
+            sequenced: view.sequenced,
             committed: view.committed,
             applied: view.applied,
             forgetful: view.forgetful,
@@ -82,8 +83,27 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
         }
     }
 
+    /// Returns true if the peer with this status has other data than this node.
+    pub fn is_foreign(&self, from: NodeId, status: &NodeStatus) -> bool {
+        let has_forked = self.view.peers.get(&from.0).is_some_and(|peer| peer.has_forked);
+        has_forked || self.shared.lineage.is_foreign(status.history, status.alone)
+    }
+
+    /// Removes from a peer's status all that this node would otherwise adopt, if the peer has other data. A driver calls
+    /// this before it passes the status on.
+    pub fn screen(&self, from: NodeId, status: &mut NodeStatus) {
+        if self.is_foreign(from, status) {
+            status.members = None;
+            status.configuration_id = status.configuration_id.map(|_| 0);
+            status.orders.iter_mut().for_each(|orders| *orders = Default::default());
+        }
+    }
+
     /// Takes in what a peer's status reports about divergent and resynced replicas.
     pub fn hear_trust(&self, trust: &mut Trust, from: NodeId, status: &NodeStatus) {
+        if self.is_foreign(from, status) {
+            return;
+        }
         let (divergent, resynced) = (self.id_of(&status.odd_one_out), self.id_of(&status.unheard));
         let finding = |node, as_of| Finding {
             node,
@@ -119,6 +139,7 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
         Snapshot {
             id: self.id,
             history: lineage.history(),
+            has_log: view.sequenced > 0,
             is_data_elsewhere: lineage.elsewhere().is_some(),
             is_recovering: self.shared.is_recovering(),
             is_out: view.out,

@@ -6,6 +6,7 @@ pub const STOP: &str = "stop";
 pub const MAINTENANCE: &str = "maintenance";
 pub const RESTART: &str = "restart";
 pub const CLEAR: &str = "clear";
+const LOCAL_STOP_PREFIX: &str = "stop-on/";
 pub const DRAIN_PREFIX: &str = "drain/";
 
 /// These keys are no orders. They record when `holdfast snapshot run --once-per-cluster` last succeeded, and where.
@@ -34,7 +35,10 @@ pub fn below<'a>(orders: &'a Orders, prefix: &'a str) -> impl Iterator<Item = (S
 
 /// Returns true for an operator's command, as opposed to something that a node has recorded.
 pub fn is_command(key: &str) -> bool {
-    !key.contains('/') || key.starts_with(DRAIN_PREFIX) || key.starts_with(RESTART_PREFIX)
+    !key.contains('/')
+        || [DRAIN_PREFIX, RESTART_PREFIX, LOCAL_STOP_PREFIX]
+            .iter()
+            .any(|prefix| key.starts_with(prefix))
 }
 
 /// The time of this key is when the PBX last ran healthily on the node, and its value the fingerprint of that software.
@@ -44,6 +48,17 @@ pub fn proven(node: &str) -> String {
 
 pub fn drain(node: &str) -> String {
     format!("{DRAIN_PREFIX}{node}")
+}
+
+/// The key of a stop that was given without a quorum. Its value is the revision that `STOP` had then.
+pub fn local_stop(node: &str) -> String {
+    format!("{LOCAL_STOP_PREFIX}{node}")
+}
+
+/// Returns the order that keeps the PBX stopped on this node, if there is one.
+pub fn stop_on<'a>(orders: &'a Orders, node: &str) -> Option<&'a Order> {
+    let is_current = |local: &&Order| local.value == revision(orders, STOP).to_string();
+    in_force(orders, STOP).or_else(|| in_force(orders, &local_stop(node)).filter(is_current))
 }
 
 /// The order with this key, if it is switched on.
@@ -115,7 +130,7 @@ mod tests {
         };
         Orders {
             by_key: rows.iter().map(row).collect(),
-            configuration: None,
+            ..Orders::default()
         }
     }
 

@@ -297,8 +297,8 @@ fn what_an_operator_has_set_counts_and_needs_no_action() {
             ..Order::default()
         };
         scene.node("n3").orders = Some(Orders {
-            configuration: None,
             by_key: [(key.to_owned(), order)].into_iter().collect(),
+            ..Default::default()
         });
         scene.node("n2").could_take_over = id != NODE_DRAINED;
         if id == PBX_STOPPED {

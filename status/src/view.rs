@@ -42,6 +42,11 @@ impl<'a> Cluster<'a> {
         {
             orders::merge(&mut orders, theirs);
         }
+        // A stop without a quorum counts for the cluster while its node is the one that would run the PBX.
+        let node = cluster.active().map_or(status.asked.as_str(), |node| node.name);
+        if let Some(stop) = orders::stop_on(&orders, node).cloned() {
+            orders.by_key.insert(orders::STOP.to_owned(), stop);
+        }
         cluster.orders = orders;
         cluster
     }

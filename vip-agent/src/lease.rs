@@ -134,7 +134,13 @@ impl Facts {
         match self.role {
             Role::Standby => Standing::Idle,
             Role::Lost => Standing::Lost,
-            Role::Suspended => until(self.grace_until.unwrap_or(local_end)),
+            Role::Suspended => match until(self.grace_until.unwrap_or(local_end)) {
+                // Through a stall of the disks the lease is renewed. No other node can serve, so the PBX keeps running.
+                Standing::Held if self.lease_until.is_some() && now < local_end && !self.orders.stopped => {
+                    Standing::Suspended
+                }
+                standing => standing,
+            },
             Role::Promoting | Role::Active if leased => Standing::Holding,
             Role::Handover if leased => Standing::Handover,
             Role::Promoting | Role::Active | Role::Handover => until(local_end),
@@ -151,7 +157,7 @@ pub enum Standing {
     Idle,
     /// The lease runs: address and PBX belong here.
     Holding,
-    /// The lease is gone and the grace runs: no address, the PBX isn't touched.
+    /// Writes wait and the PBX is not touched. The address stays only while the lease is valid.
     Suspended,
     /// The grace period is over and no successor is known: there is no address, and the PBX is frozen.
     Held,

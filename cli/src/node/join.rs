@@ -17,6 +17,7 @@ use holdfast_daemon::preflight::network::is_local;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::{Configuration, ConfigurationRequest, JoinToken, Member, SharedFile};
 use holdfast_proto::route::Route;
+use holdfast_replicator::runtime::member_file;
 
 use super::{pem, token};
 use crate::install::{self, file};
@@ -107,13 +108,18 @@ impl Join {
         is_here(&token.node, own)?;
         let theirs = configuration(token, own)?;
         let with_backups = theirs.backup_timer;
-        let (all, config) = self.files(into, &token.node, identity(token), theirs)?;
+        let (mut all, config) = self.files(into, &token.node, identity(token), theirs)?;
         let found = config.cluster.nodes[config.this].address;
         ensure!(
             found == own,
             "{} was moved to {found} after this token for {own} was created. Use the token from the latest `holdfast node replace {}`",
             token.node,
             token.node
+        );
+        // The cluster has data, so this node must not help to create an empty file system.
+        all.insert(
+            0,
+            file(member_file::NAME, 0o644, member_file::contents(&config.cluster.id)),
         );
         self.start(&install::write(into, &all, |_| Ok(()))?, with_backups)?;
         Ok(say(

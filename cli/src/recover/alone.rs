@@ -2,9 +2,9 @@
 
 use std::io::ErrorKind;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_config::{Config, Node};
-use holdfast_daemon::preflight::network::{connect, is_local};
+use holdfast_daemon::preflight::network::{connect, interfaces, is_local};
 
 use crate::{escape, install, local, question};
 
@@ -23,6 +23,15 @@ pub(super) fn check(config: &Config) -> Result<String> {
         "this machine does not have {}, so it cannot look for the other nodes. Fix its network. Nothing was changed",
         own.address
     );
+    let interfaces = interfaces().context("listing the network interfaces")?;
+    let mut with_address = interfaces.iter().filter(|it| it.addresses.contains(&own.address));
+    if let Some(interface) = with_address.find(|it| !it.has_link) {
+        bail!(
+            "{} has no link, so this node cannot look for the other nodes, which may still be serving. Check its cable \
+             and its switch port. Nothing was changed",
+            escape::printable(&interface.name)
+        );
+    }
     let [one, other] = [1, 2].map(|step| check_peer(own, &config.cluster.nodes[(config.this + step) % 3]));
     let warnings = local::run(async { tokio::try_join!(one, other) })?;
     if let Some(vip) = &config.vip {
@@ -71,7 +80,8 @@ pub(super) fn consequences(node: &str, one: &str, two: &str) -> String {
         "With --alone, {node} serves at once and its disk has the only copy. Until a second node has joined, a crash \
          loses the writes that were not synced, and a disk failure loses everything.\n\n{one} and {two} must be off and \
          stay off until their stores are erased. If both run and cannot reach {node}, they serve their own data with a \
-         second PBX, and the two sets of data can never be merged."
+         second PBX, and the two sets of data can never be merged. When the sides meet, {node} stops if the other \
+         two have served without a break; otherwise they stop."
     )
 }
 

@@ -141,10 +141,8 @@ impl Peers {
             Ok(status) => status,
             Err(why) => return drop(self.state().silent.insert(peer.to_owned(), why.to_string())),
         };
-        if self.local.is_of_another_history(&status) {
-            status.members = None;
-        }
         if let Some(id) = self.local.id_of(peer) {
+            self.local.screen(id, &mut status);
             hear(id, &status);
         }
         let mut state = self.state();

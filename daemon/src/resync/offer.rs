@@ -5,9 +5,7 @@ use crate::local::LocalNode;
 use crate::peers::Peers;
 use crate::sync::lock;
 use holdfast_replicator::NodeId;
-use holdfast_replicator::resync::{OfferWatch, ResyncError, accepts, begin_request, is_offer};
-use holdfast_storage::error::chain;
-use holdfast_storage::resync::history;
+use holdfast_replicator::resync::{Failure, OfferWatch, ResyncError, agrees, begin_request, is_offer};
 use std::sync::Arc;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -19,7 +17,7 @@ pub(crate) struct Offers {
     local: Arc<LocalNode>,
     peers: Arc<Peers>,
     /// Why a resync that this node needs has not begun.
-    refusal: Mutex<Option<String>>,
+    refusal: Mutex<Option<Failure>>,
 }
 
 impl Offers {
@@ -31,15 +29,15 @@ impl Offers {
         }
     }
 
-    fn set_refusal(&self, why: Option<String>) {
+    fn set_refusal(&self, refusal: Option<Failure>) {
         let mut known = lock(&self.refusal);
-        if why.is_some() && *known != why {
-            tracing::info!(why, "the resync cannot begin");
+        if let Some(Failure { node, error }) = refusal.as_ref().filter(|_| *known != refusal) {
+            tracing::info!(source = self.local.name_of(node.0), why = %error, "the resync cannot begin");
         }
-        *known = why;
+        *known = refusal;
     }
 
-    pub(crate) fn refusal(&self) -> Option<String> {
+    pub(crate) fn refusal(&self) -> Option<Failure> {
         lock(&self.refusal).clone()
     }
 
@@ -61,7 +59,7 @@ impl Offers {
         for peer in watch.look(&self.local.view(), self.local.handle.lineage(), offers) {
             match self.ask(peer).await {
                 Ok(()) => return true,
-                Err(error) => refusal = Some(format!("{}: {error}", self.local.name_of(peer.0))),
+                Err(error) => refusal = Some(Failure { node: peer, error }),
             }
         }
         self.set_refusal(refusal);
@@ -82,7 +80,10 @@ impl Offers {
             ANSWER_WITHIN,
         )
         .await?;
-        let own = history(&self.local.handle.store().meta).map_err(|error| ResyncError::Reported(chain(&error)))?;
-        accepts(own, &begun)
+        let offer = self
+            .peers
+            .heard(&self.local.name_of(peer.0))
+            .ok_or(ResyncError::NotActive)?;
+        self.local.handle.as_source(|own| agrees(own, &offer, &begun))
     }
 }

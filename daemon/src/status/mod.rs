@@ -27,7 +27,7 @@ use holdfast_monitoring::Monitor;
 use holdfast_monitoring::events::notice_log::Logged;
 use holdfast_monitoring::onsets::Onsets;
 use holdfast_proto::control::{ClusterStatus, NodeStatus, PeerView, Role};
-use holdfast_replicator::register::{self, Environment as _};
+use holdfast_replicator::register;
 use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
 use holdfast_storage::disk::io_uring_refusal;
 use std::collections::HashMap;
@@ -145,7 +145,7 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         ..sources.local.for_exchange(&view).status(&trust, now)
     };
     // This comes last: whoever no longer sees a snapshot must see the success that its command has recorded.
-    register::publish(sources.register.copy(), &mut status);
+    register::publish(register::for_peers(&*sources.register), &mut status);
     status
 }
 

@@ -90,26 +90,25 @@ impl Notices<'_> {
     fn suspension(&mut self, until_ms: u64) {
         let left_ms = until_ms.saturating_sub(self.now_ms);
         let left = format!("{} s", left_ms.div_ceil(1000));
-        let (why, cure) = if self.view.stalled {
-            (
-                "the disks do not respond or cannot be reached",
-                "Check the storage of all nodes and the network between them",
-            )
-        } else {
-            ("there is no quorum", "Start a standby or fix the network")
-        };
-        if self.view.stalled || left_ms < self.view.hold_ms {
-            let until = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms() + left_ms));
-            let what = format!("the PBX is held because {why}, until {until} ({left} from now)");
-            let advice = format!(
-                "{cure}. The same PBX then continues, unless another node has taken over. At the end of the hold it is killed."
+        let until = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms() + left_ms));
+        if self.view.stalled {
+            let what = format!(
+                "writes are held because the disks do not respond or cannot be reached, until {until} ({left} from now)"
             );
+            let advice = "Check the storage of all nodes and the network between them, and start any node that is down. \
+                          The PBX keeps running and the VIP stays. At the end of the hold the PBX is killed.";
+            self.advise(Kind::PbxHeld, what, advice);
+            return;
+        }
+        if left_ms < self.view.hold_ms {
+            let what = format!("the PBX is held because there is no quorum, until {until} ({left} from now)");
+            let advice = "Start a standby or fix the network. The same PBX then continues, unless another node has taken \
+                          over. At the end of the hold it is killed.";
             self.advise(Kind::PbxHeld, what, advice);
         }
-        if !self.view.stalled {
-            let what = format!("{why}: requests wait, the VIP is released, and the PBX is kept for {left} more");
-            self.raise(Kind::LeaseExpired, what);
-        }
+        let what =
+            format!("there is no quorum: requests wait, the VIP is released, and the PBX is kept for {left} more");
+        self.raise(Kind::LeaseExpired, what);
     }
 
     fn agent(&mut self, agent: Option<&AgentReport>, gone_unix_ms: Option<u64>) {

@@ -1,6 +1,6 @@
 //! Which changes of the membership an operator may make. A change must not cut off a node that is in use.
 
-use super::Snapshot;
+use super::{Snapshot, is_empty};
 use crate::NodeId;
 use holdfast_proto::control::change_request::Change;
 use holdfast_proto::control::{Member, NodeStatus, Role};
@@ -101,7 +101,7 @@ impl Snapshot {
         // The revision of a silent or empty node does not count, because nobody would adopt it.
         let is_newer = |status: &NodeStatus| {
             let revision = status.members.as_ref().map_or(0, |members| members.revision);
-            status.applied != 0 && revision > self.members.revision
+            !is_empty(status) && revision > self.members.revision
         };
         if self.answers().any(|(_, status)| is_newer(status)) {
             return Err(ChangeRefusal::Outdated);

@@ -21,6 +21,8 @@ pub struct Snapshot {
     pub members: Members,
     /// The history of this node's file system, or 0 if its store is empty.
     pub history: u64,
+    /// The log has entries. After a crash, the history may be unknown until they are applied again.
+    pub has_log: bool,
     /// The store is empty and another node is known to have the data.
     pub is_data_elsewhere: bool,
     pub is_recovering: bool,
@@ -48,6 +50,11 @@ pub fn is_of_another_history(own: u64, status: &NodeStatus) -> bool {
     own != 0 && status.history != 0 && status.history != own
 }
 
+/// Returns true if the node with this status has no data, or is being resynced.
+fn is_empty(status: &NodeStatus) -> bool {
+    status.applied == 0 && status.sequenced == 0
+}
+
 impl Snapshot {
     fn nodes(&self) -> impl Iterator<Item = (NodeId, &Member)> {
         (1..).map(NodeId).zip(&self.members.nodes)
@@ -62,6 +69,10 @@ impl Snapshot {
     fn answers(&self) -> impl Iterator<Item = (NodeId, &NodeStatus)> {
         let members = self.nodes().filter(|(_, member)| !member.removed);
         members.filter_map(|(node, _)| Some((node, self.answer(node)?)))
+    }
+
+    fn is_empty(&self) -> bool {
+        self.history == 0 && !self.has_log
     }
 
     fn is_connected(&self, node: NodeId) -> bool {
@@ -112,6 +123,7 @@ mod tests {
             id: NodeId(1),
             members: members(5, "10.0.0.3"),
             history: 7,
+            has_log: true,
             is_data_elsewhere: false,
             is_recovering: false,
             is_out: false,
@@ -163,9 +175,33 @@ mod tests {
         let earlier = status(members(4, "10.0.0.9"));
         assert_eq!(known.adoption(N2, &earlier), None);
         known.history = 0;
+        assert_eq!(
+            known.adoption(N2, &earlier),
+            None,
+            "it has crashed before its first checkpoint"
+        );
+        known.has_log = false;
         assert_eq!(known.adoption(N2, &earlier), Some(Adoption::Serving));
         let taken = adopted(&known.members, known.id, &members(4, "10.0.0.9"), Adoption::Serving);
         assert_eq!(taken, Ok(members(5, "10.0.0.9")), "the revision never falls");
+    }
+
+    #[test]
+    fn a_node_may_announce_only_its_own_move_and_only_from_there() {
+        let (known, moved) = (healthy(), status(members(6, "10.0.0.9")));
+        assert!(known.accepts_announcement(N3, "10.0.0.9", &moved));
+        assert!(!known.accepts_announcement(N3, "10.0.0.3", &moved));
+        assert!(!known.accepts_announcement(N2, "10.0.0.2", &moved));
+        let mut removed = healthy();
+        removed.members.nodes[2].removed = true;
+        assert!(!removed.accepts_announcement(N3, "10.0.0.9", &moved));
+
+        let third = Snapshot {
+            id: N3,
+            members: members(6, "10.0.0.9"),
+            ..healthy()
+        };
+        assert!(third.must_announce_to(&status(known.members)) && !third.must_announce_to(&moved));
     }
 
     #[test]

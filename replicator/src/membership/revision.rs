@@ -1,6 +1,6 @@
 //! How a membership spreads: each change gets a higher revision, and nodes adopt the highest that they hear.
 
-use super::{Snapshot, is_of_another_history};
+use super::{Snapshot, is_empty, is_of_another_history};
 use crate::NodeId;
 use holdfast_proto::control::change_request::Change;
 use holdfast_proto::control::{Member, Members, NodeStatus};
@@ -47,13 +47,34 @@ impl Snapshot {
         let theirs = status.members.as_ref()?;
         let later = (theirs.revision > self.members.revision).then_some(Adoption::Later);
         let serving = || later.or_else(|| self.has_others_elsewhere(theirs).then_some(Adoption::Serving));
-        match (self.history == 0, status.applied == 0) {
+        match (self.is_empty(), is_empty(status)) {
             (false, true) => None,
             // The peer may have been recovered by mistake.
             (true, false) if status.recovering => serving().filter(|_| self.is_undisputed(from, status)),
             (true, false) if !status.leader.is_empty() => serving(),
             _ => later,
         }
+    }
+
+    /// Returns true if the peer with this status looks for this node at an earlier address. It cannot ask this node for
+    /// its status then, and the third node may have lost its data before it passed the move on.
+    pub fn must_announce_to(&self, status: &NodeStatus) -> bool {
+        let at = self.id.0 as usize - 1;
+        let is_outdated = |theirs: &Members| {
+            theirs.revision < self.members.revision && theirs.nodes.get(at) != self.members.nodes.get(at)
+        };
+        !self.is_empty() && status.members.as_ref().is_some_and(is_outdated)
+    }
+
+    /// Returns true if a status that node `from` has sent from this address may count like an answer. The caller is not
+    /// at its configured address and could be a retired machine, so it may change nothing but its own address.
+    pub fn accepts_announcement(&self, from: NodeId, source: &str, status: &NodeStatus) -> bool {
+        let theirs = status.members.as_ref().map_or(&[][..], |members| &members.nodes);
+        let is_allowed = |((node, ours), theirs): ((NodeId, &Member), &Member)| match node == from {
+            true => !ours.removed && !theirs.removed && theirs.address == source,
+            false => ours == theirs,
+        };
+        from != self.id && theirs.len() == self.members.nodes.len() && self.nodes().zip(theirs).all(is_allowed)
     }
 
     /// True if the third node is known to be silent, to be empty, or to have the same file system as `from`.
@@ -72,7 +93,7 @@ impl Snapshot {
     /// True if this node is empty and must adopt the source's addresses before it is resynced.
     pub fn must_adopt_before_resync(&self, source: NodeId) -> bool {
         let theirs = self.answer(source).and_then(|status| status.members.as_ref());
-        self.history == 0 && theirs.is_some_and(|theirs| self.has_others_elsewhere(theirs))
+        self.is_empty() && theirs.is_some_and(|theirs| self.has_others_elsewhere(theirs))
     }
 
     /// A source serves a resync only if the third node has the same membership. Otherwise each of them could count

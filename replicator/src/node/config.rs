@@ -32,6 +32,8 @@ pub struct Config {
     pub has_vip: bool,
     /// True if this node has priority 0. Other priorities can change, and come with `AgentFacts`.
     pub never_serves: bool,
+    /// True if a record outside the store says that the cluster has had a file system.
+    pub was_member: bool,
     /// Seeds the election timeouts, and tells the starts of this node apart.
     pub seed: u64,
     pub floors: Floors,

@@ -2,7 +2,7 @@
 
 use super::view::View;
 use super::worker::{ApplyWork, KeysWanted, LogWork, RepairWork, Report};
-use super::{AgentFacts, CheckError, DrillError, ReplyTo, SwitchoverError};
+use super::{AgentFacts, CheckError, DrillError, FoundingError, ReplyTo, SwitchoverError};
 use crate::id::NodeId;
 use crate::raft::core::Leadership;
 use crate::raft::lease::Timing;
@@ -69,6 +69,8 @@ pub struct Handshake {
     pub history: u64,
     /// The histories that its own replaced in forced recoveries.
     pub succeeds: Vec<u64>,
+    /// Its newest applied entries. An older release does not report them.
+    pub tip: Option<holdfast_proto::history::Span>,
     pub timing: Timing,
     /// The feature level of its release.
     pub features: u64,
@@ -122,6 +124,11 @@ pub enum Command {
     Drill {
         dry_run: bool,
         done: ReplyTo<Result<u64, DrillError>>,
+    },
+    /// An operator confirms that the empty nodes may create a file system.
+    ConfirmFounding {
+        dry_run: bool,
+        done: ReplyTo<Result<(), FoundingError>>,
     },
     /// Sequences an entry at which each replica hashes one part of its state.
     Check {

@@ -4,6 +4,9 @@
 //!    It is also suspended when requests wait for this node's own disk and no standby could take over.
 //! 2. No automatic switchover begins while nothing can be committed, because it could not finish.
 //! 3. A stall that another node shares, or that suspended the role, is not held against the disk afterwards.
+//! 4. A leader whose own disk hangs steps down if nothing is committed although both peers have working disks. A peer
+//!    that lags may need entries from that disk, but can get them from the third node once it leads.
+//! 5. Such a leader also steps down when the hold is over, because its peers may be able to resync each other.
 
 use super::Node;
 use super::disk_health::Fault;
@@ -15,6 +18,10 @@ use holdfast_storage::meta::Meta;
 const COMMIT_WAIT_MAX_MS: u64 = 3000;
 /// After this long without a commit, a switchover is not expected to finish.
 const COMMIT_LATE_MS: u64 = 500;
+/// A peer whose disk shares the stall has reported that this long after `disk_stall_ms`.
+const REPORT_MS: u64 = 1000;
+/// Rule 5 waits at least this long, also without a hold.
+const GIVE_UP_MIN_MS: u64 = 30_000;
 
 #[derive(Default)]
 pub(super) struct Stall {
@@ -24,14 +31,13 @@ pub(super) struct Stall {
     /// True while the stall suspends the role.
     pub(super) holds_role: bool,
     is_shared: bool,
+    /// How long this node's disk alone has kept entries from being committed.
+    blocked_alone_ms: u64,
 }
 
 impl<D: Disk, M: Meta> Node<D, M> {
     /// Applies the rules above. The node calls it at each tick, before it judges its disk.
     pub(super) fn update_stall(&mut self) {
-        if self.config.hold_ms == 0 {
-            return;
-        }
         let (stall_ms, health) = (self.config.disk_stall_ms, &self.shared.health);
         let fault = health.trouble(stall_ms).map(|trouble| trouble.fault);
         let is_stalled_here = matches!(fault, Some(Fault::Stalled | Fault::Mute));
@@ -47,16 +53,32 @@ impl<D: Disk, M: Meta> Node<D, M> {
         } else {
             0
         };
+        core.disk_stalled = is_stalled_here;
+        let is_blocked = is_waiting && is_stalled_here;
+        stall.blocked_alone_ms = match is_blocked && core.could_peers_go_on() {
+            true => stall.blocked_alone_ms + self.config.tick_ms,
+            false => 0,
+        };
+        let hold_is_over = stall.waited_ms >= GIVE_UP_MIN_MS.max(self.config.grace_ms + self.config.hold_ms + stall_ms);
+        if stall.blocked_alone_ms >= stall_ms + REPORT_MS || (is_blocked && hold_is_over && core.survivor().is_none()) {
+            tracing::warn!(
+                "this node's disk does not respond; it gives up the leadership so that the others can go on"
+            );
+            core.step_down();
+        }
+        if self.config.hold_ms == 0 {
+            return;
+        }
+
         let lacks_commit = stall.waited_ms >= stall_ms.min(COMMIT_WAIT_MAX_MS) && self.sequencer.waiting() > 0;
         let has_role = matches!(self.role, Role::Active { .. } | Role::Suspended { .. });
-        stall.holds_role = has_role && has_lease && (lacks_commit || is_incurable_here);
+        stall.holds_role = has_role && has_lease && core.is_leader() && (lacks_commit || is_incurable_here);
 
         // The disks of a shared array do not all return at the same moment.
         if stall.waited_ms >= COMMIT_LATE_MS && is_stalled_here {
             self.eligibility.postpone(self.now.boot_ms + stall_ms);
         }
 
-        core.disk_stalled = is_stalled_here;
         if is_stalled_here {
             stall.is_shared |= stall.holds_role || core.is_peer_stalled();
         } else if std::mem::take(&mut stall.is_shared) {

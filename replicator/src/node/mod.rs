@@ -11,6 +11,7 @@ mod agent;
 mod carrier;
 pub(crate) mod checks;
 mod config;
+mod contest;
 mod direct_write;
 pub mod disk_health;
 mod drill;
@@ -19,6 +20,8 @@ pub(crate) mod election_timeout;
 pub mod eligibility;
 mod event;
 mod failover;
+mod founding;
+mod history;
 mod hold;
 pub mod lag;
 pub mod last_changed;
@@ -53,6 +56,7 @@ pub use config::{Config, Limits};
 pub use direct_write::DirectWrite;
 pub use drill::DrillError;
 pub use event::{Action, Actions, Command, Event, FEATURES, Handshake, Observation, PeerEvent, Phase};
+pub use founding::FoundingError;
 pub use recipient::{Recipient, ReplyTo};
 pub use shared::Shared;
 pub use start::Started;
@@ -116,6 +120,8 @@ pub struct Node<D: Disk, M: Meta> {
     carrier: carrier::CarrierLoss,
     /// When this node last served the phones. A switchover reports its time without service from there.
     served_ms: u64,
+    /// Since when this node has had an active role without a break.
+    serving_since_ms: Option<u64>,
     /// The node, possibly this one, whose replica is known to differ from the other two.
     divergent: Option<NodeId>,
     disk_trouble: Option<disk_health::DiskTrouble>,

@@ -17,13 +17,14 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 self.core.reached(peer.0);
                 let view = self.peer_view(peer);
                 (view.up, view.down) = (true, None);
+                self.update_founding();
             }
             PeerEvent::Disconnected { why } => self.on_disconnected(peer, why),
             PeerEvent::Message(message) => self.on_message(peer, message),
         }
     }
 
-    fn peer_view(&mut self, peer: NodeId) -> &mut PeerView {
+    pub(super) fn peer_view(&mut self, peer: NodeId) -> &mut PeerView {
         self.peers.entry(peer.0).or_default()
     }
 
@@ -45,9 +46,13 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
         let view = self.peer_view(peer);
         // The peer may have been emptied since it showed another history. Its next state tells.
-        view.other_history = false;
+        (view.other_history, view.has_forked, view.is_obsolete_survivor) = (false, false, false);
         view.succeeds = handshake.succeeds.into();
+        view.has_data = handshake.history != 0;
         view.strange = !is_known;
+        if handshake.history == self.shared.lineage.history() {
+            self.compare_ancestry(peer, handshake.tip);
+        }
     }
 
     fn on_disconnected(&mut self, peer: NodeId, why: String) {
@@ -71,7 +76,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
         };
         if self.withdrawn
             || self.drill_drops(&message)
-            || state.is_some_and(|state| self.has_other_history(from, state))
+            || state.is_some_and(|state| self.hear_history(from, state))
+            || self.peers.get(&from.0).is_some_and(|peer| peer.is_obsolete_survivor)
             || !self.store_ids.is_heard(from.0)
         {
             return;
@@ -115,27 +121,5 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 "the third node confirms this peer's new store; the peer is no longer ignored"
             );
         }
-    }
-
-    /// Detects that two clusters were created from one configuration. The handshake does that too, but it may have
-    /// come before either side had a file system.
-    fn has_other_history(&mut self, from: NodeId, state: &NodeState) -> bool {
-        if state.last_index == 0 {
-            self.seen_empty.insert(from);
-        }
-        // After a forced recovery, a peer with a log of unknown history is one of the nodes that were given up.
-        let was_given_up = state.history == 0 && self.shared.is_recovering() && !self.seen_empty.contains(&from);
-        let own = self.core.history;
-        let is_other = own != 0 && (was_given_up || (state.history != 0 && state.history != own));
-        if is_other && !std::mem::replace(&mut self.peer_view(from).other_history, true) {
-            self.store_ids.set_apart(from.0);
-            self.peer_view(from).strange = true;
-            tracing::error!(
-                peer = self.name(from),
-                "this peer has a different file system, created at another time, and is ignored; see \
-                 troubleshooting.md#two-empty-nodes-formed-a-new-cluster"
-            );
-        }
-        is_other
     }
 }

@@ -40,6 +40,8 @@ pub struct Shared<D: Disk, M: Meta> {
     pub(crate) recovering: AtomicBool,
     /// True while the metadata has the record of `holdfast recover --alone`.
     pub(super) names_survivor: AtomicBool,
+    /// True once `record_lineage` has written that the store is obsolete, and where the data is.
+    pub(super) is_lineage_recorded: [AtomicBool; 2],
     pub(crate) drops: Drops,
     pub(crate) before_crash: BeforeCrash<D>,
     pub(super) fsync_cache: Arc<FsyncCache>,
@@ -72,6 +74,25 @@ impl<D: Disk, M: Meta> Shared<D, M> {
     pub fn end_recovery(&self) -> Result<(), StoreError> {
         recover::end(self.store.data.disk())?;
         self.recovering.store(false, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Writes what the next start must know without a peer: that this store is obsolete, or that another node has the
+    /// data. The driver calls this once a second.
+    pub fn record_lineage(&self) -> Result<(), StoreError> {
+        let (disk, [is_obsolete, is_elsewhere]) = (self.store.data.disk(), &self.is_lineage_recorded);
+        if let Some(by) = self.lineage.outlived().filter(|_| !is_obsolete.load(Ordering::Relaxed)) {
+            recover::outlive(disk, by)?;
+            is_obsolete.store(true, Ordering::Relaxed);
+        }
+        if let Some(at) = self
+            .lineage
+            .elsewhere()
+            .filter(|_| !is_elsewhere.load(Ordering::Relaxed))
+        {
+            recover::note_elsewhere(disk, at)?;
+            is_elsewhere.store(true, Ordering::Relaxed);
+        }
         Ok(())
     }
 

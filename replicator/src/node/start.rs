@@ -62,7 +62,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         };
         let mut core = Core::new(core_config, core_start, opened.log.reader(), now.boot_ms)?;
         core.set_vip_after_lease(config.vip_wait_ms);
-        core.data_elsewhere = shared.lineage.elsewhere().is_some();
+        core.data_elsewhere = config.was_member || shared.lineage.elsewhere().is_some();
         core.grace_ms = config.grace_ms;
         core.hold_ms = config.hold_ms;
         if config.never_serves {
@@ -90,7 +90,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let reader = Reader::new(shared.clone());
         let thresholds = config.limits.placement;
         let checkpoint = CheckpointWorker::new(shared.clone(), &config.limits);
-        let node = Self {
+        let mut node = Self {
             sequencer: Sequencer::new(opened.store.clone(), shared.fsync_cache.clone()),
             fanout: Default::default(),
             upgraded: BTreeSet::new(),
@@ -121,6 +121,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             stall: Default::default(),
             carrier: Default::default(),
             served_ms: 0,
+            serving_since_ms: None,
             divergent: None,
             disk_trouble: None,
             room: 0,
@@ -138,9 +139,12 @@ impl<D: Disk, M: Meta> Node<D, M> {
             backlog: Default::default(),
             view: Arc::new(view),
         };
+        let apply = ApplyWorker::new(shared.clone(), Applier::new(opened.store, opened.redo)?);
+        // This cannot wait for the first tick, because a peer may connect before it.
+        node.update_standing();
         Ok(Started {
             node,
-            apply: ApplyWorker::new(shared.clone(), Applier::new(opened.store, opened.redo)?),
+            apply,
             log: LogWorker::new(shared, opened.log, thresholds),
             checkpoint,
             reader,
@@ -158,13 +162,14 @@ fn share<D: Disk, M: Meta>(opened: &Opened<D, M>, names_survivor: bool) -> Resul
         log: opened.log.reader(),
         log_bytes: opened.log.geometry().total_bytes(),
         gate: Arc::default(),
-        lineage: Arc::new(lineage(&opened.store, is_recovering && !names_survivor)?),
+        lineage: Arc::new(lineage(&opened.store)?),
         health: DiskHealth::default(),
         kept: Kept::default(),
         last_before: last.max(opened.identity.joined),
         interrupted_until,
         recovering: AtomicBool::new(is_recovering),
         names_survivor: AtomicBool::new(names_survivor),
+        is_lineage_recorded: Default::default(),
         drops: Drops::default(),
         before_crash: BeforeCrash::new(&opened.log, interrupted_until),
         fsync_cache: Arc::default(),
@@ -176,13 +181,10 @@ fn share<D: Disk, M: Meta>(opened: &Opened<D, M>, names_survivor: bool) -> Resul
 }
 
 /// Reads what the peers are told about this store, and what was known about it before the last stop.
-fn lineage<D: Disk, M: Meta>(store: &Store<D, M>, awaits_first_peer: bool) -> Result<Lineage, StoreError> {
+fn lineage<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<Lineage, StoreError> {
     let (meta, disk) = (&store.meta, store.data.disk());
-    let lineage = Lineage::new(resync::history(meta)?, resync::succeeds(meta)?);
-    // This cannot wait for the first tick: an old node that connects before it keeps that connection and is never told.
-    if !awaits_first_peer {
-        lineage.tell();
-    }
+    let mut lineage = Lineage::new(resync::history(meta)?, resync::succeeds(meta)?);
+    lineage.replaced = recover::replaced(disk)?;
     if let Some(by) = recover::outlived(disk)? {
         lineage.is_outlived_by(&by);
     }

@@ -170,6 +170,11 @@ impl StoreIds {
         prints.collect()
     }
 
+    /// Returns the index at which the last resync of each peer's known store ended.
+    pub(super) fn joined(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.known.iter().map(|(peer, known)| (*peer, known.joined))
+    }
+
     fn write_down(&mut self, peer: u64) {
         let text = Self::text(&self.known);
         if let Some(saver) = &mut self.saver

@@ -17,18 +17,11 @@ impl<D: Disk, M: Meta> Node<D, M> {
     pub(super) fn tick(&mut self, slew_ppm: i64) {
         let now_ms = self.now.boot_ms;
         self.ticks += 1;
-        if let Some(peer) = self.shared.lineage.outlived() {
-            self.withdraw(format!(
-                "{peer} has continued without this node after a forced recovery"
-            ));
-        }
+        self.update_standing();
+        self.stand_down_if_obsolete();
         if self.withdrawn {
             return self.publish();
         }
-        if !self.shared.is_recovering() {
-            self.shared.lineage.tell();
-        }
-        self.core.history = self.shared.lineage.history();
         // Far less than the reserve can be sequenced between two ticks. On an idle node only other programs change the
         // free space.
         let is_idle = self.probe.applied.0 == self.core.last() && self.room >= self.shared.log_bytes;
@@ -36,6 +29,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             self.actions.push(Action::Probe);
         }
         self.return_to_quorum();
+        self.update_founding();
         self.update_room();
         self.update_placement();
         self.update_stall();

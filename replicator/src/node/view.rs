@@ -50,6 +50,8 @@ pub struct View {
     pub survivor: Option<u64>,
     /// True if this node is alone and a peer has caught up. The driver then calls `Shared::end_recovery`.
     pub has_second_replica: bool,
+    /// True while this store is empty and no file system may be created without an operator's confirmation.
+    pub awaits_founding: bool,
     pub durable_alone_ms: Option<u64>,
     pub crashed_together_ms: Option<u64>,
     pub peers: BTreeMap<u64, PeerView>,
@@ -131,8 +133,14 @@ pub struct PeerView {
     pub forgot: Option<(u64, u64)>,
     /// True if the peer has a different store than before.
     pub strange: bool,
-    /// True if the peer has a different file system than this node.
+    /// True if the peer has a different file system than this node, or `has_forked` is set.
     pub other_history: bool,
+    /// True if the peer and this node have committed different entries at one index.
+    pub has_forked: bool,
+    /// True while the peer reports that it is alone, although this node has recorded the return of the quorum.
+    pub is_obsolete_survivor: bool,
+    /// True if its last handshake showed a file system.
+    pub has_data: bool,
     /// The histories from which the peer's own descends through forced recoveries.
     pub succeeds: Arc<[u64]>,
 }

@@ -30,6 +30,7 @@ use crate::raft::memory_log::{MemoryLog, OldEntries, Wanted};
 use crate::raft::unclean_start::{Forgetful, Permission};
 use crate::raft::wire::PeerMessage;
 use bytes::Bytes;
+use holdfast_proto::history::{Span, Stage};
 use holdfast_proto::stream;
 use holdfast_storage::apply::Committed;
 use holdfast_storage::log::{HardState, LogEntry, Synced};
@@ -206,7 +207,9 @@ pub struct Core<O: OldEntries> {
     /// The last term during which this node had an active role.
     role_term: u64,
     quorum: survivor::Quorum,
-    /// See `Lineage::has_rival`.
+    /// The first term with a leader since this node last heard no peer for a long time, or 0.
+    quorum_since_term: u64,
+    /// True while a lone node must not begin to serve, because another side may have a better claim.
     pub(crate) has_rival: bool,
     /// This field and the next two are reported to the peers; `NodeState` describes them.
     pub(crate) priority: u32,
@@ -235,8 +238,14 @@ pub struct Core<O: OldEntries> {
     pub(crate) disk_stalled: bool,
     /// Since when this node would campaign, were it not for a peer's suspended role.
     yields_since_ms: Option<u64>,
-    /// True if a peer's store contains a file system.
+    /// True if the cluster is known to have had a file system.
     pub data_elsewhere: bool,
+    /// True while this store is empty and no connected peer has the data.
+    pub(crate) may_found: bool,
+    /// This field and the next two are reported to the peers; `NodeState` describes them.
+    pub(crate) founding_confirmed: bool,
+    pub(crate) stage: Stage,
+    pub(crate) tip: Option<Span>,
     /// Identifies this node's file system (`copy::history`). It is zero if there is none yet.
     pub history: u64,
     pub applied: u64,
@@ -326,6 +335,7 @@ impl<O: OldEntries> Core<O> {
             elected_ms: 0,
             role_term: 0,
             quorum: survivor::Quorum::Normal,
+            quorum_since_term: 0,
             has_rival: false,
             priority: DEFAULT_PRIORITY,
             healthy_replica: true,
@@ -346,6 +356,10 @@ impl<O: OldEntries> Core<O> {
             disk_stalled: false,
             yields_since_ms: None,
             data_elsewhere: false,
+            may_found: false,
+            founding_confirmed: false,
+            stage: Stage::Unknown,
+            tip: None,
             history: 0,
             applied: start.checkpoint.0,
             leader_heard_ms: now_ms,
@@ -367,6 +381,7 @@ impl<O: OldEntries> Core<O> {
             forgetful.observe(now_ms, here);
         }
         self.note_yielding();
+        self.note_quorum();
         if self.is_leader() {
             self.leader_heard_ms = now_ms;
             self.node.tick();
@@ -402,6 +417,7 @@ impl<O: OldEntries> Core<O> {
     /// Handles a message from a peer whose identity the connection has verified.
     pub fn message(&mut self, from: u64, message: PeerMessage, now_ms: u64) {
         self.now_ms = now_ms;
+        self.note_quorum();
         self.note_contact();
         match message {
             PeerMessage::Raft(raft) if raft.message.from == from => self.raft_message(raft),
@@ -564,6 +580,13 @@ impl<O: OldEntries> Core<O> {
         self.node.raft.step(message).ok()?;
         let index = self.node.raft.raft_log.last_index();
         (index == before + 1).then_some(LogIndex(index))
+    }
+
+    /// Gives up the leadership without naming a successor. The peers elect one when their promises have expired.
+    pub(crate) fn step_down(&mut self) {
+        let term = self.term();
+        self.node.raft.become_follower(term, raft::INVALID_ID);
+        self.after_step();
     }
 
     /// Transfers the leadership to a peer. The lease ends first and is not renewed in this term, because the peer's

@@ -10,14 +10,18 @@
 //! 4. A node reads the register from a quorum before it starts units.
 //! 5. Each node merges the copy in its peers' status, so a node that was away catches up.
 //! 6. A node that serves alone is its own quorum, as it is for the log.
+//! 7. Orders stay within their [`history`].
 
 pub mod configuration;
+pub mod history;
 pub mod turns;
 
+use crate::node::lineage::Lineage;
 use futures::FutureExt as _;
 use futures::future::select_all;
 use holdfast_proto::control::{LeaseFacts, NodeStatus, Order, Orders};
 use holdfast_status::orders::{self, STOP, in_force, revision};
+use std::sync::Arc;
 
 const QUORUM: usize = 2;
 /// The revision of this key is the highest one that a writer has reserved.
@@ -25,6 +29,7 @@ const RESERVED: &str = "register/reserved";
 /// A firewall that blocks only the control port must not keep the PBX down for longer than this.
 const READ_BEFORE_START_MS: u64 = 3000;
 const RETRY_MS: u64 = 50;
+const OTHER_HISTORY: &str = "it has a different file system";
 
 /// One node's copy, disk, clock and connections. The daemon and the simulator implement it.
 pub trait Environment {
@@ -48,6 +53,12 @@ pub trait Environment {
     fn is_alone(&self) -> bool {
         false
     }
+    /// Returns the lineage of this node's store. Without one, orders belong to no history.
+    fn lineage(&self) -> Option<Arc<Lineage>> {
+        None
+    }
+    /// Runs [`history::assign`] on the copy, which is then written to the disk in the background.
+    fn assign_history(&self, _history: u64, _keeps_orders: bool) {}
 }
 
 /// Each text names a node that did not take part, and the reason.
@@ -61,23 +72,34 @@ pub enum WriteError {
 
 /// Stores what a writer sends, and returns the whole copy.
 pub async fn accept(node: &impl Environment, sent: &Orders) -> Result<Orders, String> {
-    node.merge(sent);
-    let is_stored = node.is_stored(sent).await;
-    is_stored
-        .then(|| node.copy())
-        .ok_or_else(|| "it cannot write to its store".to_owned())
+    if !history::take(node, sent) {
+        return Err(OTHER_HISTORY.into());
+    }
+    if !node.is_stored(sent).await {
+        return Err("it cannot write to its store".into());
+    }
+    history::stamp(node, node.copy()).ok_or_else(|| OTHER_HISTORY.into())
+}
+
+/// Runs [`accept`] on a node, which may be this one, and merges the copy that it returns.
+async fn send_to(node: &impl Environment, name: &str, sent: &Orders) -> Result<Orders, String> {
+    let sent = history::stamp(node, sent.clone()).ok_or("this node's store is obsolete")?;
+    let theirs = match name == node.own_name() {
+        true => accept(node, &sent).await?,
+        false => node.send(name, sent).await?,
+    };
+    history::take(node, &theirs)
+        .then_some(theirs)
+        .ok_or_else(|| OTHER_HISTORY.into())
 }
 
 /// Sends `sent` to all nodes and merges their copies, until `wanted` nodes have stored it or all have answered.
 /// Returns the failures, as an error if there was no quorum.
 async fn exchange(node: &impl Environment, sent: &Orders, wanted: usize) -> Result<Vec<String>, Vec<String>> {
     let ask = |name: String| async move {
-        let answer = match name == node.own_name() {
-            true => accept(node, sent).await,
-            false => node.send(&name, sent.clone()).await,
-        };
-        let theirs = answer.map_err(|why| format!("{name}: {why}"))?;
-        node.merge(&theirs);
+        let theirs = send_to(node, &name, sent)
+            .await
+            .map_err(|why| format!("{name}: {why}"))?;
         covers(&theirs, sent)
             .then_some(())
             .ok_or_else(|| format!("{name}: it runs an older release"))
@@ -127,7 +149,7 @@ pub async fn reserve(node: &impl Environment) -> Result<Order, WriteError> {
         .map(|order| order.revision)
         .max()
         .unwrap_or(0);
-    // The revision in between is left to `stop_without_quorum`.
+    // An older release uses the revision in between for a stop without a quorum.
     let reserved = order(node, highest.saturating_add(2), true, String::new());
     exchange(node, &single(RESERVED, reserved.clone()), QUORUM)
         .await
@@ -142,11 +164,17 @@ pub async fn write(node: &impl Environment, changes: &Orders) -> Result<Vec<Stri
         .map_err(WriteError::Unconfirmed)
 }
 
-/// Stops the PBX of a node that has no quorum. Any order that the other two have given meanwhile outranks this one.
+/// Stops the PBX of a node that has no quorum. Only that node obeys it, until the next `holdfast pbx start` or `stop`.
 pub fn stop_without_quorum(node: &impl Environment) -> Orders {
-    match stop_in_force(&node.copy()) {
-        0 => record(node, STOP, true, String::new()),
-        _ => Orders::default(),
+    let value = revision(&node.copy(), STOP).to_string();
+    record(node, &orders::local_stop(&node.own_name()), true, value)
+}
+
+/// Ends a stop without a quorum. Call this when another node leads, or a later failover would find the PBX stopped.
+pub fn end_local_stop(node: &impl Environment) {
+    let key = orders::local_stop(&node.own_name());
+    if in_force(&node.copy(), &key).is_some() {
+        record(node, &key, false, String::new());
     }
 }
 
@@ -173,7 +201,7 @@ fn order(node: &impl Environment, revision: u64, on: bool, value: String) -> Ord
 fn single(key: &str, order: Order) -> Orders {
     Orders {
         by_key: [(key.to_owned(), order)].into(),
-        configuration: None,
+        ..Orders::default()
     }
 }
 
@@ -186,6 +214,7 @@ pub fn stop_in_force(copy: &Orders) -> u64 {
 ///
 /// If no peer answers, the node goes by its own copy, unless the replication stream shows that it has missed a stop.
 pub async fn read_before_start(node: &impl Environment) -> bool {
+    history::settle(node);
     if node.is_alone() {
         return true;
     }
@@ -216,10 +245,13 @@ pub async fn read_before_start(node: &impl Environment) -> bool {
 
 /// Merges one peer's whole copy. Returns false if it does not answer.
 pub async fn fetch(node: &impl Environment, peer: &str) -> bool {
-    node.send(peer, Orders::default())
-        .await
-        .map(|theirs| node.merge(&theirs))
-        .is_ok()
+    send_to(node, peer, &Orders::default()).await.is_ok()
+}
+
+/// Returns the copy that [`publish`] puts into this node's status.
+pub fn for_peers(node: &impl Environment) -> Orders {
+    history::settle(node);
+    history::stamp(node, node.copy()).unwrap_or_default()
 }
 
 /// Puts a copy into a node's status. More users can read that than the configuration, which is therefore left out.
@@ -233,16 +265,33 @@ pub fn publish(copy: Orders, status: &mut NodeStatus) {
 
 /// Merges the copy in a peer's status. Returns true if the peer has another configuration, which takes a [`fetch`].
 pub fn hear(node: &impl Environment, status: &NodeStatus) -> bool {
-    status.orders.iter().for_each(|theirs| node.merge(theirs));
-    status.configuration_id() != 0 && status.configuration_id() != configuration::id(&node.copy())
+    let take = |theirs: &Orders| {
+        // An older release names its history only in the status.
+        let history = Some(theirs.history)
+            .filter(|history| *history != 0)
+            .unwrap_or(status.history);
+        let alone = theirs.alone || status.alone;
+        theirs.by_key.is_empty()
+            || history::take(
+                node,
+                &Orders {
+                    history,
+                    alone,
+                    ..theirs.clone()
+                },
+            )
+    };
+    status.orders.iter().all(take)
+        && status.configuration_id() != 0
+        && status.configuration_id() != configuration::id(&node.copy())
 }
 
-/// Adds the orders to what vip-agent is told.
+/// Adds the orders to what vip-agent is told. `facts.node` must name this node.
 pub fn with_orders(facts: LeaseFacts, copy: &Orders) -> LeaseFacts {
     LeaseFacts {
-        pbx_stopped: in_force(copy, STOP).is_some(),
+        pbx_stopped: orders::stop_on(copy, &facts.node).is_some(),
         maintenance: in_force(copy, orders::MAINTENANCE).is_some(),
-        stop_revision: revision(copy, STOP),
+        stop_revision: revision(copy, STOP) + revision(copy, &orders::local_stop(&facts.node)),
         restart_revision: revision(copy, orders::RESTART),
         clear_revision: revision(copy, orders::CLEAR),
         records: orders::below(copy, orders::RECORD_PREFIX)

@@ -1,6 +1,6 @@
 //! The source's answers during a pass, and the pace at which it reads.
 
-use super::{ResyncError, Session};
+use super::{ResyncError, Session, ancestry};
 use crate::integrity::BlockId;
 use bytes::Bytes;
 use holdfast_proto::copy::{Begun, BlocksAnswer, Ended, KeysAnswer, KeysRequest, Pair, Piece, Range};
@@ -23,6 +23,8 @@ pub fn begun<D: Disk, M: Meta>(reader: &Reader<D, M>, session: &Session) -> Resu
         history: reader.history()?,
         inodes: reader.inodes()?,
         succeeds: reader.succeeds()?,
+        ancestry: session.ancestry.0.iter().copied().map(ancestry::encode).collect(),
+        has_quorum: Some(session.has_quorum),
         ..Begun::default()
     })
 }

@@ -45,6 +45,12 @@ pub enum ResyncError {
     Reported(String),
     #[error("it serves alone, which the release on the new node does not support. Upgrade the new node")]
     OlderReceiver,
+    #[error("it lacks changes that this node has committed. This node's data is not overwritten")]
+    SourceLacksEntries,
+    #[error(
+        "it leads no quorum, and cannot show that it has all changes that this node has committed. This node's data is not overwritten"
+    )]
+    UnknownAncestry,
 }
 
 /// An error and the node that it concerns.

@@ -9,6 +9,7 @@
 //! have all of that on disk. That leader's term supersedes any earlier vote, and the node's vote in that term is the
 //! leader's (`Joint::hard_state`).
 
+pub(crate) mod ancestry;
 mod answers;
 mod error;
 mod offer;
@@ -19,6 +20,6 @@ pub use crate::node::checks::end_mark;
 pub use crate::node::retention::{Basis, Kept};
 pub use answers::{BlockAnswers, BlockStep, Pace, PieceAnswers, begun, ended, keys};
 pub use error::{Failure, ResyncError};
-pub use offer::{OfferWatch, accepts, begin_request, is_offer};
+pub use offer::{OfferWatch, accepts, agrees, begin_request, is_offer};
 pub use receiver::{Action, Event, Missing, Progress, Receiver};
 pub use source::{COMMITTED_WITHIN, EndStep, Ending, Session, Source, Unleased, given_up};

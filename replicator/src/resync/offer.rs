@@ -1,12 +1,15 @@
 //! Decides when a running replica stops to be resynced.
 
-use super::ResyncError;
+use super::{ResyncError, Source, ancestry};
 use crate::NodeId;
 use crate::node::lineage::Lineage;
 use crate::node::view::View;
 use holdfast_proto::control::{NodeStatus, Role};
 use holdfast_proto::copy::{BeginRequest, Begun};
-use holdfast_storage::resync::{GivenUp, may_copy_over};
+use holdfast_storage::disk::Disk;
+use holdfast_storage::error::chain;
+use holdfast_storage::meta::Meta;
+use holdfast_storage::resync::{GivenUp, history, may_copy_over};
 
 /// True if the peer with this status leads and reports that node `own` cannot catch up from the log.
 pub fn is_offer(status: &NodeStatus, own: NodeId) -> bool {
@@ -47,7 +50,14 @@ pub fn begin_request(given_up: &GivenUp, has_begun: bool) -> BeginRequest {
     }
 }
 
-/// Whether a replica with this history stops for the source that has answered with `begun`.
+/// Decides whether the replica `own` stops for the source that has this status and has answered with `begun`.
+pub fn agrees<D: Disk, M: Meta>(own: &Source<'_, D, M>, offer: &NodeStatus, begun: &Begun) -> Result<(), ResyncError> {
+    let history = history(&own.store.meta).map_err(|error| ResyncError::Reported(chain(&error)))?;
+    accepts(history, begun)?;
+    ancestry::check(history, &own.ancestry(), begun, !offer.alone && !offer.recovering)
+}
+
+/// Checks that a replica with this history is empty, or has the same file system as the source.
 pub fn accepts(history: u64, begun: &Begun) -> Result<(), ResyncError> {
     let is_same = may_copy_over(history, begun.history);
     is_same.then_some(()).ok_or(ResyncError::OtherHistory)

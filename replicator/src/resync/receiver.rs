@@ -1,7 +1,7 @@
 //! The receiving side of a resync. It finds a source, compares the key space piece by piece, and fetches what differs.
 //! After any interruption it begins another pass, which transfers only what still differs.
 
-use super::{Failure, ResyncError, begin_request};
+use super::{Failure, ResyncError, ancestry, begin_request};
 use crate::NodeId;
 use crate::integrity::Trust;
 use bytes::Bytes;
@@ -197,10 +197,13 @@ impl<D: Disk> Receiver<D> {
             succeeds: &begun.succeeds,
             checkpoint: LogIndex(begun.checkpoint),
         };
-        let is_accepted = target.begin_from(origin)?;
-        is_accepted
-            .then_some(begun)
-            .ok_or(Stop::Retry(ResyncError::OtherHistory))
+        // The offer was checked too, but the source may have changed since.
+        ancestry::check(target.history()?, &target.ancestry()?, &begun, true).map_err(Stop::Retry)?;
+        if !target.begin_from(origin)? {
+            return Err(Stop::Retry(ResyncError::OtherHistory));
+        }
+        target.source_ancestry = ancestry::of_source(&begun);
+        Ok(begun)
     }
 
     fn begin_pass(&mut self, source: NodeId, begun: &Begun) -> Action {

@@ -16,6 +16,7 @@ use holdfast_storage::log::LogReader;
 use holdfast_storage::meta::Meta;
 use holdfast_storage::resync::{GivenUp, Joint};
 use holdfast_storage::store::Store;
+use holdfast_storage::store::ancestry::Ancestry;
 use holdfast_storage::types::{LogIndex, Term};
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,6 +108,10 @@ pub struct Session {
     pub given_up: GivenUp,
     /// The blocks that a crash may have torn and redo has not yet rewritten.
     pub torn: Arc<Since>,
+    /// The source's committed entries when the pass began.
+    pub ancestry: Arc<Ancestry>,
+    /// True if the source led a quorum of three voters then.
+    pub has_quorum: bool,
 }
 
 impl View {
@@ -153,7 +158,15 @@ impl<D: Disk, M: Meta> Source<'_, D, M> {
             basis,
             given_up,
             torn: Arc::new(self.torn(&basis)),
+            ancestry: Arc::new(self.ancestry()),
+            has_quorum: self.has_lease() && self.view.survivor.is_none(),
         })
+    }
+
+    /// Returns the ancestry of this replica's committed entries.
+    pub(super) fn ancestry(&self) -> Ancestry {
+        let committed = LogIndex(self.view.committed.min(self.view.durable));
+        self.store.ancestry().with_committed(self.log, committed)
     }
 
     pub(crate) fn torn(&self, basis: &Basis) -> Since {

@@ -9,7 +9,7 @@ use crate::integrity::Write;
 use crate::node::dropped::Dropped;
 use crate::node::lineage::Lineage;
 use crate::node::worker::RepairWork;
-use crate::node::{AgentFacts, CheckError, Command, DrillError, ReplyTo, SwitchoverError};
+use crate::node::{AgentFacts, CheckError, Command, DrillError, FoundingError, ReplyTo, SwitchoverError};
 use crate::raft::core::Leadership;
 use crate::write::epoch::RoleEpoch;
 use crate::write::gate::Gate;
@@ -20,7 +20,6 @@ use holdfast_storage::integrity::check::Part;
 use holdfast_storage::integrity::repair::{Mended, State};
 use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::meta::digest::Mismatch;
-use holdfast_storage::open::recover;
 use holdfast_storage::plan::op::Op;
 use holdfast_storage::snapshot::RealSnapshot;
 use holdfast_storage::types::{Ino, LogIndex};
@@ -177,16 +176,6 @@ impl Handle {
         &self.shared.lineage
     }
 
-    /// Records on disk that this replica is superseded, so that the next start knows it without contacting a peer.
-    pub fn note_outlived(&self, by: &str) -> Result<(), StoreError> {
-        recover::outlive(self.shared.store.data.disk(), by)
-    }
-
-    /// Records on disk which node has the data, so that two nodes with empty stores do not create a new file system.
-    pub fn note_elsewhere(&self, at: &str) -> Result<(), StoreError> {
-        recover::note_elsewhere(self.shared.store.data.disk(), at)
-    }
-
     pub fn store(&self) -> &Arc<RealStore> {
         &self.shared.store
     }
@@ -281,6 +270,13 @@ impl Handle {
         let (done, outcome) = channel::one();
         self.send(Command::Drill { dry_run, done });
         outcome.await.unwrap_or(Err(DrillError::Stopping))
+    }
+
+    /// Lets the empty nodes create a file system. With `dry_run`, it only checks that they could.
+    pub async fn confirm_founding(&self, dry_run: bool) -> Result<(), FoundingError> {
+        let (done, outcome) = channel::one();
+        self.send(Command::ConfirmFounding { dry_run, done });
+        outcome.await.unwrap_or(Err(FoundingError::Stopping))
     }
 
     /// Sequences a check of one part and returns its index. The result of each replica arrives on the channel.

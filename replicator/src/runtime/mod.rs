@@ -5,6 +5,7 @@ mod channel;
 pub mod clock;
 mod driver;
 pub(crate) mod handle;
+pub mod member_file;
 pub mod net;
 pub(crate) mod own_store;
 pub mod register_file;

@@ -17,7 +17,9 @@ struct Stored {
     orders: BTreeMap<String, StoredOrder>,
     #[serde(skip_serializing_if = "Option::is_none")]
     configuration: Option<StoredOrder>,
-    /// Older releases do not write it.
+    /// Older releases write neither of these. The checksum leaves the history out, so that they can verify it.
+    #[serde(default)]
+    history: u64,
     checksum: Option<String>,
 }
 
@@ -63,12 +65,19 @@ pub fn read(store: &Path) -> io::Result<Orders> {
     Ok(Orders {
         by_key: stored.orders.into_iter().map(|(key, order)| (key, order.0)).collect(),
         configuration: stored.configuration.map(|order| order.0),
+        history: stored.history,
+        alone: false,
     })
 }
 
 /// Replaces the file atomically and durably. Only root may read it, because the configuration may hold secrets.
 pub fn write(store: &Path, orders: &Orders) -> io::Result<()> {
-    let Orders { by_key, configuration } = orders.clone();
+    let Orders {
+        by_key,
+        configuration,
+        history,
+        ..
+    } = orders.clone();
     let mut stored = Stored {
         version: VERSION,
         orders: by_key
@@ -76,6 +85,7 @@ pub fn write(store: &Path, orders: &Orders) -> io::Result<()> {
             .map(|(key, order)| (key, StoredOrder(order)))
             .collect(),
         configuration: configuration.map(StoredOrder),
+        history,
         checksum: None,
     };
     stored.checksum = Some(stored.checksum()?);
@@ -102,6 +112,7 @@ mod tests {
             value: "7\nnode = 'n1'".into(),
             ..order.clone()
         });
+        orders.history = 77;
         write(store.path(), &orders).unwrap();
         assert_eq!(read(store.path()).unwrap(), orders);
         let written = fs::read_to_string(store.path().join(NAME)).unwrap();

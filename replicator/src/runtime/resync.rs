@@ -104,6 +104,8 @@ impl Handle {
             basis: *basis,
             given_up: given_up.clone(),
             torn: Arc::default(),
+            ancestry: Arc::default(),
+            has_quorum: false,
         };
         self.end_resync(NodeId(id), session)
             .await

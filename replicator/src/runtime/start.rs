@@ -8,7 +8,7 @@ use super::net::tls::Tls;
 use super::net::{self, Local};
 use super::threads::{self, Threads};
 use super::watch::Watch;
-use super::{RealShared, own_store, watchdog};
+use super::{RealShared, member_file, own_store, watchdog};
 use crate::error::ReplicaError;
 use crate::id::NodeId;
 use crate::node::store_ids::StoreIds;
@@ -98,6 +98,7 @@ impl Options {
             needs_agent: self.needs_agent,
             has_vip: self.has_vip,
             never_serves: self.never_serves,
+            was_member: member_file::is_recorded(&self.beside, &self.cluster_id),
             seed: rand::rng().random(),
             floors: self.floors,
             limits: Limits::default(),

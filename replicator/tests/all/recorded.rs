@@ -69,6 +69,9 @@ fn messages() -> Vec<(&'static str, PeerMessage)> {
         store_total: None,
         stop_order: 0,
         second_best: false,
+        stage: 0,
+        tip: None,
+        founding_confirmed: false,
     };
     let part = stream::CheckPart {
         index: 44,
@@ -138,11 +141,13 @@ fn greetings() -> Vec<(&'static str, stream::Frame)> {
         lease_ms: 0,
         after_lease_ms: 0,
         succeeds: Vec::new(),
+        standing: None,
     };
     let refused = stream::Refused {
         history: 0,
         why: "a reason".into(),
         succeeds: Vec::new(),
+        standing: None,
     };
     let frame = |body| stream::Frame { body: Some(body) };
     vec![

@@ -36,7 +36,7 @@ kinds! {
             its PBX. Check the network between the nodes.",
     }
     PbxHeld, PBX_HELD = "pbx-held", Roles, Outage {
-        text: "There is no quorum, or the disks stall. The PBX is [frozen](units.md#holds) until the time shown.",
+        text: "There is no quorum and the PBX is [frozen](units.md#holds), or the disks stall and its writes wait.",
         advice: "Fix the network or the storage, or start a standby. `holdfast pbx stop` on that node ends the hold.",
     }
     RoleLost, ROLE_LOST = "role-lost", Roles, Alarm {
@@ -176,14 +176,20 @@ kinds! {
     StoreChanged, STORE_CHANGED = "store-changed", Data, Alarm {
         text: "A node returned with a different store.",
         advice: "A new disk is resynced automatically. Otherwise fix `store.path` or mount the volume. See also [Two \
-            empty nodes](#two-empty-nodes-formed-a-new-cluster).",
+            sides have different data](#two-sides-have-different-data).",
     }
     StoreEmpty, STORE_EMPTY = "store-empty", Data, Alarm {
-        text: "The node that had the data is down.",
-        advice: "Start it. To start again with no data, stop the empty nodes, delete their stores and start them.",
+        text: "The node has lost its store, and reaches no quorum that has the data.",
+        advice: "Check `store.path` and its volume, and start the nodes that have the data. If only one has, see [Two \
+            nodes are lost](#two-nodes-are-lost). If none has, run `holdfast recover --empty`.",
+    }
+    HistoryConflict, HISTORY_CONFLICT = "history-conflict", Data, Alarm {
+        text: "A node has committed changes that another lacks, for example after machines were restored from backups.",
+        advice: "Nothing is overwritten. Save the data of the node that is left out with `holdfast export`, and decide \
+            which side is correct. See [Two sides have different data](#two-sides-have-different-data).",
     }
     StoreObsolete, STORE_OBSOLETE = "store-obsolete", Data, Alarm {
-        text: "The node's data predates a forced recovery.",
+        text: "Another side has continued without this node's data, after a forced recovery.",
         advice: "This store can never rejoin. Stop the node and save anything you need with `holdfast export`. Then \
             start it with an empty store, and it is resynced automatically. See [Export from a stopped \
             node](backup.md#export-from-a-stopped-node).",
@@ -214,7 +220,7 @@ kinds! {
             returns automatically. See [Two nodes are lost](#two-nodes-are-lost).",
     }
     RecoveryConflict, RECOVERY_CONFLICT = "recovery-conflict", Data, Alarm {
-        text: "A node that was told to serve alone reaches a node with other data that it has not superseded.",
+        text: "A node that was told to serve alone reaches a node with other data, and neither side has won yet.",
         advice: "Decide which data is correct, and run `systemctl disable --now vip-agent holdfast` on the other \
             side. This node does not begin to serve while both run.",
     }

@@ -24,6 +24,7 @@ use crate::meta::{Change, Meta};
 use crate::overlay::Settled;
 use crate::snapshot::Snapshots;
 use crate::store::Store;
+use crate::store::ancestry::Ancestry;
 use crate::store::checkpoint;
 use crate::types::{BLOCK, Ino, LogIndex, Term};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -61,6 +62,8 @@ pub struct Applier<D: Disk, M: Meta> {
     /// Whether somebody still waits for what checks find. Not where much more of the log is still to be applied.
     pub answers: bool,
     digest: Digest,
+    /// The next batch must store the ancestry's spans.
+    has_new_ancestry: bool,
     block: Vec<u8>,
     scratch: Vec<u8>,
     large: LargeWrites,
@@ -74,6 +77,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
 
     pub fn new(store: Arc<Store<D, M>>, redo: Redo) -> Result<Self, StoreError> {
         let digest = Digest::load(&store.meta)?;
+        *store.lock_ancestry() = Ancestry::load(&store.meta)?;
         Ok(Self {
             store,
             sums: Working::default(),
@@ -83,6 +87,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             redo,
             answers: true,
             digest,
+            // The stored spans may be outdated.
+            has_new_ancestry: true,
             block: vec![0; BLOCK as usize],
             scratch: Vec::new(),
             large: LargeWrites::default(),
@@ -142,10 +148,12 @@ impl<D: Disk, M: Meta> Applier<D, M> {
                 self.write_runs(pause)?;
             }
             // Raft's own entry at the start of a term carries nothing.
-            if entry.data.is_empty() {
-                continue;
-            }
-            for effect in self.decode(entry)? {
+            let effects = match entry.data.is_empty() {
+                true => Vec::new(),
+                false => self.decode(entry)?,
+            };
+            self.has_new_ancestry |= self.store.lock_ancestry().record(entry.index, entry.term, &effects);
+            for effect in effects {
                 let index = entry.index;
                 if !matches!(effect, Effect::Check { .. }) {
                     self.answer(&mut questions, &mut answer, pause)?;
@@ -216,6 +224,10 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         applied.put_u64_le(index.0);
         changes.push(Change::Put(Bytes::from_static(APPLIED), applied.freeze()));
         changes.push(self.digest.change(index));
+        changes.push(Ancestry::maintained_at(index));
+        if std::mem::take(&mut self.has_new_ancestry) {
+            changes.push(self.store.lock_ancestry().change());
+        }
         self.store.meta.write(changes)?;
         self.store.overlay.applied(index, &self.settled);
         self.store.set_applied(index);

@@ -42,6 +42,52 @@ pub fn is_recovering<D: Disk>(disk: &D) -> Result<bool, StoreError> {
     is_there(disk, MARK)
 }
 
+/// What a recovered store was before its recovery. The recovery mark holds it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Replaced {
+    /// Zero if an older release has written the mark.
+    pub history: u64,
+    /// The term of the last entry in its log.
+    pub last_term: Term,
+    /// The `joined` index of its identity.
+    pub joined: LogIndex,
+    /// True if another node served alone in that history, and may still do so.
+    pub had_lone_node: bool,
+}
+
+/// Returns the default if the store has no recovery mark, or one without these facts.
+pub fn replaced<D: Disk>(disk: &D) -> Result<Replaced, StoreError> {
+    let text = state_file::read_plain(disk, MARK)?.unwrap_or_default();
+    let numbers: Result<Vec<u64>, _> = text.split_ascii_whitespace().map(str::parse).collect();
+    Ok(match numbers.as_deref() {
+        Ok(&[history, last_term, joined, had_lone_node]) => Replaced {
+            history,
+            last_term: Term(last_term),
+            joined: LogIndex(joined),
+            had_lone_node: had_lone_node != 0,
+        },
+        _ => Replaced::default(),
+    })
+}
+
+/// An existing mark stays. The store has had no quorum since, so it still replaces the same one.
+fn mark<D: Disk>(disk: &D, replaced: Replaced) -> Result<(), StoreError> {
+    if is_recovering(disk)? {
+        return Ok(());
+    }
+    let Replaced {
+        history,
+        last_term,
+        joined,
+        had_lone_node,
+    } = replaced;
+    write(
+        disk,
+        MARK,
+        &format!("{history} {last_term} {joined} {}\n", u8::from(had_lone_node)),
+    )
+}
+
 /// A recovery was interrupted while it carried out what the log holds. For a member of the cluster all of that would count as
 /// committed.
 pub(crate) fn was_begun<D: Disk>(disk: &D) -> Result<bool, StoreError> {
@@ -229,6 +275,13 @@ pub fn force<D: Disk, M: Meta>(opened: Opened<D, M>, epoch: u64, store_id: [u8; 
     // Also if nothing was to be applied.
     store.meta.flush()?;
     drop(log);
+    let replaced = Replaced {
+        history: resync::history(&store.meta)?,
+        last_term,
+        joined: identity.joined,
+        had_lone_node: !matches!(survivor(&store.meta), Ok(None)),
+    };
+    mark(disk, replaced)?;
     let rest = Rest {
         last,
         last_term,
@@ -335,7 +388,8 @@ fn steps<D: Disk, M: Meta>(
     state_file::remove(disk, PEERS)?;
     // The operator has decided: this is the one that counts.
     state_file::remove(disk, OUTLIVED)?;
-    write(disk, MARK, "\n")?;
+    // An older release that was interrupted has not written the mark yet.
+    mark(disk, Replaced::default())?;
     open::mark_clean(disk, last)?;
     state_file::remove(disk, BEGUN)?;
     // Crash here: the same once more.

@@ -7,6 +7,7 @@ use crate::error::StoreError;
 use crate::log::{HardState, Log};
 use crate::meta::key;
 use crate::meta::{Change, Meta};
+use crate::store::ancestry::Ancestry;
 use crate::store::checkpoint;
 use crate::store::clean_stop;
 use crate::store::identity::Identity;
@@ -54,8 +55,11 @@ impl<D: Disk, M: Meta> Target<D, M> {
             }
         }
         let applied = Bytes::copy_from_slice(&joint.checkpoint.0.to_le_bytes());
-        self.meta
-            .write(vec![Change::Put(Bytes::from_static(key::APPLIED), applied)])?;
+        self.meta.write(vec![
+            Change::Put(Bytes::from_static(key::APPLIED), applied),
+            self.source_ancestry.clone().until(joint.checkpoint).change(),
+            Ancestry::maintained_at(joint.checkpoint),
+        ])?;
         // All of it, not only what this process knows to have changed: the one before may have been killed after writing, and
         // what it wrote was taken for there.
         self.disk

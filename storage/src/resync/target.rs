@@ -12,7 +12,8 @@ use crate::log::placement::{Placements, reclaim};
 use crate::log::{Extent, Log};
 use crate::meta::digest;
 use crate::meta::key;
-use crate::meta::{Change, Meta};
+use crate::meta::{Change, Meta, stored_index};
+use crate::store::ancestry::Ancestry;
 use crate::store::checkpoint;
 use crate::store::identity::{Identity, hex};
 use crate::types::{BLOCK, Ino, LogIndex};
@@ -52,6 +53,8 @@ pub struct Target<D: Disk, M: Meta> {
     /// Files that lost all of a group and have no inode here: they were made and removed while they were copied.
     pub(super) emptied: BTreeSet<Ino>,
     pub counts: Counts,
+    /// The ancestry of the last source, which `finish` stores.
+    pub source_ancestry: Ancestry,
 }
 
 impl<D: Disk, M: Meta> Target<D, M> {
@@ -70,7 +73,7 @@ impl<D: Disk, M: Meta> Target<D, M> {
             mark::read(&disk)?
         } else {
             let published = checkpoint::published(&disk)?;
-            let (_, recovered) = Log::open_to(disk.clone(), identity.store, published, Extent::Recent)?;
+            let (log, recovered) = Log::open_to(disk.clone(), identity.store, published, Extent::Recent)?;
             let voted = Voted {
                 term: recovered.hard_state.term,
                 vote: recovered.hard_state.vote,
@@ -82,6 +85,12 @@ impl<D: Disk, M: Meta> Target<D, M> {
                 reached: LogIndex::ZERO,
             };
             mark::write(&disk, &voted)?;
+            // The log is given up, so the ancestry must tell from now on what was committed here.
+            let applied = stored_index(&meta)?;
+            let committed = recovered.hard_state.commit.min(recovered.last).max(applied);
+            let ancestry = Ancestry::load(&meta)?.with_committed(&log.reader(), committed);
+            meta.write(vec![ancestry.change(), Ancestry::maintained_at(applied)])?;
+            meta.flush()?;
             voted
         };
         let data = DataFiles::new(disk.clone());
@@ -100,12 +109,18 @@ impl<D: Disk, M: Meta> Target<D, M> {
             groups: BTreeMap::new(),
             emptied: BTreeSet::new(),
             counts: Counts::default(),
+            source_ancestry: Ancestry::default(),
         })
     }
 
     /// As `copy::history`, of what was here before the copy.
     pub fn history(&self) -> Result<u64, StoreError> {
         self.voted.history.map_or_else(|| history(&self.meta), Ok)
+    }
+
+    /// Returns the ancestry of what was here before the resync.
+    pub fn ancestry(&self) -> Result<Ancestry, StoreError> {
+        Ancestry::load(&self.meta)
     }
 
     /// Empty if an older release has begun this copy.

@@ -1,6 +1,7 @@
 //! One replica's state as its readers see it: metadata and data on disk, with what is sequenced and not yet
 //! applied laid over them. Nothing here changes state; see `apply`.
 
+pub mod ancestry;
 pub mod checkpoint;
 pub(crate) mod clean_stop;
 pub mod identity;
@@ -54,6 +55,8 @@ pub struct Store<D: Disk, M: Meta> {
     /// Blocks that somebody met as rotten and nobody has taken up yet.
     rotten: Mutex<BTreeSet<(Ino, u64)>>,
     pub unverified: Unverified,
+    /// The applier loads and extends it.
+    ancestry: Mutex<ancestry::Ancestry>,
     /// Wakes readers that met a block which was just being applied.
     turn: Mutex<()>,
     batch_written: Condvar,
@@ -103,6 +106,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
             checkpointed: AtomicU64::new(checkpointed.0),
             rotten: Mutex::default(),
             unverified: Unverified::default(),
+            ancestry: Mutex::default(),
             turn: Mutex::new(()),
             batch_written: Condvar::new(),
             is_batch_awaited: AtomicBool::new(false),

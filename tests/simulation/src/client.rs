@@ -5,7 +5,7 @@ use super::clock::SECOND;
 use super::model::{Change, Files};
 use super::promises::answers_are_linearizable as linearizable;
 use super::promises::holds_are_safe;
-use super::promises::one_writer;
+use super::promises::{Timeline, one_writer};
 use super::replica::Sequenced;
 use super::timers;
 use super::world::{What, Whom, World};
@@ -325,7 +325,8 @@ impl World {
                 _ => files.wait_for(&touched),
             };
             running.placed = Some((index, term, class_wants.max(running.wait)));
-            running.ends = self.judge.received.ends;
+            let timeline = &mut self.judge.timelines[machine.timeline];
+            running.ends = timeline.received.ends;
             let names = matches!(
                 change,
                 Change::Create { .. }
@@ -335,7 +336,7 @@ impl World {
                     | Change::Unlink { .. }
             );
             machine.role_ops.push((index, term, touched, names));
-            self.judge.order.propose(index, term, change);
+            timeline.order.propose(index, term, change);
         }
         if let Some(files) = &self.machines[id as usize - 1].sequenced {
             keep_wrong(&mut doubted, files);
@@ -383,7 +384,16 @@ impl World {
     }
 
     fn succeeded(&mut self, running: Running, reply: Option<&Reply>) {
-        let (now_us, order) = (self.now_us, &self.judge.order);
+        let (now_us, timeline) = (self.now_us, self.machines[running.node as usize - 1].timeline);
+        let was_alone = running
+            .placed
+            .is_some_and(|(index, ..)| self.was_alone_at(running.node, index));
+        let Timeline {
+            order,
+            durable,
+            received,
+            ..
+        } = &mut self.judge.timelines[timeline];
         let mut verdicts = vec![(
             "one writer",
             one_writer::acknowledged(running.node, &self.machines, now_us),
@@ -395,12 +405,11 @@ impl World {
         match running.placed {
             Some((index, term, Wait::Committed)) => {
                 self.figures.durable += 1;
-                verdicts.push((DURABLE, self.judge.durable.acknowledged(index, term, order)));
+                verdicts.push((DURABLE, durable.acknowledged(index, term, order)));
             }
             Some((index, term, Wait::Received)) => {
                 self.figures.received += 1;
-                if order.term(index).is_none() && !self.was_alone_at(index) {
-                    let received = &mut self.judge.received;
+                if order.term(index).is_none() && !was_alone {
                     let verdict = received.acknowledged(index, term, &self.machines, running.ends);
                     verdicts.push(("what is received stays", verdict));
                 }
@@ -409,7 +418,7 @@ impl World {
             None if !running.covers.is_empty() => {
                 self.figures.durable += 1;
                 for (index, term) in running.covers {
-                    verdicts.push((DURABLE, self.judge.durable.acknowledged(index, term, order)));
+                    verdicts.push((DURABLE, durable.acknowledged(index, term, order)));
                 }
             }
             None => {}

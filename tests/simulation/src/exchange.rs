@@ -10,7 +10,7 @@ use holdfast_replicator::membership::Snapshot;
 use holdfast_storage::meta::sim::SimMeta;
 
 impl Machine {
-    fn local(&self) -> Option<Local<'_, FaultyDisk, SimMeta>> {
+    pub(super) fn local(&self) -> Option<Local<'_, FaultyDisk, SimMeta>> {
         self.replica().map(|replica| Local {
             id: NodeId(self.id),
             shared: &replica.shared,
@@ -19,7 +19,7 @@ impl Machine {
         })
     }
 
-    fn status(&self, now_us: u64) -> Option<NodeStatus> {
+    pub(super) fn status(&self, now_us: u64) -> Option<NodeStatus> {
         if self.is_copying() {
             let (id, members) = (NodeId(self.id), self.members.clone());
             return Some(exchange::status_during_resync(id, members, CopyProgress::default()));
@@ -42,7 +42,13 @@ impl World {
         let whom = Whom::Daemon(id, self.machines[id as usize - 1].start);
         self.schedule(1000 * exchange::EVERY_MS, whom, What::Exchange);
         self.ask_peers(id);
-        self.end_recovery(id);
+        let machine = &mut self.machines[id as usize - 1];
+        if let Some(replica) = machine.replica().filter(|_| !machine.has_hung_disk) {
+            // The daemon tries again in a second.
+            drop(replica.shared.record_lineage());
+            machine.was_member |= replica.shared.lineage.knows_file_system();
+            self.end_recovery(id);
+        }
     }
 
     pub(super) fn ask_peers(&mut self, id: u64) {
@@ -58,8 +64,29 @@ impl World {
         }
     }
 
-    fn hear(&mut self, id: u64, from: NodeId, status: NodeStatus) {
+    pub(super) fn screen(&self, id: u64, from: NodeId, status: &mut NodeStatus) {
+        if let Some(local) = self.machines[id as usize - 1].local() {
+            local.screen(from, status);
+        }
+    }
+
+    fn announce_move(&mut self, id: u64, to: NodeId, theirs: &NodeStatus) {
+        let machine = &self.machines[id as usize - 1];
+        let is_due = machine.membership().is_some_and(|known| known.must_announce_to(theirs));
+        let Some(mut own) = is_due.then(|| machine.status(self.now_us)).flatten() else {
+            return;
+        };
+        self.screen(to.0, NodeId(id), &mut own);
+        let known = self.machines[to.0 as usize - 1].membership();
+        if known.is_some_and(|known| known.accepts_announcement(NodeId(id), &machine.address, &own)) {
+            self.hear_members(to.0, NodeId(id), &own);
+        }
+    }
+
+    fn hear(&mut self, id: u64, from: NodeId, mut status: NodeStatus) {
+        self.screen(id, from, &mut status);
         self.hear_members(id, from, &status);
+        self.announce_move(id, from, &status);
         let machine = &self.machines[id as usize - 1];
         let Some(local) = machine.local() else { return };
         let mut trust = machine.memory.trust;

@@ -24,6 +24,7 @@ mod machine;
 mod membership;
 mod model;
 mod net;
+mod operator;
 mod plan;
 mod procedure;
 mod processes;

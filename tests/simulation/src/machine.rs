@@ -121,6 +121,20 @@ pub struct Machine {
     pub is_tampered: bool,
     /// Its replica may have differed from the others at some time in this run.
     pub was_damaged: bool,
+    /// The timeline of its store. A blank store stays in that of the previous one.
+    pub timeline: usize,
+    /// It got an empty store, and has neither been resynced nor committed an entry since.
+    pub is_blank: bool,
+    /// The last entry that it has committed.
+    pub committed: u64,
+    /// The last entry that it knew to be committed when it stopped for a resync.
+    pub given_up: u64,
+    /// Its log may lack entries that it has synced, because it was reverted or its disk lost a write.
+    pub may_have_forgotten: bool,
+    /// The record next to its configuration, which outlasts a new disk.
+    pub was_member: bool,
+    /// Its disk completes nothing until it is replaced.
+    pub has_hung_disk: bool,
     /// The snapshot to which an administrator may revert this machine.
     pub image: Option<super::revert::Image>,
 }
@@ -165,6 +179,13 @@ impl Machine {
             address: String::new(),
             is_tampered: false,
             was_damaged: false,
+            timeline: 0,
+            is_blank: false,
+            committed: 0,
+            given_up: 0,
+            may_have_forgotten: false,
+            was_member: false,
+            has_hung_disk: false,
             image: None,
         }
     }
@@ -182,6 +203,10 @@ impl Machine {
 
     pub fn knows_it_is_divergent(&self) -> bool {
         self.memory.trust.divergent.node == Some(NodeId(self.id))
+    }
+
+    pub fn is_undamaged(&self) -> bool {
+        self.rot.is_empty() && !self.is_tampered && !self.disk.is_harmed()
     }
 
     pub fn is_copying(&self) -> bool {
@@ -207,7 +232,8 @@ impl Machine {
                 false,
             )?))
         } else {
-            let config = timers::node_config(self.id, &self.timers, self.priority, random.next());
+            let mut config = timers::node_config(self.id, &self.timers, self.priority, random.next());
+            config.was_member = self.was_member;
             let (disk, store_ids) = ((&self.disk, &self.meta), self.store_ids.load());
             let replica = Replica::start(config, disk, identity, store_ids, self.clock.read(now_us))?;
             self.memory.saved_trust = Trust::load(&self.disk, replica.shared.lineage.history(), NodeId(self.id))?;
@@ -288,6 +314,14 @@ impl Machine {
         self.applied_before = 0;
         self.stored.clear();
         self.whole = false;
+        self.is_blank = true;
+        (
+            self.committed,
+            self.given_up,
+            self.may_have_forgotten,
+            self.has_hung_disk,
+        ) = Default::default();
+        self.register.restore(Default::default());
     }
 
     /// Whether its kernel has the VIP and no gate silences it.

@@ -37,37 +37,26 @@ impl World {
     /// Gives node `moved` an address that was never used, with a command on node `on`, whose replica must be running.
     pub(super) fn move_node(&mut self, on: u64, moved: u64) -> Result<Members, ChangeRefusal> {
         let address = format!("10.0.{}.{moved}", self.figures.moves + 1);
-        let changed = self.change_address(on, moved, address, false)?;
-        self.figures.moves += 1;
-        self.schedule(SECOND / 2, Whom::World, What::FinishMove);
-        Ok(changed)
-    }
-
-    fn change_address(
-        &mut self,
-        on: u64,
-        moved: u64,
-        address: String,
-        is_idle: bool,
-    ) -> Result<Members, ChangeRefusal> {
         let known = self.machines[on as usize - 1].membership().expect("it runs");
         let wanted = Member {
             name: format!("n{moved}"),
             address,
             ..Member::default()
         };
-        known.permits(&wanted.name, Change::Move, is_idle)?;
+        known.permits(&wanted.name, Change::Move, false)?;
         let changed = membership::changed(&known.members, &wanted, Change::Move, known.newest_revision());
         let changed = changed.expect("the node exists");
         self.judge.addresses = Some(changed.clone());
         self.write_members(on, changed.clone());
+        self.figures.moves += 1;
+        self.schedule(SECOND / 2, Whom::World, What::FinishMove);
         Ok(changed)
     }
 
-    /// A careful operator moves a node only when the previous move is complete, and on a node that has the data.
+    /// A careful operator moves a node only when the previous move is complete, and all stores have one history.
     pub(super) fn try_to_move(&mut self, on: u64, moved: u64) {
         let known = self.machines[on as usize - 1].membership();
-        if known.is_some_and(|known| known.history != 0) && self.addresses_have_converged().is_ok() {
+        if known.is_some_and(|known| known.history != 0) && self.may_lose_stores() && !self.is_split() {
             self.ask_peers(on);
             if let Err(why) = self.move_node(on, moved) {
                 self.tell(&format!("n{on} refuses to move n{moved}: {why}"));
@@ -76,8 +65,7 @@ impl World {
     }
 
     /// The operator restarts each node whose file gives it another address. A node that is being resynced adopts
-    /// nothing, so it gets the active node's file. If a node has moved before either peer learned of it, the operator
-    /// repeats the command on another node.
+    /// nothing, so it gets the active node's file.
     pub(super) fn finish_move(&mut self) {
         for id in 1..=3 {
             let (machine, active) = (&self.machines[id as usize - 1], self.active_or(id));
@@ -88,43 +76,10 @@ impl World {
             let machine = &self.machines[id as usize - 1];
             if machine.daemon.is_some() && machine.address != machine.address_of(id) {
                 self.stop(id, 200_000);
-            } else if machine.daemon.is_some() && (1..=3).all(|peer| peer == id || !self.passes_address_on(peer, id)) {
-                self.repeat_move(id);
             }
         }
         if self.addresses_have_converged().is_err() {
             self.schedule(SECOND / 2, Whom::World, What::FinishMove);
-        }
-    }
-
-    /// Nobody adopts addresses from a node that has lost its data. The operator first waits for that node's resync.
-    fn passes_address_on(&self, peer: u64, moved: u64) -> bool {
-        let is_empty = || {
-            self.machines[peer as usize - 1]
-                .membership()
-                .is_none_or(|known| known.history == 0)
-        };
-        let has_waited = self.calm && self.now_us > self.plan.ends_us + 15 * SECOND;
-        self.finds(peer, moved) && !(has_waited && is_empty())
-    }
-
-    /// Tells another node where `moved` is: the active node, or any that accepts the command if none is active.
-    fn repeat_move(&mut self, moved: u64) {
-        let machine = &self.machines[moved as usize - 1];
-        let (address, revision) = (machine.address.clone(), machine.members.revision);
-        for on in (1..=3).filter(|on| *on != moved) {
-            let known = self.machines[on as usize - 1].membership();
-            let Some(known) = known.filter(|known| known.members.revision < revision && self.active_or(on) == on)
-            else {
-                continue;
-            };
-            // A refusal leaves the addresses as they are, so the command is tried again.
-            if self
-                .change_address(on, moved, address.clone(), known.nobody_leads())
-                .is_ok()
-            {
-                return;
-            }
         }
     }
 
@@ -133,10 +88,6 @@ impl World {
             return;
         };
         if let Some(why) = known.adoption(from, status) {
-            // A node that crashes before its first checkpoint counts as empty, and gives up a move that it has not passed on.
-            if why == membership::Adoption::Serving && self.judge.addresses.as_ref() == Some(&known.members) {
-                self.judge.addresses = None;
-            }
             let adopted = membership::adopted(&known.members, known.id, theirs, why);
             self.write_members(id, adopted.expect("all nodes have the same names"));
         }

@@ -80,6 +80,14 @@ pub enum Kind {
     ArrayStalls,
     /// Two machines are destroyed, and the operator lets the third serve alone.
     TwoAreLost,
+    /// Two stores are emptied while the third machine is away.
+    TwoAreEmptied,
+    /// The operator lets a node serve alone although the other stores still exist.
+    MistakenRecovery,
+    /// A disk hangs until the other two nodes have shown that they serve without it.
+    DiskHangs,
+    /// An operator gives an order.
+    Order,
 }
 
 impl Kind {
@@ -190,7 +198,14 @@ impl Plan {
         revert_machines(seed, ends_us, &mut faults);
         interrupt_all(seed, ends_us, &mut faults);
         lose_two(seed, ends_us, &mut faults);
+        split_histories(seed, ends_us, &mut faults);
+        hang_a_disk(seed, ends_us, &mut faults);
+        give_orders(seed, ends_us, &mut faults);
         Self { faults, ends_us }
+    }
+
+    pub(super) fn has_orders(&self) -> bool {
+        self.faults.iter().any(|fault| fault.kind == Kind::Order)
     }
 }
 
@@ -279,6 +294,34 @@ fn lose_two(seed: u64, ends_us: u64, faults: &mut Vec<Fault>) {
             |_| Kind::TwoAreLost,
             faults,
         );
+    }
+}
+
+fn split_histories(seed: u64, ends_us: u64, faults: &mut Vec<Fault>) {
+    let mut random = Random::of(seed, 26);
+    if random.chance(250) {
+        let kinds = [Kind::MistakenRecovery, Kind::MistakenRecovery, Kind::TwoAreEmptied];
+        add(
+            &mut random,
+            3,
+            3 * SECOND..ends_us,
+            |random| random.one_of(&kinds),
+            faults,
+        );
+    }
+}
+
+fn hang_a_disk(seed: u64, ends_us: u64, faults: &mut Vec<Fault>) {
+    let mut random = Random::of(seed, 27);
+    if random.chance(150) {
+        add(&mut random, 3, ends_us / 2..ends_us, |_| Kind::DiskHangs, faults);
+    }
+}
+
+fn give_orders(seed: u64, ends_us: u64, faults: &mut Vec<Fault>) {
+    let mut random = Random::of(seed, 28);
+    if random.chance(250) {
+        add(&mut random, 12, 3 * SECOND..ends_us, |_| Kind::Order, faults);
     }
 }
 

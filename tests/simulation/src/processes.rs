@@ -4,14 +4,14 @@ use super::clock::SECOND;
 use super::machine::Machine;
 use super::replica::{Event, Replica, Workers};
 use super::world::{What, Whom, World};
-use holdfast_replicator::node::{Handshake, PeerEvent};
+use holdfast_replicator::node::PeerEvent;
 use holdfast_replicator::raft::wire::PeerMessage;
 
 impl World {
     pub(super) fn start(&mut self, id: u64) {
         let now_us = self.now_us;
         let machine = &mut self.machines[id as usize - 1];
-        if machine.daemon.is_some() || machine.away_until_us > now_us {
+        if machine.daemon.is_some() || machine.away_until_us > now_us || machine.has_hung_disk {
             return;
         }
         if !self.calm && self.fate.chance(150) {
@@ -24,17 +24,22 @@ impl World {
             Ok(()) => {
                 machine.disk.lives();
                 machine.disk.forget_harm();
+                if machine.replica().is_some() {
+                    self.fork_if_forgotten(id);
+                }
+                let machine = &mut self.machines[id as usize - 1];
+                let order = &self.judge.timelines[machine.timeline].order;
                 if let Some(replica) = machine.daemon.as_ref().and_then(|daemon| daemon.replica()) {
                     let terms = replica
                         .redo
                         .clone()
                         .filter_map(|index| Some((index, replica.core().term_at(index)?)));
-                    let redone = self.judge.order.written(terms);
+                    let redone = order.written(terms);
                     machine.rot.process_started(|ino| redone.contains(&ino));
                     // The log lacks what the files have: those blocks fit no checksum until they are mended.
                     let ahead = replica.core().last() + 1..=std::mem::take(&mut machine.applied_before);
-                    let ahead = ahead.filter_map(|index| Some((index, self.judge.order.term(index)?)));
-                    for ino in self.judge.order.written(ahead) {
+                    let ahead = ahead.filter_map(|index| Some((index, order.term(index)?)));
+                    for ino in order.written(ahead) {
                         machine.rot.insert_all_of(ino);
                     }
                 }
@@ -90,7 +95,7 @@ impl World {
 
     /// A process ends, by itself or with its machine.
     pub(super) fn end(&mut self, id: u64, power: bool) {
-        let outstanding: Vec<u64> = self.judge.received.indexes().collect();
+        let outstanding: Vec<u64> = self.timeline(id).received.indexes().collect();
         let is_harmed = self.settle_harm(id);
         let machine = &mut self.machines[id as usize - 1];
         machine.end(power, &outstanding, self.now_us, &mut self.fate);
@@ -108,7 +113,7 @@ impl World {
     pub(super) fn ended(&mut self, id: u64) {
         self.ended_us = self.now_us;
         self.abandon(id);
-        self.judge.received.ended(&self.machines);
+        self.process_or_disk_is_gone();
         for peer in (1..=3).filter(|peer| *peer != id) {
             *self.net.link(id, peer) = None;
             if let Some(link) = *self.net.link(peer, id) {
@@ -125,7 +130,8 @@ impl World {
     }
 
     pub(super) fn send(&mut self, from: u64, to: u64, message: &PeerMessage) {
-        let verdict = self.judge.consensus.sent(&self.machines[from as usize - 1], message);
+        let sender = &self.machines[from as usize - 1];
+        let verdict = self.judge.timelines[sender.timeline].consensus.sent(sender, message);
         self.judge.judge(self.now_us, "consensus", verdict);
         let starts = (
             self.machines[to as usize - 1].start,
@@ -164,12 +170,16 @@ impl World {
             return;
         };
         let (hello, answer) = (one.handshake(), other.handshake());
-        let admits = |replica: &Replica, machine: &Machine, peer: u64, theirs: &Handshake| {
-            let (lineage, now_ms) = (&replica.shared.lineage, machine.clock.at_ms(self.now_us));
-            lineage.admits(&format!("n{peer}"), theirs.history, &theirs.succeeds, now_ms)
+        let admits = |replica: &Replica, machine: &Machine, peer: &Replica| {
+            let (theirs, now_ms) = (peer.shared.lineage.introduction(), machine.clock.at_ms(self.now_us));
+            replica
+                .shared
+                .lineage
+                .meet(peer.id, &format!("n{}", peer.id), &theirs, now_ms)
         };
-        let is_open = !frozen && self.gets_through(from, to) && self.finds(to, from);
-        if !(is_open && admits(other, far, from, &hello) && admits(one, near, to, &answer)) {
+        let is_open = !frozen && !self.are_streams_blocked && self.gets_through(from, to) && self.finds(to, from);
+        // A refusal carries an introduction too.
+        if !is_open || !(admits(other, far, one) & admits(one, near, other)) {
             self.schedule(200_000, Whom::World, What::Connect(from, to));
             return;
         }

@@ -2,12 +2,13 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use holdfast_proto::control::{LeaseFacts, NodeStatus, Orders};
+use holdfast_proto::control::{LeaseFacts, Order, Orders};
 use holdfast_replicator::NodeId;
 use holdfast_replicator::exchange::EVERY_MS;
 use holdfast_replicator::integrity::{Environment as _, IntegrityError};
+use holdfast_replicator::node::lineage::Lineage;
 use holdfast_replicator::node::role::Role;
-use holdfast_replicator::register::{self, Environment, configuration};
+use holdfast_replicator::register::{self, Environment, WriteError, configuration};
 use holdfast_status::orders;
 
 use super::procedure::{Port, Slot};
@@ -44,6 +45,17 @@ impl Handle {
         }));
     }
 
+    pub fn stored(&self) -> Orders {
+        self.state().stored.clone()
+    }
+
+    /// Replaces what is on the disk. No daemon may be running.
+    pub fn restore(&mut self, stored: Orders) {
+        self.restart();
+        let mut state = self.state();
+        (state.copy, state.stored) = (stored.clone(), stored);
+    }
+
     pub fn stop_in_force(&self) -> u64 {
         register::stop_in_force(&self.state().copy)
     }
@@ -53,15 +65,24 @@ impl Handle {
 pub(super) struct Node {
     pub(super) port: Port,
     handle: Handle,
+    lineage: Option<Arc<Lineage>>,
 }
 
 impl Node {
     async fn on(port: Port) -> Self {
-        let index = port.id().0 as usize - 1;
-        Self {
-            handle: port.in_world(move |world| world.machines[index].register.clone()).await,
-            port,
-        }
+        Self::of(port.id().0, port).await
+    }
+
+    async fn of(id: u64, port: Port) -> Self {
+        let find = move |world: &mut World| {
+            let machine = &world.machines[id as usize - 1];
+            (
+                machine.register.clone(),
+                machine.replica().map(|it| it.shared.lineage.clone()),
+            )
+        };
+        let (handle, lineage) = port.in_world(find).await;
+        Self { port, handle, lineage }
     }
 
     async fn delay(&self) {
@@ -86,6 +107,7 @@ impl Node {
 
     /// Writes each change to the disk, and tells the agent and the replicator of it.
     async fn persist(self) {
+        register::history::settle(&self);
         loop {
             let copy = self.copy();
             if copy != self.handle.state().stored {
@@ -114,13 +136,20 @@ impl Node {
         loop {
             self.pause(EVERY_MS).await;
             for name in self.peer_names() {
-                let (peer, mut status) = (id_of(&name), NodeStatus::default());
-                if self.travel(peer).await {
-                    register::publish(
-                        self.port.in_world(move |world| world.register(peer).copy.clone()).await,
-                        &mut status,
-                    );
+                let (own, peer) = (self.port.id().0, id_of(&name));
+                if !self.travel(peer).await {
+                    continue;
                 }
+                let theirs = register::for_peers(&Self::of(peer, self.port.clone()).await);
+                let ask = move |world: &mut World| {
+                    let mut status = world.machines[peer as usize - 1]
+                        .status(world.now_us)
+                        .unwrap_or_default();
+                    register::publish(theirs, &mut status);
+                    world.screen(own, NodeId(peer), &mut status);
+                    status
+                };
+                let status = self.port.in_world(ask).await;
                 if register::hear(&self, &status) {
                     register::fetch(&self, &name).await;
                 }
@@ -130,7 +159,11 @@ impl Node {
 
     async fn confirm_at_promotion(self) {
         loop {
-            let role = self.port.view().role;
+            let view = self.port.view();
+            let role = view.role;
+            if view.leader.is_some_and(|leader| leader != self.port.id().0) {
+                register::end_local_stop(&self);
+            }
             if matches!(role, Role::Promoting { .. } | Role::Active { .. })
                 && self.handle.state().confirmed_term < role.term()
             {
@@ -212,6 +245,18 @@ impl Environment for Node {
         Err("no answer".into())
     }
 
+    fn is_alone(&self) -> bool {
+        self.port.view().alone
+    }
+
+    fn lineage(&self) -> Option<Arc<Lineage>> {
+        self.lineage.clone()
+    }
+
+    fn assign_history(&self, history: u64, keeps_orders: bool) {
+        register::history::assign(&mut self.handle.state().copy, history, keeps_orders);
+    }
+
     fn stop_of_peers(&self) -> u64 {
         self.port.view().stop_of_peers()
     }
@@ -231,6 +276,21 @@ impl World {
         self.spawn(id, 0, |port| async { task(Node::on(port).await).await })
     }
 
+    /// Gives an order on a node whose replica runs, as the daemon does for a command.
+    pub(super) fn give(&mut self, id: u64, key: String, on: bool) -> Slot<Result<Vec<String>, WriteError>> {
+        self.on_register(id, async move |node| {
+            let order = Order {
+                on,
+                ..register::reserve(&node).await?
+            };
+            let changes = Orders {
+                by_key: [(key, order)].into(),
+                ..Orders::default()
+            };
+            register::write(&node, &changes).await
+        })
+    }
+
     pub(super) fn start_register(&mut self, id: u64) {
         if self.has_register {
             self.on_register(id, Node::persist);
@@ -244,6 +304,7 @@ impl World {
         let state = self.register(id);
         register::with_orders(
             LeaseFacts {
+                node: format!("n{id}"),
                 orders_unconfirmed: self.has_register && state.confirmed_term < facts.term,
                 ..facts
             },

@@ -4,7 +4,7 @@ use super::clock::SECOND;
 use super::disk::FaultyDisk;
 use super::machine::Daemon;
 use super::procedure::{REPAIR_US, Slot};
-use super::promises::Rot;
+use super::promises::{ONE_HISTORY, Rot};
 use super::replica::Replica;
 use super::world::{What, Whom, World};
 use holdfast_proto::copy::{BeginRequest, Begun};
@@ -69,7 +69,7 @@ impl World {
     /// The peer's replica with the time on its clock, if a request from `id` gets an answer now.
     pub(super) fn reach(&self, id: u64, peer: u64) -> Option<(&Replica, u64)> {
         let machine = &self.machines[peer as usize - 1];
-        let answers = self.gets_through(id, peer) && self.finds(peer, id);
+        let answers = self.gets_through(id, peer) && self.finds(peer, id) && !machine.has_hung_disk;
         Some((machine.replica().filter(|_| answers)?, machine.clock.at_ms(self.now_us)))
     }
 
@@ -96,12 +96,12 @@ impl World {
         let heard = (1..).map(NodeId).zip(&machine.memory.heard);
         let offers = heard.filter(|(_, heard)| !heard.is_silent && heard.status.as_ref().is_some_and(is_offer));
         let offers = offers.map(|(peer, _)| peer).collect();
-        let Some(Daemon::Replica(own)) = &machine.daemon else {
+        let (Some(Daemon::Replica(own)), false) = (&machine.daemon, machine.has_hung_disk) else {
             return;
         };
         let (view, shared) = (own.node.view().clone(), own.shared.clone());
         let request = resync::begin_request(&shared.given_up(&view), false);
-        let history = store_resync::history(&shared.store.meta).unwrap_or(0);
+        let now_ms = machine.clock.at_ms(self.now_us);
         let asked = machine.memory.offers.look(&view, &shared.lineage, offers);
         let agrees = |peer: NodeId| {
             let known = self.machines[id as usize - 1].membership();
@@ -109,7 +109,11 @@ impl World {
                 return false;
             }
             let begun = self.connect_to_source(id, peer.0, &request);
-            begun.is_ok_and(|(_, begun)| resync::accepts(history, &begun).is_ok())
+            let offer = self.machines[id as usize - 1].memory.heard[peer.0 as usize - 1]
+                .status
+                .as_ref();
+            let (own, offer) = (shared.as_source(&view, now_ms), offer.expect("it has made an offer"));
+            begun.is_ok_and(|(_, begun)| resync::agrees(&own, offer, &begun).is_ok())
         };
         if asked.into_iter().any(agrees) {
             self.begin_receiving(id);
@@ -145,8 +149,11 @@ impl World {
 
     fn begin_receiving(&mut self, id: u64) {
         self.tell(&format!("n{id} stops to be resynced"));
+        let given_up = self.replica(id).store.applied().0;
         let sound = self.stop_replica(id);
         let machine = &mut self.machines[id as usize - 1];
+        // A stop that fails may forget what was applied last.
+        machine.given_up = if sound { given_up } else { 0 };
         machine.start += 1;
         let start = machine.start;
         match Receiving::open(id, &machine.disk, &machine.meta, machine.geometry.total_bytes(), sound) {
@@ -154,7 +161,7 @@ impl World {
                 machine.stored.clear();
                 machine.whole = false;
                 machine.daemon = Some(Daemon::Receiver(Box::new(receiving)));
-                self.judge.received.ended(&self.machines);
+                self.process_or_disk_is_gone();
                 self.schedule(1000, Whom::Daemon(id, start), What::CopyStep);
             }
             Err(error) => self.resync_failed(id, &error),
@@ -289,6 +296,12 @@ impl World {
     fn finish_resync(&mut self, id: u64, source: u64, joint: Joint) {
         let mut store = [0; 16];
         store[..8].copy_from_slice(&self.fate.next().to_le_bytes());
+        let given_up = self.machines[id as usize - 1].given_up;
+        if self.timeline(id).family == self.timeline(source).family && !self.has_entries_of(source, id, given_up) {
+            let facts = format!("n{id} is resynced from n{source}, which lacks some of its entries up to {given_up}");
+            self.judge.blame(self.now_us, ONE_HISTORY, facts);
+        }
+        self.enter(id, self.machines[source as usize - 1].timeline);
         let inherited = self.machines[source as usize - 1].rot.clone();
         let is_tampered = self.machines[source as usize - 1].is_tampered;
         let machine = &mut self.machines[id as usize - 1];
@@ -298,7 +311,13 @@ impl World {
         if !self.calm && self.fate.chance(200) {
             machine.disk.dies_after(self.fate.between(0, 25));
         }
-        machine.applied_before = 0;
+        (
+            machine.applied_before,
+            machine.given_up,
+            machine.is_blank,
+            machine.may_have_forgotten,
+        ) = Default::default();
+        machine.committed = joint.checkpoint.0;
         let is_intact = receiving.target.counts.damaged == 0;
         let finished = receiving.target.finish(&receiving.identity, store, joint);
         if finished.is_ok() && is_intact {

@@ -2,10 +2,12 @@
 
 use super::clock::SECOND;
 use super::disk::FaultyDisk;
+use super::machine::Machine;
 use super::plan::Kind;
 use super::random::Random;
 use super::store_id_file::StoreIdFile;
 use super::world::{What, Whom, World};
+use holdfast_proto::control::Orders;
 use holdfast_storage::meta::sim::SimMeta;
 
 /// The machine is off for this long before it is reverted, so that its last messages have arrived.
@@ -15,6 +17,10 @@ pub struct Image {
     disk: FaultyDisk,
     meta: SimMeta,
     store_ids: StoreIdFile,
+    orders: Orders,
+    timeline: usize,
+    committed: u64,
+    is_blank: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -36,38 +42,61 @@ impl World {
         );
     }
 
-    /// A revert counts as the loss of one disk, so it is left out while any replica is damaged or the peers lack entries.
+    /// A revert counts as the loss of one disk, so it is left out while any replica is damaged.
     pub(super) fn revert(&mut self, id: u64, step: Step) {
-        if self.has_a_bad_disk(id) || !(1..=3).all(|id| self.others_are_sound(id)) {
+        let is_at_risk = self.is_recovering() && self.machines.iter().all(Machine::is_undamaged);
+        if self.has_a_bad_disk(id) || !(is_at_risk || (1..=3).all(|id| self.others_are_sound(id))) {
             return;
         }
-        let is_dispensable = self.others_have_all(id) && self.active().is_some();
-        let machine = &mut self.machines[id as usize - 1];
+        let machine = &self.machines[id as usize - 1];
         match step {
-            Step::Snapshot => {
-                machine.image = machine.replica().map(|_| Image {
-                    disk: machine.disk.fork(),
-                    meta: machine.meta.fork(),
-                    store_ids: machine.store_ids.fork(),
-                });
-            }
+            Step::Snapshot => self.take_image(id),
             Step::PowerOff => {
                 self.crash(id, true, OFF_US + 1);
                 self.schedule(OFF_US, Whom::World, What::Revert(id, Step::Revert));
             }
-            Step::Revert => {
-                let Some(image) = machine.image.take_if(|_| is_dispensable && machine.daemon.is_none()) else {
-                    return;
-                };
-                (machine.disk, machine.meta, machine.store_ids) = (image.disk, image.meta, image.store_ids);
-                machine.disk.crash(self.fate.next());
-                machine.meta.crash(self.fate.next());
-                machine.applied_before = 0;
-                machine.stored.clear();
-                self.judge.received.ended(&self.machines);
-                self.struck(Kind::Revert);
-                self.tell(&format!("n{id} is reverted to its snapshot"));
+            Step::Revert if machine.daemon.is_some() || machine.image.is_none() => {}
+            Step::Revert if is_at_risk => {
+                self.operator.may_recover = true;
+                self.restore_image(id);
             }
+            Step::Revert if self.others_have_all(id) && self.active().is_some() => {
+                let is_older_history = machine.image.as_ref().is_some_and(|it| it.timeline != machine.timeline);
+                if !is_older_history || self.may_lose_stores() {
+                    self.restore_image(id);
+                }
+            }
+            Step::Revert => {}
         }
+    }
+
+    pub(super) fn take_image(&mut self, id: u64) {
+        let machine = &mut self.machines[id as usize - 1];
+        machine.image = machine.replica().map(|_| Image {
+            disk: machine.disk.fork(),
+            meta: machine.meta.fork(),
+            store_ids: machine.store_ids.fork(),
+            orders: machine.register.stored(),
+            timeline: machine.timeline,
+            committed: machine.committed,
+            is_blank: machine.is_blank,
+        });
+    }
+
+    /// The machine must be off, and have an image.
+    pub(super) fn restore_image(&mut self, id: u64) {
+        let machine = &mut self.machines[id as usize - 1];
+        let image = machine.image.take().expect("a snapshot was taken");
+        (machine.disk, machine.meta, machine.store_ids) = (image.disk, image.meta, image.store_ids);
+        (machine.committed, machine.is_blank, machine.whole) = (image.committed, image.is_blank, !image.is_blank);
+        machine.register.restore(image.orders);
+        machine.disk.crash(self.fate.next());
+        machine.meta.crash(self.fate.next());
+        (machine.applied_before, machine.given_up, machine.may_have_forgotten) = (0, 0, true);
+        machine.stored.clear();
+        self.enter(id, image.timeline);
+        self.process_or_disk_is_gone();
+        self.struck(Kind::Revert);
+        self.tell(&format!("n{id} is reverted to its snapshot"));
     }
 }

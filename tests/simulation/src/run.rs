@@ -7,6 +7,7 @@ use super::promises::{Broken, addresses_converge};
 use super::random::Random;
 use super::scenarios::Scenario;
 use super::world::{Options, What, Whom, World};
+use super::{operator, timers};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// After the last fault some node serves within this time, ...
@@ -31,6 +32,7 @@ pub struct Outcome {
 
 pub fn run(options: &Options) -> Outcome {
     let mut world = World::new(options, Plan::drawn(options.seed));
+    world.has_register = world.plan.has_orders();
     let mut random = Random::of(options.seed, 24);
     if random.chance(350) {
         let mut priorities = random.one_of(&[[1, 1, 0], [2, 1, 0], [3, 2, 1]]);
@@ -72,8 +74,8 @@ fn judge(options: &Options, mut world: World, faults: fn(&mut World)) -> Outcome
         world.judge.blame(now_us, "nothing panics", text.unwrap_or_default());
     }
     world.figures.simulated_us = world.now_us;
-    world.figures.lost = world.judge.received.lost;
-    world.figures.checks = world.judge.agree.compared;
+    world.figures.lost = world.judge.timelines.iter().map(|it| it.received.lost).sum();
+    world.figures.checks = world.judge.timelines.iter().map(|it| it.agree.compared).sum();
     Outcome {
         seed: options.seed,
         broken: world.judge.broken.clone(),
@@ -89,7 +91,8 @@ fn recover(world: &mut World) {
         return;
     }
     world.calm_down();
-    let began = world.now_us;
+    let calm_us = world.now_us;
+    let began = calm_us + world.unavoidable_wait_us();
     world.run_until(began + SERVES_WITHIN_US, |world| {
         world.addresses_have_converged().is_ok()
     });
@@ -106,6 +109,10 @@ fn recover(world: &mut World) {
             format!("nothing is acknowledged any more: {why}"),
         );
     }
+    if let Some(id) = world.hung_disk() {
+        world.crash(id, true, 1000);
+        world.replace_disk(id);
+    }
     world.clients.quiet = true;
     let well = world.run_until(began + WELL_WITHIN_US, |world| {
         world.clients.are_done() && world.is_well().is_ok()
@@ -114,7 +121,7 @@ fn recover(world: &mut World) {
         let why = world.is_well().err().unwrap_or_default();
         return world.judge.blame(world.now_us, "it recovers", why);
     }
-    world.figures.well_after_us = world.now_us - began;
+    world.figures.well_after_us = world.now_us - calm_us;
     for _ in 0..SCRUBS {
         if world.scrub().is_ok() {
             break;
@@ -127,6 +134,17 @@ fn recover(world: &mut World) {
 }
 
 impl World {
+    /// Returns for how long the product or the operator must wait before the recovery can begin.
+    fn unavoidable_wait_us(&self) -> u64 {
+        // A node that has crashed votes only when the hung one has not been elected for three times the usual wait.
+        let for_a_vote_us = 3000 * timers::FORGETFUL_WAIT_MS;
+        match self.hung_disk() {
+            Some(id) => for_a_vote_us + self.machines[id as usize - 1].timers.hold.as_micros() as u64,
+            None if self.operator.may_recover => operator::PATIENCE_US,
+            None => 0,
+        }
+    }
+
     /// Faults stop, and what they left behind is put right.
     fn calm_down(&mut self) {
         self.calm = true;
@@ -134,6 +152,7 @@ impl World {
         self.net.heal();
         self.clients.rest_until_us = 0;
         self.schedule(5 * SECOND, Whom::World, What::UnblockResync);
+        self.schedule(SECOND, Whom::World, What::Operate);
         for id in 1..=3 {
             // Who stands still goes on when its time is over: what it is told later mustn't overtake what waits for it.
             let machine = &mut self.machines[id as usize - 1];
@@ -142,6 +161,8 @@ impl World {
             machine.disk.mend();
             let halted = machine
                 .replica()
+                // `operate` judges these.
+                .filter(|replica| replica.shared.lineage.outlived().is_none())
                 .and_then(|replica| replica.halted().map(str::to_owned));
             let ill = machine.has_faulty_reads || machine.disk.is_harmed();
             if let Some(why) = halted.filter(|_| !ill) {

@@ -56,6 +56,9 @@ impl World {
                 | Kind::Diverge
                 | Kind::Revert
                 | Kind::TwoAreLost
+                | Kind::TwoAreEmptied
+                | Kind::MistakenRecovery
+                | Kind::DiskHangs
         ) {
             self.struck(fault.kind);
         }
@@ -182,6 +185,15 @@ impl World {
             }
             Kind::NewDisk => self.new_disk(any, pause),
             Kind::TwoAreLost => self.lose_two(any, &mut dice),
+            Kind::TwoAreEmptied => self.empty_two(any, &mut dice),
+            Kind::MistakenRecovery => self.recover_by_mistake(any, &mut dice),
+            Kind::DiskHangs => self.hang_for_good(if dice.chance(700) { self.active_or(any) } else { any }),
+            Kind::Order => {
+                let replica = self.machines[any as usize - 1].replica();
+                if replica.is_some_and(|replica| replica.shared.lineage.history() != 0) {
+                    self.give(any, self.order_key(any), true);
+                }
+            }
             Kind::Away => {
                 let long = dice.between(8, 20) * SECOND;
                 self.machines[any as usize - 1].away_until_us = now_us + long;
@@ -265,7 +277,7 @@ impl World {
     /// In order, with the mark of it; the process may still be killed in the midst.
     pub(super) fn stop(&mut self, id: u64, pause: u64) {
         self.schedule(pause, Whom::World, What::Start(id));
-        if self.machines[id as usize - 1].is_copying() {
+        if self.machines[id as usize - 1].is_copying() || self.hung_disk() == Some(id) {
             return self.end(id, false);
         }
         if self.fate.chance(300) {
@@ -278,7 +290,7 @@ impl World {
     /// Whether it ended in order, with all that may have been applied before applied again.
     pub(super) fn stop_replica(&mut self, id: u64) -> bool {
         let now_us = self.now_us;
-        let outstanding: Vec<u64> = self.judge.received.indexes().collect();
+        let outstanding: Vec<u64> = self.timeline(id).received.indexes().collect();
         let is_harmed = self.settle_harm(id);
         let machine = &mut self.machines[id as usize - 1];
         let reader = match &machine.daemon {
@@ -346,24 +358,39 @@ impl World {
 
     /// No other machine's copy is in doubt.
     pub(super) fn others_are_sound(&self, id: u64) -> bool {
-        let sound = |machine: &Machine| {
-            machine.rot.is_empty() && !machine.is_tampered && machine.whole && !machine.disk.is_harmed()
-        };
-        self.machines.iter().all(|machine| machine.id == id || sound(machine)) && !self.has_survivor()
+        let sound = |machine: &Machine| machine.is_undamaged() && machine.whole && !machine.has_hung_disk;
+        self.machines.iter().all(|machine| machine.id == id || sound(machine)) && !self.is_split()
     }
 
     /// One of the other machines has all, and no other's copy is in doubt; one may be getting it, or lack what came since it was away.
     fn another_is_sound(&self, id: u64) -> bool {
         let mut others = self.machines.iter().filter(|machine| machine.id != id);
         let undamaged = |machine: &Machine| machine.rot.is_empty() && !machine.disk.is_harmed();
-        !self.has_survivor()
+        !self.is_split()
             && others.clone().all(undamaged)
-            && others.any(|machine| machine.whole && self.has_all(machine))
+            && others.any(|machine| machine.whole && !machine.has_hung_disk && self.has_all(machine))
     }
 
     pub(super) fn has_all(&self, machine: &Machine) -> bool {
         let replica = machine.replica();
-        replica.is_some_and(|replica| replica.core().durable() >= self.judge.order.last())
+        replica.is_some_and(|replica| replica.core().durable() >= self.timeline(machine.id).order.last())
+    }
+
+    pub(super) fn hung_disk(&self) -> Option<u64> {
+        self.machines
+            .iter()
+            .find(|machine| machine.has_hung_disk)
+            .map(|machine| machine.id)
+    }
+
+    /// The disk counts as lost, although its daemon keeps running.
+    fn hang_for_good(&mut self, id: u64) {
+        let is_whole = self.machines[id as usize - 1].whole && !self.has_survivor() && self.may_lose_stores();
+        if is_whole && self.others_are_sound(id) && self.timeline(id).order.last() > 0 {
+            self.struck(Kind::DiskHangs);
+            self.tell(&format!("n{id}'s disk hangs for good"));
+            self.machines[id as usize - 1].has_hung_disk = true;
+        }
     }
 
     /// A byte of a file that has some, where another machine surely has it.
@@ -465,13 +492,13 @@ impl World {
         let others = self.machines.iter().filter(|machine| machine.id != id);
         let cores: Vec<_> = others.filter_map(|machine| Some(machine.replica()?.core())).collect();
         let [one, other] = cores[..] else { return false };
-        one.durable().max(other.durable()) >= self.judge.order.last()
+        one.durable().max(other.durable()) >= self.timeline(id).order.last()
     }
 
     /// A node whose log isn't what it wrote keeps it until its process ends, which it does soon.
     fn harm_log(&mut self, id: u64, lost: bool, pause: u64, dice: &mut Random) {
         let machine = &self.machines[id as usize - 1];
-        let is_sound = machine.whole && machine.rot.is_empty() && !machine.disk.is_harmed();
+        let is_sound = machine.whole && !machine.has_hung_disk && machine.rot.is_empty() && !machine.disk.is_harmed();
         if !is_sound || machine.replica().is_none() || !self.others_are_sound(id) || self.has_a_bad_disk(id) {
             return;
         }
@@ -485,6 +512,8 @@ impl World {
         } else {
             "a byte of its log rots"
         };
+        self.machines[id as usize - 1].may_have_forgotten = true;
+        self.operator.may_recover |= self.has_survivor();
         self.struck(if lost { Kind::LogWriteLost } else { Kind::LogRots });
         self.tell(&format!("n{id}: {what}"));
         let what = if dice.chance(300) {
@@ -521,7 +550,7 @@ impl World {
 
     /// All that a scrub can find there is mended. What redo has made of something rotten stays in doubt; none but a third copy could tell.
     fn others_are_scrubbed(&mut self, id: u64) -> bool {
-        let last = self.judge.order.last();
+        let last = self.timeline(id).order.last();
         let is_still = |machine: &Machine| {
             let applied = machine.replica().map(|replica| replica.store.applied().0);
             applied == Some(last) && !machine.disk.is_harmed()
@@ -532,9 +561,14 @@ impl World {
         are_still && self.scrub().is_ok()
     }
 
-    /// Its disk is lost, if no other node's store is in doubt.
+    /// Its disk is lost, if no other node's store is in doubt. During a recovery it may have had the only copy.
     fn new_disk(&mut self, id: u64, pause: u64) {
-        if !self.others_are_sound(id) || !self.others_can_go_on(id) || self.judge.order.last() == 0 {
+        let is_tolerated = self.others_are_sound(id) && self.others_can_go_on(id) && self.timeline(id).order.last() > 0;
+        let others_are_undamaged = self
+            .machines
+            .iter()
+            .all(|machine| machine.id == id || machine.is_undamaged());
+        if !(is_tolerated || (self.is_recovering() && others_are_undamaged)) {
             return;
         }
         self.struck(Kind::NewDisk);
@@ -543,9 +577,10 @@ impl World {
     }
 
     pub(super) fn replace_disk(&mut self, id: u64) {
+        self.operator.may_recover |= self.has_survivor();
         self.machines[id as usize - 1].lose_disk();
         self.judge.addresses = None;
-        self.judge.received.ended(&self.machines);
+        self.process_or_disk_is_gone();
         self.tell(&format!("n{id} has a new disk"));
     }
 }

@@ -1,92 +1,168 @@
-//! The loss of two machines, and `holdfast recover --alone` on the third.
+//! The loss of two machines, and `holdfast recover --alone` on the third, rightly or by mistake.
 
 use super::clock::SECOND;
-
 use super::plan::Kind;
 use super::random::Random;
+use super::revert::Step;
 use super::world::{What, Whom, World};
 use holdfast_storage::apply::Committed;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::open::{self, recover};
 use holdfast_storage::store::identity::Identity;
-use holdfast_storage::types::LogIndex;
+use holdfast_storage::types::{LogIndex, Term};
 
 impl World {
-    /// The model stays valid only if the survivor is intact and has every committed entry.
+    /// The store may lack committed entries, but the model needs it to be intact.
     fn could_survive(&self, id: u64) -> bool {
-        let (machine, last) = (&self.machines[id as usize - 1], self.judge.order.last());
-        let is_current = machine.replica().is_some_and(|replica| {
-            replica.is_redone()
-                && replica.shared.lineage.history() != 0
-                && replica.core().term_at(last) == self.judge.order.term(last)
-        });
+        let machine = &self.machines[id as usize - 1];
+        let has_data = machine
+            .replica()
+            .is_some_and(|replica| replica.is_redone() && replica.shared.lineage.history() != 0);
         let is_intact = machine.whole && !machine.was_damaged && !machine.disk.is_harmed() && !self.has_a_bad_disk(id);
-        machine.priority > 0
-            && is_current
-            && is_intact
-            && self.has_all(machine)
-            && self.addresses_have_converged().is_ok()
+        machine.priority > 0 && has_data && is_intact && self.may_lose_stores()
+    }
+
+    /// The operator does not lose track of addresses and stores at once.
+    pub(super) fn may_lose_stores(&self) -> bool {
+        self.addresses_have_converged().is_ok() && self.hung_disk().is_none()
+    }
+
+    fn find_survivor(&self, preferred: u64) -> Option<u64> {
+        [preferred, 1, 2, 3].into_iter().find(|id| self.could_survive(*id))
     }
 
     /// Destroys all machines but one, which is `preferred` if possible. The fault is left out if none could survive.
     pub(super) fn lose_two(&mut self, preferred: u64, dice: &mut Random) {
-        let Some(id) = [preferred, 1, 2, 3].into_iter().find(|id| self.could_survive(*id)) else {
+        let Some(id) = self.find_survivor(preferred) else {
             return;
         };
         self.struck(Kind::TwoAreLost);
         self.recover_alone(id);
         for peer in (1..=3).filter(|peer| *peer != id) {
-            self.install_anew(peer, id);
-            let pause = dice.between(SECOND, 10 * SECOND);
-            self.machines[peer as usize - 1].away_until_us = self.now_us + pause;
-            self.schedule(pause, Whom::World, What::Start(peer));
+            self.replace_disk(peer);
+            self.start_later(peer, dice.between(SECOND, 10 * SECOND));
         }
+        // No other store exists, so the survivor needs no further help.
+        self.operator.may_recover = false;
+        if dice.chance(500) {
+            self.schedule(
+                dice.between(SECOND, 8 * SECOND),
+                Whom::World,
+                What::Revert(id, Step::Snapshot),
+            );
+            self.schedule(
+                dice.between(8 * SECOND, 25 * SECOND),
+                Whom::World,
+                What::Revert(id, Step::PowerOff),
+            );
+        }
+    }
+
+    /// Recovers one node while the stores of the others still exist. They go on serving, or boot later, or one of them is
+    /// recovered too.
+    pub(super) fn recover_by_mistake(&mut self, preferred: u64, dice: &mut Random) {
+        let Some(id) = self.find_survivor(preferred).filter(|id| self.others_are_sound(*id)) else {
+            return;
+        };
+        self.struck(Kind::MistakenRecovery);
+        self.operator.may_recover |= self.has_survivor();
+        self.isolate(id, self.now_us + dice.between(0, 12 * SECOND));
+        self.recover(id);
+        let others = [id % 3 + 1, (id + 1) % 3 + 1];
+        match dice.between(0, 3) {
+            0 => others
+                .into_iter()
+                .for_each(|peer| self.start_later(peer, dice.between(0, 6 * SECOND))),
+            1 if self.could_survive(others[0]) => {
+                self.recover(others[0]);
+                self.operator.may_recover = true;
+            }
+            _ => {}
+        }
+    }
+
+    /// Empties two stores while the third machine is away.
+    pub(super) fn empty_two(&mut self, preferred: u64, dice: &mut Random) {
+        // A node records its membership within a second of getting the file system.
+        let are_members = self.machines.iter().all(|machine| machine.was_member);
+        let Some(id) = self.find_survivor(preferred).filter(|_| are_members) else {
+            return;
+        };
+        self.struck(Kind::TwoAreEmptied);
+        self.operator.may_recover = true;
+        self.start_later(id, dice.between(2 * SECOND, 10 * SECOND));
+        for peer in (1..=3).filter(|peer| *peer != id) {
+            self.start_later(peer, dice.between(0, SECOND));
+            self.replace_disk(peer);
+        }
+    }
+
+    /// Cuts a machine's power, and keeps it off for this long.
+    fn start_later(&mut self, id: u64, pause_us: u64) {
+        self.machines[id as usize - 1].away_until_us = self.now_us + pause_us;
+        self.crash(id, true, pause_us);
     }
 
     /// Cuts the power of all machines, recovers this one and starts it.
     pub(super) fn recover_alone(&mut self, id: u64) {
-        (1..=3).for_each(|node| self.end(node, true));
-        self.tell(&format!("n{id} is recovered to serve alone"));
-        // The operator accepts the loss of what this node's log lacks.
-        let judge = &mut self.judge;
-        (judge.durable, judge.received, judge.consensus) = Default::default();
-        judge.alone.allowed = Some(id);
-        self.machines.iter_mut().for_each(|machine| machine.image = None);
-        self.run_recovery(id).expect("an intact store can be recovered");
-        self.judge.order.forget_proposals();
-        self.schedule(1000, Whom::World, What::Start(id));
+        (1..=3).filter(|node| *node != id).for_each(|node| self.end(node, true));
+        self.recover(id);
     }
 
-    fn run_recovery(&mut self, id: u64) -> Result<(), StoreError> {
+    /// Recovers one machine, whatever the others do.
+    pub(super) fn recover(&mut self, id: u64) {
+        self.try_to_recover(id).expect("an intact store can be recovered");
+    }
+
+    pub(super) fn try_to_recover(&mut self, id: u64) -> Result<(), StoreError> {
+        self.end(id, true);
+        self.schedule(1000, Whom::World, What::Start(id));
         let machine = &self.machines[id as usize - 1];
         let (disk, meta) = (machine.disk.clone(), machine.meta.clone());
         let identity = Identity::read(&disk)?.expect("it is formatted");
         let opened = open::open_with_log(disk.clone(), meta.clone(), identity, 0)?;
-        for index in (self.judge.order.last() + 1..=opened.recovered.last.0).map(LogIndex) {
-            let entry = opened
-                .log
-                .reader()
-                .read_to_apply(index, index.next(), usize::MAX)?
-                .remove(0);
-            self.committed(
-                id,
-                &[Committed {
-                    index,
-                    term: entry.term,
-                    data: entry.data,
-                }],
-            );
+        recover::check(&opened)?;
+        self.tell(&format!("n{id} is recovered to serve alone"));
+        let (log, last) = (opened.log.reader(), opened.recovered.last.0);
+        let kept = self.shared_with_log(id, last, |index| log.term(LogIndex(index)));
+        self.fork(&[id], kept, true);
+        self.timeline_mut(id).alone.allowed = Some(id);
+        for index in (kept + 1..=last).map(LogIndex) {
+            let entry = log.read_to_apply(index, index.next(), usize::MAX)?.remove(0);
+            let (term, data) = (entry.term, entry.data);
+            self.committed(id, &[Committed { index, term, data }]);
         }
         let last = recover::force(opened, self.fate.next() | 1, u128::from(self.fate.next()).to_le_bytes())?;
-        self.machines[id as usize - 1].store_ids = Default::default();
+        // The survivor may use the terms of entries that only other nodes had.
+        self.timeline_mut(id).order.forget_proposals();
+        let machine = &mut self.machines[id as usize - 1];
+        (machine.store_ids, machine.may_have_forgotten) = Default::default();
         recover::allow_alone(&disk, meta, last, id)
     }
 
-    /// Gives a machine an empty store. It joins while the survivor answers, and so knows where the data is.
-    pub(super) fn install_anew(&mut self, id: u64, survivor: u64) {
-        self.replace_disk(id);
-        recover::note_elsewhere(&self.machines[id as usize - 1].disk, &format!("n{survivor}"))
-            .expect("the disk is new");
+    /// Returns the last entry of a machine's timeline that its log, which ends at `last`, has too.
+    fn shared_with_log(&self, id: u64, last: u64, term_at: impl Fn(u64) -> Option<Term>) -> u64 {
+        let order = &self.timeline(id).order;
+        let is_shared = |index: &u64| term_at(*index).is_none_or(|term| Some(term.0) == order.term(*index));
+        (1..=last.min(order.last())).rev().find(is_shared).unwrap_or(0)
+    }
+
+    /// Call this when a replica has started. A lone node whose disk went back in time continues from what it has.
+    pub(super) fn fork_if_forgotten(&mut self, id: u64) {
+        if !std::mem::take(&mut self.machines[id as usize - 1].may_have_forgotten)
+            || !self.replica(id).core().is_alone()
+        {
+            return;
+        }
+        let core = self.replica(id).core();
+        let (last, kept) = (
+            core.last(),
+            self.shared_with_log(id, core.last(), |index| core.term_at(index).map(Term)),
+        );
+        self.fork(&[id], kept, false);
+        let timeline = self.timeline_mut(id);
+        timeline.alone.allowed = Some(id);
+        timeline.order.forget_proposals_after(last);
     }
 
     /// Ends a recovery when the daemon would. A daemon whose disk refuses that exits.
@@ -100,7 +176,12 @@ impl World {
         }
     }
 
-    /// Returns true while a store still names a survivor. Its loss would then need another recovery.
+    /// Returns true if a recovery is under way, during which any store may be lost.
+    pub(super) fn is_recovering(&self) -> bool {
+        self.has_survivor() && self.may_lose_stores()
+    }
+
+    /// Returns true while a store still names a survivor. The loss of one store may then need another recovery.
     pub(super) fn has_survivor(&self) -> bool {
         self.machines
             .iter()

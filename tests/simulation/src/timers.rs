@@ -3,6 +3,7 @@
 use holdfast_config::Timers;
 use holdfast_replicator::NodeId;
 use holdfast_replicator::node::{Config, Limits};
+use holdfast_replicator::write::space::Floors;
 use holdfast_storage::log::placement::Thresholds;
 
 pub const TICK_MS: u64 = 50;
@@ -38,7 +39,13 @@ pub fn node_config(id: u64, timers: &Timers, priority: u32, seed: u64) -> Config
         has_vip: true,
         never_serves: priority == 0,
         seed,
-        floors: Default::default(),
+        was_member: false,
+        // They shrink with a volume that is nearly full.
+        floors: Floors {
+            snapshots_bytes: 4 << 30,
+            logs_bytes: 2 << 30,
+            recordings_bytes: 1 << 30,
+        },
         // A simulated disk has a few MiB, and a run lasts a minute.
         limits: Limits {
             apply_queue_bytes: [16 << 10, 256 << 10, 64 << 20][(seed % 3) as usize],

@@ -60,6 +60,8 @@ pub enum What {
     FinishMove,
     /// The operator looks whether a divergent active node blocks a resync.
     UnblockResync,
+    /// The operator looks for stores that are lost or obsolete.
+    Operate,
     LookForCopy,
     LookAtMet,
     /// The recordings that were closed during a switchover are sealed.
@@ -117,8 +119,11 @@ pub struct World {
     pub ended_us: u64,
     /// Faults have stopped.
     pub calm: bool,
-    /// The daemons run their tasks for the register. Only its scenarios need them.
+    /// The daemons run their tasks for the register.
     pub has_register: bool,
+    /// A firewall refuses new replication streams.
+    pub(super) are_streams_blocked: bool,
+    pub(super) operator: super::operator::Operator,
     /// The setting `recordings.write_behind`.
     pub(super) write_behind: bool,
     /// This is set if failback is on and the PBX is idle.
@@ -157,6 +162,8 @@ impl World {
             ended_us: 0,
             calm: false,
             has_register: false,
+            are_streams_blocked: false,
+            operator: Default::default(),
             failback_after_ms: None,
             write_behind: Random::of(seed, 23).chance(300),
         };
@@ -240,6 +247,7 @@ impl World {
             What::Connect(from, to) => self.connect(from, to),
             What::Broken(from, to, link) => self.link_broke(from, to, link),
             What::FinishMove => self.finish_move(),
+            What::Operate => self.operate(),
             What::UnblockResync => self.unblock_resync(),
             What::DiskIsMended(id, restart) => self.disk_is_mended(id, restart),
             What::Stop(id, pause) if !self.calm => self.stop(id, pause),
@@ -275,6 +283,9 @@ impl World {
             return;
         }
         let disk = matches!(&what, What::Daemon(event) if event.needs_disk()) || matches!(what, What::SaveTrust);
+        if disk && machine.has_hung_disk {
+            return;
+        }
         let until = if disk {
             machine.daemon_frozen_us.max(machine.disk_held_us)
         } else {
@@ -391,7 +402,8 @@ impl World {
         self.role_changed(id, was, role);
         self.placed(id, sequenced);
         for part in parts {
-            let verdict = self.judge.agree.found(&self.machines[id as usize - 1], part);
+            let machine = &self.machines[id as usize - 1];
+            let verdict = self.judge.timelines[machine.timeline].agree.found(machine, part);
             self.judge.judge(now_us, "replicas agree", verdict);
         }
         for (to, message) in send {
@@ -407,13 +419,17 @@ impl World {
     pub(super) fn committed(&mut self, id: u64, entries: &[holdfast_storage::apply::Committed]) {
         for entry in entries {
             let now_us = self.now_us;
-            match self.judge.order.committed(id, entry) {
+            self.follow_timeline(id, entry);
+            let machine = &mut self.machines[id as usize - 1];
+            (machine.committed, machine.is_blank) = (machine.committed.max(entry.index.0), false);
+            match self.timeline_mut(id).order.committed(id, entry) {
                 Ok(false) => {}
                 Ok(true) => {
                     let (index, term) = (entry.index.0, entry.term.0);
-                    let disks = self.disks(index, term);
-                    let durable = self.judge.durable.committed(index, term, disks);
-                    let received = self.judge.received.committed(index, term);
+                    let disks = self.disks(id, index, term);
+                    let timeline = self.timeline_mut(id);
+                    let durable = timeline.durable.committed(index, term, disks);
+                    let received = timeline.received.committed(index, term);
                     self.judge.judge(now_us, "what is durable stays", durable);
                     self.judge.judge(now_us, "what is received stays", received);
                 }
@@ -423,13 +439,13 @@ impl World {
     }
 
     /// How many nodes have synced this entry, if no process has ended while their answers could be on their way.
-    fn disks(&self, index: u64, term: u64) -> Option<usize> {
+    fn disks(&self, id: u64, index: u64, term: u64) -> Option<usize> {
         let has_synced = |machine: &&Machine| {
             let replica = machine.replica();
             replica
                 .is_some_and(|replica| replica.core().durable() >= index && replica.core().term_at(index) == Some(term))
         };
-        (self.now_us > self.ended_us + 10 * SECOND && !self.was_alone_at(index))
+        (self.now_us > self.ended_us + 10 * SECOND && !self.was_alone_at(id, index))
             .then(|| self.machines.iter().filter(has_synced).count())
     }
 
@@ -505,9 +521,10 @@ impl World {
         let Some(Daemon::Replica(replica)) = &machine.daemon else {
             return;
         };
-        let order = &self.judge.order;
-        let durable = self.judge.durable.promoted(replica, order);
-        let received = self.judge.received.promoted(replica);
+        let timeline = &self.judge.timelines[machine.timeline];
+        let order = &timeline.order;
+        let durable = timeline.durable.promoted(replica, order);
+        let received = timeline.received.promoted(replica);
         let applied = replica.store.applied().0;
         let mut files = if applied >= machine.shadow.index {
             machine.shadow.advance(applied, order);
@@ -534,7 +551,7 @@ impl World {
         let machine = &self.machines[id as usize - 1];
         let mut shadow = machine.shadow.clone();
         if let Some(replica) = machine.replica() {
-            shadow.advance(replica.store.applied().0, &self.judge.order);
+            shadow.advance(replica.store.applied().0, &self.timeline(id).order);
         }
         shadow.files
     }

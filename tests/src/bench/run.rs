@@ -44,7 +44,6 @@ pub enum Load {
     /// Processor time without any workload.
     Idle,
     /// The same workload as `Record`. The name remains for compatibility.
-    #[doc(hidden)]
     #[value(skip)]
     OldKernel,
     /// The gain of io_uring over plain system calls.

@@ -99,6 +99,25 @@ pub fn write_node(lab: &Path, node: &str, options: &LabOptions, binaries: &Path)
     fs::write(&target, toml::to_string(&table)?).with_context(|| format!("writing {}", target.display()))
 }
 
+/// Lets a lab that has no store at all create an empty file system, as a new cluster does.
+pub(super) fn confirm_founding(nodes: &[super::Node]) -> Result<()> {
+    let mut records = Vec::new();
+    for file in nodes.iter().map(|node| node.files().config()) {
+        // The daemon reports a configuration that is wrong.
+        let Ok(config) = holdfast_config::load_without_keys(&file) else {
+            return Ok(());
+        };
+        if config.store.path.join("identity").exists() {
+            return Ok(());
+        }
+        records.push(file.with_file_name(holdfast_replicator::runtime::member_file::NAME));
+    }
+    for record in records.iter().filter(|record| record.exists()) {
+        fs::remove_file(record).with_context(|| format!("removing {}", record.display()))?;
+    }
+    Ok(())
+}
+
 /// Paths that `init` chose for a machine of its own become the node's folder in the lab.
 fn point_into(table: &mut Table, folder: &Path, files: &NodeFiles, log_mib: u64) -> Result<()> {
     let text = |path: PathBuf| Value::String(path.to_string_lossy().into_owned());

@@ -144,6 +144,7 @@ impl Lab {
                 .make(kind)
                 .with_context(|| format!("creating the disk of {}", node.name()))?;
         }
+        configure::confirm_founding(&lab.nodes)?;
         for node in &lab.nodes {
             node.start()?;
         }

@@ -3,6 +3,7 @@
 mod configuration;
 mod doctor;
 mod guides;
+mod history;
 mod import;
 mod nodes;
 mod package;

@@ -29,6 +29,12 @@ pub(crate) fn recover(node: &Node, words: &[&str], typed: &str) -> (bool, String
     (output.status.success(), said.concat())
 }
 
+/// Runs `holdfast recover --empty` as soon as the daemon answers.
+pub(crate) fn confirm_empty(node: &Node) {
+    let is_confirmed = || Ok(recover(node, &["--empty"], "lab\n").0.then_some(()));
+    wait_for("the confirmation", PATIENCE, is_confirmed).unwrap();
+}
+
 /// Writes more than the log holds, so that nobody can come back by it.
 fn beyond_the_log(active: &Node) {
     let path = active.mnt().join("large");
@@ -387,6 +393,7 @@ fn the_last_node_goes_on_where_the_others_have_begun_anew() {
     };
     stop_all();
     begin_empty();
+    confirm_empty(&others[0]);
     let young = lab.wait_ready(seconds(60)).unwrap();
     assert!(!lab.node(&young).mnt().join("call-1.wav").exists());
     last.start().unwrap();

@@ -24,7 +24,7 @@ fn assert_refused(node: &Node, typed: &str, because: &str) {
     assert!(!node.dir().join("store/recovered.jsonl").exists());
 }
 
-fn serve_alone(node: &Node) {
+pub(super) fn serve_alone(node: &Node) {
     let (is_done, output) = recover(node, &["--alone"], CONFIRMED);
     assert!(
         is_done && output.contains("will be lost") && output.contains("only copy"),
@@ -34,7 +34,7 @@ fn serve_alone(node: &Node) {
     wait_problem(node, "serving-alone", &["!", "one disk"]);
 }
 
-fn wait_quorum(node: &Node) {
+pub(super) fn wait_quorum(node: &Node) {
     let returned = wait_for("the quorum", seconds(90), || {
         Ok((!status(node).contains("[serving-alone]")).then_some(()))
     });
@@ -168,27 +168,26 @@ fn a_node_serves_alone_only_by_order_and_only_until_a_second_one_joins() {
 }
 
 #[test]
-fn a_second_survivor_waits_and_an_obsolete_node_has_no_say() {
+fn a_second_survivor_yields_and_an_obsolete_node_has_no_say() {
     let lab = lab(LabOptions::default());
     let old = ready(&lab);
     let [first, second] = lab.others(old.name()).try_into().unwrap();
-    first.kill().unwrap();
+    second.kill().unwrap();
     holdfast(&old, "maintenance on").unwrap();
-    for node in [&old, second] {
+    for node in [&old, first] {
         node.kill().unwrap();
         lab.reboot_network(node.name()).unwrap();
     }
     assert!(recover(first, &["--alone"], CONFIRMED).0);
     serve_alone(second);
+    lab.wait_writable(second.name(), PATIENCE).unwrap();
     first.start().unwrap();
-    wait_status(first, &[&format!("[recovery-conflict] {}", first.name())]);
-    holdfast_tests::clock::pause(seconds(4));
+    wait_status(first, &[&format!("[store-obsolete] {}", first.name())]);
     assert!(holdfast(first, "if-active").is_err() && holdfast(second, "if-active").is_ok());
-    second.kill().unwrap();
     old.start().unwrap();
-    wait_problem(first, "serving-alone", &[first.name()]);
-    wait_problem(first, "store-obsolete", &[old.name()]);
-    assert!(!status(first).contains("[maintenance-on]"));
+    wait_status(&old, &[&format!("[store-obsolete] {}", old.name())]);
+    assert!(holdfast(second, "if-active").is_ok());
+    assert!(!status(second).contains("[maintenance-on]"));
     stop(&old);
     assert!(recover(&old, &[], "").1.contains("this store is obsolete"));
 }

@@ -126,13 +126,13 @@ fn postgresql_under_load_survives_a_freeze_of_all_stores() {
     let load =
         "do $$ begin while not exists (select from done) loop insert into rows values (1); commit; end loop; end $$";
     let mut session = psql(&place).unwrap();
-    // This connection has no keepalives, so it outlasts the silence of the VIP.
     session.args(["-d", &format!("host={} port={PORT} user=postgres", lab.vip())]);
     let session = start(move || run_ok(session.args(["-v", "ON_ERROR_STOP=1", "-c", load]), seconds(120)));
     pause(seconds(3));
     let frozen: Vec<_> = disks.of_nodes.iter().map(|disk| disk.freeze()).collect();
     pause(seconds(30));
     wait_problem(&active, "pbx-held", &["disks"]);
+    assert!(holds_vip(&lab, active.name()));
     drop(frozen);
 
     wait_unit(&active, "healthy");

@@ -479,11 +479,7 @@ fn the_last_node_with_the_data_is_not_copied_over() {
     let elected = lab.wait_active(seconds(15));
     assert!(elected.is_err(), "{elected:?} has forgotten who has the data");
 
-    for node in &emptied {
-        node.kill().unwrap();
-        fs::remove_dir_all(node.dir().join("store")).unwrap();
-        node.start().unwrap();
-    }
+    crate::administration::recover::confirm_empty(&emptied[0]);
     lab.wait_active(PATIENCE).unwrap();
     active.start().unwrap();
     wait_logged(&active, "holdfast", &["created at another time"]);

@@ -476,7 +476,7 @@ impl Core {
             Standing::Idle => "standby: making sure that the PBX is stopped and the VIP removed".to_owned(),
             Standing::Held => "held: the PBX is frozen and the VIP removed".to_owned(),
             Standing::Suspended if self.is_stalled(now) => {
-                "suspended: writes stall; the PBX keeps running for the grace period".to_owned()
+                "suspended: writes stall; the PBX keeps running and the VIP stays".to_owned()
             }
             Standing::Suspended if self.promoting() => "promoting: waiting for a lease".to_owned(),
             Standing::Suspended => {
@@ -640,8 +640,10 @@ impl Core {
             Standing::Holding if self.promoting() && !leaving => Want::Soon,
             // Not added here any more, but kept while the PBX says good-bye from it.
             Standing::Holding | Standing::Handover => Want::Keep,
-            // Audio needs no disk, so it continues through a short stall.
-            Standing::Suspended if self.is_stalled(now) && enough && !leaving => Want::Keep,
+            // Audio and signalling need no disk, so they continue through a stall.
+            Standing::Suspended if self.is_stalled(now) && enough && !leaving && now >= facts.vip_not_before => {
+                Want::Hold
+            }
             Standing::Waiting | Standing::Idle | Standing::Suspended | Standing::Held | Standing::Lost => Want::Drop,
         }
     }

@@ -1,6 +1,7 @@
 //! Notices about the stores and disks of this node and its peers.
 
 use holdfast_replicator::node::disk_health::Fault;
+use holdfast_replicator::resync::{Failure, ResyncError};
 use holdfast_replicator::runtime::clock::unix_ms;
 
 use super::Notices;
@@ -20,18 +21,15 @@ impl Notices<'_> {
     fn store(&mut self) {
         let handle = &self.sources.local.handle;
         if let Some(peer) = handle.lineage().outlived() {
-            let what = format!("its data predates a forced recovery: {peer} has continued without it");
+            let what = format!("its store is obsolete, because {peer} has continued without that data");
             self.raise(Kind::StoreObsolete, what);
         } else if let Some(why) = &self.view.halted {
             self.raise(Kind::NodeHalted, format!("halted to protect its data: {why}"));
         }
-        if let Some(owner) = handle.lineage().elsewhere().filter(|_| self.view.leader.is_none()) {
+        if self.view.awaits_founding && self.view.leader.is_none() {
+            let owner = handle.lineage().elsewhere().unwrap_or("the cluster");
             let what = format!("its store is empty, and {owner} had the data, so no new file system is created");
-            let advice = format!(
-                "Start {owner}, and this node is resynced automatically. To start again with no data, stop holdfast on \
-                 each empty node, delete the directory `store.path` there, and start them."
-            );
-            self.advise(Kind::StoreEmpty, what, advice);
+            self.raise(Kind::StoreEmpty, what);
         }
         let own = self.sources.local.id().0;
         match self.view.survivor {
@@ -204,13 +202,19 @@ impl Notices<'_> {
                 self.advise(Kind::ResyncBlocked, what, advice).subject = name;
             }
         }
-        if let Some(why) = sources.offers.refusal() {
-            let what = format!("the resync that it needs cannot start: {why}");
-            self.advise(
-                Kind::ResyncBlocked,
-                what,
-                "Fix the cause. The node retries every second.",
-            );
+        if let Some(Failure { node, error }) = sources.offers.refusal() {
+            let name = sources.local.name_of(node.0);
+            let what = format!("the resync that it needs cannot start: {name}: {error}");
+            match error {
+                ResyncError::SourceLacksEntries | ResyncError::UnknownAncestry => {
+                    self.raise(Kind::HistoryConflict, what)
+                }
+                _ => self.advise(
+                    Kind::ResyncBlocked,
+                    what,
+                    "Fix the cause. The node retries every second.",
+                ),
+            };
         }
     }
 
@@ -218,7 +222,11 @@ impl Notices<'_> {
         let (sources, view) = (self.sources, self.view);
         for (id, peer) in &view.peers {
             let name = sources.local.name_of(*id);
-            if peer.strange {
+            if peer.has_forked {
+                let what =
+                    format!("it and {name} have each committed changes that the other lacks, so it ignores {name}");
+                self.raise(Kind::HistoryConflict, what).subject = name.clone();
+            } else if peer.strange {
                 let what = format!(
                     "{name} returned with a different store, so {} ignores it",
                     sources.local.node().name

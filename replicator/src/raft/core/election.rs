@@ -93,6 +93,15 @@ impl<O: OldEntries> Core<O> {
             .any(|state| state.disk_stalled || state.suspended)
     }
 
+    /// Returns true if both peers are present with working disks, and one of them would serve.
+    pub(crate) fn could_peers_go_on(&self) -> bool {
+        let states = Vec::from_iter(self.peers_here().filter_map(|peer| peer.state));
+        states.len() == self.peers.len()
+            && states.iter().all(|state| !state.disk_stalled)
+            && states.iter().any(|state| state.eligible || state.second_best)
+            && self.survivor().is_none()
+    }
+
     /// Returns true if a present peer has a suspended role and all of this node's entries. If it wins again, its PBX
     /// continues undisturbed.
     fn knows_suspended_peer(&self) -> bool {
@@ -115,11 +124,16 @@ impl<O: OldEntries> Core<O> {
     }
 
     fn may_elect(&self, candidate: Position) -> bool {
-        // Two nodes with new disks would otherwise create an empty file system although the third node has the data.
-        if (candidate.index == 0 && self.data_elsewhere) || self.is_stuck() {
+        if (candidate.index == 0 && !self.permits_founding()) || self.is_stuck() {
             return false;
         }
         self.permits(candidate) != Permission::No
+    }
+
+    /// Returns true if a node with an empty log may lead, and so create a file system. `node::founding` has the rules.
+    fn permits_founding(&self) -> bool {
+        let is_confirmed = |peer: &Peer| peer.state.is_some_and(|state| state.founding_confirmed);
+        !self.data_elsewhere || (self.may_found && (self.founding_confirmed || self.peers_here().any(is_confirmed)))
     }
 
     pub(super) fn permits(&self, candidate: Position) -> Permission {

@@ -200,13 +200,16 @@ impl<O: OldEntries> Core<O> {
             healthy_replica: self.healthy_replica,
             last_resort: self.last_resort,
             alone: self.reports_alone(),
+            stage: self.stage.into(),
+            tip: self.tip,
+            founding_confirmed: self.founding_confirmed,
         };
         let (sent, at) = &self.state_sent;
         // A change that affects elections is sent at once, and so is a change between full and not full. Everything
         // else waits for the next periodic state message.
         let elects = |of: &stream::NodeState| {
             let fit = (of.eligible, of.second_best, of.store_free > 0);
-            (of.forgetful, of.leader, of.suspended, fit)
+            (of.forgetful, of.leader, of.suspended, of.stage, fit)
         };
         let log = self.node.store();
         let urgent = elects(sent) != elects(&state)

@@ -9,12 +9,15 @@
 //!    respect that lease.
 //! 5. The leader then deletes the record with a log entry. That entry follows all that was committed on one disk, so
 //!    ordinary elections are safe once it is committed.
-//! 6. A survivor does not elect itself while it reaches a node with a rival history, which may be serving too.
+//! 6. A survivor does not elect itself until it has greeted its peers, nor while another side may have a better claim.
 
-use super::Core;
 use super::standby::heard;
+use super::{Core, HERE_MS};
 use crate::raft::memory_log::OldEntries;
 use raft::eraftpb::{ConfChange, ConfChangeType, MessageType};
+
+/// A node that hears no peer for this long has had a break in its quorum. A failover or a restart is shorter.
+const BREAK_MS: u64 = 10_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Quorum {
@@ -102,6 +105,28 @@ impl<O: OldEntries> Core<O> {
             let is_healthy = peer.state.is_some_and(|state| state.healthy_replica);
             synced >= peer.joined.max(1) && is_healthy && self.could_vote(*id, self.now_ms)
         })
+    }
+
+    /// Returns true if this node holds the lease, or has just heard another leader.
+    pub(crate) fn has_live_leader(&self, now_ms: u64) -> bool {
+        now_ms < self.lease_until_ms() || (self.follows_other() && now_ms < self.leader_heard_ms + HERE_MS)
+    }
+
+    /// Returns the term since which this node has been part of a quorum without a break, or 0.
+    pub(crate) fn quorum_since_term(&self, now_ms: u64) -> u64 {
+        if now_ms < self.contact_ms + BREAK_MS {
+            self.quorum_since_term
+        } else {
+            0
+        }
+    }
+
+    /// Call this at each tick, and before a message is counted as contact.
+    pub(super) fn note_quorum(&mut self) {
+        self.quorum_since_term = match self.quorum_since_term(self.now_ms) {
+            0 if self.has_live_leader(self.now_ms) => self.term(),
+            since => since,
+        };
     }
 
     /// Applies rule 2.

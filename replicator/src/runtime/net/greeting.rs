@@ -2,6 +2,7 @@
 
 use super::frames::{self, Batch, invalid};
 use super::{Local, PROTOCOL};
+use crate::node::lineage::Introduction;
 use crate::runtime::clock::boottime_ms;
 use holdfast_proto::stream::{Frame, Hello, Refused, frame::Body};
 use std::io;
@@ -15,6 +16,7 @@ const HELLO_MAX: usize = 16 << 10;
 pub(super) const LONGEST: Duration = Duration::from_secs(2);
 
 fn hello(local: &Local) -> Frame {
+    let own = local.lineage.introduction();
     let hello = Hello {
         protocol: local.protocol,
         cluster_id: local.cluster_id.clone(),
@@ -22,8 +24,9 @@ fn hello(local: &Local) -> Frame {
         id: local.id,
         store_id: local.store_id.clone(),
         joined: local.joined,
-        history: local.lineage.history(),
-        succeeds: local.lineage.succeeds().to_vec(),
+        history: own.history,
+        succeeds: own.succeeds,
+        standing: Some(own.standing),
         lease_ms: local.timing.lease_ms,
         after_lease_ms: local.timing.after_lease_ms,
         version: env!("CARGO_PKG_VERSION").into(),
@@ -116,12 +119,15 @@ fn fault(local: &Local, hello: &Hello, certified: Option<&str>) -> Option<String
 /// Returns the reason to refuse a different file system. Call it only for a member at its configured address: a retired
 /// machine, or a clone of one, must neither stop nor delay this node.
 fn another_history(local: &Local, hello: &Hello) -> Option<String> {
-    let is_same = local
-        .lineage
-        .admits(&hello.node, hello.history, &hello.succeeds, boottime_ms());
-    (!is_same).then(|| {
-        "it has a different file system than this node, created at another time; see \
-         troubleshooting.md#two-empty-nodes-formed-a-new-cluster"
+    let theirs = Introduction {
+        history: hello.history,
+        succeeds: hello.succeeds.clone(),
+        standing: hello.standing.clone().unwrap_or_default(),
+    };
+    let is_admitted = local.lineage.meet(hello.id, &hello.node, &theirs, boottime_ms());
+    (!is_admitted).then(|| {
+        "it has a different file system than this node, created at another time or restored from one; see \
+         troubleshooting.md#two-sides-have-different-data"
             .into()
     })
 }
@@ -168,11 +174,13 @@ pub(super) async fn accept(
         .or_else(|| elsewhere(local, &theirs, from))
         .or_else(|| another_history(local, &theirs));
     if let Some(why) = why {
+        let own = local.lineage.introduction();
         let refused = Frame {
             body: Some(Body::Refused(Refused {
                 why: why.clone(),
-                history: local.lineage.history(),
-                succeeds: local.lineage.succeeds().to_vec(),
+                history: own.history,
+                succeeds: own.succeeds,
+                standing: Some(own.standing),
             })),
         };
         let _ = send(stream, &refused).await;
@@ -191,8 +199,14 @@ pub(super) async fn open(
     send(stream, &hello(local)).await?;
     // TLS has already verified the peer's certificate.
     let theirs = hello_of(stream, |refused| {
-        local.lineage.hear(expected, &refused.succeeds);
-        local.lineage.note_rival(refused.history, boottime_ms());
+        let theirs = Introduction {
+            history: refused.history,
+            succeeds: refused.succeeds.clone(),
+            standing: refused.standing.clone().unwrap_or_default(),
+        };
+        if let Some(peer) = local.peers.iter().find(|peer| peer.name == expected) {
+            local.lineage.meet(peer.id, expected, &theirs, boottime_ms());
+        }
     })
     .await?;
     if let Some(why) = fault(local, &theirs, Some(expected)).or_else(|| another_history(local, &theirs)) {

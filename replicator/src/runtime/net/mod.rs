@@ -72,6 +72,7 @@ fn handshake(hello: Hello) -> PeerEvent {
         joined: LogIndex(hello.joined),
         history: hello.history,
         succeeds: hello.succeeds,
+        tip: hello.standing.and_then(|standing| standing.tip),
         features: hello.features,
         timing: Timing {
             lease_ms: hello.lease_ms,

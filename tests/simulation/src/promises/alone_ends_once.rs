@@ -12,8 +12,8 @@ pub struct Alone {
 }
 
 impl Alone {
-    pub fn check(&mut self, machines: &[Machine]) -> Result<(), String> {
-        for replica in machines.iter().filter_map(Machine::replica) {
+    pub fn check<'a>(&mut self, machines: impl Iterator<Item = &'a Machine>) -> Result<(), String> {
+        for replica in machines.filter_map(Machine::replica) {
             match (replica.core().is_alone(), self.allowed == Some(replica.id)) {
                 (true, false) => return Err(format!("n{} is the only voter", replica.id)),
                 (true, true) => self.last_index = replica.core().last(),
@@ -27,7 +27,8 @@ impl Alone {
 
 impl World {
     /// Returns true if this entry may have been acknowledged by one node. What is committed must stay all the same.
-    pub(crate) fn was_alone_at(&self, index: u64) -> bool {
-        self.judge.alone.allowed.is_some() || index <= self.judge.alone.last_index
+    pub(crate) fn was_alone_at(&self, id: u64, index: u64) -> bool {
+        let alone = &self.timeline(id).alone;
+        alone.allowed.is_some() || index <= alone.last_index
     }
 }

@@ -17,7 +17,7 @@ pub struct Consensus {
 }
 
 impl Consensus {
-    pub fn check(&mut self, machines: &[Machine], now_us: u64) -> Result<(), String> {
+    pub fn check<'a>(&mut self, machines: impl Iterator<Item = &'a Machine>, now_us: u64) -> Result<(), String> {
         let mut lease_holder = None;
         for machine in machines {
             let Some(core) = machine
@@ -38,6 +38,10 @@ impl Consensus {
             }
         }
         Ok(())
+    }
+
+    pub fn was_led(&self, term: u64) -> bool {
+        self.leaders.contains_key(&term)
     }
 
     pub fn has_voted(&self, voter: u64, term: u64, candidate: u64) -> bool {

@@ -58,7 +58,12 @@ impl World {
             return false;
         };
         let disk = (&machine.rot, machine.has_faulty_reads);
-        let verdict = compare(replica, &mut machine.shadow, &self.judge.order, disk);
+        let verdict = compare(
+            replica,
+            &mut machine.shadow,
+            &self.judge.timelines[machine.timeline].order,
+            disk,
+        );
         let Some(verdict) = verdict else { return false };
         self.figures.looks += 1;
         self.judge.judge(self.now_us, "files have their history", verdict);

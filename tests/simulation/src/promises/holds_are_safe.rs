@@ -6,7 +6,11 @@ use holdfast_replicator::node::role::Role;
 pub const PROMISE: &str = "holds are safe";
 
 pub fn acknowledged(by: u64, machines: &mut [Machine]) -> Result<(), String> {
-    for other in machines.iter_mut().filter(|machine| machine.id != by) {
+    let timeline = machines[by as usize - 1].timeline;
+    for other in machines
+        .iter_mut()
+        .filter(|machine| machine.id != by && machine.timeline == timeline)
+    {
         other.is_unit_superseded |= other.kernel.is_unit_frozen;
     }
     match machines[by as usize - 1].replica().map(|replica| replica.role()) {

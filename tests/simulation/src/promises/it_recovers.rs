@@ -1,6 +1,6 @@
 //! Once faults have stopped, within a bound a node serves, has the address, and all three have caught up and hold the same.
 
-use super::{Judge, memory_is_bounded, replicas_agree};
+use super::{Judge, memory_is_bounded, orders_keep_to_their_history, replicas_agree};
 use crate::machine::Machine;
 use crate::world::World;
 use holdfast_replicator::node::role::Role;
@@ -40,6 +40,9 @@ impl World {
         if self.has_survivor() {
             return Err("the quorum has not returned after a node served alone".into());
         }
+        if self.is_split() {
+            return Err("a store still has the data of another side".into());
+        }
         let last = self.machines[active as usize - 1]
             .replica()
             .map_or(0, |replica| replica.core().last());
@@ -65,7 +68,10 @@ impl World {
 
     pub(crate) fn judge_the_end(&mut self) {
         let now_us = self.now_us;
-        let (order, received) = (self.judge.durable.at_the_end(), self.judge.received.at_the_end());
+        let (order, received) = (
+            self.timeline(1).durable.at_the_end(),
+            self.timeline(1).received.at_the_end(),
+        );
         self.measure_logs();
         let mended = self.scrub();
         let agree = replicas_agree::at_the_end(&self.machines);
@@ -80,7 +86,9 @@ impl World {
             memory_is_bounded::at_the_end(&self.machines),
         );
         for id in 1..=3 {
-            let is_compared = self.compare_with_history(id) || self.judge.order.last() == 0;
+            let orders = self.check_orders(id);
+            self.judge.judge(now_us, orders_keep_to_their_history::PROMISE, orders);
+            let is_compared = self.compare_with_history(id) || self.timeline(id).order.last() == 0;
             if !is_compared && !self.machines[id as usize - 1].has_faulty_reads {
                 self.judge
                     .blame(now_us, "files have their history", format!("n{id}'s can't be compared"));

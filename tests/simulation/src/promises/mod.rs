@@ -16,10 +16,13 @@ mod memory_is_bounded;
 mod no_stale_read;
 mod one_address;
 mod one_order;
+mod one_side_goes_on;
 pub mod one_writer;
+mod orders_keep_to_their_history;
 mod received_stays;
 mod replicas_agree;
 mod rot_is_not_served;
+mod timeline;
 
 pub use durable_stays::DurableStays;
 pub use every_request_ends::LATE_MS;
@@ -28,6 +31,7 @@ pub use one_order::OneOrder;
 pub use received_stays::ReceivedStays;
 pub use replicas_agree::ReplicasAgree;
 pub use rot_is_not_served::Rot;
+pub use timeline::{ONE_HISTORY, Timeline};
 
 use super::world::World;
 use holdfast_proto::control::Members;
@@ -39,17 +43,23 @@ pub struct Broken {
     pub at_us: u64,
 }
 
-#[derive(Default)]
 pub struct Judge {
-    pub consensus: consensus::Consensus,
-    pub alone: alone_ends_once::Alone,
-    pub order: OneOrder,
-    pub durable: DurableStays,
-    pub received: ReceivedStays,
-    pub agree: ReplicasAgree,
+    pub timelines: Vec<Timeline>,
+    meetings: one_side_goes_on::Meetings,
     /// The membership after the last move. A node that loses its store may give up a move that it has not passed on.
     pub addresses: Option<Members>,
     pub broken: Option<Broken>,
+}
+
+impl Default for Judge {
+    fn default() -> Self {
+        Self {
+            timelines: vec![Timeline::default()],
+            meetings: Default::default(),
+            addresses: None,
+            broken: None,
+        }
+    }
 }
 
 impl Judge {
@@ -78,19 +88,31 @@ impl World {
             machine.was_damaged |= machine.is_tampered || machine.has_faulty_reads || !machine.rot.is_empty();
         }
         let now_us = self.now_us;
-        let alone = self.judge.alone.check(&self.machines);
-        self.judge.judge(now_us, "only the operator suspends the quorum", alone);
-        let writer = one_writer::check(&self.machines, now_us);
-        self.judge.judge(now_us, "one writer", writer);
         let held = holds_are_safe::check(&mut self.machines);
         self.judge.judge(now_us, holds_are_safe::PROMISE, held);
-        let consensus = self.judge.consensus.check(&self.machines, now_us);
-        self.judge.judge(now_us, "consensus", consensus);
-        let address = one_address::check(&self.machines, now_us);
-        self.judge.judge(now_us, "one address", address);
         let bounded = memory_is_bounded::check(&self.machines);
         self.judge.judge(now_us, "memory is bounded", bounded);
-        let received = self.judge.received.look(&self.machines);
-        self.judge.judge(now_us, "what is received stays", received);
+        for number in 0..self.judge.timelines.len() {
+            let (timeline, machines) = (&mut self.judge.timelines[number], || {
+                timeline::on(number, &self.machines)
+            });
+            let verdicts = [
+                (
+                    "only the operator suspends the quorum",
+                    timeline.alone.check(machines()),
+                ),
+                ("one writer", one_writer::check(machines(), now_us)),
+                ("consensus", timeline.consensus.check(machines(), now_us)),
+                ("one address", one_address::check(machines(), now_us)),
+                ("what is received stays", timeline.received.look(machines())),
+            ];
+            for (promise, verdict) in verdicts {
+                self.judge.judge(now_us, promise, verdict);
+            }
+        }
+        if self.judge.timelines.len() > 1 {
+            let decided = self.check_meetings();
+            self.judge.judge(now_us, one_side_goes_on::PROMISE, decided);
+        }
     }
 }

@@ -2,9 +2,8 @@
 
 use crate::machine::Machine;
 
-pub fn check(machines: &[Machine], now_us: u64) -> Result<(), String> {
+pub fn check<'a>(machines: impl Iterator<Item = &'a Machine>, now_us: u64) -> Result<(), String> {
     let held: Vec<String> = machines
-        .iter()
         .filter(|machine| machine.answers_for_vip(now_us))
         .map(|machine| format!("n{}", machine.id))
         .collect();

@@ -6,6 +6,7 @@ use holdfast_storage::log::effects::{self, Effect};
 use holdfast_storage::types::{BLOCK, Ino};
 use std::collections::{BTreeMap, BTreeSet};
 
+#[derive(Clone)]
 pub struct Entry {
     pub term: u64,
     hash: blake3::Hash,
@@ -17,7 +18,7 @@ pub struct Entry {
 pub struct OneOrder {
     /// The committed log, from index 1 on.
     pub truth: Vec<Entry>,
-    /// What is proposed and not known to be committed, by index and term.
+    /// What was proposed, by index and term. A forced recovery may commit it long after another entry took its place.
     proposed: BTreeMap<(u64, u64), Change>,
 }
 
@@ -70,6 +71,32 @@ impl OneOrder {
         self.proposed.clear();
     }
 
+    /// Forgets the entries that a restored node does not have, because it may use their terms again.
+    pub fn forget_proposals_after(&mut self, last: u64) {
+        self.proposed.split_off(&(last + 1, 0));
+    }
+
+    /// Returns the order as it was when this entry was the last committed one.
+    pub fn until(&self, last: u64) -> Self {
+        Self {
+            truth: self.truth[..last as usize].to_vec(),
+            proposed: self.proposed.clone(),
+        }
+    }
+
+    pub fn has(&self, entry: &Committed) -> bool {
+        let known = self.truth.get(entry.index.0 as usize - 1);
+        known.is_some_and(|known| (known.term, known.hash) == (entry.term.0, fingerprint(entry)))
+    }
+
+    /// Returns how many entries both orders have at their beginning.
+    pub fn shared_with(&self, other: &Self) -> u64 {
+        let pairs = self.truth.iter().zip(&other.truth);
+        pairs
+            .take_while(|(one, other)| (one.term, one.hash) == (other.term, other.hash))
+            .count() as u64
+    }
+
     pub fn proposed(&self, index: u64, term: u64) -> Option<&Change> {
         self.proposed.get(&(index, term))
     }
@@ -79,7 +106,6 @@ impl OneOrder {
         let (index, term, hash) = (entry.index.0, entry.term.0, fingerprint(entry));
         if index == self.last() + 1 {
             let change = self.proposed.get(&(index, term)).cloned();
-            self.proposed = self.proposed.split_off(&(index + 1, 0));
             self.truth.push(Entry { term, hash, change });
             return Ok(true);
         }

@@ -2,9 +2,8 @@
 
 use crate::machine::Machine;
 
-pub fn check(machines: &[Machine], now_us: u64) -> Result<(), String> {
+pub fn check<'a>(machines: impl Iterator<Item = &'a Machine>, now_us: u64) -> Result<(), String> {
     let writers: Vec<String> = machines
-        .iter()
         .filter(|machine| writes(machine, now_us))
         .map(|machine| {
             let role = machine.replica().map(|replica| replica.role());
@@ -19,8 +18,7 @@ pub fn check(machines: &[Machine], now_us: u64) -> Result<(), String> {
 
 /// A node that acknowledges a request does so under its lease, so no other node accepts changes at that moment.
 pub fn acknowledged(by: u64, machines: &[Machine], now_us: u64) -> Result<(), String> {
-    match machines
-        .iter()
+    match super::timeline::on(machines[by as usize - 1].timeline, machines)
         .find(|machine| machine.id != by && writes(machine, now_us))
     {
         Some(other) => Err(format!(
@@ -31,7 +29,7 @@ pub fn acknowledged(by: u64, machines: &[Machine], now_us: u64) -> Result<(), St
     }
 }
 
-fn writes(machine: &Machine, now_us: u64) -> bool {
+pub(super) fn writes(machine: &Machine, now_us: u64) -> bool {
     let replica = machine.replica();
     replica.is_some_and(|replica| replica.may_answer(machine.clock.at_ms(now_us)))
 }

@@ -1,6 +1,7 @@
 //! What was acknowledged as received stays as long as one of the nodes that had it keeps it, in memory or on its disk; so no
 //! single node's loss takes it. The stated exception: after the configured wait the durable logs alone decide.
 
+use super::timeline::on;
 use crate::machine::Machine;
 use crate::replica::Replica;
 use crate::timers;
@@ -8,6 +9,7 @@ use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub struct ReceivedStays {
+    timeline: usize,
     /// Index to term, of what isn't committed yet.
     acknowledged: BTreeMap<u64, u64>,
     /// Acknowledged, and lost with all nodes that held it, or where the durable logs alone decided.
@@ -25,10 +27,19 @@ fn holds(machine: &Machine, index: u64, term: u64) -> bool {
 }
 
 impl ReceivedStays {
+    pub fn of(timeline: usize) -> Self {
+        Self {
+            timeline,
+            ..Self::default()
+        }
+    }
+
     /// Two have it by then, unless a process has ended since the entry was made (`ends`: how many had by then).
     pub fn acknowledged(&mut self, index: u64, term: u64, machines: &[Machine], ends: u64) -> Result<(), String> {
         self.acknowledged.insert(index, term);
-        let holders = machines.iter().filter(|machine| holds(machine, index, term)).count();
+        let holders = on(self.timeline, machines)
+            .filter(|machine| holds(machine, index, term))
+            .count();
         if holders >= 2 || self.ends > ends {
             return Ok(());
         }
@@ -41,8 +52,8 @@ impl ReceivedStays {
         self.acknowledged.keys().copied()
     }
 
-    pub fn look(&mut self, machines: &[Machine]) -> Result<(), String> {
-        let replicas = machines.iter().filter_map(Machine::replica);
+    pub fn look<'a>(&mut self, machines: impl Iterator<Item = &'a Machine>) -> Result<(), String> {
+        let replicas = machines.filter_map(Machine::replica);
         for replica in replicas.filter(|replica| replica.core().is_forgetful()) {
             let Some(decided_ms) = replica.core().durable_alone_ms() else {
                 continue;
@@ -65,7 +76,7 @@ impl ReceivedStays {
         self.ends += 1;
         let before = self.acknowledged.len();
         self.acknowledged
-            .retain(|index, term| machines.iter().any(|machine| holds(machine, *index, *term)));
+            .retain(|index, term| on(self.timeline, machines).any(|machine| holds(machine, *index, *term)));
         self.lost += (before - self.acknowledged.len()) as u64;
     }
 

@@ -42,7 +42,10 @@ impl Event {
 
     /// Returns true if a hung disk delays this event.
     pub fn needs_disk(&self) -> bool {
-        matches!(self, Self::Work(Work::Log | Work::Apply | Work::Checkpoint(_)))
+        matches!(
+            self,
+            Self::Work(Work::Log | Work::Apply | Work::Checkpoint(_) | Work::Entries(_))
+        )
     }
 
     /// Describes the event for a trace.

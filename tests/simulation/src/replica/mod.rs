@@ -111,12 +111,14 @@ impl Replica {
     }
 
     pub fn handshake(&self) -> Handshake {
+        let own = self.shared.lineage.introduction();
         Handshake {
             features: node::FEATURES,
             store_id: self.shared.store_id.clone(),
             joined: self.identity.joined,
-            history: self.shared.lineage.history(),
-            succeeds: self.shared.lineage.succeeds().to_vec(),
+            history: own.history,
+            succeeds: own.succeeds,
+            tip: own.standing.tip,
             timing: self.timing,
         }
     }

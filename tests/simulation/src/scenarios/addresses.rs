@@ -52,3 +52,20 @@ pub fn two_operators_move_a_node_at_once(world: &mut World) {
     world.move_node(active, moved).expect("the other two are healthy");
     settle(world);
 }
+
+/// The third node cannot hear of the move before the node that accepted the command has lost its store.
+pub fn a_move_outlasts_the_disk_of_the_only_peer_that_knew(world: &mut World) {
+    let active = world.expect_recovery();
+    let (moved, unaware) = world.others(active);
+    world.run_for(2 * SECOND);
+    let members = world.move_node(active, moved).expect("the cluster is healthy");
+    world.cut_off(unaware);
+    world.expect_within(2 * SECOND + FAILOVER_US, "the node has moved", |world| {
+        let machine = &world.machines[moved as usize - 1];
+        machine.address == members.nodes[moved as usize - 1].address && machine.replica().is_some()
+    });
+    world.run_for(2 * SECOND);
+    world.cut_power(active);
+    world.replace_disk(active);
+    world.judge.addresses = Some(members);
+}

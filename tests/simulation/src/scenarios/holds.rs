@@ -36,6 +36,15 @@ impl World {
         );
     }
 
+    /// Like `run_unharmed`, but the PBX must also keep running and keep the VIP.
+    fn expect_no_silence(&mut self, id: u64, us: u64) {
+        for _ in 0..us / 100_000 {
+            self.run_unharmed(id, 100_000);
+            let machine = &self.machines[id as usize - 1];
+            assert!(machine.answers_for_vip(self.now_us) && !machine.kernel.is_unit_frozen);
+        }
+    }
+
     fn expect_thaw(&mut self, id: u64) {
         self.run_unharmed(id, 4 * SECOND);
         assert!(self.active() == Some(id) && !self.machines[id as usize - 1].kernel.is_unit_frozen);
@@ -82,13 +91,38 @@ pub fn a_stall_of_all_disks_is_held_and_forgiven(world: &mut World) {
     NODES
         .into_iter()
         .for_each(|id| world.hang_disk(id, if id == active { 22 } else { 20 } * SECOND));
-    world.run_unharmed(active, 19 * SECOND);
-    assert!(world.is_held(active));
+    world.expect_no_silence(active, 19 * SECOND);
     world.expect_thaw(active);
     for _ in 0..12 {
         world.run_unharmed(active, SECOND);
         assert!(NODES.iter().all(|id| world.replica(*id).core().eligible));
     }
+}
+
+pub fn a_stalled_disk_without_a_successor_silences_no_call(world: &mut World) {
+    let active = world.serve_with_hold();
+    let (standby, _) = world.others(active);
+    world.cut_power(standby);
+    world.hang_disk(active, 20 * SECOND);
+    world.expect_no_silence(active, 22 * SECOND);
+    assert_eq!(world.expect_service(SECOND), active);
+}
+
+/// The lagging standby needs entries that only the two disks have. The run has a hold or none.
+pub fn a_leader_whose_disk_hangs_lets_two_good_nodes_go_on(world: &mut World) {
+    let hold_us = world.random.one_of(&[0, 300 * SECOND]);
+    world.set_hold(hold_us);
+    let hung = world.expect_recovery();
+    let (lagging, _) = world.others(hung);
+    world.stop(lagging, FOR_GOOD);
+    world.run_for(3 * SECOND);
+    world.storm(hung, 400);
+    world.run_for(3 * SECOND);
+    world.machines[hung as usize - 1].has_hung_disk = true;
+    world.run_for(SECOND);
+    world.boot(lagging);
+    world.expect_successor(hung);
+    world.expect_service(FAILOVER_US);
 }
 
 pub fn a_held_pbx_is_killed_when_another_node_has_served_or_the_hold_ends(world: &mut World) {

@@ -132,7 +132,7 @@ pub fn a_vote_outlives_its_process(world: &mut World) {
         });
         world.daemon(voter, Event::peer(candidate, PeerEvent::Message(request)));
         world.run_for(SECOND);
-        world.judge.consensus.has_voted(voter, term, candidate)
+        world.timeline(voter).consensus.has_voted(voter, term, candidate)
     };
     let term = world.replica(voter).core().term() + 1;
     assert!(gets_vote(world, one, term));

@@ -5,6 +5,7 @@ mod addresses;
 mod crashes;
 mod divergence;
 mod hazards;
+mod history;
 mod holds;
 mod leases;
 mod placement;
@@ -92,4 +93,16 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     survivor::old_nodes_stand_down,
     priorities::a_leader_with_priority_zero_resyncs_a_new_disk,
     priorities::a_winner_does_not_hand_over_to_the_node_that_has_died,
+    history::a_restored_survivor_is_obsolete,
+    history::two_restored_nodes_do_not_overwrite_the_third,
+    history::a_resync_takes_no_source_that_lacks_its_entries,
+    history::an_unbroken_quorum_outranks_a_recovery,
+    history::a_recovery_outranks_a_quorum_that_boots_later,
+    history::a_copy_does_not_repeat_a_recovery,
+    history::the_lone_node_that_has_served_longer_goes_on,
+    history::empty_nodes_found_a_file_system_only_when_told_to,
+    history::a_stop_without_a_quorum_stays_on_its_node,
+    holds::a_stalled_disk_without_a_successor_silences_no_call,
+    holds::a_leader_whose_disk_hangs_lets_two_good_nodes_go_on,
+    addresses::a_move_outlasts_the_disk_of_the_only_peer_that_knew,
 ];

@@ -4,15 +4,13 @@ use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
 
-use holdfast_proto::control::{Order, Orders};
 use holdfast_replicator::register::configuration::{self, Decision};
 use holdfast_replicator::register::turns::{Rivals, Turn};
-use holdfast_replicator::register::{self, Environment as _, WriteError};
-use holdfast_status::orders::STOP;
+use holdfast_replicator::register::{self, Environment as _};
+use holdfast_status::orders::{STOP, stop_on};
 
 use super::script::{FAILOVER_US, NODES};
 use crate::clock::SECOND;
-use crate::procedure::Slot;
 use crate::world::World;
 
 /// A command takes at most about this long while all nodes answer.
@@ -27,31 +25,10 @@ fn begin(world: &mut World) -> u64 {
     active
 }
 
-fn give(world: &mut World, id: u64, key: &'static str, on: bool) -> Slot<Result<Vec<String>, WriteError>> {
-    world.on_register(id, async move |node| {
-        let by_key = [(
-            key.to_owned(),
-            Order {
-                on,
-                ..register::reserve(&node).await?
-            },
-        )]
-        .into();
-        register::write(
-            &node,
-            &Orders {
-                by_key,
-                configuration: None,
-            },
-        )
-        .await
-    })
-}
-
-fn give_and_wait(world: &mut World, id: u64, key: &'static str, on: bool) {
-    let given = give(world, id, key, on);
+pub(super) fn give_and_wait(world: &mut World, id: u64, key: &str, on: bool) {
+    let given = world.give(id, key.to_owned(), on);
     world.expect_within(FAILOVER_US, "the command ends", |_| given.is_closed());
-    given.take().expect("it has ended").expect("two nodes answer");
+    given.take().expect("it has ended").expect("a quorum answers");
 }
 
 fn block_ports(world: &World, blocked: &[u64]) {
@@ -99,7 +76,7 @@ pub fn an_acknowledged_order_outranks_every_failed_one(world: &mut World) {
         if world.random.chance(300) {
             world.on_register(first, async |node| register::stop_without_quorum(&node));
         } else {
-            give(world, first, STOP, true);
+            world.give(first, STOP.to_owned(), true);
             let until_us = world.now_us + world.random.between(1000, 2 * COMMAND_US);
             world.run_until(until_us, |world| {
                 world.machines[first as usize - 1].register.stop_in_force() > 0
@@ -115,7 +92,7 @@ pub fn an_acknowledged_order_outranks_every_failed_one(world: &mut World) {
             world
                 .machines
                 .iter()
-                .all(|machine| machine.register.stop_in_force() == 0),
+                .all(|machine| stop_on(&machine.register.state().copy, &format!("n{}", machine.id)).is_none()),
             "the stop of n{first} has undone the later start of n{second}"
         );
     }

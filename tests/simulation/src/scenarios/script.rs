@@ -126,7 +126,8 @@ impl World {
 
     pub(super) fn expect_nothing_lost(&self) {
         assert_eq!(
-            self.judge.received.lost, 0,
+            self.timeline(1).received.lost,
+            0,
             "an acknowledged write was lost although a node had it"
         );
     }

@@ -6,7 +6,7 @@ use crate::world::World;
 
 impl World {
     /// Returns the survivor, once it serves, and the two machines that are off.
-    fn serve_alone(&mut self) -> (u64, [u64; 2]) {
+    pub(super) fn serve_alone(&mut self) -> (u64, [u64; 2]) {
         self.expect_recovery();
         self.clients.rest_until_us = self.now_us + 2 * SECOND;
         self.run_for(2 * SECOND - 1);
@@ -19,7 +19,7 @@ impl World {
 
 pub fn the_quorum_returns_without_an_interruption_and_for_good(world: &mut World) {
     let (survivor, lost) = world.serve_alone();
-    lost.into_iter().for_each(|id| world.install_anew(id, survivor));
+    lost.into_iter().for_each(|id| world.replace_disk(id));
     world.cut_power(survivor);
     world.boot(survivor);
     world.expect_service(FAILOVER_US);
@@ -40,7 +40,7 @@ pub fn the_quorum_returns_without_an_interruption_and_for_good(world: &mut World
 pub fn two_new_nodes_do_not_replace_the_survivor(world: &mut World) {
     let (survivor, lost) = world.serve_alone();
     for id in lost {
-        world.install_anew(id, survivor);
+        world.replace_disk(id);
         world.boot(id);
     }
     let steps: [fn(&World, u64) -> bool; 2] = [
@@ -73,7 +73,7 @@ pub fn old_nodes_stand_down(world: &mut World) {
     // An old node that still runs does not keep a new one from joining.
     for id in lost {
         world.cut_power(id);
-        world.install_anew(id, survivor);
+        world.replace_disk(id);
         world.boot(id);
         world.expect_within(3 * FAILOVER_US, "the new node is resynced", |world| {
             world.machines[id as usize - 1].whole

@@ -1,0 +1,46 @@
+//! Decides whether nodes with empty stores may create a file system.
+//!
+//! 1. They do so unasked only if none of them has ever known one.
+//! 2. Otherwise an operator must confirm it on one of them. The confirmation is only in that daemon's memory, so it is
+//!    used once, and no copy of a disk repeats it.
+//! 3. No confirmation counts while a peer that has the data is connected.
+
+use super::Node;
+use crate::id::NodeId;
+use holdfast_storage::disk::Disk;
+use holdfast_storage::meta::Meta;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FoundingError {
+    #[error("this node's store is not empty")]
+    NotEmpty,
+    #[error(
+        "{0} is running and has the data. Follow \"Two nodes are lost\" in docs/troubleshooting.md there, or stop it first"
+    )]
+    DataElsewhere(String),
+    #[error("the daemon is stopping")]
+    Stopping,
+}
+
+impl<D: Disk, M: Meta> Node<D, M> {
+    fn founding_obstacle(&self) -> Option<FoundingError> {
+        let has_data = self.peers.iter().find(|(_, peer)| peer.up && peer.has_data);
+        match has_data {
+            _ if self.core.last() > 0 => Some(FoundingError::NotEmpty),
+            Some((id, _)) => Some(FoundingError::DataElsewhere(self.name(NodeId(*id)))),
+            None => None,
+        }
+    }
+
+    pub(super) fn confirm_founding(&mut self, dry_run: bool) -> Result<(), FoundingError> {
+        self.founding_obstacle().map_or(Ok(()), Err)?;
+        self.core.founding_confirmed |= !dry_run;
+        Ok(())
+    }
+
+    /// The node calls this at each tick, and when a peer connects.
+    pub(super) fn update_founding(&mut self) {
+        self.core.may_found = self.core.last() == 0 && self.founding_obstacle().is_none();
+        self.core.founding_confirmed &= self.core.may_found;
+    }
+}

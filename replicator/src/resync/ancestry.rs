@@ -1,0 +1,83 @@
+//! Keeps a resync from overwriting committed entries that its source lacks.
+
+use super::ResyncError;
+use holdfast_proto::copy::Begun;
+use holdfast_proto::history as proto;
+use holdfast_storage::store::ancestry::{Ancestry, Containment, Span};
+use holdfast_storage::types::{LogIndex, Term};
+
+pub(crate) fn encode(span: Span) -> proto::Span {
+    proto::Span {
+        term: span.term.0,
+        first: span.first.0,
+        last: span.last.0,
+        fingerprint: span.fingerprint,
+    }
+}
+
+pub(crate) fn decode(span: &proto::Span) -> Span {
+    Span {
+        term: Term(span.term),
+        first: LogIndex(span.first),
+        last: LogIndex(span.last),
+        fingerprint: span.fingerprint,
+    }
+}
+
+pub(super) fn of_source(begun: &Begun) -> Ancestry {
+    Ancestry(begun.ancestry.iter().map(decode).collect())
+}
+
+/// Checks that a replica with this history and ancestry loses no committed entry by a resync from that source.
+///
+/// If the ancestry cannot tell, only a leader with a quorum of three voters is trusted. An older release does not say
+/// whether it is one, so `is_trusted` decides then.
+pub(super) fn check(history: u64, own: &Ancestry, begun: &Begun, is_trusted: bool) -> Result<(), ResyncError> {
+    if history != begun.history {
+        // The store is empty, or an operator has replaced its history.
+        return Ok(());
+    }
+    match of_source(begun).contains(own) {
+        Containment::All => Ok(()),
+        Containment::LacksSome => Err(ResyncError::SourceLacksEntries),
+        Containment::Unknown if begun.has_quorum.unwrap_or(is_trusted) => Ok(()),
+        Containment::Unknown => Err(ResyncError::UnknownAncestry),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_quorum_is_trusted_where_the_ancestry_is_unknown() {
+        let span = |term, first, last| proto::Span {
+            term,
+            first,
+            last,
+            fingerprint: 0,
+        };
+        let own = Ancestry(vec![decode(&span(2, 50, 50))]);
+        let from = |spans: &[proto::Span], has_quorum| Begun {
+            history: 7,
+            ancestry: spans.to_vec(),
+            has_quorum,
+            ..Begun::default()
+        };
+        let (covers, later, forked) = ([span(2, 40, 90)], [span(3, 60, 90)], [span(3, 50, 90)]);
+        assert_eq!(check(7, &own, &from(&covers, Some(false)), false), Ok(()));
+        assert_eq!(check(7, &own, &from(&later, Some(true)), false), Ok(()));
+        assert_eq!(check(7, &own, &from(&[], None), true), Ok(()));
+        assert_eq!(
+            check(0, &Ancestry::default(), &from(&later, Some(false)), false),
+            Ok(())
+        );
+        for untrusted in [from(&later, Some(false)), from(&[], None)] {
+            assert_eq!(check(7, &own, &untrusted, false), Err(ResyncError::UnknownAncestry));
+        }
+        assert_eq!(
+            check(7, &own, &from(&forked, Some(true)), true),
+            Err(ResyncError::SourceLacksEntries)
+        );
+    }
+}

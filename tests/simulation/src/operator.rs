@@ -1,0 +1,90 @@
+//! What the manual tells an operator to do about lost and obsolete stores, once the faults have stopped.
+
+use super::clock::SECOND;
+use super::machine::Machine;
+use super::promises::ONE_HISTORY;
+use super::world::{What, Whom, World};
+use holdfast_replicator::node::Command;
+
+/// The operator gives the nodes this long to choose a side, and to overwrite nothing, before a store is emptied.
+const SETTLED_US: u64 = 6 * SECOND;
+/// The operator recovers by force only when no node has served for this long.
+pub(super) const PATIENCE_US: u64 = 20 * SECOND;
+
+#[derive(Default)]
+pub struct Operator {
+    /// True after faults that may leave no quorum. Otherwise the cluster must recover without a forced recovery.
+    pub may_recover: bool,
+    /// The active node, or none, and since when.
+    seen: Option<(Option<u64>, u64)>,
+    is_founding: bool,
+}
+
+impl World {
+    pub(super) fn operate(&mut self) {
+        self.schedule(SECOND, Whom::World, What::Operate);
+        let (active, now_us) = (self.active(), self.now_us);
+        let seen = self.operator.seen.filter(|(known, _)| *known == active);
+        let (_, since_us) = *self.operator.seen.insert(seen.unwrap_or((active, now_us)));
+        match active {
+            Some(id) if now_us >= since_us + SETTLED_US => self.empty_other_side(id),
+            Some(_) => self.operator.is_founding = false,
+            None if self.operator.is_founding => {
+                let (dry_run, done) = (false, Box::new(drop));
+                self.daemon(1, Command::ConfirmFounding { dry_run, done }.into());
+            }
+            None if self.operator.may_recover && now_us >= since_us + PATIENCE_US => self.recover_best_store(),
+            None => {}
+        }
+    }
+
+    fn empty_other_side(&mut self, active: u64) {
+        for id in (1..=3).filter(|id| *id != active) {
+            let machine = &self.machines[id as usize - 1];
+            let is_obsolete = machine
+                .replica()
+                .is_some_and(|it| it.shared.lineage.outlived().is_some());
+            if machine.timeline == self.machines[active as usize - 1].timeline {
+                if is_obsolete {
+                    self.judge
+                        .blame(self.now_us, ONE_HISTORY, format!("n{id} is obsolete without a reason"));
+                }
+            } else if machine.is_blank {
+                // It has met stores of the other side, and reports `store-changed`.
+                let view = machine.replica().map(|it| it.node.view());
+                if view.is_some_and(|view| view.peers.get(&active).is_some_and(|peer| peer.strange)) {
+                    self.empty_store(id);
+                }
+            } else if is_obsolete || !self.has_entries_of(active, id, machine.committed) {
+                self.empty_store(id);
+            }
+        }
+    }
+
+    fn empty_store(&mut self, id: u64) {
+        self.crash(id, true, 100_000);
+        self.replace_disk(id);
+    }
+
+    fn recover_best_store(&mut self) {
+        let mut stores = Vec::from_iter(self.machines.iter().filter(|it| !it.is_blank && it.replica().is_some()));
+        stores.sort_by_key(|machine: &&Machine| (!machine.was_damaged, machine.timeline, machine.committed));
+        let stores = Vec::from_iter(stores.into_iter().rev().map(|machine| machine.id));
+        let survivor = stores.into_iter().find(|id| self.try_to_recover(*id).is_ok());
+        (1..=3)
+            .filter(|id| Some(*id) != survivor)
+            .for_each(|id| self.empty_store(id));
+        self.operator = Operator::default();
+        match survivor {
+            // The refusal on a node with priority 0 tells the operator to raise it.
+            Some(id) => self.machines[id as usize - 1].priority = self.machines[id as usize - 1].priority.max(1),
+            None => self.found_anew(),
+        }
+    }
+
+    /// Runs `holdfast recover --empty` until it succeeds. All stores must be empty.
+    pub(super) fn found_anew(&mut self) {
+        self.fork(&[1, 2, 3], 0, true);
+        self.operator.is_founding = true;
+    }
+}

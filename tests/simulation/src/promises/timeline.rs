@@ -1,0 +1,116 @@
+//! The promises about the log hold within a timeline. A run has one, until something happens that may lose data:
+//!
+//! - An operator recovers a store by force. Only the entries that its log lacks may be lost.
+//! - A machine that serves alone is restored from a backup, or its disk loses writes. Two machines are restored at once.
+//!   Only the entries that their logs lack may be lost.
+//! - An operator confirms an empty file system.
+//!
+//! The machine then starts a timeline of its own. The stores of the previous one must keep what they have committed.
+
+use super::alone_ends_once::Alone;
+use super::consensus::Consensus;
+use super::{DurableStays, OneOrder, ReceivedStays, ReplicasAgree, Shadow};
+use crate::machine::Machine;
+use crate::world::World;
+use holdfast_storage::apply::Committed;
+
+pub const ONE_HISTORY: &str = "one history";
+
+#[derive(Default)]
+pub struct Timeline {
+    /// The first timeline of its file system. Those that begin with a restored machine share it.
+    pub family: usize,
+    /// The timeline from which it was forked, and when.
+    pub parent: Option<(usize, u64)>,
+    pub consensus: Consensus,
+    pub alone: Alone,
+    pub order: OneOrder,
+    pub durable: DurableStays,
+    pub received: ReceivedStays,
+    pub agree: ReplicasAgree,
+}
+
+/// Returns the machines of one timeline.
+pub fn on(timeline: usize, machines: &[Machine]) -> impl Iterator<Item = &Machine> {
+    machines.iter().filter(move |machine| machine.timeline == timeline)
+}
+
+impl World {
+    pub(crate) fn timeline(&self, id: u64) -> &Timeline {
+        &self.judge.timelines[self.machines[id as usize - 1].timeline]
+    }
+
+    pub(crate) fn timeline_mut(&mut self, id: u64) -> &mut Timeline {
+        &mut self.judge.timelines[self.machines[id as usize - 1].timeline]
+    }
+
+    /// Starts a timeline for these machines, with the entries up to `last` of the first one's.
+    pub(crate) fn fork(&mut self, ids: &[u64], last: u64, is_new_history: bool) {
+        let (number, parent) = (self.judge.timelines.len(), self.timeline(ids[0]));
+        let timeline = Timeline {
+            family: if is_new_history { number } else { parent.family },
+            parent: Some((self.machines[ids[0] as usize - 1].timeline, self.now_us)),
+            order: parent.order.until(last),
+            received: ReceivedStays::of(number),
+            ..Timeline::default()
+        };
+        self.judge.timelines.push(timeline);
+        self.tell(&format!("timeline {number} begins on {ids:?} after entry {last}"));
+        ids.iter().for_each(|id| self.enter(*id, number));
+    }
+
+    pub(crate) fn enter(&mut self, id: u64, timeline: usize) {
+        let machine = &mut self.machines[id as usize - 1];
+        if std::mem::replace(&mut machine.timeline, timeline) != timeline {
+            machine.shadow = Shadow::default();
+        }
+    }
+
+    /// A node may follow a leader of another timeline as long as it knows of no committed entry that only its own has.
+    pub(crate) fn follow_timeline(&mut self, id: u64, entry: &Committed) {
+        let (own, index) = (self.timeline(id), entry.index.0);
+        // The empty first entries of two leaders can be equal.
+        let is_own_next = entry.data.is_empty() && index == own.order.last() + 1 && own.consensus.was_led(entry.term.0);
+        if self.judge.timelines.len() == 1 || own.order.has(entry) || is_own_next {
+            return;
+        }
+        let machine = &self.machines[id as usize - 1];
+        let continues = |other: &Timeline| {
+            (other.family == own.family || !machine.whole)
+                && other.order.has(entry)
+                && other.order.shared_with(&own.order) >= index - 1
+        };
+        let Some(timeline) = self.judge.timelines.iter().position(continues) else {
+            return;
+        };
+        // A crash can make a node forget that entries were committed, although its files have their data.
+        let forgotten = (index..=machine.committed).filter_map(|index| Some((index, own.order.term(index)?)));
+        let written = own.order.written(forgotten);
+        self.enter(id, timeline);
+        let machine = &mut self.machines[id as usize - 1];
+        machine.committed = index - 1;
+        for ino in written {
+            machine.rot.insert_all_of(ino);
+            machine.rot.doubt(ino);
+        }
+    }
+
+    /// Returns true if the timeline of `source` has the entries that `id` has committed, up to this index.
+    pub(crate) fn has_entries_of(&self, source: u64, id: u64, committed: u64) -> bool {
+        let (theirs, own) = (self.timeline(source), self.timeline(id));
+        theirs.family == own.family && theirs.order.shared_with(&own.order) >= committed
+    }
+
+    /// Returns true if the machines that have data belong to more than one timeline.
+    pub(crate) fn is_split(&self) -> bool {
+        let mut with_data = self.machines.iter().filter(|machine| !machine.is_blank);
+        let first = with_data.next().map(|machine| machine.timeline);
+        with_data.any(|machine| Some(machine.timeline) != first)
+    }
+
+    pub(crate) fn process_or_disk_is_gone(&mut self) {
+        for timeline in &mut self.judge.timelines {
+            timeline.received.ended(&self.machines);
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! Scenarios in which two sides have different data, or stores are lost.
+
+use super::register::give_and_wait;
+use super::script::{FAILOVER_US, FOR_GOOD, NODES, UNCLEAN_WAIT_US};
+use crate::clock::SECOND;
+use crate::revert::Step;
+use crate::world::World;
+use holdfast_replicator::node::Command;
+use holdfast_replicator::register;
+use holdfast_status::orders::{MAINTENANCE, in_force};
+
+/// The time within which one of two sides must stop.
+const DECIDED_US: u64 = 5 * SECOND;
+
+impl World {
+    fn is_obsolete(&self, id: u64) -> bool {
+        self.replica(id).shared.lineage.outlived().is_some()
+    }
+
+    fn serves(&self, id: u64) -> bool {
+        let machine = &self.machines[id as usize - 1];
+        machine.answers_for_vip(self.now_us) && machine.unit_runs
+    }
+
+    /// Heals the network, and expects the winner to go on undisturbed while the others stand down.
+    fn expect_winner(&mut self, winner: u64, losers: &[u64]) {
+        let (epoch, copies) = (self.epoch_of(winner), self.figures.copies);
+        self.net.heal();
+        self.expect_within(DECIDED_US, "the other side stands down", |world| {
+            losers.iter().all(|id| world.is_obsolete(*id) && !world.serves(*id))
+        });
+        self.run_for(5 * SECOND);
+        assert_eq!((self.active(), self.epoch_of(winner)), (Some(winner), epoch));
+        assert_eq!(self.figures.copies, copies, "a store was overwritten");
+    }
+
+    fn is_in_maintenance(&self, id: u64) -> bool {
+        in_force(&self.register(id).copy, MAINTENANCE).is_some()
+    }
+
+    /// Takes snapshots of two idle nodes at one moment. Returns the last entry that they have.
+    fn back_up(&mut self, pair: [u64; 2]) -> u64 {
+        self.clients.rest_until_us = self.now_us + 3 * SECOND;
+        self.run_for(3 * SECOND - 1);
+        pair.into_iter().for_each(|id| self.revert(id, Step::Snapshot));
+        let last = self.timeline(pair[0]).order.last();
+        self.run_for(SECOND);
+        last
+    }
+
+    /// Restores two nodes while the third is off, and lets them serve until their log has turned over.
+    fn restore_and_outrun(&mut self, pair: [u64; 2], last: u64) {
+        NODES.into_iter().for_each(|id| self.cut_power(id));
+        let lost_until = self.timeline(pair[0]).order.last();
+        pair.into_iter().for_each(|id| self.restore_image(id));
+        self.fork(&pair, last, false);
+        self.timeline_mut(pair[0]).order.forget_proposals();
+        pair.into_iter().for_each(|id| self.boot(id));
+        self.expect_service(FAILOVER_US + UNCLEAN_WAIT_US);
+        self.outrun(lost_until);
+    }
+
+    /// Runs until the active node's log no longer has this entry.
+    fn outrun(&mut self, index: u64) {
+        for _ in 0..300 {
+            let active = self.expect_service(FAILOVER_US);
+            if self.replica(active).core().first() > index + 1 {
+                return;
+            }
+            self.storm(active, 200);
+            self.run_for(SECOND / 4);
+        }
+        panic!("the log does not turn over");
+    }
+}
+
+/// The copy first serves where nobody hears it, and gets an order there.
+pub fn a_restored_survivor_is_obsolete(world: &mut World) {
+    world.has_register = true;
+    let (survivor, lost) = world.serve_alone();
+    give_and_wait(world, survivor, MAINTENANCE, true);
+    world.revert(survivor, Step::Snapshot);
+    lost.into_iter().for_each(|id| world.replace_disk(id));
+    world.restore_everything();
+    world.expect_within(3 * FAILOVER_US, "the quorum returns", |world| !world.has_survivor());
+    world.expect_recovery();
+    world.run_for(2 * SECOND);
+    assert!(
+        lost.iter().all(|id| world.is_in_maintenance(*id)),
+        "the orders are inherited"
+    );
+    give_and_wait(world, survivor, MAINTENANCE, false);
+
+    world.cut_power(survivor);
+    let successor = world.expect_successor(survivor);
+    world.restore_image(survivor);
+    if world.random.chance(500) {
+        world.cut_off(survivor);
+        world.boot(survivor);
+        world.expect_within(FAILOVER_US, "the copy serves", |world| world.serves(survivor));
+        (0..3).for_each(|_| give_and_wait(world, survivor, MAINTENANCE, true));
+        // Only the control port works at first.
+        world.are_streams_blocked = true;
+        world.net.heal();
+        world.run_for(3 * SECOND);
+        world.are_streams_blocked = false;
+    } else {
+        world.boot(survivor);
+        let has_role = |world: &World| world.replica(survivor).core().is_leader();
+        assert!(
+            !world.run_until(world.now_us + DECIDED_US, has_role),
+            "it serves before it has greeted its peers"
+        );
+    }
+    world.expect_winner(successor, &[survivor]);
+    assert!(
+        !lost.iter().any(|id| world.is_in_maintenance(*id)),
+        "an order of the copy has spread"
+    );
+}
+
+pub fn two_restored_nodes_do_not_overwrite_the_third(world: &mut World) {
+    let current = world.expect_recovery();
+    let pair = world.others(current).into();
+    let last = world.back_up(pair);
+    world.restore_and_outrun(pair, last);
+    world.boot(current);
+    world.run_for(10 * SECOND);
+    assert_eq!(world.figures.copies, 0, "the third node was overwritten");
+    assert!(world.any_replica(|replica| replica.node.view().peers.values().any(|peer| peer.has_forked)));
+}
+
+/// A node that has stopped for a resync has no replication stream, on which it would notice the fork.
+pub fn a_resync_takes_no_source_that_lacks_its_entries(world: &mut World) {
+    let active = world.expect_recovery();
+    let (behind, other) = world.others(active);
+    let last = world.back_up([active, other]);
+    world.cut_power(behind);
+    world.outrun(world.timeline(active).order.last());
+    world.boot(behind);
+    world.expect_within(3 * FAILOVER_US, "the resync begins", |world| {
+        world.machines[behind as usize - 1].is_copying()
+    });
+    world.restore_and_outrun([active, other], last);
+    world.boot(behind);
+    world.run_for(10 * SECOND);
+    assert!(world.machines[behind as usize - 1].is_copying());
+}
+
+/// The recovered node may have been the active one, and one of the others may have restarted since.
+pub fn an_unbroken_quorum_outranks_a_recovery(world: &mut World) {
+    world.has_register = true;
+    world.expect_recovery();
+    let mistaken = world.random.one_of(&NODES);
+    world.cut_off(mistaken);
+    world.run_for(3 * SECOND);
+    if world.random.chance(500) {
+        let (restarted, _) = world.others(mistaken);
+        world.stop(restarted, 100_000);
+        world.run_for(4 * SECOND);
+    }
+    let winner = world.expect_successor(mistaken);
+    world.recover(mistaken);
+    world.expect_within(FAILOVER_US, "both sides serve", |world| {
+        world.serves(mistaken) && world.serves(winner)
+    });
+    give_and_wait(world, mistaken, MAINTENANCE, true);
+    world.expect_winner(winner, &[mistaken]);
+    assert!(!world.is_in_maintenance(winner));
+}
+
+pub fn a_recovery_outranks_a_quorum_that_boots_later(world: &mut World) {
+    let (survivor, lost) = world.serve_alone();
+    world.cut_off(survivor);
+    lost.into_iter().for_each(|id| world.boot(id));
+    world.expect_within(FAILOVER_US + UNCLEAN_WAIT_US, "both sides serve", |world| {
+        lost.iter().any(|id| world.serves(*id))
+    });
+    world.expect_winner(survivor, &lost);
+}
+
+/// The backup of a mistaken recovery is restored after the node has rejoined and all nodes have restarted.
+pub fn a_copy_does_not_repeat_a_recovery(world: &mut World) {
+    let active = world.expect_recovery();
+    let (mistaken, _) = world.others(active);
+    world.cut_off(mistaken);
+    world.recover(mistaken);
+    world.expect_within(FAILOVER_US, "it serves", |world| world.serves(mistaken));
+    world.take_image(mistaken);
+    world.cut_power(mistaken);
+    world.replace_disk(mistaken);
+    world.restore_everything();
+    world.expect_within(3 * FAILOVER_US, "it is resynced", |world| world.figures.copies > 0);
+    world.expect_recovery();
+    world.run_for(SECOND);
+    NODES.into_iter().for_each(|id| world.cut_power(id));
+    world.restore_image(mistaken);
+    world.restore_everything();
+    let winner = world.expect_service(FAILOVER_US + UNCLEAN_WAIT_US);
+    assert_ne!(winner, mistaken);
+    world.expect_winner(winner, &[mistaken]);
+}
+
+/// Either of the two may have the lower id, and the winner may be the earlier or the later recovery.
+pub fn the_lone_node_that_has_served_longer_goes_on(world: &mut World) {
+    let (first, [second, _]) = world.serve_alone();
+    world.isolate(first, FOR_GOOD);
+    world.recover(second);
+    world.expect_within(FAILOVER_US, "both serve", |world| {
+        world.serves(first) && world.serves(second)
+    });
+    let (winner, loser) = world.random.one_of(&[(first, second), (second, first)]);
+    world.cut_power(loser);
+    world.boot(loser);
+    world.expect_within(FAILOVER_US, "both serve again", |world| world.serves(loser));
+    world.expect_winner(winner, &[loser]);
+}
+
+pub fn empty_nodes_found_a_file_system_only_when_told_to(world: &mut World) {
+    let away = world.expect_recovery();
+    world.run_for(2 * SECOND);
+    let (one, other) = world.others(away);
+    let elects = |world: &World| world.any_replica(|replica| replica.core().is_leader());
+    let confirm = |world: &mut World| {
+        let (dry_run, done) = (false, Box::new(drop));
+        world.daemon(one, Command::ConfirmFounding { dry_run, done }.into());
+    };
+    NODES.into_iter().for_each(|id| world.cut_power(id));
+    for id in [one, other] {
+        world.replace_disk(id);
+        world.boot(id);
+    }
+    assert!(!world.run_until(world.now_us + FAILOVER_US, elects));
+
+    // The confirmation counts neither beside the data, nor after a restart.
+    world.boot(away);
+    world.run_for(SECOND);
+    confirm(world);
+    assert!(!world.run_until(world.now_us + FAILOVER_US, elects));
+    [away, other].into_iter().for_each(|id| world.cut_power(id));
+    world.run_for(3 * SECOND);
+    confirm(world);
+    world.cut_power(one);
+    [one, other].into_iter().for_each(|id| world.boot(id));
+    assert!(!world.run_until(world.now_us + FAILOVER_US + UNCLEAN_WAIT_US, elects));
+
+    world.fork(&[one, other], 0, true);
+    confirm(world);
+    world.expect_service(FAILOVER_US + UNCLEAN_WAIT_US);
+}
+
+pub fn a_stop_without_a_quorum_stays_on_its_node(world: &mut World) {
+    world.has_register = true;
+    world.set_hold(60 * SECOND);
+    let isolated = world.expect_recovery();
+    world.cut_off(isolated);
+    let successor = world.expect_successor(isolated);
+    world.run_for(5 * SECOND);
+    world.on_register(isolated, async |node| register::stop_without_quorum(&node));
+    world.expect_within(2 * SECOND, "the held PBX is killed", |world| {
+        !world.machines[isolated as usize - 1].unit_runs
+    });
+    world.net.heal();
+    assert!(!world.run_until(world.now_us + 5 * SECOND, |world| !world.serves(successor)));
+    world.expect_recovery();
+    world.switch_over(successor, Some(isolated));
+    world.expect_within(FAILOVER_US, "the PBX runs there again", |world| world.serves(isolated));
+}

@@ -1,0 +1,220 @@
+//! Acknowledged data is never overwritten, and one side goes on when two have served.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use holdfast_tests::clock::{pause, wait_for};
+use holdfast_tests::lab::{Lab, LabOptions, Node};
+use holdfast_tests::process::run_ok;
+use rustix::process::Signal;
+
+use super::recover::{confirm_empty, put_aside, recover};
+use super::survivor::{serve_alone, wait_quorum};
+use crate::common::{
+    PATIENCE, content, holds_vip, lab, pbx, ready, seconds, status, wait_other, wait_problem, write_synced,
+};
+use crate::failover::holds::wait_unit;
+use crate::failover::takeover::{settled, wait_gone};
+use crate::supervision::holdfast;
+
+fn with_pbx() -> LabOptions {
+    LabOptions {
+        units: pbx("echo >>{dir}/starts; exec sleep 100000"),
+        ..LabOptions::default()
+    }
+}
+
+fn record(node: &Node, name: &str) {
+    write_synced(node.mnt().join(name), name)
+        .within(PATIENCE)
+        .expect("ends")
+        .unwrap();
+}
+
+fn kill_all(lab: &Lab) {
+    for node in lab.nodes() {
+        node.kill().unwrap();
+        lab.reboot_network(node.name()).unwrap();
+    }
+}
+
+fn back_up(node: &Node) -> std::path::PathBuf {
+    let backup = node.dir().join("backup");
+    node.signal_daemon("holdfast", Signal::STOP).unwrap();
+    run_ok(
+        Command::new("cp")
+            .arg("--archive")
+            .arg(node.files().store())
+            .arg(&backup),
+        PATIENCE,
+    )
+    .unwrap();
+    node.signal_daemon("holdfast", Signal::CONT).unwrap();
+    backup
+}
+
+fn restore(node: &Node, backup: &Path) {
+    fs::remove_dir_all(node.files().store()).unwrap();
+    fs::rename(backup, node.files().store()).unwrap();
+}
+
+#[track_caller]
+fn assert_exports(node: &Node, name: &str) {
+    node.kill().unwrap();
+    let out = node.dir().join("export");
+    let mut export = node.command("holdfast").unwrap();
+    export
+        .arg("export")
+        .arg("--config")
+        .arg(node.files().config())
+        .arg("--out")
+        .arg(&out);
+    run_ok(&mut export, PATIENCE).unwrap();
+    assert_eq!(fs::read_to_string(out.join(name)).unwrap(), name);
+}
+
+#[test]
+fn a_copy_from_the_time_alone_never_serves_and_overwrites_nothing() {
+    let lab = lab(with_pbx());
+    let survivor = ready(&lab);
+    let others = lab.others(survivor.name());
+    kill_all(&lab);
+    others.iter().for_each(|node| drop(put_aside(&lab, node)));
+    serve_alone(&survivor);
+    lab.wait_writable(survivor.name(), PATIENCE).unwrap();
+    record(&survivor, "alone");
+    let backup = back_up(&survivor);
+    others.iter().for_each(|node| drop(node.start().unwrap()));
+    wait_quorum(&survivor);
+    for node in &others {
+        holdfast(&survivor, &format!("wait --node {}", node.name())).unwrap();
+    }
+    record(&survivor, "together");
+    survivor.kill().unwrap();
+    let active = wait_other(&lab, &survivor);
+
+    restore(&survivor, &backup);
+    fs::remove_file(survivor.dir().join("starts")).unwrap();
+    survivor.start().unwrap();
+    wait_problem(&survivor, "store-obsolete", &[survivor.name()]);
+    pause(seconds(4));
+    assert!(!survivor.dir().join("starts").exists() && !holds_vip(&lab, survivor.name()));
+    assert_eq!(content(&active.mnt().join("together")), b"together");
+    record(&active, "later");
+    assert_exports(&survivor, "alone");
+}
+
+#[test]
+fn a_recovery_yields_to_a_quorum_that_never_stopped() {
+    let lab = lab(with_pbx());
+    let (active, pbx) = settled(&lab);
+    let mistaken = lab.others(active.name())[0];
+    mistaken.kill().unwrap();
+    for other in lab.others(mistaken.name()) {
+        lab.cut_between(mistaken.name(), other.name()).unwrap();
+    }
+    serve_alone(mistaken);
+    lab.wait_writable(mistaken.name(), PATIENCE).unwrap();
+    record(mistaken, "alone");
+    holdfast(mistaken, "pbx stop").unwrap();
+    lab.heal().unwrap();
+    wait_problem(mistaken, "store-obsolete", &[mistaken.name()]);
+    pause(seconds(3));
+    record(&active, "later");
+    assert!(pbx.alive() && !holds_vip(&lab, mistaken.name()));
+    assert_exports(mistaken, "alone");
+}
+
+#[test]
+fn a_node_keeps_what_two_restored_peers_lack() {
+    let lab = lab(LabOptions::default());
+    let current = ready(&lab);
+    let others = lab.others(current.name());
+    record(&current, "early");
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    kill_all(&lab);
+    let backups = others.iter().map(|node| {
+        let backup = node.dir().join("backup");
+        run_ok(
+            Command::new("cp")
+                .arg("--archive")
+                .arg(node.files().store())
+                .arg(&backup),
+            PATIENCE,
+        )
+        .unwrap();
+        backup
+    });
+    let backups = Vec::from_iter(backups);
+    lab.nodes().iter().for_each(|node| drop(node.start().unwrap()));
+    record(&ready(&lab), "late");
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    // A clean stop takes a checkpoint, so this node knows that it has committed the entry.
+    crate::common::stop(&current);
+    kill_all(&lab);
+    for (node, backup) in others.iter().zip(&backups) {
+        restore(node, backup);
+        node.start().unwrap();
+    }
+    let active = lab.node(&lab.wait_active(seconds(90)).unwrap());
+    lab.wait_writable(active.name(), PATIENCE).unwrap();
+    record(active, "other");
+    current.start().unwrap();
+    wait_problem(&current, "history-conflict", &[]);
+    record(active, "later");
+    assert_exports(&current, "late");
+}
+
+#[test]
+fn former_members_create_a_file_system_only_when_it_is_confirmed() {
+    let lab = lab(with_pbx());
+    let last = ready(&lab);
+    let emptied = lab.others(last.name());
+    let are_members = || {
+        Ok(emptied
+            .iter()
+            .all(|node| node.dir().join("member").exists())
+            .then_some(()))
+    };
+    wait_for("the records of membership", PATIENCE, are_members).unwrap();
+    assert!(recover(&last, &["--empty"], "lab\n").1.contains("not empty"));
+    kill_all(&lab);
+    for node in &emptied {
+        put_aside(&lab, node);
+        node.start().unwrap();
+    }
+    wait_problem(emptied[0], "store-empty", &[]);
+    assert!(lab.wait_active(seconds(8)).is_err());
+    last.start().unwrap();
+    wait_for("the refusal", PATIENCE, || {
+        Ok(recover(emptied[0], &["--empty"], "no\n")
+            .1
+            .contains("has the data")
+            .then_some(()))
+    })
+    .unwrap();
+
+    put_aside(&lab, &last);
+    confirm_empty(emptied[0]);
+    last.start().unwrap();
+    record(&ready(&lab), "new");
+}
+
+#[test]
+fn a_stop_without_a_quorum_stays_on_its_node() {
+    let lab = lab(with_pbx());
+    let (isolated, held) = settled(&lab);
+    lab.cut(isolated.name()).unwrap();
+    let successor = wait_other(&lab, &isolated);
+    wait_unit(&successor, "healthy");
+    assert!(holdfast(&isolated, "pbx stop").unwrap().contains("on this node only"));
+    wait_gone(held);
+    lab.heal().unwrap();
+    holdfast(&successor, &format!("wait --node {}", isolated.name())).unwrap();
+    pause(seconds(3));
+    assert!(!status(&successor).contains("[pbx-stopped]"), "{}", status(&successor));
+    assert_eq!(fs::read(successor.dir().join("starts")).unwrap(), b"\n");
+    holdfast(&successor, &format!("switchover {}", isolated.name())).unwrap();
+    wait_unit(&isolated, "healthy");
+}
