@@ -121,7 +121,13 @@ impl<D: Disk> DataFiles<D> {
                 direct: false,
             },
         ) {
-            Ok(file) => file,
+            Ok(file) => {
+                // A failed placement leaves an empty file whose name may not be durable.
+                if file.len().map_err(StoreError::disk("reading the length of", &path))? == 0 {
+                    self.dirty().folders.insert(folder(ino));
+                }
+                file
+            }
             Err(error) if error.kind() == ErrorKind::NotFound && !create => return Ok(None),
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 let file = self
@@ -410,4 +416,28 @@ pub fn blocks(offset: u64, len: u64) -> std::ops::Range<u64> {
         return 0..0;
     }
     offset / BLOCK..(offset + len).div_ceil(BLOCK)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::sim::SimDisk;
+
+    #[test]
+    fn a_sync_covers_the_name_of_a_file_that_a_failed_placement_has_left() {
+        for seed in 0..20 {
+            let disk = SimDisk::default();
+            DataFiles::format(&disk).unwrap();
+            disk.sync_all().unwrap();
+            let (create, direct) = (true, true);
+            disk.open(&path(Ino(80)), OpenHow { create, direct }).unwrap();
+            let files = DataFiles::new(disk.clone());
+            files.write_any(Ino(80), b"data", 0).unwrap();
+            files.sync().unwrap();
+            disk.crash(seed);
+            let mut read = [0; 4];
+            DataFiles::new(disk).read(Ino(80), &mut read, 0).unwrap();
+            assert_eq!(&read, b"data");
+        }
+    }
 }
