@@ -1,7 +1,8 @@
 .PHONY: help setup build demo evening failover-report stalls soak pjdfstest kernel install-test upgrade-test crash power torture many bench test test-all check checks sim mutations fuzz properties catch-up digest package docs
 
-# The scripts use the optimised build unless they are told otherwise.
-quick = HOLDFAST_PROFILE=$(if $(QUICK),dev,release)
+# The scripts use the optimised build unless a recipe says otherwise.
+export HOLDFAST_PROFILE := release
+quick = HOLDFAST_PROFILE=$(if $(filter-out 0,$(QUICK)),dev,release)
 
 help:
 	@echo "make demo        Carry 50 calls through failovers on this machine (root)"

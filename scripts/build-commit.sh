@@ -18,9 +18,9 @@ if [[ ! -d $old ]]; then
     # The work directory is outside the checkout, whose cargo configuration would otherwise apply.
     work=$(mktemp --directory --tmpdir=/var/tmp holdfast-commit-XXXXXX)
     trap 'rm -rf "$work"' EXIT
-    mkdir --parents "$work/target/$output" "$old.new"
+    mkdir --parents "$old.new"
     # A copy of the compiled dependencies saves building them and leaves this tree's binaries alone.
-    cp --archive "$programs"/{.fingerprint,build,deps} "$work/target/$output"
+    copy_dependencies "$work/target/$output"
     # Each file gets the current time, so cargo compiles this project's crates again.
     git archive "$commit" | tar --extract --touch --directory "$work"
     # The commit may have no quick build, or one with other settings.

@@ -4,17 +4,25 @@ root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 
 command -v cargo >/dev/null || PATH=$HOME/.cargo/bin:$PATH
 
+cache=/var/cache/holdfast
+((EUID == 0)) || cache=${XDG_CACHE_HOME:-$HOME/.cache}/holdfast
+
 # Checkouts must not share a target directory. Cargo names a crate's files without the checkout's path and compares
-# modification times, so it would take one checkout's objects for another's. The default is therefore not exported.
-CARGO_TARGET_DIR=$(printenv CARGO_TARGET_DIR || echo "$root/target")
+# modification times, so it would take one checkout's objects for another's. The default is therefore not exported as
+# CARGO_TARGET_DIR, which the scripts of another checkout would obey.
+if ! printenv CARGO_TARGET_DIR | grep --quiet .; then
+    unset CARGO_TARGET_DIR
+    CARGO_TARGET_DIR=$root/target
+    # Root's files in a user's checkout would keep that user from building.
+    [[ -O $root ]] || CARGO_TARGET_DIR=$cache/checkouts/$(sha256sum <<<"$root" | cut --characters=-16)
+fi
+# This overrides cargo's configuration. An interactive shell may move on to another checkout.
+[[ $- == *i* ]] || export CARGO_BUILD_TARGET_DIR=$CARGO_TARGET_DIR
 
 # HOLDFAST_PROFILE=dev selects the quick build instead of the optimised one.
 profile=${HOLDFAST_PROFILE:-release}
 programs=$CARGO_TARGET_DIR/${profile/dev/debug}
 patched_programs=$CARGO_TARGET_DIR/patched/${profile/dev/debug}
-
-cache=/var/cache/holdfast
-((EUID == 0)) || cache=${XDG_CACHE_HOME:-$HOME/.cache}/holdfast
 
 # All builds link the one RocksDB library that scripts/rocksdb.sh compiles. The directory's name covers what the library
 # depends on: the version, the features, the compiler and its flags.
@@ -26,6 +34,13 @@ ROCKSDB_LIB_DIR=$cache/rocksdb/$(
     } | sha256sum | cut --characters=-16
 )
 export PATH ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
+
+# Copies the compiled dependencies, without this project's crates, into another profile directory of cargo.
+copy_dependencies() {
+    mkdir --parents "$1"
+    (cd "$programs" && find .fingerprint build deps -mindepth 1 -maxdepth 1 ! -name '*holdfast*' ! -name '*vip[-_]agent*' \
+        \( -type d -o -name '*.d' -o -name 'lib*' \) -exec cp --archive --update --parents --target-directory "$1" {} +)
+}
 
 needs_root_and_fuse() {
     ((EUID == 0)) || { echo "$1: this creates network namespaces and mounts; run it as root" >&2; exit 1; }

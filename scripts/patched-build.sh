@@ -8,8 +8,8 @@ cd "$(dirname "$0")/.."
 
 scripts/rocksdb.sh
 # The dependencies that are already compiled are reused.
-mkdir --parents "$programs"/{.fingerprint,build,deps} "$patched_programs"
-cp --archive --update "$programs"/{.fingerprint,build,deps} "$patched_programs"
+mkdir --parents "$programs"/{.fingerprint,build,deps}
+copy_dependencies "$patched_programs"
 copy=$(mktemp --directory)
 trap 'rm -rf "$copy"' EXIT
 # Each file gets the current time, so cargo compiles this project's crates again.

@@ -9,5 +9,5 @@ scripts/rocksdb.sh
 export PROPTEST_CASES=${1:-5000}
 export PROPTEST_RNG_SEED=${2:-$((RANDOM << 15 | RANDOM))}
 echo "properties: $PROPTEST_CASES cases each, PROPTEST_RNG_SEED=$PROPTEST_RNG_SEED"
-cargo test --release --locked --no-fail-fast --workspace --exclude holdfast-tests --exclude vip-agent
+cargo test --release --locked --no-fail-fast --workspace --exclude={holdfast-tests,holdfast-simulation,vip-agent}
 exec cargo test --release --locked --no-fail-fast --package vip-agent --lib

@@ -2,3 +2,6 @@
 //! removed or changed.
 
 mod d0b5a97;
+#[rustfmt::skip]
+#[path = "5a04c3b.rs"]
+mod release_5a04c3b;
