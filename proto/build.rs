@@ -1,5 +1,7 @@
 //! Compiles the .proto files with a compiler in Rust, so that no `protoc` has to be installed.
 
+const EQ_AND_HASH: &str = "#[derive(Eq, Hash)]";
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
         "proto/configure.proto",
@@ -26,6 +28,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".holdfast.copy")
         .bytes(".holdfast.recordings")
         .bytes(".holdfast.repair")
+        // Prost derives neither trait for a message with a map or a list of messages, and callers rely on them.
+        .btree_map(".holdfast.history")
+        .message_attribute(".holdfast.history.Standing", EQ_AND_HASH)
+        .message_attribute(".holdfast.stream.Hello", EQ_AND_HASH)
+        .message_attribute(".holdfast.stream.Refused", EQ_AND_HASH)
+        .message_attribute(".holdfast.copy.Begun", EQ_AND_HASH)
         // See src/secrets.rs.
         .skip_debug([
             ".holdfast.control.JoinToken",

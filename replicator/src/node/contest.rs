@@ -6,14 +6,39 @@
 //! 1. A lone node yields to any node that has recorded the end of its time alone. Its store is a restored copy.
 //! 2. It yields to the quorum that its recovery replaced, if that quorum has existed without a break since the lone node
 //!    was its member, or knows the node by a later store. Otherwise the recovery wins.
-//! 3. It yields to a quorum that its recovery did not replace.
+//!    Nodes that were restored from backups use old terms again, so the quorum's first entry must also fit the lone node's.
+//! 3. It yields to a quorum that its recovery did not replace, unless it already serves and meets that quorum in a break.
 //! 4. Of two lone nodes, the one that has served longer without a break wins.
 //!
 //! Rules 2 to 4 stop nobody in favour of a side that does not serve. The decision then stays open, and a lone node does
 //! not begin to serve while it is.
 
+use crate::resync::ancestry;
 use holdfast_proto::history::{Stage, Standing};
 use holdfast_storage::open::recover::Replaced;
+use holdfast_storage::store::ancestry::Ancestry;
+use holdfast_storage::types::LogIndex;
+
+/// Where a recovered store comes from.
+#[derive(Debug, Default)]
+pub(super) struct Origin {
+    pub(super) replaced: Replaced,
+    /// The `joined` index of the recovered store.
+    joined: u64,
+    /// Its entries from before the recovery.
+    ancestry: Ancestry,
+}
+
+impl Origin {
+    pub(super) fn new(replaced: Replaced, joined: LogIndex, mut ancestry: Ancestry) -> Self {
+        ancestry.0.retain(|span| span.term <= replaced.last_term);
+        Self {
+            replaced,
+            joined: joined.0,
+            ancestry,
+        }
+    }
+}
 
 /// The node that decides.
 pub(super) struct Lone<'a> {
@@ -21,7 +46,7 @@ pub(super) struct Lone<'a> {
     pub(super) history: u64,
     /// All histories from which its own descends.
     pub(super) ancestors: &'a [u64],
-    pub(super) replaced: Replaced,
+    pub(super) origin: &'a Origin,
     /// Zero while it does not serve.
     pub(super) served_ms: u64,
 }
@@ -45,7 +70,11 @@ pub(super) enum Verdict {
 impl Lone<'_> {
     /// Returns the ancestors whose time alone had ended, or that never had one, when they were replaced.
     pub(super) fn supersedes(&self) -> impl Iterator<Item = u64> {
-        let contested = self.replaced.had_lone_node.then_some(self.replaced.history);
+        let contested = self
+            .origin
+            .replaced
+            .had_lone_node
+            .then_some(self.origin.replaced.history);
         let ancestors = self.ancestors.iter().copied();
         ancestors.filter(move |history| Some(*history) != contested)
     }
@@ -60,6 +89,9 @@ impl Lone<'_> {
             Stage::Alone if !is_superseded => self.judge_lone_node(other),
             // It cannot serve, and shares the fate of its own lone node.
             Stage::Joining if !is_superseded => Verdict::NoConflict,
+            Stage::Quorum if !is_ancestor && self.served_ms > 0 && standing.quorum_since_term == 0 => {
+                Verdict::Supersede
+            }
             Stage::Quorum if !is_ancestor || self.was_mistaken(other) => match standing.quorum_serves {
                 true => Verdict::Yield,
                 false => Verdict::Open,
@@ -71,10 +103,14 @@ impl Lone<'_> {
 
     /// Applies rule 2.
     fn was_mistaken(&self, other: &Other<'_>) -> bool {
-        let (standing, replaced) = (other.standing, self.replaced);
-        let is_unbroken = (1..=replaced.last_term.0).contains(&standing.quorum_since_term);
-        let known_joined = standing.known_joined.get(&self.id);
-        other.history == replaced.history && (is_unbroken || known_joined > Some(&replaced.joined.0))
+        let (standing, origin) = (other.standing, self.origin);
+        let start = standing.quorum_start.as_ref().map(ancestry::decode);
+        let is_unbroken = (1..=origin.replaced.last_term.0).contains(&standing.quorum_since_term)
+            && !start.is_some_and(|start| origin.ancestry.contradicts(&start));
+        // A peer that has not yet applied its log may have met the recovered store itself.
+        let is_later_store = |joined: &u64| *joined > origin.replaced.joined.0 && *joined != origin.joined;
+        let has_rejoined = standing.known_joined.get(&self.id).is_some_and(is_later_store);
+        other.history == origin.replaced.history && (is_unbroken || has_rejoined)
     }
 
     /// Applies rule 4.
@@ -93,24 +129,44 @@ impl Lone<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_storage::types::{LogIndex, Term};
+    use holdfast_storage::types::Term;
     use proptest::prelude::*;
 
     const OLD: u64 = 10;
     const OWN: u64 = 11;
     const SIBLING: u64 = 12;
 
+    /// Term 4 has the entries 1 to 50, and term 5 those up to 70.
+    static ORIGIN: std::sync::LazyLock<Origin> = std::sync::LazyLock::new(|| {
+        let replaced = Replaced {
+            history: OLD,
+            last_term: Term(5),
+            joined: LogIndex(40),
+            had_lone_node: false,
+        };
+        let spans = [span(4, 1, 50), span(5, 51, 70), span(6, 71, 90)];
+        Origin::new(
+            replaced,
+            LogIndex(70),
+            Ancestry(spans.iter().map(ancestry::decode).collect()),
+        )
+    });
+
+    fn span(term: u64, first: u64, last: u64) -> holdfast_proto::history::Span {
+        holdfast_proto::history::Span {
+            term,
+            first,
+            last,
+            fingerprint: 0,
+        }
+    }
+
     fn lone(id: u64, history: u64, served_ms: u64) -> Lone<'static> {
         Lone {
             id,
             history,
             ancestors: &[OLD],
-            replaced: Replaced {
-                history: OLD,
-                last_term: Term(5),
-                joined: LogIndex(40),
-                had_lone_node: false,
-            },
+            origin: &ORIGIN,
             served_ms,
         }
     }
@@ -154,12 +210,31 @@ mod tests {
         assert_eq!(verdict(OLD, &standing), Verdict::Supersede);
         standing.known_joined.insert(1, 41);
         assert_eq!(verdict(OLD, &standing), Verdict::Yield);
+        standing.known_joined.insert(1, 70);
+        assert_eq!(
+            verdict(OLD, &standing),
+            Verdict::Supersede,
+            "this is the recovered store"
+        );
     }
 
     #[test]
-    fn a_quorum_of_another_recovery_wins_once_it_serves() {
+    fn restored_nodes_that_use_an_old_term_again_have_had_a_break() {
+        let since = |first| Standing {
+            quorum_start: Some(span(5, first, first)),
+            ..quorum(5, true)
+        };
+        assert_eq!(verdict(OLD, &since(51)), Verdict::Yield);
+        assert_eq!(verdict(OLD, &since(20)), Verdict::Supersede);
+    }
+
+    #[test]
+    fn a_quorum_of_another_recovery_wins_unless_it_boots_beside_a_serving_node() {
         assert_eq!(verdict(SIBLING, &quorum(9, true)), Verdict::Yield);
-        assert_eq!(verdict(SIBLING, &quorum(0, false)), Verdict::Open);
+        let standing = &quorum(0, false);
+        assert_eq!(verdict(SIBLING, standing), Verdict::Supersede);
+        let (id, history) = (2, SIBLING);
+        assert_eq!(lone(1, OWN, 0).judge(&Other { id, history, standing }), Verdict::Open);
     }
 
     proptest! {

@@ -9,6 +9,7 @@ use holdfast_proto::history::{Span, Stage, Standing};
 use holdfast_proto::stream::NodeState;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;
+use holdfast_storage::types::Term;
 use std::sync::atomic::Ordering;
 
 /// A lone node first gives its peers this long to answer, which covers one handshake that times out and the next.
@@ -32,12 +33,15 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let core = &mut self.core;
         (core.history, core.stage) = (lineage.history(), stage);
         core.tip = self.shared.store.ancestry_tip().map(ancestry::encode);
+        let quorum_since_term = core.quorum_since_term(now_ms);
+        let quorum_start = self.shared.store.first_entry_since(Term(quorum_since_term));
         let standing = Standing {
             stage: stage.into(),
             tip: core.tip,
             served_ms: self.serving_since_ms.map_or(0, |since_ms| now_ms - since_ms + 1),
-            quorum_since_term: core.quorum_since_term(now_ms),
-            quorum_serves: !self.withdrawn && core.has_live_leader(now_ms),
+            quorum_since_term,
+            quorum_start: quorum_start.map(ancestry::encode),
+            quorum_serves: !self.withdrawn && core.has_live_leader(now_ms) && quorum_start.is_some(),
             known_joined: self.store_ids.joined().collect(),
             ..Standing::default()
         };
@@ -102,6 +106,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
     }
 
     fn set_apart(&mut self, peer: NodeId) {
+        if !self.store_ids.is_strange(peer.0) {
+            self.store_ids.discount(peer.0);
+        }
         self.store_ids.set_apart(peer.0);
         let view = self.peer_view(peer);
         (view.other_history, view.strange) = (true, true);

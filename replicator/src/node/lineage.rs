@@ -4,9 +4,8 @@
 //! quorum begins the next one: it keeps the number, and its stage tells it from every copy of the time alone. A store
 //! whose history was superseded is obsolete and never takes part again. `contest` has the rules.
 
-use super::contest::{Lone, Other, Verdict};
+use super::contest::{Lone, Origin, Other, Verdict};
 use holdfast_proto::history::{Stage, Standing};
-use holdfast_storage::open::recover::Replaced;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
@@ -22,7 +21,7 @@ pub struct Lineage {
     history: AtomicU64,
     /// The store's `resync::succeeds`.
     ancestors: Vec<u64>,
-    pub(super) replaced: Replaced,
+    pub(super) origin: Origin,
     outlived: OnceLock<String>,
     /// The peer that had a file system while this store was empty.
     elsewhere: OnceLock<String>,
@@ -148,7 +147,7 @@ impl Lineage {
                 id,
                 history: self.history(),
                 ancestors: &self.ancestors,
-                replaced: self.replaced,
+                origin: &self.origin,
                 served_ms: own.served_ms,
             };
             own.supersedes = lone.supersedes().collect();
@@ -265,7 +264,7 @@ mod tests {
     fn one_peer_that_has_seen_no_break_saves_the_quorum() {
         let recovered = || {
             let mut lone = Lineage::new(6, vec![5]);
-            (lone.replaced.history, lone.replaced.last_term) = (5, Term(4));
+            (lone.origin.replaced.history, lone.origin.replaced.last_term) = (5, Term(4));
             lone
         };
         let since = |term| Introduction {

@@ -36,6 +36,11 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
         self.note_features(peer, handshake.features);
         self.core.greeted(peer.0, handshake.timing, joined);
+        // A leader has every committed entry, so a store that was resynced beyond its log belongs to another side.
+        let is_ahead = |(id, joined)| id == peer.0 && joined > self.core.last();
+        if self.core.is_leader() && self.store_ids.joined().any(is_ahead) {
+            self.store_ids.discount(peer.0);
+        }
         let is_known = self.store_ids.accepts(peer.0, &store_id, joined);
         if !is_known {
             tracing::error!(

@@ -1,5 +1,6 @@
 //! Builds a node and its workers from an open store.
 
+use super::contest::Origin;
 use super::disk_health::DiskHealth;
 use super::dropped::Drops;
 use super::last_changed::BeforeCrash;
@@ -162,7 +163,7 @@ fn share<D: Disk, M: Meta>(opened: &Opened<D, M>, names_survivor: bool) -> Resul
         log: opened.log.reader(),
         log_bytes: opened.log.geometry().total_bytes(),
         gate: Arc::default(),
-        lineage: Arc::new(lineage(&opened.store)?),
+        lineage: Arc::new(lineage(&opened.store, opened.identity.joined)?),
         health: DiskHealth::default(),
         kept: Kept::default(),
         last_before: last.max(opened.identity.joined),
@@ -181,10 +182,10 @@ fn share<D: Disk, M: Meta>(opened: &Opened<D, M>, names_survivor: bool) -> Resul
 }
 
 /// Reads what the peers are told about this store, and what was known about it before the last stop.
-fn lineage<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<Lineage, StoreError> {
+fn lineage<D: Disk, M: Meta>(store: &Store<D, M>, joined: LogIndex) -> Result<Lineage, StoreError> {
     let (meta, disk) = (&store.meta, store.data.disk());
     let mut lineage = Lineage::new(resync::history(meta)?, resync::succeeds(meta)?);
-    lineage.replaced = recover::replaced(disk)?;
+    lineage.origin = Origin::new(recover::replaced(disk)?, joined, store.ancestry());
     if let Some(by) = recover::outlived(disk)? {
         lineage.is_outlived_by(&by);
     }

@@ -203,6 +203,14 @@ impl StoreIds {
         self.apart.insert(peer);
     }
 
+    /// Lets any later resync replace the known store, whose log indexes mean nothing in this node's log.
+    pub(super) fn discount(&mut self, peer: u64) {
+        if let Some(known) = self.known.get_mut(&peer) {
+            known.joined = 0;
+        }
+        self.write_down(peer);
+    }
+
     pub fn is_strange(&self, peer: u64) -> bool {
         let shown = self.shown.get(&peer).zip(self.known.get(&peer));
         self.apart.contains(&peer) || shown.is_some_and(|(shown, known)| shown.store != known.store)

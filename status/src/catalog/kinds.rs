@@ -190,9 +190,9 @@ kinds! {
     }
     StoreObsolete, STORE_OBSOLETE = "store-obsolete", Data, Alarm {
         text: "Another side has continued without this node's data, after a forced recovery.",
-        advice: "This store can never rejoin. Stop the node and save anything you need with `holdfast export`. Then \
-            start it with an empty store, and it is resynced automatically. See [Export from a stopped \
-            node](backup.md#export-from-a-stopped-node).",
+        advice: "This store can never rejoin. Stop the node and save anything you need with `holdfast export`. Empty \
+            the store only if another node is active and has the right data. See [Two sides have different \
+            data](#two-sides-have-different-data).",
     }
     SnapshotEnded, SNAPSHOT_ENDED = "snapshot-ended", Data, Info {
         text: "A [snapshot](backup.md#snapshots) ended early, usually for lack of space. The live file system is \

@@ -200,6 +200,16 @@ impl<D: Disk, M: Meta> Store<D, M> {
         self.lock_ancestry().tip()
     }
 
+    /// Returns the first applied entry whose term is at least this one.
+    pub fn first_entry_since(&self, term: Term) -> Option<Span> {
+        let ancestry = self.lock_ancestry();
+        let span = *ancestry.0.get(ancestry.0.partition_point(|span| span.term < term))?;
+        Some(Span {
+            last: span.first,
+            ..span
+        })
+    }
+
     pub fn ancestry_contradicts(&self, theirs: &Span) -> bool {
         self.lock_ancestry().contradicts(theirs)
     }

@@ -85,6 +85,7 @@ impl World {
     /// Runs `holdfast recover --empty` until it succeeds. All stores must be empty.
     pub(super) fn found_anew(&mut self) {
         self.fork(&[1, 2, 3], 0, true);
+        self.timeline_mut(1).order.forget_proposals();
         self.operator.is_founding = true;
     }
 }

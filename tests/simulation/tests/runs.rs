@@ -9,7 +9,11 @@ const SAMPLE: u64 = 220;
 
 /// Found more in memory than a short log holds, nodes that nobody could copy a store from, and faults of the simulation itself. Seeds from before faults were drawn as they are now show
 /// nothing of what they found, and are gone.
-const KNOWN: [u64; 15] = [
+const KNOWN: [u64; 19] = [
+    219,
+    316,
+    393,
+    498,
     1071,
     59_018,
     60_398,

@@ -8,5 +8,5 @@ mod import;
 mod nodes;
 mod package;
 pub(crate) mod recover;
-mod survivor;
+pub(crate) mod survivor;
 mod systemd;

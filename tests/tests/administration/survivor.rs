@@ -24,7 +24,7 @@ fn assert_refused(node: &Node, typed: &str, because: &str) {
     assert!(!node.dir().join("store/recovered.jsonl").exists());
 }
 
-pub(super) fn serve_alone(node: &Node) {
+pub(crate) fn serve_alone(node: &Node) {
     let (is_done, output) = recover(node, &["--alone"], CONFIRMED);
     assert!(
         is_done && output.contains("will be lost") && output.contains("only copy"),
@@ -34,7 +34,7 @@ pub(super) fn serve_alone(node: &Node) {
     wait_problem(node, "serving-alone", &["!", "one disk"]);
 }
 
-pub(super) fn wait_quorum(node: &Node) {
+pub(crate) fn wait_quorum(node: &Node) {
     let returned = wait_for("the quorum", seconds(90), || {
         Ok((!status(node).contains("[serving-alone]")).then_some(()))
     });

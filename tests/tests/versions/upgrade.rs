@@ -14,9 +14,10 @@ use rustix::process::Signal;
 
 use super::switch_to;
 use super::workload::Workload;
+use crate::administration::survivor::{serve_alone, wait_quorum};
 use crate::common::skip::skip;
 use crate::common::watch::{TEST_LIMIT, watch};
-use crate::common::{PATIENCE, assert_all_run, assert_same, holds_vip, ready, stop, wait_other};
+use crate::common::{PATIENCE, assert_all_run, assert_same, content, holds_vip, ready, stop, wait_other, write_synced};
 
 /// Starts a lab with that release's own `holdfast-lab`, because its daemons refuse newer configuration keys.
 fn old_lab(binaries: &Path) -> Lab {
@@ -95,6 +96,49 @@ fn a_rolling_upgrade_with_failovers_keeps_everything_that_was_acknowledged() {
     assert_run_from(&nodes, &new);
     let check = nodes[0].exec_within(&["holdfast", "check"], TEST_LIMIT).unwrap();
     assert!(check.status.success(), "{check:?}");
+}
+
+#[test]
+fn a_store_that_was_left_serving_alone_opens_whole_and_takes_its_peers_back() {
+    let Some(old) = std::env::var_os("HOLDFAST_UPGRADE_FROM").map(PathBuf::from) else {
+        return skip("the upgrade needs an earlier release (`make upgrade-test FROM=COMMIT`)");
+    };
+    let help = run_ok(Command::new(old.join("holdfast")).args(["recover", "--help"]), PATIENCE).unwrap();
+    if !help.contains("--alone") {
+        return skip("that release cannot serve alone");
+    }
+    let lab = old_lab(&old);
+    let survivor = ready(&lab);
+    let record = |name: &str| {
+        write_synced(survivor.mnt().join(name), name)
+            .within(PATIENCE)
+            .unwrap()
+            .unwrap();
+    };
+    record("before");
+    for node in lab.nodes() {
+        node.kill().unwrap();
+        lab.reboot_network(node.name()).unwrap();
+    }
+    serve_alone(&survivor);
+    lab.wait_writable(survivor.name(), PATIENCE).unwrap();
+    record("alone");
+    survivor.kill().unwrap();
+
+    let state = State::new(lab.dir(), find_binaries(None).unwrap());
+    let start = |node: &Node| Node::new(&state, node.name()).unwrap().start().unwrap();
+    start(&survivor);
+    lab.wait_writable(survivor.name(), PATIENCE).unwrap();
+    for node in lab.others(survivor.name()) {
+        fs::remove_dir_all(node.files().store()).unwrap();
+        start(node);
+    }
+    wait_quorum(&survivor);
+    let active = ready(&lab);
+    for name in ["before", "alone"] {
+        assert_eq!(content(&active.mnt().join(name)), name.as_bytes());
+    }
+    assert_same(&lab);
 }
 
 /// The lab has no systemd, so the command asks for each restart even if there is no earlier release.

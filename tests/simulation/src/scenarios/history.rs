@@ -179,6 +179,27 @@ pub fn a_recovery_outranks_a_quorum_that_boots_later(world: &mut World) {
     world.expect_winner(survivor, &lost);
 }
 
+/// The pair elects a leader in a term that the survivor has seen as a member.
+pub fn a_recovery_outranks_two_nodes_that_were_restored(world: &mut World) {
+    let survivor = world.expect_recovery();
+    let pair: [u64; 2] = world.others(survivor).into();
+    let last = world.back_up(pair);
+    world.switch_over(survivor, Some(pair[0]));
+    world.expect_successor(survivor);
+    world.run_for(2 * SECOND);
+    pair.into_iter().for_each(|id| world.cut_power(id));
+    world.cut_off(survivor);
+    world.recover(survivor);
+    pair.into_iter().for_each(|id| world.restore_image(id));
+    world.fork(&pair, last, false);
+    world.timeline_mut(pair[0]).order.forget_proposals();
+    pair.into_iter().for_each(|id| world.boot(id));
+    world.expect_within(FAILOVER_US + UNCLEAN_WAIT_US, "both sides serve", |world| {
+        world.serves(survivor) && pair.iter().any(|id| world.serves(*id))
+    });
+    world.expect_winner(survivor, &pair);
+}
+
 /// The backup of a mistaken recovery is restored after the node has rejoined and all nodes have restarted.
 pub fn a_copy_does_not_repeat_a_recovery(world: &mut World) {
     let active = world.expect_recovery();
@@ -245,6 +266,7 @@ pub fn empty_nodes_found_a_file_system_only_when_told_to(world: &mut World) {
     assert!(!world.run_until(world.now_us + FAILOVER_US + UNCLEAN_WAIT_US, elects));
 
     world.fork(&[one, other], 0, true);
+    world.timeline_mut(one).order.forget_proposals();
     confirm(world);
     world.expect_service(FAILOVER_US + UNCLEAN_WAIT_US);
 }

@@ -105,4 +105,5 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     holds::a_stalled_disk_without_a_successor_silences_no_call,
     holds::a_leader_whose_disk_hangs_lets_two_good_nodes_go_on,
     addresses::a_move_outlasts_the_disk_of_the_only_peer_that_knew,
+    history::a_recovery_outranks_two_nodes_that_were_restored,
 ];
