@@ -19,10 +19,10 @@ from syntax import Generics, Syntax, Unnameable, angled
 Check = Callable[[], str]
 
 #: The implementations of other projects' traits that are checked. Those of our own traits always are.
-TRAITS = set(
-    "AsRef Clone Copy Debug Default Deref Deserialize Display Eq Error From FromStr Hash Iterator Message Ord Parser "
-    "PartialEq PartialOrd Send Serialize Sync TryFrom".split()
-)
+TRAITS = {
+    "AsRef", "Clone", "Copy", "Debug", "Default", "Deref", "Deserialize", "Display", "Eq", "Error", "From", "FromStr",
+    "Hash", "Iterator", "Message", "Ord", "Parser", "PartialEq", "PartialOrd", "Send", "Serialize", "Sync", "TryFrom",
+}
 KEYWORDS = {"type", "match", "move", "ref", "loop", "final", "gen"}
 
 

@@ -51,6 +51,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
         slew_ppm: i64,
     ) -> Result<Started<D, M>, ReplicaError> {
         let survivor = recover::survivor(&opened.store.meta)?;
+        // This loads the store's ancestry, which `share` needs.
+        let applier = Applier::new(opened.store.clone(), opened.redo)?;
         let shared = Arc::new(share(&opened, survivor.is_some())?);
         let core_config = core_config(&config, &shared, slew_ppm)?;
         let recovered = &opened.recovered;
@@ -140,7 +142,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             backlog: Default::default(),
             view: Arc::new(view),
         };
-        let apply = ApplyWorker::new(shared.clone(), Applier::new(opened.store, opened.redo)?);
+        let apply = ApplyWorker::new(shared.clone(), applier);
         // This cannot wait for the first tick, because a peer may connect before it.
         node.update_standing();
         Ok(Started {
