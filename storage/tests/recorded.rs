@@ -141,7 +141,10 @@ fn recording(node: &Node<SimDisk>) -> BTreeMap<String, Vec<u8>> {
     }
     let mut each = |key: &[u8], value: &[u8]| {
         let digits: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
-        all.insert(format!("meta:{digits}"), value.to_vec());
+        // The recorded releases neither write nor read these keys.
+        if !key.starts_with(b"z ancestry") {
+            all.insert(format!("meta:{digits}"), value.to_vec());
+        }
         true
     };
     node.meta.scan(b"", b"", &mut each).expect("reads");
@@ -234,6 +237,13 @@ fn a_recorded_store_with_placed_blocks_is_what_it_was() {
 #[test]
 fn what_is_written_today_is_what_was_recorded() {
     assert_eq!(recording(&live()), fixtures::read(FILE));
+}
+
+#[test]
+fn the_ancestry_keeps_its_encoding() {
+    let spans = [3, 1, 1, 8_727_372_511_881_231_610].map(u64::to_le_bytes).concat();
+    let stored = live().meta.get(b"z ancestry").unwrap().unwrap();
+    assert_eq!(stored, [&[1], &spans[..]].concat());
 }
 
 /// Format 1 had inodes without a class and flags, and no digest.
