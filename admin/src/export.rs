@@ -185,7 +185,15 @@ pub(crate) fn redo(opened: &Opened<RealDisk, Rocks>) -> anyhow::Result<LogIndex>
         redo,
         ..
     } = opened;
-    let known = recovered.hard_state.commit.max(open::stored(store)?).max(*checkpoint);
+    // A lone node needs no other disk to commit, and an obsolete store never rejoins.
+    let disk = store.data.disk();
+    let is_final = open::recover::is_recovering(disk)? || open::recover::outlived(disk)?.is_some();
+    let committed = if is_final {
+        recovered.last
+    } else {
+        recovered.hard_state.commit
+    };
+    let known = committed.max(open::stored(store)?).max(*checkpoint);
     let mut applier = Applier::new(store.clone(), *redo)?;
     while store.applied() < known {
         let read = log

@@ -4,7 +4,8 @@ use super::tls::node_name;
 use super::{Local, ToLoop, frames, greeting, in_words};
 use crate::id::NodeId;
 use crate::node::PeerEvent;
-use crate::raft::wire;
+use crate::node::lineage::Lineage;
+use crate::raft::wire::{self, PeerMessage};
 use crate::runtime::clock::boottime_ms;
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -124,12 +125,12 @@ async fn serve(
     }
     let mut reach = local.reach.clone();
     tokio::select! {
-        ended = read_all(stream, from, to_loop) => ended,
+        ended = read_all(stream, from, &local.lineage, to_loop) => ended,
         () = reach.gone(from, place_of_peer) => Ok(()),
     }
 }
 
-async fn read_all(mut stream: impl AsyncRead + Unpin, from: u64, to_loop: ToLoop) -> io::Result<()> {
+async fn read_all(mut stream: impl AsyncRead + Unpin, from: u64, lineage: &Lineage, to_loop: ToLoop) -> io::Result<()> {
     loop {
         let (frame, payload) = match frames::read(&mut stream).await {
             Ok(read) => read,
@@ -145,7 +146,10 @@ async fn read_all(mut stream: impl AsyncRead + Unpin, from: u64, to_loop: ToLoop
             Err(error) => return Err(error),
         };
         let message = wire::decode(frame, payload).map_err(frames::invalid)?;
-        if to_loop.send((NodeId(from), PeerEvent::Message(message))).await.is_err() {
+        // A node learns its history only when it applies its log, which may be after the handshake. The next
+        // handshake decides which side goes on.
+        let is_foreign = matches!(&message, PeerMessage::State(state) if lineage.is_foreign(state.history, false));
+        if to_loop.send((NodeId(from), PeerEvent::Message(message))).await.is_err() || is_foreign {
             return Ok(());
         }
     }
