@@ -13,7 +13,7 @@
 //! Rules 2 to 4 stop nobody in favour of a side that does not serve. The decision then stays open, and a lone node does
 //! not begin to serve while it is.
 
-use crate::resync::ancestry;
+use super::span;
 use holdfast_proto::history::{Stage, Standing};
 use holdfast_storage::open::recover::Replaced;
 use holdfast_storage::store::ancestry::Ancestry;
@@ -104,7 +104,7 @@ impl Lone<'_> {
     /// Applies rule 2.
     fn was_mistaken(&self, other: &Other<'_>) -> bool {
         let (standing, origin) = (other.standing, self.origin);
-        let start = standing.quorum_start.as_ref().map(ancestry::decode);
+        let start = standing.quorum_start.as_ref().map(span::decode);
         let is_unbroken = (1..=origin.replaced.last_term.0).contains(&standing.quorum_since_term)
             && !start.is_some_and(|start| origin.ancestry.contradicts(&start));
         // A peer that has not yet applied its log may have met the recovered store itself.
@@ -148,7 +148,7 @@ mod tests {
         Origin::new(
             replaced,
             LogIndex(70),
-            Ancestry(spans.iter().map(ancestry::decode).collect()),
+            Ancestry(spans.iter().map(span::decode).collect()),
         )
     });
 

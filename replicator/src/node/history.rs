@@ -3,8 +3,8 @@
 
 use super::Node;
 use super::role::Role;
+use super::span;
 use crate::id::NodeId;
-use crate::resync::ancestry;
 use holdfast_proto::history::{Span, Stage, Standing};
 use holdfast_proto::stream::NodeState;
 use holdfast_storage::disk::Disk;
@@ -32,7 +32,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.serving_since_ms = serves.then(|| self.serving_since_ms.unwrap_or(now_ms));
         let core = &mut self.core;
         (core.history, core.stage) = (lineage.history(), stage);
-        core.tip = self.shared.store.ancestry_tip().map(ancestry::encode);
+        core.tip = self.shared.store.ancestry_tip().map(span::encode);
         let quorum_since_term = core.quorum_since_term(now_ms);
         let quorum_start = self.shared.store.first_entry_since(Term(quorum_since_term));
         let standing = Standing {
@@ -40,7 +40,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             tip: core.tip,
             served_ms: self.serving_since_ms.map_or(0, |since_ms| now_ms - since_ms + 1),
             quorum_since_term,
-            quorum_start: quorum_start.map(ancestry::encode),
+            quorum_start: quorum_start.map(span::encode),
             quorum_serves: !self.withdrawn && core.has_live_leader(now_ms) && quorum_start.is_some(),
             known_joined: self.store_ids.joined().collect(),
             ..Standing::default()
@@ -73,7 +73,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
     /// Ignores a peer with this node's history if the two have committed different entries.
     pub(super) fn compare_ancestry(&mut self, from: NodeId, tip: Option<Span>) {
-        let is_fork = tip.is_some_and(|tip| self.shared.store.ancestry_contradicts(&ancestry::decode(&tip)));
+        let is_fork = tip.is_some_and(|tip| self.shared.store.ancestry_contradicts(&span::decode(&tip)));
         if is_fork && !std::mem::replace(&mut self.peer_view(from).has_forked, true) {
             self.set_apart(from);
             tracing::error!(

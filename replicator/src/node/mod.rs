@@ -38,6 +38,7 @@ pub mod role;
 mod room;
 mod round;
 mod shared;
+pub(crate) mod span;
 mod start;
 mod stop;
 pub mod store_ids;

@@ -1,28 +1,9 @@
 //! Keeps a resync from overwriting committed entries that its source lacks.
 
 use super::ResyncError;
+use crate::node::span::decode;
 use holdfast_proto::copy::Begun;
-use holdfast_proto::history as proto;
-use holdfast_storage::store::ancestry::{Ancestry, Containment, Span};
-use holdfast_storage::types::{LogIndex, Term};
-
-pub(crate) fn encode(span: Span) -> proto::Span {
-    proto::Span {
-        term: span.term.0,
-        first: span.first.0,
-        last: span.last.0,
-        fingerprint: span.fingerprint,
-    }
-}
-
-pub(crate) fn decode(span: &proto::Span) -> Span {
-    Span {
-        term: Term(span.term),
-        first: LogIndex(span.first),
-        last: LogIndex(span.last),
-        fingerprint: span.fingerprint,
-    }
-}
+use holdfast_storage::store::ancestry::{Ancestry, Containment};
 
 pub(super) fn of_source(begun: &Begun) -> Ancestry {
     Ancestry(begun.ancestry.iter().map(decode).collect())
@@ -48,6 +29,7 @@ pub(super) fn check(history: u64, own: &Ancestry, begun: &Begun, is_trusted: boo
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_proto::history as proto;
 
     #[test]
     fn only_a_quorum_is_trusted_where_the_ancestry_is_unknown() {

@@ -1,7 +1,8 @@
 //! The source's answers during a pass, and the pace at which it reads.
 
-use super::{ResyncError, Session, ancestry};
+use super::{ResyncError, Session};
 use crate::integrity::BlockId;
+use crate::node::span;
 use bytes::Bytes;
 use holdfast_proto::copy::{Begun, BlocksAnswer, Ended, KeysAnswer, KeysRequest, Pair, Piece, Range};
 use holdfast_storage::disk::Disk;
@@ -23,7 +24,7 @@ pub fn begun<D: Disk, M: Meta>(reader: &Reader<D, M>, session: &Session) -> Resu
         history: reader.history()?,
         inodes: reader.inodes()?,
         succeeds: reader.succeeds()?,
-        ancestry: session.ancestry.0.iter().copied().map(ancestry::encode).collect(),
+        ancestry: session.ancestry.0.iter().copied().map(span::encode).collect(),
         has_quorum: Some(session.has_quorum),
         ..Begun::default()
     })

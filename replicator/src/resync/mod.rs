@@ -9,7 +9,7 @@
 //! have all of that on disk. That leader's term supersedes any earlier vote, and the node's vote in that term is the
 //! leader's (`Joint::hard_state`).
 
-pub(crate) mod ancestry;
+mod ancestry;
 mod answers;
 mod error;
 mod offer;
