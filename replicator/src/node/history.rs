@@ -35,9 +35,11 @@ impl<D: Disk, M: Meta> Node<D, M> {
         core.tip = self.shared.store.ancestry_tip().map(span::encode);
         let quorum_since_term = core.quorum_since_term(now_ms);
         let quorum_start = self.shared.store.first_entry_since(Term(quorum_since_term));
+        // A store without a checkpoint knows no history until redo, but its peers must not take it for empty.
+        let unapplied = (core.history == 0 && core.last() > 0).then(Span::default);
         let standing = Standing {
             stage: stage.into(),
-            tip: core.tip,
+            tip: core.tip.or(unapplied),
             served_ms: self.serving_since_ms.map_or(0, |since_ms| now_ms - since_ms + 1),
             quorum_since_term,
             quorum_start: quorum_start.map(span::encode),

@@ -53,9 +53,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
         // The peer may have been emptied since it showed another history. Its next state tells.
         (view.other_history, view.has_forked, view.is_obsolete_survivor) = (false, false, false);
         view.succeeds = handshake.succeeds.into();
-        view.has_data = handshake.history != 0;
+        view.has_data = handshake.history != 0 || handshake.tip.is_some();
         view.strange = !is_known;
-        if handshake.history == self.shared.lineage.history() {
+        if handshake.history != 0 && handshake.history == self.shared.lineage.history() {
             self.compare_ancestry(peer, handshake.tip);
         }
     }
