@@ -143,6 +143,11 @@ impl World {
         for at in self.net.arrivals(from, to, self.now_us, message) {
             let event = Event::peer(from, PeerEvent::Message(self.as_received(from, to, message)));
             self.schedule(at - self.now_us, Whom::Daemon(to, starts.0), What::Daemon(event));
+            // The receiver closes the connection after a state with another history.
+            let lineage = &self.replica(to).shared.lineage;
+            if matches!(message, PeerMessage::State(state) if lineage.is_foreign(state.history, false)) {
+                self.schedule(at - self.now_us + 1, Whom::World, What::Broken(from, to, starts));
+            }
         }
     }
 
