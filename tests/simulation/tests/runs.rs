@@ -2,8 +2,6 @@
 //! more, and repeats one.
 
 use holdfast_simulation::{Options, Outcome, SCENARIOS, run, run_scenario, shrink};
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 const SAMPLE: u64 = 220;
 
@@ -52,27 +50,19 @@ fn must_be_kept(outcome: &Outcome) {
     }
 }
 
-#[test]
-fn every_promise_is_kept_in_a_sample_of_runs() {
-    let (next, failed) = (AtomicU64::new(1), Mutex::new(Vec::new()));
+fn on_all_cores(seeds: std::ops::Range<u64>, check: impl Fn(u64) + Sync) {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
-        for _ in 0..cores {
-            scope.spawn(|| {
-                loop {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed > SAMPLE {
-                        return;
-                    }
-                    let outcome = outcome_of(seed);
-                    if outcome.broken.is_some() {
-                        failed.lock().unwrap().push(outcome);
-                    }
-                }
-            });
+        for core in 0..cores {
+            let (seeds, check) = (seeds.clone(), &check);
+            scope.spawn(move || seeds.skip(core).step_by(cores).for_each(check));
         }
     });
-    failed.into_inner().unwrap().iter().for_each(must_be_kept);
+}
+
+#[test]
+fn every_promise_is_kept_in_a_sample_of_runs() {
+    on_all_cores(1..SAMPLE + 1, |seed| must_be_kept(&outcome_of(seed)));
 }
 
 #[test]
@@ -83,7 +73,8 @@ fn every_promise_is_kept_where_one_was_broken_once() {
 /// `holdfast-sim --scenarios` plays the same scenario for the same seed.
 #[test]
 fn every_scenario_comes_out_as_it_must() {
-    for (seed, scenario) in (0..4 * SCENARIOS.len() as u64).zip(SCENARIOS.iter().cycle()) {
+    on_all_cores(0..4 * SCENARIOS.len() as u64, |seed| {
+        let scenario = &SCENARIOS[seed as usize % SCENARIOS.len()];
         let options = Options {
             seed,
             ..Options::default()
@@ -96,7 +87,7 @@ fn every_scenario_comes_out_as_it_must() {
             outcome.story.join("\n"),
             scenario.name
         );
-    }
+    });
 }
 
 #[test]
