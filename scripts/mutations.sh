@@ -9,8 +9,10 @@ cd "$(dirname "$0")/.."
 . scripts/env.sh
 
 seeds=${SEEDS:-3000}
-# Most mutations show within this many random seeds, and the scenarios get as many.
+# Most mutations show within this many random seeds.
 few=$((seeds < 60 ? seeds : 60))
+# Each seed plays the next scenario, so this plays each at least twice.
+scenarios=200
 patches=(tests/mutations/*.patch)
 known=tests/mutations/seeds.txt
 record=false
@@ -55,7 +57,7 @@ searched=0
 for name in "${names[@]}"; do
     if ! search_known "$name"; then
         searched=$((searched + 1))
-        search "$name" random 1 "$few" || search "$name" scenario 0 "$few" || search "$name" random $((few + 1)) $((seeds - few)) || true
+        search "$name" random 1 "$few" || search "$name" scenario 0 "$scenarios" || search "$name" random $((few + 1)) $((seeds - few)) || true
     fi
     if [[ -z $found ]]; then
         missed=$((missed + 1))

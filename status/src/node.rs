@@ -34,12 +34,17 @@ const ABOUT_A_PEER: &[Kind] = &[
 
 /// These reduce redundancy even while they need no action.
 const DEGRADING: &[Kind] = &[Kind::StoreChanged, Kind::DiskSlow];
+/// A node with one of these gets no entries on purpose, so advice about its network would mislead.
+const LEFT_OUT: &[Kind] = &[Kind::StoreObsolete, Kind::HistoryConflict];
 
 pub(super) fn problems(cluster: &Cluster<'_>, links: &Links<'_>, node: &Node<'_>) -> Vec<Problem> {
     let mut problems: Vec<Problem> = node.notices().filter_map(|notice| of_notice(node, notice)).collect();
     if links.is_cut_from_leader(node.name) {
         problems.retain(|problem| problem.id != Kind::UncleanShutdown);
-    } else {
+    } else if !problems
+        .iter()
+        .any(|problem| LEFT_OUT.iter().any(|kind| problem.id == *kind))
+    {
         problems.extend(of_replication(cluster, links, node).map(|problem| problem.on(node.name)));
     }
     problems.extend(of_role(cluster, node).map(|problem| problem.on(node.name)));

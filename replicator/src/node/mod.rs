@@ -210,12 +210,16 @@ impl<D: Disk, M: Meta> Node<D, M> {
     }
 
     /// Sends messages, except to a peer whose store is not the known one.
+    ///
+    /// A peer with forked data still gets this node's state. If it serves alone, that tells it when the quorum is back.
     fn send(&mut self, messages: impl IntoIterator<Item = (u64, PeerMessage)>) {
         for (to, mut message) in messages {
+            let mut is_wanted = !self.store_ids.is_strange(to);
             if let PeerMessage::State(state) = &mut message {
                 state.third_store = self.store_ids.vouches(to);
+                is_wanted |= self.peers.get(&to).is_some_and(|peer| peer.has_forked);
             }
-            if !self.store_ids.is_strange(to)
+            if is_wanted
                 && !self.is_isolated()
                 && let Some(message) = self.fanout.push(NodeId(to), message)
             {

@@ -7,7 +7,7 @@ const SAMPLE: u64 = 220;
 
 /// Found more in memory than a short log holds, nodes that nobody could copy a store from, and faults of the simulation itself. Seeds from before faults were drawn as they are now show
 /// nothing of what they found, and are gone.
-const KNOWN: [u64; 19] = [
+const KNOWN: [u64; 20] = [
     219,
     316,
     393,
@@ -17,6 +17,7 @@ const KNOWN: [u64; 19] = [
     60_398,
     60_496,
     60_554,
+    70_085,
     40_004_883,
     70_000_492,
     90_002_914,

@@ -39,17 +39,16 @@ fn kill_all(lab: &Lab) {
     }
 }
 
-fn back_up(node: &Node) -> std::path::PathBuf {
+fn copy_store(node: &Node) -> std::path::PathBuf {
     let backup = node.dir().join("backup");
+    let mut copy = Command::new("cp");
+    run_ok(copy.arg("--archive").arg(node.files().store()).arg(&backup), PATIENCE).unwrap();
+    backup
+}
+
+fn back_up(node: &Node) -> std::path::PathBuf {
     node.signal_daemon("holdfast", Signal::STOP).unwrap();
-    run_ok(
-        Command::new("cp")
-            .arg("--archive")
-            .arg(node.files().store())
-            .arg(&backup),
-        PATIENCE,
-    )
-    .unwrap();
+    let backup = copy_store(node);
     node.signal_daemon("holdfast", Signal::CONT).unwrap();
     backup
 }
@@ -134,19 +133,7 @@ fn a_node_keeps_what_two_restored_peers_lack() {
     record(&current, "early");
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     kill_all(&lab);
-    let backups = others.iter().map(|node| {
-        let backup = node.dir().join("backup");
-        run_ok(
-            Command::new("cp")
-                .arg("--archive")
-                .arg(node.files().store())
-                .arg(&backup),
-            PATIENCE,
-        )
-        .unwrap();
-        backup
-    });
-    let backups = Vec::from_iter(backups);
+    let backups = Vec::from_iter(others.iter().map(|node| copy_store(node)));
     lab.nodes().iter().for_each(|node| drop(node.start().unwrap()));
     record(&ready(&lab), "late");
     lab.wait_all_up_to_date(PATIENCE).unwrap();
