@@ -1,4 +1,4 @@
-.PHONY: help setup build demo evening failover-report stalls soak pjdfstest kernel install-test upgrade-test crash power torture many bench test test-all check checks sim mutations fuzz properties catch-up digest package docs
+.PHONY: help setup build demo evening failover-report stalls soak pjdfstest kernel install-test upgrade-test crash power torture many bench test test-all check checks sim mutations fuzz properties catch-up digest archive-bench package docs
 
 # The scripts use the optimised build unless a recipe says otherwise.
 export HOLDFAST_PROFILE := release
@@ -36,6 +36,7 @@ help:
 	@echo "make failover-report  Measure failover times and the silence in calls (root)"
 	@echo "make catch-up    Measure catch-up and resync (root)"
 	@echo "make digest      Measure the cost of the replica digest (root)"
+	@echo "make archive-bench  Measure the reindex and the audit of a slow archive (root)"
 	@echo "make many        Measure memory and failover with ten million files (root)"
 	@echo
 	@echo "The other targets run this one when needed:"
@@ -107,6 +108,9 @@ catch-up: setup
 
 digest: setup
 	@scripts/digest.sh --rounds $(or $(ROUNDS),10)
+
+archive-bench: setup
+	@$(quick) scripts/archive-bench.sh --recordings $(or $(RECORDINGS),100000)
 
 bench: setup
 	@AGAINST=$(AGAINST) scripts/bench.sh $(if $(ONLY),--only $(ONLY)) $(if $(ROUNDS),--rounds $(ROUNDS)) \

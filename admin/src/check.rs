@@ -271,6 +271,7 @@ impl Look<'_> {
         Ok(())
     }
 
+    #[expect(clippy::disallowed_methods, reason = "it is in root's store")]
     fn stray(&mut self, file: &PathBuf, is_sound: bool) -> anyhow::Result<()> {
         let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         let ino = u64::from_str_radix(name, 16).ok().map(Ino).filter(|_| name.len() == 16);

@@ -8,13 +8,13 @@
 mod tree;
 
 use std::collections::HashSet;
-use std::fs::{DirBuilder, File};
+use std::fs::File;
 use std::io::ErrorKind;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
+use holdfast_beneath::RootedPath;
 use holdfast_storage::RealStore;
 use holdfast_storage::apply::{Applier, Committed};
 use holdfast_storage::disk::lock::StoreLock;
@@ -39,7 +39,7 @@ pub fn run(config: &holdfast_config::Config, out: &Path, observer: &dyn Observer
     let _held_until_the_end = lock(store)?;
     let node = &config.cluster.nodes[config.this].name;
     let found = open_store(store, &config.cluster.id, node, observer)?;
-    let target = make_empty(out)?;
+    let (root, target) = make_empty(out)?;
     let Content {
         store: content,
         at,
@@ -63,7 +63,7 @@ pub fn run(config: &holdfast_config::Config, out: &Path, observer: &dyn Observer
             at.next()
         ));
     }
-    let mut done = Tree::new(&content, out, unsettled, observer).export()?;
+    let mut done = Tree::new(&content, &root, unsettled, observer).export()?;
     rustix::fs::syncfs(&target).with_context(|| format!("syncing {}", escape::path(out)))?;
     done.problems += problems;
     Ok((done, at))
@@ -237,14 +237,12 @@ pub(crate) fn left_out(opened: &Opened<RealDisk, Rocks>, at: LogIndex) -> anyhow
 
 /// Closed to others until its root's own mode is set, at the end. Open from the beginning: whatever fails of writing back is told
 /// to who syncs through it.
-fn make_empty(out: &Path) -> anyhow::Result<File> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(out)
-        .with_context(|| format!("creating {}", escape::path(out)))?;
-    let mut entries = out
-        .read_dir()
+fn make_empty(out: &Path) -> anyhow::Result<(RootedPath, File)> {
+    let create = |path: RootedPath| path.create_directories(&mut |_| Ok(())).and_then(|()| path.to_root());
+    let root = RootedPath::anywhere(out).and_then(create);
+    let root = root.with_context(|| format!("creating {}", escape::path(out)))?;
+    let mut entries = root
+        .entries()
         .with_context(|| format!("listing {}", escape::path(out)))?;
     if entries.next().is_some() {
         bail!(
@@ -252,5 +250,10 @@ fn make_empty(out: &Path) -> anyhow::Result<File> {
             escape::path(out)
         );
     }
-    File::open(out).with_context(|| format!("opening {}", escape::path(out)))
+    // A file system without owners refuses this. The export then reports that for each file.
+    let _ = root.set_directory_access((0, 0), 0o700);
+    let opened = root
+        .open_directory()
+        .with_context(|| format!("opening {}", escape::path(out)))?;
+    Ok((root, opened))
 }

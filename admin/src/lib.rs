@@ -2,9 +2,15 @@
 //!
 //! Nothing here parses arguments or prints. Results are returned, and long operations report to an [`Observer`].
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests create their files by path"))]
+
 pub mod authority;
+pub mod backup;
 pub mod check;
+pub mod classes;
 pub mod client;
+#[doc(hidden)]
+pub mod compat;
 pub mod doctor;
 pub mod enrolment;
 pub mod error;
@@ -14,6 +20,7 @@ pub mod import;
 pub mod migrate;
 pub mod nodes;
 mod observer;
+pub mod recordings;
 pub mod restart;
 pub mod restore;
 

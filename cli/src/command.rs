@@ -114,7 +114,7 @@ Example:
         after_help = "Example:\n  holdfast snapshot run -- tar -cf /backup/pbx.tar ."
     )]
     Snapshot(crate::snapshot::Snapshot),
-    /// List this cluster's restic backups, restore one, or set when a backup is overdue
+    /// Make, list and restore this cluster's restic backups
     #[command(subcommand, after_help = "Example:\n  holdfast backup list")]
     Backup(crate::backup::Backup),
     /// Extract the files of a stopped node's store into a plain directory, without the cluster
@@ -194,7 +194,7 @@ impl Command {
             Self::Recordings(recordings) => return Ok(recordings.run()?),
             Self::Import(import) => return import.run(),
             Self::Snapshot(snapshot) => return snapshot.run(),
-            Self::Backup(backup) => backup.run()?,
+            Self::Backup(backup) => return backup.run(),
             Self::Node(node) => node.run()?,
             Self::Join(join) => join.run()?,
             Self::Switchover(switchover) => switchover.run()?,

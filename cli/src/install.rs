@@ -27,6 +27,10 @@ pub(crate) fn file(path: &str, mode: u32, contents: impl Into<Vec<u8>>) -> Share
 }
 
 /// Creates the directory, and keeps a second `setup` or `join` out of it until the result is dropped.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "it is in the configuration or the installation"
+)]
 pub(crate) fn lock(into: &Path) -> Result<std::fs::File> {
     let name = escape::path(into);
     let directory = std::fs::create_dir_all(into).and_then(|()| std::fs::File::open(into));
@@ -52,6 +56,10 @@ pub(crate) fn refuse_existing(into: &Path) -> Result<()> {
 }
 
 /// Writes the files, and removes those that it wrote unless the daemon would accept them and `check` passes.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "it is in the configuration or the installation"
+)]
 pub(crate) fn write(into: &Path, all: &[SharedFile], check: fn(&Config) -> Result<()>) -> Result<Config> {
     let mut written = Vec::new();
     let outcome = files::install(into, all, &mut written).and_then(|()| {

@@ -3,6 +3,8 @@
 //! The state of the cluster comes from the daemon, which is the crate `holdfast-daemon`. The tools that work
 //! without it are in `holdfast-admin`.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests create their files by path"))]
+
 mod alerts;
 mod backup;
 pub mod check;

@@ -93,6 +93,10 @@ struct Pbx {
 }
 
 impl Migrate {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "it is in the configuration or the installation"
+    )]
     pub fn run(self) -> Result<()> {
         ensure!(
             !matches!(self.config.try_exists(), Ok(false)),

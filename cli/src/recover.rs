@@ -282,6 +282,7 @@ fn ask(cluster: &str) -> anyhow::Result<()> {
 }
 
 /// For whoever has to know later what was done here, and when.
+#[expect(clippy::disallowed_methods, reason = "it is the terminal or in the store")]
 fn record(config: &Config, mut line: Value) -> anyhow::Result<()> {
     let path = config.store.path.join(RECORD);
     line["unix_ms"] = Clock::read().now_unix_ms.into();

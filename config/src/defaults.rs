@@ -67,6 +67,13 @@ impl Default for Mount {
 /// The directories in which a profile's PBX keeps prompts and logos among its recordings.
 pub(crate) const MIXED_DIRECTORIES: [&str; 1] = ["pbx/storage"];
 
+/// The directories in which a profile's PBX keeps voicemail and call records. PortSIP's voicemail is among its recordings.
+pub(crate) const RESTORE_KEEPS_NEWER: [&str; 3] = [
+    "var/log/asterisk/cdr-csv",
+    "var/log/asterisk/cdr-custom",
+    "var/spool/asterisk/voicemail",
+];
+
 /// What PortSIP PBX keeps where. NATS and ClickHouse acknowledge before they call fsync: they need the default class.
 pub fn classes() -> Vec<ClassRule> {
     [

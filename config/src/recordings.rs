@@ -34,6 +34,7 @@ pub(crate) struct RawRecordings {
     keep_deleted: Option<bool>,
     keep_s: Option<u64>,
     keep_mib: Option<u64>,
+    restore_keeps_newer: Option<Vec<String>>,
 }
 
 #[derive(Deserialize)]
@@ -72,6 +73,8 @@ pub struct Recordings {
     pub keep_for: Duration,
     /// The space for all kept versions together.
     pub keep_bytes: u64,
+    /// The directories, besides those of recordings, whose newer files a restore leaves in place.
+    pub restore_keeps_newer: Vec<String>,
     /// `None` means that nothing is archived.
     pub archive: Option<Archive>,
 }
@@ -87,6 +90,7 @@ impl Default for Recordings {
             keep_deleted: false,
             keep_for: Duration::from_secs(7 * DAY_S),
             keep_bytes: 10 * 1024 * MIB,
+            restore_keeps_newer: crate::defaults::RESTORE_KEEPS_NEWER.map(str::to_owned).into(),
             archive: None,
         }
     }
@@ -280,6 +284,13 @@ pub(crate) fn check(document: &Document, raw: &RawRecordings, archive: Option<Ra
         keep_deleted: raw.keep_deleted.unwrap_or(default.keep_deleted),
         keep_for: seconds("recordings.keep_s", raw.keep_s, default.keep_for, 1..=DURATION_S_MAX),
         keep_bytes: keep_mib * MIB,
+        restore_keeps_newer: relative_paths(
+            document,
+            "recordings.restore_keeps_newer",
+            raw.restore_keeps_newer.clone().or(Some(default.restore_keeps_newer)),
+            "directories below the mount point, such as \"var/spool/asterisk/voicemail\"",
+            |text| Some(text.to_owned()),
+        ),
         archive: archive.and_then(|raw| check_archive(document, raw)),
     }
 }
@@ -440,6 +451,11 @@ pub(crate) fn render(out: &mut String, recordings: &Recordings) {
             ("keep_deleted", Some(recordings.keep_deleted.into())),
             ("keep_s", number(recordings.keep_for.as_secs())),
             ("keep_mib", number(recordings.keep_bytes / MIB)),
+            (
+                "restore_keeps_newer",
+                (recordings.restore_keeps_newer != defaults.restore_keeps_newer)
+                    .then(|| recordings.restore_keeps_newer.clone().into()),
+            ),
         ];
         section("recordings", &keys);
     }

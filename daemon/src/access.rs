@@ -61,6 +61,7 @@ pub(crate) async fn admit_group(socket: PathBuf) {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "it is in root's runtime directory")]
 fn share(socket: &Path, gid: u32) -> io::Result<()> {
     std::os::unix::fs::chown(socket, None, Some(gid))?;
     std::fs::set_permissions(socket, std::fs::Permissions::from_mode(0o660))

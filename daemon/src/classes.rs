@@ -62,6 +62,7 @@ pub(crate) fn list(local: &LocalNode) -> Result<Classes, ReadError> {
         configured,
         active: local.active().unwrap_or_default(),
         asked: local.node().name.clone(),
+        keep_newer: local.live.now().config.recordings.restore_keeps_newer.clone(),
         write_behind: local.live.now().config.recordings.write_behind,
     })
 }

@@ -9,13 +9,14 @@ use crate::peers::Peers;
 use crate::peers::admit;
 use crate::peers::forward;
 use crate::{escape, orders, words};
+use holdfast_beneath::RootedPath;
 use holdfast_proto::control::{Failover, NodeStatus};
 use holdfast_proto::failover::drill_client::DrillClient;
 use holdfast_proto::failover::drill_server::Drill;
 use holdfast_proto::failover::{DrillEvent, DrillRequest, DrillResult, Marker, MarkerAnswer};
 use holdfast_replicator::runtime::clock::boottime_ms;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use rustix::fs::OFlags;
+use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -244,36 +245,33 @@ fn marker_path(mount: &Path, marker: Marker) -> PathBuf {
 async fn on_mount<T: Send + 'static>(
     local: &LocalNode,
     marker: Marker,
-    work: fn(&Path, &[u8]) -> io::Result<T>,
+    work: fn(&RootedPath, &[u8]) -> io::Result<T>,
 ) -> Result<T, String> {
     let path = marker_path(&local.config.mount.path, marker);
     let content = format!("This file belongs to failover drill {:016x}.\n", marker.token);
     let shown = escape::path(&path);
-    let done = tokio::task::spawn_blocking(move || work(&path, content.as_bytes())).await;
+    let done = tokio::task::spawn_blocking(move || work(&RootedPath::anywhere(&path)?, content.as_bytes())).await;
     let done = done.map_err(io::Error::other).and_then(|done| done);
     done.map_err(|error| format!("{shown}: {error}"))
 }
 
-fn write_marker(path: &Path, content: &[u8]) -> io::Result<()> {
-    let mut file = File::create_new(path)?;
+fn write_marker(path: &RootedPath, content: &[u8]) -> io::Result<()> {
+    let mut file = path.create_new()?;
     file.write_all(content)?;
     file.sync_all()?;
-    sync_directory(path)
+    path.sync_parent()
 }
 
 /// Returns true if the marker had this content. Its synced removal shows that the node accepts changes.
-fn take_marker(path: &Path, content: &[u8]) -> io::Result<bool> {
-    let found = match fs::read(path) {
+fn take_marker(path: &RootedPath, content: &[u8]) -> io::Result<bool> {
+    let mut found = Vec::new();
+    match path.open_file(OFlags::RDONLY) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        found => found?,
+        file => file?.take(content.len() as u64 + 1).read_to_end(&mut found)?,
     };
-    fs::remove_file(path)?;
-    sync_directory(path)?;
+    path.remove_file()?;
+    path.sync_parent()?;
     Ok(found == content)
-}
-
-fn sync_directory(of: &Path) -> io::Result<()> {
-    File::open(of.parent().unwrap_or(of))?.sync_all()
 }
 
 #[cfg(test)]
@@ -283,12 +281,12 @@ mod tests {
     #[test]
     fn only_an_unchanged_marker_counts_as_intact() {
         let directory = tempfile::tempdir().unwrap();
-        let path = marker_path(directory.path(), Marker { token: 7 });
+        let path = RootedPath::anywhere(&marker_path(directory.path(), Marker { token: 7 })).unwrap();
         assert!(!take_marker(&path, b"one").unwrap());
         for (written, is_intact) in [(b"one", true), (b"two", false)] {
             write_marker(&path, written).unwrap();
             assert_eq!(take_marker(&path, b"one").unwrap(), is_intact);
-            assert!(!path.exists());
+            assert!(!path.path().exists());
         }
     }
 }

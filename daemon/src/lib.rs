@@ -1,5 +1,7 @@
 //! The daemon: composes store, replicator, mount, control and the agent's view. Decides nothing itself.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests create their files by path"))]
+
 mod access;
 mod agent;
 mod background;

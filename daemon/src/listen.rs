@@ -40,6 +40,7 @@ pub(crate) struct Servers {
 }
 
 impl Servers {
+    #[expect(clippy::disallowed_methods, reason = "it is in root's runtime directory")]
     pub(crate) fn stop(self) {
         for task in self.tasks {
             task.abort();
@@ -86,7 +87,7 @@ pub(crate) async fn start(
     let history = EventsServer::new(events::EventsService(live.clone(), monitor.clone()));
     let local_doors = local_doors.add_service(holdfast_monitoring::alerts::server(monitor));
     let local_doors = holdfast_monitoring::commands::recorded(local_doors.add_service(history.clone()), monitor);
-    let remote_doors = remote_doors.add_service(history);
+    let remote_doors = holdfast_monitoring::commands::recorded(remote_doors.add_service(history), monitor);
     let now = live.now();
     let socket = now.config.socket.clone();
     let local = unix(&socket).with_context(|| format!("opening the control socket {}", socket.display()))?;
@@ -167,6 +168,7 @@ fn acceptor(live: &Live) -> TlsAcceptor {
 }
 
 /// Replaces a socket that a dead daemon left; the store's lock has made sure that none is alive.
+#[expect(clippy::disallowed_methods, reason = "it is in root's runtime directory")]
 fn unix(path: &Path) -> io::Result<UnixListener> {
     prepare(path)?;
     let listener = UnixListener::bind(path)?;
@@ -175,6 +177,7 @@ fn unix(path: &Path) -> io::Result<UnixListener> {
 }
 
 /// Only root can read the system's configuration. Everybody else tries the default socket, which must then lead here.
+#[expect(clippy::disallowed_methods, reason = "it is in root's runtime directory")]
 fn link_default_socket(config: &Config) -> io::Result<()> {
     let default = Path::new(defaults::SOCKET);
     let is_same = |one: &Path, other: &Path| {
@@ -189,6 +192,7 @@ fn link_default_socket(config: &Config) -> io::Result<()> {
 }
 
 /// Creates the directory so that everybody can enter it, whatever the umask, and removes an old socket or a link to one.
+#[expect(clippy::disallowed_methods, reason = "it is in root's runtime directory")]
 fn prepare(socket: &Path) -> io::Result<()> {
     if let Some(directory) = socket.parent().filter(|directory| !directory.exists()) {
         std::fs::create_dir_all(directory)?;

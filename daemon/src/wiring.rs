@@ -95,7 +95,7 @@ pub(crate) fn create(
         scrubber: repairer.scrubber.clone(),
         snapshots: Arc::default(),
         space: Arc::default(),
-        is_restoring: Arc::default(),
+        backup: Arc::default(),
         memory: status::Memory::default(),
         started_ms: unix_ms(),
         local,
@@ -208,7 +208,7 @@ impl Tasks {
         tasks.keep(parts, status::log_notices);
         tasks.keep(parts, |it| space::follow(it.local.clone(), it.space.clone()));
         tasks.keep(parts, |it| {
-            backup::watch(it.local.clone(), it.register.clone(), it.is_restoring.clone())
+            backup::watch(it.local.clone(), it.register.clone(), it.backup.clone())
         });
         tasks.keep(parts, |it| report_drills(it.register.clone(), it.monitor.clone()));
         tasks.keep(parts, |it| async move {

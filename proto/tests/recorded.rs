@@ -193,6 +193,7 @@ fn check(event: control::check_event::Event) -> control::CheckEvent {
 fn classes() -> control::Classes {
     control::Classes {
         write_behind: false,
+        keep_newer: Vec::new(),
         mount_path: "/mnt".into(),
         given: vec![control::GivenClass {
             path: "recordings".into(),

@@ -6,12 +6,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_config::recordings::{Archive as Settings, Recordings};
+use holdfast_proto::control::ArchiveCensus;
 use holdfast_proto::recordings::{ArchivedCopy, KnownArchive};
 
 use crate::archive::{self, Archive};
 use crate::backlog::Backlog;
 use crate::catalog::{self, Listed};
+use crate::watch::Watchers;
 use crate::{Error, Result, Volume, moves, store};
+
+/// The most missing copies that are remembered. An archive that has been lost may lack millions.
+pub const MISSING_MAX: usize = 100_000;
 
 /// Ignores poisoning, because the status and the mount must outlive a panic in the work on recordings.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -21,8 +26,11 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// The pending work and its locks. It is kept only in memory, and a scan rebuilds it.
 #[derive(Default)]
 pub struct Work {
-    /// A purge or a reindex holds this alone. All other work on archived copies shares it.
+    /// A purge holds this alone while it removes one recording. All other work on archived copies shares it.
     pub catalog: tokio::sync::RwLock<()>,
+    /// A reindex holds this alone, and purges share it, because a purge needs to know all copies.
+    pub indexing: tokio::sync::RwLock<()>,
+    pub watchers: Watchers,
     attaching: tokio::sync::Mutex<()>,
     /// The keys of the copies that were found missing.
     pub missing: Mutex<BTreeSet<Bytes>>,
@@ -40,6 +48,9 @@ pub struct Report {
     pub backlog_age_ms: u64,
     pub is_scan_done: bool,
     pub protected_files: u64,
+    pub census: Option<ArchiveCensus>,
+    /// This covers the uploads since the census.
+    pub last_upload_unix_ms: u64,
     pub reindex_failure: Option<String>,
     /// Each with its message and its wall time.
     pub not_kept: Option<(String, u64)>,
@@ -137,7 +148,11 @@ pub trait Active: Volume + Sized {
         let mut listed = catalog::get(self, &listed.key)?.ok_or(Error::Changed)?;
         let outcome = archive.audit(self, &mut listed, must_read).await;
         if listed.copy.missing && (archive::holds(&archive.known, &listed.copy) || !listed.copy.left_to_user) {
-            lock(&self.work().missing).insert(listed.key.clone());
+            let mut missing = lock(&self.work().missing);
+            if missing.len() < MISSING_MAX {
+                missing.insert(listed.key.clone());
+            }
+            drop(missing);
             let files = self.recordings(&listed.path)?.into_iter().flatten();
             for file in files.filter(|file| file.seal == Some(listed.hash)) {
                 lock(&self.work().backlog).add(file.ino, file.attributes.size, self.boottime_ms());

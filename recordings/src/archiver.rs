@@ -4,18 +4,21 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::join_all;
-use futures::stream::{self, StreamExt as _};
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use holdfast_config::recordings::Archive as Settings;
 use holdfast_logging::escape::escape;
-use holdfast_proto::recordings::FileRecord;
+use holdfast_proto::recordings::{AuditPosition, FileRecord};
+use prost::Message as _;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
 use crate::active::{Active, Claim, lock};
 use crate::archive::{self, Archive};
+use crate::catalog::{self, Listed};
 use crate::retention::{Expiry, Retention};
-use crate::{Error, Result, catalog};
+use crate::{Error, File, IN_FLIGHT, Result};
 
 /// The files that are worked on at once. Each upload holds one part in memory.
 const PARALLEL: usize = 4;
@@ -24,7 +27,17 @@ const AFTER_FAILURE: Duration = Duration::from_secs(2);
 /// How often the marker is read. The pause between two audits is this long for each copy, up to a day.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 const AUDIT_PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
+/// The pause after a reindex that could not read some objects.
 const REINDEX_RETRY: Duration = Duration::from_secs(3600);
+/// The record from which the next active node continues an audit. It is written this often, so never by a short audit.
+const AUDIT_POSITION: Bytes = Bytes::from_static(b"mrec/audit");
+const SAVE_POSITION_EVERY: Duration = Duration::from_secs(5);
+
+/// True if the file's time is older than the file, as after a restore. The archive's index may have its copy.
+fn may_be_restored(file: &File) -> bool {
+    let modified_ns = i128::from(file.attributes.mtime_s) * 1_000_000_000 + i128::from(file.attributes.mtime_ns);
+    modified_ns < i128::from(file.id.0)
+}
 
 /// Replaces a reported failure, but keeps the time since which there has been one.
 fn set_failure(reported: &mut Option<(String, u64)>, why: Option<String>, unix_ms: u64) {
@@ -38,9 +51,9 @@ struct Archiver<'a, A> {
     archive: RefCell<Option<Rc<Archive>>>,
     /// The archive is opened again after a failure, so that changed credentials take effect.
     has_failed: Cell<bool>,
-    /// These two are on `CLOCK_BOOTTIME`.
-    reindex_at: Cell<Duration>,
-    /// When the bytes that were admitted so far will have been sent at the configured rate.
+    /// The index has been read as far as it can be.
+    has_read_index: Cell<bool>,
+    /// When the bytes that were admitted so far will have been sent at the configured rate, on `CLOCK_BOOTTIME`.
     paced_until: Cell<Duration>,
 }
 
@@ -51,13 +64,14 @@ pub async fn run(session: &impl Active, settings: Settings) {
         settings,
         archive: RefCell::default(),
         has_failed: Cell::default(),
-        reindex_at: Cell::default(),
+        has_read_index: Cell::default(),
         paced_until: Cell::default(),
     };
     tokio::select! {
         _ = join_all((0..PARALLEL).map(|_| archiver.upload_all())) => {}
         () = archiver.expire_all() => {}
         () = archiver.audit_all() => {}
+        () = archiver.index_when_needed() => {}
         () = archiver.watch() => {}
     }
 }
@@ -70,7 +84,6 @@ impl<A: Active> Archiver<'_, A> {
         }
     }
 
-    /// Opens the archive, and reads its index if the cluster has not yet. The caller must not hold `Work::catalog`.
     async fn archive(&self) -> Result<Rc<Archive>> {
         let session = self.session;
         if self.has_failed.get() || self.archive.borrow().is_none() {
@@ -84,17 +97,48 @@ impl<A: Active> Archiver<'_, A> {
             self.archive.replace(Some(Rc::new(opened)));
             self.has_failed.set(false);
         }
-        let archive = self.archive.borrow().clone().expect("it has just been opened");
-        if self.session.boottime() >= self.reindex_at.get()
-            && archive::current(session)?.is_some_and(|it| !it.is_indexed)
-        {
-            self.reindex_at.set(self.session.boottime() + REINDEX_RETRY);
-            let _exclusive = session.work().catalog.write().await;
-            let outcome = archive.reindex(session).await;
-            let failure = outcome.map_or_else(Some, |(_, mut failures)| failures.pop().map(|(_, error)| error));
-            lock(&session.work().report).reindex_failure = failure.map(|error| error.to_string());
+        Ok(self.archive.borrow().clone().expect("it has just been opened"))
+    }
+
+    fn needs_index(&self) -> Result<bool> {
+        Ok(archive::current(self.session)?.is_some_and(|it| !it.is_indexed))
+    }
+
+    /// Reads the index of an archive that is new to the cluster.
+    async fn index_when_needed(&self) {
+        let session = self.session;
+        loop {
+            self.wait_until_serving().await;
+            // `watch` reports an archive that cannot be opened.
+            let Ok(archive) = self.archive().await else {
+                sleep(AFTER_FAILURE).await;
+                continue;
+            };
+            let read = async {
+                if !self.needs_index()? {
+                    return Ok(None);
+                }
+                let _alone = session.work().indexing.write().await;
+                let (_, mut failures) = archive
+                    .read_index(session, &async || self.wait_until_serving().await)
+                    .await?;
+                let failure = failures.pop().map(|(_, error)| error.to_string());
+                lock(&session.work().report).reindex_failure.clone_from(&failure);
+                Ok::<_, Error>(failure)
+            };
+            let pause = match read.await {
+                Ok(failure) => failure.map_or(CHECK_EVERY, |_| REINDEX_RETRY),
+                Err(error) => {
+                    lock(&session.work().report).reindex_failure = Some(error.to_string());
+                    self.has_failed.set(true);
+                    CHECK_EVERY
+                }
+            };
+            // After a failure, the restored files are better uploaded twice than not at all.
+            self.has_read_index.set(true);
+            lock(&session.work().backlog).resume();
+            sleep(pause).await;
         }
-        Ok(archive)
     }
 
     /// Notices an outage while nothing is uploaded.
@@ -165,9 +209,16 @@ impl<A: Active> Archiver<'_, A> {
         let Some(file) = session.file(ino)? else {
             return Ok(None);
         };
+        if may_be_restored(&file) && !self.has_read_index.get() && self.needs_index()? {
+            lock(&session.work().backlog).postpone(ino);
+            return Ok(None);
+        }
         let is_sent = archive
             .upload(session, &file, details, &async |bytes| self.pace(bytes).await)
             .await?;
+        if is_sent {
+            lock(&session.work().report).last_upload_unix_ms = session.unix_ms();
+        }
         Ok(is_sent.then_some(file.attributes.size))
     }
 
@@ -241,16 +292,19 @@ impl<A: Active> Archiver<'_, A> {
         let (session, mut all_due) = (self.session, Duration::ZERO);
         loop {
             self.wait_until_serving().await;
-            let only_moved = session.boottime() < all_due;
-            match self.audit_once(only_moved).await {
-                Ok(_) if only_moved => {}
-                Ok(copies) => all_due = session.boottime() + (CHECK_EVERY * copies).min(AUDIT_PAUSE_MAX),
-                Err(error) => {
-                    all_due = Duration::ZERO;
-                    // `watch` reports an outage of the archive.
-                    if matches!(error, Error::Volume(_) | Error::Corrupt(_)) && session.is_serving() {
-                        tracing::warn!(%error, "cannot check the archived copies; retrying");
-                    }
+            let audit = async {
+                self.audit_flagged().await?;
+                if session.boottime() >= all_due {
+                    let copies = self.audit_rest().await?;
+                    all_due = session.boottime() + CHECK_EVERY.saturating_mul(copies).min(AUDIT_PAUSE_MAX);
+                }
+                Ok(())
+            };
+            if let Err(error) = audit.await {
+                all_due = Duration::ZERO;
+                // `watch` reports an outage of the archive.
+                if matches!(error, Error::Volume(_) | Error::Corrupt(_)) && session.is_serving() {
+                    tracing::warn!(%error, "cannot check the archived copies; retrying");
                 }
             }
             sleep(CHECK_EVERY).await;
@@ -262,25 +316,71 @@ impl<A: Active> Archiver<'_, A> {
         }
     }
 
-    /// Returns the number of copies that it has checked.
-    async fn audit_once(&self, only_moved: bool) -> Result<u32> {
-        let (session, mut copies) = (self.session, 0);
-        session.follow_directories().await?;
-        for listed in catalog::within(session, b"") {
-            self.wait_until_serving().await;
-            let listed = listed?;
-            if only_moved && listed.copy.indexed_path == listed.path && !listed.copy.missing {
-                continue;
+    /// Checks the copies that are known to be missing, or whose index entries have an old path.
+    async fn audit_flagged(&self) -> Result<()> {
+        self.session.follow_directories().await?;
+        let is_flagged = |listed: &Listed| listed.copy.missing || listed.copy.indexed_path != listed.path;
+        self.audit_after(Bytes::new(), is_flagged, |_| Ok(())).await
+    }
+
+    /// Finishes the audit that any node has begun, or makes a new one. Returns how many copies the archive has at most.
+    async fn audit_rest(&self) -> Result<u32> {
+        let session = self.session;
+        // An audit of a half-read index would count too few copies, and be repeated too soon.
+        while !self.has_read_index.get() {
+            sleep(IDLE).await;
+        }
+        let archive = self.archive().await?.known.id.clone();
+        let saved = session
+            .get(&AUDIT_POSITION)?
+            .and_then(|value| AuditPosition::decode(value).ok());
+        let from = saved.filter(|it| it.archive == archive).map(|it| it.key);
+        let (mut copies, mut saved_at) = (if from.is_some() { u32::MAX } else { 0 }, session.boottime());
+        let save = |key| {
+            copies = copies.saturating_add(1);
+            if session.boottime() < saved_at + SAVE_POSITION_EVERY {
+                return Ok(());
             }
-            let archive = self.archive().await?;
-            copies += 1;
-            if let Err(error) = session.audit(&archive, &listed, false).await
-                && !matches!(error, Error::Changed)
-            {
-                archive.confirm().await?;
-                tracing::warn!(path = escape(&listed.path), "cannot check an archived copy: {error:#}");
-            }
+            saved_at = session.boottime();
+            let archive = archive.clone();
+            session.commit(
+                None,
+                vec![catalog::put(AUDIT_POSITION, &AuditPosition { archive, key })],
+            )
+        };
+        self.audit_after(from.unwrap_or_default(), |_| true, save).await?;
+        if session.get(&AUDIT_POSITION)?.is_some() {
+            session.commit(None, vec![(AUDIT_POSITION, None)])?;
         }
         Ok(copies)
+    }
+
+    /// Checks the wanted copies after a key. `done` gets each key once all up to it have been checked.
+    async fn audit_after(
+        &self,
+        key: Bytes,
+        is_wanted: impl Fn(&Listed) -> bool,
+        mut done: impl FnMut(Bytes) -> Result<()>,
+    ) -> Result<()> {
+        let audit = async |listed: Result<Listed>| {
+            self.wait_until_serving().await;
+            let listed = listed?;
+            if is_wanted(&listed) {
+                let archive = self.archive().await?;
+                if let Err(error) = self.session.audit(&archive, &listed, false).await
+                    && !matches!(error, Error::Changed)
+                {
+                    archive.confirm().await?;
+                    tracing::warn!(path = escape(&listed.path), "cannot check an archived copy: {error:#}");
+                }
+            }
+            Ok::<_, Error>(listed.key)
+        };
+        let checked = stream::iter(catalog::after(self.session, key)).map(audit);
+        let mut checked = std::pin::pin!(checked.buffered(IN_FLIGHT));
+        while let Some(key) = checked.try_next().await? {
+            done(key)?;
+        }
+        Ok(())
     }
 }

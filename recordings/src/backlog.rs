@@ -27,6 +27,8 @@ pub struct Backlog {
     bytes: u64,
     /// The number and the size of the files that did not fit.
     unlisted: (u64, u64),
+    /// Some of those files wait for a reindex, so a scan would only postpone them again.
+    has_postponed: bool,
     /// The files whose archived copies somebody is working on.
     claimed: HashSet<u64>,
     /// Files are taken in turn, so that one that keeps failing holds up no other.
@@ -65,7 +67,21 @@ impl Backlog {
     }
 
     pub fn needs_scan(&self) -> bool {
-        self.unlisted.0 > 0 && self.files.len() < FILES_MAX / 2
+        self.unlisted.0 > 0 && self.files.len() < FILES_MAX / 2 && !self.has_postponed
+    }
+
+    /// Only counts the file until `resume`, so that any number of such files leave room for the others.
+    pub(crate) fn postpone(&mut self, ino: u64) {
+        if let Some(waiting) = self.files.remove(&ino) {
+            self.bytes -= waiting.size;
+            self.failing_files -= usize::from(waiting.failures >= FAILURES_REPORTED);
+            self.unlisted = (self.unlisted.0 + 1, self.unlisted.1 + waiting.size);
+            self.has_postponed = true;
+        }
+    }
+
+    pub(crate) fn resume(&mut self) {
+        self.has_postponed = false;
     }
 
     pub fn clear(&mut self) {
@@ -189,6 +205,17 @@ mod tests {
         backlog.finished(2, Some(10));
         backlog.release(2);
         assert_eq!((backlog.status().backlog_bytes, backlog.take(WAIT_MS)), (20, Some(2)));
+    }
+
+    #[test]
+    fn a_postponed_file_is_counted_and_found_again_after_the_reindex() {
+        let mut backlog = Backlog::default();
+        backlog.add(2, 10, 0);
+        backlog.postpone(2);
+        assert_eq!((backlog.take(WAIT_MS), backlog.status().backlog_bytes), (None, 10));
+        assert!(!backlog.needs_scan());
+        backlog.resume();
+        assert!(backlog.needs_scan());
     }
 
     #[test]

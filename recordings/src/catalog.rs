@@ -27,7 +27,7 @@ pub struct Listed {
 }
 
 impl Listed {
-    fn decode(key: Bytes, value: Bytes) -> Result<Self> {
+    pub(crate) fn decode(key: Bytes, value: Bytes) -> Result<Self> {
         let corrupt = || Error::Corrupt("the record of an archived copy");
         let (path, hash) = (
             path_in(&key).ok_or_else(corrupt)?,
@@ -115,6 +115,13 @@ pub fn within(volume: &impl Volume, path: &[u8]) -> impl Iterator<Item = Result<
         .flat_map(move |ending| scan(volume, [COPIES, path, ending].concat()))
 }
 
+/// All copies whose keys follow this one. The empty key selects everything.
+pub(crate) fn after(volume: &impl Volume, key: Bytes) -> impl Iterator<Item = Result<Listed>> {
+    volume
+        .scan_after(COPIES.into(), key)
+        .map(|found| found.and_then(|(key, value)| Listed::decode(key, value)))
+}
+
 /// Chooses which copies of one path a listing shows in addition to the file there: one for each other content.
 ///
 /// `seal` is `None` if there is no such file. Contents that a user has replaced are shown only with `earlier`.
@@ -163,7 +170,7 @@ fn inherited(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
     Ok(copies)
 }
 
-/// Applies the pending renames of directories. See `moves`. No other purge or reindex may run meanwhile.
+/// Applies the pending renames of directories. See `moves`. No step of a purge may run meanwhile.
 pub fn follow_directories(volume: &impl Volume) -> Result<()> {
     #[cfg(test)]
     if crate::model::Mutation::IgnoreRenamedDirectories.is_on() {

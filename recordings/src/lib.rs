@@ -10,6 +10,9 @@
 //! 4. A local file is deleted only if it is an unused recording whose copy has just been verified (`retention`).
 //! 5. An object is deleted only if it has a named recording's hash and no other recording needs it (`purge`).
 //! 6. One bad object blocks nothing else, and a missing copy is reported and uploaded again (`audit`, `upload`).
+//! 7. A purge removes one recording at a time, checks it again first, and can stop after any of them (`purge`).
+
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests create their files by path"))]
 
 pub mod active;
 pub mod archive;
@@ -17,6 +20,8 @@ pub mod archiver;
 mod audit;
 pub mod backlog;
 pub mod catalog;
+#[doc(hidden)]
+pub mod compat;
 mod error;
 mod index;
 #[cfg(test)]
@@ -24,10 +29,12 @@ mod model;
 pub mod moves;
 mod names;
 pub mod purge;
+mod reindex;
 pub mod retention;
 pub mod store;
 mod upload;
 mod volume;
+pub mod watch;
 pub mod wav;
 
 pub use error::{Error, Result};
@@ -37,6 +44,9 @@ pub use volume::{Change, Directory, File, RecordingId, Version, Volume, holds_re
 
 /// The BLAKE3 hash of a content.
 pub type Hash = [u8; 32];
+
+/// The requests that an audit or a reindex has in flight.
+const IN_FLIGHT: usize = 32;
 
 /// The bytes that are read at once.
 pub const PIECE: usize = 1 << 20;

@@ -6,6 +6,7 @@ use std::sync::MutexGuard;
 use bytes::Bytes;
 use holdfast_proto::recordings::{Attributes, DirectoryMove};
 
+use crate::watch::Watch;
 use crate::{Hash, Result};
 
 /// The identity of a recording: its birth time in nanoseconds. Unlike the inode number, it survives a truncation.
@@ -37,6 +38,7 @@ pub struct Version {
     pub key: Bytes,
     pub of: RecordingId,
     pub path: Bytes,
+    pub seal: Option<Hash>,
 }
 
 /// A key and its new value. `None` deletes the key.
@@ -49,6 +51,15 @@ pub trait Volume {
     fn get(&self, key: &Bytes) -> Result<Option<Bytes>>;
     /// The records with this prefix, in the order of their keys.
     fn scan(&self, prefix: Bytes) -> impl Iterator<Item = Result<(Bytes, Bytes)>>;
+    /// Like `scan`, for the keys that follow `after`.
+    fn scan_after(&self, prefix: Bytes, after: Bytes) -> impl Iterator<Item = Result<(Bytes, Bytes)>> {
+        self.scan(prefix)
+            .skip_while(move |found| found.as_ref().is_ok_and(|(key, _)| *key <= after))
+    }
+    /// Begins to collect the copies that are written. The default suits a volume that has only one user at a time.
+    fn watch_copies(&self) -> Watch {
+        Watch::default()
+    }
     /// Makes all changes or none. It fails if `unchanged` has changed.
     fn commit(&self, unchanged: Option<&File>, changes: Vec<Change>) -> Result<()>;
     /// Waits until all commits so far would survive a failover.

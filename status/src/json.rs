@@ -200,6 +200,10 @@ fn recordings(recordings: &RecordingsStatus) -> Value {
         "kept_bytes": recordings.kept_bytes,
         "archive": (!recordings.archive_url.is_empty()).then(|| json!({
             "url": recordings.archive_url,
+            "covered_files": recordings.census.map(|it| it.covered_files),
+            "archived_files": recordings.census.map(|it| it.archived_files),
+            "last_upload_unix_ms": recordings.census.map(|it| it.last_upload_unix_ms).filter(|at| *at > 0),
+            "counted_unix_ms": recordings.census.map(|it| it.counted_unix_ms),
             "backlog_files": recordings.backlog_files,
             "backlog_bytes": recordings.backlog_bytes,
             "backlog_age_ms": recordings.backlog_age_ms,

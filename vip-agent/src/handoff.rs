@@ -27,6 +27,7 @@ pub(crate) fn save(config: &Config, units: Vec<Unit>) {
 
 /// Replaces a file in one step. Only root can read it, because commands may contain secrets.
 /// It is not synced, because it need not outlast a reboot and the disk may stall.
+#[expect(clippy::disallowed_methods, reason = "it is in root's runtime directory")]
 pub(crate) fn replace(path: &Path, text: &str) -> io::Result<()> {
     let new = path.with_extension("new");
     let mut options = fs::File::options();
@@ -40,6 +41,7 @@ pub(crate) fn replace(path: &Path, text: &str) -> io::Result<()> {
     fs::rename(new, path)
 }
 
+#[expect(clippy::disallowed_methods, reason = "it is in root's runtime directory")]
 pub(crate) fn remove(socket: &Path) {
     // A copy that stays only makes the next agent look for units that do not run.
     let _ = fs::remove_file(path(socket));

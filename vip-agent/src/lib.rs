@@ -12,6 +12,8 @@
 //!   file system to stop the PBX on, it is killed.
 //! * An agent that dies leaves the PBX running and the address to its gate and its lifetime: about a second.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests create their files by path"))]
+
 mod agent;
 mod announce;
 mod clock;

@@ -115,6 +115,7 @@ impl Feeder {
         }
     }
 
+    #[expect(clippy::disallowed_methods, reason = "it is a device")]
     fn feed(&mut self) -> Result<(), String> {
         let path = self.settings.device.display();
         let device = match &mut self.device {

@@ -34,6 +34,7 @@ fn judge_kernel(release: &str) -> Finding {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "it is a device")]
 pub(super) fn fuse() -> Finding {
     let check = Check("fuse");
     let is_root = rustix::process::geteuid().is_root();

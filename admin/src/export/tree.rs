@@ -3,19 +3,20 @@
 
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
 
 use anyhow::Context;
+use holdfast_beneath::{Node, RootedPath};
 use holdfast_storage::RealStore;
 use holdfast_storage::error::chain;
 use holdfast_storage::meta::record::{Child, Inode, Xattrs};
 use holdfast_storage::store::ReadError;
 use holdfast_storage::types::{BLOCK, Ino, Time};
-use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
+use rustix::fs::{FileType, Timespec, Timestamps};
 
 use crate::{Observer, escape};
 
@@ -42,11 +43,11 @@ struct Bad {
 
 pub(super) struct Tree<'a> {
     store: &'a RealStore,
-    out: &'a Path,
+    out: &'a RootedPath,
     /// Files that entries which aren't exported may have changed.
     unsettled: HashSet<Ino>,
     /// Where an inode with several names was written.
-    first_names: HashMap<Ino, PathBuf>,
+    first_names: HashMap<Ino, RootedPath>,
     done: Done,
     observer: &'a dyn Observer,
 }
@@ -54,7 +55,7 @@ pub(super) struct Tree<'a> {
 impl<'a> Tree<'a> {
     pub(super) fn new(
         store: &'a RealStore,
-        out: &'a Path,
+        out: &'a RootedPath,
         unsettled: HashSet<Ino>,
         observer: &'a dyn Observer,
     ) -> Self {
@@ -76,18 +77,18 @@ impl<'a> Tree<'a> {
         Ok(self.done)
     }
 
-    fn problem(&mut self, path: &Path, what: &str) {
+    fn problem(&mut self, path: &RootedPath, what: &str) {
         self.done.problems += 1;
-        let path = path.strip_prefix(self.out).unwrap_or(path);
-        self.observer.note(&format!("/{}: {what}", escape::path(path)));
+        self.observer
+            .note(&format!("/{}: {what}", escape::path(path.relative())));
     }
 
-    fn unreadable(&mut self, path: &Path, ino: Ino, error: &ReadError) {
+    fn unreadable(&mut self, path: &RootedPath, ino: Ino, error: &ReadError) {
         self.problem(path, &format!("cannot read inode {ino}: {}", chain(error)));
     }
 
     /// What is in a directory that exists, then its own attributes, if they could be read: each new entry would change its times.
-    fn directory(&mut self, ino: Ino, inode: Option<&Inode>, path: &Path) -> anyhow::Result<()> {
+    fn directory(&mut self, ino: Ino, inode: Option<&Inode>, path: &RootedPath) -> anyhow::Result<()> {
         let mut after = 0;
         loop {
             let page = match self.store.readdir(ino, after, PAGE) {
@@ -110,23 +111,23 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
-    fn entry(&mut self, child: &Child, path: &Path) -> anyhow::Result<()> {
+    fn entry(&mut self, child: &Child, path: &RootedPath) -> anyhow::Result<()> {
         let inode = self.store.inode(child.ino);
         let inode = inode.map_err(|error| self.unreadable(path, child.ino, &error)).ok();
         // What is in a directory doesn't depend on what is known of itself.
         if inode.as_ref().map_or(child.kind == libc::S_IFDIR, Inode::is_dir) {
-            let mut how = fs::DirBuilder::new();
-            if let Err(error) = how.mode(0o700).create(path) {
+            let is_new = |is_new: bool| is_new.then_some(()).ok_or(io::ErrorKind::AlreadyExists.into());
+            if let Err(error) = path.create_directory().and_then(is_new) {
                 return self.refused(path, "cannot create the directory, so its contents are omitted", error);
             }
             return self.directory(child.ino, inode.as_ref(), path);
         }
         let Some(inode) = inode else { return Ok(()) };
         if let Some(first) = self.first_names.get(&child.ino) {
-            let Err(error) = fs::hard_link(first, path) else {
+            let Err(error) = path.create_hard_link(first) else {
                 return Ok(());
             };
-            let first = escape::path(first.strip_prefix(self.out).unwrap_or(first));
+            let first = escape::path(first.relative());
             let what = format!("cannot create a hard link to /{first}, so the file is written again");
             self.refused(path, &what, error)?;
         }
@@ -134,7 +135,7 @@ impl<'a> Tree<'a> {
             return self.refused(path, "cannot create it", error);
         }
         if inode.nlink > 1 {
-            self.first_names.entry(child.ino).or_insert_with(|| path.to_owned());
+            self.first_names.entry(child.ino).or_insert_with(|| path.clone());
         }
         self.attributes(child.ino, &inode, path);
         self.done.others += 1;
@@ -142,33 +143,36 @@ impl<'a> Tree<'a> {
     }
 
     /// What isn't a directory. The inner error is that of making it.
-    fn make(&mut self, ino: Ino, inode: &Inode, path: &Path) -> anyhow::Result<io::Result<()>> {
+    fn make(&mut self, ino: Ino, inode: &Inode, path: &RootedPath) -> anyhow::Result<io::Result<()>> {
         if inode.is_file() {
-            let made = File::create_new(path).and_then(|file| file.set_len(inode.size).map(|()| file));
+            let made = path
+                .create_new()
+                .and_then(|file| file.set_len(inode.size).map(|()| file));
             return match made {
                 Ok(file) => self.file(ino, &file, path).map(Ok),
                 Err(error) => Ok(Err(error)),
             };
         }
         if inode.is_symlink() {
-            return Ok(std::os::unix::fs::symlink(OsStr::from_bytes(&inode.target), path));
+            return Ok(path.create_symlink(Path::new(OsStr::from_bytes(&inode.target))));
         }
-        Ok(special(inode, path).map_err(io::Error::from))
+        // Both the stored number and dev_t have the minor's lower byte first, then the major, then the rest of the minor.
+        Ok(path.create_special(FileType::from_raw_mode(inode.mode), inode.rdev.into()))
     }
 
     /// The place that is written to doesn't take it. If nothing more can be written there, that is the end; else it is told.
-    fn refused(&mut self, path: &Path, what: &str, error: io::Error) -> anyhow::Result<()> {
+    fn refused(&mut self, path: &RootedPath, what: &str, error: io::Error) -> anyhow::Result<()> {
         const ENDS: [i32; 4] = [libc::ENOSPC, libc::EDQUOT, libc::EROFS, libc::EIO];
         if error.raw_os_error().is_some_and(|number| ENDS.contains(&number)) {
-            return Err(error).with_context(|| format!("writing {}", escape::path(path)));
+            return Err(error).with_context(|| format!("writing {}", escape::path(path.path())));
         }
         self.problem(path, &format!("{what}: {error}"));
         Ok(())
     }
 
     /// The bytes, with holes where the store has them.
-    fn file(&mut self, ino: Ino, file: &File, path: &Path) -> anyhow::Result<()> {
-        let failed = || format!("writing {}", escape::path(path));
+    fn file(&mut self, ino: Ino, file: &File, path: &RootedPath) -> anyhow::Result<()> {
+        let failed = || format!("writing {}", escape::path(path.path()));
         let mut bad = Bad::default();
         let mut at = 0;
         loop {
@@ -190,8 +194,11 @@ impl<'a> Tree<'a> {
                 self.piece(ino, at, end, file, &mut bad).with_context(failed)?;
                 self.done.bytes += end - at;
                 at = end;
-                self.observer
-                    .progress(0, 0, format!("{} MiB, {}", self.done.bytes >> 20, escape::path(path)));
+                self.observer.progress(
+                    0,
+                    0,
+                    format!("{} MiB, {}", self.done.bytes >> 20, escape::path(path.path())),
+                );
             }
         }
         if !bad.damaged.is_empty() {
@@ -244,7 +251,7 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
-    fn tell_bad(&mut self, path: &Path, what: &str, blocks: &[u64], is: &str) {
+    fn tell_bad(&mut self, path: &RootedPath, what: &str, blocks: &[u64], is: &str) {
         const TOLD: usize = 8;
         let mut places = blocks
             .iter()
@@ -263,20 +270,23 @@ impl<'a> Tree<'a> {
     }
 
     /// Owner first, since it takes set-id bits and capabilities away; times last.
-    fn attributes(&mut self, ino: Ino, inode: &Inode, path: &Path) {
-        let owner = (Some(Uid::from_raw(inode.uid)), Some(Gid::from_raw(inode.gid)));
-        if let Err(error) = rustix::fs::chownat(CWD, path, owner.0, owner.1, AtFlags::SYMLINK_NOFOLLOW) {
+    fn attributes(&mut self, ino: Ino, inode: &Inode, path: &RootedPath) {
+        let node = match path.node() {
+            Ok(node) => node,
+            Err(error) => return self.problem(path, &format!("cannot set its attributes: {error}")),
+        };
+        if let Err(error) = node.set_owner(inode.uid, inode.gid) {
             self.problem(
                 path,
                 &format!("cannot set its owner {}:{}: {error}", inode.uid, inode.gid),
             );
         }
         match self.store.xattrs(ino) {
-            Ok(xattrs) => self.xattrs(&xattrs, path),
+            Ok(xattrs) => self.xattrs(&xattrs, &node, path),
             Err(error) => self.problem(path, &format!("cannot read its extended attributes: {}", chain(&error))),
         }
         if !inode.is_symlink()
-            && let Err(error) = fs::set_permissions(path, fs::Permissions::from_mode(inode.mode & 0o7777))
+            && let Err(error) = node.set_mode(inode.mode)
         {
             self.problem(path, &format!("cannot set its mode: {error}"));
         }
@@ -284,14 +294,14 @@ impl<'a> Tree<'a> {
             last_access: time(inode.atime),
             last_modification: time(inode.mtime),
         };
-        if let Err(error) = rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW) {
+        if let Err(error) = node.set_times(&times) {
             self.problem(path, &format!("cannot set its times: {error}"));
         }
     }
 
-    fn xattrs(&mut self, xattrs: &Xattrs, path: &Path) {
+    fn xattrs(&mut self, xattrs: &Xattrs, node: &Node, path: &RootedPath) {
         for (name, value) in &xattrs.0 {
-            if let Err(error) = rustix::fs::lsetxattr(path, OsStr::from_bytes(name), value, XattrFlags::empty()) {
+            if let Err(error) = node.set_attribute(OsStr::from_bytes(name), value) {
                 let name = escape::escape(name);
                 self.problem(path, &format!("cannot set its extended attribute {name}: {error}"));
             }
@@ -304,15 +314,4 @@ fn time(time: Time) -> Timespec {
         tv_sec: time.secs,
         tv_nsec: time.nanos.into(),
     }
-}
-
-fn special(inode: &Inode, path: &Path) -> rustix::io::Result<()> {
-    // Both the stored number and dev_t have the minor's lower byte first, then the major, then the rest of the minor.
-    rustix::fs::mknodat(
-        CWD,
-        path,
-        FileType::from_raw_mode(inode.mode),
-        Mode::from_raw_mode(0o600),
-        inode.rdev.into(),
-    )
 }

@@ -1,14 +1,14 @@
 //! Owner, mode, extended attributes with ACLs, and times: compared, and set where they differ.
 
 use std::collections::BTreeMap;
-use std::ffi::{CString, OsStr, OsString};
-use std::fs::{self, Metadata};
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::path::Path;
+use std::ffi::{OsStr, OsString};
+use std::fs::Metadata;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 
-use rustix::fs::{AtFlags, CWD, Gid, Timespec, Timestamps, Uid, XattrFlags};
-use rustix::io::{Errno, Result};
+use holdfast_beneath::{Node, RootedPath};
+use rustix::fs::{Timespec, Timestamps};
 
 use super::{MARK, VOLUME};
 
@@ -31,53 +31,50 @@ pub(super) fn is_kept(name: &OsStr) -> bool {
         && name != holdfast_host::RESTORE_MARKER.as_bytes()
 }
 
-pub(super) fn all(path: &Path) -> Result<Attributes> {
-    let mut names = vec![0; 64 << 10];
-    let len = match rustix::fs::llistxattr(path, &mut names[..]) {
-        Ok(len) => len,
-        Err(Errno::OPNOTSUPP) => return Ok(Attributes::new()),
-        Err(error) => return Err(error),
-    };
+pub(super) fn all(node: &Node) -> io::Result<Attributes> {
     let mut found = Attributes::new();
-    let mut value = Vec::new();
-    for name in names[..len].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
-        value.resize(64 << 10, 0);
-        let c_name = CString::new(name).map_err(|_| Errno::INVAL)?;
-        match rustix::fs::lgetxattr(path, &c_name, &mut value[..]) {
-            Ok(len) => drop(found.insert(OsString::from_vec(name.to_vec()), value[..len].to_vec())),
-            // Removed meanwhile.
-            Err(Errno::NODATA) => {}
-            Err(error) => return Err(error),
-        }
+    for name in node.attribute_names()? {
+        // It may have been removed meanwhile.
+        found.extend(node.attribute(&name)?.map(|value| (name, value)));
     }
     Ok(found)
 }
 
-/// Everything but the times. `wanted` are the source's.
-pub(super) fn set(path: &Path, source: &Metadata, wanted: &Attributes) -> Result<()> {
-    let meta = fs::symlink_metadata(path).map_err(|error| errno(&error))?;
-    if (meta.uid(), meta.gid()) != (source.uid(), source.gid()) {
-        let owner = (Uid::from_raw(source.uid()), Gid::from_raw(source.gid()));
-        rustix::fs::chownat(CWD, path, Some(owner.0), Some(owner.1), AtFlags::SYMLINK_NOFOLLOW)?;
-    }
-    let have = all(path)?;
-    for (name, value) in wanted.iter().filter(|(name, _)| is_kept(name)) {
-        if have.get(name) != Some(value) {
-            rustix::fs::lsetxattr(path, name, value, XattrFlags::empty())?;
-        }
-    }
-    for name in have.keys().filter(|name| is_kept(name) && !wanted.contains_key(*name)) {
-        rustix::fs::lremovexattr(path, name)?;
-    }
-    // After the owner, whose change takes set-id bits away, and after the ACL, which the mode's group bits are a part of.
-    let mode = fs::symlink_metadata(path).map_err(|error| errno(&error))?.mode();
-    if !source.is_symlink() && mode != source.mode() {
-        fs::set_permissions(path, fs::Permissions::from_mode(source.mode() & 0o7777)).map_err(|error| errno(&error))?;
+/// Closes an existing copy to other users before it gets new content, unless it has the source's owner and mode.
+pub(super) fn restrict(path: &RootedPath, source: &Metadata) -> io::Result<()> {
+    let node = path.node()?;
+    let access = |meta: &Metadata| (meta.uid(), meta.gid(), meta.mode());
+    let there = node.metadata()?;
+    if access(&there) != access(source) && there.file_type() == source.file_type() {
+        node.set_mode(source.mode() & 0o700)?;
+        node.set_owner(source.uid(), source.gid())?;
     }
     Ok(())
 }
 
-pub(super) fn times(path: &Path, source: &Metadata) -> Result<()> {
+/// Everything but the times. `wanted` are the source's.
+pub(super) fn set(node: &Node, source: &Metadata, wanted: &Attributes) -> io::Result<()> {
+    let meta = node.metadata()?;
+    if (meta.uid(), meta.gid()) != (source.uid(), source.gid()) {
+        node.set_owner(source.uid(), source.gid())?;
+    }
+    let have = all(node)?;
+    for (name, value) in wanted.iter().filter(|(name, _)| is_kept(name)) {
+        if have.get(name) != Some(value) {
+            node.set_attribute(name, value)?;
+        }
+    }
+    for name in have.keys().filter(|name| is_kept(name) && !wanted.contains_key(*name)) {
+        node.remove_attribute(name)?;
+    }
+    // After the owner, whose change takes set-id bits away, and after the ACL, which the mode's group bits are a part of.
+    if !source.is_symlink() && node.metadata()?.mode() != source.mode() {
+        node.set_mode(source.mode())?;
+    }
+    Ok(())
+}
+
+pub(super) fn times(node: &Node, source: &Metadata) -> io::Result<()> {
     let times = Timestamps {
         last_access: Timespec {
             tv_sec: source.atime(),
@@ -88,9 +85,5 @@ pub(super) fn times(path: &Path, source: &Metadata) -> Result<()> {
             tv_nsec: source.mtime_nsec(),
         },
     };
-    rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)
-}
-
-pub(super) fn errno(error: &std::io::Error) -> Errno {
-    Errno::from_io_error(error).unwrap_or(Errno::IO)
+    node.set_times(&times)
 }

@@ -1,11 +1,11 @@
 //! The bytes of one file: copied where they differ, holes as holes, read back and compared by hash.
 
-use std::fs::{File, Metadata, OpenOptions};
+use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
-use std::path::Path;
+use std::os::unix::fs::{FileExt, MetadataExt};
 
-use rustix::fs::{FallocateFlags, SeekFrom, seek};
+use holdfast_beneath::RootedPath;
+use rustix::fs::{FallocateFlags, OFlags, SeekFrom, seek};
 use rustix::io::Errno;
 
 use super::progress::Progress;
@@ -86,8 +86,8 @@ fn pieces(segments: &[(u64, u64)]) -> impl Iterator<Item = (u64, usize)> {
 }
 
 pub(super) struct Copy<'a> {
-    pub(super) from: &'a Path,
-    pub(super) to: &'a Path,
+    pub(super) from: &'a RootedPath,
+    pub(super) to: &'a RootedPath,
     /// As it was when its directory was read.
     pub(super) listed: &'a Metadata,
     pub(super) report: &'a Report,
@@ -95,13 +95,10 @@ pub(super) struct Copy<'a> {
 }
 
 impl Copy<'_> {
-    /// None: it is another one by now. Some directory above it may have become a link to elsewhere.
+    /// Returns `None` if another file has taken the name.
     fn open_source(&self) -> Result<Option<(File, Metadata)>, Failure> {
-        let file = OpenOptions::new()
-            .read(true)
-            .custom_flags(libc::O_NOFOLLOW | libc::O_NOATIME | libc::O_NONBLOCK)
-            .open(self.from)
-            .map_err(source)?;
+        let flags = OFlags::RDONLY | OFlags::NOATIME | OFlags::NONBLOCK;
+        let file = self.from.open(flags).map_err(source)?;
         let meta = file.metadata().map_err(source)?;
         let is_same = meta.is_file() && (meta.dev(), meta.ino()) == (self.listed.dev(), self.listed.ino());
         Ok(is_same.then_some((file, meta)))
@@ -125,15 +122,7 @@ impl Copy<'_> {
             return Ok(Outcome::Changing);
         };
         let segments = segments(&from, before.len()).map_err(source)?;
-        let to = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .custom_flags(libc::O_NOFOLLOW)
-            .open(self.to)
-            .map_err(mount)?;
+        let to = self.to.open_file(OFlags::RDWR | OFlags::CREATE).map_err(mount)?;
         let old = to.metadata().map_err(mount)?.len();
         if old != before.len() {
             to.set_len(before.len()).map_err(mount)?;
@@ -194,11 +183,7 @@ impl Copy<'_> {
 
     /// What the file system holds, past the kernel's cache: the same bytes in the segments, zeros between them.
     fn verify(&self, segments: &[(u64, u64)], len: u64, expected: &blake3::Hash) -> Result<(), Failure> {
-        let to = OpenOptions::new()
-            .read(true)
-            .custom_flags(libc::O_NOFOLLOW | libc::O_DIRECT)
-            .open(self.to)
-            .map_err(mount)?;
+        let to = self.to.open_file(OFlags::RDONLY | OFlags::DIRECT).map_err(mount)?;
         if to.metadata().map_err(mount)?.len() != len {
             return Err(Failure::Differs);
         }

@@ -6,11 +6,12 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::PoisonError;
 
-use rustix::fs::{CWD, FileType, Mode, RenameFlags, renameat_with};
+use holdfast_beneath::{Node, RootedPath};
+use rustix::fs::{FileType, RenameFlags};
 
-use super::attributes::{self, Attributes, errno, is_kept};
+use super::attributes::{self, Attributes, is_kept};
 use super::file::{Copy, Failure, Outcome};
-use super::pass::{Job, Pass, exists, remove, same_kind, wall_ms};
+use super::pass::{Job, Pass, same_kind, wall_ms};
 use super::report::add;
 use crate::escape;
 
@@ -23,7 +24,7 @@ pub(super) const INCOMPLETE: &str = ".holdfast-incomplete";
 
 impl Pass<'_> {
     /// What concerns this one file is told, and the pass goes on.
-    pub(super) fn refused(&self, from: &Path, to: &Path, error: io::Error) {
+    pub(super) fn refused(&self, from: &RootedPath, to: &RootedPath, error: io::Error) {
         match error.raw_os_error() {
             Some(libc::EMLINK | libc::ENAMETOOLONG | libc::EFBIG | libc::EPERM | libc::EINVAL | libc::EOPNOTSUPP) => {
                 self.report
@@ -33,9 +34,9 @@ impl Pass<'_> {
         }
     }
 
-    pub(super) fn link(&self, first: &Path, to: &Path, source: &Metadata) -> io::Result<()> {
-        if let Some(meta) = exists(to)? {
-            let Some(is) = exists(first)? else {
+    pub(super) fn link(&self, first: &RootedPath, to: &RootedPath, source: &Metadata) -> io::Result<()> {
+        if let Some(meta) = to.find()? {
+            let Some(is) = first.find()? else {
                 self.leave_out(to, source);
                 return Ok(());
             };
@@ -43,9 +44,9 @@ impl Pass<'_> {
                 add(&self.report.links, 1);
                 return Ok(());
             }
-            remove(to, &meta)?;
+            self.remove(to, &meta)?;
         }
-        match fs::hard_link(first, to) {
+        match to.create_hard_link(first) {
             Ok(()) => add(&self.report.links, 1),
             // The first name couldn't be brought in, and that was said.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -55,13 +56,15 @@ impl Pass<'_> {
     }
 
     /// After a failover what lies elsewhere on this machine isn't there.
-    fn leads_out(&self, link: &Path, target: &Path) {
+    fn leads_out(&self, link: &RootedPath, target: &Path) {
         // What each machine's kernel makes is everywhere.
         const EVERYWHERE: [&str; 3] = ["/dev", "/proc", "/sys"];
-        let Ok(leads) = fs::canonicalize(link) else { return };
+        let Ok(leads) = fs::canonicalize(link.path()) else {
+            return;
+        };
         let is_here = [self.plan.source, self.plan.into]
             .iter()
-            .any(|place| leads.starts_with(place));
+            .any(|place| leads.starts_with(place.path()));
         if !is_here && !EVERYWHERE.iter().any(|place| leads.starts_with(place)) {
             let what = format!(
                 "points to {}, which is outside the import and must exist on the other nodes too",
@@ -79,12 +82,12 @@ impl Pass<'_> {
         let done = if meta.is_file() {
             self.regular(job)
         } else if meta.is_symlink() {
-            symlink(from, to).map(|target| {
+            self.symlink(from, to).map(|target| {
                 self.leads_out(from, &target);
                 Some(meta.clone())
             })
         } else {
-            special(to, meta).map(|()| Some(meta.clone()))
+            self.special(to, meta).map(|()| Some(meta.clone()))
         };
         match done {
             Ok(Some(state)) => {
@@ -121,17 +124,19 @@ impl Pass<'_> {
 
     /// Nothing comes after this pass that would finish it, and half a file has the size of a whole one: it goes by another name, for it may hold
     /// the last bytes that could be read. What has the source's time, which is set last, was copied whole once.
-    fn leave_out(&self, to: &Path, source: &Metadata) {
+    fn leave_out(&self, to: &RootedPath, source: &Metadata) {
         let time = |meta: &Metadata| (meta.len(), meta.mtime(), meta.mtime_nsec());
-        if !self.plan.accept || !exists(to).is_ok_and(|there| there.is_some_and(|meta| time(&meta) != time(source))) {
+        if !self.plan.accept
+            || !to
+                .find()
+                .is_ok_and(|there| there.is_some_and(|meta| time(&meta) != time(source)))
+        {
             return;
         }
-        let mut name = to.as_os_str().to_owned();
-        name.push(INCOMPLETE);
-        let set_aside = match renameat_with(CWD, to, CWD, &name, RenameFlags::NOREPLACE) {
+        let set_aside = match to.rename(&to.with_suffix(INCOMPLETE), RenameFlags::NOREPLACE) {
             // What was set aside first has at least as much.
-            Err(rustix::io::Errno::EXIST) => fs::remove_file(to),
-            done => done.map_err(Into::into),
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => to.remove_file(),
+            done => done,
         };
         match set_aside {
             Ok(()) => self.report.note(
@@ -158,8 +163,8 @@ impl Pass<'_> {
             report: &self.report,
             progress: &self.progress,
         };
-        let there = exists(to).map_err(Failure::Mount)?;
-        let unchanged = there.is_some_and(|there| {
+        let there = to.find().map_err(Failure::Mount)?;
+        let unchanged = there.as_ref().is_some_and(|there| {
             there.len() == meta.len() && (there.mtime(), there.mtime_nsec()) == (meta.mtime(), meta.mtime_nsec())
         });
         if unchanged && (!self.plan.thorough || copy.compare()?) {
@@ -168,6 +173,9 @@ impl Pass<'_> {
                 self.progress.bytes(meta.len().min(meta.blocks() * 512), from);
             }
             return Ok(Some(meta.clone()));
+        }
+        if there.is_some() {
+            attributes::restrict(to, meta).map_err(Failure::Mount)?;
         }
         let now_ms = wall_ms();
         match copy.run()? {
@@ -181,36 +189,34 @@ impl Pass<'_> {
     }
 
     /// `began_ms`: when its bytes began to be looked at.
-    pub(super) fn attributes(&self, from: &Path, to: &Path, state: &Metadata, began_ms: i64) {
+    pub(super) fn attributes(&self, from: &RootedPath, to: &RootedPath, state: &Metadata, began_ms: i64) {
         let Some(wanted) = self.wanted(from) else { return };
-        let outcome = attributes::set(to, state, &wanted).and_then(|()| self.times(to, state, began_ms));
-        if let Err(error) = outcome {
+        let set = |node: Node| {
+            attributes::set(&node, state, &wanted)?;
+            // A recent file gets its time only when the final pass has found that nothing writes any more, because the
+            // next pass takes an equal time for an equal copy.
+            if self.plan.last && state.is_file() && is_recent(state, began_ms) {
+                let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+                recent.push((to.clone(), state.clone()));
+                return Ok(());
+            }
+            set_times(&node, state)
+        };
+        if let Err(error) = node_like(to, state).and_then(set) {
             self.attributes_failed(to, error);
         }
-    }
-
-    /// What was written a moment ago gets its time only when the final pass has found that nothing writes any more: the next pass takes
-    /// a time that agrees for a copy that does.
-    fn times(&self, to: &Path, state: &Metadata, began_ms: i64) -> rustix::io::Result<()> {
-        if self.plan.last && state.is_file() && is_recent(state, began_ms) {
-            let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
-            recent.push((to.to_owned(), state.clone()));
-            return Ok(());
-        }
-        set_times(to, state)
     }
 
     pub(super) fn recent_times(&self) {
         let recent = std::mem::take(&mut *self.recent.lock().unwrap_or_else(PoisonError::into_inner));
         for (to, state) in recent {
-            if let Err(error) = set_times(&to, &state) {
+            if let Err(error) = node_like(&to, &state).and_then(|node| set_times(&node, &state)) {
                 self.attributes_failed(&to, error);
             }
         }
     }
 
-    fn attributes_failed(&self, to: &Path, error: rustix::io::Errno) {
-        let error = io::Error::from(error);
+    fn attributes_failed(&self, to: &RootedPath, error: io::Error) {
         match error.raw_os_error() {
             Some(libc::EPERM | libc::EOPNOTSUPP | libc::E2BIG | libc::EINVAL | libc::ENOENT) => {
                 self.report
@@ -220,8 +226,8 @@ impl Pass<'_> {
         }
     }
 
-    fn wanted(&self, from: &Path) -> Option<Attributes> {
-        match attributes::all(from) {
+    fn wanted(&self, from: &RootedPath) -> Option<Attributes> {
+        match from.node().and_then(|node| attributes::all(&node)) {
             Ok(all) => {
                 for name in all.keys().filter(|name| !is_kept(name)) {
                     // Labels are the machine's policy's, the marks an import's own, and XFS shows ACLs twice.
@@ -234,7 +240,7 @@ impl Pass<'_> {
                 }
                 Some(all)
             }
-            Err(rustix::io::Errno::NOENT) => {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
                 self.report.changing(from);
                 None
             }
@@ -247,12 +253,21 @@ impl Pass<'_> {
     }
 }
 
-fn set_times(to: &Path, state: &Metadata) -> rustix::io::Result<()> {
-    let there = fs::symlink_metadata(to).map_err(|error| errno(&error))?;
+/// Fails if something of another type has taken the copy's name.
+fn node_like(to: &RootedPath, state: &Metadata) -> io::Result<Node> {
+    let node = to.node()?;
+    match same_kind(&node.metadata()?, state) {
+        true => Ok(node),
+        false => Err(rustix::io::Errno::NOENT.into()),
+    }
+}
+
+fn set_times(node: &Node, state: &Metadata) -> io::Result<()> {
+    let there = node.metadata()?;
     if (there.mtime(), there.mtime_nsec()) == (state.mtime(), state.mtime_nsec()) {
         return Ok(());
     }
-    attributes::times(to, state)
+    attributes::times(node, state)
 }
 
 fn is_recent(state: &Metadata, now_ms: i64) -> bool {
@@ -263,28 +278,29 @@ fn is_recent(state: &Metadata, now_ms: i64) -> bool {
     now_ms.saturating_sub(written_ms) < RECENT_MS && written_ms.saturating_sub(now_ms) < RECENT_MS
 }
 
-/// Where it leads.
-fn symlink(from: &Path, to: &Path) -> Result<PathBuf, Failure> {
-    let target = fs::read_link(from).map_err(Failure::Source)?;
-    if fs::read_link(to).is_ok_and(|is| is == target) {
-        return Ok(target);
-    }
-    if let Some(meta) = exists(to).map_err(Failure::Mount)? {
-        remove(to, &meta).map_err(Failure::Mount)?;
-    }
-    std::os::unix::fs::symlink(&target, to).map_err(Failure::Mount)?;
-    Ok(target)
-}
-
-fn special(to: &Path, meta: &Metadata) -> Result<(), Failure> {
-    let device = meta.file_type().is_block_device() || meta.file_type().is_char_device();
-    if let Some(there) = exists(to).map_err(Failure::Mount)? {
-        if same_kind(&there, meta) && (!device || there.rdev() == meta.rdev()) {
-            return Ok(());
+impl Pass<'_> {
+    /// Returns the link's target.
+    fn symlink(&self, from: &RootedPath, to: &RootedPath) -> Result<PathBuf, Failure> {
+        let target = from.read_link().map_err(Failure::Source)?;
+        if to.read_link().is_ok_and(|is| is == target) {
+            return Ok(target);
         }
-        remove(to, &there).map_err(Failure::Mount)?;
+        if let Some(meta) = to.find().map_err(Failure::Mount)? {
+            self.remove(to, &meta).map_err(Failure::Mount)?;
+        }
+        to.create_symlink(&target).map_err(Failure::Mount)?;
+        Ok(target)
     }
-    let kind = FileType::from_raw_mode(meta.mode());
-    rustix::fs::mknodat(CWD, to, kind, Mode::from_raw_mode(0o600), meta.rdev())
-        .map_err(|error| Failure::Mount(error.into()))
+
+    fn special(&self, to: &RootedPath, meta: &Metadata) -> Result<(), Failure> {
+        let device = meta.file_type().is_block_device() || meta.file_type().is_char_device();
+        if let Some(there) = to.find().map_err(Failure::Mount)? {
+            if same_kind(&there, meta) && (!device || there.rdev() == meta.rdev()) {
+                return Ok(());
+            }
+            self.remove(to, &there).map_err(Failure::Mount)?;
+        }
+        to.create_special(FileType::from_raw_mode(meta.mode()), meta.rdev())
+            .map_err(Failure::Mount)
+    }
 }

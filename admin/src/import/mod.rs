@@ -11,12 +11,17 @@ mod pass;
 mod progress;
 mod report;
 
-use std::collections::HashSet;
-use std::fs::{self, File};
+use std::fs::File;
+use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use rustix::fs::{FlockOperation, XattrFlags};
+use holdfast_beneath::RootedPath;
+use rustix::fs::{FlockOperation, OFlags};
+
+#[doc(hidden)]
+pub use crate::compat::mirror;
+pub(crate) use pass::Spared;
 
 use crate::error::{Error, Result};
 use crate::{Observer, escape};
@@ -66,19 +71,20 @@ impl Import<'_> {
         observer: &dyn Observer,
         retire_source: impl FnOnce() -> anyhow::Result<()>,
     ) -> anyhow::Result<Imported> {
-        let source = absolute(self.source)?;
-        let into = place(self.mount, self.into)?;
-        apart(&source, &into, self.mount)?;
+        let source = open_source(self.source)?;
+        let mount = RootedPath::open_root(self.mount).map_err(|error| failed("opening", self.mount, error))?;
+        let into = mount.join(place(self.mount, self.into)?);
+        apart(&source.path(), &mount.path())?;
         // First, so that nothing is found out that can't be told.
         let file = self.report.map(create_report).transpose()?;
-        let _held_until_the_end = begin(&source, &into, self.mount)?;
+        let (into, _held_until_the_end) = begin(&source, &into)?;
         let plan = pass::Plan {
             source: &source,
             into: &into,
             last: self.last,
             thorough: self.thorough,
             accept: self.accept,
-            keep: &HashSet::new(),
+            spared: &Spared::default(),
         };
         let (report, outcome) = pass::run(&plan, observer)?;
         if let (Some(mut file), Some(path)) = (file, &self.report) {
@@ -103,28 +109,34 @@ impl Import<'_> {
             is_whole: whole,
             has_problems: report.has_problems(),
             findings: report.found(self.report),
-            summary: report.text(self.last, self.accept, &source, self.report),
+            summary: report.text(self.last, self.accept, &source.path(), self.report),
         })
     }
 }
 
 /// Ends an import that was interrupted after its source had been retired.
 pub fn unmark(into: &Path) -> Result<()> {
+    let into = &RootedPath::open_root(into).map_err(|error| failed("opening", into, error))?;
     if mark(into)?.is_some() {
         finish(into, &report::Report::default())?;
     }
     Ok(())
 }
 
-/// Makes `into` a verified copy of `source`, except for the paths in `keep`.
-pub fn mirror(source: &Path, into: &Path, keep: &HashSet<PathBuf>, observer: &dyn Observer) -> anyhow::Result<()> {
+/// Makes `into` a verified copy of `source`, except for what is spared. Both are roots.
+pub(crate) fn copy_tree(
+    source: &RootedPath,
+    into: &RootedPath,
+    spared: &Spared<'_>,
+    observer: &dyn Observer,
+) -> anyhow::Result<()> {
     let plan = pass::Plan {
         source,
         into,
         last: true,
         thorough: false,
         accept: false,
-        keep,
+        spared,
     };
     let (report, outcome) = pass::run(&plan, observer)?;
     // The pass's advice is meant for `holdfast import`.
@@ -145,45 +157,58 @@ fn failed(what: &'static str, path: &Path, source: impl Into<std::io::Error>) ->
     }
 }
 
+/// The report names private files, so a new one is closed to other users.
 fn create_report(path: &Path) -> Result<File> {
-    File::create(path).map_err(|source| failed("creating the report", path, source))
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC;
+    let created = match path.to_str() {
+        // These are links into /proc, which `RootedPath` cannot follow.
+        Some("/dev/stdout") => std::io::stdout().as_fd().try_clone_to_owned().map(File::from),
+        Some("/dev/stderr") => std::io::stderr().as_fd().try_clone_to_owned().map(File::from),
+        _ => RootedPath::anywhere(path).and_then(|path| path.open(flags)),
+    };
+    created.map_err(|source| failed("creating the report", path, source))
 }
 
-fn mark(path: &Path) -> Result<Option<Vec<u8>>> {
-    let mut mark = vec![0; 8192];
-    match rustix::fs::lgetxattr(path, MARK, &mut mark[..]) {
-        Ok(len) => {
-            mark.truncate(len);
-            Ok(Some(mark))
-        }
-        Err(rustix::io::Errno::NODATA) => Ok(None),
-        Err(error) => Err(failed("reading the attributes of", path, error)),
-    }
+fn mark(path: &RootedPath) -> Result<Option<Vec<u8>>> {
+    let mark = path.node().and_then(|node| node.attribute(MARK));
+    mark.map_err(|error| failed("reading the attributes of", &path.path(), error))
 }
 
-/// Marks the place as this source's; a place that holds anything else is refused.
-fn begin(source: &Path, into: &Path, mount: &Path) -> Result<File> {
+/// Marks the place as this source's; a place that holds anything else is refused. Returns it as a root, and its lock.
+fn begin(source: &RootedPath, place: &RootedPath) -> Result<(RootedPath, File)> {
+    let into = &place.path();
     let refuse = |problem| Error::Path {
         path: into.to_owned(),
         problem,
     };
-    fs::create_dir_all(into).map_err(|error| failed("creating", into, error))?;
-    let (real, top) = (fs::canonicalize(into), fs::canonicalize(mount));
-    let inside = matches!((&real, &top), (Ok(real), Ok(top)) if real.starts_with(top));
-    if !inside || rustix::fs::lgetxattr(into, "holdfast.class", &mut [0; 64][..]).is_err() {
+    let top = source.metadata();
+    let top = top.map_err(|error| failed("reading the attributes of", &source.path(), error))?;
+    // The PBX's users must be able to pass through new parents. They may list them only if they may list the source.
+    let mut open_parent = |new: &RootedPath| match new.relative() == place.relative() {
+        true => Ok(()),
+        false => new.node()?.set_mode(0o711 | top.mode() & 0o044),
+    };
+    let root = place
+        .create_directories(&mut open_parent)
+        .and_then(|()| place.to_root());
+    let root = root.map_err(|error| failed("creating", into, error))?;
+    if !matches!(
+        root.node().and_then(|node| node.attribute("holdfast.class")),
+        Ok(Some(_))
+    ) {
         return Err(refuse(
             "is not on the Holdfast mount; check the mount with `holdfast status`",
         ));
     }
-    for above in into.ancestors().skip(1).take_while(|above| above.starts_with(mount)) {
-        if mark(above)?.is_some() {
+    for above in std::iter::successors(place.parent(), RootedPath::parent) {
+        if mark(&above)?.is_some() {
             return Err(refuse(
                 "an import into a parent directory is unfinished and would delete these files; finish that import \
                  first",
             ));
         }
     }
-    let held = File::open(into).map_err(|error| failed("opening", into, error))?;
+    let held = root.open_directory().map_err(|error| failed("opening", into, error))?;
     match rustix::fs::flock(&held, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => {}
         Err(rustix::io::Errno::WOULDBLOCK) => {
@@ -193,37 +218,32 @@ fn begin(source: &Path, into: &Path, mount: &Path) -> Result<File> {
         }
         Err(error) => return Err(failed("locking", into, error)),
     }
-    let is_empty = |path: &Path| match fs::read_dir(path) {
-        // A volume that was just made has that alone.
-        Ok(entries) => {
-            for entry in entries {
-                if entry.map_err(|error| failed("reading", path, error))?.file_name() != pass::LOST_FOUND {
-                    return Ok(false);
-                }
-            }
-            Ok(true)
-        }
-        Err(error) => Err(failed("reading", path, error)),
+    let is_empty = |path: &RootedPath| {
+        // A volume that was just made has only lost+found.
+        let is_other = |entry: &std::io::Result<(std::ffi::OsString, _)>| !matches!(entry, Ok((name, _)) if name == pass::LOST_FOUND);
+        let other = path
+            .entries()
+            .and_then(|mut entries| entries.find(is_other).transpose());
+        other
+            .map(|other| other.is_none())
+            .map_err(|error| failed("reading", &path.path(), error))
     };
-    let inode = fs::metadata(source)
-        .map_err(|error| failed("reading the attributes of", source, error))?
-        .ino();
     let own = [
-        source.as_os_str().as_encoded_bytes(),
+        source.path().as_os_str().as_encoded_bytes(),
         b"\0",
-        inode.to_string().as_bytes(),
+        top.ino().to_string().as_bytes(),
     ]
     .concat();
-    let (known, empty) = (mark(into)?, is_empty(into)?);
+    let (known, empty) = (mark(&root)?, is_empty(&root)?);
     if known.as_ref() == Some(&own) {
         if !empty && is_empty(source)? {
             return Err(Error::Path {
-                path: source.to_owned(),
+                path: source.path(),
                 problem: "is empty, but an earlier pass imported files from it; check that its volume is mounted. If the \
                      imported files should be removed, delete them manually",
             });
         }
-        return Ok(held);
+        return Ok((root, held));
     }
     if !empty {
         return Err(match known {
@@ -237,20 +257,22 @@ fn begin(source: &Path, into: &Path, mount: &Path) -> Result<File> {
             ),
         });
     }
-    rustix::fs::setxattr(into, MARK, &own, XattrFlags::empty()).map_err(|error| failed("marking", into, error))?;
-    Ok(held)
+    let marked = root.node().and_then(|node| node.set_attribute(MARK, &own));
+    marked.map_err(|error| failed("marking", into, error))?;
+    Ok((root, held))
 }
 
 /// The directory's own attributes are the source's from here on.
-fn finish(into: &Path, report: &report::Report) -> Result<()> {
-    for volume in report.volumes() {
-        let meta = fs::metadata(&volume).map_err(|error| failed("reading the attributes of", &volume, error))?;
-        let done = rustix::fs::removexattr(&volume, VOLUME).and_then(|()| attributes::times(&volume, &meta));
-        done.map_err(|error| failed("removing the import marker from", &volume, error))?;
+fn finish(into: &RootedPath, report: &report::Report) -> Result<()> {
+    let volumes = report.volumes();
+    for (path, name) in volumes.iter().map(|volume| (volume, VOLUME)).chain([(into, MARK)]) {
+        let unmarked = path.node().and_then(|node| {
+            let meta = node.metadata()?;
+            node.remove_attribute(name)?;
+            attributes::times(&node, &meta)
+        });
+        unmarked.map_err(|error| failed("removing the import marker from", &path.path(), error))?;
     }
-    let meta = fs::metadata(into).map_err(|error| failed("reading the attributes of", into, error))?;
-    let done = rustix::fs::removexattr(into, MARK).and_then(|()| attributes::times(into, &meta));
-    done.map_err(|error| failed("removing the import marker from", into, error))?;
     sync(
         into,
         "the import is complete and on two disks, but syncing the removal of its marker failed in",
@@ -258,19 +280,20 @@ fn finish(into: &Path, report: &report::Report) -> Result<()> {
 }
 
 /// All changes form one log: what is before this directory's last change is durable with it.
-fn sync(into: &Path, or_say: &'static str) -> Result<()> {
-    let synced = File::open(into).and_then(|directory| directory.sync_all());
-    synced.map_err(|source| failed(or_say, into, source))
+fn sync(into: &RootedPath, or_say: &'static str) -> Result<()> {
+    let synced = into.open_directory().and_then(|directory| directory.sync_all());
+    synced.map_err(|source| failed(or_say, &into.path(), source))
 }
 
-fn absolute(path: &Path) -> Result<PathBuf> {
+fn open_source(path: &Path) -> Result<RootedPath> {
     let unreadable = |source| failed("reading the directory", path, source);
-    let path = fs::canonicalize(path).map_err(unreadable)?;
-    fs::read_dir(&path).map_err(unreadable)?;
-    Ok(path)
+    let root = RootedPath::open_root(path).map_err(unreadable)?;
+    root.entries().map_err(unreadable)?;
+    Ok(root)
 }
 
-fn place(mount: &Path, into: &Path) -> Result<PathBuf> {
+/// Returns the target relative to the mount.
+fn place<'a>(mount: &Path, into: &'a Path) -> Result<&'a Path> {
     let inside = into.strip_prefix(mount).unwrap_or(into);
     let plain = inside
         .components()
@@ -281,16 +304,11 @@ fn place(mount: &Path, into: &Path) -> Result<PathBuf> {
             problem: "expected a directory below the mount, such as `--into pbx`",
         });
     }
-    Ok(if inside.as_os_str().is_empty() {
-        mount.to_owned()
-    } else {
-        mount.join(inside)
-    })
+    Ok(inside)
 }
 
-fn apart(source: &Path, into: &Path, mount: &Path) -> Result<()> {
-    let mount = fs::canonicalize(mount).unwrap_or_else(|_| mount.to_owned());
-    if source.starts_with(&mount) || mount.starts_with(source) || into.starts_with(source) {
+fn apart(source: &Path, mount: &Path) -> Result<()> {
+    if source.starts_with(mount) || mount.starts_with(source) {
         return Err(Error::Path {
             path: source.to_owned(),
             problem: "the source and the mount contain each other; move the source, or mount its volume elsewhere",

@@ -3,11 +3,10 @@
 
 use std::collections::{HashMap, HashSet};
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, DirBuilder, Metadata, OpenOptions};
+use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
-use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock};
 use std::thread;
@@ -15,12 +14,12 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use crossbeam_channel::{Receiver, Sender, after, bounded};
-use rustix::fs::XattrFlags;
+use holdfast_beneath::RootedPath;
 
-use super::VOLUME;
 use super::inode::INCOMPLETE;
 use super::progress::Progress;
 use super::report::{Report, add};
+use super::{VOLUME, attributes};
 use crate::clock::Clock;
 use crate::words::bytes as amount;
 use crate::{Observer, escape};
@@ -38,20 +37,33 @@ const AHEAD_MS: i64 = 10_000;
 pub(super) const LOST_FOUND: &str = "lost+found";
 
 pub(super) struct Plan<'a> {
-    pub(super) source: &'a Path,
-    pub(super) into: &'a Path,
+    pub(super) source: &'a RootedPath,
+    pub(super) into: &'a RootedPath,
     pub(super) last: bool,
     pub(super) thorough: bool,
     /// What can't be read stays away, and this is the end of it.
     pub(super) accept: bool,
-    /// The paths in the target that are neither removed nor written.
-    pub(super) keep: &'a HashSet<PathBuf>,
+    pub(super) spared: &'a Spared<'a>,
+}
+
+/// Takes a file out of the target.
+pub(crate) type Removal<'a> = &'a (dyn Fn(&RootedPath) -> io::Result<()> + Sync);
+
+/// What a pass leaves of the target. The paths are relative to it.
+#[derive(Default)]
+pub(crate) struct Spared<'a> {
+    /// These are neither removed nor written.
+    pub(crate) paths: HashSet<PathBuf>,
+    /// These directories keep their owner and mode.
+    pub(crate) attributes: HashSet<PathBuf>,
+    /// This is called instead of deleting a file.
+    pub(crate) removal: Option<Removal<'a>>,
 }
 
 /// An inode that isn't a directory, as it was when its directory was read.
 pub(super) struct Job {
-    pub(super) from: PathBuf,
-    pub(super) to: PathBuf,
+    pub(super) from: RootedPath,
+    pub(super) to: RootedPath,
     pub(super) meta: Metadata,
 }
 
@@ -60,7 +72,7 @@ pub(super) struct Pass<'a> {
     pub(super) report: Report,
     pub(super) progress: Progress<'a>,
     /// Files of a final pass that still lack their times.
-    pub(super) recent: Mutex<Vec<(PathBuf, Metadata)>>,
+    pub(super) recent: Mutex<Vec<(RootedPath, Metadata)>>,
     /// Why nothing more can be brought in.
     ended: OnceLock<(PathBuf, io::Error)>,
 }
@@ -75,11 +87,10 @@ fn begin() -> i64 {
 
 /// What was found, and whether the pass came to its end.
 pub(super) fn run(plan: &Plan<'_>, observer: &dyn Observer) -> anyhow::Result<(Report, anyhow::Result<()>)> {
-    // Held: it can't be unmounted under this, and if it is taken away all the same that shows.
-    let held = fs::File::open(plan.source).and_then(|held| held.metadata().map(|meta| (held, meta)));
-    let (_held, top) = held.with_context(|| format!("opening {}", escape::path(plan.source)))?;
+    let top = plan.source.metadata();
+    let top = top.with_context(|| format!("opening {}", escape::path(plan.source.path())))?;
     let began_ms = begin();
-    let (bytes, inodes) = measure(plan.source, observer)?;
+    let (bytes, inodes) = measure(&plan.source.path(), observer)?;
     check_room(plan, bytes)?;
     let pass = Pass::new(plan, Progress::new(bytes, inodes, observer));
     let (jobs, taken) = bounded(4 * WORKERS);
@@ -158,73 +169,46 @@ fn measure(source: &Path, observer: &dyn Observer) -> anyhow::Result<(u64, u64)>
 
 /// Only for a first pass: later ones replace what is there.
 fn check_room(plan: &Plan<'_>, bytes: u64) -> anyhow::Result<()> {
-    let empty = fs::read_dir(plan.into)
-        .with_context(|| format!("reading {}", escape::path(plan.into)))?
+    let (source, into) = (escape::path(plan.source.path()), escape::path(plan.into.path()));
+    let empty = plan
+        .into
+        .entries()
+        .with_context(|| format!("reading {into}"))?
         .next()
         .is_none();
-    let space = rustix::fs::statvfs(plan.into)
-        .with_context(|| format!("reading the free space of {}", escape::path(plan.into)))?;
+    let space = plan.into.open_directory().and_then(|it| Ok(rustix::fs::fstatvfs(it)?));
+    let space = space.with_context(|| format!("reading the free space of {into}"))?;
     let free = space.f_bavail * space.f_frsize;
     if empty && free < bytes {
         bail!(
-            "{} holds {}, but only {} is free in {}; nothing was imported",
-            escape::path(plan.source),
+            "{source} holds {}, but only {} is free in {into}; nothing was imported",
             amount(bytes),
-            amount(free),
-            escape::path(plan.into)
+            amount(free)
         );
     }
     Ok(())
-}
-
-pub(super) fn exists(path: &Path) -> io::Result<Option<Metadata>> {
-    match fs::symlink_metadata(path) {
-        Ok(meta) => Ok(Some(meta)),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
 }
 
 pub(super) fn same_kind(one: &Metadata, other: &Metadata) -> bool {
     one.mode() & libc::S_IFMT == other.mode() & libc::S_IFMT
 }
 
-/// Never what is mounted in it: that isn't the copy's. Nor what came from a volume that was mounted in the source: that is gone as a whole, and
-/// with it perhaps the directory on which it was.
-pub(super) fn remove(path: &Path, there: &Metadata) -> io::Result<()> {
-    if !there.is_dir() {
-        return fs::remove_file(path);
-    }
-    keep_volume(path)?;
-    for entry in fs::read_dir(path)? {
-        let inside = entry?.path();
-        if let Some(meta) = exists(&inside)? {
-            if meta.dev() != there.dev() {
-                return Err(mounted(&inside));
-            }
-            remove(&inside, &meta)?;
-        }
-    }
-    fs::remove_dir(path)
-}
-
 /// An error where the copy of a volume would be taken for something that is gone.
-fn keep_volume(to: &Path) -> io::Result<()> {
-    match rustix::fs::lgetxattr(to, VOLUME, &mut [0; 8][..]) {
-        Err(rustix::io::Errno::NODATA) => Ok(()),
-        Ok(_) => Err(io::Error::other(format!(
-            "the source of {} was a mount point in an earlier pass, but nothing is mounted there now. Mount it and \
-             repeat the command. If it should be empty or removed, run `setfattr -x {VOLUME} {0}`",
-            escape::path(to)
-        ))),
-        Err(error) => Err(error.into()),
+fn keep_volume(to: &RootedPath) -> io::Result<()> {
+    if to.node()?.attribute(VOLUME)?.is_none() {
+        return Ok(());
     }
+    Err(io::Error::other(format!(
+        "the source of {} was a mount point in an earlier pass, but nothing is mounted there now. Mount it and \
+         repeat the command. If it should be empty or removed, run `setfattr -x {VOLUME} {0}`",
+        escape::path(to.path())
+    )))
 }
 
-fn mounted(path: &Path) -> io::Error {
+fn mounted(path: &RootedPath) -> io::Error {
     io::Error::other(format!(
         "another file system is mounted on {}; unmount it",
-        escape::path(path)
+        escape::path(path.path())
     ))
 }
 
@@ -242,9 +226,35 @@ impl<'a> Pass<'a> {
 
 impl Pass<'_> {
     /// The mount refuses: nothing else would succeed either.
-    pub(super) fn end(&self, path: &Path, error: impl Into<io::Error>) {
+    pub(super) fn end(&self, path: &RootedPath, error: impl Into<io::Error>) {
         // The first one counts.
-        let _ = self.ended.set((path.to_owned(), error.into()));
+        let _ = self.ended.set((path.path(), error.into()));
+    }
+
+    /// Removes a file or a tree. It fails at another file system, and at the copy of a volume that is not mounted now.
+    pub(super) fn remove(&self, path: &RootedPath, there: &Metadata) -> io::Result<()> {
+        if !there.is_dir() {
+            return self.plan.spared.removal.unwrap_or(&RootedPath::remove_file)(path);
+        }
+        keep_volume(path)?;
+        for entry in path.entries()? {
+            let inside = path.join(entry?.0);
+            if let Some(meta) = inside.find()? {
+                if meta.dev() != there.dev() {
+                    return Err(mounted(&inside));
+                }
+                self.remove(&inside, &meta)?;
+            }
+        }
+        path.remove_directory()
+    }
+
+    /// The directory is closed to other users until it gets its attributes.
+    fn make_directory(&self, to: &RootedPath, source: &Metadata) -> io::Result<()> {
+        if to.create_directory()? || self.plan.spared.attributes.contains(to.relative()) {
+            return Ok(());
+        }
+        attributes::restrict(to, source)
     }
 
     fn has_ended(&self) -> bool {
@@ -261,21 +271,23 @@ impl Pass<'_> {
     }
 
     /// All directories, each after the one that it is in.
-    fn walk(&self, jobs: &Sender<Job>, top: Metadata) -> anyhow::Result<Vec<(PathBuf, PathBuf)>> {
+    fn walk(&self, jobs: &Sender<Job>, top: Metadata) -> anyhow::Result<Vec<(RootedPath, RootedPath)>> {
         let mut directories = Vec::new();
-        let look = |path: &Path| {
-            fs::metadata(path).with_context(|| format!("reading the attributes of {}", escape::path(path)))
-        };
-        let now = look(self.plan.source)?;
+        let (source, into) = (self.plan.source.path(), self.plan.into);
+        let unreadable = |path: &Path| format!("reading the attributes of {}", escape::path(path));
+        let now = fs::metadata(&source).with_context(|| unreadable(&source))?;
         if (now.dev(), now.ino()) != (top.dev(), top.ino()) {
             bail!(
                 "{} is no longer the same directory; check whether it was unmounted. Nothing was changed",
-                escape::path(self.plan.source)
+                escape::path(source)
             );
         }
-        let own_device = look(self.plan.into)?.dev();
-        let mut ahead = vec![(self.plan.source.to_owned(), self.plan.into.to_owned(), top)];
-        let mut first_names: HashMap<(u64, u64), PathBuf> = HashMap::new();
+        let own_device = into.metadata().with_context(|| unreadable(&into.path()))?.dev();
+        if let Err(error) = self.make_directory(into, &top) {
+            self.end(into, error);
+        }
+        let mut ahead = vec![(self.plan.source.clone(), into.clone(), top)];
+        let mut first_names: HashMap<(u64, u64), RootedPath> = HashMap::new();
         // Inodes of the copy with several names, and whose they are.
         let mut claims = HashMap::new();
         while let Some((from, to, listed)) = ahead.pop() {
@@ -285,7 +297,7 @@ impl Pass<'_> {
             if listed.dev() == own_device {
                 bail!(
                     "{} is the Holdfast mount under another name and cannot be part of the source",
-                    escape::path(from)
+                    escape::path(from.path())
                 );
             }
             let entries = match self.entries(&from, &listed) {
@@ -306,11 +318,11 @@ impl Pass<'_> {
             for (name, meta) in entries {
                 let Some(meta) = meta else { continue };
                 let (from, to) = (from.join(&name), to.join(&name));
-                if self.plan.keep.contains(&to) {
+                if self.plan.spared.paths.contains(to.relative()) {
                     continue;
                 }
                 if meta.is_dir() {
-                    if let Err(error) = make_directory(&to) {
+                    if let Err(error) = self.make_directory(&to, &meta) {
                         self.end(&to, error);
                         break;
                     }
@@ -341,42 +353,44 @@ impl Pass<'_> {
     }
 
     /// A volume that was mounted here in an earlier pass and isn't now would look as if everything in it had gone.
-    fn volume(&self, from: &Path, to: &Path, is_mounted: bool) -> anyhow::Result<()> {
-        let context = || format!("marking {}", escape::path(to));
+    fn volume(&self, from: &RootedPath, to: &RootedPath, is_mounted: bool) -> anyhow::Result<()> {
+        let context = || format!("marking {}", escape::path(to.path()));
         if is_mounted {
             self.report.note(
                 from,
                 "another file system is mounted here; its contents are imported too",
             );
             self.report.volume(to);
-            return rustix::fs::lsetxattr(to, VOLUME, b"", XattrFlags::empty()).with_context(context);
+            return to
+                .node()
+                .and_then(|node| node.set_attribute(VOLUME, b""))
+                .with_context(context);
         }
         Ok(keep_volume(to)?)
     }
 
     /// What is in a directory; without what is known of it where it can't be looked at. None: it is another one by now.
-    fn entries(&self, directory: &Path, listed: &Metadata) -> io::Result<Option<HashMap<OsString, Option<Metadata>>>> {
-        let opened = OpenOptions::new()
-            .read(true)
-            .custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW | libc::O_NOATIME)
-            .open(directory)?;
-        let is = opened.metadata()?;
+    fn entries(
+        &self,
+        directory: &RootedPath,
+        listed: &Metadata,
+    ) -> io::Result<Option<HashMap<OsString, Option<Metadata>>>> {
+        let inside = directory.to_root()?;
+        let is = inside.metadata()?;
         if (is.dev(), is.ino()) != (listed.dev(), listed.ino()) {
             return Ok(None);
         }
-        // By its descriptor: the path may lead elsewhere at any moment.
-        let inside = PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()));
         let mut found = HashMap::new();
-        for entry in fs::read_dir(&inside)? {
-            let name = entry?.file_name();
-            if directory == self.plan.source && name == LOST_FOUND {
+        for entry in inside.entries()? {
+            let (name, _) = entry?;
+            if directory.parent().is_none() && name == LOST_FOUND {
                 self.report.note(
                     &directory.join(name),
                     "skipped, because it belongs to the old file system",
                 );
                 continue;
             }
-            match fs::symlink_metadata(inside.join(&name)) {
+            match inside.join(&name).metadata() {
                 Ok(meta) => drop(found.insert(name, Some(meta))),
                 // Removed meanwhile.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -393,9 +407,9 @@ impl Pass<'_> {
     /// Whoever changed anything in the source since the pass began did it beside us: it isn't as it was when it was copied,
     /// or needn't be.
     fn sweep(&self, began_ms: i64) -> anyhow::Result<()> {
-        let mut directories = vec![self.plan.source.to_owned()];
-        let look = |path: &Path| {
-            let Ok(meta) = fs::symlink_metadata(path) else { return };
+        let mut directories = vec![self.plan.source.clone()];
+        let look = |path: &RootedPath| {
+            let Ok(meta) = path.metadata() else { return };
             let seconds_ms = meta.ctime().saturating_mul(1000);
             let changed_ms = seconds_ms.saturating_add(meta.ctime_nsec() / 1_000_000);
             // The clock was set back since, or nobody could have changed it then.
@@ -411,14 +425,12 @@ impl Pass<'_> {
         look(self.plan.source);
         while let Some(directory) = directories.pop() {
             // What can't be read was told before.
-            let Ok(entries) = fs::read_dir(&directory) else {
-                continue;
-            };
-            for entry in entries {
-                let entry = entry.with_context(|| format!("reading {}", escape::path(&directory)))?;
-                look(&entry.path());
-                if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                    directories.push(entry.path());
+            for entry in directory.entries().into_iter().flatten() {
+                let (name, kind) = entry.with_context(|| format!("reading {}", escape::path(directory.path())))?;
+                let path = directory.join(name);
+                look(&path);
+                if kind.is_dir() {
+                    directories.push(path);
                 }
             }
         }
@@ -429,22 +441,21 @@ impl Pass<'_> {
     /// source has under other names alone: writing to it would change those.
     fn prune(
         &self,
-        to: &Path,
+        to: &RootedPath,
         wanted: &HashMap<OsString, Option<Metadata>>,
         own_device: u64,
         claims: &mut HashMap<u64, (u64, u64)>,
     ) -> io::Result<()> {
-        for entry in fs::read_dir(to)? {
-            let entry = entry?;
-            let path = entry.path();
-            if self.plan.keep.contains(&path) {
+        for entry in to.entries()? {
+            let (name, _) = entry?;
+            let path = to.join(&name);
+            if self.plan.spared.paths.contains(path.relative()) {
                 continue;
             }
-            let Some(there) = exists(&path)? else { continue };
+            let Some(there) = path.find()? else { continue };
             if there.dev() != own_device {
                 return Err(mounted(&path));
             }
-            let name = entry.file_name();
             let set_aside = name.as_encoded_bytes().strip_suffix(INCOMPLETE.as_bytes());
             if set_aside.is_some_and(|of| wanted.contains_key(OsStr::from_bytes(of))) {
                 self.report.note(
@@ -464,18 +475,18 @@ impl Pass<'_> {
                 !there.is_dir() && there.nlink() > 1 && *claims.entry(there.ino()).or_insert(inode) != inode
             });
             if same.is_none() || shared {
-                remove(&path, &there)?;
+                self.remove(&path, &there)?;
                 add(&self.report.removed, 1);
             }
         }
         Ok(())
     }
 
-    fn directory_attributes(&self, from: &Path, to: &Path) {
-        if self.has_ended() {
+    fn directory_attributes(&self, from: &RootedPath, to: &RootedPath) {
+        if self.has_ended() || self.plan.spared.attributes.contains(to.relative()) {
             return;
         }
-        match fs::symlink_metadata(from) {
+        match from.metadata() {
             Ok(state) if !state.is_dir() => self.report.changing(from),
             Ok(state) => {
                 add(&self.report.directories, 1);
@@ -493,14 +504,6 @@ pub(super) fn wall_ms() -> i64 {
     i64::try_from(Clock::read().now_unix_ms).unwrap_or(i64::MAX)
 }
 
-/// Closed to everybody else until its attributes are set.
-fn make_directory(to: &Path) -> io::Result<()> {
-    match DirBuilder::new().mode(0o700).create(to) {
-        Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
-        _ => Ok(()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -509,13 +512,14 @@ mod tests {
     #[test]
     fn what_changes_after_the_beginning_is_told_and_nothing_from_before() {
         let source = tempfile::tempdir().unwrap();
+        let root = RootedPath::open_root(source.path()).unwrap();
         let plan = Plan {
-            source: source.path(),
-            into: source.path(),
+            source: &root,
+            into: &root,
             last: true,
             thorough: false,
             accept: false,
-            keep: &HashSet::new(),
+            spared: &Spared::default(),
         };
         for round in 0..20 {
             fs::write(source.path().join("file"), format!("{round}")).unwrap();

@@ -1,9 +1,10 @@
 //! A line that says how far a pass is: replaced in a terminal, a new one now and then elsewhere.
 
-use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+
+use holdfast_beneath::RootedPath;
 
 use crate::clock::Stopwatch;
 use crate::{Observer, escape, words};
@@ -35,17 +36,17 @@ impl<'a> Progress<'a> {
         }
     }
 
-    pub(super) fn bytes(&self, number: u64, path: &Path) {
+    pub(super) fn bytes(&self, number: u64, path: &RootedPath) {
         self.bytes.fetch_add(number, Ordering::Relaxed);
         self.show(path);
     }
 
-    pub(super) fn inode(&self, path: &Path) {
+    pub(super) fn inode(&self, path: &RootedPath) {
         self.inodes.fetch_add(1, Ordering::Relaxed);
         self.show(path);
     }
 
-    fn show(&self, path: &Path) {
+    fn show(&self, path: &RootedPath) {
         let terminal = self.observer.shows_progress();
         let elapsed = self.began.elapsed();
         // Who finds it taken needn't show anything.
@@ -62,7 +63,7 @@ impl<'a> Progress<'a> {
             words::bytes(self.bytes_total),
             self.inodes_total,
             words::bytes((bytes as f64 / elapsed.as_secs_f64()) as u64),
-            escape::path(path),
+            escape::path(path.path()),
         );
         if terminal {
             self.observer

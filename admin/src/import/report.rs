@@ -1,8 +1,10 @@
 //! What a pass has done and what it couldn't do.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+use holdfast_beneath::RootedPath;
 
 use crate::escape;
 use crate::words::{bytes, count};
@@ -28,7 +30,7 @@ pub(super) struct Report {
     problems: Mutex<Vec<String>>,
     notes: Mutex<Vec<String>>,
     /// Copies of directories on which another file system is mounted.
-    volumes: Mutex<Vec<PathBuf>>,
+    volumes: Mutex<Vec<RootedPath>>,
 }
 
 pub(super) fn add(to: &AtomicU64, number: u64) {
@@ -44,26 +46,23 @@ fn locked(list: &Mutex<Vec<String>>) -> std::sync::MutexGuard<'_, Vec<String>> {
 }
 
 impl Report {
-    pub(super) fn problem(&self, path: &Path, what: &str) {
-        locked(&self.problems).push(format!("{}: {what}", escape::path(path)));
+    pub(super) fn problem(&self, path: &RootedPath, what: &str) {
+        locked(&self.problems).push(format!("{}: {what}", escape::path(path.path())));
     }
 
-    pub(super) fn note(&self, path: &Path, what: &str) {
-        locked(&self.notes).push(format!("{}: {what}", escape::path(path)));
+    pub(super) fn note(&self, path: &RootedPath, what: &str) {
+        locked(&self.notes).push(format!("{}: {what}", escape::path(path.path())));
     }
 
-    pub(super) fn changing(&self, path: &Path) {
-        locked(&self.changing).push(escape::path(path));
+    pub(super) fn changing(&self, path: &RootedPath) {
+        locked(&self.changing).push(escape::path(path.path()));
     }
 
-    pub(super) fn volume(&self, copy: &Path) {
-        self.volumes
-            .lock()
-            .expect("no panic under the lock")
-            .push(copy.to_owned());
+    pub(super) fn volume(&self, copy: &RootedPath) {
+        self.volumes.lock().expect("no panic under the lock").push(copy.clone());
     }
 
-    pub(super) fn volumes(&self) -> Vec<PathBuf> {
+    pub(super) fn volumes(&self) -> Vec<RootedPath> {
         self.volumes.lock().expect("no panic under the lock").clone()
     }
 

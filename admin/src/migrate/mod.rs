@@ -6,6 +6,7 @@
 //! 3. Nothing is imported into a cluster that has units.
 
 pub mod old_pbx;
+pub mod parents;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Facts {

@@ -1,23 +1,33 @@
 //! Checks the rules of a restore on seeded random trees, with interruptions while clearing the way and while copying.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use holdfast_beneath::RootedPath;
+use holdfast_host::SET_ASIDE;
 use rand::prelude::*;
 
-use super::Trees;
+use super::{Comparison, Extent, Kind, Rules, Selection};
 
 type Files = BTreeMap<PathBuf, String>;
+
+const KINDS: [(&str, Kind); 5] = [
+    ("db", Kind::Database),
+    ("calls", Kind::Recordings),
+    ("calls/other", Kind::Plain),
+    ("mail", Kind::Messages),
+    ("prompts", Kind::Plain),
+];
 
 fn write(path: &Path, content: &str, modified_s: u64) {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, content).unwrap();
-    File::open(path)
-        .unwrap()
-        .set_modified(UNIX_EPOCH + Duration::from_secs(modified_s))
-        .unwrap();
+    let modified = UNIX_EPOCH + Duration::from_secs(modified_s);
+    File::open(path).unwrap().set_modified(modified).unwrap();
+    fs::set_permissions(path, Permissions::from_mode(0o640)).unwrap();
 }
 
 fn read(top: &Path, path: &Path) -> Files {
@@ -25,83 +35,137 @@ fn read(top: &Path, path: &Path) -> Files {
         Ok(entries) => entries
             .flat_map(|entry| read(top, &path.join(entry.unwrap().file_name())))
             .collect(),
-        Err(_) => [(path.to_owned(), fs::read_to_string(top.join(path)).unwrap())].into(),
+        Err(_) => Files::from_iter(fs::read_to_string(top.join(path)).map(|content| (path.to_owned(), content))),
     }
 }
 
+fn kind(path: &Path) -> Kind {
+    KINDS.iter().rfind(|(top, _)| path.starts_with(top)).unwrap().1
+}
+
 fn populate(top: &Path, modified_s: u64, random: &mut StdRng) -> Files {
-    for directory in ["db", "calls", "calls/day", "calls/db"] {
+    for directory in ["db", "calls", "calls/day", "calls/other", "mail/inbox", "prompts"] {
         for name in ["a.wav", "a.before-restore-1.wav", "b"] {
             if random.random_bool(0.5) {
                 let path = Path::new(directory).join(name);
                 let content = format!("{} {}", path.display(), ["x", "y", "xx", "yx"].choose(random).unwrap());
-                write(
-                    &top.join(&path),
-                    &content,
-                    if is_recording(&path) { modified_s } else { 0 },
-                );
+                let has_time = matches!(kind(&path), Kind::Recordings | Kind::Messages);
+                write(&top.join(&path), &content, if has_time { modified_s } else { 0 });
             }
         }
     }
     read(top, Path::new(""))
 }
 
-fn is_recording(path: &Path) -> bool {
-    path.starts_with("calls") && !path.starts_with("calls/db")
+fn select(only: &[&str], except: &[&str]) -> anyhow::Result<Selection> {
+    let paths = |paths: &[&str]| Vec::from_iter(paths.iter().map(PathBuf::from));
+    Selection::new(Path::new("/mount"), &paths(only), &paths(except))
+}
+
+/// Restores with interruptions. An interrupted copy leaves a file of zeros with the mode 600.
+fn restore(mut comparison: Comparison<'_>, saved: &Files, random: &mut StdRng) {
+    let mount = comparison.mount.path();
+    'attempt: loop {
+        let mut plan = comparison.plan().unwrap();
+        if random.random_bool(0.4) {
+            plan.steps.truncate(random.random_range(0..=plan.steps.len()));
+            comparison.clear_way(&plan, "first").unwrap();
+            continue;
+        }
+        let spared = comparison.clear_way(&plan, "first").unwrap();
+        comparison.is_copying = true;
+        // The copy sets aside whatever is neither in the backup nor spared.
+        for path in read(&mount, Path::new("")).keys() {
+            let is_spared = path.ancestors().any(|path| spared.contains(path));
+            assert!(is_spared || saved.contains_key(path), "{path:?}");
+        }
+        let is_due = |path: &Path| !path.ancestors().any(|path| spared.contains(path)) && !mount.join(path).exists();
+        for (path, content) in saved.iter().filter(|(path, _)| is_due(path)) {
+            if random.random_bool(0.2) {
+                write(&mount.join(path), &"\0".repeat(content.len()), 3);
+                fs::set_permissions(mount.join(path), Permissions::from_mode(0o600)).unwrap();
+                continue 'attempt;
+            }
+            write(&mount.join(path), content, 1);
+        }
+        return;
+    }
 }
 
 #[test]
-fn an_interrupted_restore_yields_the_backup_and_every_recording() {
-    let recordings = &[("calls".into(), true), ("calls/db".into(), false)].into();
-    for seed in 0..200 {
+fn an_interrupted_restore_yields_the_selected_backup_and_destroys_nothing() {
+    let selections: [(&[&str], &[&str]); 4] = [
+        (&[], &[]),
+        (&["db", "/mount/calls/day"], &[]),
+        (&[], &["prompts/b", "db"]),
+        (&["calls"], &["calls/day"]),
+    ];
+    for seed in 0..160 {
         let random = &mut StdRng::seed_from_u64(seed);
         let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let (backup, mount) = (directories[0].path(), directories[1].path());
         let (saved, before) = (populate(backup, 1, random), populate(mount, 2, random));
-        let mut trees = Trees {
-            backup,
-            mount,
-            recordings,
+        let (only, except) = selections[seed as usize % selections.len()];
+        let rules = Rules {
+            kinds: KINDS.map(|(path, kind)| (path.to_owned(), kind)).into(),
+            selection: select(only, except).unwrap(),
+        };
+        let comparison = Comparison {
+            backup: &RootedPath::open_root(backup).unwrap(),
+            mount: &RootedPath::open_root(mount).unwrap(),
+            rules: &rules,
             is_copying: false,
         };
-        'attempt: loop {
-            let mut plan = trees.plan().unwrap();
-            if random.random_bool(0.4) {
-                plan.steps.truncate(random.random_range(0..=plan.steps.len()));
-                trees.clear_way(&plan).unwrap();
-                continue;
-            }
-            let keep = trees.clear_way(&plan).unwrap();
-            trees.is_copying = true;
-            // The copy removes whatever is neither in the backup nor kept.
-            for path in read(mount, Path::new("")).keys().flat_map(|path| path.ancestors()) {
-                assert!(
-                    backup.join(path).exists() || keep.contains(&mount.join(path)),
-                    "seed {seed}: {path:?}"
-                );
-            }
-            for (path, content) in saved.iter().filter(|(path, _)| !mount.join(path).exists()) {
-                if random.random_bool(0.2) {
-                    write(&mount.join(path), &"\0".repeat(content.len()), 3);
-                    continue 'attempt;
-                }
-                write(&mount.join(path), content, 1);
-            }
-            break;
-        }
+        restore(comparison, &saved, random);
 
-        let (mut expected, mut renamed) = (saved.clone(), Vec::new());
-        for (path, content) in before.into_iter().filter(|(path, _)| is_recording(path)) {
-            match saved.get(&path) {
-                Some(old) if !content.starts_with(old) => renamed.push(content),
-                _ => drop(expected.insert(path, content)),
+        let is_selected = |path: &Path| {
+            let is_below = |named: &&str| path.starts_with(named.trim_start_matches("/mount/"));
+            (only.is_empty() || only.iter().any(is_below)) && !except.iter().any(is_below)
+        };
+        let (mut expected, mut renamed, mut aside) = (saved.clone(), Vec::new(), Files::new());
+        expected.retain(|path, _| is_selected(path));
+        for (path, content) in before {
+            match (kind(&path), saved.get(&path)) {
+                _ if !is_selected(&path) => drop(expected.insert(path, content)),
+                (Kind::Recordings, Some(old)) if !content.starts_with(old) => renamed.push(content),
+                (Kind::Recordings | Kind::Messages, _) => drop(expected.insert(path, content)),
+                (Kind::Plain, Some(old)) if *old == content => {}
+                (Kind::Plain | Kind::Database, _) => drop(aside.insert(path, content)),
             }
         }
-        let after = read(mount, Path::new("")).into_iter();
+        let mut found_aside = read(&mount.join(SET_ASIDE).join("first"), Path::new(""));
+        found_aside.retain(|_, content| !content.starts_with('\0'));
+        let after = read(mount, Path::new(""))
+            .into_iter()
+            .filter(|(path, _)| !path.starts_with(SET_ASIDE));
         let (in_place, others): (Files, Files) = after.partition(|(path, _)| expected.contains_key(path));
         let mut others: Vec<_> = others.into_values().collect();
         others.sort();
         renamed.sort();
-        assert_eq!((in_place, others), (expected, renamed), "seed {seed}");
+        assert_eq!(
+            (in_place, others, found_aside),
+            (expected, renamed, aside),
+            "seed {seed}"
+        );
+    }
+}
+
+#[test]
+fn a_selection_takes_all_of_a_database_or_nothing() {
+    let database = Path::new("var/lib/mysql");
+    for (only, except, is_whole) in [
+        (&["var/lib"][..], &[][..], true),
+        (&["etc"], &[], true),
+        (&[], &["var/lib/mysql"], true),
+        (&["var/lib/mysql/ibdata1"], &[], false),
+        (&["var"], &["var/lib/mysql/cdr"], false),
+    ] {
+        let selection = select(only, except).unwrap();
+        assert_eq!(selection.ensure_whole(database).is_ok(), is_whole, "{selection:?}");
+    }
+    let sqlite = select(&["astdb.sqlite3"], &[]).unwrap();
+    assert_eq!(sqlite.extent(Path::new("astdb.sqlite3-wal")), Extent::All);
+    for wrong in ["astdb.sqlite3-wal", "../etc", "/etc", "/mount", "."] {
+        assert!(select(&[wrong], &[]).is_err(), "{wrong}");
     }
 }

@@ -1,13 +1,20 @@
 //! `holdfast backup`: the commands around the shipped restic job.
 
-mod restic;
+mod discard;
 mod restore;
+mod run;
+
+use std::path::Path;
+use std::process::ExitCode;
 
 use clap::Subcommand;
+use holdfast_admin::backup::{self, Listed, Origin, Repository};
+use holdfast_config::defaults::CONFIG_FILE;
+use holdfast_daemon::backup::SETTINGS_FILE;
 use holdfast_proto::control::ClusterStatus;
-use holdfast_proto::snapshot::RecordRequest;
 use holdfast_proto::snapshot::backups_client::BackupsClient;
 use holdfast_proto::snapshot::record_request::Fact;
+use holdfast_proto::snapshot::{FinishedCommand, RecordRequest};
 
 use crate::error::Result;
 use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
@@ -16,6 +23,23 @@ use crate::words;
 
 #[derive(Subcommand)]
 pub enum Backup {
+    /// Make a backup on this node now, and remove the expired ones. Calls are not affected
+    ///
+    /// It waits while another node makes one. Only backups of this file system are removed, and none of the last two
+    /// days. It exits with 0 only if it has found the new backup in the repository.
+    #[command(after_help = "Examples:\n  holdfast backup run\n  holdfast backup run --keep before-upgrade")]
+    Run(run::Run),
+    /// Back up the snapshot in which this command runs. `holdfast backup run` does this
+    #[command(hide = true, after_help = "Example:\n  holdfast backup save")]
+    Save(run::Save),
+    /// Let a backup that was made with --keep expire like the others
+    #[command(after_help = "Example:\n  holdfast backup release before-upgrade")]
+    Release {
+        /// The name that was given to --keep
+        name: String,
+        #[command(flatten)]
+        target: Target,
+    },
     /// Show this cluster's complete backups, oldest first
     #[command(after_help = "Example:\n  holdfast backup list")]
     List {
@@ -25,15 +49,25 @@ pub enum Backup {
         #[command(flatten)]
         target: Target,
     },
-    /// Restore a backup into the cluster, and keep the recordings made since. This interrupts all calls
+    /// Restore a backup into the cluster, and keep what is newer. This interrupts all calls
     ///
     /// Run it on the active node. It downloads the backup, shows what will change and asks. It then stops the PBX,
     /// restores the files, and starts the PBX unless that was stopped before.
     ///
+    /// Newer recordings and voicemail stay in place. Every other file that must go is moved to .holdfast-before-restore in
+    /// the mount, until `holdfast backup discard`.
+    ///
     /// No node starts the PBX until the restore is complete. After an interruption, repeat the command on the node that
     /// is active then.
-    #[command(after_help = "Examples:\n  holdfast backup restore --dry-run\n  holdfast backup restore 4f2a91c0")]
+    #[command(
+        after_help = "Examples:\n  holdfast backup restore --dry-run\n  holdfast backup restore 4f2a91c0\n  holdfast backup restore --only postgresql"
+    )]
     Restore(restore::Restore),
+    /// Delete the files that restores have set aside. This cannot be undone
+    ///
+    /// Run it on the active node. It shows what there is, and asks.
+    #[command(after_help = "Example:\n  holdfast backup discard")]
+    Discard(discard::Discard),
     /// Set how old the last backup may be before health degrades, for all nodes. The default is 36h
     #[command(after_help = "Examples:\n  holdfast backup expect 8d\n  holdfast backup expect never")]
     Expect {
@@ -66,15 +100,26 @@ fn parse_age(text: &str) -> std::result::Result<u64, &'static str> {
 }
 
 impl Backup {
-    pub(crate) fn run(self) -> anyhow::Result<()> {
+    pub(crate) fn run(self) -> anyhow::Result<ExitCode> {
         match self {
+            Self::Run(run) => return run.run(),
+            Self::Save(save) => return save.run(),
+            Self::Release { name, target } => {
+                let (repository, host) = (repository(&target)?, cluster(&target)?.cluster);
+                let released = backup::release(&repository, &host, &name);
+                record_command(&target, format!("backup release {name}"), &released);
+                say(&format!("Backup {} expires like the others now.", released?))?;
+            }
             Self::List { host, target } => {
-                let host = host.map_or_else(|| cluster(&target).map(|status| status.cluster), Ok)?;
-                for backup in restic::Repository::of(&target)?.backups(&host)? {
-                    say(&backup.to_string())?;
-                }
+                // Another cluster's backups can be listed without a daemon.
+                let (host, own) = match (host, cluster(&target)) {
+                    (Some(host), Err(_)) => (host, 0),
+                    (host, cluster) => cluster.map(|cluster| whose(&cluster, host))?,
+                };
+                say(&describe(&repository(&target)?.complete(&host, own)?))?;
             }
             Self::Restore(restore) => restore.run()?,
+            Self::Discard(discard) => discard.run()?,
             Self::Expect { max_age_s, target } => {
                 record(&target, Fact::MaxAgeS(max_age_s))?;
                 say(&match max_age_s {
@@ -91,8 +136,45 @@ impl Backup {
                 record(&target, failure.unwrap_or(Fact::Started(true)))?;
             }
         }
-        Ok(())
+        Ok(ExitCode::SUCCESS)
     }
+}
+
+fn repository(target: &Target) -> anyhow::Result<Repository> {
+    let config = target.config.as_deref().unwrap_or(Path::new(CONFIG_FILE));
+    Repository::open(&config.with_file_name(SETTINGS_FILE))
+}
+
+/// Returns the host whose backups are meant, and this file system's identity if they may be its own.
+fn whose(cluster: &ClusterStatus, host: Option<String>) -> (String, u64) {
+    let mut nodes = cluster.nodes.iter().filter_map(|it| it.status.as_ref());
+    let own = nodes
+        .find(|it| it.name == cluster.asked)
+        .map_or(0, |it| it.file_system_created_ns);
+    match host {
+        Some(host) if host != cluster.cluster => (host, 0),
+        _ => (cluster.cluster.clone(), own),
+    }
+}
+
+/// Returns a line for each backup. The lines name the origins unless all backups are this file system's.
+fn describe<'a>(listed: impl IntoIterator<Item = &'a Listed> + Clone) -> String {
+    let are_own = listed.clone().into_iter().all(|it| it.origin == Origin::Own);
+    let line = |Listed { backup, origin }: &Listed| match are_own {
+        true => backup.to_string(),
+        false => format!("{backup} ({origin})"),
+    };
+    Vec::from_iter(listed.into_iter().map(line)).join("\n")
+}
+
+/// Adds a command to the event history. An older daemon refuses that, which must not fail the command.
+fn record_command<T>(target: &Target, command: String, outcome: &anyhow::Result<T>) {
+    let error = outcome
+        .as_ref()
+        .err()
+        .map(|error| format!("{error:#}"))
+        .unwrap_or_default();
+    let _ = record(target, Fact::Finished(FinishedCommand { command, error }));
 }
 
 fn cluster(target: &Target) -> Result<ClusterStatus> {

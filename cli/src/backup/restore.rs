@@ -1,32 +1,40 @@
 //! `holdfast backup restore`: the order of its steps, and the marker from which any node can resume it.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::File;
+use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use holdfast_admin::import;
-use holdfast_admin::restore::Trees;
-use holdfast_daemon::backup::RESTORE_MARKER;
-use holdfast_proto::control::{ClusterStatus, ListClassesRequest, NodeStatus};
-use rustix::fs::{FlockOperation, XattrFlags};
+use holdfast_admin::backup::{self, Backup, Listed, check_room};
+use holdfast_admin::restore::{Comparison, Rules, Selection};
+use holdfast_beneath::RootedPath;
+use holdfast_daemon::backup::{RESTORE_MARKER, SET_ASIDE};
+use holdfast_proto::control::{Classes, ClusterStatus, ListClassesRequest, NodeStatus};
+use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
 
-use super::restic::{Repository, Saved, check_room};
+use crate::clock::Clock;
 use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
 use crate::operate::Pbx;
 use crate::output::say;
-use crate::{escape, orders, output};
+use crate::{escape, orders, output, question};
 
 #[derive(Args)]
 pub struct Restore {
-    /// An id from `holdfast backup list`, or `latest` [default: that of an unfinished restore, or else the latest]
+    /// An id from `holdfast backup list`, a kept backup's name, or `latest` [default: that of an unfinished restore, or else the latest]
     backup: Option<String>,
     /// Restore a backup of the cluster with this name [default: this cluster]
     #[arg(long, value_name = "CLUSTER")]
     host: Option<String>,
-    /// Also delete the recordings that are not in the backup
+    /// Restore only this file or directory, which is absolute or relative to the mount. It can be repeated
+    #[arg(long, value_name = "PATH")]
+    only: Vec<PathBuf>,
+    /// Leave this file or directory as it is. It can be repeated
+    #[arg(long, value_name = "PATH")]
+    except: Vec<PathBuf>,
+    /// Also set aside the recordings and voicemail that are newer than the backup
     #[arg(long)]
     delete_newer_recordings: bool,
     /// Download the backup and show the changes, but make none
@@ -38,7 +46,7 @@ pub struct Restore {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
-    /// A local directory with room for the whole backup
+    /// A local directory with room for the selected files
     #[arg(long, value_name = "DIR", default_value = "/var/cache")]
     work_dir: PathBuf,
     #[command(flatten)]
@@ -47,81 +55,99 @@ pub struct Restore {
 
 /// The value of [`RESTORE_MARKER`].
 #[derive(Serialize, Deserialize)]
-struct Marker {
+pub(super) struct Marker {
+    /// Earlier releases wrote `backup`. They must fail to read this marker, because they would delete what is set aside.
+    #[serde(rename = "backup_id", alias = "backup")]
     backup: String,
     host: String,
     delete_newer_recordings: bool,
     start_pbx: bool,
     copying: bool,
+    #[serde(default)]
+    selection: Selection,
+    /// The name of this restore's directory in [`SET_ASIDE`].
+    #[serde(default = "name_by_time")]
+    set_aside: String,
+}
+
+fn name_by_time() -> String {
+    let now = jiff::Timestamp::from_millisecond(Clock::read().now_unix_ms.cast_signed());
+    now.unwrap_or_default().strftime("%Y%m%dT%H%M%SZ").to_string()
 }
 
 impl Marker {
-    fn read(root: &File) -> Result<Option<Self>> {
-        let mut value = [0; 4096];
-        match rustix::fs::fgetxattr(root, RESTORE_MARKER, &mut value[..]) {
-            Err(rustix::io::Errno::NODATA) => Ok(None),
-            len => Ok(Some(serde_json::from_slice(&value[..len?])?)),
-        }
+    pub(super) fn read(mount: &RootedPath) -> Result<Option<Self>> {
+        let parse = || {
+            Ok(mount
+                .node()?
+                .attribute(RESTORE_MARKER)?
+                .map(|it| serde_json::from_slice(&it))
+                .transpose()?)
+        };
+        parse().map_err(|error: anyhow::Error| error.context(format!("reading the mount's attribute {RESTORE_MARKER}")))
     }
 
-    fn write(&self, root: &File) -> Result<()> {
-        rustix::fs::fsetxattr(root, RESTORE_MARKER, &serde_json::to_vec(self)?, XattrFlags::empty())?;
-        Ok(root.sync_all()?)
+    fn write(&self, mount: &RootedPath) -> Result<()> {
+        mount
+            .node()?
+            .set_attribute(RESTORE_MARKER, &serde_json::to_vec(self)?)?;
+        Ok(mount.open_directory()?.sync_all()?)
     }
 }
 
 impl Restore {
     pub(super) fn run(mut self) -> Result<()> {
-        let repository = Repository::of(&self.target)?;
+        let repository = super::repository(&self.target)?;
         self.target.socket = Some(std::path::absolute(self.target.resolve()?)?);
         let cluster = super::cluster(&self.target)?;
         let node = active_here(&cluster)?;
-        let root = lock(Path::new(&node.mount_path))?;
-        let earlier = Marker::read(&root).with_context(|| format!("reading the mount's attribute {RESTORE_MARKER}"))?;
-        let host = self
-            .host
-            .as_ref()
-            .or(earlier.as_ref().map(|it| &it.host))
-            .unwrap_or(&cluster.cluster);
+        // This root stays in the mount of this period as the active node. A path could reach a later mount, in which
+        // another node may have finished the restore and started the PBX.
+        let (mount, _held_until_the_end) = lock(Path::new(&node.mount_path))?;
+        let earlier = Marker::read(&mount)?;
+        let host = self.host.clone().or(earlier.as_ref().map(|it| it.host.clone()));
+        let (host, own) = super::whose(&cluster, host);
         let wanted = self.backup.as_ref().or(earlier.as_ref().map(|it| &it.backup));
-        let backup = choose(repository.backups(host)?, wanted.map_or("latest", String::as_str), host)?;
-        let resumed = earlier.as_ref().filter(|it| it.backup == backup.id);
+        let backup = self.choose(
+            repository.complete(&host, own)?,
+            wanted.map_or("latest", String::as_str),
+            &host,
+        )?;
+        let selection = self.selection(&mount, earlier.as_ref(), &backup)?;
+        let resumed = earlier
+            .as_ref()
+            .filter(|it| it.backup == backup.id && it.selection == selection);
         let verb = if resumed.is_some() {
             "Resuming the restore of"
         } else {
             "Restoring"
         };
         say(&format!(
-            "{verb} backup {backup} into {}.",
-            escape::path(&node.mount_path)
+            "{verb} backup {backup} into {}{}.",
+            escape::path(&node.mount_path),
+            selection.options()
         ))?;
 
-        let work = self.work_directory(&cluster, node)?;
-        let source = repository
-            .download(&backup, &work)
-            .with_context(|| format!("downloading to {}", escape::path(&work)))?;
         let delete_newer_recordings =
             self.delete_newer_recordings || resumed.is_some_and(|it| it.delete_newer_recordings);
-        // Relative paths stay in this mount, which ends with the active role. Absolute ones could reach a later mount,
-        // in which another node may have finished the restore and started the PBX.
-        rustix::process::fchdir(&root).context("entering the mount; check that this node is still active")?;
-        let trees = Trees {
-            backup: &source,
-            mount: Path::new("."),
-            recordings: &if delete_newer_recordings {
-                BTreeMap::new()
-            } else {
-                self.recording_directories()?
-            },
+        let rules = Rules::new(&self.classes()?, !delete_newer_recordings, selection);
+        let work = self.work_directory(&cluster, node, &mount)?;
+        let comparison = Comparison {
+            backup: &backup::download(&repository, &backup, &rules, &mount, &work, &output::Terminal)?,
+            mount: &mount,
+            rules: &rules,
             is_copying: resumed.is_some_and(|it| it.copying),
         };
-        let preview = trees.plan()?;
+        let preview = comparison.plan()?;
         say(&preview.describe(self.verbose))?;
-        check_room(trees.mount, preview.bytes_needed()).context("the mount has no room for the backup")?;
-        let unchanged = format!(
-            "Nothing was changed. The download stays in {} for the next attempt",
-            escape::path(&work)
-        );
+        let shown = escape::path(work.path());
+        let unchanged = format!("Nothing was changed. The download stays in {shown} for the next attempt");
+        check_room(&mount, preview.bytes_needed()).with_context(|| {
+            format!(
+                "the mount has no room for the backup next to the files that it replaces. Run `holdfast backup discard`, \
+                 delete what you no longer need, or restore less with --only. {unchanged}"
+            )
+        })?;
         if self.dry_run {
             return Ok(say(&format!("{unchanged}."))?);
         }
@@ -132,42 +158,101 @@ impl Restore {
 
         let was_running = !self.is_pbx_stopped()?;
         let mut marker = Marker {
-            backup: backup.id,
-            host: host.clone(),
+            backup: backup.id.clone(),
+            host,
             delete_newer_recordings,
             start_pbx: earlier.as_ref().map_or(was_running, |it| it.start_pbx),
-            copying: trees.is_copying,
+            copying: comparison.is_copying,
+            selection: rules.selection.clone(),
+            // Unfinished copies must not get mixed with the files from before the restore.
+            set_aside: resumed
+                .filter(|it| !it.copying)
+                .map_or_else(name_by_time, |it| it.set_aside.clone()),
         };
-        self.apply(&root, &trees, &mut marker).map_err(|error| {
+        let outcome = self.apply(&comparison, &mut marker);
+        let command = format!("backup restore {:.8}{}", backup.id, rules.selection.options());
+        super::record_command(&self.target, command, &outcome);
+        outcome.map_err(|error| {
             anyhow::anyhow!(
                 "{error:#}\nThe restore is unfinished, and no node starts the PBX. To resume, run `holdfast backup \
-                 restore {:.8}` on the active node. If that is another node, delete {} here.",
-                marker.backup,
-                escape::path(&work)
+                 restore {:.8}` on the active node. If that is another node, delete {shown} here.",
+                backup.id
             )
         })?;
         say("The restore is complete and on two disks.")?;
+        if let aside = mount.join(SET_ASIDE)
+            && aside.metadata().is_ok()
+        {
+            let aside = escape::path(aside.path());
+            say(&format!(
+                "The previous files are in {aside}. `holdfast backup discard` deletes them."
+            ))?;
+        }
         let started = match marker.start_pbx {
             true => Pbx::Start(self.target).run(),
             false => say("The PBX was stopped before the restore. Start it with `holdfast pbx start`."),
         };
-        if let Err(error) = fs::remove_dir_all(&work) {
-            output::complain(&format!("holdfast: cannot delete {}: {error}", escape::path(&work)));
+        if let Err(error) = work.remove_tree() {
+            output::complain(&format!("holdfast: cannot delete {shown}: {error}"));
         }
         started.context("starting the PBX")
     }
 
     /// All changes form one log, so a node that has any of these steps also has those before it.
-    fn apply(&self, root: &File, trees: &Trees<'_>, marker: &mut Marker) -> Result<()> {
-        marker.write(root)?;
+    fn apply(&self, comparison: &Comparison<'_>, marker: &mut Marker) -> Result<()> {
+        let mount = comparison.mount;
+        marker.write(mount)?;
         Pbx::Stop(self.target.clone()).run()?;
         // The PBX has gone on writing since the preview.
-        let keep = trees.clear_way(&trees.plan()?)?;
+        let plan = comparison.plan()?;
+        let spared = comparison.clear_way(&plan, &marker.set_aside)?;
         marker.copying = true;
-        marker.write(root)?;
-        import::mirror(trees.backup, trees.mount, &keep, &output::Terminal)?;
-        rustix::fs::fremovexattr(root, RESTORE_MARKER)?;
-        Ok(root.sync_all()?)
+        marker.write(mount)?;
+        comparison.copy(&plan, spared, &marker.set_aside, &output::Terminal)?;
+        mount.node()?.remove_attribute(RESTORE_MARKER)?;
+        Ok(mount.open_directory()?.sync_all()?)
+    }
+
+    /// A restore must cover all that an unfinished one has begun to change.
+    fn selection(&self, mount: &RootedPath, earlier: Option<&Marker>, backup: &Backup) -> Result<Selection> {
+        let given = Selection::new(&mount.path(), &self.only, &self.except)?;
+        match earlier {
+            Some(earlier) if given.is_everything() && earlier.backup == backup.id => Ok(earlier.selection.clone()),
+            Some(earlier) if !given.is_everything() && given != earlier.selection => bail!(
+                "a restore of other paths is unfinished; finish it first with `holdfast backup restore{}`",
+                earlier.selection.options()
+            ),
+            _ => Ok(given),
+        }
+    }
+
+    fn choose(&self, mut listed: Vec<Listed>, wanted: &str, host: &str) -> Result<Backup> {
+        if wanted == "latest" {
+            let newest = BTreeMap::from_iter(listed.iter().map(|it| (it.origin, it)));
+            if newest.len() > 1 {
+                let choices = format!(
+                    "the repository has backups of several file systems named {host:?}. The latest of each is:\n{}\n",
+                    super::describe(newest.values().copied())
+                );
+                ensure!(
+                    !self.yes && std::io::stdin().is_terminal(),
+                    "{choices}Repeat the command with the id of one. Nothing was changed"
+                );
+                let id = question::require(&format!("Note: {choices}Which id do you want to restore?"), "BACKUP")?;
+                return self.choose(listed, &id, host);
+            }
+        } else if listed.iter().any(|it| it.backup.kept_as() == Some(wanted)) {
+            listed.retain(|it| it.backup.kept_as() == Some(wanted));
+        } else {
+            listed.retain(|it| !wanted.is_empty() && it.backup.id.starts_with(wanted));
+            ensure!(
+                listed.len() < 2,
+                "several backups begin with {wanted:?}; give more of the id"
+            );
+        }
+        listed.pop().map(|it| it.backup).with_context(|| {
+            format!("{wanted:?} is not a complete backup of the cluster {host:?}; see `holdfast backup list`")
+        })
     }
 
     fn is_pbx_stopped(&self) -> Result<bool> {
@@ -176,35 +261,28 @@ impl Restore {
         Ok(given.is_some_and(|given| orders::in_force(given, orders::STOP).is_some()))
     }
 
-    fn work_directory(&self, cluster: &ClusterStatus, node: &NodeStatus) -> Result<PathBuf> {
-        let parent =
-            fs::canonicalize(&self.work_dir).with_context(|| format!("--work-dir {}", escape::path(&self.work_dir)))?;
+    fn work_directory(&self, cluster: &ClusterStatus, node: &NodeStatus, mount: &RootedPath) -> Result<RootedPath> {
+        let parent = RootedPath::open_root(&self.work_dir);
+        let parent = parent.with_context(|| format!("--work-dir {}", escape::path(&self.work_dir)))?;
         ensure!(
-            !parent.starts_with(fs::canonicalize(&node.mount_path)?),
+            !parent.path().starts_with(mount.path()),
             "--work-dir must be outside the mount"
         );
         Ok(parent.join(format!("holdfast-restore-{:.8}-{}", cluster.cluster_id, node.name)))
     }
 
-    /// A directory that was renamed to a configured path keeps its old class, so the configuration counts too.
-    fn recording_directories(&self) -> Result<BTreeMap<String, bool>> {
-        let classes = block_on(async {
+    fn classes(&self) -> Result<Classes> {
+        Ok(block_on(async {
             let daemon = Daemon::connect(self.target.resolve()?).await?;
             daemon
                 .answer(ANSWER_WITHIN, daemon.client().list_classes(ListClassesRequest {}))
                 .await
-        })?;
-        let configured = classes.configured.into_iter().map(|it| (it.path, it.class));
-        let mut directories = BTreeMap::new();
-        for (path, class) in configured.chain(classes.given.into_iter().map(|it| (it.path, it.class))) {
-            *directories.entry(path).or_default() |= class == "recordings";
-        }
-        Ok(directories)
+        })?)
     }
 }
 
 /// Returns this node's status if a restore can run here.
-fn active_here(cluster: &ClusterStatus) -> Result<&NodeStatus> {
+pub(super) fn active_here(cluster: &ClusterStatus) -> Result<&NodeStatus> {
     let heard = cluster
         .nodes
         .iter()
@@ -219,35 +297,24 @@ fn active_here(cluster: &ClusterStatus) -> Result<&NodeStatus> {
     }
     let own = nodes.find(|it| it.name == cluster.asked && it.writable);
     own.with_context(|| match cluster.active.as_str() {
-        "" => "a restore needs an active node, and there is none; see `holdfast status`".into(),
-        active => format!("a restore must run on the active node; run it on {active}"),
+        "" => "this command needs an active node, and there is none; see `holdfast status`".into(),
+        active => format!("this command must run on the active node; run it on {active}"),
     })
 }
 
-fn lock(mount: &Path) -> Result<File> {
-    let root = File::open(mount).with_context(|| format!("opening {}", escape::path(mount)))?;
+/// Opens the active mount. The returned file keeps other restores and imports away.
+pub(super) fn lock(path: &Path) -> Result<(RootedPath, File)> {
+    let opened = RootedPath::open_root(path).and_then(|mount| Ok((mount.open_directory()?, mount)));
+    let (root, mount) = opened.with_context(|| format!("opening {}", escape::path(path)))?;
     rustix::fs::fgetxattr(&root, "holdfast.class", &mut [0; 64][..])
-        .with_context(|| format!("{} is not the active mount; see `holdfast status`", escape::path(mount)))?;
+        .with_context(|| format!("{} is not the active mount; see `holdfast status`", escape::path(path)))?;
     rustix::fs::flock(&root, FlockOperation::NonBlockingLockExclusive)
         .context("another restore or import is running; wait until it ends")?;
-    Ok(root)
-}
-
-fn choose(mut backups: Vec<Saved>, wanted: &str, host: &str) -> Result<Saved> {
-    if wanted != "latest" {
-        backups.retain(|backup| !wanted.is_empty() && backup.id.starts_with(wanted));
-        ensure!(
-            backups.len() < 2,
-            "several backups begin with {wanted:?}; give more of the id"
-        );
-    }
-    backups.pop().with_context(|| {
-        format!("{wanted:?} is not a complete backup of the cluster {host:?}; see `holdfast backup list`")
-    })
+    Ok((mount, root))
 }
 
 fn is_confirmed() -> Result<bool> {
-    output::print("This stops the PBX, ends all calls and cannot be undone. Type yes to continue: ")?;
+    output::print("This stops the PBX and ends all calls. Type yes to continue: ")?;
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
     Ok(matches!(answer.trim(), "yes" | "y"))

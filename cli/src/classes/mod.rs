@@ -1,6 +1,6 @@
 //! `holdfast classes`: what changes and closing wait for in which directory, and why; and its change.
 
-mod change;
+mod read;
 mod text;
 
 use std::path::{Path, PathBuf};
@@ -81,7 +81,7 @@ impl Classes {
                 output::print(&text)?;
             }
             Some(Order::Show { path, target }) => {
-                output::print(&change::show(&path, &list(&target)?)?)?;
+                output::print(&read::show(&path, &list(&target)?)?)?;
             }
             Some(Order::Set {
                 class,
@@ -95,11 +95,11 @@ impl Classes {
                         right: "no such class; expected default, database, recordings, logs, prompts or durable",
                     });
                 }
-                change::set(&directory, Some(&class))?;
+                holdfast_admin::classes::set(&directory, Some(&class))?;
                 finish(&directory, all, &target)?;
             }
             Some(Order::Clear { directory, all, target }) => {
-                change::set(&directory, None)?;
+                holdfast_admin::classes::set(&directory, None)?;
                 finish(&directory, all, &target)?;
             }
         }
@@ -108,9 +108,12 @@ impl Classes {
 }
 
 fn finish(directory: &Path, all: bool, target: &Target) -> Result<()> {
-    let class = change::class(directory)?;
+    let resolved =
+        holdfast_beneath::resolve(directory).map_err(|error| holdfast_admin::classes::explain(directory, error))?;
+    let class = read::class(&resolved)?;
     let text = if all {
-        let changed = change::below(directory, &list(target)?)?;
+        let own = list(target)?.given.iter().map(|given| given.inode).collect();
+        let changed = holdfast_admin::classes::apply_below(directory, &class, &own, &output::Terminal)?;
         format!(
             "{}: class {class}, also applied to {} below it.\n",
             escape::path(directory),

@@ -45,6 +45,7 @@ impl Generate {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "it writes the manual during a build")]
 fn write(what: Kind, directory: &Path) -> std::io::Result<()> {
     fs::create_dir_all(directory)?;
     match what {

@@ -20,6 +20,7 @@ pub(super) struct Folders {
 }
 
 impl Folders {
+    #[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
     pub(super) fn begin(out: &Path) -> Result<Self> {
         let failed = |source| Error::File {
             what: "creating",
@@ -86,6 +87,7 @@ impl Folders {
         file(&config.tls.key, 0o600, &key)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
     pub(super) fn finish(mut self) -> Result<()> {
         // Takes the place of an empty directory too, and of nothing else.
         let moved = fs::rename(&self.beside, &self.out);
@@ -100,6 +102,7 @@ impl Folders {
 }
 
 impl Drop for Folders {
+    #[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
     fn drop(&mut self) {
         if !self.finished {
             // Nothing else can be done about it: the error that led here is the one to report.
@@ -109,6 +112,7 @@ impl Drop for Folders {
 }
 
 /// Appends the profile's units to a node's configuration file, and writes the profile's files into a subdirectory.
+#[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
 pub(super) fn write_profile(config: &Config, profile: Profile, placeholders: &Placeholders<'_>) -> Result<()> {
     let opened = OpenOptions::new().append(true).open(&config.file);
     let opened = opened.map_err(|source| unwritten(&config.file, source))?;
@@ -125,6 +129,7 @@ pub(super) fn write_profile(config: &Config, profile: Profile, placeholders: &Pl
     })
 }
 
+#[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
 fn folder(path: &Path) -> Result<()> {
     let made = DirBuilder::new().mode(0o700).create(path);
     made.map_err(|source| Error::File {
@@ -140,6 +145,7 @@ pub fn file(path: &Path, mode: u32, text: &str) -> Result<()> {
 }
 
 /// As `file`, for who has the text later.
+#[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
 pub fn create(path: &Path, mode: u32) -> Result<File> {
     let made = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
     made.map_err(|source| unwritten(path, source))

@@ -1,13 +1,11 @@
 //! Where the PBX keeps its data, and how it finds that data after a migration.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use holdfast_admin::migrate::Facts;
+use holdfast_admin::migrate::{Facts, parents};
+use holdfast_config::Config;
 use holdfast_config::preflight::files::is_linked;
-use holdfast_config::{Config, link_target};
 use holdfast_daemon::host::migration::{aside, is_occupied, links};
 use holdfast_daemon::host::mounts;
 
@@ -75,19 +73,13 @@ impl Data {
         }
     }
 
-    /// Creates the directories above the copies, so that the PBX's users can pass through them whatever the umask is.
+    /// Creates the directories above the copies.
     pub(super) fn create_parents(&self, mount: &Path) -> Result<()> {
         let Self::Linked(directories) = self else { return Ok(()) };
-        for parent in directories
-            .iter()
-            .flat_map(|it| it.ancestors().skip(1))
-            .map(|it| link_target(mount, it))
-        {
-            fs::create_dir_all(&parent)
-                .and_then(|()| fs::set_permissions(&parent, fs::Permissions::from_mode(0o755)))
-                .with_context(|| format!("creating {}", escape::path(&parent)))?;
-        }
-        Ok(())
+        directories.iter().try_for_each(|directory| {
+            let what = || format!("creating the directories above the copy of {}", escape::path(directory));
+            parents::create_parents(mount, directory).with_context(what)
+        })
     }
 
     /// Tells the operator how to undo an unfinished cut-over.

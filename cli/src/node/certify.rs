@@ -28,6 +28,10 @@ pub struct Certify {
 }
 
 impl Certify {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "it is in the configuration or the installation"
+    )]
     pub fn run(self) -> anyhow::Result<()> {
         let config = self.here.config()?;
         let now = Clock::read().now_unix_ms;

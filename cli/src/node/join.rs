@@ -63,6 +63,10 @@ impl Join {
     }
 
     /// Joins a new cluster. The key waits in `join.key` until the node has started, so that the command can be repeated.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "it is in the configuration or the installation"
+    )]
     fn enrol(&self, token: &Token, into: &Path) -> anyhow::Result<()> {
         ensure!(
             is_local(token.node),

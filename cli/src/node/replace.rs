@@ -34,6 +34,10 @@ pub struct Replace {
 }
 
 impl Replace {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "it is in the configuration or the installation"
+    )]
     pub fn run(self) -> anyhow::Result<()> {
         let mut config = self.here.config()?;
         let now = Clock::read().now_unix_ms;

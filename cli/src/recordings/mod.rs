@@ -5,14 +5,14 @@ mod text;
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use holdfast_proto::control::{NodeStatusRequest, Role};
 use holdfast_proto::recordings::recordings_client::RecordingsClient;
-use holdfast_proto::recordings::{FetchRequest, Item, ListRequest, PurgeRequest, ReindexRequest, RepairRequest, State};
+use holdfast_proto::recordings::{Item, ListRequest, PurgeRequest, ReindexRequest, RepairRequest, State};
 use tonic::Streaming;
 use tonic::transport::Channel;
 
@@ -91,6 +91,8 @@ Examples:
     ///
     /// This cannot be undone. Without --yes, it only shows what it would remove, and exits with 1. If a recording is
     /// refused, for example because it is open, nothing is removed.
+    ///
+    /// It removes and reports one recording at a time. Ctrl-C ends it after the one that it has begun.
     #[command(after_help = "Example:\n  holdfast recordings purge --yes /srv/holdfast/recordings/call.wav")]
     Purge {
         /// Files or directories on the mount of the active node; they need not exist any more
@@ -99,7 +101,7 @@ Examples:
         /// Remove them
         #[arg(long)]
         yes: bool,
-        /// If several recordings have had the name: only the one with this id
+        /// Remove only the content with this id, as `holdfast recordings list --all` shows it
         #[arg(long, conflicts_with = "all")]
         id: Option<String>,
         /// If several recordings have had the name: all of them
@@ -170,6 +172,7 @@ impl Recordings {
 struct Active {
     daemon: Daemon,
     mount: PathBuf,
+    purges_by_content: bool,
 }
 
 impl Active {
@@ -188,8 +191,11 @@ impl Active {
                 advice,
             });
         }
-        let mount = status.mount_path.into();
-        Ok(Self { daemon, mount })
+        Ok(Self {
+            daemon,
+            mount: status.mount_path.into(),
+            purges_by_content: status.recordings.is_none_or(|it| it.purges_by_content),
+        })
     }
 
     fn client(&self) -> RecordingsClient<Channel> {
@@ -202,14 +208,12 @@ impl Active {
             path: path.to_owned(),
             problem: "is not on the mount of this node; `holdfast recordings list` shows the full paths",
         };
-        let absolute = std::path::absolute(path).map_err(|_| outside())?;
         let mount = self.mount.canonicalize().map_err(|_| outside())?;
-        let resolve = |existing: &Path| {
-            let rest = absolute.strip_prefix(existing).ok()?;
-            let is_plain = rest.components().all(|part| matches!(part, Component::Normal(_)));
-            Some(existing.canonicalize().ok().filter(|_| is_plain)?.join(rest))
-        };
-        let resolved = absolute.ancestors().find_map(resolve).ok_or_else(outside)?;
+        let resolved = holdfast_beneath::resolve(path).map_err(|source| Error::File {
+            what: "resolving",
+            path: path.to_owned(),
+            source,
+        })?;
         let relative = PathBuf::from_iter(resolved.strip_prefix(mount).map_err(|_| outside())?.components());
         Ok(Bytes::copy_from_slice(relative.as_os_str().as_bytes()))
     }
@@ -337,12 +341,11 @@ async fn reindex(active: &Active, new_archive: bool) -> Result<bool> {
 
 async fn purge(active: &Active, request: PurgeRequest) -> Result<bool> {
     let yes = !request.dry_run;
-    if request.id.is_some() {
-        // An older daemon would ignore the id and remove everything. It lacks this call, which has no effect here.
-        active
-            .daemon
-            .answer(ANSWER_WITHIN, active.client().restored(FetchRequest::default()))
-            .await?;
+    if request.id.is_some() && !active.purges_by_content {
+        return Err(Error::Argument {
+            text: "--id".to_owned(),
+            right: "the daemon is of an older release, which would remove other contents too; upgrade and restart it",
+        });
     }
     let mut items = active
         .daemon

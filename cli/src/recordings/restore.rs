@@ -1,23 +1,17 @@
 //! `holdfast recordings restore`. The daemon supplies the content, and this process writes it like any other program.
-//!
-//! The file gets its name only when it is complete and its hash has matched.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsString;
-use std::fs::{self, File, FileTimes, Permissions};
-use std::io::{self, Write as _};
-use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use clap::Args;
-use holdfast_proto::recordings::{Attributes, FetchRequest, Item, ListRequest, State};
+use holdfast_admin::recordings::{NewFile, create_parents, guess_access};
+use holdfast_beneath::RootedPath;
+use holdfast_proto::recordings::{FetchRequest, Item, ListRequest, State};
 use holdfast_recordings::is_within;
 use holdfast_storage::error::chain;
-use rustix::fs::{AtFlags, CWD, Mode, OFlags};
-use tempfile::{NamedTempFile, TempPath};
 
 use super::{Active, text};
 use crate::error::{Error, Result};
@@ -28,6 +22,8 @@ use crate::output::{complain, print};
 /// The longest part of a name that is kept in front of `.restored-ID`, and the longest extension behind it.
 const STEM_MAX: usize = 200;
 const EXTENSION_MAX: usize = 16;
+/// The daemon is told of this many restored files at once, and records one event for them.
+const REPORTED_AT_ONCE: usize = 500;
 
 #[derive(Args)]
 pub struct Restore {
@@ -81,6 +77,7 @@ impl Restore {
             ));
             has_succeeded = false;
         }
+        let mut restored = Vec::new();
         for Found {
             current,
             newest,
@@ -95,13 +92,20 @@ impl Restore {
                 ));
             }
             match self.restore(&active, &item, current.as_ref()).await {
-                Ok(line) => drop(print(&line)?),
+                Ok(line) => {
+                    restored.push(item.path);
+                    print(&line)?;
+                }
                 Err(error) => {
                     complain(&format!("{}: {}", active.shown(&item), chain(&error)));
                     has_succeeded = false;
                 }
             }
+            if restored.len() == REPORTED_AT_ONCE {
+                report(&active, std::mem::take(&mut restored)).await;
+            }
         }
+        report(&active, restored).await;
         Ok(has_succeeded)
     }
 
@@ -151,57 +155,52 @@ impl Restore {
     /// `empty` is the file at the item's path, if that is closed and empty.
     async fn restore(&self, active: &Active, item: &Item, empty: Option<&Item>) -> Result<String> {
         let mut attributes = item.attributes.ok_or(Error::Incomplete("the file's owner and mode"))?;
-        let original = active.absolute(&item.path);
-        let replaces = empty.is_some() && self.to.is_none();
-        let path = match &self.to {
-            Some(to) => std::path::absolute(to).unwrap_or_else(|_| to.clone()),
-            None if replaces || original.symlink_metadata().is_err() => original,
-            None => next_to(&original, &item.id),
-        };
-        if !replaces && path.symlink_metadata().is_ok() {
-            let problem = "exists already, and was not overwritten; name another file with --to";
-            return Err(Error::Path { path, problem });
-        }
+        let given = self.to.clone().unwrap_or_else(|| active.absolute(&item.path));
         let failed = |source| Error::File {
             what: "writing",
-            path: path.clone(),
+            path: given.clone(),
             source,
         };
-        let directory = path.parent().unwrap_or(Path::new("/"));
-        if self.to.is_none() {
-            create_directories(directory).map_err(failed)?;
+        let (mount, relative) = (
+            RootedPath::open_root(&active.mount).map_err(failed)?,
+            Path::new(OsStr::from_bytes(&item.path)),
+        );
+        let original = mount.join(relative);
+        let replaces = empty.is_some() && self.to.is_none();
+        let path = match &self.to {
+            Some(to) => RootedPath::anywhere(to).map_err(failed)?,
+            None if replaces || original.find().map_err(failed)?.is_none() => original.clone(),
+            None => mount.join(next_to(relative, &item.id)),
+        };
+        if !replaces && path.metadata().is_ok() {
+            let problem = "exists already, and was not overwritten; name another file with --to";
+            return Err(Error::Path {
+                path: path.path(),
+                problem,
+            });
         }
         if item.archived.as_ref().is_some_and(|copy| copy.attributes_unknown) {
-            let like = directory.metadata().map_err(failed)?;
-            (attributes.uid, attributes.gid) = (like.uid(), like.gid());
+            attributes = guess_access(&original, attributes);
         }
-        let mut new = Unnamed::create(directory).map_err(failed)?;
+        match self.to {
+            // The directories that kept other users from the original do not protect this copy.
+            Some(_) => attributes.mode &= 0o700,
+            None => create_parents(&path, &attributes).map_err(failed)?,
+        }
+        let mut new = NewFile::create(&path).map_err(failed)?;
         let request = FetchRequest {
             path: item.path.clone(),
             id: item.id.clone(),
+            ..FetchRequest::default()
         };
         let mut pieces = active
             .daemon
-            .answer(ANSWER_WITHIN, active.client().fetch(request.clone()))
+            .answer(ANSWER_WITHIN, active.client().fetch(request))
             .await?;
         while let Some(piece) = active.next(&mut pieces).await? {
-            new.file.write_all(&piece.data).map_err(failed)?;
+            new.write(&piece.data).map_err(failed)?;
         }
-        set_attributes(&new.file, &attributes).map_err(failed)?;
-        if replaces && path.symlink_metadata().is_ok_and(|found| found.len() == 0) {
-            fs::remove_file(&path).map_err(failed)?;
-        }
-        new.name(&path).map_err(failed)?;
-        // If this fails, the daemon finds the file's copies a few seconds later.
-        if !item.local
-            && path == active.absolute(&item.path)
-            && let Ok(mut done) = active
-                .daemon
-                .answer(ANSWER_WITHIN, active.client().restored(request))
-                .await
-        {
-            let _ = active.next(&mut done).await;
-        }
+        new.finish(&attributes, replaces).map_err(failed)?;
         let advice = match item.needs_repair {
             true => "; its header needs `holdfast recordings repair`",
             false => "",
@@ -209,7 +208,7 @@ impl Restore {
         Ok(format!(
             "Restored {} to {}{advice}\n",
             text::kind(item),
-            escape::path(&path)
+            escape::path(path.path())
         ))
     }
 }
@@ -233,54 +232,21 @@ fn next_to(path: &Path, id: &str) -> PathBuf {
     path.with_file_name(name)
 }
 
-/// Each new directory gets the owner and the mode of its parent, so that the PBX can use it.
-fn create_directories(directory: &Path) -> io::Result<()> {
-    let Some(parent) = directory.parent().filter(|_| !directory.exists()) else {
-        return Ok(());
-    };
-    create_directories(parent)?;
-    let like = parent.metadata()?;
-    fs::create_dir(directory)?;
-    std::os::unix::fs::lchown(directory, Some(like.uid()), Some(like.gid()))?;
-    fs::set_permissions(directory, like.permissions())
-}
-
-fn set_attributes(file: &File, attributes: &Attributes) -> io::Result<()> {
-    std::os::unix::fs::fchown(file, Some(attributes.uid), Some(attributes.gid))?;
-    file.set_permissions(Permissions::from_mode(attributes.mode & 0o777))?;
-    let since_epoch = Duration::new(u64::try_from(attributes.mtime_s).unwrap_or(0), attributes.mtime_ns);
-    file.set_times(FileTimes::new().set_modified(UNIX_EPOCH.checked_add(since_epoch).unwrap_or(UNIX_EPOCH)))
-}
-
-/// A new file that disappears unless it is given its name.
-struct Unnamed {
-    file: File,
-    /// Only on a file system without `O_TMPFILE`.
-    temporary: Option<TempPath>,
-}
-
-impl Unnamed {
-    fn create(directory: &Path) -> io::Result<Self> {
-        let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
-        let (file, temporary) = match rustix::fs::open(directory, flags, Mode::RUSR | Mode::WUSR) {
-            Err(rustix::io::Errno::OPNOTSUPP) => {
-                let (file, path) = NamedTempFile::new_in(directory)?.into_parts();
-                (file, Some(path))
-            }
-            opened => (opened?.into(), None),
-        };
-        Ok(Self { file, temporary })
+/// Makes the files the owners of their archived copies. If this fails, the daemon finds those a few seconds later.
+async fn report(active: &Active, mut further_paths: Vec<Bytes>) {
+    if further_paths.is_empty() {
+        return;
     }
-
-    /// Fails if the name exists.
-    fn name(self, path: &Path) -> io::Result<()> {
-        match self.temporary {
-            Some(temporary) => temporary.persist_noclobber(path)?,
-            None => {
-                let own = format!("/proc/self/fd/{}", self.file.as_raw_fd());
-                rustix::fs::linkat(CWD, own, CWD, path, AtFlags::SYMLINK_FOLLOW)?;
-            }
-        }
-        self.file.sync_all()
+    let request = FetchRequest {
+        path: further_paths.remove(0),
+        further_paths,
+        ..FetchRequest::default()
+    };
+    if let Ok(mut done) = active
+        .daemon
+        .answer(ANSWER_WITHIN, active.client().restored(request))
+        .await
+    {
+        let _ = active.next(&mut done).await;
     }
 }

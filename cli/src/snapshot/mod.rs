@@ -1,6 +1,6 @@
 //! `holdfast snapshot`: read-only views of the file system, which this node's daemon takes and mounts.
 
-mod run;
+pub(crate) mod run;
 
 use std::future::Future;
 use std::path::Path;
@@ -84,7 +84,7 @@ pub struct Delete {
     target: Target,
 }
 
-fn name(text: &str) -> std::result::Result<String, String> {
+pub(crate) fn name(text: &str) -> std::result::Result<String, String> {
     check_name(text).map(|()| text.to_owned())
 }
 

@@ -50,19 +50,40 @@ pub struct Run {
     /// The command and its arguments. It is not passed to a shell
     #[arg(required = true, trailing_var_arg = true, value_name = "COMMAND")]
     command: Vec<OsString>,
+    #[arg(skip)]
+    even_if_done: bool,
 }
+
+/// The variable in which the command gets the identity of the file system.
+pub(crate) const FILE_SYSTEM: &str = "HOLDFAST_FILE_SYSTEM";
+
+/// The exit code of a run, and its snapshot. There is none if the job has just succeeded on another node.
+pub(crate) type Ran = (u8, Option<Ready>);
 
 impl Run {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
-        Ok(ExitCode::from(block_on(self.in_snapshot())?))
+        Ok(ExitCode::from(block_on(self.in_snapshot())?.0))
     }
 
-    async fn in_snapshot(&self) -> Result<u8> {
+    /// Runs a job when it is this node's turn. With `even_if_done`, another node's success does not count.
+    pub(crate) fn job(name: &str, command: Vec<OsString>, even_if_done: bool, target: Target) -> Result<Ran> {
+        let run = Self {
+            name: Some(name.to_owned()),
+            once_per_cluster: true,
+            target,
+            command,
+            even_if_done,
+        };
+        block_on(run.in_snapshot())
+    }
+
+    async fn in_snapshot(&self) -> Result<Ran> {
         let client = Client::connect(&self.target).await?;
         let request = CreateRequest {
             name: self.name.clone().unwrap_or_default(),
             temporary: true,
             once_per_cluster: self.once_per_cluster,
+            even_if_done: self.even_if_done,
         };
         let mut events = client.create(request).await?;
         let ready = loop {
@@ -72,7 +93,7 @@ impl Run {
                     complain(&format!(
                         "nothing to do here, because the command has just succeeded on {node}"
                     ));
-                    return Ok(0);
+                    return Ok((0, None));
                 }
                 Event::Waiting(_) | Event::Ended(_) => {}
             }
@@ -94,11 +115,11 @@ impl Run {
         // Only the daemon's answer proves that the snapshot has lasted as long as the command.
         match client.delete(request).await {
             _ if ended => {}
-            Ok(answer) if answer.ended.is_empty() => return Ok(code),
+            Ok(answer) if answer.ended.is_empty() => return Ok((code, Some(ready))),
             Ok(answer) => report_end(&answer.ended),
             Err(error) => report_end(&error.to_string()),
         }
-        Ok(if code == 0 { RUN_FAILED } else { code })
+        Ok((if code == 0 { RUN_FAILED } else { code }, Some(ready)))
     }
 
     fn spawn(&self, ready: &Ready, snapshot: &Snapshot) -> io::Result<Child> {
@@ -115,6 +136,7 @@ impl Run {
             .env("HOLDFAST_SNAPSHOT", &snapshot.path)
             .env("HOLDFAST_SNAPSHOT_INDEX", snapshot.index.to_string())
             .env("HOLDFAST_CLUSTER", &ready.cluster)
+            .env(FILE_SYSTEM, ready.file_system_created_ns.to_string())
             .env("HOLDFAST_NODE", &ready.node);
         // If this process is killed, the snapshot goes with it, and the command has nothing left to read.
         // SAFETY: between fork and exec, the closure makes one system call and allocates nothing.

@@ -52,7 +52,7 @@ pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> Str
     last_failover(&mut page, &cluster, clock);
     scrubs(&mut page, &cluster, clock);
     snapshots(&mut page, &cluster, clock);
-    recordings(&mut page, &cluster);
+    recordings(&mut page, &cluster, clock);
     software(&mut page, &cluster);
     page.finish()
 }
@@ -236,7 +236,7 @@ fn phase_for_people(phase: &str) -> &str {
     }
 }
 
-fn recordings(page: &mut Page, cluster: &Cluster<'_>) {
+fn recordings(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     let Some(recordings) = cluster.active().and_then(|node| node.status.recordings.as_ref()) else {
         return;
     };
@@ -257,6 +257,18 @@ fn recordings(page: &mut Page, cluster: &Cluster<'_>) {
             ""
         };
         lines.push(format!("Archive {}: {backlog}{counting}", recordings.archive_url));
+        lines.extend(recordings.census.map(|census| {
+            let (covered, archived) = (words::count(census.covered_files, "file"), census.archived_files);
+            let last = match census.last_upload_unix_ms {
+                0 => "no upload yet".to_owned(),
+                unix_ms => format!("last upload at {}", clock.at(unix_ms)),
+            };
+            let age = match clock.now_unix_ms.saturating_sub(census.counted_unix_ms) / 1000 {
+                ..60 => String::new(),
+                seconds => format!(" (counted {} ago)", words::duration(seconds)),
+            };
+            format!("{covered} covered, {archived} archived{age}, {last}")
+        }));
     }
     if recordings.kept_versions > 0 {
         let (versions, bytes) = (recordings.kept_versions, words::bytes(recordings.kept_bytes));

@@ -145,6 +145,7 @@ impl Control for Answers {
             inode: 9,
         };
         Ok(Response::new(Classes {
+            keep_newer: Vec::new(),
             mount_path: "/var/lib/portsip".into(),
             given: vec![
                 given("archive", "prompts", true),

@@ -1,5 +1,7 @@
 //! The binary `holdfast`, as an operator calls it.
 
+#![allow(clippy::disallowed_methods, reason = "tests create their files by path")]
+
 mod daemon;
 mod doctor;
 mod export;

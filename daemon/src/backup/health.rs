@@ -46,6 +46,8 @@ impl Backups for BackupService {
         let (register, fact) = (&*self.0, request.into_inner().fact);
         let node = register.own_name();
         match fact.ok_or_else(|| Status::invalid_argument("the request is empty"))? {
+            // The layer in front of this service has recorded it.
+            Fact::Finished(_) => return Ok(Response::new(RecordAnswer {})),
             Fact::Started(_) => register.set_value(&jobs::cannot_start_key(&node), String::new()),
             Fact::CannotStart(why) => set_failure(register, &jobs::cannot_start_key(&node), &why),
             // The daemon's own record of a failure has the more exact reason.

@@ -4,28 +4,57 @@ mod health;
 mod restore;
 
 pub(crate) use health::{record_outcome, server};
-pub use holdfast_host::{RESTORE_MARKER, SETTINGS_FILE};
+pub use holdfast_host::{RESTORE_MARKER, SET_ASIDE, SETTINGS_FILE};
 pub(crate) use restore::{RestoreGuard, refuse_during_restore};
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
+
+use holdfast_storage::types::Ino;
 
 use crate::local::LocalNode;
 use crate::orders::Register;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Reads what the notices need from the disks, so that a status query does not wait for them.
-pub(crate) async fn watch(local: Arc<LocalNode>, register: Arc<Register>, is_restoring: Arc<AtomicBool>) {
+/// What the status needs from the store.
+#[derive(Default)]
+pub(crate) struct Facts {
+    pub(crate) is_restoring: AtomicBool,
+    pub(crate) has_set_aside: AtomicBool,
+    pub(crate) file_system_created_ns: AtomicU64,
+}
+
+impl Facts {
+    fn read(&self, local: &LocalNode) {
+        let store = local.handle.store();
+        self.is_restoring
+            .store(restore::is_unfinished(local), Ordering::Relaxed);
+        let set_aside = store.lookup(Ino::ROOT, SET_ASIDE.as_bytes());
+        self.has_set_aside.store(set_aside.is_ok(), Ordering::Relaxed);
+        self.file_system_created_ns
+            .store(file_system_created_ns(local), Ordering::Relaxed);
+    }
+}
+
+/// The birth time of the root directory, which a forced recovery keeps. It is 0 if the store has no file system.
+pub(crate) fn file_system_created_ns(local: &LocalNode) -> u64 {
+    local.handle.store().inode(Ino::ROOT).map_or(0, |root| {
+        let seconds_ns = root.btime.secs.cast_unsigned().wrapping_mul(1_000_000_000);
+        seconds_ns.wrapping_add(root.btime.nanos.into())
+    })
+}
+
+/// Reads the facts from the disks, so that a status query does not wait for them.
+pub(crate) async fn watch(local: Arc<LocalNode>, register: Arc<Register>, facts: Arc<Facts>) {
     loop {
-        let (local, register, is_restoring) = (local.clone(), register.clone(), is_restoring.clone());
+        let (local, register, facts) = (local.clone(), register.clone(), facts.clone());
         let look = move || {
             if local.config.file.with_file_name(SETTINGS_FILE).exists() {
                 health::mark_set_up(&register);
             }
-            is_restoring.store(restore::is_unfinished(&local), Ordering::Relaxed);
+            facts.read(&local);
         };
         let _ = tokio::task::spawn_blocking(look).await;
         tokio::time::sleep(LOOK_EVERY).await;

@@ -105,6 +105,7 @@ impl ParticipantService {
         described
     }
 
+    #[expect(clippy::disallowed_methods, reason = "it is next to root's configuration")]
     fn prepare_now(&self, request: &PrepareRequest) -> Result<Prepared, Status> {
         let mut open = self.open();
         if open.is_some() {

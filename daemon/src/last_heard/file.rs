@@ -28,6 +28,7 @@ impl LastHeard {
     }
 
     /// Somebody leads again.
+    #[expect(clippy::disallowed_methods, reason = "it is in root's store")]
     pub fn forget(store: &Path) -> io::Result<()> {
         match std::fs::remove_file(path(store)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

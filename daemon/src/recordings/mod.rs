@@ -2,10 +2,12 @@
 //!
 //! The crate `holdfast-recordings` decides what is uploaded and deleted, and the mount's `Session` reaches the files.
 
+mod census;
 mod notices;
 mod preview;
 mod purge;
 mod service;
+mod tally;
 mod threads;
 
 pub(crate) use holdfast_fuse_mount::recordings::session::rules;
@@ -17,7 +19,7 @@ use std::time::Duration;
 
 use holdfast_fuse_mount::recordings::Recordings;
 use holdfast_fuse_mount::recordings::session::{ReadSettings, Session, Upkeep};
-use holdfast_proto::control::{Failover, Notice, RecordingsStatus};
+use holdfast_proto::control::{ArchiveCensus, Failover, Notice, RecordingsStatus};
 use holdfast_proto::recordings::Interruption;
 use holdfast_recordings::active::{Active as _, lock};
 use holdfast_recordings::archiver;
@@ -126,6 +128,11 @@ impl Sessions {
             backlog_age_ms: report.backlog_age_ms,
             scanning: archive.is_some() && !report.is_scan_done,
             archive_url: archive.map(|archive| archive.location.url()).unwrap_or_default(),
+            census: report.census.map(|census| ArchiveCensus {
+                last_upload_unix_ms: census.last_upload_unix_ms.max(report.last_upload_unix_ms),
+                ..census
+            }),
+            purges_by_content: true,
             ..backlog
         })
     }
@@ -146,7 +153,8 @@ async fn run_upkeep(session: &Arc<Session>, on_panic: &OnPanic) {
         upkeep.follow_settings(|archive| {
             archiving = Threads::new(on_panic);
             if let Some(archive) = archive {
-                let session = Arc::clone(session);
+                let (session, counted) = (Arc::clone(session), Arc::clone(session));
+                archiving.keep_running("archive-census", async move || census::run(&counted).await);
                 archiving.keep_running("archive", async move || archiver::run(&*session, archive.clone()).await);
             }
         });

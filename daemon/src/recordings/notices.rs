@@ -4,7 +4,7 @@ use bytes::Bytes;
 use holdfast_config::recordings::Archive;
 use holdfast_logging::escape::escape;
 use holdfast_proto::control::Notice;
-use holdfast_recordings::active::{Active, Report, lock};
+use holdfast_recordings::active::{Active, MISSING_MAX, Report, lock};
 use holdfast_recordings::catalog::path_in;
 use holdfast_status::{Kind, words};
 
@@ -74,8 +74,18 @@ pub(super) fn notices(facts: Facts, is_cleared: impl Fn(u64) -> bool) -> Vec<Not
     }
     if let Some((count, path)) = facts.missing {
         let (files, path) = (words::count(count, "recording"), escape(path));
-        let what = format!("the archived copy of {files} is missing or corrupt, such as {path}");
+        let at_least = if count >= MISSING_MAX as u64 { "at least " } else { "" };
+        let what = format!("the archived copy of {at_least}{files} is missing or corrupt, such as {path}");
         raise(Kind::ArchiveCopyMissing, what, 0);
+    }
+    if let Some((archive, census)) = facts.archive.as_ref().zip(report.census) {
+        // With `delete_after_s`, every recording may have been moved to the archive.
+        let has_moved_all =
+            archive.delete_after.is_some() && (census.archived_files > 0 || report.last_upload_unix_ms > 0);
+        if census.covered_files == 0 && !has_moved_all {
+            let what = "the archive covers no file, because no directory of the class recordings has any";
+            raise(Kind::ArchiveCoversNothing, what.to_owned(), 0);
+        }
     }
     if let Some(archive) = facts.archive.filter(|_| report.protected_files > 0) {
         raise(

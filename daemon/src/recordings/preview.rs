@@ -1,4 +1,4 @@
-//! Tells `holdfast config apply` whether the archive works, and what the deletion rule would remove.
+//! Tells `holdfast config apply` whether the archive works, what it covers, and what the deletion rule would remove.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
@@ -55,11 +55,10 @@ async fn check(session: Option<&Session>, settings: &Settings, force: bool, prep
             _ => {}
         },
     }
-    if let Some((session, retention)) = session.zip(Retention::new(settings)) {
-        let note = deletions(session, &retention, settings);
-        prepared
-            .notes
-            .push(note.unwrap_or_else(|error| format!("Warning: cannot count the files to delete: {error:#}.")));
+    if let Some(session) = session {
+        let notes = effects(session, settings);
+        let warning = |error| vec![format!("Warning: cannot count the recordings: {error:#}.")];
+        prepared.notes.extend(notes.unwrap_or_else(warning));
     }
 }
 
@@ -68,30 +67,43 @@ fn is_on_system_disk(location: &Location) -> bool {
     matches!(location, Location::Directory(path) if device(path) == device("/".as_ref()))
 }
 
-fn deletions(session: &Session, retention: &Retention, settings: &Settings) -> Result<String> {
+/// Says how many files the archive covers, and how many of them the deletion rule would remove.
+fn effects(session: &Session, settings: &Settings) -> Result<Vec<String>> {
     let (mut walk, until) = (session.walk(&Bytes::new())?, boottime() + WITHIN);
-    let (mut covered, mut due, mut protected, mut at_least) = (0, 0, 0, "");
+    let retention = Retention::new(settings);
+    let (mut files, mut removed, mut due, mut protected, mut at_least) = (0, 0, 0, 0, "");
     while let Some(found) = walk.next_file()? {
-        let file = session.as_file(&found, true);
-        covered += u64::from(retention.covers(&file));
-        protected += u64::from(retention.protects(&file.path));
-        let mut is_due = false;
-        for listed in catalog::owned(session, &file)? {
-            is_due |= retention.is_due(session, &file, &listed)?;
+        files += 1;
+        if let Some(retention) = &retention {
+            let file = session.as_file(&found, true);
+            removed += u64::from(retention.covers(&file));
+            protected += u64::from(retention.protects(&file.path));
+            let mut is_due = false;
+            for listed in catalog::owned(session, &file)? {
+                is_due |= retention.is_due(session, &file, &listed)?;
+            }
+            due += u64::from(is_due);
         }
-        due += u64::from(is_due);
         if boottime() > until {
             at_least = "at least ";
             break;
         }
     }
-    let mut note = format!(
-        "archive.delete_after_s removes {at_least}{} from the cluster: {due} at once, and the rest once archived and \
-         unused for that time. The PBX can no longer play a removed file.",
-        words::count(covered, "file")
-    );
-    if protected > 0 {
-        note += &format!(" {}.", super::notices::protected(protected, settings));
+    let mut notes = vec![match files {
+        0 => "The archive covers no file yet. `holdfast classes` shows the directories of the class recordings."
+            .to_owned(),
+        _ => format!("The archive covers {at_least}{}.", words::count(files, "file")),
+    }];
+    if retention.is_some() {
+        let mut note = format!(
+            "archive.delete_after_s removes {at_least}{} from the cluster: {due} at once, and the rest once archived \
+             and unused for that time. The PBX can no longer play a removed file.",
+            words::count(removed, "file")
+        );
+        if protected > 0 {
+            note += &format!(" {}.", super::notices::protected(protected, settings));
+        }
+        notes.push(note);
     }
-    Ok(note)
+    Ok(notes)
 }

@@ -1,37 +1,80 @@
-//! Opens the archives that a purge needs, runs it and describes its outcome.
+//! Opens the archives that a purge needs, runs it step by step and describes its outcome.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use holdfast_fuse_mount::recordings::session::{Session, describe_copy};
 use holdfast_proto::recordings::{Item, PurgeRequest, State};
 use holdfast_recordings::active::Active as _;
 use holdfast_recordings::archive::{Archive, holds};
 use holdfast_recordings::purge::{Choice, Outcome, Purge};
 use holdfast_recordings::store;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
 
-pub(super) async fn purge(session: &Session, request: &PurgeRequest) -> Result<impl Iterator<Item = Item>> {
-    let _exclusive = session.work().catalog.write().await;
-    let choice = request
-        .id
-        .as_deref()
-        .map_or(if request.all { Choice::All } else { Choice::Only }, Choice::Id);
-    let purge = Purge::select(session, &request.paths, choice)?;
-    let archives = archives(session, &purge).await.context("nothing was removed")?;
-    let outcomes = purge
-        .run(
-            session,
-            &Vec::from_iter(&archives),
-            request.forget_unreachable,
-            request.dry_run,
-        )
+use super::service::send;
+use super::tally::Tally;
+
+/// A purge waits this long for a reindex.
+const REINDEX_WITHIN: Duration = Duration::from_secs(20);
+
+pub(super) async fn purge(
+    session: &Session,
+    request: &PurgeRequest,
+    sender: &mpsc::Sender<Item>,
+    tally: &Tally,
+) -> Result<()> {
+    let work = session.work();
+    let _no_reindex =
+        match request.dry_run {
+            true => None,
+            false => Some(timeout(REINDEX_WITHIN, work.indexing.read()).await.ok().context(
+                "the archive's index is still being read, so nothing was removed; run the command again later",
+            )?),
+        };
+    let choice = if request.all { Choice::All } else { Choice::Only };
+    let choice = request.id.as_deref().map_or(choice, Choice::Id);
+    let mut purge = {
+        let _shared = work.catalog.read().await;
+        Purge::select(session, &request.paths, choice)?
+    };
+    let mut archives = archives(session, &purge).await.context("nothing was removed")?;
+    let refusals = purge
+        .check(session, &Vec::from_iter(&archives), request.forget_unreachable)
         .await?;
-    let refused = outcomes.is_err();
-    let (Ok(outcomes) | Err(outcomes)) = outcomes;
-    Ok(outcomes.into_iter().map(move |outcome| Item {
-        refused,
-        ..describe(outcome)
-    }))
+    let refused = !refusals.is_empty();
+    if refused || request.dry_run {
+        for outcome in if refused { refusals } else { purge.preview(session)? } {
+            let item = Item {
+                refused,
+                ..describe(outcome)
+            };
+            tally.note(false, &item.failure);
+            send(sender, item).await?;
+        }
+        return Ok(());
+    }
+    if archives.is_empty() && session.settings().archive.is_some() {
+        // A file may be uploaded before its turn. If the archive cannot be opened, only such a file fails.
+        archives.extend(session.attach(false).await);
+    }
+    loop {
+        let exclusive = work.catalog.write().await;
+        if sender.is_closed() {
+            bail!("the command was interrupted");
+        }
+        let Some(outcomes) = purge.remove_next(session, &Vec::from_iter(&archives)).await? else {
+            return Ok(());
+        };
+        drop(exclusive);
+        let items = Vec::from_iter(outcomes.into_iter().map(describe));
+        let failure = items.last().map_or("", |item| &item.failure);
+        tally.note(failure.is_empty(), failure);
+        for item in items {
+            send(sender, item).await?;
+        }
+    }
 }
 
 /// The configured archive, and those earlier ones that have a selected copy and can be reached.

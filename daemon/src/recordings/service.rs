@@ -18,14 +18,18 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+use super::tally::Tally;
 use super::{Sessions, purge};
 
 pub(crate) struct RecordingsService(pub(crate) Arc<Sessions>);
 
 type Answers<T> = BoxStream<'static, Result<T, Status>>;
 
-async fn send<T>(sender: &mpsc::Sender<T>, message: T) -> Result<()> {
-    sender.send(message).await.map_err(|_| anyhow!("the command has ended"))
+pub(super) async fn send<T>(sender: &mpsc::Sender<T>, message: T) -> Result<()> {
+    sender
+        .send(message)
+        .await
+        .map_err(|_| anyhow!("the command was interrupted"))
 }
 
 struct Output {
@@ -39,13 +43,13 @@ impl Output {
         send(&self.sender, item).await
     }
 
-    /// Reports a path that led to nothing since the last call, unless it is a directory.
-    async fn end_path(&mut self, session: &Session, path: &Bytes) -> Result<()> {
+    /// Reports a path that led to nothing since the last call, unless it is a directory. Returns the failure, or "".
+    async fn end_path(&mut self, session: &Session, path: &Bytes) -> Result<&'static str> {
         if std::mem::take(&mut self.count) > 0 {
-            return Ok(());
+            return Ok("");
         }
         let failure = match session.find(path)? {
-            Some(found) if found.inode.is_dir() => return Ok(()),
+            Some(found) if found.inode.is_dir() => return Ok(""),
             Some(_) => "it is not a file in a directory of the class recordings; see `holdfast classes`",
             None => "there is no such recording",
         };
@@ -54,7 +58,7 @@ impl Output {
             failure: failure.to_owned(),
             ..Item::default()
         };
-        send(&self.sender, item).await
+        send(&self.sender, item).await.map(|()| failure)
     }
 }
 
@@ -130,56 +134,61 @@ impl Recordings for RecordingsService {
     }
 
     async fn repair(&self, request: Request<RepairRequest>) -> Result<Response<Answers<Item>>, Status> {
-        let request = request.into_inner();
+        let (tally, request) = (Tally::new(&request, "changed"), request.into_inner());
         self.answer(move |session, sender| async move {
             let mut out = Output { sender, count: 0 };
-            for path in &request.paths {
-                repair(&session, &request, path, &mut out).await?;
-                out.end_path(&session, path).await?;
-            }
-            Ok(())
+            let all = async {
+                for path in &request.paths {
+                    repair(&session, &request, path, &mut out, &tally).await?;
+                    tally.note(false, out.end_path(&session, path).await?);
+                }
+                Ok(())
+            };
+            let result = all.await;
+            tally.finish(result)
         })
     }
 
     async fn purge(&self, request: Request<PurgeRequest>) -> Result<Response<Answers<Item>>, Status> {
-        let request = request.into_inner();
+        let (tally, request) = (Tally::new(&request, "removed"), request.into_inner());
         self.answer(move |session, sender| async move {
-            for item in purge::purge(&session, &request).await? {
-                send(&sender, item).await?;
-            }
-            Ok(())
+            let result = purge::purge(&session, &request, &sender, &tally).await;
+            tally.finish(result)
         })
     }
 
     async fn reindex(&self, request: Request<ReindexRequest>) -> Result<Response<Answers<Reindexed>>, Status> {
-        let is_replaced = request.into_inner().new_archive;
+        let (tally, is_replaced) = (Tally::new(&request, "added"), request.into_inner().new_archive);
         self.answer(move |session, sender| async move {
-            let _exclusive = session.work().catalog.write().await;
-            let (added, failures) = session.attach(is_replaced).await?.reindex(&*session).await?;
-            let failures = Vec::from_iter(
-                failures
-                    .iter()
-                    .take(100)
-                    .map(|(name, error)| format!("{name}: {error}")),
-            );
-            lock(&session.work().report).reindex_failure = failures.first().cloned();
-            send(&sender, Reindexed { added, failures }).await
+            let result = tokio::select! {
+                result = reindex(&session, is_replaced, &sender, &tally) => result,
+                () = sender.closed() => Err(anyhow!("the command was interrupted")),
+            };
+            tally.finish(result)
         })
     }
 
     async fn restored(&self, request: Request<FetchRequest>) -> Result<Response<Answers<Item>>, Status> {
-        let path = request.into_inner().path;
+        let request = request.into_inner();
         self.answer(move |session, _| async move {
-            let _shared = session.work().catalog.read().await;
-            let found = session
-                .find(&path)?
-                .filter(|found| found.inode.is_file())
-                .context("there is no such file")?;
-            if found.inode.seal.is_none() {
-                session.seal(found.ino, &found.inode)?;
-            }
-            if let Some(file) = session.file(found.ino.0)? {
-                catalog::follow(&*session, &file)?;
+            for path in [request.path].iter().chain(&request.further_paths) {
+                let _shared = session.work().catalog.read().await;
+                // The content may have been restored to another place.
+                let Some(found) = session.find(path)?.filter(|found| found.inode.is_file()) else {
+                    continue;
+                };
+                let Some(file) = session
+                    .file(found.ino.0)?
+                    .filter(|it| it.is_recording && !it.is_written)
+                else {
+                    continue;
+                };
+                if file.seal.is_none() && !catalog::at(&*session, path)?.is_empty() {
+                    session.seal(found.ino, &found.inode)?;
+                }
+                if let Some(file) = session.file(found.ino.0)? {
+                    catalog::follow(&*session, &file)?;
+                }
             }
             Ok(())
         })
@@ -238,7 +247,24 @@ async fn list(session: &Session, request: &ListRequest, path: &Bytes, out: &mut 
     Ok(())
 }
 
-async fn repair(session: &Session, request: &RepairRequest, path: &Bytes, out: &mut Output) -> Result<()> {
+async fn reindex(session: &Session, is_replaced: bool, sender: &mpsc::Sender<Reindexed>, tally: &Tally) -> Result<()> {
+    let _alone = session.work().indexing.write().await;
+    let archive = session.attach(is_replaced).await?;
+    let (added, failures) = archive.read_index(session, &tokio::task::yield_now).await?;
+    let failures = Vec::from_iter(failures.iter().map(|(name, error)| format!("{name}: {error}")));
+    tally.changed.set(added);
+    failures.iter().for_each(|failure| tally.note(false, failure));
+    lock(&session.work().report).reindex_failure = failures.first().cloned();
+    send(sender, Reindexed { added, failures }).await
+}
+
+async fn repair(
+    session: &Session,
+    request: &RepairRequest,
+    path: &Bytes,
+    out: &mut Output,
+    tally: &Tally,
+) -> Result<()> {
     let mut walk = session.walk(path)?;
     while let Some(mut file) = walk.next_file()? {
         let outcome = match request.undo {
@@ -253,6 +279,7 @@ async fn repair(session: &Session, request: &RepairRequest, path: &Bytes, out: &
             Ok(Outcome::Skipped(why)) => why.clone_into(&mut item.skipped),
             Err(error) => item.failure = format!("{error:#}"),
         }
+        tally.note(item.changed, &item.failure);
         out.send(item).await?;
     }
     Ok(())

@@ -37,6 +37,7 @@ pub(super) struct Findings {
     pub(super) unjudged: u64,
 }
 
+#[expect(clippy::disallowed_methods, reason = "it is in root's store")]
 fn path(store: &Path) -> PathBuf {
     store.join("scrub.json")
 }

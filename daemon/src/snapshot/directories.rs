@@ -43,6 +43,7 @@ fn failed(path: &Path) -> impl FnOnce(io::Error) -> String {
 }
 
 /// Returns the new mount point, named without symbolic links.
+#[expect(clippy::disallowed_methods, reason = "it is in root's store or runtime directory")]
 pub(super) fn create_mount_point(config: &Config, name: &str) -> Result<PathBuf, String> {
     let parent = mount_points(&config.socket);
     let create_parent = || {
@@ -56,6 +57,7 @@ pub(super) fn create_mount_point(config: &Config, name: &str) -> Result<PathBuf,
     Ok(path)
 }
 
+#[expect(clippy::disallowed_methods, reason = "it is in root's store or runtime directory")]
 pub(super) fn create_preserved(config: &Config, id: u64) -> Result<PathBuf, String> {
     let path = config.store.path.join(preserved(id));
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
@@ -64,11 +66,13 @@ pub(super) fn create_preserved(config: &Config, id: u64) -> Result<PathBuf, Stri
 }
 
 /// A reader must get an error, and not an empty directory that it would take for the file system.
+#[expect(clippy::disallowed_methods, reason = "it is in root's store or runtime directory")]
 pub(super) fn remove_mount_point(path: &Path) {
     let unmounted = holdfast_fuse_mount::snapshot::unmount_stale(path).map_err(io::Error::other);
     report(path, unmounted.and_then(|()| fs::remove_dir(path)));
 }
 
+#[expect(clippy::disallowed_methods, reason = "it is in root's store or runtime directory")]
 pub(super) fn remove_preserved(path: &Path) {
     let mut removed = fs::remove_dir_all(path);
     // The apply thread may have created one more file before it noticed the end.

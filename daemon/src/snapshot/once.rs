@@ -7,6 +7,7 @@ use super::registry::Reservation;
 use crate::orders::Register;
 use crate::peers::Peers;
 use holdfast_proto::control::NodeStatus;
+use holdfast_proto::snapshot::CreateRequest;
 use holdfast_replicator::register::turns;
 use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_status::jobs;
@@ -39,9 +40,10 @@ async fn name_reserved_on(peers: &Peers, name: &str) -> Option<String> {
 /// `waiting` receives what the request waits for. The function may be cancelled.
 pub(super) async fn wait_for_turn<'a>(
     context: &'a Context,
-    name: &str,
+    request: &CreateRequest,
     waiting: &watch::Sender<String>,
 ) -> Result<Turn<'a>, Status> {
+    let name = &request.name;
     let (began_unix_ms, revision_before) = (unix_ms(), jobs::revision(&context.register.current(), name));
     let mut rivals = turns::Rivals::default();
     loop {
@@ -61,7 +63,7 @@ pub(super) async fn wait_for_turn<'a>(
         {
             let is_recent = success.unix_ms.abs_diff(began_unix_ms) < SAME_ROUND_MS;
             let is_new = success.revision > revision_before && success.unix_ms > began_unix_ms;
-            if is_recent || is_new {
+            if (is_recent || is_new) && !request.even_if_done {
                 return Ok(Turn::DoneBy(success.node.clone()));
             }
         }

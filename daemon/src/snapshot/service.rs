@@ -110,7 +110,7 @@ impl Owner {
             let reservation = context.snapshots.reserve(&request.name, request.temporary)?;
             return self.own(&reservation).await.map(drop);
         }
-        let turn = once::wait_for_turn(context, &request.name, &self.waiting);
+        let turn = once::wait_for_turn(context, request, &self.waiting);
         let (reservation, turn) = match self.attend(turn).await? {
             Turn::Mine(reservation, turn) => (reservation, turn),
             Turn::DoneBy(node) => {
@@ -164,6 +164,7 @@ impl Owner {
             snapshot: Some(entry.state.borrow().clone()),
             cluster: self.context.local.config.cluster.name.clone(),
             node: self.context.local.node().name.clone(),
+            file_system_created_ns: crate::backup::file_system_created_ns(&self.context.local),
         }));
         Ok(view)
     }

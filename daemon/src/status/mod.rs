@@ -32,7 +32,7 @@ use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
 use holdfast_storage::disk::io_uring_refusal;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// A peer's answer older than this doesn't count as reachable.
@@ -51,7 +51,7 @@ pub(crate) struct Sources {
     pub(crate) recordings: Arc<Sessions>,
     pub(crate) space: Arc<Warnings>,
     pub(crate) monitor: Arc<Monitor>,
-    pub(crate) is_restoring: Arc<AtomicBool>,
+    pub(crate) backup: Arc<crate::backup::Facts>,
     pub(crate) installer: ParticipantService,
     pub(crate) changed_files: ChangedFiles,
     pub(crate) memory: Memory,
@@ -125,6 +125,7 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         resident_bytes: resident_bytes(),
         unix_ms: unix_ms(),
         guards_restores: true,
+        file_system_created_ns: sources.backup.file_system_created_ns.load(Ordering::Relaxed),
         priority: Some(sources.local.live.now().config.priority()),
         restart: Some(crate::host::restart_state()),
         io_engine: io_uring_refusal().map_or("io_uring", |_| "plain").into(),

@@ -21,24 +21,25 @@ run_sql() {
 # The cluster gets its final name last, so that a failover during the first start leaves no incomplete one.
 create_cluster() {
     new=$data.new
-    rm -rf "$new"
-    install -d -o postgres -g postgres -m 700 "${data%/*}" "$new"
+    install -d -o postgres -g postgres -m 700 "${data%/*}"
+    # Below that directory, root would follow the links of the user postgres.
+    as_postgres rm -rf "$new"
     as_postgres "$bin/initdb" --no-sync --auth-local=peer --auth-host=reject --encoding=UTF8 --locale=C \
         --pgdata="$new" >/dev/null
     printf 'CREATE ROLE kamailio LOGIN;\n\nCREATE DATABASE kamailio OWNER kamailio;\n' | run_sql "$new" postgres
     schema=$(cd /usr/share/kamailio/postgres && cat standard-create.sql auth_db-create.sql usrloc-create.sql dialog-create.sql)
     printf 'SET ROLE kamailio;\n\n%s\n' "$schema" | run_sql "$new" kamailio
     as_postgres "$bin/initdb" --sync-only --pgdata="$new" >/dev/null
-    mv "$new" "$data"
+    as_postgres mv "$new" "$data"
     sync "${data%/*}"
 }
 
 start() {
     [ -d "$data" ] || create_cluster
-    read -r version <"$data/PG_VERSION"
+    version=$(as_postgres cat "$data/PG_VERSION")
     # Holdfast runs this unit on one node at a time, so a lock file can only be stale. The process id in it may belong to
     # an unrelated process here, and PostgreSQL would then refuse to start.
-    rm -f "$data/postmaster.pid"
+    as_postgres rm -f "$data/postmaster.pid"
     # With its own IPC namespace, the server leaves no shared memory behind when it is killed. One syncfs before a recovery
     # takes the place of a thousand fsync calls, which would delay new calls by seconds.
     exec unshare --ipc setpriv --reuid=postgres --regid=postgres --clear-groups \

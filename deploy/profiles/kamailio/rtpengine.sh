@@ -7,14 +7,20 @@ set -eu
 
 control_port=2223
 
+# Below the directory of the recordings, root would follow the links of this user.
+as_rtpengine() {
+    setpriv --reuid=rtpengine --regid=rtpengine --clear-groups "$@"
+}
+
 start() {
     local recordings=${STATE_DIR:?}/recordings
     local current=$recordings/current
     # rtpengine truncates the recording of each call that it restores. Renaming the directory keeps the earlier parts.
     if compgen -G "$current/pcaps/*" >/dev/null; then
-        mv --no-target-directory "$current" "$recordings/until-$(date --utc +%Y%m%dT%H%M%S.%NZ)"
+        as_rtpengine mv --no-target-directory "$current" "$recordings/until-$(date --utc +%Y%m%dT%H%M%S.%NZ)"
     fi
-    install -d -o rtpengine -g rtpengine -m 750 "$recordings" "$current"
+    install -d -o rtpengine -g rtpengine -m 750 "$recordings"
+    as_rtpengine install -d -m 750 "$current"
     ulimit -n "$(ulimit -Hn)"
     # rtpengine can crash on SIGTERM while it records, and a core dump would prolong the silence of a switchover.
     ulimit -c 0

@@ -1,29 +1,31 @@
-//! Records the operator's commands. Every request on the local socket passes through here.
+//! Records the operator's commands. Every request passes through here.
+//!
+//! A command is recorded when the daemon has answered or refused it. If the answer is a stream, a second event records
+//! a later failure, or the result that the service reports through [`Outcome`].
 
+mod requests;
+
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Request, State};
+use axum::http::HeaderMap;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
-use holdfast_proto::configure::ApplyRequest;
-use holdfast_proto::control::change_request::Change;
-use holdfast_proto::control::{ChangeRequest, CheckRequest, OrderRequest, SwitchoverRequest};
-use holdfast_proto::failover::DrillRequest;
-use holdfast_proto::recovery::ConfirmRequest;
-use holdfast_proto::snapshot::{CreateRequest, DeleteRequest, RecordRequest, record_request::Fact};
 use holdfast_replicator::runtime::clock::unix_ms;
-use prost::Message as _;
+use http_body_util::BodyExt as _;
 use tonic::service::Routes;
-use tonic::transport::server::UdsConnectInfo;
+use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo, UdsConnectInfo};
 use tonic::{Code, Status};
 
 use crate::events::{Draft, kind};
 use crate::monitor::Monitor;
 use holdfast_logging::escape;
 use holdfast_status::Severity;
-use holdfast_status::orders;
+use requests::{Effect, effect};
 
 /// This is gRPC's own limit.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
@@ -32,90 +34,6 @@ const FRAME_HEADER_BYTES: usize = 5;
 /// A directory service that hangs must not delay a switchover.
 const LOOKUP_WITHIN: Duration = Duration::from_millis(300);
 
-/// Turns a request into the command that sends it. `None` means that the request changes nothing.
-type Describe = fn(&[u8]) -> Option<String>;
-
-fn describer(path: &str) -> Option<Describe> {
-    Some(match path {
-        "/holdfast.control.Control/Switchover" => |bytes| {
-            let SwitchoverRequest { to, force } = SwitchoverRequest::decode(bytes).ok()?;
-            let (option, force) = (
-                if to.is_empty() { "" } else { " --to " },
-                if force { " --force" } else { "" },
-            );
-            Some(format!("switchover{option}{to}{force}"))
-        },
-        "/holdfast.control.Control/Check" => |bytes| {
-            CheckRequest::decode(bytes)
-                .ok()?
-                .repair
-                .then(|| "check --repair".into())
-        },
-        "/holdfast.failover.Drill/Run" => |bytes| (!DrillRequest::decode(bytes).ok()?.dry_run).then(|| "drill".into()),
-        "/holdfast.recovery.Founding/Confirm" => {
-            |bytes| (!ConfirmRequest::decode(bytes).ok()?.dry_run).then(|| "recover --empty".into())
-        }
-        "/holdfast.control.Control/Scrub" => |_| Some("scrub".into()),
-        "/holdfast.control.Operator/Give" => |bytes| Some(order(&OrderRequest::decode(bytes).ok()?)),
-        "/holdfast.control.Places/Change" => |bytes| node_change(&ChangeRequest::decode(bytes).ok()?),
-        "/holdfast.configure.Coordinator/Apply" => |bytes| {
-            let request = ApplyRequest::decode(bytes).ok()?;
-            let force = if request.force { " --force" } else { "" };
-            (!request.dry_run).then(|| format!("config apply{force}"))
-        },
-        "/holdfast.snapshot.Snapshots/Create" => |bytes| {
-            let request = CreateRequest::decode(bytes).ok()?;
-            Some(match (request.temporary, request.name.as_str()) {
-                (true, "") => "snapshot run".into(),
-                (true, name) => format!("snapshot run --name {name}"),
-                (false, name) => format!("snapshot create {name}").trim_end().into(),
-            })
-        },
-        "/holdfast.snapshot.Backups/Record" => |bytes| match RecordRequest::decode(bytes).ok()?.fact? {
-            Fact::MaxAgeS(0) => Some("backup expect never".into()),
-            Fact::MaxAgeS(seconds) => Some(format!("backup expect {seconds}s")),
-            _ => None,
-        },
-        "/holdfast.snapshot.Snapshots/Delete" => |bytes| {
-            let request = DeleteRequest::decode(bytes).ok()?;
-            (request.id == 0).then(|| format!("snapshot delete {}", request.name))
-        },
-        _ => return None,
-    })
-}
-
-fn order(request: &OrderRequest) -> String {
-    if request.set.contains_key(orders::RESTART) {
-        return "pbx restart".into();
-    }
-    let describe = |(key, on): (&String, &bool)| match (key.as_str(), key.strip_prefix(orders::DRAIN_PREFIX), on) {
-        (_, Some(node), true) => format!("node drain {node}"),
-        (_, Some(node), false) => format!("node undrain {node}"),
-        (orders::STOP, _, true) => "pbx stop".into(),
-        (orders::STOP, _, false) => "pbx start".into(),
-        (orders::MAINTENANCE, _, true) => "maintenance on".into(),
-        (orders::MAINTENANCE, _, false) => "maintenance off".into(),
-        _ => key
-            .strip_prefix(orders::RESTART_PREFIX)
-            .map_or_else(|| key.clone(), |part| format!("pbx restart {part}")),
-    };
-    request.set.iter().map(describe).collect::<Vec<_>>().join(", ")
-}
-
-fn node_change(request: &ChangeRequest) -> Option<String> {
-    let verb = match request.change() {
-        Change::Move => "move",
-        Change::Replace => "replace",
-        Change::Remove => "remove",
-        Change::Unspecified => return None,
-    };
-    let member = request.member.as_ref()?;
-    Some(match member.address.as_str() {
-        "" => format!("node {verb} {}", member.name),
-        address => format!("node {verb} {} --addr {address}", member.name),
-    })
-}
-
 /// Records each command that reaches these services.
 pub fn recorded(routes: Routes, monitor: &Arc<Monitor>) -> Routes {
     let layer = from_fn_with_state(monitor.clone(), record);
@@ -123,62 +41,123 @@ pub fn recorded(routes: Routes, monitor: &Arc<Monitor>) -> Routes {
 }
 
 async fn record(State(monitor): State<Arc<Monitor>>, request: Request, next: Next) -> Response {
-    let Some(describe) = describer(request.uri().path()) else {
-        return next.run(request).await;
+    let local = request
+        .extensions()
+        .get::<UdsConnectInfo>()
+        .and_then(|info| info.peer_cred);
+    let describe = match effect(request.uri().path()) {
+        Some(Effect::Command(describe)) if local.is_some() => describe,
+        Some(Effect::CommandOfAnyNode(describe)) => describe,
+        _ => return next.run(request).await,
     };
     let began_unix_ms = unix_ms();
     let (head, body) = request.into_parts();
     let Ok(bytes) = axum::body::to_bytes(body, REQUEST_BYTES_MAX).await else {
         return Status::invalid_argument("the request is incomplete or too long").into_http();
     };
-    let command = bytes.get(FRAME_HEADER_BYTES..).and_then(describe);
-    let peer = head.extensions.get::<UdsConnectInfo>().and_then(|info| info.peer_cred);
-    let request = Request::from_parts(head, Body::from(bytes));
-    let (Some(command), Some(peer)) = (command, peer) else {
+    let described = bytes.get(FRAME_HEADER_BYTES..).and_then(describe);
+    let mut request = Request::from_parts(head, Body::from(bytes));
+    let Some(described) = described else {
         return next.run(request).await;
     };
-    let mut pending = Pending {
-        caller: Caller::identify(peer.uid(), peer.pid()).await,
+    let remote = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();
+    let remote = remote.and_then(|info| info.get_ref().remote_addr());
+    let command = Arc::new(Command {
+        caller: match local {
+            Some(peer) => Caller::identify(peer.uid(), peer.pid()).await,
+            None => Caller::on_peer(remote.map(|address| address.ip().to_canonical())),
+        },
         monitor,
-        command: format!("holdfast {}", escape::printable(&command)),
+        text: format!("holdfast {}", escape::printable(&described.command)),
+    });
+    let mut pending = Pending {
+        command: Arc::clone(&command),
         began_unix_ms,
-        error: None,
+        error: described.error.map(|error| escape::printable(&error)),
     };
+    let outcome = Outcome(Arc::new((command, AtomicBool::new(false))));
+    request.extensions_mut().insert(outcome.clone());
     let response = next.run(request).await;
-    let status = Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok);
-    pending.error = status.map(|status| escape::printable(status.message()));
-    response
+    pending.error = failure(response.headers()).or(pending.error.take());
+    response.map(|body| {
+        Body::new(body.map_frame(move |frame| {
+            if let Some(error) = frame.trailers_ref().and_then(failure) {
+                outcome.report(Err(&error));
+            }
+            frame
+        }))
+    })
+}
+
+fn failure(headers: &HeaderMap) -> Option<String> {
+    let status = Status::from_header_map(headers).filter(|status| status.code() != Code::Ok);
+    status.map(|status| escape::printable(status.message()))
+}
+
+struct Command {
+    monitor: Arc<Monitor>,
+    caller: Caller,
+    text: String,
+}
+
+impl Command {
+    fn record(&self, message: &str, at_unix_ms: u64, error: Option<String>, result: Option<&str>) {
+        let Caller { uid, account, user } = &self.caller;
+        let message = match user == account {
+            true => format!("{user} {message}"),
+            false => format!("{user} (as {account}) {message}"),
+        };
+        tracing::info!("{message}");
+        let mut draft = Draft::new(kind::COMMAND, Severity::Info, message)
+            .at(at_unix_ms)
+            .with("command", self.text.as_str())
+            .with("user", user.as_str())
+            .with("uid", *uid)
+            .with("error", error);
+        if let Some(result) = result {
+            draft = draft.with("result", result);
+        }
+        self.monitor.record(draft);
+        self.monitor.sample_now();
+    }
 }
 
 /// Records the command when it is dropped, so a caller that disconnects early is recorded too.
 struct Pending {
-    monitor: Arc<Monitor>,
-    caller: Caller,
-    command: String,
+    command: Arc<Command>,
     began_unix_ms: u64,
     error: Option<String>,
 }
 
 impl Drop for Pending {
     fn drop(&mut self) {
-        let Caller { uid, account, user } = &self.caller;
-        let (node, command) = (&self.monitor.node, &self.command);
-        let mut message = match user == account {
-            true => format!("{user} ran `{command}` on {node}"),
-            false => format!("{user} (as {account}) ran `{command}` on {node}"),
-        };
+        let mut message = format!("ran `{}` on {}", self.command.text, self.command.monitor.node);
         if let Some(error) = &self.error {
             message = format!("{message}, which failed: {error}");
         }
-        tracing::info!("{message}");
-        let draft = Draft::new(kind::COMMAND, Severity::Info, message)
-            .at(self.began_unix_ms)
-            .with("command", command.as_str())
-            .with("user", user.as_str())
-            .with("uid", *uid)
-            .with("error", self.error.take());
-        self.monitor.record(draft);
-        self.monitor.sample_now();
+        self.command
+            .record(&message, self.began_unix_ms, self.error.take(), None);
+    }
+}
+
+/// Records how a command with a stream of answers has ended. A recorded request has one among its extensions.
+#[derive(Clone)]
+pub struct Outcome(Arc<(Arc<Command>, AtomicBool)>);
+
+impl Outcome {
+    /// Only the first report counts. It is recorded even if the caller has gone.
+    pub fn report(&self, outcome: Result<&str, &str>) {
+        let (command, is_reported) = &*self.0;
+        if is_reported.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let (Ok(text) | Err(text)) = outcome;
+        let (text, verb) = (
+            escape::printable(text),
+            if outcome.is_ok() { "finished" } else { "did not finish" },
+        );
+        let message = format!("{verb} `{}` on {}: {text}", command.text, command.monitor.node);
+        command.record(&message, unix_ms(), outcome.is_err().then(|| text.clone()), Some(&text));
     }
 }
 
@@ -191,6 +170,13 @@ struct Caller {
 }
 
 impl Caller {
+    /// Only root can read a node's key.
+    fn on_peer(address: Option<IpAddr>) -> Self {
+        let user = address.map_or("root on a peer".to_owned(), |address| format!("root at {address}"));
+        let account = user.clone();
+        Self { uid: 0, account, user }
+    }
+
     async fn identify(uid: u32, pid: Option<i32>) -> Self {
         let lookup = tokio::task::spawn_blocking(move || {
             let account = user_name(uid);

@@ -369,6 +369,23 @@ fn recordings(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
             all.map(|it| it.kept_bytes as f64),
         ),
         (
+            "archive_covered_files",
+            "Recordings on the mount, all of which the archive should get.",
+            archive.and_then(|it| it.census).map(|it| it.covered_files as f64),
+        ),
+        (
+            "archive_archived_files",
+            "Intact copies in the archive.",
+            archive.and_then(|it| it.census).map(|it| it.archived_files as f64),
+        ),
+        (
+            "archive_last_upload_timestamp_seconds",
+            "When the last recording was archived, or 0.",
+            archive
+                .and_then(|it| it.census)
+                .map(|it| seconds(it.last_upload_unix_ms)),
+        ),
+        (
             "archive_backlog_files",
             "Finished recordings that are not archived yet.",
             archive.map(|it| it.backlog_files as f64),

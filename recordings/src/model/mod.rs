@@ -2,11 +2,11 @@
 //!
 //! `HOLDFAST_MODEL_SEEDS=FROM..TO` selects other seeds than the default ones.
 
+mod purge;
 mod seams;
 mod world;
 
 use std::cell::{Cell, RefCell, RefMut};
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Mutex;
 
@@ -14,11 +14,10 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use holdfast_proto::recordings::{ArchivedCopy, FileRecord, KnownArchive};
 
-use crate::archive::{self, Archive};
+use crate::archive::Archive;
 use crate::catalog::{self, Listed, put};
-use crate::purge::{Choice, Outcome, Purge};
 use crate::retention::{Retention, note_use};
-use crate::{Result, Volume as _, is_within};
+use crate::{Result, Volume as _};
 use seams::{Cluster, Share};
 use world::{Node, Object, PERIOD_MS, World};
 
@@ -29,7 +28,7 @@ const KEPT_SEEDS: [u64; 8] = [2354, 3287, 5882, 6953, 7842, 8192, 10088, 12608];
 const OLD_RELEASE_UNTIL_MS: u64 = 1006;
 const STEPS: usize = 150;
 
-/// The faults of the release af2807b, which a test can put back.
+/// Faults that a test can put in.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Mutation {
     PurgeByName,
@@ -37,6 +36,7 @@ pub(crate) enum Mutation {
     IgnoreRenamedIn,
     TrustTheAddress,
     IgnoreRenamedDirectories,
+    TrustThePlan,
 }
 
 thread_local!(static MUTATION: Cell<Option<Mutation>> = const { Cell::new(None) });
@@ -233,106 +233,6 @@ impl Cluster {
         self.calmly(|archive| assert!(now(archive.reindex(self)).unwrap().1.is_empty()));
     }
 
-    fn purge(&self) -> Result<()> {
-        let mut world = self.world();
-        let place = world.any_place();
-        let path = if world.below(4) == 0 {
-            world.directory_path(if world.rearranges { place.0 } else { place.0 % 3 })
-        } else {
-            world.path_of(place)
-        };
-        // `is_certain` leaves out the files that users have deleted, whose last rename the daemon may have missed.
-        let is_certain = |node: &Node| node.place.is_some() || node.entrusted.is_some();
-        let named = Vec::from_iter((0..world.nodes.len()).filter(|ino| match world.path(*ino) {
-            Some(at) => is_within(&at, &path) && world.is_recording(*ino),
-            None => world.nodes[*ino].all_paths.iter().any(|at| is_within(at, &path)),
-        }));
-        let is_elsewhere = |node: &Node| node.entrusted.as_ref().is_some_and(|(at, _)| !is_within(at, &path));
-        let mut certain = Vec::from_iter(
-            named
-                .iter()
-                .copied()
-                .filter(|ino| is_certain(&world.nodes[*ino]) && !is_elsewhere(&world.nodes[*ino])),
-        );
-        let is_unique = |ino: &&usize| {
-            world
-                .nodes
-                .iter()
-                .filter(|it| it.all_contents.contains(&world.nodes[**ino].content))
-                .count()
-                == 1
-                && !world.nodes[**ino].is_written
-        };
-        let chosen = certain.iter().find(is_unique).copied().filter(|_| world.below(3) == 0);
-        let id = chosen.map(|ino| catalog::copy_id(blake3::hash(&world.nodes[ino].content).as_bytes()));
-        let choice = id
-            .as_deref()
-            .map_or([Choice::All, Choice::Only][world.below(2)], Choice::Id);
-        certain.retain(|ino| chosen.is_none_or(|chosen| chosen == *ino));
-        let contents = BTreeSet::from_iter(
-            certain
-                .iter()
-                .map(|ino| &world.nodes[*ino])
-                .filter(|it| it.all_contents.len() == 1 && !world.damaged.contains(&it.content))
-                .map(|it| &it.content),
-        );
-        let is_ambiguous = choice == Choice::Only && path.ends_with(b".wav") && contents.len() > 1;
-        world.named = Some(named.clone());
-        let dry_run = world.below(8) == 0;
-        drop(world);
-        let mut archives = vec![self.attach()?];
-        for known in archive::all_known(self)?
-            .into_iter()
-            .filter(|_| self.world().below(4) > 0)
-        {
-            archives.extend(now(Archive::open(
-                Box::new(Share(Rc::clone(&self.0), known.url.parse().unwrap())),
-                known,
-            )));
-        }
-        let state = |world: &World| {
-            (
-                world.records.clone(),
-                world.disks.clone(),
-                world.files(),
-                world.versions.len(),
-            )
-        };
-        let before = self.after_moves(|| state(&self.world()));
-        let outcome = now(Purge::select(self, &[path], choice)?.run(self, &Vec::from_iter(&archives), false, dry_run));
-        let world = &mut *self.world();
-        if dry_run || matches!(outcome, Ok(Err(_))) {
-            assert!(before == state(world), "rule 5: a refused purge changed something");
-            return Ok(());
-        }
-        assert!(!is_ambiguous, "rule 5: one name purged several recordings");
-        certain.iter().for_each(|ino| world.nodes[*ino].entrusted = None);
-        if !matches!(outcome, Ok(Ok(done)) if !done.iter().any(|it| matches!(it, Outcome::Failed(..)))) {
-            world
-                .damaged
-                .extend(named.iter().flat_map(|ino| world.nodes[*ino].all_contents.clone()));
-            return Ok(());
-        }
-        for ino in certain {
-            assert!(
-                world.path(ino).is_none(),
-                "rule 3: the purge left {:?}",
-                world.path(ino)
-            );
-            for content in &world.nodes[ino].all_contents {
-                let is_shared = world
-                    .nodes
-                    .iter()
-                    .filter(|node| node.all_contents.contains(content))
-                    .count()
-                    > 1;
-                let is_left = world.addresses.iter().any(|disk| world.has(*disk, content));
-                assert!(is_shared || !is_left, "rule 5: the purge left {content:?}");
-            }
-        }
-        Ok(())
-    }
-
     fn step(&self) -> Result<()> {
         let mut world = self.world();
         let (choice, ino) = (world.below(100), world.any_file().unwrap_or(0));
@@ -440,7 +340,7 @@ fn run(seed: u64) -> Option<String> {
             if world.fuel == 0 && world.below(2) == 0 {
                 world.records = world.durable.clone();
             }
-            world.named = None;
+            (world.named, world.named_id) = (None, None);
             drop(world);
             cluster.check();
         }
@@ -490,6 +390,39 @@ fn a_prompt_that_leaves_a_mixed_directory_stays_for_a_whole_period() {
             cluster.world().now_ms += PERIOD_MS;
         }
     });
+}
+
+#[test]
+fn a_purge_keeps_an_object_that_an_upload_has_adopted_since_the_plan() {
+    for (mutation, is_kept) in [(None, true), (Some(Mutation::TrustThePlan), false)] {
+        MUTATION.set(mutation);
+        let cluster = Cluster(Rc::new(RefCell::new(World::new(0))), Mutex::default());
+        let place = (0, "call.wav");
+        let record = |modified_ms| {
+            let content = Bytes::from("mute");
+            cluster.world().create(
+                place,
+                Node {
+                    content,
+                    modified_ms,
+                    ..Node::default()
+                },
+            );
+            cluster.world().nodes.len() - 1
+        };
+        cluster.calmly(|archive| {
+            let first = record(1);
+            cluster.upload(archive, first).unwrap();
+            cluster.world().nodes[first].place = None;
+            let mut purge =
+                crate::purge::Purge::select(&cluster, &["calls".into()], crate::purge::Choice::All).unwrap();
+            let second = record(2);
+            cluster.upload(archive, second).unwrap();
+            cluster.world().named = Some(vec![first]);
+            assert!(now(purge.remove_next(&cluster, &[archive])).unwrap().is_some());
+        });
+        assert_eq!(cluster.world().has(1, &"mute".into()), is_kept);
+    }
 }
 
 #[test]

@@ -13,6 +13,7 @@ use holdfast_proto::recordings::Attributes;
 use super::Mutation;
 use super::world::{Object, SYSTEM_DISK, World};
 use crate::store::{Mode, Pieces, Rejection, Stat};
+use crate::watch::Watch;
 use crate::{
     Change, Directory, Error, File, Hash, RecordingId, Result, Store, Version, Volume, holds_recordings, is_within,
 };
@@ -67,11 +68,16 @@ impl Volume for Cluster {
                 .ok_or(Error::Changed)?;
         }
         let mut world = running(&self.0)?;
+        world.watchers.note(&changes);
         for (key, value) in changes {
             world.records.remove(&key);
             world.records.extend(value.map(|value| (key, value)));
         }
         Ok(())
+    }
+
+    fn watch_copies(&self) -> Watch {
+        self.0.borrow().watchers.watch()
     }
 
     fn sync(&self) -> Result<()> {
@@ -146,6 +152,7 @@ impl Volume for Cluster {
                 named.contains(&ino) && !world.nodes[ino].is_linked,
                 "rule 5: purged {file:?}"
             );
+            world.assert_is_named_content(file.seal);
         } else {
             let content = &world.nodes[ino].content;
             let rule = if world.has(SYSTEM_DISK, content) { 2 } else { 4 };
@@ -171,6 +178,7 @@ impl Volume for Cluster {
             world.named.as_ref().unwrap().contains(&(version.of.0 as usize)),
             "rule 5: released {version:?}"
         );
+        world.assert_is_named_content(version.seal);
         world.versions.retain(|other| other.ino != version.ino);
         Ok(())
     }
@@ -248,6 +256,7 @@ impl Store for Share {
                 .any(|node| node.all_contents.contains(&object.content));
             assert!(is_known, "rule 5: deleted {name}, which has unknown content");
             assert!(is_named, "rule 5: deleted {name}, the object of another recording");
+            world.assert_is_named_content(object.label);
         }
         Ok(())
     }

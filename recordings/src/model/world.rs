@@ -7,6 +7,7 @@ use holdfast_proto::recordings::DirectoryMove;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use crate::watch::Watchers;
 use crate::{Version, is_within, moves};
 
 pub(super) const PERIOD_MS: u64 = 20;
@@ -67,6 +68,9 @@ pub(super) struct World {
     pub(super) is_calm: bool,
     /// The files that the running purge names.
     pub(super) named: Option<Vec<usize>>,
+    /// The id that the running purge was given.
+    pub(super) named_id: Option<String>,
+    pub(super) watchers: Watchers,
     /// The contents of which a fault or an unfinished purge has removed a copy.
     pub(super) damaged: BTreeSet<Bytes>,
 }
@@ -92,12 +96,22 @@ impl World {
             fuel: u32::MAX,
             is_calm: false,
             named: None,
+            named_id: None,
+            watchers: Watchers::default(),
             damaged: BTreeSet::new(),
         }
     }
 
     pub(super) fn below(&mut self, end: usize) -> usize {
         self.rng.random_range(0..end)
+    }
+
+    pub(super) fn assert_is_named_content(&self, hash: Option<crate::Hash>) {
+        let id = hash.as_ref().map(crate::catalog::copy_id);
+        assert!(
+            self.named_id.is_none() || self.named_id == id,
+            "rule 5: an id purged another content"
+        );
     }
 
     pub(super) fn disk(&self) -> usize {
@@ -248,12 +262,14 @@ impl World {
         match choice {
             0 => (node.content, node.modified_ms) = ([&node.content[..], &content].concat().into(), now_ms),
             1 => {
+                let seal = Some(blake3::hash(&node.content).into());
                 (node.content, node.modified_ms) = (content, now_ms);
                 self.versions.push(Version {
                     ino: now_ms,
                     key: Bytes::new(),
                     of: crate::RecordingId(ino as u64),
                     path,
+                    seal,
                 });
             }
             // The file is played and closed.

@@ -1,15 +1,18 @@
-//! Removes recordings for good (rule 5). Nothing else may change the catalog or the archive meanwhile.
+//! Removes recordings for good (rules 5 and 7). This file makes the plan, and `remove` carries it out.
 //!
-//! A path names the recordings that are there now, and those that were there when their files were deleted. Everything
-//! is checked before anything is removed. A copy's record goes last, so an interrupted purge can be repeated.
+//! A path names the recordings that are there now, and those that were there when their files were deleted. The plan
+//! comes from the catalog alone, so uploads go on meanwhile.
+
+mod remove;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use crate::archive::{Archive, holds};
-use crate::catalog::{self, Listed, copy_id, file_key};
-use crate::{Error, File, Hash, RecordingId, Result, Version, Volume, is_within};
+use crate::catalog::{self, Listed, copy_id};
+use crate::watch::Watch;
+use crate::{Error, File, Hash, RecordingId, Result, Version, Volume, is_within, names};
 
 /// What was removed, or would be, or what stands in the way.
 #[derive(Debug)]
@@ -28,6 +31,7 @@ pub enum Choice<'a> {
     /// The purge is refused if there are several, not counting those that users have deleted.
     Only,
     All,
+    /// One content, wherever it is: the id is that of an archived copy, a seal or a kept version.
     Id(&'a str),
 }
 
@@ -38,20 +42,17 @@ struct Parts {
     file: Option<File>,
     versions: Vec<Version>,
     copies: Vec<Listed>,
-    /// The objects to delete, each with the position of its archive.
-    objects: Vec<(usize, String)>,
-    /// An object could not be identified, so this recording stays as it is.
-    failure: Option<Error>,
 }
 
 impl Parts {
-    fn has_content(&self, id: &str) -> bool {
-        let seal = self.file.as_ref().and_then(|file| file.seal);
-        self.copies
-            .iter()
-            .map(|listed| listed.hash)
-            .chain(seal)
-            .any(|hash| copy_id(&hash) == id)
+    /// Leaves only what has this content, and the version with this id. Returns false if nothing is left.
+    fn narrow(&mut self, id: &str, content: Option<Hash>) -> bool {
+        let is_meant = |seal: Option<Hash>| seal.is_some_and(|seal| Some(seal) == content || copy_id(&seal) == id);
+        self.file.take_if(|file| !is_meant(file.seal));
+        self.copies.retain(|listed| is_meant(Some(listed.hash)));
+        self.versions
+            .retain(|version| is_meant(version.seal) || version_id(version) == id);
+        self.file.is_some() || !self.copies.is_empty() || !self.versions.is_empty()
     }
 
     /// The id of the recording's last content and where that is, unless a user has deleted it.
@@ -75,9 +76,16 @@ impl Parts {
 pub struct Purge {
     /// A copy without an identity is a recording of its own, and is told apart by its key.
     recordings: BTreeMap<(RecordingId, Bytes), Parts>,
-    /// For the name of each selected object, the hashes that records expect there, and whether such a record stays.
-    expected: BTreeMap<String, BTreeMap<Hash, bool>>,
+    /// For the name of each object that may be deleted, the keys of all copies that have referred to it.
+    references: BTreeMap<String, BTreeSet<Bytes>>,
+    watch: Watch,
+    is_one_content: bool,
+    forgets_unreachable: bool,
     refusals: Vec<Outcome>,
+}
+
+fn version_id(version: &Version) -> String {
+    format!("v{}", version.ino)
 }
 
 fn refusal(file: &File) -> Option<Error> {
@@ -95,7 +103,12 @@ impl Purge {
     /// Finds what the paths name. This removes nothing.
     pub fn select(volume: &impl Volume, paths: &[Bytes], choice: Choice<'_>) -> Result<Self> {
         catalog::follow_directories(volume)?;
-        let (mut purge, mut absent) = (Self::default(), Vec::new());
+        let mut purge = Self {
+            watch: volume.watch_copies(),
+            is_one_content: matches!(choice, Choice::Id(_)),
+            ..Self::default()
+        };
+        let mut absent = Vec::new();
         for path in paths {
             let files = volume.recordings(path)?;
             absent.extend((files.is_none() || matches!(choice, Choice::Id(_))).then_some(path));
@@ -113,7 +126,10 @@ impl Purge {
         match choice {
             Choice::Only => purge.refuse_ambiguous(paths),
             Choice::All => {}
-            Choice::Id(id) => purge.recordings.retain(|_, parts| parts.has_content(id)),
+            Choice::Id(id) => purge.recordings.retain(|_, parts| {
+                let version = parts.versions.iter().find(|version| version_id(version) == id);
+                parts.narrow(id, version.and_then(|version| version.seal))
+            }),
         }
         let files = purge.recordings.values().filter_map(|parts| parts.file.as_ref());
         purge
@@ -126,18 +142,43 @@ impl Purge {
                     .push(Outcome::Failed(path.clone(), Error::NoSuchRecording));
             }
         }
-        let keys = BTreeSet::from_iter(purge.copies().map(|listed| listed.key.clone()));
-        purge.expected = purge
-            .copies()
-            .map(|listed| (listed.copy.object.clone(), BTreeMap::new()))
-            .collect();
-        for listed in catalog::within(volume, b"") {
-            let listed = listed?;
-            if let Some(hashes) = purge.expected.get_mut(&listed.copy.object) {
-                *hashes.entry(listed.hash).or_default() |= !keys.contains(&listed.key);
+        let mut objects = Vec::from_iter(purge.copies().map(|listed| listed.copy.object.clone()));
+        // A file that waits for the archive may be uploaded before its turn.
+        for Parts { file, copies, .. } in purge.recordings.values() {
+            if let Some(File {
+                path, seal: Some(seal), ..
+            }) = file.as_ref().filter(|_| copies.is_empty())
+            {
+                objects.extend(names::names(path, seal).into_iter().take(1));
             }
         }
+        purge.find_references(volume, objects)?;
         Ok(purge)
+    }
+
+    /// Reads the whole catalog, unless the references to all of these objects are known.
+    fn find_references(&mut self, volume: &impl Volume, mut objects: Vec<String>) -> Result<()> {
+        objects.retain(|name| !self.references.contains_key(name));
+        let mut found = BTreeMap::from_iter(objects.into_iter().map(|name| (name, BTreeSet::new())));
+        if !found.is_empty() {
+            for listed in catalog::within(volume, b"") {
+                let listed = listed?;
+                if let Some(keys) = found.get_mut(&listed.copy.object) {
+                    keys.insert(listed.key);
+                }
+            }
+        }
+        self.references.extend(found);
+        Ok(())
+    }
+
+    /// The copies that refer to this object now.
+    fn referring(&self, volume: &impl Volume, object: &str) -> Result<Vec<Listed>> {
+        let mut copies = Vec::new();
+        for key in &self.references[object] {
+            copies.extend(catalog::get(volume, key)?.filter(|listed| listed.copy.object == object));
+        }
+        Ok(copies)
     }
 
     fn refuse_ambiguous(&mut self, paths: &[Bytes]) {
@@ -214,160 +255,68 @@ impl Purge {
         Ok(())
     }
 
-    /// The selected copies, whose archives `run` needs.
+    /// The selected copies, whose archives the other calls need.
     pub fn copies(&self) -> impl Iterator<Item = &Listed> {
         self.recordings.values().flat_map(|parts| &parts.copies)
     }
 
-    /// Checks the objects, and then removes everything. If it refuses, it returns only the reasons, as the inner error.
-    pub async fn run(
-        mut self,
+    /// Returns the reasons for which nothing may be removed. It downloads no recording.
+    pub async fn check(
+        &mut self,
         volume: &impl Volume,
         archives: &[&Archive],
         forget_unreachable: bool,
-        dry_run: bool,
-    ) -> Result<Result<Vec<Outcome>, Vec<Outcome>>> {
-        if !self.refusals.is_empty() {
-            return Ok(Err(self.refusals));
-        }
-        for parts in self.recordings.values_mut() {
-            for listed in &parts.copies {
-                let mut is_reached = forget_unreachable;
-                // The operator may have copied the object from its own archive to the others.
-                for (position, archive) in archives.iter().enumerate() {
-                    let found = identify(archive, listed, &self.expected[&listed.copy.object]).await;
-                    archive.confirm().await?;
-                    is_reached |= holds(&archive.known, &listed.copy)
-                        || (archive.may_claim(volume, &listed.copy)? && matches!(found, Ok(Found::Own)));
-                    match found {
-                        Ok(Found::Own | Found::Nothing) => parts.objects.push((position, listed.copy.object.clone())),
-                        Ok(Found::Other) => {}
-                        Err(error) => parts.failure = Some(error),
+    ) -> Result<Vec<Outcome>> {
+        let mut refusals = std::mem::take(&mut self.refusals);
+        self.forgets_unreachable = forget_unreachable;
+        if refusals.is_empty() && !forget_unreachable {
+            for parts in self.recordings.values() {
+                for listed in &parts.copies {
+                    if !may_be_among(volume, archives, listed).await? {
+                        let why = Error::EarlierArchive(listed.copy.url.clone());
+                        refusals.push(Outcome::Failed(parts.path.clone(), why));
                     }
                 }
-                if !is_reached {
-                    let why = Error::EarlierArchive(listed.copy.url.clone());
-                    self.refusals.push(Outcome::Failed(parts.path.clone(), why));
-                }
             }
-        }
-        if !self.refusals.is_empty() {
-            return Ok(Err(self.refusals));
         }
         // A node that has lost its role, and so may not know all recordings, fails here.
         volume.sync()?;
+        Ok(refusals)
+    }
+
+    /// Returns what would be removed.
+    pub fn preview(mut self, volume: &impl Volume) -> Result<Vec<Outcome>> {
+        let selected = BTreeSet::from_iter(self.copies().map(|listed| listed.key.clone()));
         let mut outcomes = Vec::new();
-        for mut parts in self.recordings.into_values() {
-            if !dry_run && parts.failure.is_none() {
-                parts.failure = remove(volume, archives, &mut parts, &mut outcomes).await.err();
-            }
-            if let Some(error) = parts.failure {
-                outcomes.push(Outcome::Failed(parts.path, error));
-                continue;
-            }
+        for parts in std::mem::take(&mut self.recordings).into_values() {
             outcomes.extend(parts.versions.into_iter().map(Outcome::Version));
             outcomes.extend(parts.file.map(Outcome::File));
             for listed in parts.copies.into_iter().map(Box::new) {
-                outcomes.push(match self.expected[&listed.copy.object].get(&listed.hash) {
-                    Some(true) => Outcome::Shared(listed),
-                    _ => Outcome::Copy(listed),
-                });
+                let needs_it = |other: &Listed| other.hash == listed.hash && !selected.contains(&other.key);
+                outcomes.push(
+                    match self.referring(volume, &listed.copy.object)?.iter().any(needs_it) {
+                        true => Outcome::Shared(listed),
+                        false => Outcome::Copy(listed),
+                    },
+                );
             }
         }
-        if !dry_run {
-            volume.sync()?;
-        }
-        Ok(Ok(outcomes))
+        Ok(outcomes)
     }
 }
 
-/// What an archive has under the name of a copy's object.
-enum Found {
-    Own,
-    /// There is at most an unfinished upload.
-    Nothing,
-    /// The object has other content, or another recording needs it.
-    Other,
-}
-
-async fn identify(archive: &Archive, listed: &Listed, expected: &BTreeMap<Hash, bool>) -> Result<Found> {
-    #[cfg(test)]
-    if crate::model::Mutation::PurgeByName.is_on() {
-        return Ok(Found::Own);
+/// True if one of the archives is the copy's own, or seems to have taken over an object of the release af2807b.
+async fn may_be_among(volume: &impl Volume, archives: &[&Archive], listed: &Listed) -> Result<bool> {
+    if archives.iter().any(|archive| holds(&archive.known, &listed.copy)) {
+        return Ok(true);
     }
-    let name = &listed.copy.object;
-    if expected.get(&listed.hash) == Some(&true) {
-        return Ok(Found::Other);
-    }
-    let Some(found) = archive.store.stat(name).await? else {
-        return Ok(Found::Nothing);
-    };
-    let hash = match archive.store.hash(name).await {
-        Err(Error::Rejected(why)) if why.is_cold() && found.label.is_some() => found.label,
-        hash => hash?,
-    };
-    let was_own = listed.copy.verified_unix_ms > 0 && holds(&archive.known, &listed.copy);
-    match hash {
-        Some(hash) if hash == listed.hash => Ok(Found::Own),
-        Some(hash) if !expected.contains_key(&hash) && found.label.map_or(was_own, |label| label == listed.hash) => {
-            Err(Error::UnknownContent(name.clone()))
-        }
-        _ => Ok(Found::Other),
-    }
-}
-
-/// Moves the versions and the file from `parts` to `outcomes` as it removes them.
-async fn remove(
-    volume: &impl Volume,
-    archives: &[&Archive],
-    parts: &mut Parts,
-    outcomes: &mut Vec<Outcome>,
-) -> Result<()> {
-    if let Some(file) = &parts.file {
-        let is_same = |now: &File| (now.changed_ns, &now.path) == (file.changed_ns, &file.path);
-        let now = volume.file(file.ino)?.filter(is_same).ok_or(Error::Changed)?;
-        refusal(&now).map_or(Ok(()), Err)?;
-    }
-    for version in std::mem::take(&mut parts.versions) {
-        volume.release(&version)?;
-        outcomes.push(Outcome::Version(version));
-    }
-    if let Some(file) = parts.file.take() {
-        let _editing = volume.edit();
-        let mut changes = vec![(file_key(file.ino), None)];
-        // After a crash, the same command must find the copies that were still listed under an earlier path.
-        for listed in parts.copies.iter_mut().filter(|listed| listed.path != file.path) {
-            changes.push((listed.key.clone(), None));
-            listed.key = catalog::free_key(volume, &file.path, &listed.hash, &changes)?;
-            listed.path = file.path.clone();
-            changes.push(catalog::put(listed.key.clone(), &listed.copy));
-        }
-        volume.unlink(&file, changes)?;
-        outcomes.push(Outcome::File(file));
-    }
-    if parts.copies.is_empty() {
-        return Ok(());
-    }
-    for (position, archive) in archives.iter().enumerate() {
-        let objects = parts
-            .objects
-            .iter()
-            .filter(|(at, _)| *at == position)
-            .map(|(_, name)| name);
-        let entries = parts.copies.iter().map(|listed| &listed.copy.index_entry);
-        archive.confirm().await?;
-        for name in BTreeSet::from_iter(objects)
-            .into_iter()
-            .chain(entries)
-            .filter(|name| !name.is_empty())
+    for archive in archives {
+        if archive.may_claim(volume, &listed.copy)?
+            && let Some(found) = archive.store.stat(&listed.copy.object).await?
+            && found.label.is_none_or(|label| label == listed.hash)
         {
-            let deleted = archive.store.delete(name).await;
-            deleted.map_err(|why| Error::NotDeleted(name.clone(), why.into()))?;
+            return Ok(true);
         }
-        archive.confirm().await?;
     }
-    volume.commit(
-        None,
-        parts.copies.iter().map(|listed| (listed.key.clone(), None)).collect(),
-    )
+    Ok(false)
 }

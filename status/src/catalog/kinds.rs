@@ -214,6 +214,10 @@ kinds! {
         text: "A restore is running or was [interrupted](backup.md#an-interrupted-restore). No node starts the PBX.",
         advice: "Wait, or run `holdfast backup restore` on the active node.",
     }
+    RestoreFilesKept, RESTORE_FILES_KEPT = "restore-files-kept", Data, Info {
+        text: "The files that a restore has [set aside](backup.md#what-is-kept) still take space. No backup has them.",
+        advice: "Copy back what you need, then run `holdfast backup discard`.",
+    }
     ServingAlone, SERVING_ALONE = "serving-alone", Data, Alarm {
         text: "The node serves without a quorum. Its disk has the only copy of the data.",
         advice: "Keep the lost nodes off. Add a machine with `holdfast node replace NAME --ca DIR`, and the quorum \
@@ -472,6 +476,11 @@ kinds! {
         text: "The [archive](recordings.md#archive) does not answer or lacks its marker, or uploads or the check \
             before a local file is deleted keep failing. The recordings stay on the cluster.",
         advice: "Fix what the message names, and watch the free space. The daemon retries at least every 30 seconds.",
+    }
+    ArchiveCoversNothing, ARCHIVE_COVERS_NOTHING = "archive-covers-nothing", Host, Alarm {
+        text: "An archive is configured, but no file is in a directory of the class `recordings`.",
+        advice: "Make a recorded call. If this stays, give the PBX's directory that class with `holdfast classes set \
+            recordings DIR`.",
     }
     ArchiveBacklog, ARCHIVE_BACKLOG = "archive-backlog", Host, Alarm {
         text: "A recording has waited for the archive for over an hour.",

@@ -507,3 +507,42 @@ fn only_unused_recordings_are_deleted_and_a_new_cluster_finds_them() {
     run(&active, &["restore"], &path);
     assert!(content(&path) == recording(1));
 }
+
+#[test]
+fn status_shows_what_is_archived_privately_and_an_id_purges_one_content_with_an_event() {
+    let root = tempfile::tempdir().unwrap();
+    let lab = lab(options());
+    let active = ready(&lab);
+    assert!(configure(&active, &format!("url = {:?}", root.path())).contains("covers no file"));
+    wait_problem(&active, "archive-covers-nothing", &["!"]);
+    let file = directory_of("recordings", &active.mnt()).join("day/call.wav");
+    fs::create_dir(file.parent().unwrap()).unwrap();
+    for (number, copies) in [(1, "1 archived, last upload"), (2, "2 archived, last upload")] {
+        fs::write(&file, recording(number)).unwrap();
+        wait_until("the census", || {
+            status(&active).contains(&format!("1 file covered, {copies}"))
+        });
+    }
+    assert!(!status(&active).contains("archive-covers-nothing"));
+    let objects = root.path().join("recordings/day");
+    let mode = |path: &Path| path.metadata().unwrap().mode() & 0o777;
+    assert_eq!((mode(&objects), mode(&objects.join("call.wav"))), (0o700, 0o600));
+
+    let version = listed(&active, &file, "versions")[0]["id"].as_str().unwrap().to_owned();
+    let printed = run(&active, &["purge", "--yes", "--id", &version], &file);
+    assert_eq!(printed.lines().count(), 2, "{printed}");
+    assert!(content(&file) == recording(2) && listed(&active, &file, "versions").is_empty());
+    assert!(names_in(&objects).len() == 2 && !objects.join("call.wav").exists());
+    let events =
+        || String::from_utf8(active.exec_within(&["holdfast", "events"], seconds(60)).unwrap().stdout).unwrap();
+    let command = format!("finished `holdfast recordings purge --yes --id {version} ./recordings/day/call.wav`");
+    wait_until("the event", || {
+        events()
+            .lines()
+            .any(|it| it.contains(&command) && it.contains("removed 1 recording"))
+    });
+
+    fs::remove_dir_all(file.parent().unwrap()).unwrap();
+    run(&active, &["restore"], &file);
+    assert_eq!(mode(file.parent().unwrap()), 0o700);
+}

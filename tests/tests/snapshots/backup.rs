@@ -61,6 +61,11 @@ fn tags(node: &Node, directory: &Path) -> Vec<String> {
     listed.iter().map(|it| it["tags"][0].as_str().unwrap().into()).collect()
 }
 
+/// The option that gives a backup an earlier time.
+fn days_ago(days: u32) -> String {
+    format!("--time \"$(date -d '{days} days ago' '+%F %T')\"")
+}
+
 fn sizes(listing: &str) -> Vec<(&str, usize)> {
     let lines = listing.lines().map(|line| line.rsplit_once(' ').unwrap());
     lines.map(|(name, size)| (name, size.parse().unwrap())).collect()
@@ -158,15 +163,9 @@ fn one_file_can_be_restored_and_a_backup_whose_snapshot_ended_is_not_marked_comp
     let lab = lab(without_agent());
     let (active, standby) = roles(&lab);
     sh(&active, work, &format!("{restic} restic init"));
-    for content in ["first", "second"] {
-        sh(
-            &active,
-            &active.mnt(),
-            &format!("mkdir -p prompts; echo {content} >prompts/welcome"),
-        );
-        back_up_from_all(&lab, work);
-    }
-    assert_eq!(tags(&active, work), ["complete"], "only the last one is kept");
+    sh(&active, &active.mnt(), "mkdir -p prompts; echo second >prompts/welcome");
+    back_up_from_all(&lab, work);
+    assert_eq!(tags(&active, work), ["complete"], "only one node makes a backup");
 
     // This restic deletes the snapshot after it has read it, which is the latest moment for an early end.
     let real = sh(&standby, work, "command -v restic");
@@ -199,12 +198,10 @@ fn a_dead_nodes_lock_does_not_block_the_takeover_and_the_failed_prune_is_reporte
     let lab = lab(without_agent());
     let (active, victim) = roles(&lab);
     assert_eq!(sh(&victim, work, "uname -n").trim(), victim.name());
-    sh(
-        &active,
-        &active.mnt(),
-        &format!("{restic} restic init; head -c 5M /dev/urandom >data"),
-    );
+    sh(&active, &active.mnt(), &format!("{restic} restic init"));
     let job = format!("{restic} {}", script());
+    sh(&victim, work, &format!("{job} {}", days_ago(5)));
+    sh(&active, &active.mnt(), "head -c 5M /dev/urandom >data");
     let until_locked = "until ls repository/locks | grep -qx '[0-9a-f]*'; do sleep 0.1; done";
     sh(
         &victim,
@@ -212,9 +209,81 @@ fn a_dead_nodes_lock_does_not_block_the_takeover_and_the_failed_prune_is_reporte
         &format!("{job} --limit-upload 10 >/dev/null 2>&1 & {until_locked}"),
     );
     victim.kill().unwrap();
-    assert!(!try_sh(&active, work, &job).status.success());
-    assert_eq!(tags(&active, work), ["complete"]);
+    assert!(
+        !try_sh(&active, work, &format!("{restic} holdfast backup run"))
+            .status
+            .success()
+    );
+    assert_eq!(tags(&active, work), ["complete"; 2]);
     wait_problem(&active, "backup-failed", &["!", "restic forget"]);
+}
+
+#[test]
+fn a_job_prunes_only_old_backups_of_its_own_file_system() {
+    let work = tempfile::tempdir_in("/var/tmp").unwrap();
+    let (work, restic) = (work.path(), settings(work.path()));
+    let run = |node: &Node, command: &str| sh(node, work, &format!("{restic} {command}"));
+    let list = |node: &Node| run(node, "holdfast backup list");
+    let lost = lab(without_agent());
+    let (active, standby) = roles(&lost);
+    sh(&active, &active.mnt(), "echo calls >data");
+    // This is what the job of an earlier release leaves.
+    let untagged = format!("cd ..; restic backup --host lab --tag complete {} backup", days_ago(9));
+    fs::write(work.join("untagged"), untagged).unwrap();
+    run(
+        &standby,
+        "restic init; holdfast snapshot run --name backup sh $PWD/untagged",
+    );
+    run(
+        &standby,
+        &format!("holdfast backup run --keep upgrade -- {}", days_ago(8)),
+    );
+    for days in [4, 1] {
+        run(&standby, &format!("holdfast backup run -- {}", days_ago(days)));
+    }
+    let listed = list(&standby);
+    assert!(
+        listed.lines().count() == 2 && listed.contains("kept as upgrade"),
+        "{listed}"
+    );
+    run(
+        &standby,
+        &format!(
+            "holdfast backup release upgrade; holdfast backup run -- {}",
+            days_ago(3)
+        ),
+    );
+    let last_good = list(&standby);
+    assert!(
+        last_good.lines().count() == 1 && listed.ends_with(&last_good),
+        "{last_good}"
+    );
+    assert!(sh(&standby, work, "holdfast events").contains("backup release upgrade"));
+    drop(lost);
+
+    let new = lab(without_agent());
+    let (active, standby) = roles(&new);
+    run(&standby, &script());
+    assert!(list(&active).contains(&last_good[..8]));
+    let restore = format!("{restic} holdfast backup restore --yes --work-dir .");
+    let asked = try_sh(&active, work, &restore);
+    assert!(
+        !asked.status.success() && text(&asked.stderr).contains(&last_good[..8]),
+        "{asked:?}"
+    );
+    sh(&active, work, &format!("{restore} {}", &last_good[..8]));
+    assert_eq!(sh(&active, &active.mnt(), "cat data"), "calls\n");
+
+    // restic exits with 0 when it cannot save a tag.
+    let real = run(&standby, "command -v restic");
+    fs::write(
+        work.join("restic"),
+        format!("#!/bin/sh\n[ $1 = tag ] || exec {} \"$@\"\n", real.trim()),
+    )
+    .unwrap();
+    let untaggable = format!("chmod +x restic; {restic} PATH=$PWD:$PATH holdfast backup run");
+    assert!(!try_sh(&standby, work, &untaggable).status.success());
+    wait_problem(&active, "backup-failed", &["!"]);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod backup;
 mod ending;
+mod links;
 mod restore;
 mod run;
 

@@ -128,7 +128,10 @@ fn a_restore_asks_first_and_takes_only_a_complete_backup_of_its_own_cluster() {
             "{output:?}"
         );
     }
-    assert!(sh(&active, work, &restore("yes", "--dry-run")).contains("Delete 1 file:\n       1  pbx/junk"));
+    assert!(
+        sh(&active, work, &restore("yes", "--dry-run"))
+            .contains("Set aside 1 file that the backup lacks:\n       1  pbx/junk")
+    );
     assert_eq!(files(), changed);
 
     sh(&active, work, &restore("yes", ""));
@@ -140,4 +143,67 @@ fn a_restore_asks_first_and_takes_only_a_complete_backup_of_its_own_cluster() {
     sh(&active, work, &restore("yes", "--delete-newer-recordings"));
     assert_eq!(files(), saved);
     assert_eq!(lab.status().unwrap()["intended"]["pbx_stopped"], true);
+}
+
+#[test]
+fn a_restore_takes_only_the_selected_paths_and_keeps_what_it_replaces_until_that_is_discarded() {
+    let work = tempfile::tempdir_in("/var/tmp").unwrap();
+    let (work, restic) = (work.path(), settings(work.path()));
+    let lab = lab(without_agent());
+    let (active, standby) = roles(&lab);
+    let on_mount = |script: &str| sh(&active, &active.mnt(), script);
+    let inbox = "var/spool/asterisk/voicemail/102";
+    on_mount(&format!(
+        "mkdir -p {inbox} db 'prompts [1]'; echo old | tee {inbox}/msg0 db/PG_VERSION db/table 'prompts [1]/a' 'prompts [1]/b'; \
+         head -c 3M /dev/urandom >large"
+    ));
+    sh(&standby, work, &format!("{restic} restic init; {}", script()));
+    on_mount(&format!(
+        "echo new | tee {inbox}/msg0 {inbox}/msg1 db/table 'prompts [1]/a' 'prompts [1]/b' extra"
+    ));
+    let restore = |options: &str| {
+        let command = format!("{restic} holdfast backup restore --yes --work-dir . {options}");
+        let output = try_sh(&active, work, &command);
+        (output.status.success(), text(&output.stdout) + &text(&output.stderr))
+    };
+    let new_files = || on_mount("grep -rlx new . | sed 's|^./||; s|restore/[^/]*|restore|' | LC_ALL=C sort");
+    let before = new_files();
+    for (options, error) in [("--only db/table", "is a database"), ("--except typo", "neither")] {
+        let (has_succeeded, printed) = restore(options);
+        assert!(
+            !has_succeeded && printed.contains(error) && new_files() == before,
+            "{printed}"
+        );
+    }
+
+    let (has_succeeded, printed) = restore("--only 'prompts [1]' --except 'prompts [1]/b'");
+    assert!(has_succeeded && printed.contains("Downloading 4 B"), "{printed}");
+    let aside = ".holdfast-before-restore";
+    assert_eq!(
+        new_files(),
+        format!("{aside}/prompts [1]/a\n{}", before.replace("prompts [1]/a\n", ""))
+    );
+
+    let (has_succeeded, printed) = restore("--except large");
+    assert!(
+        has_succeeded && printed.contains(&format!("2  ./{inbox} (left in place)")),
+        "{printed}"
+    );
+    assert_eq!(
+        on_mount(&format!("cat db/table {inbox}/* {aside}/*/db/* {aside}/*/extra")),
+        "old\nnew\nnew\nold\nnew\nnew\n"
+    );
+    assert_eq!(on_mount(&format!("stat -c '%a %u' {aside}")), "700 0\n");
+    wait_problem(&active, "restore-files-kept", &[]);
+    let listing = format!("{restic} holdfast backup run; restic ls latest");
+    assert!(!sh(&standby, work, &listing).contains(aside));
+
+    assert!(
+        !try_sh(&active, work, "holdfast backup discard </dev/null")
+            .status
+            .success()
+    );
+    sh(&active, work, "holdfast backup discard --yes");
+    assert_eq!(new_files(), format!("{inbox}/msg0\n{inbox}/msg1\n"));
+    assert!(!active.mnt().join(aside).exists());
 }

@@ -29,6 +29,7 @@ pub(super) struct Cgroup {
 }
 
 impl Cgroup {
+    #[expect(clippy::disallowed_methods, reason = "it is in the cgroup file system")]
     pub(super) fn of_unit(agent: &str, unit: &str) -> Self {
         let folder = own_cgroup().map(|own| own.join(agent).join(unit));
         let made = folder.filter(|folder| fs::create_dir_all(folder).is_ok());
@@ -45,6 +46,7 @@ impl Cgroup {
     }
 
     /// The command will run inside, from its first instruction on.
+    #[expect(clippy::disallowed_methods, reason = "it is in the cgroup file system")]
     pub(super) fn attach(&self, command: &mut Command) -> Result<()> {
         let Some(folder) = &self.folder else { return Ok(()) };
         // The processes of a hold may have ended while no agent was running.
@@ -86,6 +88,7 @@ impl Cgroup {
         self.folder.clone().filter(|_| self.populated())
     }
 
+    #[expect(clippy::disallowed_methods, reason = "it is in the cgroup file system")]
     pub(super) fn kill(&self) -> Result<()> {
         if let Some(folder) = &self.folder {
             // Kernels before 5.14 have no such file; those are killed one by one below.
@@ -134,6 +137,7 @@ impl Cgroup {
 
 /// An agent that ends leaves no empty cgroups behind; one with processes in it stays, for the next agent to find.
 impl Drop for Cgroup {
+    #[expect(clippy::disallowed_methods, reason = "it is in the cgroup file system")]
     fn drop(&mut self) {
         if let Some(folder) = &self.folder {
             let _ = fs::remove_dir(folder);
@@ -154,6 +158,7 @@ fn enter(members: &File) -> io::Result<()> {
 }
 
 /// Kills every process in a cgroup that systemd or Docker has made. The caller looks whether that has worked.
+#[expect(clippy::disallowed_methods, reason = "it is in the cgroup file system")]
 pub(super) fn kill_all(directory: &Path) {
     if fs::write(directory.join("cgroup.kill"), "1").is_err() {
         for process in members_below(directory) {

@@ -58,6 +58,7 @@ impl Environment {
     }
 
     /// Writes the variables in the syntax of systemd's `EnvironmentFile=`, since a service cannot inherit them.
+    #[expect(clippy::disallowed_methods, reason = "it is in root's runtime directory")]
     pub(crate) fn write_file(&self, file: &Path) -> io::Result<()> {
         let line = |(name, value): &(String, String)| {
             format!("{name}=\"{}\"\n", value.replace('\\', "\\\\").replace('"', "\\\""))

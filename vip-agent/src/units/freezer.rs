@@ -16,6 +16,7 @@ pub(super) struct Freezer {
 }
 
 /// A cgroup that is gone has nothing left to freeze, thaw or kill.
+#[expect(clippy::disallowed_methods, reason = "it is in the cgroup file system")]
 fn write(cgroup: &Path, file: &str, value: &str) -> Result<()> {
     let is_gone = |error: &io::Error| error.kind() == ErrorKind::NotFound || error.raw_os_error() == Some(libc::ENODEV);
     match fs::write(cgroup.join(file), value) {

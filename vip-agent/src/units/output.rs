@@ -49,6 +49,7 @@ impl Output {
         output
     }
 
+    #[expect(clippy::disallowed_methods, reason = "it is in root's runtime directory")]
     fn open(&self, run: &Path) -> Result<pipe::Receiver> {
         let failed = |source| Error::Io {
             doing: format!("creating the pipe {}", self.pipe.display()),
@@ -66,6 +67,7 @@ impl Output {
     }
 
     /// Without a pipe the output goes nowhere, which is better than not starting.
+    #[expect(clippy::disallowed_methods, reason = "it is in root's runtime directory")]
     pub(super) fn attach(&self, command: &mut Command) -> Result<()> {
         let failed = |source| Error::Io {
             doing: format!("opening {}", self.pipe.display()),

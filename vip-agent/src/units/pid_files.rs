@@ -7,13 +7,15 @@
 //! 2. Its first line is the id of a process that exists.
 
 use std::fs;
+use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use holdfast_beneath::RootedPath;
+use rustix::fs::{OFlags, RenameFlags};
 use tracing::warn;
-use walkdir::WalkDir;
 
 use crate::clock::UnixMs;
 
@@ -37,33 +39,30 @@ pub(super) fn renamed() -> u64 {
 /// Blocks. Returns true if it has renamed a file.
 pub(super) fn set_aside_stale(mount: &Path, role_began: UnixMs) -> bool {
     let _turn = SEARCH.lock();
-    let (mut directories, mut has_renamed) = (vec![mount.to_owned()], false);
+    let (mut directories, mut has_renamed) = (Vec::from_iter(RootedPath::open_root(mount)), false);
     for _ in 0..DEPTH_MAX {
-        let level = std::mem::take(&mut directories)
-            .into_iter()
-            .take(DIRECTORIES_PER_LEVEL_MAX);
-        let list = |directory| {
-            WalkDir::new(directory)
-                .min_depth(1)
-                .max_depth(1)
-                .into_iter()
-                .take(ENTRIES_PER_DIRECTORY_MAX)
-        };
-        for entry in level.flat_map(list).flatten() {
-            let path = entry.path();
-            if entry.file_type().is_dir() {
-                directories.push(entry.into_path());
-            } else if is_stale(path, role_began) {
-                match fs::rename(path, path.with_extension("pid.stale")) {
-                    Ok(()) => {
-                        warn!(
-                            ?path,
-                            "set aside a pid file from an earlier active node, which names an unrelated process"
-                        );
-                        has_renamed = true;
-                        RENAMED.fetch_add(1, Ordering::SeqCst);
+        for directory in std::mem::take(&mut directories).iter().take(DIRECTORIES_PER_LEVEL_MAX) {
+            let entries = directory.entries().into_iter().flatten();
+            for (name, kind) in entries.take(ENTRIES_PER_DIRECTORY_MAX).flatten() {
+                let path = directory.join(name);
+                if kind.is_dir() {
+                    directories.push(path);
+                } else if is_stale(&path, role_began) {
+                    let (outcome, path) = (
+                        path.rename(&path.with_suffix(".stale"), RenameFlags::empty()),
+                        path.path(),
+                    );
+                    match outcome {
+                        Ok(()) => {
+                            warn!(
+                                ?path,
+                                "set aside a pid file from an earlier active node, which names an unrelated process"
+                            );
+                            has_renamed = true;
+                            RENAMED.fetch_add(1, Ordering::SeqCst);
+                        }
+                        Err(error) => warn!(?path, %error, "cannot set aside a stale pid file"),
                     }
-                    Err(error) => warn!(?path, %error, "cannot set aside a stale pid file"),
                 }
             }
         }
@@ -71,7 +70,7 @@ pub(super) fn set_aside_stale(mount: &Path, role_began: UnixMs) -> bool {
     has_renamed
 }
 
-fn is_stale(path: &Path, role_began: UnixMs) -> bool {
+fn is_stale(path: &RootedPath, role_began: UnixMs) -> bool {
     let is_old = |it: fs::Metadata| {
         let changed_ms = it
             .ctime()
@@ -80,16 +79,11 @@ fn is_stale(path: &Path, role_began: UnixMs) -> bool {
         it.is_file() && it.len() <= FILE_BYTES_MAX && changed_ms < role_began.0.cast_signed() - CLOCK_SLACK_MS
     };
     let named = || {
-        fs::read_to_string(path)
-            .ok()?
-            .lines()
-            .next()?
-            .trim()
-            .parse::<u32>()
-            .ok()
+        let text = io::read_to_string(path.open_file(OFlags::RDONLY).ok()?.take(FILE_BYTES_MAX)).ok()?;
+        text.lines().next()?.trim().parse::<u32>().ok()
     };
-    path.extension().is_some_and(|it| it == "pid")
-        && path.symlink_metadata().is_ok_and(is_old)
+    path.relative().extension().is_some_and(|it| it == "pid")
+        && path.metadata().is_ok_and(is_old)
         && named().is_some_and(|pid| Path::new(&format!("/proc/{pid}")).exists())
 }
 

@@ -130,6 +130,7 @@ impl Reclaimer {
         }
     }
 
+    #[expect(clippy::disallowed_methods, reason = "it is in the cgroup file system")]
     pub(super) fn reclaim(&self, cgroup: &Path) {
         let (present, mut missing) = (main_processes(cgroup), self.known.clone());
         missing.retain(|signature, _| !present.contains_key(signature));

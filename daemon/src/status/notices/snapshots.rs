@@ -25,9 +25,15 @@ impl Notices<'_> {
         if let Some(what) = jobs::overdue(&given, unix_ms()) {
             self.raise(Kind::BackupOverdue, what);
         }
-        if sources.is_restoring.load(Ordering::Relaxed) {
+        if sources.backup.is_restoring.load(Ordering::Relaxed) {
             let what = "a restore from a backup is unfinished, so no node starts the PBX";
             self.raise(Kind::RestoreUnfinished, what);
+        } else if sources.backup.has_set_aside.load(Ordering::Relaxed) {
+            let place = crate::escape::path(sources.local.config.mount.path.join(holdfast_host::SET_ASIDE));
+            self.raise(
+                Kind::RestoreFilesKept,
+                format!("{place} has the files that a restore has set aside"),
+            );
         }
     }
 }

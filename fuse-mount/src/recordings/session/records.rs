@@ -70,6 +70,14 @@ pub(super) struct Records<'a> {
     page: std::vec::IntoIter<(Key, Bytes)>,
 }
 
+impl Records<'_> {
+    /// Leaves out the keys up to this one.
+    pub(super) fn after(self, key: &[u8]) -> Self {
+        let from = Some(after(key).max(self.prefix.clone()));
+        Self { from, ..self }
+    }
+}
+
 impl Iterator for Records<'_> {
     type Item = Result<(Key, Bytes)>;
 

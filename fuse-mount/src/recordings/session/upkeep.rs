@@ -119,6 +119,7 @@ impl Upkeep {
             let mut report = lock(&self.session.work.report);
             (report.outage, report.expiry_failure, report.reindex_failure) = (None, None, None);
             (report.protected_files, report.is_scan_done) = (0, false);
+            (report.census, report.last_upload_unix_ms) = (None, 0);
             drop(report);
             replace_archiver(self.settings.archive.clone());
         }
@@ -144,7 +145,7 @@ impl Upkeep {
         outcome
     }
 
-    /// Leaves the work to a later tick while a purge runs.
+    /// Leaves the work to a later tick while a purge removes a recording.
     fn follow_directories(&self) -> Result<()> {
         if let Ok(_shared) = self.session.work.catalog.try_read() {
             catalog::follow_directories(&*self.session)?;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use holdfast_config::recordings::Recordings as Settings;
 use holdfast_proto::recordings::{ArchivedCopy, DirectoryMove};
 use holdfast_recordings::active::{Active, Work};
+use holdfast_recordings::watch::Watch;
 use holdfast_recordings::{Change, Error, File, RecordingId, Result, Version, Volume, catalog};
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::write::request::{Failure, Wait};
@@ -119,14 +120,14 @@ impl Session {
         }
     }
 
-    fn steps(&self, file: Option<&File>, changes: Vec<Change>) -> Result<Vec<Step>> {
+    fn steps(&self, file: Option<&File>, changes: &[Change]) -> Result<Vec<Step>> {
         let mut steps = Vec::new();
         if let Some(file) = file {
             let inode = self.inode(Ino(file.ino)).map_err(failed)?;
             let inode = inode.filter(|inode| nanoseconds(inode.ctime) == file.changed_ns);
             steps.push(unchanged(Ino(file.ino), &inode.ok_or(Error::Changed)?));
         }
-        steps.extend(changes.into_iter().map(|(key, value)| Step::Record { key, value }));
+        steps.extend(changes.iter().cloned().map(|(key, value)| Step::Record { key, value }));
         Ok(steps)
     }
 }
@@ -170,11 +171,18 @@ impl Volume for Session {
         self.records(&prefix).map(|found| found.map_err(failed))
     }
 
+    fn scan_after(&self, prefix: Bytes, after: Bytes) -> impl Iterator<Item = Result<(Bytes, Bytes)>> {
+        self.records(&prefix).after(&after).map(|found| found.map_err(failed))
+    }
+
+    fn watch_copies(&self) -> Watch {
+        self.work.watchers.watch()
+    }
+
     fn commit(&self, unchanged: Option<&File>, changes: Vec<Change>) -> Result<()> {
-        self.files
-            .commit(self.steps(unchanged, changes)?, Wait::Sequenced)
-            .map(drop)
-            .map_err(not_committed)
+        let outcome = self.files.commit(self.steps(unchanged, &changes)?, Wait::Sequenced);
+        self.work.watchers.note(&changes);
+        outcome.map(drop).map_err(not_committed)
     }
 
     fn sync(&self) -> Result<()> {
@@ -228,9 +236,10 @@ impl Volume for Session {
 
     fn unlink(&self, file: &File, changes: Vec<Change>) -> Result<()> {
         let place = self.find(&file.path).map_err(failed)?.ok_or(Error::Changed)?.place;
-        self.files
-            .commit_unlink(Ino(file.ino), &place, self.steps(Some(file), changes)?)
-            .map_err(not_committed)
+        let steps = self.steps(Some(file), &changes)?;
+        let outcome = self.files.commit_unlink(Ino(file.ino), &place, steps);
+        self.work.watchers.note(&changes);
+        outcome.map_err(not_committed)
     }
 
     fn kept_versions(&self) -> Result<Vec<Version>> {
@@ -242,6 +251,7 @@ impl Volume for Session {
                 key: version.key(),
                 of: identity(&inode),
                 path: version.path,
+                seal: inode.seal,
             }));
         }
         Ok(versions)

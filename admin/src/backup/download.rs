@@ -1,0 +1,189 @@
+//! Downloads the selected part of a backup. It never changes the repository.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::process::Stdio;
+
+use anyhow::{Context, Result, bail, ensure};
+use holdfast_beneath::RootedPath;
+use rustix::fs::RenameFlags;
+
+use super::repository::Entry;
+use super::{Backup, Repository, SNAPSHOT};
+use crate::restore::{DATABASE_MARKERS, Extent, Rules, Selection, aside};
+use crate::{Observer, escape, words};
+
+/// The patterns that one run of restic gets, which keeps its command line short.
+const PATTERNS_MAX: usize = 500;
+
+/// What a selection takes from a backup.
+#[derive(Default)]
+struct Survey {
+    /// Sockets do not count, because restic does not restore them.
+    files: u64,
+    bytes: u64,
+    /// The largest trees that are selected entirely.
+    tops: Vec<String>,
+    /// The paths of `--only` and `--except` that the backup has.
+    found: BTreeSet<String>,
+    databases: Vec<String>,
+}
+
+impl Survey {
+    fn add(&mut self, entry: &Entry, rules: &Rules) {
+        let Ok(path) = Path::new(&entry.path).strip_prefix(format!("/{SNAPSHOT}")) else {
+            return;
+        };
+        let (selection, name) = (&rules.selection, path.display().to_string());
+        if selection.only.contains(&name) || selection.except.contains(&name) {
+            self.found.insert(name.clone());
+        }
+        if rules.is_database(path) {
+            self.databases.push(name.clone());
+        }
+        if DATABASE_MARKERS.iter().any(|marker| path.ends_with(marker)) {
+            self.databases.extend(path.parent().map(|it| it.display().to_string()));
+        }
+        if selection.extent(path) == Extent::All {
+            self.files += u64::from(!["dir", "socket"].contains(&entry.kind.as_str()));
+            self.bytes += entry.size;
+            if path
+                .parent()
+                .is_none_or(|parent| selection.extent(parent) != Extent::All)
+            {
+                self.tops.push(name);
+            }
+        }
+    }
+
+    fn check(&self, selection: &Selection, mount: &RootedPath) -> Result<()> {
+        if let Some(path) = selection.only.iter().find(|path| !self.found.contains(*path)) {
+            bail!(
+                "--only {}: the backup has no such file or directory",
+                escape::path(path)
+            );
+        }
+        for path in selection.except.iter().filter(|path| !self.found.contains(*path)) {
+            ensure!(
+                mount.join(path).metadata().is_ok(),
+                "--except {}: neither the backup nor the mount has such a file or directory",
+                escape::path(path)
+            );
+        }
+        ensure!(!self.tops.is_empty(), "nothing in the backup is selected");
+        self.databases
+            .iter()
+            .try_for_each(|it| selection.ensure_whole(Path::new(it)))
+    }
+}
+
+/// Returns the pattern that matches only this path of the mount.
+fn pattern(path: &str) -> String {
+    let quoted = path
+        .chars()
+        .flat_map(|c| ["*?[\\".contains(c).then_some('\\'), Some(c)]);
+    format!("/{SNAPSHOT}/{}", String::from_iter(quoted.flatten()))
+}
+
+/// Downloads into `work`, a directory for this purpose alone, and returns the top of the backup's files as a root.
+///
+/// A finished download of the same selection is reused.
+pub fn download(
+    repository: &Repository,
+    backup: &Backup,
+    rules: &Rules,
+    mount: &RootedPath,
+    work: &RootedPath,
+    observer: &dyn Observer,
+) -> Result<RootedPath> {
+    let (selection, mut survey) = (&rules.selection, Survey::default());
+    repository.walk(backup, None, |entry| survey.add(&entry, rules))?;
+    ensure!(
+        !(selection.is_everything() && survey.tops.is_empty()),
+        "the backup has no /{SNAPSHOT}, so the shipped job did not make it"
+    );
+    survey.check(selection, mount)?;
+    let fetched = fetch(repository, backup, selection, &survey, work, observer);
+    fetched.with_context(|| format!("downloading to {}", escape::path(work.path())))
+}
+
+fn fetch(
+    repository: &Repository,
+    backup: &Backup,
+    selection: &Selection,
+    survey: &Survey,
+    work: &RootedPath,
+    observer: &dyn Observer,
+) -> Result<RootedPath> {
+    work.create_directory()?;
+    let work = work.to_root()?;
+    let meta = work.metadata()?;
+    ensure!(
+        meta.uid() == 0 && meta.mode() & 0o777 == 0o700,
+        "other users have access to it; choose another --work-dir"
+    );
+    let finished = work.join(match selection.is_everything() {
+        true => backup.id.clone(),
+        false => format!(
+            "{}-{:.16}",
+            backup.id,
+            blake3::hash(&serde_json::to_vec(selection)?).to_hex()
+        ),
+    });
+    if finished.find()?.is_some() {
+        return Ok(finished.to_root()?);
+    }
+    for earlier in work.entries()? {
+        work.join(earlier?.0).remove_tree()?;
+    }
+    check_room(&work, survey.bytes).context("choose another --work-dir")?;
+    observer.note(&format!(
+        "Downloading {} to {}.",
+        words::bytes(survey.bytes),
+        escape::path(work.path())
+    ));
+
+    // restic takes either includes or excludes.
+    let (option, paths) = match selection.only.is_empty() {
+        true => ("--exclude", Selection::patterns(&selection.except)),
+        false => ("--include", survey.tops.clone()),
+    };
+    let runs = match selection.only.is_empty() {
+        true => vec![&paths[..]],
+        false => paths.chunks(PATTERNS_MAX).collect(),
+    };
+    let partial = work.join("partial");
+    for paths in runs {
+        let mut restore = repository.reader(&["restore", &backup.id, "--verify"]);
+        restore
+            .arg("--target")
+            .arg(partial.path_for_child())
+            .stdout(Stdio::null());
+        repository.finish(restore.args(paths.iter().flat_map(|path| [option.to_owned(), pattern(path)])))?;
+    }
+    let top = partial.join(SNAPSHOT);
+    // A file that restic has left out would count as newer than the backup, and be set aside.
+    let (files, _) = aside::measure(&top)?;
+    ensure!(
+        files == survey.files,
+        "restic has written {files} of {} files; select whole directories",
+        survey.files
+    );
+    // After a power failure, the final name must not lead to incomplete files.
+    rustix::fs::syncfs(top.open_directory()?)?;
+    top.rename(&finished, RenameFlags::NOREPLACE)?;
+    Ok(finished.to_root()?)
+}
+
+pub fn check_room(directory: &RootedPath, needed: u64) -> Result<()> {
+    let space = rustix::fs::fstatvfs(directory.open_directory()?)?;
+    let free = space.f_bavail * space.f_frsize;
+    ensure!(
+        needed <= free,
+        "{} is needed, but only {} is free",
+        words::bytes(needed),
+        words::bytes(free)
+    );
+    Ok(())
+}

@@ -1,0 +1,66 @@
+//! Released items that the product no longer calls.
+
+use std::collections::{BTreeMap, HashSet};
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use holdfast_beneath::RootedPath;
+
+use crate::Observer;
+use crate::import::{Spared, copy_tree};
+use crate::restore::{Comparison, Kind, Plan, Rules};
+
+/// Makes `into` a verified copy of `source`, except for the paths in `keep`.
+pub fn mirror(source: &Path, into: &Path, keep: &HashSet<PathBuf>, observer: &dyn Observer) -> Result<()> {
+    let spared = Spared {
+        paths: keep
+            .iter()
+            .filter_map(|path| Some(path.strip_prefix(into).ok()?.to_owned()))
+            .collect(),
+        ..Spared::default()
+    };
+    copy_tree(
+        &RootedPath::open_root(source)?,
+        &RootedPath::open_root(into)?,
+        &spared,
+        observer,
+    )
+}
+
+/// A [`Comparison`] of everything, by paths.
+pub struct Trees<'a> {
+    pub backup: &'a Path,
+    pub mount: &'a Path,
+    /// Whether a directory holds recordings, by escaped path. The others inherit that from their parent.
+    pub recordings: &'a BTreeMap<String, bool>,
+    pub is_copying: bool,
+}
+
+impl Trees<'_> {
+    fn compare<T>(&self, work: impl FnOnce(&Comparison<'_>) -> Result<T>) -> Result<T> {
+        let kind = |has_recordings| if has_recordings { Kind::Recordings } else { Kind::Plain };
+        work(&Comparison {
+            backup: &RootedPath::open_root(self.backup)?,
+            mount: &RootedPath::open_root(self.mount)?,
+            rules: &Rules {
+                kinds: self
+                    .recordings
+                    .iter()
+                    .map(|(path, has)| (path.clone(), kind(*has)))
+                    .collect(),
+                ..Rules::default()
+            },
+            is_copying: self.is_copying,
+        })
+    }
+
+    pub fn plan(&self) -> Result<Plan> {
+        self.compare(|comparison| comparison.plan())
+    }
+
+    /// Sets aside and renames what is in the way. Returns the paths that the copy must leave alone.
+    pub fn clear_way(&self, plan: &Plan) -> Result<HashSet<PathBuf>> {
+        let spared = self.compare(|comparison| comparison.clear_way(plan, "restore"))?;
+        Ok(spared.iter().map(|path| self.mount.join(path)).collect())
+    }
+}

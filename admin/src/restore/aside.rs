@@ -1,0 +1,75 @@
+//! The directory into which a restore moves what it would delete or replace.
+//!
+//! It is in the mount, so a move copies nothing and the files stay replicated. Each restore has a directory of its own
+//! in it, with the files under their old paths.
+
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+
+use holdfast_beneath::RootedPath;
+use holdfast_host::SET_ASIDE;
+use rustix::fs::RenameFlags;
+
+use crate::classes::CLASS;
+use crate::escape;
+
+/// Returns the directory as a root, if it exists. It fails unless only root can enter it.
+pub fn open(mount: &RootedPath) -> io::Result<Option<RootedPath>> {
+    let top = match mount.join(SET_ASIDE).to_root() {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        top => top,
+    };
+    let is_private = |top: &RootedPath| {
+        let own = rustix::process::geteuid().as_raw();
+        top.metadata().is_ok_and(|it| it.uid() == own && it.mode() & 0o077 == 0)
+    };
+    match top {
+        Ok(top) if is_private(&top) => Ok(Some(top)),
+        Err(error) if !matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::NotADirectory) => Err(error),
+        _ => Err(io::Error::other(format!(
+            "{} must be a directory of root with the mode 700; correct that, or run `holdfast backup discard`",
+            escape::path(mount.join(SET_ASIDE).path())
+        ))),
+    }
+}
+
+/// Moves a file of the mount to the directory of one restore. An earlier file there keeps its name.
+pub(super) fn move_file(mount: &RootedPath, restore: &str, file: &RootedPath) -> io::Result<()> {
+    let is_new = mount.join(SET_ASIDE).create_directory()?;
+    let top = open(mount)?.ok_or(ErrorKind::NotFound)?;
+    // Nothing in here may be archived, or deleted after that.
+    if is_new && matches!(top.node()?.attribute(CLASS), Ok(Some(class)) if class == b"recordings") {
+        top.node()?.set_attribute(CLASS, b"default")?;
+    }
+    let move_to = |name: &str| {
+        top.join(name).create_directory()?;
+        let new = top.join(name).to_root()?.join(file.relative());
+        let mut like_original = |directory: &RootedPath| {
+            let original = mount.join(directory.relative()).metadata()?;
+            directory.set_directory_access((original.uid(), original.gid()), original.mode())
+        };
+        new.parent()
+            .map_or(Ok(()), |it| it.create_directories(&mut like_original))?;
+        file.rename(&new, RenameFlags::NOREPLACE)
+    };
+    let (mut outcome, mut number) = (move_to(restore), 1);
+    while matches!(&outcome, Err(error) if matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::NotADirectory))
+        && file.find()?.is_some()
+    {
+        number += 1;
+        outcome = move_to(&format!("{restore}-{number}"));
+    }
+    outcome
+}
+
+/// Returns the number of files at or below a path, and their size.
+pub fn measure(path: &RootedPath) -> io::Result<(u64, u64)> {
+    let found = path.metadata()?;
+    if !found.is_dir() {
+        return Ok((1, found.len()));
+    }
+    path.entries()?.try_fold((0, 0), |(files, bytes), entry| {
+        let inside = measure(&path.join(entry?.0))?;
+        Ok((files + inside.0, bytes + inside.1))
+    })
+}

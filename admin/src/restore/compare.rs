@@ -1,0 +1,327 @@
+//! Compares the mount with a downloaded backup, and carries the result out.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::ffi::{OsStr, OsString};
+use std::fs::Metadata;
+use std::io::{self, Read};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use holdfast_beneath::RootedPath;
+use holdfast_host::SET_ASIDE;
+use holdfast_proto::control::Classes;
+use rustix::fs::{OFlags, RenameFlags};
+
+use super::{Action, DATABASE_MARKERS, Extent, Plan, Selection, aside};
+use crate::import::{self, Spared};
+use crate::{Observer, escape};
+
+/// A recorder rewrites the sizes in this part of a WAV file when the call ends.
+const WAV_HEADER_BYTES: u64 = 512;
+
+/// What a directory holds.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Kind {
+    Plain,
+    Database,
+    Recordings,
+    Messages,
+}
+
+/// What is restored, and how each directory is treated.
+#[derive(Default)]
+pub struct Rules {
+    /// The keys are escaped paths. Other directories inherit from their parents.
+    pub(crate) kinds: BTreeMap<String, Kind>,
+    pub selection: Selection,
+}
+
+impl Rules {
+    /// Without `keeps_newer`, recordings and messages are treated like all other files.
+    pub fn new(classes: &Classes, keeps_newer: bool, selection: Selection) -> Self {
+        // A directory that was renamed to a configured path keeps its old class, so the configuration counts too.
+        let configured = classes.configured.iter().map(|it| (&it.path, &it.class));
+        let mut kinds = BTreeMap::new();
+        for (path, class) in configured.chain(classes.given.iter().map(|it| (&it.path, &it.class))) {
+            let kind = kinds.entry(path.clone()).or_insert(Kind::Plain);
+            match class.as_str() {
+                "recordings" if keeps_newer => *kind = Kind::Recordings,
+                "database" if *kind == Kind::Plain => *kind = Kind::Database,
+                _ => {}
+            }
+        }
+        for path in classes.keep_newer.iter().filter(|_| keeps_newer) {
+            let kind = kinds.entry(escape::path(path)).or_insert(Kind::Plain);
+            if *kind == Kind::Plain {
+                *kind = Kind::Messages;
+            }
+        }
+        Self { kinds, selection }
+    }
+
+    pub(crate) fn is_database(&self, path: &Path) -> bool {
+        self.kinds.get(&escape::path(path)) == Some(&Kind::Database)
+    }
+}
+
+/// How a file in the mount relates to what the backup has at its path.
+#[derive(Clone, Copy, PartialEq)]
+enum Relation {
+    Same,
+    Continues,
+    Newer,
+    Differs,
+    NotInBackup,
+}
+
+/// Once copying has begun, all recordings are out of the way. A file that still differs is an unfinished copy.
+fn decide(relation: Relation, kind: Kind, is_copying: bool) -> Option<Action> {
+    use Relation::{Continues, Differs, Newer, NotInBackup, Same};
+    Some(match (relation, kind) {
+        (Same, _) => return None,
+        (NotInBackup | Continues, Kind::Recordings) | (NotInBackup | Newer, Kind::Messages) => Action::Keep,
+        (Newer | Differs, Kind::Recordings) if !is_copying => Action::Rename,
+        (NotInBackup, _) => Action::Delete,
+        (Continues | Newer | Differs, _) => Action::Replace,
+    })
+}
+
+/// What a path inherits from the directories above it.
+#[derive(Clone, Copy)]
+struct Scope<'a> {
+    kind: Kind,
+    /// The directory under which its newer files are counted.
+    directory: &'a Path,
+}
+
+pub struct Comparison<'a> {
+    /// Both are roots.
+    pub backup: &'a RootedPath,
+    pub mount: &'a RootedPath,
+    pub rules: &'a Rules,
+    /// An interrupted restore of this backup has begun to copy.
+    pub is_copying: bool,
+}
+
+impl Comparison<'_> {
+    pub fn plan(&self) -> Result<Plan> {
+        aside::open(self.mount)?;
+        let (mut plan, top) = (Plan::default(), Path::new(""));
+        let (saved, live) = (self.backup.metadata()?, self.mount.metadata()?);
+        let scope = Scope {
+            kind: Kind::Plain,
+            directory: top,
+        };
+        self.visit(top, Some(&saved), Some(&live), scope, &mut plan)?;
+        Ok(plan)
+    }
+
+    /// Plans one path and everything below it. Returns true if something of the mount stays there.
+    fn visit(
+        &self,
+        path: &Path,
+        saved: Option<&Metadata>,
+        live: Option<&Metadata>,
+        scope: Scope<'_>,
+        plan: &mut Plan,
+    ) -> Result<bool> {
+        let selection = &self.rules.selection;
+        if selection.extent(path) == Extent::Nothing || path == Path::new(SET_ASIDE) {
+            plan.untouched.insert(path.to_owned());
+            return Ok(live.is_some());
+        }
+        if !selection.is_included(path) && live.is_some_and(Metadata::is_dir) {
+            plan.passed.insert(path.to_owned());
+        }
+        let is_kept = self.plan_file(path, saved, live, scope, plan) == Some(Action::Keep);
+
+        let shown = escape::path(path);
+        let (in_backup, in_mount) = (
+            entries(&self.backup.join(path), saved)?,
+            entries(&self.mount.join(path), live)?,
+        );
+        let names = BTreeSet::from_iter(in_backup.keys().chain(in_mount.keys()));
+        let kind = match self.rules.kinds.get(&shown) {
+            _ if DATABASE_MARKERS
+                .iter()
+                .any(|marker| in_backup.contains_key(OsStr::new(marker))) =>
+            {
+                Kind::Database
+            }
+            kind => kind.copied().unwrap_or(scope.kind),
+        };
+        let directory = if [kind, scope.kind] == [Kind::Database; 2] {
+            scope.directory
+        } else {
+            path
+        };
+        let mut keeps = false;
+        for name in names {
+            let (path, inside) = (path.join(name), in_mount.get(name));
+            let is_mounted = inside.is_some_and(|inside| Some(inside.dev()) != live.map(Metadata::dev));
+            ensure!(
+                !is_mounted || selection.extent(&path) == Extent::Nothing,
+                "another file system is mounted in ./{shown}; unmount it"
+            );
+            keeps |= self.visit(&path, in_backup.get(name), inside, Scope { kind, directory }, plan)?;
+        }
+        ensure!(
+            !keeps || saved.is_none_or(Metadata::is_dir),
+            "the directory {shown} holds files that must stay, but the backup has a file of that name; rename the directory"
+        );
+        if keeps && saved.is_none() {
+            plan.untouched.insert(path.to_owned());
+        }
+        Ok(keeps || is_kept)
+    }
+
+    /// Plans the path itself, unless it is a directory on both sides.
+    fn plan_file(
+        &self,
+        path: &Path,
+        saved: Option<&Metadata>,
+        live: Option<&Metadata>,
+        scope: Scope<'_>,
+        plan: &mut Plan,
+    ) -> Option<Action> {
+        let (saved_file, live_file) = (saved.filter(|it| !it.is_dir()), live.filter(|it| !it.is_dir()));
+        let action = match live_file {
+            None => saved_file.map(|_| Action::Add)?,
+            Some(live) => {
+                let relation = self.relation(path, saved, live, scope.kind);
+                let action = decide(relation, scope.kind, self.is_copying)?;
+                if relation != Relation::Differs {
+                    let stays = matches!(action, Action::Keep | Action::Rename);
+                    *plan.newer.entry((scope.directory.to_owned(), stays)).or_default() += 1;
+                }
+                action
+            }
+        };
+        plan.steps.push((action, path.to_owned()));
+        if matches!(action, Action::Add | Action::Replace | Action::Rename) {
+            plan.bytes_written += saved_file.map_or(0, |saved| saved.len().min(saved.blocks() * 512));
+        }
+        Some(action)
+    }
+
+    /// A file that cannot be read differs, because a restore must also repair corruption.
+    fn relation(&self, path: &Path, saved: Option<&Metadata>, live: &Metadata, kind: Kind) -> Relation {
+        let Some(saved) = saved else {
+            return Relation::NotInBackup;
+        };
+        let (from, to) = (self.backup.join(path), self.mount.join(path));
+        let agree = |skips_header| {
+            let hash = |path| hash_beginning(path, saved.len(), skips_header);
+            matches!((hash(&from), hash(&to)), (Ok(one), Ok(other)) if one == other)
+        };
+        let (saved_time, live_time) = (saved.modified().ok(), live.modified().ok());
+        let is_same = if saved.file_type() != live.file_type() {
+            return Relation::Differs;
+        } else if kind == Kind::Database && !self.is_copying {
+            // The files that are set aside must be a whole database.
+            false
+        } else if !live.is_file() {
+            from.read_link().ok() == to.read_link().ok()
+        } else if kind == Kind::Recordings && live.len() > saved.len() && agree(true) {
+            return Relation::Continues;
+        } else {
+            // Reading years of recordings would prolong the outage by hours.
+            saved.len() == live.len() && ((kind == Kind::Recordings && saved_time == live_time) || agree(false))
+        };
+        // A copy gets its owner and mode only when it is complete.
+        let is_unfinished =
+            self.is_copying && (live.uid(), live.mode() & 0o777) == (rustix::process::geteuid().as_raw(), 0o600);
+        match () {
+            () if is_same => Relation::Same,
+            () if live_time > saved_time && !is_unfinished => Relation::Newer,
+            () => Relation::Differs,
+        }
+    }
+
+    /// Sets aside and renames what is in the way. `restore` names this restore's directory among those set aside.
+    ///
+    /// Returns the paths that the copy must leave alone.
+    pub fn clear_way(&self, plan: &Plan, restore: &str) -> Result<HashSet<PathBuf>> {
+        let mut spared = plan.untouched.clone();
+        spared.insert(SET_ASIDE.into());
+        for (action, path) in &plan.steps {
+            let live = self.mount.join(path);
+            match action {
+                Action::Add => {}
+                Action::Keep => drop(spared.insert(path.clone())),
+                Action::Replace | Action::Delete => {
+                    let moved = unless_gone(aside::move_file(self.mount, restore, &live));
+                    moved.with_context(|| format!("setting {} aside", escape::path(path)))?;
+                }
+                Action::Rename => {
+                    let new = self.unused_name(path);
+                    let renamed = live.rename(&self.mount.join(&new), RenameFlags::NOREPLACE);
+                    renamed.with_context(|| format!("renaming {}", escape::path(path)))?;
+                    spared.insert(new);
+                }
+            }
+        }
+        Ok(spared)
+    }
+
+    /// Copies the backup. `paths` come from `clear_way`. A file that has appeared since is set aside too.
+    pub fn copy(&self, plan: &Plan, paths: HashSet<PathBuf>, restore: &str, observer: &dyn Observer) -> Result<()> {
+        let spared = Spared {
+            paths,
+            attributes: plan.passed.clone(),
+            removal: Some(&|file| aside::move_file(self.mount, restore, file)),
+        };
+        import::copy_tree(self.backup, self.mount, &spared, observer)
+    }
+
+    fn unused_name(&self, path: &Path) -> PathBuf {
+        // A name has at most 255 bytes.
+        let shortened =
+            |part: &OsStr, most: usize| OsStr::from_bytes(&part.as_bytes()[..part.len().min(most)]).to_owned();
+        let mut names = (1..u32::MAX).map(|number| {
+            let mut name = shortened(path.file_stem().unwrap_or_default(), 200);
+            name.push(format!(".before-restore-{number}"));
+            if let Some(extension) = path.extension() {
+                name.extend([".".into(), shortened(extension, 20)]);
+            }
+            path.with_file_name(name)
+        });
+        let is_unused = |name: &PathBuf| {
+            [self.mount, self.backup]
+                .iter()
+                .all(|top| top.join(name).metadata().is_err())
+        };
+        names.find(is_unused).expect("a directory has fewer entries")
+    }
+}
+
+/// Returns nothing unless `meta` is that of a directory. During the preview the PBX runs, so files may vanish.
+fn entries(path: &RootedPath, meta: Option<&Metadata>) -> Result<BTreeMap<OsString, Metadata>> {
+    let mut found = BTreeMap::new();
+    if meta.is_some_and(Metadata::is_dir) {
+        let context = || format!("reading {}", escape::path(path.path()));
+        for entry in unless_gone(path.entries()).with_context(context)?.into_iter().flatten() {
+            let (name, _) = entry.with_context(context)?;
+            found.extend(path.join(&name).find().with_context(context)?.map(|meta| (name, meta)));
+        }
+    }
+    Ok(found)
+}
+
+fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn hash_beginning(path: &RootedPath, len: u64, skips_wav_header: bool) -> io::Result<blake3::Hash> {
+    let (mut file, mut header) = (path.open_file(OFlags::RDONLY)?.take(len), Vec::new());
+    file.by_ref().take(WAV_HEADER_BYTES).read_to_end(&mut header)?;
+    if skips_wav_header && header.starts_with(b"RIFF") {
+        header.clear();
+    }
+    Ok(blake3::Hasher::new().update(&header).update_reader(file)?.finalize())
+}

@@ -1,0 +1,89 @@
+//! What a restore does to each file, and the preview of that.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashSet};
+use std::path::PathBuf;
+
+use crate::{escape, words};
+
+/// The summary names this many places for each action, and this many directories with newer files.
+const PLACES_SHOWN: usize = 8;
+const DIRECTORIES_SHOWN: usize = 20;
+
+/// `Replace` and `Delete` set the present file aside.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Action {
+    Add,
+    Replace,
+    Delete,
+    Keep,
+    Rename,
+}
+
+/// All paths are relative to the mount.
+#[derive(Default)]
+pub struct Plan {
+    /// Directories have no steps, because the copy creates and removes them.
+    pub steps: Vec<(Action, PathBuf)>,
+    /// What is not selected, and the directories that are not in the backup but stay for something in them.
+    pub(super) untouched: HashSet<PathBuf>,
+    /// The directories that only lead to a selected path.
+    pub(super) passed: HashSet<PathBuf>,
+    /// The number of files that are newer than the backup, by their directory or database and by whether they stay.
+    pub(super) newer: BTreeMap<(PathBuf, bool), u64>,
+    pub(super) bytes_written: u64,
+}
+
+fn push_some(lines: &mut Vec<String>, all: impl ExactSizeIterator<Item = String>, most: usize) {
+    let left_out = all.len().saturating_sub(most);
+    lines.extend(all.take(most));
+    if left_out > 0 {
+        lines.push(format!("          and {left_out} more; --verbose lists all"));
+    }
+}
+
+impl Plan {
+    /// Nothing is freed, because everything that goes is set aside.
+    pub fn bytes_needed(&self) -> u64 {
+        self.bytes_written
+    }
+
+    /// Lists the files of each action. Unless `verbose` is set, they are counted by their first two path components.
+    pub fn describe(&self, verbose: bool) -> String {
+        let limit = |most| if verbose { usize::MAX } else { most };
+        let mut counts: BTreeMap<Action, BTreeMap<PathBuf, u64>> = BTreeMap::new();
+        for (action, path) in &self.steps {
+            let place = path.iter().take(limit(2)).collect();
+            *counts.entry(*action).or_default().entry(place).or_default() += 1;
+        }
+        let mut lines = Vec::new();
+        for (action, places) in counts {
+            let files = words::count(places.values().sum(), "file");
+            lines.push(match action {
+                Action::Add => format!("Bring back {files}:"),
+                Action::Replace => format!("Replace {files}, and set the present content aside:"),
+                Action::Delete => format!("Set aside {files} that the backup lacks:"),
+                Action::Keep => format!("Leave {files} in place, as newer than the backup:"),
+                Action::Rename => {
+                    format!("Replace {files}, and keep the newer recording as NAME.before-restore-N.EXT:")
+                }
+            });
+            let rows = places
+                .iter()
+                .map(|(path, count)| format!("{count:>8}  {}", escape::path(path)));
+            push_some(&mut lines, rows, limit(PLACES_SHOWN));
+        }
+        if !self.newer.is_empty() {
+            lines.push("Files that are newer than the backup, by directory:".into());
+            let mut newer = Vec::from_iter(&self.newer);
+            newer.sort_by_key(|((_, stays), count)| (*stays, Reverse(**count)));
+            let rows = newer.into_iter().map(|((directory, stays), count)| {
+                let fate = if *stays { "left in place" } else { "set aside" };
+                format!("{count:>8}  ./{} ({fate})", escape::path(directory))
+            });
+            push_some(&mut lines, rows, limit(DIRECTORIES_SHOWN));
+        }
+        lines.push(format!("{} will be written.", words::bytes(self.bytes_written)));
+        lines.join("\n")
+    }
+}

@@ -1,0 +1,56 @@
+//! Counts the recordings and their archived copies, so that status shows evidence of the archive.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use bytes::Bytes;
+use holdfast_fuse_mount::recordings::session::Session;
+use holdfast_proto::control::ArchiveCensus;
+use holdfast_recordings::active::{Active as _, lock};
+use holdfast_recordings::archive::holds;
+use holdfast_recordings::{Volume as _, catalog};
+
+/// The pause is this many times as long as the last count, which bounds the processor time.
+const PAUSE_FACTOR: u32 = 200;
+/// While nothing is covered, the first recording should end the alarm soon.
+const PAUSE_FACTOR_WHILE_EMPTY: u32 = 20;
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// Runs until the future is dropped. It blocks, so it needs a thread of its own.
+pub(super) async fn run(session: &Session) {
+    loop {
+        let (began, settings) = (session.boottime(), session.settings().archive);
+        let mut factor = PAUSE_FACTOR_WHILE_EMPTY;
+        // The upkeep reports a store that cannot be read.
+        if let Ok(census) = count(session)
+            && session.settings().archive == settings
+        {
+            if census.covered_files > 0 && census.archived_files > 0 {
+                factor = PAUSE_FACTOR;
+            }
+            lock(&session.work().report).census = Some(census);
+        }
+        tokio::time::sleep(((session.boottime() - began) * factor).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+    }
+}
+
+fn count(session: &Session) -> Result<ArchiveCensus> {
+    let mut census = ArchiveCensus {
+        counted_unix_ms: session.unix_ms(),
+        ..ArchiveCensus::default()
+    };
+    let mut walk = session.walk(&Bytes::new())?;
+    while walk.next_file()?.is_some() {
+        census.covered_files += 1;
+    }
+    let archive = session.configured_archive()?;
+    for listed in catalog::within(session, b"") {
+        let listed = listed?;
+        if listed.is_intact() && archive.as_ref().is_some_and(|archive| holds(archive, &listed.copy)) {
+            census.archived_files += 1;
+            census.last_upload_unix_ms = census.last_upload_unix_ms.max(listed.copy.verified_unix_ms);
+        }
+    }
+    Ok(census)
+}

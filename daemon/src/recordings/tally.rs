@@ -1,0 +1,65 @@
+//! The result of a command that changes recordings.
+
+use std::cell::{Cell, OnceCell};
+
+use anyhow::Result;
+use holdfast_monitoring::commands;
+use holdfast_status::words;
+use tonic::Request;
+
+/// Counts what a command changes, and gives the result to the event history when it is dropped.
+pub(super) struct Tally {
+    /// `None` for a command that changes nothing.
+    outcome: Option<commands::Outcome>,
+    verb: &'static str,
+    pub(super) changed: Cell<u64>,
+    failed: Cell<u64>,
+    first_failure: OnceCell<String>,
+    /// Why the command has ended early. It is cleared when the work returns.
+    stop: Option<String>,
+}
+
+impl Tally {
+    pub(super) fn new<T>(request: &Request<T>, verb: &'static str) -> Self {
+        Self {
+            outcome: request.extensions().get().cloned(),
+            verb,
+            changed: Cell::default(),
+            failed: Cell::default(),
+            first_failure: OnceCell::new(),
+            stop: Some("this node is not active, or the command failed unexpectedly".to_owned()),
+        }
+    }
+
+    /// Counts one recording. An empty `failure` means none.
+    pub(super) fn note(&self, is_changed: bool, failure: &str) {
+        self.changed.update(|count| count + u64::from(is_changed));
+        if !failure.is_empty() {
+            self.failed.update(|count| count + 1);
+            self.first_failure.get_or_init(|| failure.to_owned());
+        }
+    }
+
+    pub(super) fn finish(mut self, result: Result<()>) -> Result<()> {
+        self.stop = result.as_ref().err().map(|error| format!("{error:#}"));
+        result
+    }
+}
+
+impl Drop for Tally {
+    fn drop(&mut self) {
+        let done = format!("{} {}", self.verb, words::count(self.changed.get(), "recording"));
+        let failed = self.failed.get();
+        let failures = self
+            .first_failure
+            .get()
+            .map(|first| format!("{failed} failed, the first because {first}"));
+        let problems = Vec::from_iter(failures.into_iter().chain(self.stop.take()));
+        if let Some(outcome) = &self.outcome {
+            match problems.is_empty() {
+                true => outcome.report(Ok(&done)),
+                false => outcome.report(Err(&format!("{done}; {}", problems.join("; ")))),
+            }
+        }
+    }
+}

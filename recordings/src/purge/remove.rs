@@ -1,0 +1,201 @@
+//! Removes one recording of a plan. Nothing else may change the catalog or the archive during that step.
+//!
+//! The plan may be hours old, so the step reads the recording again, and identifies all its objects before it removes
+//! anything. A copy's record goes last, so an interrupted purge can be repeated.
+
+use std::collections::BTreeSet;
+
+use super::{Outcome, Parts, Purge, refusal};
+use crate::archive::{Archive, holds};
+use crate::catalog::{self, Listed, file_key};
+use crate::{Error, File, Result, Volume};
+
+/// What an archive has under the name of a copy's object.
+#[derive(Clone, Copy, PartialEq)]
+enum Found {
+    Own,
+    /// There is at most an unfinished upload.
+    Nothing,
+    /// The object has other content.
+    Other,
+}
+
+/// What becomes of a recording's objects.
+#[derive(Default)]
+struct Objects {
+    /// Each with the position of its archive.
+    deleted: BTreeSet<(usize, String)>,
+    /// The positions of the copies whose objects another recording needs.
+    shared: BTreeSet<usize>,
+}
+
+impl Purge {
+    /// Removes the next recording durably, and returns its parts or its failure. Returns `None` after the last one.
+    ///
+    /// `check` must have passed. An error means that the purge cannot go on.
+    pub async fn remove_next(&mut self, volume: &impl Volume, archives: &[&Archive]) -> Result<Option<Vec<Outcome>>> {
+        let Some((_, mut parts)) = self.recordings.pop_first() else {
+            return Ok(None);
+        };
+        let objects = match self.refresh(volume, &mut parts) {
+            Ok(()) => self.identify_all(volume, archives, &parts.copies).await,
+            Err(error) => Err(error),
+        };
+        for archive in archives.iter().filter(|_| !parts.copies.is_empty()) {
+            archive.confirm().await?;
+        }
+        let mut outcomes = Vec::new();
+        let removal = async { remove(volume, archives, &mut parts, &objects?, &mut outcomes).await };
+        if let Err(error) = removal.await {
+            outcomes.push(Outcome::Failed(parts.path, error));
+        }
+        Ok(Some(outcomes))
+    }
+
+    /// Brings a planned recording up to date. It fails if anything but an upload or an audit has changed it.
+    fn refresh(&mut self, volume: &impl Volume, parts: &mut Parts) -> Result<()> {
+        catalog::follow_directories(volume)?;
+        let is_same =
+            |one: &Listed, other: &Listed| (one.hash, one.copy.recording) == (other.hash, other.copy.recording);
+        let mut copies = Vec::new();
+        if let Some(file) = &parts.file {
+            ensure_unchanged(volume, file)?;
+            copies = catalog::owned(volume, file)?;
+            copies.retain(|it| it.copy.recording == file.id.0 && (!self.is_one_content || Some(it.hash) == file.seal));
+        }
+        for planned in &parts.copies {
+            match catalog::get(volume, &planned.key)?.filter(|now| is_same(now, planned)) {
+                Some(now) if copies.iter().all(|it| it.key != now.key) => copies.push(now),
+                // The copy may have followed its file to another key.
+                _ if copies
+                    .iter()
+                    .any(|it| (it.hash, &it.copy.object) == (planned.hash, &planned.copy.object)) => {}
+                _ => return Err(Error::Changed),
+            }
+        }
+        parts.copies = copies;
+        let written = self.watch.take();
+        #[cfg(test)]
+        let written = Vec::from_iter(
+            written
+                .into_iter()
+                .filter(|_| !crate::model::Mutation::TrustThePlan.is_on()),
+        );
+        for listed in written {
+            if let Some(keys) = self.references.get_mut(&listed.copy.object) {
+                keys.insert(listed.key);
+            }
+        }
+        self.find_references(volume, parts.copies.iter().map(|it| it.copy.object.clone()).collect())
+    }
+
+    async fn identify_all(&self, volume: &impl Volume, archives: &[&Archive], copies: &[Listed]) -> Result<Objects> {
+        let mut objects = Objects::default();
+        for (number, listed) in copies.iter().enumerate() {
+            let referring = self.referring(volume, &listed.copy.object)?;
+            let needs_it = |other: &Listed| other.hash == listed.hash && copies.iter().all(|own| own.key != other.key);
+            let is_shared = referring.iter().any(needs_it);
+            #[cfg(test)]
+            let is_shared = is_shared && !crate::model::Mutation::PurgeByName.is_on();
+            if is_shared {
+                objects.shared.insert(number);
+                continue;
+            }
+            let mut is_reached = self.forgets_unreachable;
+            // The operator may have copied the object from its own archive to the others.
+            for (position, archive) in archives.iter().enumerate() {
+                let found = identify(archive, listed, &referring).await?;
+                is_reached |= holds(&archive.known, &listed.copy)
+                    || (found == Found::Own && archive.may_claim(volume, &listed.copy)?);
+                if found != Found::Other {
+                    objects.deleted.insert((position, listed.copy.object.clone()));
+                }
+            }
+            if !is_reached {
+                return Err(Error::EarlierArchive(listed.copy.url.clone()));
+            }
+        }
+        Ok(objects)
+    }
+}
+
+fn ensure_unchanged(volume: &impl Volume, file: &File) -> Result<()> {
+    let is_same = |now: &File| (now.changed_ns, &now.path) == (file.changed_ns, &file.path);
+    let now = volume.file(file.ino)?.filter(is_same).ok_or(Error::Changed)?;
+    refusal(&now).map_or(Ok(()), Err)
+}
+
+/// `referring` are all copies with this object's name.
+async fn identify(archive: &Archive, listed: &Listed, referring: &[Listed]) -> Result<Found> {
+    #[cfg(test)]
+    if crate::model::Mutation::PurgeByName.is_on() {
+        return Ok(Found::Own);
+    }
+    let name = &listed.copy.object;
+    let Some(found) = archive.store.stat(name).await? else {
+        return Ok(Found::Nothing);
+    };
+    let hash = match archive.store.hash(name).await {
+        Err(Error::Rejected(why)) if why.is_cold() && found.label.is_some() => found.label,
+        hash => hash?,
+    };
+    let was_own = listed.copy.verified_unix_ms > 0 && holds(&archive.known, &listed.copy);
+    let is_expected = |hash| referring.iter().any(|other| other.hash == hash);
+    match hash {
+        Some(hash) if hash == listed.hash => Ok(Found::Own),
+        Some(hash) if !is_expected(hash) && found.label.map_or(was_own, |label| label == listed.hash) => {
+            Err(Error::UnknownContent(name.clone()))
+        }
+        _ => Ok(Found::Other),
+    }
+}
+
+/// Moves each part from `parts` to `outcomes` when it has been removed.
+async fn remove(
+    volume: &impl Volume,
+    archives: &[&Archive],
+    parts: &mut Parts,
+    objects: &Objects,
+    outcomes: &mut Vec<Outcome>,
+) -> Result<()> {
+    // The file may have changed during the downloads.
+    parts.file.iter().try_for_each(|file| ensure_unchanged(volume, file))?;
+    for version in std::mem::take(&mut parts.versions) {
+        volume.release(&version)?;
+        outcomes.push(Outcome::Version(version));
+    }
+    if let Some(file) = parts.file.take() {
+        let _editing = volume.edit();
+        let mut changes = vec![(file_key(file.ino), None)];
+        // After a crash, the same command must find the copies that were still listed under an earlier path.
+        for listed in parts.copies.iter_mut().filter(|listed| listed.path != file.path) {
+            changes.push((listed.key.clone(), None));
+            listed.key = catalog::free_key(volume, &file.path, &listed.hash, &changes)?;
+            listed.path = file.path.clone();
+            changes.push(catalog::put(listed.key.clone(), &listed.copy));
+        }
+        volume.unlink(&file, changes)?;
+        outcomes.push(Outcome::File(file));
+    }
+    if parts.copies.is_empty() {
+        return Ok(());
+    }
+    for (position, archive) in archives.iter().enumerate() {
+        let own = objects.deleted.iter().filter(|(at, _)| *at == position);
+        let entries = parts.copies.iter().map(|listed| &listed.copy.index_entry);
+        for name in own.map(|(_, name)| name).chain(entries).filter(|name| !name.is_empty()) {
+            let deleted = archive.store.delete(name).await;
+            deleted.map_err(|why| Error::NotDeleted(name.clone(), why.into()))?;
+        }
+        archive.confirm().await?;
+    }
+    volume.commit(None, parts.copies.iter().map(|it| (it.key.clone(), None)).collect())?;
+    volume.sync()?;
+    for (number, listed) in parts.copies.drain(..).map(Box::new).enumerate() {
+        outcomes.push(match objects.shared.contains(&number) {
+            true => Outcome::Shared(listed),
+            false => Outcome::Copy(listed),
+        });
+    }
+    Ok(())
+}

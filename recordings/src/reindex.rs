@@ -1,0 +1,234 @@
+//! Adds the archived recordings that the cluster does not list. Uploads may run meanwhile, but no purge.
+//!
+//! What the catalog already has costs no request, so a reindex that is repeated goes on where it was.
+
+use std::cell::RefCell;
+use std::collections::{HashMap, HashSet};
+use std::hash::{BuildHasher as _, RandomState};
+
+use bytes::Bytes;
+use futures::future::ready;
+use futures::{StreamExt as _, TryStreamExt as _};
+use holdfast_proto::recordings::{ArchivedCopy, Attributes, IndexEntry};
+use prost::Message as _;
+
+use crate::archive::{self, Archive};
+use crate::catalog::{self, Listed, put};
+use crate::index::INDEX;
+use crate::watch::Watch;
+use crate::{Error, Hash, IN_FLIGHT, Result, Volume, names};
+
+/// A round keeps eight bytes for each of this many copies. A larger catalog takes several rounds.
+const COPIES_PER_ROUND: usize = if cfg!(test) { 4 } else { 2_000_000 };
+const RECORDS_PER_PAUSE: usize = 256;
+const FAILURES_KEPT: usize = 100;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Source {
+    Entries,
+    /// The objects of the release af2807b have no entries.
+    Objects,
+}
+
+/// The names in one round that the catalog has.
+struct Known<'a> {
+    archive: &'a Archive,
+    source: Source,
+    hasher: &'a RandomState,
+    /// This round has the names whose digests leave the remainder `round` when divided by `rounds`.
+    round: u64,
+    rounds: u64,
+    /// The digests from the scan of the catalog, sorted.
+    scanned: Vec<u64>,
+    /// The digests of what others have written since the scan began.
+    written: HashSet<u64>,
+    watch: Watch,
+}
+
+impl Known<'_> {
+    fn is_in_round(&self, name: &str) -> bool {
+        self.digest(name, None) % self.rounds == self.round
+    }
+
+    fn digest(&self, name: &str, hash: Option<&Hash>) -> u64 {
+        self.hasher.hash_one((name, hash))
+    }
+
+    /// A copy in another archive accounts for an object of this one only if the hashes agree.
+    fn digest_of(&self, Listed { hash, copy, .. }: &Listed) -> Option<u64> {
+        let (name, hash) = match self.source {
+            Source::Entries => (&copy.index_entry, None),
+            Source::Objects => (
+                &copy.object,
+                Some(hash).filter(|_| !archive::holds(&self.archive.known, copy)),
+            ),
+        };
+        self.is_in_round(name).then(|| self.digest(name, hash))
+    }
+
+    fn catch_up(&mut self) {
+        let digests = Vec::from_iter(self.watch.take().iter().filter_map(|listed| self.digest_of(listed)));
+        self.written.extend(digests);
+    }
+
+    fn has(&self, name: &str, hash: Option<&Hash>) -> bool {
+        let digest = self.digest(name, hash);
+        self.written.contains(&digest) || self.scanned.binary_search(&digest).is_ok()
+    }
+}
+
+/// Calls `each` for every copy in the catalog.
+async fn scan(volume: &impl Volume, pause: &impl AsyncFn(), mut each: impl FnMut(&Listed)) -> Result<()> {
+    for (number, listed) in catalog::within(volume, b"").enumerate() {
+        if number % RECORDS_PER_PAUSE == 0 {
+            pause().await;
+        }
+        each(&listed?);
+    }
+    Ok(())
+}
+
+impl Archive {
+    /// Returns the number of added copies, and some of the objects that could not be read.
+    ///
+    /// `pause` is awaited often, so that other work on the same thread can go on.
+    pub async fn read_index(
+        &self,
+        volume: &impl Volume,
+        pause: &impl AsyncFn(),
+    ) -> Result<(u64, Vec<(String, Error)>)> {
+        let (hasher, mut added, mut failures) = (&RandomState::new(), 0, Vec::new());
+        for source in [Source::Entries, Source::Objects] {
+            let mut copies: usize = 0;
+            scan(volume, pause, |_| copies += 1).await?;
+            let rounds = copies.div_ceil(COPIES_PER_ROUND).max(1) as u64;
+            for round in 0..rounds {
+                let mut known = Known {
+                    archive: self,
+                    source,
+                    hasher,
+                    round,
+                    rounds,
+                    scanned: Vec::new(),
+                    written: HashSet::new(),
+                    watch: volume.watch_copies(),
+                };
+                let mut scanned = Vec::new();
+                scan(volume, pause, |listed| scanned.extend(known.digest_of(listed))).await?;
+                scanned.sort_unstable();
+                known.scanned = scanned;
+                added += self.add_unknown(volume, pause, known, &mut failures).await?;
+            }
+        }
+        self.confirm().await?;
+        if let Some(mut current) = archive::current(volume)?.filter(|current| current.id == self.known.id) {
+            current.is_indexed = failures.is_empty();
+            volume.commit(None, vec![put(archive::CURRENT, &current)])?;
+        }
+        volume.sync()?;
+        Ok((added, failures))
+    }
+
+    async fn add_unknown(
+        &self,
+        volume: &impl Volume,
+        pause: &impl AsyncFn(),
+        known: Known<'_>,
+        failures: &mut Vec<(String, Error)>,
+    ) -> Result<u64> {
+        let (source, known, nested) = (known.source, RefCell::new(known), RefCell::default());
+        let is_wanted = |name: &String| {
+            let known = known.borrow();
+            let is_reserved = source == Source::Objects && name.starts_with(names::RESERVED);
+            ready(!is_reserved && known.is_in_round(name) && !known.has(name, None))
+        };
+        let read = async |name: String| {
+            let found = match source {
+                Source::Entries => self.read_entry(&name).await,
+                Source::Objects if self.is_nested(&name, &nested).await? => Ok(None),
+                Source::Objects => self.read_label(&name).await,
+            };
+            if found.is_err() {
+                self.confirm().await?;
+            }
+            Ok((name, found))
+        };
+        let names = self.store.list(if source == Source::Entries { INDEX } else { "" });
+        let answers = names.try_filter(is_wanted).map_ok(read).try_buffer_unordered(IN_FLIGHT);
+        let (mut batches, mut added) = (std::pin::pin!(answers.ready_chunks(IN_FLIGHT)), 0);
+        while let Some(batch) = batches.next().await {
+            pause().await;
+            let (_editing, mut known) = (volume.edit(), known.borrow_mut());
+            known.catch_up();
+            let mut changes = Vec::new();
+            for answer in batch {
+                match answer? {
+                    (name, Ok(Some((path, hash, mut copy))))
+                        if !known.has(&name, None) && !known.has(&name, Some(&hash)) =>
+                    {
+                        self.assign(&mut copy, &hash);
+                        changes.push(put(catalog::free_key(volume, &path, &hash, &changes)?, &copy));
+                    }
+                    (name, Err(error)) if failures.len() < FAILURES_KEPT => failures.push((name, error)),
+                    _ => {}
+                }
+            }
+            if !changes.is_empty() {
+                added += changes.len() as u64;
+                volume.commit(None, changes)?;
+                // These are the changes above. A name is listed only once, so they need no memory.
+                known.watch.take();
+            }
+        }
+        Ok(added)
+    }
+
+    /// True if the object belongs to another archive inside this one. `known` has the answers for directories so far.
+    async fn is_nested(&self, name: &str, known: &RefCell<HashMap<String, bool>>) -> Result<bool> {
+        for directory in name.match_indices('/').map(|(end, _)| &name[..end]) {
+            if !known.borrow().contains_key(directory) {
+                let marker = self.store.stat(&format!("{directory}/{}", archive::MARKER)).await?;
+                known.borrow_mut().insert(directory.to_owned(), marker.is_some());
+            }
+            if known.borrow()[directory] {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn read_entry(&self, name: &str) -> Result<Option<(Bytes, Hash, ArchivedCopy)>> {
+        let Some(content) = self.store.read_small(name).await? else {
+            return Ok(None);
+        };
+        let entry = IndexEntry::decode(&content[..]).unwrap_or_default();
+        let is_valid = |copy: &ArchivedCopy| {
+            copy.index_entry == name && names::is_plain(&copy.indexed_path) && names::is_plain(copy.object.as_bytes())
+        };
+        let (Ok(hash), Some(mut copy)) = (entry.hash[..].try_into(), entry.copy.filter(is_valid)) else {
+            return Err(Error::Corrupt("the index entry"));
+        };
+        copy.left_to_user = false;
+        Ok(Some((copy.indexed_path.clone(), hash, copy)))
+    }
+
+    /// An object without a label was not written by Holdfast, and is ignored.
+    async fn read_label(&self, name: &str) -> Result<Option<(Bytes, Hash, ArchivedCopy)>> {
+        Ok(self.store.stat(name).await?.and_then(|found| {
+            let hash = found.label?;
+            let copy = ArchivedCopy {
+                object: name.to_owned(),
+                verified_unix_ms: found.modified_unix_s.max(1) as u64 * 1000,
+                attributes: Some(Attributes {
+                    size: found.size,
+                    mode: 0o640,
+                    mtime_s: found.modified_unix_s,
+                    ..Attributes::default()
+                }),
+                attributes_unknown: true,
+                ..ArchivedCopy::default()
+            };
+            Some((names::path_of(name, &hash)?, hash, copy))
+        }))
+    }
+}

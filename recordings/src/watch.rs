@@ -1,0 +1,43 @@
+//! Tells a long reader of the catalog which copies have been written since it began.
+//!
+//! A scan of the catalog is no snapshot: uploads add records behind it, and renames move records past it. The scan and
+//! the watch together have every record, so neither a purge nor a reindex has to stop the uploads.
+
+use std::sync::{Arc, Mutex, Weak};
+
+use crate::Change;
+use crate::active::lock;
+use crate::catalog::{COPIES, Listed};
+
+type Written = Mutex<Vec<Listed>>;
+
+#[derive(Default)]
+pub struct Watchers(Mutex<Vec<Weak<Written>>>);
+
+#[derive(Default)]
+pub struct Watch(Arc<Written>);
+
+impl Watchers {
+    pub fn watch(&self) -> Watch {
+        let watch = Watch::default();
+        lock(&self.0).push(Arc::downgrade(&watch.0));
+        watch
+    }
+
+    /// Call this after each commit, even a failed one, and before any lock on the catalog is released.
+    pub fn note(&self, changes: &[Change]) {
+        lock(&self.0).retain(|watch| {
+            let Some(written) = watch.upgrade() else { return false };
+            let copies = changes.iter().filter(|(key, _)| key.starts_with(COPIES));
+            lock(&written).extend(copies.filter_map(|(key, value)| Listed::decode(key.clone(), value.clone()?).ok()));
+            true
+        });
+    }
+}
+
+impl Watch {
+    /// Returns the records that have been written since the last call.
+    pub(crate) fn take(&self) -> Vec<Listed> {
+        std::mem::take(&mut lock(&self.0))
+    }
+}
