@@ -8,6 +8,8 @@ use crate::{ClassRule, Floors, Mount, Node, Scrub, Store, Timers, Unit, UnitCont
 
 /// Where the daemon and the operator's commands look for the configuration.
 pub const CONFIG_FILE: &str = "/etc/holdfast/holdfast.toml";
+/// The directory at the top of the mount into which a restore moves what it would delete or replace.
+pub const SET_ASIDE: &str = ".holdfast-before-restore";
 /// Where the daemon answers local callers.
 pub const SOCKET: &str = "/run/holdfast/holdfast.sock";
 pub const REPLICATION_PORT: u16 = 7400;

@@ -17,8 +17,7 @@ pub const SETTINGS_FILE: &str = "backup.env";
 /// The extended attribute that the root directory has during `holdfast backup restore`.
 pub const RESTORE_MARKER: &str = "trusted.holdfast.restore";
 
-/// The directory at the top of the mount into which a restore moves what it would delete or replace.
-pub const SET_ASIDE: &str = ".holdfast-before-restore";
+pub use holdfast_config::defaults::SET_ASIDE;
 
 /// Runs a program without a shell. The error quotes the command and its complaint.
 pub fn run(words: &[impl AsRef<str>]) -> anyhow::Result<()> {

@@ -56,6 +56,8 @@ pub struct Report {
     pub not_kept: Option<(String, u64)>,
     pub outage: Option<(String, u64)>,
     pub expiry_failure: Option<(String, u64)>,
+    /// A copy that could not be checked. It stays until an audit of all copies has found none.
+    pub audit_failure: Option<(String, u64)>,
 }
 
 /// The sole right to work on a file's archived copies.

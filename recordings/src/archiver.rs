@@ -348,7 +348,11 @@ impl<A: Active> Archiver<'_, A> {
                 vec![catalog::put(AUDIT_POSITION, &AuditPosition { archive, key })],
             )
         };
+        let began_unix_ms = session.unix_ms();
         self.audit_after(from.unwrap_or_default(), |_| true, save).await?;
+        lock(&session.work().report)
+            .audit_failure
+            .take_if(|(_, at)| *at < began_unix_ms);
         if session.get(&AUDIT_POSITION)?.is_some() {
             session.commit(None, vec![(AUDIT_POSITION, None)])?;
         }
@@ -371,7 +375,9 @@ impl<A: Active> Archiver<'_, A> {
                     && !matches!(error, Error::Changed)
                 {
                     archive.confirm().await?;
-                    tracing::warn!(path = escape(&listed.path), "cannot check an archived copy: {error:#}");
+                    let why = format!("the copy of {} cannot be checked: {error:#}", escape(&listed.path));
+                    tracing::warn!("{why}");
+                    lock(&self.session.work().report).audit_failure = Some((why, self.session.unix_ms()));
                 }
             }
             Ok::<_, Error>(listed.key)

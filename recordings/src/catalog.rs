@@ -6,10 +6,11 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
+use holdfast_config::defaults::SET_ASIDE;
 use holdfast_proto::recordings::{ArchivedCopy, DirectoryMove, FileRecord, KnownArchive};
 use prost::Message;
 
-use crate::{Change, Error, File, Hash, Result, Volume, moves};
+use crate::{Change, Error, File, Hash, Result, Volume, is_within, moves};
 
 /// The prefix of the keys of archived copies.
 pub const COPIES: &[u8] = b"mrec/copy/";
@@ -144,6 +145,10 @@ pub fn shown(
 /// The copies of the file's current and earlier contents.
 pub fn owned(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
     let mut copies = Vec::new();
+    // A file that a restore has set aside counts as deleted, so its copies keep the path that a purge will name.
+    if is_within(&file.path, SET_ASIDE.as_bytes()) {
+        return Ok(copies);
+    }
     for key in record(volume, file.ino)?.copies {
         // The release af2807b recorded no identity.
         copies.extend(get(volume, &key)?.filter(|listed| [0, file.id.0].contains(&listed.copy.recording)));

@@ -167,7 +167,8 @@ fn fetch(
     let (files, _) = aside::measure(&top)?;
     ensure!(
         files == survey.files,
-        "restic has written {files} of {} files; select whole directories",
+        "restic has written {files} of {} files. It cannot select a name that is not UTF-8, so use either --only or \
+         --except",
         survey.files
     );
     // After a power failure, the final name must not lead to incomplete files.

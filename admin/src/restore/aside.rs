@@ -5,6 +5,7 @@
 
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 
 use holdfast_beneath::RootedPath;
 use holdfast_host::SET_ASIDE;
@@ -33,24 +34,36 @@ pub fn open(mount: &RootedPath) -> io::Result<Option<RootedPath>> {
     }
 }
 
-/// Moves a file of the mount to the directory of one restore. An earlier file there keeps its name.
-pub(super) fn move_file(mount: &RootedPath, restore: &str, file: &RootedPath) -> io::Result<()> {
+/// Creates a directory of the mount and its parents, empty, in the directory of one restore. Returns the latter as a root.
+fn create_like(mount: &RootedPath, restore: &str, directory: &Path) -> io::Result<RootedPath> {
     let is_new = mount.join(SET_ASIDE).create_directory()?;
     let top = open(mount)?.ok_or(ErrorKind::NotFound)?;
     // Nothing in here may be archived, or deleted after that.
     if is_new && matches!(top.node()?.attribute(CLASS), Ok(Some(class)) if class == b"recordings") {
         top.node()?.set_attribute(CLASS, b"default")?;
     }
+    top.join(restore).create_directory()?;
+    let root = top.join(restore).to_root()?;
+    root.join(directory).create_directories(&mut |directory: &RootedPath| {
+        let original = mount.join(directory.relative()).metadata()?;
+        directory.set_directory_access((original.uid(), original.gid()), original.mode())
+    })?;
+    Ok(root)
+}
+
+/// Keeps an empty directory, without which a database may not start. An earlier file of its name stays.
+pub(super) fn copy_directory(mount: &RootedPath, restore: &str, directory: &Path) -> io::Result<()> {
+    match create_like(mount, restore, directory) {
+        Err(error) if matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::NotADirectory) => Ok(()),
+        created => created.map(drop),
+    }
+}
+
+/// Moves a file of the mount to the directory of one restore. An earlier file there keeps its name.
+pub(super) fn move_file(mount: &RootedPath, restore: &str, file: &RootedPath) -> io::Result<()> {
     let move_to = |name: &str| {
-        top.join(name).create_directory()?;
-        let new = top.join(name).to_root()?.join(file.relative());
-        let mut like_original = |directory: &RootedPath| {
-            let original = mount.join(directory.relative()).metadata()?;
-            directory.set_directory_access((original.uid(), original.gid()), original.mode())
-        };
-        new.parent()
-            .map_or(Ok(()), |it| it.create_directories(&mut like_original))?;
-        file.rename(&new, RenameFlags::NOREPLACE)
+        let root = create_like(mount, name, file.relative().parent().unwrap_or(Path::new("")))?;
+        file.rename(&root.join(file.relative()), RenameFlags::NOREPLACE)
     };
     let (mut outcome, mut number) = (move_to(restore), 1);
     while matches!(&outcome, Err(error) if matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::NotADirectory))

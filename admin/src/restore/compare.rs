@@ -157,6 +157,10 @@ impl Comparison<'_> {
         } else {
             path
         };
+        let is_leaving = !saved.is_some_and(Metadata::is_dir) || (kind == Kind::Database && !self.is_copying);
+        if is_leaving && in_mount.is_empty() && live.is_some_and(Metadata::is_dir) {
+            plan.empty.push(path.to_owned());
+        }
         let mut keeps = false;
         for name in names {
             let (path, inside) = (path.join(name), in_mount.get(name));
@@ -165,6 +169,8 @@ impl Comparison<'_> {
                 !is_mounted || selection.extent(&path) == Extent::Nothing,
                 "another file system is mounted in ./{shown}; unmount it"
             );
+            let is_sqlite = kind == Kind::Plain && is_part_of_sqlite(name, &in_mount);
+            let kind = if is_sqlite { Kind::Database } else { kind };
             keeps |= self.visit(&path, in_backup.get(name), inside, Scope { kind, directory }, plan)?;
         }
         ensure!(
@@ -246,6 +252,10 @@ impl Comparison<'_> {
     pub fn clear_way(&self, plan: &Plan, restore: &str) -> Result<HashSet<PathBuf>> {
         let mut spared = plan.untouched.clone();
         spared.insert(SET_ASIDE.into());
+        for path in &plan.empty {
+            let created = unless_gone(aside::copy_directory(self.mount, restore, path));
+            created.with_context(|| format!("setting {} aside", escape::path(path)))?;
+        }
         for (action, path) in &plan.steps {
             let live = self.mount.join(path);
             match action {
@@ -295,6 +305,14 @@ impl Comparison<'_> {
         };
         names.find(is_unused).expect("a directory has fewer entries")
     }
+}
+
+/// Returns true for an SQLite file that has a journal next to it, and for that journal.
+fn is_part_of_sqlite(name: &OsStr, entries: &BTreeMap<OsString, Metadata>) -> bool {
+    let has = |name: &[u8]| entries.get(OsStr::from_bytes(name)).is_some_and(Metadata::is_file);
+    [&b"-wal"[..], b"-journal"].iter().any(|suffix| {
+        has(&[name.as_bytes(), suffix].concat()) || name.as_bytes().strip_suffix(*suffix).is_some_and(has)
+    })
 }
 
 /// Returns nothing unless `meta` is that of a directory. During the preview the PBX runs, so files may vanish.

@@ -4,6 +4,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
 
+use holdfast_proto::control::Classes;
+
 use crate::{escape, words};
 
 /// The summary names this many places for each action, and this many directories with newer files.
@@ -27,6 +29,8 @@ pub struct Plan {
     pub steps: Vec<(Action, PathBuf)>,
     /// What is not selected, and the directories that are not in the backup but stay for something in them.
     pub(super) untouched: HashSet<PathBuf>,
+    /// The empty directories that go, or belong to a database. They are created among the files that are set aside.
+    pub(super) empty: Vec<PathBuf>,
     /// The directories that only lead to a selected path.
     pub(super) passed: HashSet<PathBuf>,
     /// The number of files that are newer than the backup, by their directory or database and by whether they stay.
@@ -46,6 +50,17 @@ impl Plan {
     /// Nothing is freed, because everything that goes is set aside.
     pub fn bytes_needed(&self) -> u64 {
         self.bytes_written
+    }
+
+    /// Returns true if it writes logs or recordings, which a nearly full mount refuses before other files.
+    pub fn writes_above_floor(&self, classes: &Classes) -> bool {
+        let configured = classes.configured.iter().map(|it| (&it.path, &it.class));
+        let all = configured.chain(classes.given.iter().map(|it| (&it.path, &it.class)));
+        let limited = Vec::from_iter(all.filter(|(_, class)| ["logs", "recordings"].contains(&class.as_str())));
+        self.steps.iter().any(|(action, path)| {
+            let path = PathBuf::from(escape::path(path));
+            !matches!(action, Action::Delete | Action::Keep) && limited.iter().any(|(top, _)| path.starts_with(top))
+        })
     }
 
     /// Lists the files of each action. Unless `verbose` is set, they are counted by their first two path components.

@@ -10,7 +10,7 @@ use holdfast_beneath::RootedPath;
 use holdfast_host::SET_ASIDE;
 use rand::prelude::*;
 
-use super::{Comparison, Extent, Kind, Rules, Selection};
+use super::{Action, Comparison, Extent, Kind, Plan, Rules, Selection};
 
 type Files = BTreeMap<PathBuf, String>;
 
@@ -148,6 +148,54 @@ fn an_interrupted_restore_yields_the_selected_backup_and_destroys_nothing() {
             "seed {seed}"
         );
     }
+}
+
+#[test]
+fn a_database_is_set_aside_with_its_empty_directories_and_its_journal() {
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (backup, mount) = (directories[0].path(), directories[1].path());
+    for top in [backup, mount] {
+        for name in ["db/PG_VERSION", "astdb", "other"] {
+            write(&top.join(name), "same", 0);
+        }
+        fs::create_dir_all(top.join("db/pg_logical/snapshots")).unwrap();
+    }
+    write(&mount.join("astdb-wal"), "new", 0);
+    fs::create_dir(mount.join("made since")).unwrap();
+    let comparison = Comparison {
+        backup: &RootedPath::open_root(backup).unwrap(),
+        mount: &RootedPath::open_root(mount).unwrap(),
+        rules: &Rules::default(),
+        is_copying: false,
+    };
+    comparison.clear_way(&comparison.plan().unwrap(), "first").unwrap();
+    let aside = mount.join(SET_ASIDE).join("first");
+    assert!(aside.join("db/pg_logical/snapshots").is_dir() && aside.join("made since").is_dir());
+    let files = Vec::from_iter(read(&aside, Path::new("")).into_keys());
+    assert_eq!(files, ["astdb", "astdb-wal", "db/PG_VERSION"].map(PathBuf::from));
+}
+
+#[test]
+fn only_logs_and_recordings_need_room_above_the_floor() {
+    use holdfast_proto::control::{Classes, ConfiguredClass};
+    let classes = Classes {
+        configured: vec![ConfiguredClass {
+            path: "pbx/log".into(),
+            class: "logs".into(),
+            ..ConfiguredClass::default()
+        }],
+        ..Classes::default()
+    };
+    let needs_floor = |action, path: &str| {
+        let steps = vec![(action, PathBuf::from(path))];
+        Plan {
+            steps,
+            ..Plan::default()
+        }
+        .writes_above_floor(&classes)
+    };
+    assert!(needs_floor(Action::Replace, "pbx/log/full"));
+    assert!(!needs_floor(Action::Delete, "pbx/log/full") && !needs_floor(Action::Add, "pbx/logo"));
 }
 
 #[test]

@@ -174,7 +174,22 @@ fn record_command<T>(target: &Target, command: String, outcome: &anyhow::Result<
         .err()
         .map(|error| format!("{error:#}"))
         .unwrap_or_default();
-    let _ = record(target, Fact::Finished(FinishedCommand { command, error }));
+    let finished = FinishedCommand {
+        command,
+        error,
+        has_only_begun: false,
+    };
+    let _ = record(target, Fact::Finished(finished));
+}
+
+/// Leaves an event even if the command is killed.
+fn record_beginning(target: &Target, command: String) {
+    let begun = FinishedCommand {
+        command,
+        error: String::new(),
+        has_only_begun: true,
+    };
+    let _ = record(target, Fact::Finished(begun));
 }
 
 fn cluster(target: &Target) -> Result<ClusterStatus> {

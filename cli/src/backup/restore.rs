@@ -130,7 +130,8 @@ impl Restore {
 
         let delete_newer_recordings =
             self.delete_newer_recordings || resumed.is_some_and(|it| it.delete_newer_recordings);
-        let rules = Rules::new(&self.classes()?, !delete_newer_recordings, selection);
+        let classes = self.classes()?;
+        let rules = Rules::new(&classes, !delete_newer_recordings, selection);
         let work = self.work_directory(&cluster, node, &mount)?;
         let comparison = Comparison {
             backup: &backup::download(&repository, &backup, &rules, &mount, &work, &output::Terminal)?,
@@ -142,10 +143,14 @@ impl Restore {
         say(&preview.describe(self.verbose))?;
         let shown = escape::path(work.path());
         let unchanged = format!("Nothing was changed. The download stays in {shown} for the next attempt");
-        check_room(&mount, preview.bytes_needed()).with_context(|| {
+        let (floor, and_floor) = match preview.writes_above_floor(&classes) {
+            true => (node.logs_floor_bytes, " and the floor for logs and recordings"),
+            false => (0, ""),
+        };
+        check_room(&mount, preview.bytes_needed() + floor).with_context(|| {
             format!(
-                "the mount has no room for the backup next to the files that it replaces. Run `holdfast backup discard`, \
-                 delete what you no longer need, or restore less with --only. {unchanged}"
+                "the mount has no room for the backup next to the files that it replaces{and_floor}. Run `holdfast backup \
+                 discard`, delete what you no longer need, or restore less with --only or --except. {unchanged}"
             )
         })?;
         if self.dry_run {
@@ -169,8 +174,9 @@ impl Restore {
                 .filter(|it| !it.copying)
                 .map_or_else(name_by_time, |it| it.set_aside.clone()),
         };
-        let outcome = self.apply(&comparison, &mut marker);
         let command = format!("backup restore {:.8}{}", backup.id, rules.selection.options());
+        super::record_beginning(&self.target, command.clone());
+        let outcome = self.apply(&comparison, &mut marker);
         super::record_command(&self.target, command, &outcome);
         outcome.map_err(|error| {
             anyhow::anyhow!(

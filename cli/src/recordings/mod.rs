@@ -107,7 +107,7 @@ Examples:
         /// If several recordings have had the name: all of them
         #[arg(long)]
         all: bool,
-        /// Leave the copies in earlier archives that cannot be reached, and stop listing them
+        /// Leave the copies in earlier archives that cannot be reached, and those that an unreadable index hides
         #[arg(long)]
         forget_unreachable: bool,
         #[command(flatten)]
@@ -359,10 +359,16 @@ async fn purge(active: &Active, request: PurgeRequest) -> Result<bool> {
             has_succeeded = false;
         } else {
             let (path, kind) = (active.shown(&item), text::kind(&item));
-            print(&match item.skipped.as_str() {
+            let reader = print(&match item.skipped.as_str() {
                 "" => format!("{path}: {verb} {kind}\n"),
                 why => format!("{path}: {verb} {kind} from the list; {why}\n"),
             })?;
+            if yes && reader == Reader::Gone {
+                complain(
+                    "The purge has stopped, because its output is closed. `holdfast events` shows how far it got.",
+                );
+                return Ok(false);
+            }
         }
     }
     match (yes, has_succeeded) {

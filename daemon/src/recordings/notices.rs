@@ -62,7 +62,8 @@ pub(super) fn notices(facts: Facts, is_cleared: impl Fn(u64) -> bool) -> Vec<Not
         });
     };
     let outage = report.outage.filter(|(_, since)| facts.now_unix_ms > since + OUTAGE_MS);
-    if let Some((why, since)) = outage.or(facts.upload_failure).or(report.expiry_failure) {
+    let unchecked = report.audit_failure.filter(|(_, at)| !is_cleared(*at));
+    if let Some((why, since)) = outage.or(facts.upload_failure).or(report.expiry_failure).or(unchecked) {
         raise(Kind::ArchiveFailing, format!("archiving fails: {why}"), since);
     } else if report.backlog_age_ms > BACKLOG_AGE_MS_MAX {
         let (files, age) = (

@@ -7,10 +7,10 @@ use anyhow::{Context as _, Result, bail};
 use holdfast_fuse_mount::recordings::session::{Session, describe_copy};
 use holdfast_proto::recordings::{Item, PurgeRequest, State};
 use holdfast_recordings::active::Active as _;
-use holdfast_recordings::archive::{Archive, holds};
+use holdfast_recordings::archive::{Archive, current, holds};
 use holdfast_recordings::purge::{Choice, Outcome, Purge};
 use holdfast_recordings::store;
-use tokio::sync::mpsc;
+use tokio::sync::{RwLockReadGuard, mpsc};
 use tokio::time::timeout;
 
 use super::service::send;
@@ -26,13 +26,13 @@ pub(super) async fn purge(
     tally: &Tally,
 ) -> Result<()> {
     let work = session.work();
-    let _no_reindex =
-        match request.dry_run {
-            true => None,
-            false => Some(timeout(REINDEX_WITHIN, work.indexing.read()).await.ok().context(
-                "the archive's index is still being read, so nothing was removed; run the command again later",
-            )?),
-        };
+    let _no_reindex = match request.dry_run {
+        true => None,
+        false => Some(timeout(REINDEX_WITHIN, await_index(session, request)).await.ok().context(
+            "the archive's index has not been read yet, so nothing was removed; run the command again later, or see \
+             `holdfast status`",
+        )??),
+    };
     let choice = if request.all { Choice::All } else { Choice::Only };
     let choice = request.id.as_deref().map_or(choice, Choice::Id);
     let mut purge = {
@@ -74,6 +74,19 @@ pub(super) async fn purge(
         for item in items {
             send(sender, item).await?;
         }
+    }
+}
+
+/// Waits until all copies are listed. The returned guard keeps a reindex away.
+async fn await_index<'a>(session: &'a Session, request: &PurgeRequest) -> Result<RwLockReadGuard<'a, ()>> {
+    loop {
+        let guard = session.work().indexing.read().await;
+        let is_unread = session.settings().archive.is_some() && current(session)?.is_some_and(|it| !it.is_indexed);
+        if !is_unread || request.forget_unreachable {
+            return Ok(guard);
+        }
+        drop(guard);
+        tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
 

@@ -37,12 +37,12 @@ pub(super) struct Findings {
     pub(super) unjudged: u64,
 }
 
-#[expect(clippy::disallowed_methods, reason = "it is in root's store")]
 fn path(store: &Path) -> PathBuf {
     store.join("scrub.json")
 }
 
 /// The next scrub is due at once: there is something to mend.
+#[expect(clippy::disallowed_methods, reason = "it is in root's store")]
 pub(in super::super) fn forget(store: &Path) {
     if let Err(error) = std::fs::remove_file(path(store))
         && error.kind() != io::ErrorKind::NotFound

@@ -122,6 +122,7 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         commit: holdfast_config::version::commit().into(),
         store_free_bytes: space.free,
         store_total_bytes: space.total,
+        logs_floor_bytes: view.logs_floor,
         resident_bytes: resident_bytes(),
         unix_ms: unix_ms(),
         guards_restores: true,

@@ -72,6 +72,7 @@ async fn record(State(monitor): State<Arc<Monitor>>, request: Request, next: Nex
     });
     let mut pending = Pending {
         command: Arc::clone(&command),
+        verb: described.verb,
         began_unix_ms,
         error: described.error.map(|error| escape::printable(&error)),
     };
@@ -125,13 +126,14 @@ impl Command {
 /// Records the command when it is dropped, so a caller that disconnects early is recorded too.
 struct Pending {
     command: Arc<Command>,
+    verb: &'static str,
     began_unix_ms: u64,
     error: Option<String>,
 }
 
 impl Drop for Pending {
     fn drop(&mut self) {
-        let mut message = format!("ran `{}` on {}", self.command.text, self.command.monitor.node);
+        let mut message = format!("{} `{}` on {}", self.verb, self.command.text, self.command.monitor.node);
         if let Some(error) = &self.error {
             message = format!("{message}, which failed: {error}");
         }

@@ -19,6 +19,7 @@ use prost::Message as _;
 const PATHS_SHOWN: usize = 8;
 
 pub(super) struct Described {
+    pub(super) verb: &'static str,
     pub(super) command: String,
     /// The failure of a command that has run without the daemon.
     pub(super) error: Option<String>,
@@ -143,7 +144,11 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
 
 fn command(command: impl Into<String>) -> Option<Described> {
     let command = command.into();
-    Some(Described { command, error: None })
+    Some(Described {
+        verb: "ran",
+        command,
+        error: None,
+    })
 }
 
 fn flag(is_set: bool, name: &str) -> String {
@@ -179,6 +184,7 @@ fn backup_record(bytes: &[u8]) -> Option<Described> {
         Fact::MaxAgeS(0) => command("backup expect never"),
         Fact::MaxAgeS(seconds) => command(format!("backup expect {seconds}s")),
         Fact::Finished(finished) => Some(Described {
+            verb: if finished.has_only_begun { "began" } else { "ran" },
             command: finished.command,
             error: Some(finished.error).filter(|error| !error.is_empty()),
         }),

@@ -142,6 +142,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             unapplied: self.backlog,
             room: self.room,
             shortage: self.sequencer.shortage,
+            logs_floor: self.floors().logs_bytes,
             must_release_versions: self.must_release_versions(),
             growth: self.sequencer.growth,
         });

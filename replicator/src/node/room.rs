@@ -44,7 +44,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
     }
 
     /// The smallest volume counts, so that a failover does not change what is refused or deleted.
-    fn floors(&self) -> Floors {
+    pub(super) fn floors(&self) -> Floors {
         let peers = self
             .config
             .peers()

@@ -77,6 +77,8 @@ pub struct View {
     pub room: u64,
     /// The lowest floor that this node, or the standby with more space, has fallen below.
     pub shortage: Shortage,
+    /// The floor of the class `logs`, fitted to the smallest volume.
+    pub logs_floor: u64,
     /// True if kept versions must give up their space.
     pub must_release_versions: bool,
     pub growth: Growth,

@@ -342,6 +342,15 @@ fn the_copies_of_a_renamed_directory_are_listed_under_its_new_name() {
     fs::remove_file(&path).unwrap();
     run(&active, &["restore"], &path);
     assert!(content(&path) == recording(1));
+
+    // The copy of a recording that a restore has set aside keeps its path.
+    wait_archived(&active, 1);
+    let aside = active.mnt().join(holdfast_config::defaults::SET_ASIDE);
+    fs::create_dir(&aside).unwrap();
+    fs::rename(&path, aside.join("call")).unwrap();
+    std::thread::sleep(seconds(2));
+    assert!(run(&active, &["purge", "--yes"], &path).contains("removed"));
+    assert!(aside.join("call").exists() && listed(&active, &active.mnt(), "recordings").is_empty());
 }
 
 #[test]

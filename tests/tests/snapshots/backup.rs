@@ -318,10 +318,10 @@ fn health_degrades_until_backups_start_succeed_and_are_recent() {
         script()
     );
     assert!(!run(&standby, &blocked));
-    wait_problem(&active, "backup-failed", &["!", "exited with 125"]);
+    wait_problem(&active, "backup-failed", &["!", "already has a snapshot named backup"]);
     standby.kill().unwrap();
     standby.start().unwrap();
-    wait_problem(&standby, "backup-failed", &["!", "exited with 125"]);
+    wait_problem(&standby, "backup-failed", &["!", "already has a snapshot named backup"]);
 
     assert!(run(&standby, &format!("{succeed}; holdfast backup expect 1s")));
     wait_problem(&active, "backup-overdue", &["!", "in the last"]);
