@@ -337,8 +337,7 @@ impl<D: Disk> DataFiles<D> {
     /// cache can't be trusted after a failed sync. From then on it fails always.
     pub fn sync(&self) -> Result<(), StoreError> {
         if self.failed.load(Ordering::Acquire) {
-            let before = std::io::Error::other("an earlier sync failed, so data written before it may be lost");
-            return Err(StoreError::disk("syncing", "data")(before));
+            return Err(StoreError::disk("syncing", "data")(earlier_sync_failed()));
         }
         let synced = self.sync_dirty();
         if synced.is_err() {
@@ -391,7 +390,12 @@ impl<D: Disk> DataFiles<D> {
             direct: true,
         };
         match self.disk.open(&path, how) {
-            Ok(file) => file.sync_data().map_err(StoreError::disk("syncing", &path)),
+            Ok(file) => file.sync_data().map_err(|error| {
+                // The failure may have dropped what was written to this file through the page cache.
+                self.failed
+                    .fetch_or(self.dirty().files.contains_key(&ino), Ordering::Release);
+                StoreError::disk("syncing", &path)(error)
+            }),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             Err(error) => Err(StoreError::disk("opening", &path)(error)),
         }
@@ -416,6 +420,10 @@ pub fn blocks(offset: u64, len: u64) -> std::ops::Range<u64> {
         return 0..0;
     }
     offset / BLOCK..(offset + len).div_ceil(BLOCK)
+}
+
+pub(crate) fn earlier_sync_failed() -> std::io::Error {
+    std::io::Error::other("an earlier sync failed, so data written before it may be lost")
 }
 
 #[cfg(test)]

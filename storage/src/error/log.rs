@@ -49,7 +49,7 @@ pub enum LogError {
     Beyond { index: LogIndex, last: LogIndex },
     #[error("log: the data of entry {index} was stored only in its file, which has since changed or become corrupt")]
     Superseded { index: LogIndex },
-    #[error("log: cannot remove the data of discarded entries")]
+    #[error("log: cannot sync or remove the data that it has written directly to a file")]
     Reclaim(#[source] Box<super::StoreError>),
 }
 

@@ -3,6 +3,7 @@
 //!
 //! Two slots are written in turn; a torn one is recognised by its checksum and the other one counts.
 
+use crate::data;
 use crate::disk::aligned::AlignedBuf;
 use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::error::StoreError;
@@ -167,6 +168,9 @@ fn run_alone<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreErr
     if has_advanced {
         store.data.sync()?;
         store.meta.flush()?;
+        if store.placements.has_failed_sync() {
+            return Err(StoreError::disk("syncing", "data")(data::earlier_sync_failed()));
+        }
     }
     // This follows the syncs, during which the peers have usually caught up.
     retained::update(store.data.disk(), &store.placements, index);

@@ -131,7 +131,11 @@ impl World {
 
     pub(super) fn send(&mut self, from: u64, to: u64, message: &PeerMessage) {
         let sender = &self.machines[from as usize - 1];
-        let verdict = self.judge.timelines[sender.timeline].consensus.sent(sender, message);
+        let term = sender.replica().map_or(0, |replica| replica.core().term());
+        let is_transfer = self.judge.timelines.iter().any(|it| it.consensus.was_transferred(term));
+        let verdict = self.judge.timelines[sender.timeline]
+            .consensus
+            .sent(sender, message, is_transfer);
         self.judge.judge(self.now_us, "consensus", verdict);
         let starts = (
             self.machines[to as usize - 1].start,

@@ -147,21 +147,23 @@ impl World {
         (1..=last.min(order.last())).rev().find(is_shared).unwrap_or(0)
     }
 
-    /// Call this when a replica has started. A lone node whose disk went back in time continues from what it has.
+    /// Call this when a replica has started. A survivor whose disk went back to the time of its recovery continues from
+    /// what it has, alone or with the votes of empty nodes.
     pub(super) fn fork_if_forgotten(&mut self, id: u64) {
         if !std::mem::take(&mut self.machines[id as usize - 1].may_have_forgotten)
-            || !self.replica(id).core().is_alone()
+            || self.replica(id).core().survivor() != Some(id)
         {
             return;
         }
         let core = self.replica(id).core();
+        let is_alone = core.is_alone();
         let (last, kept) = (
             core.last(),
             self.shared_with_log(id, core.last(), |index| core.term_at(index).map(Term)),
         );
         self.fork(&[id], kept, false);
         let timeline = self.timeline_mut(id);
-        timeline.alone.allowed = Some(id);
+        timeline.alone.allowed = is_alone.then_some(id);
         timeline.order.forget_proposals_after(last);
     }
 

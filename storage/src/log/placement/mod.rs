@@ -92,6 +92,7 @@ pub struct Placements {
     /// Held while blocks are placed, and during a repair.
     turn: Mutex<()>,
     was_allowed: AtomicBool,
+    has_failed_sync: AtomicBool,
 }
 
 #[derive(Default)]
@@ -130,6 +131,12 @@ impl State {
 }
 
 impl Placements {
+    /// Returns true if the sync of a placement has failed. That may have dropped any unsynced page of the file, so no
+    /// checkpoint may follow: redo must write those pages again.
+    pub(crate) fn has_failed_sync(&self) -> bool {
+        self.has_failed_sync.load(Ordering::Acquire)
+    }
+
     pub(super) fn new(checkpoint: LogIndex, found: BTreeMap<LogIndex, Placement>) -> Self {
         let placements = Self::default();
         placements.state().checkpoint = checkpoint;

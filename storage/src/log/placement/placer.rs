@@ -47,7 +47,7 @@ pub(in crate::log) struct Placer<D> {
     fresh: Fresh,
     /// The files that this process has listed for `reclaim`.
     listed: BTreeSet<Ino>,
-    /// True after an I/O error. All data then goes through the log until the next start.
+    /// True after an I/O error other than a failed sync. All data then goes through the log until the next start.
     has_failed: bool,
 }
 
@@ -68,7 +68,7 @@ impl<D: Disk> Placer<D> {
     }
 
     /// Observes entries that are about to be logged, and places those that qualify. Their blocks are durable on return.
-    /// An error means that blocks without a record may remain, so nothing more may be logged.
+    /// An error means that blocks without a record may remain or that a sync has failed, so nothing more may be logged.
     pub(in crate::log) fn place(
         &mut self,
         entries: &[LogEntry],
@@ -88,6 +88,9 @@ impl<D: Disk> Placer<D> {
         };
         let mut targets = BTreeMap::new();
         self.write(candidates, &mut targets).or_else(|error| {
+            if self.placements.has_failed_sync() {
+                return Err(error);
+            }
             tracing::warn!(
                 error = chain(&error),
                 "cannot write large data directly to its file; it goes through the log until the next start"
@@ -151,7 +154,8 @@ impl<D: Disk> Placer<D> {
         let syncs = targets.iter().map(|(ino, target)| Io::sync(target.file.clone(), ino.0));
         self.disk
             .run(targets.len(), syncs)
-            .try_for_each(data::checked("syncing"))?;
+            .try_for_each(data::checked("syncing"))
+            .inspect_err(|_| self.placements.has_failed_sync.store(true, Ordering::Release))?;
         let mut placed = BTreeMap::new();
         for (mut candidate, sums) in candidates.into_iter().zip(all_sums) {
             candidate.record.extend_from_slice(sums.as_flattened());

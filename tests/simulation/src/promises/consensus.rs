@@ -48,7 +48,13 @@ impl Consensus {
         self.votes.contains(&(voter, term, candidate))
     }
 
-    pub fn sent(&mut self, sender: &Machine, message: &PeerMessage) -> Result<(), String> {
+    pub fn was_transferred(&self, term: u64) -> bool {
+        self.transferred.contains(&term)
+    }
+
+    /// `is_transfer` tells whether the sender's term began with a leadership transfer in any timeline. An empty node
+    /// votes in that of its peers.
+    pub fn sent(&mut self, sender: &Machine, message: &PeerMessage, is_transfer: bool) -> Result<(), String> {
         let (PeerMessage::Raft(raft), Some(replica)) = (message, sender.replica()) else {
             return Ok(());
         };
@@ -61,7 +67,11 @@ impl Consensus {
                     self.votes.insert((sender.id, message.term, message.to));
                 }
                 let is_early = replica.ticks <= u64::from(sender.timers.election_ticks);
-                if is_early && !replica.started_new && !self.transferred.contains(&message.term) {
+                if is_early
+                    && !replica.started_new
+                    && !self.was_transferred(message.term)
+                    && !(sender.is_blank && is_transfer)
+                {
                     return Err(format!("n{} votes {} ticks after its start", sender.id, replica.ticks));
                 }
             }

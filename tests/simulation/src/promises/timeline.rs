@@ -1,7 +1,7 @@
 //! The promises about the log hold within a timeline. A run has one, until something happens that may lose data:
 //!
 //! - An operator recovers a store by force. Only the entries that its log lacks may be lost.
-//! - A machine that serves alone is restored from a backup, or its disk loses writes. Two machines are restored at once.
+//! - A machine is restored from a backup of its recovery, or its disk loses writes. Two machines are restored at once.
 //!   Only the entries that their logs lack may be lost.
 //! - An operator confirms an empty file system.
 //!
