@@ -162,7 +162,8 @@ pub(crate) async fn restart(config: &Config, scope: Scope, idle: &WhenIdle, time
                 nodes.name(node)
             ))?,
             Step::SwitchOver => {
-                idle.wait(&Target::of(config), Interrupts::Active).await?;
+                idle.wait(&Target::of(config), "cluster restart", Interrupts::Active)
+                    .await?;
                 // The wait may have lasted for hours.
                 ensure!(
                     Cluster::of(&nodes.status(config.this).await?)

@@ -56,6 +56,7 @@ Example:
     Status(status::Status),
     /// Print the cluster's health in one line, with Nagios exit codes
     Health(health::Health),
+    Why(crate::why::Why),
     Wait(crate::wait::Wait),
     IfActive(crate::if_active::IfActive),
     /// Show the cluster's history: failovers, problems, restarts of units, repairs and commands
@@ -183,6 +184,7 @@ impl Command {
             Self::Serve { config } => serve::run(holdfast_config::load(&config)?)?,
             Self::Status(status) => return Ok(status.run()?),
             Self::Health(health) => return Ok(health.run()?),
+            Self::Why(why) => why.run()?,
             Self::Wait(wait) => wait.run()?,
             Self::IfActive(job) => return job.run(),
             Self::Events(events) => events.run()?,

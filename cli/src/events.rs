@@ -127,5 +127,10 @@ fn line(event: &Event) -> String {
         _ => event.severity.as_str(),
     };
     let (time, what) = (time::local(event.unix_ms), problem.unwrap_or(&event.kind));
-    printable(&format!("{time}  {severity:<8}  {what:<16}  {}", event.message)) + "\n"
+    let id = event.details.get("placement").map(|_| format!(" [id {:.8}]", event.id));
+    printable(&format!(
+        "{time}  {severity:<8}  {what:<16}  {}{}",
+        event.message,
+        id.unwrap_or_default()
+    )) + "\n"
 }

@@ -1,16 +1,23 @@
-//! `--when-idle`: a command waits until the PBX has no calls. Nothing is stored, so ending the command cancels it.
+//! `--when-idle`: a command waits until the PBX has no calls. The register shows it meanwhile. Ending the command
+//! cancels it, and so does any later order about the PBX.
 
 use std::time::Duration;
 
 use clap::Args;
 use holdfast_daemon::report::view::Cluster;
 use holdfast_daemon::words::count;
+use holdfast_proto::control::waiting_orders_client::WaitingOrdersClient;
+use holdfast_proto::control::{Order, WaitingOrder};
+use tonic::{Code, Response, Streaming};
 
 use crate::error::{Error, Result};
+use crate::escape::printable;
 use crate::local::{Daemon, Target};
+use crate::orders;
 use crate::output::say;
 
 const POLL: Duration = Duration::from_millis(500);
+const ANNOUNCE_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Args, Default)]
 pub struct WhenIdle {
@@ -41,7 +48,8 @@ pub(crate) enum Interrupts<'a> {
 }
 
 impl WhenIdle {
-    pub(crate) async fn wait(&self, target: &Target, interrupts: Interrupts<'_>) -> Result<()> {
+    /// `command` is shown in status, without the program's name.
+    pub(crate) async fn wait(&self, target: &Target, command: &str, interrupts: Interrupts<'_>) -> Result<()> {
         if !self.when_idle {
             return Ok(());
         }
@@ -49,7 +57,7 @@ impl WhenIdle {
         let mut shown = String::new();
         let waited = tokio::time::timeout(
             self.deadline.unwrap_or(Duration::MAX),
-            poll(&daemon, interrupts, &mut shown),
+            poll(&daemon, command, interrupts, &mut shown),
         )
         .await;
         waited.unwrap_or_else(|_| Err(cancelled(format!("the deadline has passed ({shown})"))))
@@ -60,8 +68,27 @@ fn cancelled(why: impl Into<String>) -> Error {
     Error::NotIdle { why: why.into() }
 }
 
-async fn poll(daemon: &Daemon, interrupts: Interrupts<'_>, shown: &mut String) -> Result<()> {
-    let mut first = None;
+/// Puts the command into the register until the returned stream is dropped. An older daemon cannot do that.
+async fn announce(daemon: &Daemon, command: &str) -> Result<Option<(u64, Streaming<Order>)>> {
+    let mut client = WaitingOrdersClient::new(daemon.channel());
+    let call = async {
+        let command = command.to_owned();
+        match client.announce(WaitingOrder { command }).await {
+            Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
+            answer => answer.map(|answer| answer.map(Some)),
+        }
+    };
+    let Some(mut stream) = daemon.answer(ANNOUNCE_WITHIN, call).await? else {
+        return Ok(None);
+    };
+    Ok(Some((
+        daemon.next(ANNOUNCE_WITHIN, &mut stream).await?.revision,
+        stream,
+    )))
+}
+
+async fn poll(daemon: &Daemon, command: &str, interrupts: Interrupts<'_>, shown: &mut String) -> Result<()> {
+    let (mut first, mut announced, mut revision) = (None, None, None);
     loop {
         let status = daemon.cluster().await?;
         let cluster = Cluster::of(&status);
@@ -78,6 +105,13 @@ async fn poll(daemon: &Daemon, interrupts: Interrupts<'_>, shown: &mut String) -
             }
             _ => {}
         }
+        let latest = cluster.orders.by_key.values().map(|order| order.revision).max();
+        if let Some((key, order)) = orders::cancelled_by(&cluster.orders, *revision.get_or_insert(latest.unwrap_or(0)))
+        {
+            let what = if key == orders::WAITING { "--when-idle" } else { key };
+            let why = format!("a later order ({what}), given on {}, has cancelled it", order.node);
+            return Err(cancelled(printable(&why)));
+        }
         let state = match cluster.active().and_then(|node| node.agent()).map(|agent| &agent.calls) {
             None => "the number of calls is unknown, because no active node reports it".to_owned(),
             Some(None) => {
@@ -91,6 +125,10 @@ async fn poll(daemon: &Daemon, interrupts: Interrupts<'_>, shown: &mut String) -
                 None => format!("the number of calls is unknown, because {}", calls.unknown_because),
             },
         };
+        if shown.is_empty() {
+            announced = announce(daemon, command).await?;
+        }
+        revision = announced.as_ref().map(|(revision, _)| *revision).or(revision);
         if state != *shown {
             say(&format!("Waiting: {state}."))?;
             *shown = state;

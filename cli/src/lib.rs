@@ -46,6 +46,7 @@ pub mod status;
 pub mod switchover;
 pub mod validate;
 mod wait;
+mod why;
 
 pub use command::generate;
 #[doc(hidden)]

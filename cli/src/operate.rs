@@ -5,6 +5,8 @@ mod restart_part;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use holdfast_daemon::report::view::Cluster;
+use holdfast_placement::{Reason, place};
 use holdfast_proto::control::operator_client::OperatorClient;
 use holdfast_proto::control::{AgentReport, ClusterStatus, NodeStatus, OrderRequest, Orders, Role};
 
@@ -99,7 +101,7 @@ impl Pbx {
                     idle,
                     target,
                 } => {
-                    idle.wait(&target, Interrupts::Active).await?;
+                    idle.wait(&target, "pbx restart", Interrupts::Active).await?;
                     restart(&target).await
                 }
                 Self::Restart(target) => restart(&target).await,
@@ -148,7 +150,8 @@ impl Maintenance {
 
 impl Drain {
     pub(crate) fn drain_when(self, idle: &WhenIdle, wait: &WaitForPbx) -> Result<()> {
-        block_on(idle.wait(&self.target, Interrupts::Node(&self.node)))?;
+        let command = format!("node drain {}", self.node);
+        block_on(idle.wait(&self.target, &command, Interrupts::Node(&self.node)))?;
         self.drain_and(wait)
     }
 
@@ -267,7 +270,11 @@ async fn wait_for_switchover(daemon: &Daemon, node: &str) -> Result<String> {
     let mut idle_polls = 0;
     while status.active == node || status.active.is_empty() {
         let is_moving = reachable(&status).any(|node| node.role() == Role::Handover);
-        let has_successor = status.active.is_empty() || reachable(&status).any(|node| node.could_take_over);
+        let has_successor = match Cluster::of(&status).placement() {
+            _ if status.active.is_empty() => true,
+            Some(facts) => place(&facts).reason != Reason::DrainWaits,
+            None => reachable(&status).any(|node| node.could_take_over),
+        };
         idle_polls += u32::from(!is_moving);
         if idle_polls > DRAIN_IDLE_POLLS_MAX || !(is_moving || has_successor) {
             let why = format!("no standby has taken over, and {node} stays active until one can");

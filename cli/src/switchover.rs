@@ -17,12 +17,12 @@ const STEP_WITHIN: Duration = Duration::from_secs(1200);
 
 #[derive(Args)]
 pub struct Switchover {
-    /// The node that becomes active [default: the standby that is most up to date]
+    /// The node that becomes active [default: the best standby]
     node: Option<String>,
     /// The same as NODE
     #[arg(long, value_name = "NODE", conflicts_with = "node")]
     to: Option<String>,
-    /// Switch over even if the standby's files or images differ
+    /// Switch over even if the standby has a worse grade; see `holdfast why`
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -37,9 +37,11 @@ impl Switchover {
     pub fn run(self) -> Result<()> {
         block_on(async {
             let to = self.node.or(self.to);
+            let command = format!("switchover {}", to.as_deref().unwrap_or_default());
             self.idle
                 .wait(
                     &self.target,
+                    command.trim_end(),
                     to.as_deref().map_or(Interrupts::Active, Interrupts::ActiveFor),
                 )
                 .await?;

@@ -57,12 +57,6 @@ impl Integrity {
         })
     }
 
-    /// The name of the divergent replica.
-    pub(crate) fn odd_one_out(&self) -> Option<String> {
-        let node = self.trust().divergent.node;
-        node.map(|node| self.local.name_of(node.0))
-    }
-
     /// Changes the trust in memory. `keep_trust` then saves it.
     pub(crate) fn update_trust(&self, change: impl FnOnce(&mut Trust)) {
         self.trust.send_if_modified(|trust| {

@@ -43,6 +43,7 @@ mod status;
 mod stop;
 mod switchover;
 mod sync;
+mod waiting;
 mod wiring;
 
 pub use holdfast_host::{paths, preflight};
@@ -270,7 +271,7 @@ async fn give_away(local: &LocalNode, units_stop: std::time::Duration) {
         }
         // It may have come back, or have gone where it was to go.
         if local.is_active() {
-            local.handle.switch_over(None).await.map(Some)
+            local.handle.force_switchover(None).await.map(Some)
         } else {
             Ok(None)
         }

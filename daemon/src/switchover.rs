@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_placement::{Finding, Findings, Node, Reason, Switchover, place};
 use holdfast_proto::control::{NodeStatus, SwitchoverEvent, SwitchoverRequest};
 use holdfast_replicator::runtime::clock::boottime_ms;
 use holdfast_status::software;
@@ -38,87 +39,101 @@ pub(crate) async fn run(
     events: Events,
 ) {
     peers.refresh().await;
-    let last = match differing_target(&peers, &register, &request.to) {
-        None => switch_over(&local, &peers, request.to, &events).await,
-        Some(target) => switch_to_differing(&local, &peers, &register, target, request.force, &events).await,
+    let last = match worse_target(&local, &request.to)
+        .and_then(|(name, is_forcible)| Some((peers.heard(&name)?, is_forcible)))
+    {
+        None => switch_over(&local, &peers, request.to, false, &events).await,
+        Some((target, true)) if request.force => force(&local, &peers, &register, target, &events).await,
+        Some((target, _)) => Err(refusal(&target)),
     };
     let _ = events.send(last).await;
 }
 
-/// Returns the standby that would take over, if it differs from the active node or lacks an image.
-fn differing_target(peers: &Peers, register: &Register, to: &str) -> Option<NodeStatus> {
-    let state = peers.state();
-    let asked = state
-        .peers
-        .iter()
-        .filter(|(name, _)| (to.is_empty() || to == *name) && !state.silent.contains_key(*name));
-    let candidates = asked
-        .map(|(_, heard)| &heard.status)
-        .filter(|it| it.could_take_over || differences(it) > 0);
-    let is_drained = |status: &NodeStatus| register.is_on(&orders::drain(&status.name));
-    let best = candidates
-        .filter(|it| !is_drained(it))
-        .min_by_key(|it| (lacks_required(it), it.obstacles.len(), differences(it)))?;
-    (lacks_required(best) || differences(best) > 0).then(|| best.clone())
+/// Returns the target if `place` refuses it for a reason whose details only the target knows, and whether `--force` would change that.
+fn worse_target(local: &LocalNode, to: &str) -> Option<(String, bool)> {
+    let (view, nodes) = (local.view(), &local.config.cluster.nodes);
+    let mut facts = view.placement.as_deref().filter(|_| view.handover.is_none())?.clone();
+    let to = match to {
+        "" => None,
+        name => Some(
+            Node::ALL
+                .into_iter()
+                .find(|it| nodes[it.index()].name == name && Some(*it) != facts.holder())?,
+        ),
+    };
+    facts.orders.switchover = Some(Switchover { to, force: false });
+    match place(&facts).reason {
+        Reason::NeedsForce(to) => Some((nodes[to.index()].name.clone(), true)),
+        Reason::Refused(to) if facts.findings(to).contains(Finding::ImageMissing) => {
+            Some((nodes[to.index()].name.clone(), false))
+        }
+        _ => None,
+    }
 }
 
-fn differences(status: &NodeStatus) -> usize {
-    status.software_differences.len() + status.obstacles.len()
+fn drawbacks(target: &NodeStatus) -> String {
+    let (name, software) = (&target.name, target.software_differences.join("; "));
+    let findings = Findings::from_bits(target.findings.unwrap_or(0));
+    match target.cannot_because.as_slice() {
+        [_] if !software.is_empty() => format!("the software of {name} differs: {software}"),
+        [] => format!(
+            "{name} is not ready: {}",
+            findings.worst().map_or("`holdfast why` shows why", Finding::clause)
+        ),
+        reasons => format!(
+            "{name} is not ready: {}",
+            [reasons, &target.software_differences].concat().join("; ")
+        ),
+    }
 }
 
-fn lacks_required(status: &NodeStatus) -> bool {
-    software::missing_required(status).is_some()
+fn refusal(target: &NodeStatus) -> Status {
+    let why = match software::missing_required(target) {
+        Some(image) => format!(
+            "the PBX could not start on {}, which lacks {}; copy the image first",
+            target.name, image.name
+        ),
+        None => format!("{}. Correct that, or add --force if it is harmless", drawbacks(target)),
+    };
+    Status::failed_precondition(format!("{why}. Nothing was changed"))
 }
 
-async fn switch_to_differing(
+async fn force(
     local: &LocalNode,
     peers: &Peers,
     register: &Register,
     target: NodeStatus,
-    is_forced: bool,
     events: &Events,
 ) -> Result<SwitchoverEvent, Status> {
-    let warning = if target.obstacles.is_empty() {
-        format!(
-            "the software of {} differs: {}",
-            target.name,
-            target.software_differences.join("; ")
-        )
-    } else {
-        format!(
-            "{} is not ready: {}",
-            target.name,
-            [&target.obstacles[..], &target.software_differences]
-                .concat()
-                .join("; ")
-        )
-    };
-    let refuse = |why| Err(Status::failed_precondition(format!("{why}. Nothing was changed")));
-    if let Some(image) = software::missing_required(&target) {
-        return refuse(format!(
-            "the PBX could not start on {}, which lacks {}; copy the image first",
-            target.name, image.name
-        ));
-    } else if !is_forced {
-        return refuse(format!(
-            "{warning}. Make it equal, or add --force if the difference is harmless"
-        ));
+    report_step(events, format!("Warning: {}", drawbacks(&target))).await;
+    if target.findings.is_some() {
+        return switch_over(local, peers, target.name, true, events).await;
     }
-    report_step(events, format!("Warning: {warning}")).await;
+    // A target of an older release would pass the role on, unless it has heard of this.
     let key = orders::force(&target.name);
     register.announce(&key, local.view().term.to_string()).await;
-    // If the standby has not become eligible by then, the switchover is refused below.
     let timers = &local.config.timers;
     tokio::time::sleep(timers.tick * timers.heartbeat_ticks * 3).await;
-    let last = switch_over(local, peers, target.name, events).await;
+    let last = switch_over(local, peers, target.name, true, events).await;
     register.set_value(&key, String::new());
     last
 }
 
-async fn switch_over(local: &LocalNode, peers: &Peers, to: String, events: &Events) -> Result<SwitchoverEvent, Status> {
+async fn switch_over(
+    local: &LocalNode,
+    peers: &Peers,
+    to: String,
+    is_forced: bool,
+    events: &Events,
+) -> Result<SwitchoverEvent, Status> {
     let from = local.node().name.clone();
     let to = Some(to).filter(|to| !to.is_empty());
-    let mut handing_over = std::pin::pin!(local.handle.switch_over(to));
+    let mut handing_over = std::pin::pin!(async {
+        match is_forced {
+            true => local.handle.force_switchover(to).await,
+            false => local.handle.switch_over(to).await,
+        }
+    });
     // The first step is announced only when the switchover has begun, because the request may be refused.
     let has_begun = || local.view().handover.is_some();
     let is_anothers = has_begun();

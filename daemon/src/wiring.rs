@@ -57,7 +57,9 @@ use crate::repair::{RepairService, Repairer};
 use crate::resync::Offers;
 use crate::resync::ResyncService;
 use crate::status::Sources;
+use crate::waiting::WaitingService;
 use crate::{backup, integrity, last_heard, membership, mounts, orders, readiness, repair, snapshot, space, status};
+use holdfast_proto::control::waiting_orders_server::WaitingOrdersServer;
 
 /// Returns the parts, as the status reads them, and the repairer.
 pub(crate) fn create(
@@ -162,6 +164,7 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>) -> (Routes,
             local: local(),
             peers: peers(),
         }))
+        .add_service(WaitingOrdersServer::new(WaitingService::new(register())))
         .add_service(FoundingServer::new(FoundingService(local())))
         .add_service(backup::server(&parts.register))
         .add_service(RecordingsServer::new(RecordingsService(parts.recordings.clone())))

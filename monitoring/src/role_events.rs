@@ -5,9 +5,9 @@ use crate::monitor::Monitor;
 use holdfast_config::Config;
 use holdfast_proto::control::Failover;
 use holdfast_replicator::Handle;
-use holdfast_replicator::node::eligibility::FAILBACK;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::{self, View};
+use holdfast_replicator::raft::released::FAILBACK;
 use holdfast_status::view::phases;
 use holdfast_status::words;
 use holdfast_status::{Severity, failover_json};
@@ -105,6 +105,10 @@ fn record_promotion(monitor: &Monitor, config: &Config, view: &View, recorded: &
     let mut draft = promotion(&monitor.node, &monitor.roles.describe(config, raw)).with("term", moments.term);
     if moments.given_away.as_deref() == Some(FAILBACK) {
         draft.message.insert_str(0, "failback: ");
+    }
+    if let Some(facts) = &moments.facts {
+        let names = Vec::from_iter(config.cluster.nodes.iter().map(|node| node.name.as_str()));
+        draft = draft.with("placement", serde_json::json!({ "nodes": names, "facts": **facts }));
     }
     let revision = earlier.map_or(0, |earlier| earlier.revision + 1);
     if let Some(earlier) = earlier {

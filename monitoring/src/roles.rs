@@ -7,9 +7,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use holdfast_proto::control::Failover;
 use holdfast_proto::events::Handover;
-use holdfast_replicator::node::eligibility::{DRAINED, FAILBACK, PLANNED};
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::{self, View};
+use holdfast_replicator::raft::released::{DRAINED, FAILBACK, PLANNED};
 use holdfast_replicator::runtime::clock::boottime_ms;
 
 use holdfast_config::Config;

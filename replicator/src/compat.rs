@@ -1,5 +1,7 @@
 //! Keeps the released paths, names and signatures working. New code must not use this module.
 
+mod standby;
+
 use crate::integrity::Write;
 use crate::node::lineage::{Introduction, Lineage};
 use crate::raft::core::Core;

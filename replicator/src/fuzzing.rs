@@ -166,6 +166,7 @@ fn state(input: &mut Input<'_>) -> stream::NodeState {
         eligible: flags & 2 != 0,
         suspended: flags & 4 != 0,
         second_best: flags & 8 != 0,
+        findings: (flags & 16 != 0).then(|| input.number()),
         last_term: input.number(),
         last_index: input.number(),
         boot: input.number(),
@@ -261,6 +262,7 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
         term: 3,
         vip_released: true,
         reason: "planned".into(),
+        facts: String::new(),
     };
     let messages = [
         raft(append),

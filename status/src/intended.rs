@@ -12,6 +12,12 @@ impl Cluster<'_> {
         orders::in_force(&self.orders, key)
     }
 
+    /// Returns the command that waits for an idle PBX. It cannot outlive the node on which it runs.
+    pub fn waiting(&self) -> Option<&Order> {
+        let is_up = |order: &&Order| self.nodes.iter().any(|node| node.name == order.node && node.reachable);
+        orders::waiting(&self.orders).filter(is_up)
+    }
+
     fn drained(&self) -> impl Iterator<Item = (&str, &Order)> {
         let nodes = self.nodes.iter();
         nodes.filter_map(|node| Some((node.name, self.order(&orders::drain(node.name))?)))
@@ -48,6 +54,11 @@ pub fn json(cluster: &Cluster<'_>) -> Value {
     json!({
         "pbx_stopped": cluster.order(orders::STOP).is_some(),
         "maintenance": cluster.order(orders::MAINTENANCE).is_some(),
+        "waiting": cluster.waiting().map(|order| json!({
+            "command": order.value,
+            "node": order.node,
+            "since_unix_ms": order.unix_ms,
+        })),
         "drained": cluster.drained().map(|(node, _)| node).collect::<Vec<_>>(),
     })
 }

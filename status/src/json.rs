@@ -22,6 +22,7 @@ pub fn json(status: &ClusterStatus) -> Value {
         "term": status.term,
         "active": cluster.active().map(|node| node.name),
         "why": status.why,
+        "placement": super::why::Explanation::of(&cluster).map(|explanation| explanation.json()),
         "calls": cluster.calls().and_then(|calls| calls.count),
         "vip": (!status.vip.is_empty()).then_some(&status.vip),
         "vips": cluster.vips(),

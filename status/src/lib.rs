@@ -21,6 +21,7 @@ pub mod software;
 #[cfg(test)]
 mod tests;
 pub mod view;
+pub mod why;
 pub mod words;
 
 pub use assess::{assess, daemon_unreachable, headline};

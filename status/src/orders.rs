@@ -20,7 +20,35 @@ pub const RECORD_PREFIX: &str = "record/";
 /// The value is the term whose active node `holdfast drill` has isolated.
 pub const DRILL: &str = "drill/term";
 
-/// Lets a node whose software differs take over. The value is the term in which the switchover was requested.
+/// The value is a command that waits for an idle PBX. There is one such command at a time.
+pub const WAITING: &str = "waiting/idle";
+
+/// The key, below `RECORD_PREFIX`, under which a node's agent keeps its failures and the orders that it has completed.
+pub fn agent_record(node: &str) -> String {
+    format!("agent/{node}")
+}
+
+/// Returns the command that waits for an idle PBX, unless a later order has cancelled it.
+pub fn waiting(orders: &Orders) -> Option<&Order> {
+    in_force(orders, WAITING).filter(|order| cancelled_by(orders, order.revision).is_none())
+}
+
+/// Returns a later order that conflicts with the waiting command of this revision, with its key.
+pub fn cancelled_by(orders: &Orders, revision: u64) -> Option<(&str, &Order)> {
+    let conflicts = |key: &str| {
+        [STOP, MAINTENANCE, RESTART, WAITING].contains(&key)
+            || key.starts_with(DRAIN_PREFIX)
+            || key.starts_with(RESTART_PREFIX)
+    };
+    let later = orders.by_key.iter().filter(|(_, order)| order.revision > revision);
+    // An order that was taken back has still come in between.
+    let conflicting = later.filter(|(key, _)| conflicts(key));
+    conflicting
+        .max_by_key(|(_, order)| (order.revision, order.on))
+        .map(|(key, order)| (key.as_str(), order))
+}
+
+/// Lets a node whose software differs take over from, or as, an older release. The value is the term in which the switchover was requested.
 pub fn force(node: &str) -> String {
     format!("force/{node}")
 }
@@ -142,6 +170,16 @@ mod tests {
         assert!(is_cleared(&given, now, now - 1000) && !is_cleared(&given, now, now + 3_600_000));
         assert_eq!(unless_cleared(&given, &earlier), None);
         assert_eq!(unless_cleared(&given, &until_cleared(&given, "later")), Some("later"));
+    }
+
+    #[test]
+    fn only_a_later_order_cancels_a_waiting_command() {
+        let waits =
+            |key, revision| waiting(&orders(&[(WAITING, 4, "n1", true), (key, revision, "n2", true)])).is_some();
+        for key in [STOP, MAINTENANCE, RESTART, "drain/n2", "restart/pbx"] {
+            assert!(waits(key, 2) && !waits(key, 6), "{key}");
+        }
+        assert!(waits(CLEAR, 6) && waits("record/probes/pbx", 9));
     }
 
     #[test]

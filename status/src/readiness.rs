@@ -2,6 +2,7 @@
 //!
 //! A standby that hears nothing from the leader cannot know what it lacks, and one that is not heard cannot know that.
 
+use holdfast_placement::{self as placement, Finding, Findings};
 use holdfast_proto::control::{ClusterStatus, Link, NodeStatus, Role};
 
 use super::view::{Cluster, LAG_UNKNOWN};
@@ -13,7 +14,8 @@ pub fn correct_readiness(status: &mut ClusterStatus) {
     let leader = cluster.leader();
     let from_leader = leader.filter(|it| it.reachable).map(|it| it.status.links.clone());
     let leader = leader.map_or_else(String::new, |leader| leader.name.to_owned());
-    for peer in &mut status.nodes {
+    let facts = cluster.placement().filter(|_| cluster.active().is_some());
+    for (member, peer) in placement::Node::ALL.into_iter().zip(&mut status.nodes) {
         let Some(node) = peer
             .status
             .as_mut()
@@ -37,13 +39,26 @@ pub fn correct_readiness(status: &mut ClusterStatus) {
             node.lag_bytes = node.lag_bytes.max(LAG_UNKNOWN);
         }
         if let Some(obstacle) = obstacle {
-            node.could_take_over = false;
-            node.cannot_because.push(obstacle);
+            add(node, Finding::NotReceiving, obstacle);
             if node.role() == Role::Standby && node.lag_bytes > 0 {
                 node.set_role(Role::CatchingUp);
             }
         }
+        // The leader decides, so a standby is ready only if the leader knows that.
+        let findings = facts.as_ref().map(|facts| facts.findings(member));
+        if let Some(finding) = findings
+            .filter(|it| node.could_take_over && !it.is_ready())
+            .and_then(Findings::worst)
+        {
+            add(node, finding, finding.clause().to_owned());
+        }
     }
+}
+
+fn add(node: &mut NodeStatus, finding: Finding, why: String) {
+    node.could_take_over = false;
+    node.findings = node.findings.map(|bits| bits | Findings::NONE.with(finding).bits());
+    node.cannot_because.push(why);
 }
 
 fn obstacle(node: &NodeStatus, leader: &str, inbound: Option<&Link>) -> Option<String> {

@@ -1,6 +1,7 @@
 //! Whether a node does what its role requires: the mount, the VIP and the PBX's units.
 
 use crate::catalog::Topic;
+use holdfast_placement::{Finding, Findings};
 use holdfast_proto::control::{AgentReport, Notice, Role, UnitStatus};
 
 use super::view::{Cluster, Node};
@@ -36,7 +37,12 @@ pub(super) fn has_failed_there_too(cluster: &Cluster<'_>, node: &Node<'_>) -> bo
         return false;
     };
     let is_that_unit = |notice: &Notice| notice.id == Kind::UnitFailed && notice.subject == agent.failed_unit;
-    node.reachable && agent.last_resort && agent.not_eligible_because.len() == 1 && active.notices().any(is_that_unit)
+    let is_only_reason = match agent.findings {
+        Some(bits) => Findings::from_bits(bits) == Findings::NONE.with(Finding::FailedBefore),
+        // An older release has only a sentence for each reason.
+        None => agent.last_resort && agent.not_eligible_because.len() == 1,
+    };
+    node.reachable && is_only_reason && active.notices().any(is_that_unit)
 }
 
 struct Review<'a> {
@@ -145,7 +151,9 @@ impl Review<'_> {
     fn unit(&mut self, agent: &AgentReport, unit: &UnitStatus) {
         let has_notice = |id: Kind| move |problem: &Problem| problem.id == id && problem.subject == unit.name;
         let is_stopped_by_order = self.cluster.order(orders::STOP).is_some();
-        if unit.state == "healthy" || (is_stopped_by_order && matches!(unit.state.as_str(), "stopped" | "stopping")) {
+        if unit.state == "healthy"
+            || (is_stopped_by_order && matches!(unit.state.as_str(), "unknown" | "stopped" | "stopping"))
+        {
             return;
         }
         let severity = if unit.non_critical {
@@ -164,7 +172,7 @@ impl Review<'_> {
         if unit.state == "unhealthy" && self.escalate(severity, has_notice(Kind::UnitProbeSuspect)) {
             return;
         }
-        let is_in_transition = matches!(unit.state.as_str(), "starting" | "stopping" | "held");
+        let is_in_transition = matches!(unit.state.as_str(), "unknown" | "starting" | "stopping" | "held");
         let is_broken = matches!(unit.state.as_str(), "failed" | "unhealthy");
         // Units wait for the VIP and for each other. Only what they wait for is reported.
         let holds_up =
@@ -240,7 +248,7 @@ impl Review<'_> {
         for unit in agent
             .units
             .iter()
-            .filter(|unit| !matches!(unit.state.as_str(), "stopped" | "stopping"))
+            .filter(|unit| !matches!(unit.state.as_str(), "unknown" | "stopped" | "stopping"))
         {
             let summary = format!("{}, although this node is not active", self.describe(unit));
             self.add(Problem::new(Kind::UnitStray, summary).about(&unit.name));

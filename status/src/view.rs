@@ -1,6 +1,7 @@
 //! The daemon's answer, with what is only last known kept apart from what is so.
 
 use crate::{orders, words};
+use holdfast_placement::{Facts, Finding, Findings};
 use holdfast_proto::control::{AgentReport, ClusterStatus, Failover, Link, NodeStatus, Notice, Orders, PeerView, Role};
 
 /// The value of `lag_bytes` for a node that is behind by an unknown amount. No log entry is this small.
@@ -81,6 +82,13 @@ impl<'a> Cluster<'a> {
             .filter(|node| node.reachable && !node.status.leader.is_empty());
         let newest = led.max_by_key(|node| node.status.term)?;
         self.nodes.iter().find(|node| node.name == newest.status.leader)
+    }
+
+    /// Returns the facts on which the leader decides. Without one, a held node's count, and then those of the one asked.
+    pub fn placement(&self) -> Option<Facts> {
+        let held = self.nodes.iter().find(|node| node.role == Role::Suspended);
+        let leader = self.leader().filter(|node| node.reachable);
+        serde_json::from_str(&leader.or(held).or(self.asked())?.status.placement).ok()
     }
 
     /// Nobody is active, and of all three, which answer, one has the file system; and who hasn't.
@@ -239,8 +247,12 @@ impl<'a> Node<'a> {
 
     /// Returns true if this standby could take over, or if priority 0 is the only reason why not.
     pub fn is_ready(&self) -> bool {
-        self.could_take_over()
-            || (self.never_serves() && self.role == Role::Standby && self.status.cannot_because.len() == 1)
+        let is_only_reason = match self.status.findings {
+            Some(bits) => Findings::from_bits(bits).without(&[Finding::NeverServes]).is_ready(),
+            // An older release has only a sentence for each reason.
+            None => self.status.cannot_because.len() == 1,
+        };
+        self.could_take_over() || (self.never_serves() && self.role == Role::Standby && is_only_reason)
     }
 
     /// Returns the reasons why an answering node could not take over, as a clause.

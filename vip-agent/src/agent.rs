@@ -18,23 +18,23 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
+use crate::address::commands::CommandRunner;
+use crate::address::connections;
+use crate::address::netlink::{self, Change};
+use crate::address::reach::Checker;
+use crate::address::vips::Vips;
 use crate::clock::{self, BootMs};
-use crate::connections;
 use crate::core::reach::Input;
 use crate::core::{AddressEvent, Core, Duty, Event, Policy, ReloadedUnit};
-use crate::daemon_exit::ExitReporter;
+use crate::daemon::exit::ExitReporter;
+use crate::daemon::follow::Follower;
+use crate::daemon::report::Reporter;
 use crate::error::{Error, Result};
-use crate::follow::Follower;
-use crate::netlink::{self, Change};
 use crate::notify::Notify;
-use crate::reach::Checker;
+use crate::pbx::reload::{Reload, Reloader};
+use crate::pbx::software::Surveyor;
+use crate::pbx::units::{self, ClusterView, UnitBuilder, UnitSet, Units};
 use crate::realtime;
-use crate::reload::{Reload, Reloader};
-use crate::report::Reporter;
-use crate::software::Surveyor;
-use crate::units::{self, ClusterView, UnitBuilder, UnitSet, Units};
-use crate::vip_commands::CommandRunner;
-use crate::vips::Vips;
 use crate::watchdog::Watchdog;
 
 /// The gate is checked before each renewal and after each change of the network. A standby checks it this often too.

@@ -1,7 +1,7 @@
 //! Frames that anybody on the network can send, for `fuzz/`. Not there in any other build.
 
-use crate::link::{self, Mac};
-use crate::neighbours::claimant;
+use crate::address::frames::{self, Mac};
+use crate::address::neighbours::claimant;
 use std::net::{IpAddr, Ipv6Addr};
 
 /// What one input is given to.
@@ -29,10 +29,10 @@ pub fn neighbour(frame: &[u8]) {
 
 /// Real encodings to begin with, each with the target that it is for.
 pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
-    let answer = link::arp(OTHER, 2, (OTHER, VIP), (OTHER, VIP));
-    let mut message = vec![link::ADVERTISEMENT, 0, 0, 0, 0x20, 0, 0, 0];
+    let answer = frames::arp(OTHER, 2, (OTHER, VIP), (OTHER, VIP));
+    let mut message = vec![frames::ADVERTISEMENT, 0, 0, 0, 0x20, 0, 0, 0];
     message.extend(VIP6.octets());
-    let advertisement = link::icmpv6((OTHER, OTHER), VIP6, VIP6, message);
+    let advertisement = frames::icmpv6((OTHER, OTHER), VIP6, VIP6, message);
     vec![("neighbour", answer), ("neighbour", advertisement)]
 }
 

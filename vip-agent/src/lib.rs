@@ -1,8 +1,7 @@
 //! Holds the virtual address and runs the PBX where, and only while, the replicator's lease says so.
 //!
-//! `core` decides, from the facts that `follow` hears; `vips`, `units` and `probes` do what it says, and `agent` is the
-//! one loop between them. `gate` silences the VIPs when the lease ends, and `connections` resets their TCP clients.
-//! `reach` runs the network checks, `software` finds out what this node would start, and `reload` reads changed units.
+//! The agent has three concerns: the `address`, the `pbx` and the link to the `daemon`. The pure `core` decides about all
+//! three, and `agent` is the one loop between it and them. Where the PBX runs is the daemon's decision.
 //!
 //! # Beginning and end
 //! * An agent that starts adopts what it finds if the daemon says that this node is active: address and healthy units
@@ -14,45 +13,30 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests create their files by path"))]
 
+mod address;
 mod agent;
-mod announce;
 mod clock;
-mod connections;
 pub mod core;
-mod daemon_exit;
+mod daemon;
 mod error;
-mod follow;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
-pub mod gate;
 mod handoff;
 mod lease;
-mod link;
-mod listeners;
-mod needs;
-mod neighbours;
-pub mod netlink;
 mod notify;
-mod probes;
-mod reach;
+mod pbx;
 mod realtime;
-mod reload;
-mod report;
 mod restart;
-mod software;
-mod units;
-mod vip;
-mod vip_commands;
-mod vips;
 mod watchdog;
 
+pub use address::{gate, netlink};
 pub use agent::{Shutdown, run};
 pub use clock::{BootMs, Now, UnixMs};
+pub use daemon::report::role_report;
 pub use error::{Error, Result};
 pub use handoff::load_config;
 pub use holdfast_config::agent_arguments::Arguments;
 pub use lease::{Facts, Orders, Role, Standing};
+pub use pbx::units::units_cgroup;
 pub use realtime::lock_memory;
-pub use report::role_report;
-pub use units::units_cgroup;

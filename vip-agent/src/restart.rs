@@ -2,7 +2,7 @@
 
 use crate::core::Event;
 use crate::error::{Error, Result};
-use crate::units::Systemd;
+use crate::pbx::units::Systemd;
 
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};

@@ -31,7 +31,8 @@ pub(crate) async fn run(target: &Target, name: &str, idle: &WhenIdle) -> Result<
     };
     let path = path.map_err(|why| Error::NotRestarted { why })?;
     check_images(&status, &format!("{path}/"))?;
-    idle.wait(target, Interrupts::Active).await?;
+    idle.wait(target, &format!("pbx restart {path}"), Interrupts::Active)
+        .await?;
     let key = format!("{}{path}", orders::RESTART_PREFIX);
     let (_, given) = give(target, &[(&key, true)]).await?;
     let waited = tokio::time::timeout(HEALTHY_WITHIN, wait(&daemon, &path, orders::revision(&given, &key))).await;

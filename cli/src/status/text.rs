@@ -43,6 +43,13 @@ pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> Str
         );
         page.line("", &format!("Calls: {count}"));
     }
+    if let Some(order) = cluster.waiting() {
+        let (command, node, since) = (&order.value, &order.node, clock.at(order.unix_ms));
+        page.line(
+            "",
+            &format!("`holdfast {command}` on {node} has been waiting for an idle PBX since {since}"),
+        );
+    }
     page.gap();
     for (number, line) in table::lines(&cluster).iter().enumerate() {
         page.styled("", line, if number == 0 { BOLD } else { Style::new() });

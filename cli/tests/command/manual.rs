@@ -9,7 +9,7 @@ use holdfast::generate;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
-const PRODUCT: [&str; 12] = [
+const PRODUCT: [&str; 13] = [
     "admin",
     "cli",
     "config",
@@ -17,6 +17,7 @@ const PRODUCT: [&str; 12] = [
     "fuse-mount",
     "logging",
     "monitoring",
+    "placement",
     "recordings",
     "replicator",
     "status",

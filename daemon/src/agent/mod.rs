@@ -1,4 +1,4 @@
-//! vip-agent's last report, and what follows from it for this node's eligibility.
+//! vip-agent's last report, and the findings and orders that the daemon adds to it.
 
 mod reload;
 mod service;
@@ -10,9 +10,11 @@ use crate::orders;
 use crate::orders::Register;
 use crate::peers::Peers;
 use crate::sync::lock;
+use holdfast_placement::{Finding, Findings};
 use holdfast_proto::control::{self as proto, AgentReport};
 use holdfast_replicator::AgentFacts;
 use holdfast_replicator::node::role::Role;
+use holdfast_replicator::register;
 use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_status::software;
 use std::sync::Arc;
@@ -26,6 +28,7 @@ pub(crate) struct AgentState {
     /// What the node that was active last would start.
     active_software: Vec<proto::Software>,
     is_mountable: bool,
+    is_restoring: bool,
     /// On the active node, the owners of the data.
     pub(crate) accounts: Vec<proto::Account>,
     /// On a standby, the ports and accounts that differ from the active node.
@@ -47,6 +50,7 @@ impl AgentLink {
             agent_gone_since: Some(unix_ms()),
             active_software: Vec::new(),
             is_mountable: true,
+            is_restoring: false,
             accounts: Vec::new(),
             differences: Vec::new(),
         });
@@ -105,10 +109,6 @@ impl AgentLink {
         }
     }
 
-    pub(crate) fn is_drained(&self) -> bool {
-        self.register.is_on(&orders::drain(&self.local.node().name))
-    }
-
     /// Returns true if vip-agent has priority 0 and so would start no PBX, although the daemon has another priority.
     pub(crate) fn lacks_units(&self) -> bool {
         !self.local.config.never_serves() && self.units_config().is_some_and(|units| units.probes_only)
@@ -129,7 +129,8 @@ impl AgentLink {
         software::differences(own, &state.active_software)
     }
 
-    /// Returns true while `holdfast switchover --force` moves the role here. That takes one election.
+    /// Returns true while `holdfast switchover --force` moves the role here. An older leader needs this node to report
+    /// no difference for that, which takes one election.
     fn is_forced(&self) -> bool {
         let term = self
             .register
@@ -146,28 +147,34 @@ impl AgentLink {
             .is_some_and(|agent| agent.pbx_stable)
     }
 
-    /// Tells the loop what the agent says, whether this machine can mount, and whether it is drained.
+    /// Tells the loop what the agent says, how this node differs from the active one, and the orders.
     fn tell_agent_facts(&self) {
-        let (drained, software_differs) = (
-            self.is_drained() || self.lacks_units(),
-            (!self.software_differences().is_empty() || !self.obstacles().is_empty()) && !self.is_forced(),
-        );
-        let stop_order = holdfast_replicator::register::stop_in_force(&self.register.current());
-        let current = self.local.live.now();
-        // An operator who has stopped the PBX or begun maintenance may be working on this node's mount.
-        let may_move = stop_order == 0 && !self.register.is_on(orders::MAINTENANCE);
+        let (has_other_software, lacks_units) = (!self.software_differences().is_empty(), self.lacks_units());
+        let (is_forced, orders, config) = (self.is_forced(), self.register.current(), self.local.live.now());
         let state = self.state();
-        let is_idle = state.agent.as_ref().and_then(|agent| agent.calls.as_ref()?.count) == Some(0);
-        let failback_after = current.config.priorities.failback_after.filter(|_| may_move && is_idle);
-        let facts = AgentFacts {
-            priority: current.config.priority(),
-            failback_after_ms: failback_after.map(|after| after.as_millis() as u64),
-            software_differs: software_differs && state.agent.is_some(),
-            stop_order,
-            drained,
-            ..AgentFacts::of(state.agent.as_ref(), state.is_mountable)
-        };
+        let mut facts = AgentFacts::of(state.agent.as_ref(), state.is_mountable);
+        // An older agent reports its obstacles only as sentences.
+        let has_obstacles = facts.findings.is_none() && state.agent.iter().any(|agent| !agent.obstacles.is_empty());
+        facts.differences = Findings::NONE
+            .with_if(has_other_software || has_obstacles, Finding::OtherSoftware)
+            .with_if(!state.differences.is_empty(), Finding::OtherAccounts);
+        if is_forced {
+            facts.differences = Findings::NONE;
+            facts.findings = facts
+                .findings
+                .map(|it| it.without(&[Finding::OtherRoutes, Finding::ProgramMissing]));
+        }
+        facts.differences = facts.differences.with_if(lacks_units, Finding::AgentWithoutUnits);
+        facts.priority = config.config.priority();
+        facts.orders.is_restoring = state.is_restoring;
+        facts.orders.failback_after_ms = config
+            .config
+            .priorities
+            .failback_after
+            .map(|after| after.as_millis() as u64);
         // The lock is still held, so that the loop gets the facts in the order of the reports.
-        self.local.handle.agent(facts);
+        self.local
+            .handle
+            .agent(register::with_placement_orders(facts, &orders, &self.local.node().name));
     }
 }

@@ -1,11 +1,11 @@
 //! vip-agent follows the lease here, and its reports come in.
 
 use super::AgentLink;
-use crate::orders;
 use holdfast_proto::control::agent_server::Agent;
 use holdfast_proto::control::{self, AgentReport, LeaseFacts};
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::View;
+use holdfast_replicator::register;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -55,11 +55,9 @@ async fn receive(connection: Connection, mut reports: Streaming<AgentReport>) {
     // One that stands still is as good as gone. If it goes on, it finds the connection cut and makes another one.
     while let Some(report) = next_report(&mut reports).await {
         link.reload.hear(&report);
-        if link.local.view().role.accepts() {
-            for (key, value) in &report.records {
-                link.register
-                    .set_value(&format!("{}{key}", orders::RECORD_PREFIX), value.clone());
-            }
+        let is_active = link.local.view().role.accepts();
+        for (key, value) in register::records(&report, &link.local.node().name, is_active) {
+            link.register.set_value(&key, value);
         }
         link.set_report(Some(report));
     }
@@ -88,6 +86,7 @@ async fn send(link: Arc<AgentLink>, facts: mpsc::Sender<Result<LeaseFacts, Statu
     loop {
         let latest = view.take();
         let now = restore.apply(&link.local, lease_facts(&link, &latest));
+        link.state().is_restoring = restore.is_unfinished;
         // Most changes of the view do not concern the agent. A role without a lease is repeated, because the agent
         // counts its grace period from the last message.
         let lacks_lease = latest.role != Role::None && latest.lease_until_ms == 0;
@@ -129,7 +128,7 @@ fn lease_facts(link: &AgentLink, view: &View) -> LeaseFacts {
         peer_reach: peer_reach(link),
         ..view.lease_facts()
     };
-    holdfast_replicator::register::with_orders(facts, &link.register.current())
+    register::with_orders(facts, &link.register.current())
 }
 
 fn peer_reach(link: &AgentLink) -> Vec<control::ReachReport> {

@@ -34,7 +34,7 @@ pub(crate) struct RestoreGuard {
     /// The term and the revision of the stop order at the last reading. A restore gives that order after it has set the
     /// marker, so the renewals of a lease need not read the store.
     read_at: Option<(u64, u64)>,
-    is_unfinished: bool,
+    pub(crate) is_unfinished: bool,
 }
 
 impl RestoreGuard {

@@ -91,7 +91,10 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         .next()
         .map(|id| sources.local.name_of(id));
     let role = view.reported_role();
-    let cannot_because = notices::cannot_take_over(sources, &view, agent.as_ref(), mount_fault.as_ref(), offer);
+    let offer = offer.as_deref();
+    let findings = notices::findings(sources, &view, offer);
+    let cannot_because =
+        notices::cannot_take_over(sources, &view, findings, agent.as_ref(), mount_fault.as_ref(), offer);
     let trust = sources.integrity.trust();
     let mut status = NodeStatus {
         term: view.term,
@@ -115,7 +118,13 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
             .map(|failover| sources.monitor.roles.describe(&sources.local.config, failover)),
         notices: notices::of(sources, &view, agent.as_ref(), mount_fault, agent_gone, now),
         // Who follows nobody doesn't know what it lacks.
-        could_take_over: cannot_because.is_empty() && role == Role::Standby,
+        could_take_over: findings.is_ready() && role == Role::Standby,
+        findings: Some(findings.bits()),
+        placement: view
+            .placement
+            .as_deref()
+            .map(|facts| serde_json::json!(facts).to_string())
+            .unwrap_or_default(),
         cannot_because,
         uptime_ms: unix_ms().saturating_sub(sources.started_ms),
         version: env!("CARGO_PKG_VERSION").into(),

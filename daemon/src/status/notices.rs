@@ -16,7 +16,7 @@ use crate::report::Kind;
 use crate::status::Sources;
 use crate::{escape, words};
 
-pub(crate) use readiness::cannot_take_over;
+pub(crate) use readiness::{cannot_take_over, findings};
 
 /// A past event is reported for a day, or until `holdfast clear`.
 const KEPT_MS: u64 = 24 * 60 * 60 * 1000;

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use holdfast_logging::escape;
 use holdfast_proto::configure::ApplyRequest;
 use holdfast_proto::control::change_request::Change;
-use holdfast_proto::control::{ChangeRequest, CheckRequest, OrderRequest, SwitchoverRequest};
+use holdfast_proto::control::{ChangeRequest, CheckRequest, OrderRequest, SwitchoverRequest, WaitingOrder};
 use holdfast_proto::failover::DrillRequest;
 use holdfast_proto::recordings::{FetchRequest, PurgeRequest, ReindexRequest, RepairRequest};
 use holdfast_proto::recovery::ConfirmRequest;
@@ -56,6 +56,9 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
             command(format!("switchover{option}{to}{}", flag(force, "force")))
         }),
         "control.Operator/Give" => Command(|bytes| command(order(&OrderRequest::decode(bytes).ok()?))),
+        "control.WaitingOrders/Announce" => {
+            Command(|bytes| command(format!("{} --when-idle", WaitingOrder::decode(bytes).ok()?.command)))
+        }
         "control.Places/Change" => Command(|bytes| command(node_change(&ChangeRequest::decode(bytes).ok()?)?)),
         "events.Alerts/Test" => Command(|_| command("alerts test")),
         "failover.Drill/Run" => Command(|bytes| {

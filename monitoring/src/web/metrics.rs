@@ -32,7 +32,8 @@ const ROLES: [&str; 12] = [
     "down",
     "removed",
 ];
-const UNIT_STATES: [&str; 7] = [
+const UNIT_STATES: [&str; 8] = [
+    "unknown",
     "stopped",
     "starting",
     "healthy",

@@ -2,6 +2,7 @@
 
 use super::role::Role;
 use super::view::View;
+use holdfast_placement::{Finding, Findings, Orders};
 use holdfast_proto::control::{self as proto, AgentReport, LeaseFacts};
 
 /// The parts of vip-agent's report on which the active role depends.
@@ -39,8 +40,15 @@ pub struct AgentFacts {
     pub ends_hold: bool,
     /// This node's priority. 0 counts as the default, because only `Config::never_serves` keeps a node from serving.
     pub priority: u32,
-    /// How long a preferred node must have been ready. It is `None` unless failback is on and the PBX is idle.
+    /// Allows a failback to a node that has been ready for so long, whatever `orders` and `calls` say.
     pub failback_after_ms: Option<u64>,
+    /// What the agent has found. `None` means that it is of an older release, for which the flags above count.
+    pub findings: Option<Findings>,
+    /// What the daemon has found by comparing this node with the active one.
+    pub differences: Findings,
+    pub orders: Orders,
+    /// The calls in progress, if a unit counts them.
+    pub calls: Option<u64>,
 }
 
 impl AgentFacts {
@@ -68,8 +76,35 @@ impl AgentFacts {
             no_carrier: report.no_carrier,
             ends_hold: report.ends_hold,
             units_stop_ms: report.units_config.as_ref().map_or(0, |units| units.stop_timeout_ms),
+            findings: report.findings.map(Findings::from_bits),
+            calls: report.calls.as_ref().and_then(|calls| calls.count),
             ..Self::default()
         }
+    }
+
+    /// Returns the findings of the agent and the daemon.
+    pub(super) fn all_findings(&self, needs_agent: bool) -> Findings {
+        let reported = match self.findings {
+            _ if !needs_agent => Findings::NONE,
+            _ if !self.connected => Findings::NONE.with(Finding::AgentMissing),
+            Some(findings) => findings,
+            None => self.findings_from_flags(),
+        };
+        reported
+            .union(self.differences)
+            .with_if(self.software_differs, Finding::OtherSoftware)
+            .with_if(self.cannot_mount, Finding::MountFailed)
+            .with_if(self.drained, Finding::Drained)
+    }
+
+    fn findings_from_flags(&self) -> Findings {
+        Findings::NONE
+            .with_if(self.pbx_failed, Finding::PbxFailed)
+            .with_if(self.gives_up && !self.pbx_failed, Finding::VipFailed)
+            .with_if(self.no_carrier, Finding::LinkDown)
+            .with_if(self.stopping, Finding::AgentStopping)
+            .with_if(!self.eligible && self.last_resort, Finding::FailedBefore)
+            .with_if(!self.eligible && !self.last_resort, Finding::NotAble)
     }
 }
 

@@ -3,7 +3,6 @@
 
 use super::Node;
 use super::role::Role;
-use crate::id::NodeId;
 use crate::raft::wire::PeerMessage;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;
@@ -37,9 +36,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         if !matches!(self.role, Role::Active { .. }) || !self.may_answer() {
             return Err(DrillError::NotActive);
         }
-        let divergent = self.divergent.map(|id| id.0);
-        let is_ready = |peer: NodeId| self.core.takes_over(peer.0, now_ms, divergent).is_ok();
-        if !self.config.peers().any(is_ready) {
+        if self.decide_switchover(None, false).is_err() {
             return Err(DrillError::NoStandby);
         }
         if let Some(peer) = self.config.peers().find(|peer| !self.core.could_vote(peer.0, now_ms)) {

@@ -118,6 +118,11 @@ pub enum Command {
         to: Option<String>,
         done: ReplyTo<Result<String, SwitchoverError>>,
     },
+    /// Like `Switchover`, but accepts a standby with a worse grade than this node's.
+    ForcedSwitchover {
+        to: Option<String>,
+        done: ReplyTo<Result<String, SwitchoverError>>,
+    },
     /// A peer's vip-agent reports that the daemon that held this leadership has exited, and that the VIP is released.
     PeerExited(NodeId, Leadership),
     /// Isolates this active node until another one is elected. The result is the longest duration in milliseconds.

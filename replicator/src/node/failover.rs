@@ -1,165 +1,147 @@
-//! Gives the role away when this node is unfit for it, as `Eligibility` decides, and withdraws a node whose disk failed.
+//! Carries out what `holdfast_placement::place` decides, and withdraws a node whose disk has failed.
 
-use super::eligibility::{FAILBACK, PLANNED};
-use super::eligibility::{Leave, Others, Sight};
 use super::role::Role;
 use super::{Node, SwitchoverError};
-use crate::id::NodeId;
+use crate::raft::released;
+use holdfast_placement::{self as placement, Action, Facts, Finding, Grade, History, Reason, place};
 use holdfast_proto::stream;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;
 
-impl<D: Disk, M: Meta> Node<D, M> {
-    /// Collects the facts about this node on which its eligibility depends.
-    pub fn sight(&self) -> Sight<'_> {
-        let (now_ms, agent) = (self.now.boot_ms, &self.agent);
-        let came = self.failover.as_ref().and_then(|failover| {
-            let reason = failover.given_away.as_deref()?;
-            Some((reason, failover.lease_ms))
-        });
-        let should_hold_vip = self.config.has_vip
-            && agent.connected
-            && matches!(self.role, Role::Active { .. })
-            && now_ms >= self.vip_not_before_ms;
-        Sight {
-            now_ms,
-            role: self.role,
-            agent: self.config.needs_agent.then_some(agent),
-            can_mount: !agent.cannot_mount,
-            drained: agent.drained || self.config.never_serves,
-            halted: self.halted.as_deref(),
-            disk: self.disk_trouble.as_ref().map(|trouble| &trouble.fault),
-            has_room: self.has_room(),
-            differs: self.divergent == Some(self.config.id),
-            unapplied: self.core.unapplied(),
-            came,
-            lacks_lease: self.core.is_leader() && now_ms >= self.core.lease_until_ms(),
-            lacks_address: self.core.is_leader() && should_hold_vip && !agent.vip_held,
+/// The pause after a switchover that has failed.
+const RETRY_MS: u64 = 30_000;
+/// A node that has yielded to a higher priority does not do so again for this long. It exceeds a failed transfer and the
+/// next election.
+const YIELD_AGAIN_MS: u64 = 60_000;
+
+/// The moves in which this node has taken part, with their times.
+#[derive(Default)]
+pub(super) struct Moves {
+    /// The finding for which the role came here.
+    pub(super) came_for: Option<(Finding, u64)>,
+    failback_ms: Option<u64>,
+    next_yield_ms: u64,
+    retry_ms: u64,
+}
+
+impl Moves {
+    pub(super) fn history(&self, now_ms: u64) -> History {
+        History {
+            last_move: self
+                .came_for
+                .map(|(finding, at_ms)| (finding, now_ms.saturating_sub(at_ms))),
+            last_failback: self.failback_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
         }
     }
 
-    /// Returns true unless the store is known to be below its reserve.
-    pub(super) fn has_room(&self) -> bool {
-        let reserve = self.shared.log_bytes;
-        let has_room = |space: holdfast_storage::disk::Space| space.total == 0 || space.above(reserve) > 0;
-        self.probe.space.is_none_or(has_room)
+    pub(super) fn may_yield(&self, now_ms: u64) -> bool {
+        now_ms >= self.next_yield_ms
     }
 
-    pub(super) fn may_serve(&self) -> bool {
-        self.eligibility
-            .may_serve(&self.sight(), || self.best_standby().is_some())
+    pub(super) fn retry_in_ms(&self, now_ms: u64) -> u64 {
+        self.retry_ms.saturating_sub(now_ms)
     }
 
-    fn best_standby(&self) -> Option<u64> {
-        self.core.best_standby(self.now.boot_ms, self.divergent.map(|id| id.0))
+    /// Prevents an automatic switchover before this time.
+    pub(super) fn postpone(&mut self, until_ms: u64) {
+        self.retry_ms = self.retry_ms.max(until_ms);
     }
 
-    fn second_best(&self) -> Option<u64> {
-        self.core.second_best(self.now.boot_ms, self.divergent.map(|id| id.0))
+    pub(super) fn note_outcome(&mut self, has_moved: bool, now_ms: u64) {
+        self.retry_ms = if has_moved { 0 } else { now_ms + RETRY_MS };
+    }
+}
+
+impl<D: Disk, M: Meta> Node<D, M> {
+    /// Applies the decision for a leader without the role. Returns the facts if this node is to take it.
+    ///
+    /// This also runs while a lost role is being fenced, which a stalled disk can delay indefinitely.
+    pub(super) fn fill_vacancy(&mut self) -> Option<Facts> {
+        if self.has_role() || !self.core.is_leader() || self.core.is_transferring() {
+            return None;
+        }
+        self.observe_nodes();
+        let facts = self.placement_facts();
+        let Action::Start { on } = place(&facts).action else {
+            return None;
+        };
+        if on.id() == self.config.id.0 {
+            return Some(facts);
+        }
+        // A node that has just died still seems present.
+        if self.core.is_followed_by(on.id()) {
+            let own = self.own_findings();
+            if own.grade() == facts.findings(on).grade() {
+                self.moves.next_yield_ms = self.now.boot_ms + YIELD_AGAIN_MS;
+            }
+            let why = own
+                .worst()
+                .map_or("its priority is lower".into(), |it| self.describe(it));
+            self.transfer_leadership(on, why, &facts);
+        }
+        None
     }
 
-    /// Chooses the standby to take over. A second-best one will do if this node serves nobody.
-    pub(super) fn successor(&self) -> Option<NodeId> {
-        let fallback = || self.second_best().filter(|_| self.sight().is_useless());
-        self.best_standby().or_else(fallback).map(NodeId)
-    }
-
-    /// Returns the best standby if its priority is higher than this node's.
-    fn preferred_standby(&self) -> Option<u64> {
-        self.best_standby()
-            .filter(|id| self.core.priority_of(*id) > self.core.priority && self.divergent != Some(NodeId(*id)))
-    }
-
-    /// Passes a leadership that this node has just won to a standby with a higher priority, before anything is started.
-    pub(super) fn yield_to_preferred(&mut self) {
-        if self.role != Role::None
-            || !self.core.may_relay()
-            || self.core.is_transferring()
-            || !self.preference.may_yield(self.now.boot_ms)
-        {
+    /// Applies the decision for the node that has the role. The node calls it at each tick.
+    pub(super) fn keep_or_move_role(&mut self) {
+        if !self.has_role() || !self.core.is_leader() || self.core.is_transferring() || self.switchover.is_some() {
             return;
         }
-        if let Some(to) = self
-            .preferred_standby()
-            .filter(|id| self.core.is_followed_by(*id) && !self.core.has_replaced(*id))
-        {
-            self.preference.note_yield(self.now.boot_ms);
-            self.transfer_leadership(NodeId(to), "its priority is lower".into(), true);
-        }
-    }
-
-    pub(super) fn fail_back(&mut self) {
-        let preferred = self
-            .preferred_standby()
-            .filter(|_| matches!(self.role, Role::Active { .. }));
-        if self
-            .preference
-            .fails_back(self.now.boot_ms, preferred, self.agent.failback_after_ms)
-        {
-            self.begin_switchover(None, FAILBACK.into(), None);
-        }
-    }
-
-    /// Starts a switchover for the causes that need no patience: vip-agent is being stopped, or the VIP has no carrier.
-    pub(super) fn leave_at_once(&mut self) {
-        let (now_ms, agent) = (self.now.boot_ms, &self.agent);
+        let (now_ms, facts) = (self.now.boot_ms, self.placement_facts());
+        let decision = place(&facts);
         let is_active = matches!(self.role, Role::Active { .. });
-        if is_active && !self.sight().is_useless() {
+        if is_active && self.own_findings().grade() < Grade::Failed {
             self.served_ms = now_ms;
         }
-        let (is_lost, has_standby) = (is_active && agent.no_carrier, self.best_standby().is_some());
-        let confirmed_ms = self.core.lease_until_ms().saturating_sub(self.config.lease_ms);
-        if is_active && agent.stopping {
-            self.begin_switchover(None, PLANNED.into(), None);
-        } else if self.carrier.is_handover_due(now_ms, is_lost, has_standby, confirmed_ms) {
-            self.begin_switchover(None, "the interface of its VIP has no link".into(), None);
-        } else if is_lost && has_standby {
-            // The general rules must not overtake this one.
-            self.eligibility.postpone(now_ms + self.config.tick_ms);
+        let (Action::Move { to }, reason) = (decision.action, decision.reason) else {
+            return;
+        };
+        let why = match reason {
+            Reason::Fault(finding) => self.describe(finding),
+            _ => released::sentence(reason).to_owned(),
+        };
+        // A graceful switchover needs a mount and a stable lease. Without them there is no service that it could preserve.
+        let is_abrupt = match self.role {
+            Role::Promoting { .. } => reason != Reason::Failback,
+            _ => reason == Reason::Fault(Finding::LateAnswers),
+        };
+        if is_abrupt {
+            self.transfer_leadership(to, why, &facts);
+            self.lose_role();
+        } else if is_active {
+            tracing::warn!(why, "the active role moves to another node");
+            self.moves.failback_ms = (reason == Reason::Failback)
+                .then_some(now_ms)
+                .or(self.moves.failback_ms);
+            self.moves.note_outcome(false, now_ms);
+            self.begin_switchover(to, why, facts, None);
         }
     }
 
-    pub(super) fn leave_if_unfit(&mut self) {
-        let now_ms = self.now.boot_ms;
-        // Waiting will not make such a leader serve, so any node that would is better.
-        let only_leads = self.role == Role::None && self.sight().drained;
-        let last_resort = || {
-            self.core
-                .last_resort(now_ms, self.divergent.map(|id| id.0))
-                .filter(|_| only_leads)
-        };
-        let others = Others {
-            best_standby: self.best_standby(),
-            second_best: self.second_best().or_else(last_resort),
-            are_all_eligible: self.core.are_all_eligible(now_ms),
-            go_on_alone: self.core.go_on_alone(now_ms, self.sequencer.is_full()),
-            have_more_room: self.is_full_alone(),
-            are_led: self.core.is_leader() && !self.core.is_transferring(),
-        };
-        let mut eligibility = self.eligibility;
-        let leave = eligibility.leaves(&self.sight(), &others, self.switchover.is_some());
-        self.eligibility = eligibility;
-        match leave {
-            None => {}
-            Some(Leave::HandOver { why }) => {
-                tracing::warn!(why, "this node is not fit to be active");
-                self.begin_switchover(None, why, None);
+    /// Returns one of this node's findings as the reason of a handover, with the details that only this node has.
+    fn describe(&self, finding: Finding) -> String {
+        let details = match finding {
+            Finding::Halted => self.halted.clone(),
+            Finding::SlowDisk | Finding::DiskStalled | Finding::DiskFull | Finding::DiskUnreadable => {
+                self.disk_trouble.as_ref().map(|trouble| trouble.fault.to_string())
             }
-            Some(Leave::Transfer { to, .. }) if self.role == Role::None && !self.core.is_followed_by(to) => {}
-            Some(Leave::Transfer { to, why }) => {
-                self.transfer_leadership(NodeId(to), why, only_leads);
-                if !matches!(self.role, Role::None | Role::Lost { .. }) {
-                    self.lose_role();
-                }
-            }
-        }
+            _ => None,
+        };
+        details.unwrap_or_else(|| released::sentence(Reason::Fault(finding)).to_owned())
     }
 
-    /// Transfers the leadership without a confirmation that the virtual IP is released. With `is_relay`, a winner
-    /// that has not served lets its successor continue the same failover.
-    fn transfer_leadership(&mut self, to: NodeId, reason: String, is_relay: bool) {
+    /// Returns the standby that would take over, if it is better than this grade.
+    pub(super) fn successor(&self, better_than: Grade) -> Option<placement::Node> {
+        let decision = place(&self.placement_facts());
+        let is_wanted = |to: &placement::Node| to.id() != self.config.id.0 && decision.grades[to.index()] < better_than;
+        decision.successors.iter().copied().find(is_wanted)
+    }
+
+    /// Transfers the leadership without a confirmation that the virtual IP is released. A winner that has not
+    /// served lets its successor continue the same failover.
+    fn transfer_leadership(&mut self, to: placement::Node, reason: String, facts: &Facts) {
         let (now_ms, heard_ms) = (self.now.boot_ms, self.previous_leader_heard_ms);
-        let relay = self.core.relay(now_ms, self.config.vip_wait_ms).filter(|_| is_relay);
+        let relay = self.core.relay(now_ms, self.config.vip_wait_ms);
         let handover = stream::Handover {
             term: self.core.term(),
             vip_released: false,
@@ -170,8 +152,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
             },
             reason,
             relay,
+            facts: serde_json::json!(facts).to_string(),
         };
-        let messages = self.core.transfer(to.0, &handover);
+        let messages = self.core.transfer(to.id(), &handover);
         self.send(messages);
     }
 
@@ -182,19 +165,20 @@ impl<D: Disk, M: Meta> Node<D, M> {
             return;
         }
         tracing::error!(why, "this node has left the cluster; the other nodes continue");
+        self.halted = Some(why.clone());
+        self.observe_nodes();
         if self.core.is_leader()
-            && let Some(to) = self.best_standby().or_else(|| self.second_best())
+            && let Some(to) = self.successor(Grade::Unable)
         {
             // This saves the others the election timeout.
-            self.transfer_leadership(NodeId(to), why.clone(), false);
+            self.transfer_leadership(to, why.clone(), &self.placement_facts());
             let last_messages = self.core.output().send;
             self.send(last_messages);
         }
         self.withdrawn = true;
         if let Some(switchover) = self.switchover.take() {
-            switchover.finish(Err(SwitchoverError::Withdrawn(why.clone())));
+            switchover.finish(Err(SwitchoverError::Withdrawn(why)));
         }
-        self.halted = Some(why);
         self.shared.gate.set_lease(0);
         self.lose_role();
         self.publish_now();

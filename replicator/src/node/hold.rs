@@ -11,6 +11,7 @@
 use super::Node;
 use super::disk_health::Fault;
 use super::role::Role;
+use holdfast_placement::Grade;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;
 
@@ -42,7 +43,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let fault = health.trouble(stall_ms).map(|trouble| trouble.fault);
         let is_stalled_here = matches!(fault, Some(Fault::Stalled | Fault::Mute));
         let waits_for_own_disk = health.has_read_older_than(stall_ms) || (is_stalled_here && self.sequencer.is_full());
-        let is_incurable_here = waits_for_own_disk && self.successor().is_none();
+        let is_incurable_here = waits_for_own_disk && self.successor(Grade::Broken).is_none();
 
         let (stall, core) = (&mut self.stall, &mut self.core);
         let has_advanced = std::mem::replace(&mut stall.committed, core.committed()) != core.committed();
@@ -76,14 +77,14 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
         // The disks of a shared array do not all return at the same moment.
         if stall.waited_ms >= COMMIT_LATE_MS && is_stalled_here {
-            self.eligibility.postpone(self.now.boot_ms + stall_ms);
+            self.moves.postpone(self.now.boot_ms + stall_ms);
         }
 
         if is_stalled_here {
             stall.is_shared |= stall.holds_role || core.is_peer_stalled();
         } else if std::mem::take(&mut stall.is_shared) {
             health.forget_slow_writes();
-            self.eligibility.trust_disk();
+            self.disk_trusted_ms = 0;
         }
     }
 

@@ -8,7 +8,6 @@
 //! sync serve all of them.
 
 mod agent;
-mod carrier;
 pub(crate) mod checks;
 mod config;
 mod contest;
@@ -17,9 +16,12 @@ pub mod disk_health;
 mod drill;
 pub mod dropped;
 pub(crate) mod election_timeout;
+#[doc(hidden)]
+#[path = "../compat/eligibility.rs"]
 pub mod eligibility;
 mod event;
 mod failover;
+mod findings;
 mod founding;
 mod history;
 mod hold;
@@ -28,7 +30,6 @@ pub mod last_changed;
 pub mod lineage;
 mod peers;
 mod placement;
-mod priority;
 mod promotion;
 mod publish;
 mod recipient;
@@ -115,10 +116,9 @@ pub struct Node<D: Disk, M: Meta> {
     survivor_deleted_in: u64,
 
     agent: AgentFacts,
-    eligibility: eligibility::Eligibility,
-    preference: priority::Preference,
+    observed: findings::Observed,
+    moves: failover::Moves,
     stall: hold::Stall,
-    carrier: carrier::CarrierLoss,
     /// When this node last served the phones. A switchover reports its time without service from there.
     served_ms: u64,
     /// Since when this node has had an active role without a break.
@@ -126,6 +126,8 @@ pub struct Node<D: Disk, M: Meta> {
     /// The node, possibly this one, whose replica is known to differ from the other two.
     divergent: Option<NodeId>,
     disk_trouble: Option<disk_health::DiskTrouble>,
+    /// A disk that has had a fault is not trusted before this time.
+    disk_trusted_ms: u64,
     /// The latest measurement of the store's free space.
     probe: worker::Probe,
     /// The bytes that this node and the better standby can still take.
@@ -189,6 +191,11 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
     pub fn role(&self) -> Role {
         self.role
+    }
+
+    /// Returns why this node cannot serve, if it has halted.
+    pub fn halted(&self) -> Option<&str> {
+        self.halted.as_deref()
     }
 
     pub fn epoch(&self) -> RoleEpoch {

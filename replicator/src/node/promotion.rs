@@ -5,7 +5,9 @@ use super::view::Failover;
 use super::{Node, SwitchoverError};
 use crate::raft::core::Core;
 use crate::raft::memory_log::OldEntries;
+use crate::raft::released;
 use crate::write::epoch::RoleEpoch;
+use holdfast_placement::{self as placement, Reason};
 use holdfast_storage::apply::Committed;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::log::admission;
@@ -14,6 +16,7 @@ use holdfast_storage::meta::Meta;
 use holdfast_storage::meta::key;
 use holdfast_storage::plan;
 use holdfast_storage::types::{Ino, LogIndex, Term};
+use std::sync::Arc;
 
 impl<O: OldEntries> Core<O> {
     /// Collects the facts on which the next step of this node's role depends.
@@ -35,9 +38,9 @@ impl<O: OldEntries> Core<O> {
 
 impl<D: Disk, M: Meta> Node<D, M> {
     pub(super) fn step_role(&mut self) {
-        self.yield_to_preferred();
+        let start = self.fill_vacancy();
         let was = self.role;
-        let facts = self.core.facts_for(was, self.now.boot_ms, self.may_serve());
+        let facts = self.core.facts_for(was, self.now.boot_ms, start.is_some());
         let facts = Facts {
             stalled: self.stall.holds_role,
             pbx_abandoned: self.agent.ends_hold,
@@ -57,7 +60,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             return;
         }
         match role {
-            Role::Promoting { term } => self.promote(term),
+            Role::Promoting { term } => self.promote(term, start),
             Role::Suspended { .. } if matches!(was, Role::Suspended { .. }) => {}
             Role::Suspended { .. } if facts.stalled => {
                 tracing::warn!("suspended: the disks do not respond or cannot be reached; requests wait");
@@ -75,12 +78,20 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
-    fn promote(&mut self, term: u64) {
+    fn promote(&mut self, term: u64, start: Option<placement::Facts>) {
         let (now_ms, given) = (self.now.boot_ms, self.core.given_by());
         self.vip_not_before_ms = now_ms.saturating_add(self.core.address_wait_ms(self.config.vip_wait_ms));
         let outage = self.core.handover_outage();
         let (began_ms, detected_ms) = outage.unwrap_or((self.previous_leader_heard_ms, self.core.campaign_ms));
         let relay = given.and_then(|(_, handover)| handover.relay);
+        let handover = given.map(|(_, handover)| handover).filter(|_| self.core.was_chosen());
+        let decided = handover.and_then(|handover| serde_json::from_str::<placement::Facts>(&handover.facts).ok());
+        let cause = match decided.as_ref().map(|facts| placement::place(facts).reason) {
+            Some(Reason::Fault(finding)) => Some(finding),
+            Some(_) => None,
+            None => handover.and_then(|handover| released::cause(&handover.reason)),
+        };
+        self.moves.came_for = cause.map(|finding| (finding, now_ms));
         let given = given.filter(|_| relay.is_none());
         self.served_ms = now_ms;
         self.failover = Some(Failover {
@@ -93,6 +104,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             given_away: given.map(|(_, handover)| handover.reason.clone()),
             after_exit: relay.map_or(self.core.succeeds_exited_leader(), |relay| relay.after_exit),
             is_relayed: relay.is_some(),
+            facts: decided.or(start).map(Arc::new),
             ..Failover::default()
         });
         self.sequencer.end();

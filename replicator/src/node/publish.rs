@@ -20,6 +20,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
         let shown = &self.view;
         if shown.role != self.role
+            || self.observed.has_changed
             || shown.reign != self.epoch
             || shown.has_settled != self.core.has_settled()
             || shown.leader != self.known_leader()
@@ -89,6 +90,11 @@ impl<D: Disk, M: Meta> Node<D, M> {
     pub(super) fn publish_now(&mut self) {
         self.update_lag();
         self.update_peers();
+        self.observed.has_changed = false;
+        let placement = match &self.switchover {
+            Some(running) => Some(running.facts.clone()),
+            None => (!self.core.follows_other() && !self.withdrawn).then(|| self.placement_facts()),
+        };
         let (core, store) = (&self.core, &self.shared.store);
         let switchover = self.switchover.as_ref().map(|running| {
             let to = self.name(NodeId(running.state.to));
@@ -145,6 +151,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             logs_floor: self.floors().logs_bytes,
             must_release_versions: self.must_release_versions(),
             growth: self.sequencer.growth,
+            findings: self.own_findings(),
+            placement: placement.map(Arc::new),
         });
         self.actions.push(Action::Publish(self.view.clone()));
     }

@@ -1,6 +1,5 @@
 //! Handles commands, and admits file system requests while this node holds the role and the lease.
 
-use super::eligibility::PLANNED;
 use super::role::Role;
 use super::worker::{ApplyWork, KeysWanted};
 use super::{Action, Actions, AgentFacts, Command, Node, Observation};
@@ -112,7 +111,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             Command::Divergent(id) => self.divergent = id,
             Command::Agent(facts) => self.on_agent(facts),
             Command::WriteBehind(is_on) => self.sequencer.write_behind = is_on,
-            Command::Switchover { to, done } => self.begin_switchover(to.as_deref(), PLANNED.into(), Some(done)),
+            Command::Switchover { to, done } => self.order_switchover(to.as_deref(), false, done),
+            Command::ForcedSwitchover { to, done } => self.order_switchover(to.as_deref(), true, done),
             Command::PeerExited(peer, ended) => self.core.leader_exited(peer.0, ended, self.now.boot_ms),
             Command::Drill { dry_run, mut done } => done.send(self.begin_drill(dry_run)),
             Command::ConfirmFounding { dry_run, mut done } => done.send(self.confirm_founding(dry_run)),
@@ -152,6 +152,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             self.core.priority = facts.priority.max(DEFAULT_PRIORITY);
             self.core.set_vip_ungated(facts.vip_ungated);
         }
+        self.observed.has_changed |= (self.agent.orders, self.agent.drained) != (facts.orders, facts.drained);
         self.agent = facts;
     }
 

@@ -26,6 +26,19 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.sequencer.shortage = self.floors().shortage(least);
     }
 
+    /// Returns true unless the store is known to be below its reserve.
+    pub(super) fn has_room(&self) -> bool {
+        let reserve = self.shared.log_bytes;
+        let has_room = |space: holdfast_storage::disk::Space| space.total == 0 || space.above(reserve) > 0;
+        self.probe.space.is_none_or(has_room)
+    }
+
+    /// Returns true if this node's disk is too full for new recordings.
+    pub(super) fn is_below_floor(&self) -> bool {
+        let is_short = |headroom| headroom == 0 || headroom < self.floors().recordings_bytes;
+        self.core.store_total.is_some_and(|total| total > 0) && self.core.store_headroom.is_some_and(is_short)
+    }
+
     /// Returns true if this node is out of room and a handover would restore the writes.
     pub(super) fn is_full_alone(&self) -> bool {
         let known = self.core.store_headroom.zip(self.standby_headrooms());

@@ -17,6 +17,7 @@ use crate::write::apply_buffer::ApplyBuffer;
 use crate::write::epoch::RoleEpoch;
 use crate::write::group_commit::GroupCommit;
 use crate::write::sequencer::{Now, Sequencer};
+use holdfast_placement::{Finding, Findings};
 use holdfast_storage::apply::Applier;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::StoreError;
@@ -69,8 +70,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
         core.grace_ms = config.grace_ms;
         core.hold_ms = config.hold_ms;
         if config.never_serves {
-            (core.priority, core.eligible, core.second_best) = (0, false, false);
+            core.priority = 0;
         }
+        let starting = Findings::NONE.with(Finding::Starting);
+        core.set_findings(starting.with_if(config.never_serves, Finding::NeverServes));
         if let Some(survivor) = survivor {
             core.start_with_survivor(survivor, shared.is_recovering(), config.vip_wait_ticks());
         }
@@ -118,15 +121,15 @@ impl<D: Disk, M: Meta> Node<D, M> {
             switchover: None,
             isolated_until_ms: 0,
             agent: AgentFacts::default(),
-            eligibility: Default::default(),
-            preference: Default::default(),
+            observed: Default::default(),
+            moves: Default::default(),
             survivor_deleted_in: 0,
             stall: Default::default(),
-            carrier: Default::default(),
             served_ms: 0,
             serving_since_ms: None,
             divergent: None,
             disk_trouble: None,
+            disk_trusted_ms: 0,
             room: 0,
             halted: None,
             withdrawn: false,

@@ -108,8 +108,7 @@ impl Switchover {
                     term: self.term,
                     vip_released: self.vip_released,
                     reason: self.reason.clone(),
-                    outage_ms: 0,
-                    relay: None,
+                    ..stream::Handover::default()
                 })
             }
             Step::Flushing if facts.now_ms >= self.since_ms + FLUSH_MAX_MS => {

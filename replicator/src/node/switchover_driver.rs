@@ -1,10 +1,13 @@
 //! Starts a switchover, carries out the steps that `Switchover` decides, and reports its outcome.
 
+use super::findings::member;
 use super::role::Role;
 use super::switchover::{Facts, Next, Step, Switchover};
 use super::{Node, ReplyTo};
 use crate::id::NodeId;
 use crate::raft::core::Unfit;
+use crate::raft::released::PLANNED;
+use holdfast_placement::{self as placement, Action, Finding, Findings};
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;
 use std::sync::atomic::Ordering;
@@ -53,6 +56,8 @@ type Outcome = Result<String, SwitchoverError>;
 
 pub(super) struct Running {
     pub(super) state: Switchover,
+    /// The facts on which it was decided.
+    pub(super) facts: placement::Facts,
     /// Absent if the node started the switchover itself.
     done: Option<ReplyTo<Outcome>>,
 }
@@ -70,43 +75,65 @@ impl Running {
 
 impl<D: Disk, M: Meta> Node<D, M> {
     /// `reason` goes to the next active node, which shows it in status.
-    pub(super) fn begin_switchover(&mut self, to: Option<&str>, reason: String, done: Option<ReplyTo<Outcome>>) {
-        match self.choose_target(to) {
-            Ok(to) => {
-                tracing::info!(to = self.name(to), "starting a switchover");
-                let term = self.role.term();
-                self.role = Role::HandOver { term };
-                let state = Switchover::new(term, to.0, reason, self.now.boot_ms);
-                self.switchover = Some(Running { state, done });
-            }
-            Err(error) => {
-                if let Some(mut done) = done {
-                    done.send(Err(error));
-                }
-            }
+    pub(super) fn begin_switchover(
+        &mut self,
+        to: placement::Node,
+        reason: String,
+        facts: placement::Facts,
+        done: Option<ReplyTo<Outcome>>,
+    ) {
+        tracing::info!(to = self.name(NodeId(to.id())), "starting a switchover");
+        let term = self.role.term();
+        self.role = Role::HandOver { term };
+        let state = Switchover::new(term, to.id(), reason, self.now.boot_ms);
+        self.switchover = Some(Running { state, facts, done });
+    }
+
+    pub(super) fn order_switchover(&mut self, to: Option<&str>, force: bool, mut done: ReplyTo<Outcome>) {
+        match self.decide_switchover(to, force) {
+            Ok((to, facts)) => self.begin_switchover(to, PLANNED.into(), facts, Some(done)),
+            Err(error) => done.send(Err(error)),
         }
     }
 
-    fn choose_target(&self, name: Option<&str>) -> Result<NodeId, SwitchoverError> {
+    /// Returns the target of an ordered switchover, and the facts on which it was chosen.
+    pub(super) fn decide_switchover(
+        &mut self,
+        name: Option<&str>,
+        force: bool,
+    ) -> Result<(placement::Node, placement::Facts), SwitchoverError> {
         if let Some(running) = &self.switchover {
             return Err(SwitchoverError::AlreadyRunning(self.name(NodeId(running.state.to))));
         }
         if !matches!(self.role, Role::Active { .. }) {
             return Err(SwitchoverError::NotActive);
         }
-        let Some(name) = name.map(str::to_owned) else {
-            return self.successor().ok_or(SwitchoverError::NoStandby);
+        let find = |name: &str| match self.config.names.iter().find(|(_, known)| *known == name) {
+            None => Err(SwitchoverError::UnknownNode(name.to_owned())),
+            Some((id, _)) if *id == self.config.id => Err(SwitchoverError::AlreadyActive(name.to_owned())),
+            Some((id, _)) => Ok(member(id.0)),
         };
-        let Some((&id, _)) = self.config.names.iter().find(|(_, known)| **known == name) else {
-            return Err(SwitchoverError::UnknownNode(name));
-        };
-        if id == self.config.id {
-            return Err(SwitchoverError::AlreadyActive(name));
+        let to = name.map(find).transpose()?;
+        self.observe_nodes();
+        let mut facts = self.placement_facts();
+        facts.orders.switchover = Some(placement::Switchover { to, force });
+        match (placement::place(&facts).action, to) {
+            (Action::Move { to }, _) => Ok((to, facts)),
+            (_, None) => Err(SwitchoverError::NoStandby),
+            (_, Some(to)) => Err(SwitchoverError::Unfit {
+                name: self.name(NodeId(to.id())),
+                why: self.refusal(to.id(), facts.findings(to)),
+            }),
         }
-        let divergent = self.divergent.map(|id| id.0);
-        match self.core.takes_over(id.0, self.now.boot_ms, divergent) {
-            Ok(()) => Ok(id),
-            Err(why) => Err(SwitchoverError::Unfit { name, why }),
+    }
+
+    fn refusal(&self, id: u64, findings: Findings) -> Unfit {
+        let lag = || self.core.has_all(id, &self.core.peer(id)?.state?).err();
+        match () {
+            () if findings.contains(Finding::Unreachable) => Unfit::NotReached,
+            () if findings.contains(Finding::Divergent) => Unfit::Differs,
+            () if findings.contains(Finding::NeverServes) => Unfit::NeverServes,
+            () => lag().unwrap_or(Unfit::NotEligible),
         }
     }
 
@@ -157,17 +184,21 @@ impl<D: Disk, M: Meta> Node<D, M> {
             }
             Next::Transfer(mut handover) => {
                 handover.outage_ms = self.now.boot_ms.saturating_sub(self.served_ms).max(1);
+                handover.facts = serde_json::json!(running.facts).to_string();
                 self.switchover = Some(running);
                 let messages = self.core.transfer(to.0, &handover);
                 self.send(messages);
                 self.lose_role();
             }
             Next::Stay(why) => {
-                self.eligibility.stays(self.now.boot_ms);
+                self.moves.note_outcome(false, self.now.boot_ms);
                 self.role = Role::Active { term: self.role.term() };
                 running.finish(Err(SwitchoverError::Abandoned(why)));
             }
-            Next::Ended { taken: true } => running.finish(Ok(self.name(to))),
+            Next::Ended { taken: true } => {
+                self.moves.note_outcome(true, self.now.boot_ms);
+                running.finish(Ok(self.name(to)));
+            }
             Next::Ended { taken: false } => running.finish(Err(SwitchoverError::NotTaken(self.name(to)))),
         }
     }

@@ -1,5 +1,6 @@
 //! Handles the passing of time and the reports of the workers.
 
+use super::disk_health::{DiskTrouble, Fault};
 use super::worker::{Probe, Report};
 use super::{Action, Node};
 use crate::id::NodeId;
@@ -8,6 +9,8 @@ use holdfast_storage::disk::Disk;
 use holdfast_storage::error::chain;
 use holdfast_storage::meta::Meta;
 
+/// A disk is trusted again after this long without a fault.
+const DISTRUST_MS: u64 = 30_000;
 /// The ticks between two log lines about an unreadable log.
 const LOG_EVERY_TICKS: u64 = 100;
 /// The ticks between two measurements of the free space while nothing is written.
@@ -34,15 +37,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.update_placement();
         self.update_stall();
         self.update_disk_trouble();
-        // A node that has just started cannot vote yet, so no leader could transfer the role to it.
-        let sight = self.sight();
-        let (is_eligible, is_second_best) = (sight.is_eligible(), sight.is_second_best());
-        (self.core.healthy_replica, self.core.last_resort) = (
-            sight.has_healthy_replica(),
-            sight.could_serve() && self.core.has_settled(),
-        );
-        self.core.eligible = is_eligible && self.core.has_settled();
-        self.core.second_best = is_second_best && self.core.has_settled();
+        self.observe_nodes();
         self.checks.forget_abandoned();
         self.core.tell_commits(self.checks.are_running());
         // A campaign scans the entries that are not applied yet, and memory no longer has those that are.
@@ -52,9 +47,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let deadline_clock_ms = self.shared.gate.deadline_clock_ms(now_ms);
         self.sequencer.expire(deadline_clock_ms);
         self.parked.expire(deadline_clock_ms);
-        self.leave_at_once();
-        self.leave_if_unfit();
-        self.fail_back();
+        self.keep_or_move_role();
     }
 
     pub(super) fn on_report(&mut self, report: Report) {
@@ -118,6 +111,14 @@ impl<D: Disk, M: Meta> Node<D, M> {
         {
             tracing::warn!("{}", trouble.fault);
         }
-        self.disk_trouble = self.eligibility.disk(found, self.now.boot_ms);
+        let now_ms = self.now.boot_ms;
+        if found.is_some() {
+            self.disk_trusted_ms = now_ms + DISTRUST_MS;
+        }
+        let recovering = (now_ms < self.disk_trusted_ms).then(|| DiskTrouble {
+            for_ms: now_ms + DISTRUST_MS - self.disk_trusted_ms,
+            fault: Fault::Mending,
+        });
+        self.disk_trouble = found.or(recovering);
     }
 }

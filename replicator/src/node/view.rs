@@ -6,6 +6,7 @@ use crate::node::lag::Lag;
 use crate::node::role::Role;
 use crate::write::epoch::RoleEpoch;
 use crate::write::space::{Growth, Shortage};
+use holdfast_placement::{Facts, Findings};
 use holdfast_proto::control as proto;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -82,6 +83,10 @@ pub struct View {
     /// True if kept versions must give up their space.
     pub must_release_versions: bool,
     pub growth: Growth,
+    /// What counts against this node in its present role.
+    pub findings: Findings,
+    /// The facts on which this node decides, or has decided on a running switchover. `None` while it follows a leader.
+    pub placement: Option<Arc<Facts>>,
 }
 
 impl View {
@@ -168,6 +173,8 @@ pub struct Failover {
     pub is_begin_reported: bool,
     /// True if another node won the election and passed the leadership on without serving.
     pub is_relayed: bool,
+    /// The facts on which the previous leader decided for this node, or else those on which this node did.
+    pub facts: Option<Arc<Facts>>,
 }
 
 impl Failover {

@@ -15,7 +15,7 @@ mod progress;
 mod relay;
 mod room;
 mod sound;
-mod standby;
+pub(crate) mod standby;
 mod step;
 mod survivor;
 mod vip_gate;
@@ -30,6 +30,7 @@ use crate::raft::memory_log::{MemoryLog, OldEntries, Wanted};
 use crate::raft::unclean_start::{Forgetful, Permission};
 use crate::raft::wire::PeerMessage;
 use bytes::Bytes;
+use holdfast_placement::Findings;
 use holdfast_proto::history::{Span, Stage};
 use holdfast_proto::stream;
 use holdfast_storage::apply::Committed;
@@ -215,6 +216,10 @@ pub struct Core<O: OldEntries> {
     pub(crate) priority: u32,
     pub(crate) healthy_replica: bool,
     pub(crate) last_resort: bool,
+    /// What is wrong with this node. `set_findings` derives the flags from it.
+    findings: Option<Findings>,
+    /// The time at which this node started.
+    started_ms: u64,
     /// This field and the next four are reported to peers. The core does not compute them.
     pub eligible: bool,
     pub second_best: bool,
@@ -340,6 +345,8 @@ impl<O: OldEntries> Core<O> {
             priority: DEFAULT_PRIORITY,
             healthy_replica: true,
             last_resort: false,
+            findings: None,
+            started_ms: now_ms,
             eligible: true,
             second_best: true,
             store_free: 0,

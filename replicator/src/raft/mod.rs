@@ -5,5 +5,6 @@
 pub mod core;
 pub mod lease;
 pub mod memory_log;
+pub mod released;
 pub mod unclean_start;
 pub mod wire;

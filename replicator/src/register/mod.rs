@@ -16,10 +16,11 @@ pub mod configuration;
 pub mod history;
 pub mod turns;
 
+use crate::node::AgentFacts;
 use crate::node::lineage::Lineage;
 use futures::FutureExt as _;
 use futures::future::select_all;
-use holdfast_proto::control::{LeaseFacts, NodeStatus, Order, Orders};
+use holdfast_proto::control::{AgentReport, LeaseFacts, NodeStatus, Order, Orders};
 use holdfast_status::orders::{self, STOP, in_force, revision};
 use std::sync::Arc;
 
@@ -302,4 +303,30 @@ pub fn with_orders(facts: LeaseFacts, copy: &Orders) -> LeaseFacts {
             .collect(),
         ..facts
     }
+}
+
+/// Adds the orders to what the node decides on.
+pub fn with_placement_orders(mut facts: AgentFacts, copy: &Orders, node: &str) -> AgentFacts {
+    let given = |key: &str| in_force(copy, key).map(|order| order.revision);
+    let drain = given(&orders::drain(node));
+    (facts.drained, facts.stop_order) = (drain.is_some(), stop_in_force(copy));
+    facts.orders = holdfast_placement::Orders {
+        drain,
+        stop: orders::stop_on(copy, node).map(|order| order.revision),
+        maintenance: given(orders::MAINTENANCE),
+        is_waiting: orders::waiting(copy).is_some(),
+        ..facts.orders
+    };
+    facts
+}
+
+/// Returns the keys and values that an agent's report changes. A standby may record only what concerns itself.
+pub fn records<'a>(
+    report: &'a AgentReport,
+    node: &str,
+    is_active: bool,
+) -> impl Iterator<Item = (String, String)> + 'a {
+    let own = orders::agent_record(node);
+    let allowed = report.records.iter().filter(move |(key, _)| is_active || **key == own);
+    allowed.map(|(key, value)| (format!("{}{key}", orders::RECORD_PREFIX), value.clone()))
 }

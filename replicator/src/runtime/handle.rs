@@ -260,6 +260,13 @@ impl Handle {
         outcome.await.unwrap_or(Err(SwitchoverError::Stopping))
     }
 
+    /// Like `switch_over`, but accepts a standby with a worse grade than this node's.
+    pub async fn force_switchover(&self, to: Option<String>) -> Result<String, SwitchoverError> {
+        let (done, outcome) = channel::one();
+        self.send(Command::ForcedSwitchover { to, done });
+        outcome.await.unwrap_or(Err(SwitchoverError::Stopping))
+    }
+
     /// Passes on the report of a peer's vip-agent that its daemon has exited.
     pub fn peer_exited(&self, peer: NodeId, ended: Leadership) {
         self.send(Command::PeerExited(peer, ended));

@@ -46,6 +46,7 @@ fn messages() -> Vec<(&'static str, PeerMessage)> {
         .into();
     });
     let state = stream::NodeState {
+        findings: None,
         priority: None,
         healthy_replica: false,
         last_resort: false,
@@ -88,6 +89,7 @@ fn messages() -> Vec<(&'static str, PeerMessage)> {
         next: Bytes::from_static(b"next"),
     };
     let handover = stream::Handover {
+        facts: String::new(),
         relay: None,
         outage_ms: 0,
         term: 7,

@@ -12,7 +12,7 @@ kinds! {
         advice: "Start a second node or fix the network. If only this node is isolated, the other two serve.",
     }
     NoActiveNode, NO_ACTIVE_NODE = "no-active-node", Roles, Outage {
-        text: "An election is running, or no node is eligible.",
+        text: "An election is running, or no node is able to serve. `holdfast why` tells which.",
         advice: "An election takes about two seconds, or up to 30 after an unclean shutdown of several nodes. If this \
             lasts, fix what keeps the nodes from taking over.",
     }
@@ -133,7 +133,7 @@ kinds! {
     }
     DiskSlow, DISK_SLOW = "disk-slow", Data, Alarm {
         text: "A disk is slow or does not respond. An active node hands over.",
-        advice: "Check the kernel log, `smartctl` and `iostat -x 1`. The node is eligible 30 seconds after the disk \
+        advice: "Check the kernel log, `smartctl` and `iostat -x 1`. The node is ready 30 seconds after the disk \
             recovers.",
     }
     DiskError, DISK_ERROR = "disk-error", Data, Alarm {
@@ -166,7 +166,7 @@ kinds! {
     ReplicasDiffer, REPLICAS_DIFFER = "replicas-differ", Data, Alarm {
         text: "The replicas' digests do not match.",
         advice: "`holdfast check` shows where, and `holdfast check --repair` repairs it. If the check finds nothing, \
-            run `holdfast scrub` on each node. A divergent node becomes active only if no other can. See \
+            run `holdfast scrub` on each node. A divergent node becomes active only if no other is better. See \
             [Divergent replica](#divergent-replica).",
     }
     ScrubFailed, SCRUB_FAILED = "scrub-failed", Data, Alarm {
@@ -286,7 +286,7 @@ kinds! {
         advice: "Nothing, if it accepts only the VIP. Otherwise check the standby's routes and firewall.",
     }
     VipRoutesDiffer, VIP_ROUTES_DIFFER = "vip-routes-differ", Vip, Alarm {
-        text: "A node routes a network differently from the others. Such a standby takes over only if no other can.",
+        text: "A node routes a network differently from the others. Such a standby takes over only if no other is better.",
         advice: "Give the nodes the same permanent routes. On the active node, remove one with `ip route flush exact \
             PREFIX`, because vip-agent keeps a copy. If the difference is intended, run `holdfast clear`.",
     }
@@ -296,7 +296,7 @@ kinds! {
     }
     VipNetworkSilent, VIP_NETWORK_SILENT = "vip-network-silent", Vip, Alarm {
         text: "A standby has a link but no longer receives the other nodes' probes. It takes over only if no other \
-            node can.",
+            node is better.",
         advice: "Check the switch port and VLAN of this node, then of the active node. If the servers are now \
             isolated from each other on purpose, run `holdfast clear`.",
     }
@@ -336,7 +336,7 @@ kinds! {
             [Watchdog](configuration.md#watchdog).",
     }
     UnitFailed, UNIT_FAILED = "unit-failed", Pbx, Outage {
-        text: "[Restarts](units.md) did not help. A critical unit causes a failover if a standby is ready.",
+        text: "[Restarts](units.md) did not help. A critical unit causes a failover if a standby is better.",
         advice: "Read the unit's log, fix the cause and run `holdfast clear`.",
     }
     UnitUnhealthy, UNIT_UNHEALTHY = "unit-unhealthy", Pbx, Outage {
@@ -402,7 +402,7 @@ kinds! {
     SoftwareDiffers, SOFTWARE_DIFFERS = "software-differs", Pbx, Alarm {
         text: "A standby has other images or files than the active node.",
         advice: "Copy them from the active node, images with `docker save ID | ssh NODE docker load`. Do not pull. \
-            Until then this node takes over only if no matching node can, or with `holdfast switchover --force`. \
+            Until then this node takes over only if no other is better, or with `holdfast switchover --force`. \
             See [Equal software](units.md#equal-software).",
     }
     PbxStopped, PBX_STOPPED = "pbx-stopped", Pbx, Pause {

@@ -4,7 +4,7 @@
 use super::random::Random;
 use super::timers;
 use super::vip_mix::AgentKind;
-use holdfast_replicator::AgentFacts;
+use holdfast_proto::control::AgentReport;
 use std::collections::VecDeque;
 use std::time::Duration;
 use vip_agent::core::{AddressEvent, Core, Duty, Event, Outcome, Policy, Seen, UnitPolicy, Verb, VipPolicy};
@@ -48,7 +48,7 @@ pub struct Agent {
     core: Core,
     pub kind: AgentKind,
     running: bool,
-    report: Option<AgentFacts>,
+    report: Option<AgentReport>,
 }
 
 /// What the machine around the agent is like at this moment.
@@ -216,8 +216,8 @@ impl Agent {
     }
 
     /// What the daemon is to hear, if it has changed.
-    pub fn report(&mut self, now_ms: u64) -> Option<AgentFacts> {
-        let report = AgentFacts::of(Some(&vip_agent::role_report(&self.core, at(now_ms))), true);
+    pub fn report(&mut self, now_ms: u64) -> Option<AgentReport> {
+        let report = vip_agent::role_report(&self.core, at(now_ms));
         if self.report.as_ref() == Some(&report) {
             return None;
         }

@@ -2,8 +2,10 @@
 
 use super::agent::{Agent, Around};
 use super::world::{What, Whom, World};
-use holdfast_replicator::AgentFacts;
+use holdfast_placement::Findings;
+use holdfast_proto::control::AgentReport;
 use holdfast_replicator::node::Command;
+use holdfast_replicator::{AgentFacts, register};
 
 impl World {
     pub(super) fn start_agent(&mut self, id: u64) {
@@ -25,8 +27,8 @@ impl World {
         machine.agent_start += 1;
         machine.agent_frozen_us = 0;
         let start = machine.start;
-        // Without it this node isn't eligible; what it held it may still hold.
-        let gone = AgentFacts::of(None, true);
+        // What the agent held, the machine may still hold.
+        let gone = self.agent_facts(id, None);
         self.schedule(1000, Whom::Daemon(id, start), What::Daemon(Command::Agent(gone).into()));
     }
 
@@ -78,10 +80,9 @@ impl World {
         for (in_us, unit, job, verb) in later {
             self.schedule(in_us, Whom::Agent(id, start), What::AgentUnit(unit, job, verb));
         }
-        if let Some(mut report) = report {
-            report.stop_order = self.machines[id as usize - 1].register.stop_in_force();
-            (report.priority, report.failback_after_ms) =
-                (self.machines[id as usize - 1].priority, self.failback_after_ms);
+        if let Some(report) = report {
+            self.keep_records(id, &report);
+            let report = self.agent_facts(id, Some(&report));
             let arrives_us = now_us + self.random.between(50, 2000);
             let heard_us = &mut self.machines[id as usize - 1].agent_heard_us;
             *heard_us = arrives_us.max(*heard_us + 1);
@@ -99,6 +100,24 @@ impl World {
             let late = self.random.between(0, 2000);
             self.schedule(20_000 + late, Whom::Agent(id, start), What::AgentTick);
         }
+    }
+
+    /// Returns what the daemon passes on to its node.
+    fn agent_facts(&self, id: u64, report: Option<&AgentReport>) -> AgentFacts {
+        let machine = &self.machines[id as usize - 1];
+        let mut facts = AgentFacts::of(report, true);
+        (facts.priority, facts.differences) = (machine.priority, machine.findings);
+        facts.orders.failback_after_ms = self.failback_after_ms;
+        facts.calls = Some(if self.failback_after_ms.is_some() { 0 } else { 2 });
+        register::with_placement_orders(facts, &self.register(id).copy, &format!("n{id}"))
+    }
+
+    /// Gives a machine findings whose causes are not simulated, such as a lost trunk.
+    pub(super) fn set_findings(&mut self, id: u64, findings: Findings) {
+        self.tell(&format!("n{id} has the findings {findings:?}"));
+        let machine = &mut self.machines[id as usize - 1];
+        machine.findings = findings;
+        machine.agent.iter_mut().for_each(Agent::connected);
     }
 
     /// The daemon tells its agent what it is.

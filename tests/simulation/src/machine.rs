@@ -72,6 +72,8 @@ pub struct Machine {
     pub timers: Timers,
     /// A change to or from 0 takes effect at the next start.
     pub priority: u32,
+    /// The findings whose causes are not simulated.
+    pub findings: holdfast_placement::Findings,
     pub geometry: Geometry,
     pub kernel: Kernel,
     pub daemon: Option<Daemon>,
@@ -149,6 +151,7 @@ impl Machine {
             store_ids: StoreIdFile::default(),
             timers: Timers::default(),
             priority: 1,
+            findings: holdfast_placement::Findings::NONE,
             geometry,
             kernel: Kernel::default(),
             daemon: None,

@@ -1,10 +1,12 @@
-//! What the manual tells an operator to do about lost and obsolete stores, once the faults have stopped.
+//! What the manual tells an operator to do about lost and obsolete stores and standing orders, once the faults have stopped.
 
 use super::clock::SECOND;
 use super::machine::Machine;
 use super::promises::ONE_HISTORY;
+use super::random::Random;
 use super::world::{What, Whom, World};
 use holdfast_replicator::node::Command;
+use holdfast_status::orders;
 
 /// The operator gives the nodes this long to choose a side, and to overwrite nothing, before a store is emptied.
 const SETTLED_US: u64 = 6 * SECOND;
@@ -20,9 +22,15 @@ pub struct Operator {
     is_founding: bool,
 }
 
+fn standing_orders() -> Vec<String> {
+    let drains = ["n1", "n2", "n3"].map(orders::drain);
+    [&[orders::STOP, orders::MAINTENANCE].map(str::to_owned)[..], &drains].concat()
+}
+
 impl World {
     pub(super) fn operate(&mut self) {
         self.schedule(SECOND, Whom::World, What::Operate);
+        self.take_orders_back();
         let (active, now_us) = (self.active(), self.now_us);
         let seen = self.operator.seen.filter(|(known, _)| *known == active);
         let (_, since_us) = *self.operator.seen.insert(seen.unwrap_or((active, now_us)));
@@ -35,6 +43,36 @@ impl World {
             }
             None if self.operator.may_recover && now_us >= since_us + PATIENCE_US => self.recover_best_store(),
             None => {}
+        }
+    }
+
+    pub(super) fn give_placement_order(&mut self, id: u64, dice: &mut Random) {
+        let keys = [
+            standing_orders(),
+            [orders::RESTART, orders::CLEAR, orders::WAITING]
+                .map(str::to_owned)
+                .into(),
+        ]
+        .concat();
+        let (key, on) = (
+            keys[dice.between(0, keys.len() as u64) as usize].clone(),
+            dice.chance(650),
+        );
+        if dice.chance(150) {
+            let (to, done) = (dice.chance(500).then(|| format!("n{id}")), Box::new(drop));
+            self.daemon(self.active_or(id), Command::ForcedSwitchover { to, done }.into());
+        } else if self.machines[id as usize - 1].replica().is_some() {
+            self.tell(&format!("n{id} sets the order {key} to {on}"));
+            self.give(id, key, on);
+        }
+    }
+
+    fn take_orders_back(&mut self) {
+        for (id, key) in (1..=3).flat_map(|id| standing_orders().into_iter().map(move |key| (id, key))) {
+            let is_on = orders::in_force(&self.register(id).copy, &key).is_some();
+            if is_on && self.machines[id as usize - 1].replica().is_some() {
+                self.give(id, key, false);
+            }
         }
     }
 

@@ -88,6 +88,10 @@ pub enum Kind {
     DiskHangs,
     /// An operator gives an order.
     Order,
+    /// An operator gives or takes back an order that concerns the PBX's place.
+    PlacementOrder,
+    /// A node gets a finding, or loses all those that it got this way.
+    Finding,
 }
 
 impl Kind {
@@ -201,11 +205,14 @@ impl Plan {
         split_histories(seed, ends_us, &mut faults);
         hang_a_disk(seed, ends_us, &mut faults);
         give_orders(seed, ends_us, &mut faults);
+        influence_placement(seed, ends_us, &mut faults);
         Self { faults, ends_us }
     }
 
     pub(super) fn has_orders(&self) -> bool {
-        self.faults.iter().any(|fault| fault.kind == Kind::Order)
+        self.faults
+            .iter()
+            .any(|fault| matches!(fault.kind, Kind::Order | Kind::PlacementOrder))
     }
 }
 
@@ -322,6 +329,14 @@ fn give_orders(seed: u64, ends_us: u64, faults: &mut Vec<Fault>) {
     let mut random = Random::of(seed, 28);
     if random.chance(250) {
         add(&mut random, 12, 3 * SECOND..ends_us, |_| Kind::Order, faults);
+    }
+}
+
+fn influence_placement(seed: u64, ends_us: u64, faults: &mut Vec<Fault>) {
+    let mut random = Random::of(seed, 29);
+    if random.chance(300) {
+        let kind = |random: &mut Random| random.one_of(&[Kind::PlacementOrder, Kind::Finding]);
+        add(&mut random, 20, 3 * SECOND..ends_us, kind, faults);
     }
 }
 

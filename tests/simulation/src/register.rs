@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use holdfast_proto::control::{LeaseFacts, Order, Orders};
+use holdfast_proto::control::{AgentReport, LeaseFacts, Order, Orders};
 use holdfast_replicator::NodeId;
 use holdfast_replicator::exchange::EVERY_MS;
 use holdfast_replicator::integrity::{Environment as _, IntegrityError};
@@ -289,6 +289,21 @@ impl World {
             };
             register::write(&node, &changes).await
         })
+    }
+
+    /// Stores the records of an agent's report, as the daemon does.
+    pub(super) fn keep_records(&mut self, id: u64, report: &AgentReport) {
+        let replica = self.machines[id as usize - 1].replica();
+        let Some(is_active) = replica.filter(|_| self.has_register).map(|it| it.role().accepts()) else {
+            return;
+        };
+        for (key, value) in register::records(report, &format!("n{id}"), is_active) {
+            self.on_register(id, async move |node| {
+                if orders::in_force(&node.copy(), &key).is_none_or(|known| known.value != value) {
+                    register::record(&node, &key, true, value);
+                }
+            });
+        }
     }
 
     pub(super) fn start_register(&mut self, id: u64) {

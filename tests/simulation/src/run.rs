@@ -8,6 +8,7 @@ use super::random::Random;
 use super::scenarios::Scenario;
 use super::world::{Options, What, Whom, World};
 use super::{operator, timers};
+use holdfast_placement::Findings;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// After the last fault some node serves within this time, ...
@@ -154,6 +155,9 @@ impl World {
         self.schedule(5 * SECOND, Whom::World, What::UnblockResync);
         self.schedule(SECOND, Whom::World, What::Operate);
         for id in 1..=3 {
+            if self.machines[id as usize - 1].findings != Findings::NONE {
+                self.set_findings(id, Findings::NONE);
+            }
             // Who stands still goes on when its time is over: what it is told later mustn't overtake what waits for it.
             let machine = &mut self.machines[id as usize - 1];
             (machine.disk_held_us, machine.away_until_us, machine.pbx_broken_until_us) = (0, 0, 0);

@@ -11,6 +11,7 @@ use super::plan::{Fault, Kind};
 use super::random::Random;
 use super::replica::Turn;
 use super::world::{What, Whom, World};
+use holdfast_placement::{Finding, Findings};
 use holdfast_replicator::integrity::check::Scope;
 use holdfast_replicator::node::Command;
 use holdfast_replicator::node::role::Role;
@@ -193,6 +194,18 @@ impl World {
                 if replica.is_some_and(|replica| replica.shared.lineage.history() != 0) {
                     self.give(any, self.order_key(any), true);
                 }
+            }
+            Kind::PlacementOrder => self.give_placement_order(any, &mut dice),
+            Kind::Finding => {
+                let (known, new) = (self.machines[any as usize - 1].findings, dice.one_of(Finding::ALL));
+                self.set_findings(
+                    any,
+                    if dice.chance(300) {
+                        Findings::NONE
+                    } else {
+                        known.with(new)
+                    },
+                );
             }
             Kind::Away => {
                 let long = dice.between(8, 20) * SECOND;

@@ -125,6 +125,45 @@ fn planned_work_waits_for_zero_calls_and_a_fault_does_not() {
 }
 
 #[test]
+fn why_predicts_and_explains_a_failover_and_a_later_order_cancels_a_waiting_one() {
+    let mut options = with_pbx();
+    options.units += "calls_command = ['/bin/echo', '2']\n";
+    let lab = lab(options);
+    let (first, _) = settled(&lab);
+    let standbys = lab.others(first.name());
+    let (drained, successor) = (standbys[0].clone(), standbys[1]);
+    let why = |options: &str| -> Value {
+        serde_json::from_str(&holdfast(successor, &format!("why --json{options}")).unwrap()).unwrap()
+    };
+    let is_waiting = |expected: bool| {
+        let shown = || Ok((lab.status()?["intended"]["waiting"].is_object() == expected).then_some(()));
+        wait_for("the waiting order in status", PATIENCE, shown).unwrap();
+    };
+    holdfast(&drained, "pbx restart --when-idle --deadline 1s").unwrap_err();
+    is_waiting(false);
+    let node = drained.clone();
+    let waiting = start(move || holdfast(&node, "switchover --when-idle"));
+    is_waiting(true);
+    assert!(why("")["next"].as_str().unwrap().contains("`holdfast switchover` runs"));
+    holdfast(&first, &format!("node drain {}", drained.name())).unwrap();
+    let refusal = waiting.within(PATIENCE).unwrap().unwrap_err();
+    assert!(format!("{refusal:#}").contains("has cancelled it"), "{refusal:#}");
+    is_waiting(false);
+
+    wait_for("the drained node's grade", PATIENCE, || {
+        Ok((why("")["successors"] == serde_json::json!([successor.name()])).then_some(()))
+    })
+    .unwrap();
+    assert_eq!(why(&format!(" --if {}=down", first.name()))["target"], successor.name());
+    first.kill().unwrap();
+    assert_eq!(wait_other(&lab, &first).name(), successor.name());
+    let event = wait_event(successor, "failover");
+    let explained = why(&format!(" --event {:.8}", event["id"].as_str().unwrap()));
+    assert_eq!(explained["target"], successor.name());
+    assert!(explained["nodes"].to_string().contains("barred"), "{explained}");
+}
+
+#[test]
 fn a_restarted_agent_outlasts_an_invalid_file_and_replaces_a_renamed_unit() {
     let lab = lab(with_pbx());
     let (first, pbx) = settled(&lab);

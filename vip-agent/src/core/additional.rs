@@ -1,7 +1,9 @@
 //! The VIPs after the first. Each follows the lease like the first, but its fault never keeps the PBX from running on
-//! the others: the role moves if a standby is free of faults, and stays otherwise.
+//! the others: it only makes the node's grade `Partial`.
 
 use std::time::Duration;
+
+use holdfast_placement::Finding;
 
 use super::notices::Notices;
 use super::{Address, AddressEvent, Duty, VipPolicy, Want};
@@ -103,13 +105,21 @@ impl Additional {
         self.members.iter().any(Member::is_faulty)
     }
 
+    pub(super) fn faults(&self) -> impl Iterator<Item = Finding> {
+        let faulty = self.members.iter().filter(|member| member.is_faulty());
+        faulty.map(|member| match member.address.lacks_carrier() {
+            true => Finding::AdditionalLinkDown,
+            false => Finding::AdditionalVipFailed,
+        })
+    }
+
     /// Why this node, as a standby, should take over only if no other can.
     pub(super) fn objections(&self) -> impl Iterator<Item = String> {
         self.members.iter().filter_map(|member| {
             let failed =
                 "the VIP could not be added here when this node was active; fix the cause, then run `holdfast clear`";
             let trouble = member.address.trouble().map(str::to_owned);
-            let why = trouble.or_else(|| member.address.objection());
+            let why = trouble.or_else(|| Some(member.address.objection()?.1));
             let why = why.or_else(|| member.has_failed.then(|| failed.to_owned()))?;
             Some(format!("{}: {why}", member.name))
         })

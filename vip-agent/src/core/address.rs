@@ -6,6 +6,9 @@ mod witness;
 
 use std::time::Duration;
 
+use holdfast_placement::Finding;
+
+use super::findings::Objection;
 use super::notices::Notices;
 use super::{Duty, VipPolicy};
 use crate::clock::{BootMs, Now, UnixMs};
@@ -221,12 +224,20 @@ impl Address {
         (self.trouble().is_some() && !self.held()) || self.reachability.is_faulty()
     }
 
+    /// Returns what is wrong with the VIP on the active node.
+    pub(super) fn fault(&self) -> Option<Finding> {
+        match self.reachability.finding() {
+            _ if self.lacks_carrier() => Some(Finding::LinkDown),
+            finding => finding.or(self.is_unreachable().then_some(Finding::VipFailed)),
+        }
+    }
+
     pub(super) fn lacks_carrier(&self) -> bool {
         self.interface().is_some() && !self.reachability.has_link()
     }
 
     /// Why this node, as a standby, should take over only if no other can.
-    pub(super) fn objection(&self) -> Option<String> {
+    pub(super) fn objection(&self) -> Option<Objection> {
         self.reachability.objection()
     }
 

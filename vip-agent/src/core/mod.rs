@@ -14,11 +14,13 @@ mod address;
 mod commands;
 mod daemon_exit;
 mod exit;
+mod findings;
 mod notices;
 mod orders;
 mod pbx;
 mod probes;
 pub(crate) mod reach;
+mod record;
 mod restarts;
 mod services;
 mod track;
@@ -201,6 +203,10 @@ pub struct Core {
     gate_closes_at: Option<BootMs>,
     pbx: Pbx,
     orders: OrderTracker,
+    /// This agent's record as the register has it.
+    recorded: Option<record::Record>,
+    /// How the VIP failed under an earlier agent, when this node was last active.
+    earlier_vip_failures: Vec<String>,
     /// Term of the file-system session that running units belong to.
     session: Option<u64>,
     /// Units that still run belong to an earlier session: their files are dead.
@@ -241,6 +247,8 @@ impl Core {
             gate_closes_at: None,
             pbx: Pbx::new(policy.units, now),
             orders: OrderTracker::default(),
+            recorded: None,
+            earlier_vip_failures: Vec::new(),
             session: None,
             stale: false,
             role_term: 0,
@@ -384,43 +392,6 @@ impl Core {
         self.pbx.all_healthy_since()
     }
 
-    /// Why this node shouldn't become (or stay) active; empty: it may.
-    pub fn not_eligible_because(&self, now: Now) -> Vec<String> {
-        let mut reasons = Vec::new();
-        if self.shutdown {
-            reasons.push("vip-agent is being stopped".to_owned());
-        }
-        if let Some(trouble) = self.address.as_ref().and_then(Address::trouble) {
-            reasons.push(trouble.to_owned());
-        }
-        let standing = self.standing(now.boot);
-        if matches!(standing, Standing::Idle | Standing::Waiting) {
-            reasons.extend(self.address.as_ref().and_then(Address::objection));
-            reasons.extend(self.additional.objections().chain(self.commands.objection()));
-            reasons.extend(self.reach.objections());
-        }
-        reasons.extend(self.pbx.not_eligible_because(now.boot, standing));
-        reasons
-    }
-
-    /// Without a role: what makes this node ineligible may be as bad on the others, or over when it serves.
-    pub fn is_last_resort(&self, now: Now) -> bool {
-        let address_is_well = self.address.as_ref().and_then(Address::trouble).is_none();
-        let has_reasons = !self.not_eligible_because(now).is_empty();
-        !self.shutdown && address_is_well && has_reasons && self.pbx.could_be_tried(self.standing(now.boot))
-    }
-
-    /// On an active node: nothing that this agent did has brought a unit, or the address, up. Another node may do better.
-    pub fn gives_up(&self, now: Now) -> bool {
-        let is_active = self.facts.as_ref().is_some_and(|facts| facts.role == Role::Active);
-        is_active && !self.shutdown && (self.pbx.has_given_up(now.boot) || self.is_vip_unreachable())
-    }
-
-    /// A critical unit has failed on this active node.
-    pub fn pbx_failed(&self, now: Now) -> bool {
-        self.gives_up(now) && self.pbx.has_given_up(now.boot)
-    }
-
     pub(crate) fn unit_that_failed_here(&self) -> Option<&str> {
         self.pbx.unit_that_failed_here()
     }
@@ -437,17 +408,17 @@ impl Core {
 
     /// The revision of the last `holdfast pbx restart` for which all units have been stopped.
     pub fn restart_revision(&self) -> u64 {
-        self.orders.restarted()
+        self.orders.completed.restart
     }
 
     /// The revision of each `holdfast pbx restart NAME` that has been taken up.
     pub(crate) fn part_restarts(&self) -> HashMap<String, u64> {
-        self.orders.part_restarts.clone()
+        self.orders.completed.parts.clone().into_iter().collect()
     }
 
     /// What the cluster should remember and does not have yet.
     pub(crate) fn changed_records(&self) -> HashMap<String, String> {
-        self.pbx.changed_records().collect()
+        self.pbx.changed_records().chain(self.changed_record()).collect()
     }
 
     pub fn notices(&self) -> Vec<Notice> {
@@ -541,6 +512,7 @@ impl Core {
     }
 
     fn hear_facts(&mut self, now: Now, facts: Facts) {
+        self.hear_record(&facts);
         if matches!(facts.role, Role::Lost | Role::Suspended) {
             self.pbx.excuse(now.boot);
         }
@@ -550,10 +522,11 @@ impl Core {
         if facts.role == Role::Standby && facts.stable_elsewhere {
             self.pbx.hear_stable_elsewhere();
         }
-        let is_cleared = self
-            .facts
-            .as_ref()
-            .is_some_and(|last| facts.orders.clear_revision > last.orders.clear_revision);
+        self.pbx.hear_records(&facts);
+        let is_cleared = self.orders.hear(&facts, now, &mut self.pbx, &mut self.notices);
+        if is_cleared || facts.role == Role::Active {
+            self.earlier_vip_failures.clear();
+        }
         if let Some(address) = self.address.as_mut().filter(|_| is_cleared) {
             address.forget_failures();
             self.additional.forget_failures();
@@ -561,8 +534,6 @@ impl Core {
             self.reach.forget();
         }
         self.reach.report.node.clone_from(&facts.node);
-        self.pbx.hear_records(&facts);
-        self.orders.hear(&facts, now, &mut self.pbx, &mut self.notices);
         match facts.role {
             Role::Promoting | Role::Active | Role::Suspended | Role::Handover => {
                 if !self.same_session(&facts) {

@@ -35,7 +35,7 @@ fn a_stopped_pbx_keeps_the_vip_and_stays_stopped_through_a_failover() {
 }
 
 #[test]
-fn a_restart_is_carried_out_once_and_not_by_an_agent_that_starts_later() {
+fn a_restart_is_carried_out_once_and_not_by_the_successor_of_an_older_agent() {
     let mut world = World::new(1).activated();
     world.orders.restart_revision = 4;
     run(&mut world, 5000);
@@ -46,6 +46,53 @@ fn a_restart_is_carried_out_once_and_not_by_an_agent_that_starts_later() {
     (later.orders, later.running) = (world.orders, vec![true]);
     run(&mut later, 2000);
     assert_eq!((later.verbs(), later.state(0)), (vec![], "healthy"));
+}
+
+/// Replaces the agent. The new one finds the register and the units as they are.
+fn successor(world: &World) -> World {
+    let mut next = World::new(world.running.len());
+    (next.orders, next.running, next.records) = (world.orders, world.running.clone(), world.records.clone());
+    next
+}
+
+#[test]
+fn an_order_that_arrives_between_two_agents_is_carried_out_once() {
+    let mut world = World::new(1).activated();
+    world.orders.restart_revision = 4;
+    let mut second = successor(&world);
+    run(&mut second, 5000);
+    assert_eq!(second.verbs(), [(0, Verb::Stop), (0, Verb::Start)]);
+    assert_eq!(second.core.restart_revision(), 4);
+
+    second.orders.maintenance = true;
+    run(&mut second, 1000);
+    order_stop(&mut second, true);
+    let mut third = successor(&second);
+    assert_eq!(third.state(0), "unknown");
+    run(&mut third, 5000);
+    assert_eq!(third.verbs(), [(0, Verb::Stop)]);
+
+    // The vendor's script starts the PBX during maintenance.
+    third.running[0] = true;
+    let mut fourth = successor(&third);
+    run(&mut fourth, 5000);
+    assert_eq!(fourth.verbs(), []);
+}
+
+#[test]
+fn a_failure_outlives_the_agent_until_it_is_cleared() {
+    let mut world = World::new(1).activated();
+    world.sick[0] = true;
+    run(&mut world, 600_000);
+    assert!(world.core.pbx_failed(at(world.now)));
+    for (clear_revision, has_failed) in [(0, true), (2, false)] {
+        let mut next = successor(&world);
+        next.orders.clear_revision = clear_revision;
+        next.hear(Role::Standby, 8, 0);
+        next.pass(3000);
+        let findings = next.core.findings(at(next.now));
+        assert_eq!(findings.contains(holdfast_placement::Finding::FailedBefore), has_failed);
+    }
 }
 
 #[test]

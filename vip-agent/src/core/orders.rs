@@ -4,32 +4,59 @@ use super::notices::Notices;
 use super::pbx::Pbx;
 use crate::clock::Now;
 use crate::lease::{Facts, Orders};
-use std::collections::HashMap;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The orders that have been carried out on this node. A new agent carries out those that are newer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Completed {
+    stop: u64,
+    pub(super) restart: u64,
+    clear: u64,
+    maintenance: bool,
+    /// The restarts of single units and services, by `UNIT` or `UNIT/SERVICE`.
+    pub(super) parts: BTreeMap<String, u64>,
+}
 
 #[derive(Default)]
 pub(super) struct OrderTracker {
-    /// `None` until the daemon has spoken. Orders given before this agent started are not carried out again.
-    known: Option<Orders>,
+    current: Orders,
     /// A stop or a restart was ordered, and not all units have stopped yet.
     stop_due: bool,
-    restarted: u64,
-    pub(super) part_restarts: HashMap<String, u64>,
+    pub(super) completed: Completed,
 }
 
 impl OrderTracker {
-    pub(super) fn hear(&mut self, facts: &Facts, now: Now, pbx: &mut Pbx, notices: &mut Notices) {
+    /// Call this before the first facts are heard. Without a record, the last agent was of an older release, and the
+    /// orders so far count as carried out.
+    pub(super) fn resume(&mut self, recorded: Option<Completed>, facts: &Facts) {
+        self.completed = recorded.unwrap_or_else(|| Completed {
+            stop: facts.orders.stop_revision,
+            restart: facts.orders.restart_revision,
+            clear: facts.orders.clear_revision,
+            maintenance: facts.orders.maintenance,
+            parts: facts.part_restarts.clone().into_iter().collect(),
+        });
+        self.current = Orders {
+            stop_revision: self.completed.stop,
+            restart_revision: self.completed.restart,
+            clear_revision: self.completed.clear,
+            maintenance: self.completed.maintenance,
+            ..Orders::default()
+        };
+    }
+
+    /// Returns true if there has been a `holdfast clear`.
+    pub(super) fn hear(&mut self, facts: &Facts, now: Now, pbx: &mut Pbx, notices: &mut Notices) -> bool {
         for (path, revision) in &facts.part_restarts {
-            let known = self.part_restarts.entry(path.clone()).or_default();
-            if *revision > *known && self.known.is_some() {
-                pbx.order_restart(path);
+            let known = self.completed.parts.entry(path.clone()).or_default();
+            if *revision <= *known || pbx.order_restart(path) {
+                *known = *revision;
             }
-            *known = (*known).max(*revision);
         }
         let new = facts.orders;
-        let Some(old) = self.known.replace(new) else {
-            self.restarted = new.restart_revision;
-            return;
-        };
+        let old = std::mem::replace(&mut self.current, new);
         let is_cleared = new.clear_revision > old.clear_revision;
         let is_restarted = new.restart_revision > old.restart_revision;
         let is_stopped_or_started = new.stop_revision > old.stop_revision;
@@ -44,27 +71,24 @@ impl OrderTracker {
             pbx.allow_start();
             self.stop_due |= is_restarted || new.stopped;
         }
+        is_cleared
     }
 
     pub(super) fn settle(&mut self, pbx: &Pbx) {
-        if self.stop_due && pbx.all_stopped() {
-            self.stop_due = false;
-            self.restarted = self.current().restart_revision;
+        let (completed, current) = (&mut self.completed, self.current);
+        self.stop_due &= !pbx.all_stopped();
+        (completed.clear, completed.maintenance) = (current.clear_revision, current.maintenance);
+        if !self.stop_due {
+            (completed.stop, completed.restart) = (current.stop_revision, current.restart_revision);
         }
     }
 
     pub(super) fn current(&self) -> Orders {
-        self.known.unwrap_or_default()
+        self.current
     }
 
     /// During maintenance a stop is carried out once, so that the vendor's scripts can start the PBX afterwards.
     pub(super) fn wants_stop(&self) -> bool {
-        let orders = self.current();
-        self.stop_due || (orders.stopped && !orders.maintenance)
-    }
-
-    /// The revision of the last restart for which all units have been stopped.
-    pub(super) fn restarted(&self) -> u64 {
-        self.restarted
+        self.stop_due || (self.current.stopped && !self.current.maintenance)
     }
 }

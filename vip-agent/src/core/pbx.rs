@@ -1,14 +1,17 @@
 //! The PBX as a whole: the order of its units, and whether it has failed on this node.
 //!
-//! A node on which a critical unit has failed asks for the role to be moved and stays ineligible afterwards. It becomes
-//! eligible again when the PBX has been stable on another node, or with `holdfast clear`. A PBX that fails everywhere
-//! therefore visits each node once and then stays where it is.
+//! A node on which a critical unit has failed reports `PbxFailed`, and `FailedBefore` once it is a standby. That ends
+//! when the PBX has been stable on another node, or with `holdfast clear`. A PBX that fails everywhere therefore visits
+//! each node once and then stays where it is.
 
 mod reload;
 
 use std::time::Duration;
 
+use holdfast_placement::Finding;
+
 use super::Duty;
+use super::findings::Objection;
 use super::notices::Notices;
 use super::track::{Context, Step, Track};
 use super::unit::{Outcome, State, UnitPolicy, UnitReport};
@@ -45,6 +48,9 @@ pub(super) struct Limits {
 
 /// The file system may have been dead for this long before the agent hears that the role has ended.
 const EXCUSED: Duration = Duration::from_secs(5);
+
+/// The reason for a failure may quote the unit's output, and the register travels with every status.
+const RECORDED_CHARS: usize = 300;
 
 /// The failure of a critical unit on this node.
 struct Failure {
@@ -115,16 +121,29 @@ impl Pbx {
         self.units.iter_mut().for_each(Track::allow_start);
     }
 
-    /// `path` is `UNIT` or `UNIT/SERVICE`.
-    pub(super) fn order_restart(&mut self, path: &str) {
+    /// `path` is `UNIT` or `UNIT/SERVICE`. Returns false if the order must wait, because that part has not been seen yet.
+    pub(super) fn order_restart(&mut self, path: &str) -> bool {
         let (name, service) = path
             .split_once('/')
             .map_or((path, None), |(unit, service)| (unit, Some(service)));
-        if matches!(self.goal, Goal::Run | Goal::Leave)
-            && let Some(unit) = self.units.iter_mut().find(|unit| unit.policy.name == name)
-        {
-            unit.order_restart(service);
-        }
+        let may_run = matches!(self.goal, Goal::Run | Goal::Leave);
+        let unit = self.units.iter_mut().find(|unit| may_run && unit.policy.name == name);
+        unit.is_none_or(|unit| unit.order_restart(service))
+    }
+
+    /// Takes over the failure that an earlier agent has recorded.
+    pub(super) fn recall_failure(&mut self, failure: Option<(String, String)>) {
+        self.failure = failure.map(|(unit, why)| Failure {
+            unit,
+            why,
+            excusable_until: BootMs(0),
+        });
+    }
+
+    /// Returns the unit that has failed here and why, once the end of the role can no longer excuse that.
+    pub(super) fn lasting_failure(&self, now: BootMs) -> Option<(String, String)> {
+        let failure = self.failure.as_ref().filter(|failure| now >= failure.excusable_until)?;
+        Some((failure.unit.clone(), failure.why.chars().take(RECORDED_CHARS).collect()))
     }
 
     pub(super) fn clear_probes(&mut self) {
@@ -214,9 +233,15 @@ impl Pbx {
     }
 
     pub fn not_eligible_because(&self, now: BootMs, standing: Standing) -> Vec<String> {
+        self.objections(now, standing).into_iter().map(|(_, why)| why).collect()
+    }
+
+    pub(super) fn objections(&self, now: BootMs, standing: Standing) -> Vec<Objection> {
         if !matches!(standing, Standing::Idle | Standing::Waiting) {
             let failed = self.failed_unit(now);
-            return Vec::from_iter(failed.map(|(unit, why)| format!("unit {unit} has failed: {why}")));
+            return Vec::from_iter(
+                failed.map(|(unit, why)| (Finding::PbxFailed, format!("unit {unit} has failed: {why}"))),
+            );
         }
         let failure = self.failure.iter().map(|Failure { unit, why, .. }| {
             format!(
@@ -226,7 +251,7 @@ impl Pbx {
         });
         let units = self.retiring.iter().chain(&self.units);
         let units = units.filter_map(|unit| unit.blocks_promotion(now));
-        failure.chain(units).collect()
+        failure.map(|why| (Finding::FailedBefore, why)).chain(units).collect()
     }
 
     /// No unit is known to run here, so this node can serve if no other can, whatever else stands against it.

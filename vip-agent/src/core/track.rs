@@ -7,6 +7,9 @@ mod recovery;
 
 use std::time::Duration;
 
+use holdfast_placement::Finding;
+
+use super::findings::Objection;
 use super::notices::{Key, Notices};
 use super::probes::Probes;
 use super::restarts::Restarts;
@@ -183,15 +186,20 @@ impl Track {
         self.start_due = true;
     }
 
-    /// Restarts the unit, or one of its services, gracefully. It does so during maintenance too.
-    pub(super) fn order_restart(&mut self, service: Option<&str>) {
+    /// Restarts the unit, or one of its services, gracefully. It does so during maintenance too. Returns false if a new
+    /// agent has yet to see the unit or its services.
+    pub(super) fn order_restart(&mut self, service: Option<&str>) -> bool {
+        let is_up = matches!(self.state, State::Starting | State::Healthy);
         match service {
+            _ if self.state == State::Unknown => return false,
+            Some(_) if is_up && self.services.report().is_empty() => return false,
             Some(name) => self.services.order_restart(name),
             None => {
                 self.reset_budget();
                 (self.is_restart_ordered, self.start_due) = (true, true);
             }
         }
+        true
     }
 
     /// Kills a unit that has had a moment to stop.
@@ -424,19 +432,26 @@ impl Track {
         (now.since(*since) >= at_least).then_some(why)
     }
 
-    /// Why this unit keeps a node without a role from being eligible.
-    pub(super) fn blocks_promotion(&self, now: BootMs) -> Option<String> {
-        let name = &self.policy.name;
-        if let Some((_, why)) = self.engine_down.as_ref().filter(|_| self.policy.critical) {
-            return Some(format!("unit {name} cannot be started here: {why}"));
-        }
-        let unclear = self.unclear_for(now, UNCLEAR_REPORTED_AFTER);
-        match (self.state, unclear.filter(|_| self.policy.critical)) {
-            (_, Some(why)) => Some(format!("the state of unit {name} cannot be determined here: {why}")),
-            (State::Stopped, None) => None,
-            (State::Unknown, None) => Some(format!("unit {name} has not been checked yet")),
-            (_, None) => Some(format!("unit {name} is still running on this standby")),
-        }
+    /// Returns what this unit has against its standby.
+    pub(super) fn blocks_promotion(&self, now: BootMs) -> Option<Objection> {
+        let (name, is_stopped) = (&self.policy.name, self.state == State::Stopped);
+        let finding = if is_stopped {
+            Finding::EngineDown
+        } else {
+            Finding::PbxNotStopped
+        };
+        let engine_down = self.engine_down.as_ref().filter(|_| self.policy.critical);
+        let unclear = self
+            .unclear_for(now, UNCLEAR_REPORTED_AFTER)
+            .filter(|_| self.policy.critical);
+        let why = match (self.state, engine_down, unclear) {
+            (_, Some((_, why)), _) => format!("unit {name} cannot be started here: {why}"),
+            (_, _, Some(why)) => format!("the state of unit {name} cannot be determined here: {why}"),
+            (State::Stopped, ..) => return None,
+            (State::Unknown, ..) => format!("unit {name} has not been checked yet"),
+            _ => format!("unit {name} is still running on this standby"),
+        };
+        Some((finding, why))
     }
 
     pub(super) fn report(&self, now: BootMs) -> UnitReport {
@@ -453,7 +468,8 @@ impl Track {
             .filter(|_| is_up);
         let state = match self.state {
             _ if self.freezer == Freezer::Frozen => "held",
-            State::Unknown | State::Stopped => "stopped",
+            State::Unknown => "unknown",
+            State::Stopped => "stopped",
             _ if failure.is_some() => "failed",
             State::Starting => "starting",
             State::Healthy if trouble.is_some() => "unhealthy",

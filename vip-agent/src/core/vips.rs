@@ -80,7 +80,7 @@ impl Core {
     }
 
     pub(crate) fn route_differences(&self) -> Vec<String> {
-        self.reach.route_differences().collect()
+        self.reach.route_differences().map(|(_, why)| why).collect()
     }
 
     pub(crate) fn reach_report(&self) -> Option<ReachReport> {

@@ -487,7 +487,7 @@ impl World {
         if matches!(standing, Standing::Idle | Standing::Lost) && !is_blind {
             for unit in self.core.units(BootMs(self.now)) {
                 assert!(
-                    matches!(unit.state, "stopped" | "stopping"),
+                    matches!(unit.state, "unknown" | "stopped" | "stopping"),
                     "{} is {} while {standing:?}",
                     unit.name,
                     unit.state

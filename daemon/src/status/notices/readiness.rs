@@ -1,71 +1,77 @@
-//! The reasons that this node knows of why it could not take over. `report` adds those that only its peers can see.
+//! This node's findings, with their details. `holdfast_status` adds those that only its peers can see.
 
+use holdfast_placement::{Finding, Findings};
 use holdfast_proto::control::AgentReport;
-use holdfast_replicator::node::eligibility::UNAPPLIED_MAX;
 use holdfast_replicator::node::view::View;
 
 use crate::status::Sources;
 use crate::words;
 
 /// `offer` names the active node if it has asked this node to resync.
+pub(crate) fn findings(sources: &Sources, view: &View, offer: Option<&str>) -> Findings {
+    let findings = (view.findings)
+        .with_if(
+            view.survivor.is_some_and(|id| id != sources.local.id().0),
+            Finding::Joining,
+        )
+        .with_if(view.forgetful || view.lag.is_far(), Finding::CatchingUp)
+        .with_if(offer.is_some(), Finding::NeedsResync);
+    match sources.local.config.never_serves() {
+        // It never holds the VIP or runs the PBX, so only its replica and its probes matter.
+        true => {
+            let reported = sources.agent.state().agent.as_ref().and_then(|agent| agent.findings);
+            findings
+                .without(&Vec::from(Findings::from_bits(reported.unwrap_or(0))))
+                .without(&[Finding::Drained, Finding::OtherSoftware])
+                .with(Finding::NeverServes)
+        }
+        false => findings,
+    }
+}
+
+/// Returns the sentences for these findings.
 pub(crate) fn cannot_take_over(
     sources: &Sources,
     view: &View,
+    findings: Findings,
     agent: Option<&AgentReport>,
     mount_fault: Option<&(String, u64)>,
-    offer: Option<String>,
+    offer: Option<&str>,
 ) -> Vec<String> {
-    let (mut because, serves) = (Vec::new(), !sources.local.config.never_serves());
-    match agent {
-        None if sources.local.needs_agent() => because.push("vip-agent is not connected".into()),
-        Some(report) if !report.eligible && serves => because.extend(report.not_eligible_because.clone()),
-        _ => {}
-    }
-    if sources.agent.lacks_units() {
-        because.push("vip-agent was started with priority 0; run `holdfast cluster restart --all`".into());
-    }
-    if view.survivor.is_some_and(|id| id != sources.local.id().0) {
-        because.push("it is still joining after `holdfast recover --alone`".into());
-    }
-    if sources.agent.is_drained() && serves {
-        because.push("it is drained".into());
-    }
-    if !sources.agent.software_differences().is_empty() {
-        because.push("its software differs from the active node's".into());
+    let reported = Findings::from_bits(agent.and_then(|agent| agent.findings).unwrap_or(0));
+    let mut because = Vec::new();
+    if let Some(agent) = agent.filter(|_| !sources.local.config.never_serves()) {
+        because.extend(agent.not_eligible_because.clone());
     }
     because.extend(sources.agent.obstacles());
-    because.extend(mount_fault.map(|(why, _)| format!("the mount failed: {why}")));
-    because.extend(view.halted.as_ref().map(|_| "it has halted".into()));
-    because.extend(view.disk.as_ref().map(|trouble| trouble.fault.to_string()));
-    if view.forgetful {
-        because.push("it is catching up after an unclean shutdown".into());
-    }
-    if view.lag.is_far() {
-        because.push(format!(
-            "it is catching up and lacks {} of the log",
-            words::bytes(view.lag.bytes)
-        ));
-    }
-    because.extend(offer.map(|active| format!("it needs a resync from {active}")));
-    if view.unapplied.bytes > UNAPPLIED_MAX {
-        let (backlog, now_ms) = (&view.unapplied, view.at_ms);
-        because.push(applying(
-            backlog.bytes,
-            backlog.left_ms(now_ms),
-            backlog.still_ms(now_ms),
-        ));
-    }
-    if !view.has_room {
-        because.push("its disk is below the reserve of bytes or inodes".into());
-    }
-    if sources.integrity.odd_one_out().as_ref() == Some(&sources.local.node().name) {
-        because.push("its replica differs from the other two".into());
-    }
-    if because.is_empty() && !view.has_settled {
-        because.push("it has just started".into());
-    }
-    if !serves {
-        because.push("its priority is 0".into());
+    let has_details = !because.is_empty();
+    for finding in findings.iter() {
+        because.push(match (finding, &view.disk, mount_fault, offer) {
+            (Finding::BelowFloor, ..) => continue,
+            (Finding::OtherAccounts | Finding::FailedBefore | Finding::NotAble, ..) if has_details => continue,
+            _ if reported.contains(finding) && finding != Finding::ImageMissing && has_details => continue,
+            (Finding::AgentMissing, ..) => "vip-agent is not connected".into(),
+            (Finding::AgentWithoutUnits, ..) => {
+                "vip-agent was started with priority 0; run `holdfast cluster restart --all`".into()
+            }
+            (Finding::MountFailed, _, Some((why, _)), _) => format!("the mount failed: {why}"),
+            (
+                Finding::SlowDisk | Finding::DiskStalled | Finding::DiskFull | Finding::DiskUnreadable,
+                Some(trouble),
+                ..,
+            ) => trouble.fault.to_string(),
+            (Finding::CatchingUp, ..) if view.forgetful => "it is catching up after an unclean shutdown".into(),
+            (Finding::CatchingUp, ..) => format!(
+                "it is catching up and lacks {} of the log",
+                words::bytes(view.lag.bytes)
+            ),
+            (Finding::NeedsResync, .., Some(active)) => format!("it needs a resync from {active}"),
+            (Finding::Backlog, ..) => {
+                let (backlog, now_ms) = (&view.unapplied, view.at_ms);
+                applying(backlog.bytes, backlog.left_ms(now_ms), backlog.still_ms(now_ms))
+            }
+            _ => finding.clause().into(),
+        });
     }
     because
 }

@@ -66,11 +66,20 @@ function clock(unixMs) {
   return day + time.toLocaleTimeString("en-GB");
 }
 
+function showPlacement(status) {
+  const placement = status?.placement;
+  const successor = placement?.active && `Successor: ${placement.successors.join(" or ") || "none"}.`;
+  const next = placement && placement.action !== "stay" && `Next: ${placement.next}`;
+  const calls = status?.calls != null && `Calls: ${status.calls}.`;
+  show("placement", ...prose([placement?.summary, next, successor, calls].filter(Boolean).join(" ")));
+}
+
 function showVerdict(status, isStale) {
   const title = isStale ? "Unknown" : (VERDICTS[status.health] ?? status.health);
   byId("verdict").dataset.health = isStale ? "unknown" : status.health;
   document.title = `${title} · ${status?.cluster ?? "Holdfast"}`;
   show("verdict-title", title);
+  showPlacement(isStale ? null : status);
   if (isStale) {
     show("verdict-detail", status ? `The last known verdict was: ${VERDICTS[status.health]}.` : "");
     return;
@@ -179,7 +188,7 @@ function showUnits(status) {
     );
   // A stopped unit on a standby is normal.
   const items = status.nodes.flatMap((node) =>
-    node.units.filter((unit) => node.name === status.active || unit.state !== "stopped").map((unit) => item(node, unit)),
+    node.units.filter((unit) => node.name === status.active || !["stopped", "unknown"].includes(unit.state)).map((unit) => item(node, unit)),
   );
   const hasUnits = status.nodes.some((node) => node.units.length > 0);
   show("units-where", status.active && items.length ? `on ${status.active}` : "");

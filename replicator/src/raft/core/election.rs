@@ -1,9 +1,12 @@
 //! Decides who may campaign and who may get a vote. It adds rules that raft-rs lacks for unclean shutdowns, leases that
 //! may still be valid, and suspended roles.
 
+use super::standby::heard;
 use super::{Core, HERE_MS, Peer};
 use crate::raft::memory_log::OldEntries;
+use crate::raft::released;
 use crate::raft::unclean_start::{Permission, Position};
+use holdfast_placement::{Finding, Findings, Grade};
 use raft::eraftpb::{Message, MessageType};
 use raft::{CAMPAIGN_PRE_ELECTION, INVALID_ID, StateRole};
 
@@ -49,8 +52,38 @@ impl<O: OldEntries> Core<O> {
     pub(super) fn may_campaign(&self) -> bool {
         !self.abstains()
             && !self.lets_another_stand()
+            && !self.would_end_hold_in_vain()
             && self.may_elect(self.position())
             && self.survivor_allows_campaign()
+    }
+
+    /// Returns true if a peer may be holding its PBX, and a victory of this node would let nobody serve. Any other leader
+    /// ends a hold, because it discards the entries that the held node has only sequenced.
+    fn would_end_hold_in_vain(&self) -> bool {
+        let can_serve = |findings: Findings| findings.without(&[Finding::Starting]).grade() < Grade::Unable;
+        if self.hold_ms == 0 || self.suspended || self.survivor().is_some() || self.findings.is_none_or(can_serve) {
+            return false;
+        }
+        let held_from_ms = self.leader_heard_ms.max(self.started_ms) + self.config.lease_ms + self.grace_ms;
+        if self.now_ms >= held_from_ms + self.hold_ms || self.has_leader_exited() {
+            return false;
+        }
+        let (own, mut may_hold) = (self.position(), false);
+        for (id, peer) in &self.peers {
+            match heard(peer, self.now_ms) {
+                // A leader that has just been cut off still seems present.
+                Some(state) if state.leader == *id && !state.suspended => may_hold = true,
+                Some(state) => {
+                    let needs_this_log = (state.last_term, state.last_index) < (own.term, own.index);
+                    if can_serve(released::findings(&state)) && (!state.suspended || needs_this_log) {
+                        return false;
+                    }
+                    may_hold |= state.suspended;
+                }
+                None => may_hold = true,
+            }
+        }
+        may_hold
     }
 
     fn abstains(&self) -> bool {
@@ -98,7 +131,9 @@ impl<O: OldEntries> Core<O> {
         let states = Vec::from_iter(self.peers_here().filter_map(|peer| peer.state));
         states.len() == self.peers.len()
             && states.iter().all(|state| !state.disk_stalled)
-            && states.iter().any(|state| state.eligible || state.second_best)
+            && states
+                .iter()
+                .any(|state| released::findings(state).grade() < Grade::Broken)
             && self.survivor().is_none()
     }
 
@@ -110,7 +145,7 @@ impl<O: OldEntries> Core<O> {
             peer.reached
                 && peer.state.is_some_and(|state| {
                     state.suspended
-                        && (state.eligible || state.second_best)
+                        && is_worth_resuming(released::findings(&state))
                         && (state.last_term, state.last_index) >= (own.term, own.index)
                 })
         };
@@ -159,4 +194,10 @@ impl<O: OldEntries> Core<O> {
             index: self.last(),
         }
     }
+}
+
+/// A fault of a suspended node's network is usually the outage that is just ending, and its free space is no urgent matter.
+fn is_worth_resuming(findings: Findings) -> bool {
+    use Finding::{BelowReserve, DiskFull, LinkDown, VipFailed};
+    findings.without(&[LinkDown, VipFailed, BelowReserve, DiskFull]).grade() < Grade::Failed
 }

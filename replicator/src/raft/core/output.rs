@@ -5,6 +5,7 @@ use super::join::join;
 use super::{Core, Held, Output, Persist, STATE_EVERY_MS};
 use crate::raft::memory_log::{OldEntries, from_raft};
 use crate::raft::wire::{PeerMessage, RaftMessage, travels};
+use holdfast_placement::Findings;
 use holdfast_proto::stream;
 use holdfast_storage::apply::Committed;
 use holdfast_storage::log::HardState;
@@ -199,6 +200,7 @@ impl<O: OldEntries> Core<O> {
             priority: Some(self.priority),
             healthy_replica: self.healthy_replica,
             last_resort: self.last_resort,
+            findings: self.findings.map(Findings::bits),
             alone: self.reports_alone(),
             stage: self.stage.into(),
             tip: self.tip,
@@ -208,7 +210,7 @@ impl<O: OldEntries> Core<O> {
         // A change that affects elections is sent at once, and so is a change between full and not full. Everything
         // else waits for the next periodic state message.
         let elects = |of: &stream::NodeState| {
-            let fit = (of.eligible, of.second_best, of.store_free > 0);
+            let fit = (of.findings, of.eligible, of.second_best, of.store_free > 0);
             (of.forgetful, of.leader, of.suspended, of.stage, fit)
         };
         let log = self.node.store();

@@ -18,6 +18,11 @@ impl<O: OldEntries> Core<O> {
         self.is_leader() && self.role_term != self.term() && self.asked_to_lead != self.term()
     }
 
+    /// Returns true if this node leads because the previous leader asked it to, and has had no role since.
+    pub(crate) fn was_chosen(&self) -> bool {
+        self.asked_to_lead == self.term() && self.role_term != self.term()
+    }
+
     /// Returns what a successor must know, if this node may relay. `after_lease_ms` is as in `address_wait_ms`.
     pub(crate) fn relay(&self, now_ms: u64, after_lease_ms: u64) -> Option<Relay> {
         let until_ms = self.elected_ms.saturating_add(self.address_wait_ms(after_lease_ms));

@@ -1,7 +1,9 @@
-//! Decides which peers could take over from this node.
+//! Exchanges findings with the peers, and adds those that only a leader can see.
 
 use super::{Core, DEFAULT_PRIORITY, HERE_MS, Peer};
 use crate::raft::memory_log::OldEntries;
+use crate::raft::released::{self, Flags};
+use holdfast_placement::{Finding, Findings};
 use holdfast_proto::stream::NodeState;
 use holdfast_storage::types::LogIndex;
 
@@ -27,14 +29,24 @@ pub enum Unfit {
 const ROOM_MS: u64 = 10_000;
 
 impl<O: OldEntries> Core<O> {
-    /// Checks whether a peer can take over. `odd_one_out` is the node with a divergent replica.
-    pub fn takes_over(&self, id: u64, now_ms: u64, odd_one_out: Option<u64>) -> Result<(), Unfit> {
-        let state = self.peer(id).and_then(|peer| heard(peer, now_ms));
-        match state.ok_or(Unfit::NotReached)? {
-            _ if odd_one_out == Some(id) => Err(Unfit::Differs),
-            state if state.priority == Some(0) => Err(Unfit::NeverServes),
-            state if !state.eligible || self.survivor().is_some() => Err(Unfit::NotEligible),
-            state => self.has_all(id, &state),
+    /// Sets what this node reports about itself.
+    pub(crate) fn set_findings(&mut self, findings: Findings) {
+        let flags = Flags::of(findings);
+        (self.findings, self.eligible, self.second_best) = (Some(findings), flags.eligible, flags.second_best);
+        (self.last_resort, self.healthy_replica) = (flags.last_resort, flags.healthy_replica);
+    }
+
+    /// Returns all that stands against a peer.
+    pub(crate) fn findings_of(&self, id: u64, now_ms: u64) -> Findings {
+        let Some(state) = self.peer(id).and_then(|peer| heard(peer, now_ms)) else {
+            return Findings::NONE.with(Finding::Unreachable);
+        };
+        let findings = released::findings(&state).with_if(self.survivor().is_some_and(|it| it != id), Finding::Joining);
+        match self.is_leader().then(|| self.has_all(id, &state)) {
+            Some(Err(Unfit::LeftBehind)) => findings.with(Finding::NeedsResync),
+            Some(Err(Unfit::NotReached)) => findings.with(Finding::NotReceiving),
+            Some(Err(_)) => findings.with(Finding::CatchingUp),
+            None | Some(Ok(())) => findings,
         }
     }
 
@@ -44,7 +56,7 @@ impl<O: OldEntries> Core<O> {
         state.is_some_and(|state| self.has_all(id, &state).is_ok())
     }
 
-    fn has_all(&self, id: u64, state: &NodeState) -> Result<(), Unfit> {
+    pub(crate) fn has_all(&self, id: u64, state: &NodeState) -> Result<(), Unfit> {
         if state.forgetful {
             Err(Unfit::Forgetful)
         } else if self.out_of_reach().contains(&id) {
@@ -58,45 +70,16 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// Returns the peer with the highest priority that can take over, and of two equal ones the more up to date. A
-    /// divergent replica, or a leader that has just been replaced, is chosen only if there is no other.
-    pub fn best_standby(&self, now_ms: u64, odd_one_out: Option<u64>) -> Option<u64> {
-        self.best_of(now_ms, odd_one_out, |state| state.eligible)
-    }
-
-    /// Like `best_standby`, but accepts any peer that is better than a node that cannot serve at all.
-    pub fn second_best(&self, now_ms: u64, odd_one_out: Option<u64>) -> Option<u64> {
-        self.best_of(now_ms, odd_one_out, |state| state.second_best)
-    }
-
-    /// Like `second_best`, but also accepts a peer on which the PBX has failed before.
-    pub(crate) fn last_resort(&self, now_ms: u64, divergent: Option<u64>) -> Option<u64> {
-        self.best_of(now_ms, divergent, |state| state.last_resort)
-    }
-
     pub(crate) fn priority_of(&self, id: u64) -> u32 {
         self.peer(id)
             .and_then(|peer| peer.state?.priority)
             .unwrap_or(DEFAULT_PRIORITY)
     }
 
-    fn best_of(&self, now_ms: u64, odd_one_out: Option<u64>, would_do: fn(&NodeState) -> bool) -> Option<u64> {
-        let fit = |(id, peer): (&u64, &Peer)| {
-            let state = heard(peer, now_ms)?;
-            let is_fit = would_do(&state) && self.has_all(*id, &state).is_ok() && self.survivor().is_none();
-            let preference = (!self.has_replaced(*id), self.priority_of(*id));
-            is_fit.then_some((odd_one_out != Some(*id), preference, state.last_index, *id))
-        };
-        self.peers.iter().filter_map(fit).max().map(|(.., id)| id)
-    }
-
-    /// Returns true if all peers are heard and report that they are eligible. A node with priority 0 only needs
-    /// a healthy replica.
-    pub fn are_all_eligible(&self, now_ms: u64) -> bool {
-        let says = |id: &u64| self.peer(*id).and_then(|peer| heard(peer, now_ms));
-        self.config.peers.iter().all(|id| {
-            says(id).is_some_and(|state| state.eligible || (state.priority == Some(0) && state.healthy_replica))
-        })
+    /// Returns true if both peers are heard, and their disks and data have no known fault.
+    pub(crate) fn are_peers_healthy(&self, now_ms: u64) -> bool {
+        let is_healthy = |peer| heard(peer, now_ms).is_some_and(|state| released::has_healthy_replica(&state));
+        self.peers.values().all(is_healthy)
     }
 
     /// Returns true if both peers are present and have recently synced entries that this node's disk has not, so that
@@ -122,6 +105,6 @@ impl<O: OldEntries> Core<O> {
     }
 }
 
-pub(super) fn heard(peer: &Peer, now_ms: u64) -> Option<NodeState> {
+pub(crate) fn heard(peer: &Peer, now_ms: u64) -> Option<NodeState> {
     peer.state.filter(|_| peer.heard_ms + HERE_MS > now_ms)
 }

@@ -21,7 +21,9 @@ impl World {
     fn objections(&self) -> String {
         let of = |machine: &Machine| {
             let now_ms = machine.clock.at_ms(self.now_us);
-            let seen = machine.replica().map(|replica| format!("{:?}", replica.node.sight()));
+            let seen = machine
+                .replica()
+                .map(|replica| format!("{:?}", replica.node.view().findings));
             let seen = seen.unwrap_or_else(|| "its replica doesn't run".into());
             Some(format!(
                 "n{}: {}; {}",

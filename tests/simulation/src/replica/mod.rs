@@ -98,7 +98,7 @@ impl Replica {
     }
 
     pub fn halted(&self) -> Option<&str> {
-        self.node.sight().halted
+        self.node.halted()
     }
 
     pub fn may_answer(&self, now_ms: u64) -> bool {

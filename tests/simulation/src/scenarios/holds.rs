@@ -4,6 +4,7 @@ use super::script::{FAILOVER_US, FOR_GOOD, NODES};
 use crate::choice::make;
 use crate::clock::SECOND;
 use crate::world::World;
+use holdfast_placement::{Finding, Findings};
 use holdfast_storage::types::Ino;
 
 const HOLD_US: u64 = 30 * SECOND;
@@ -149,5 +150,29 @@ pub fn a_deaf_held_node_does_not_block_the_failover(world: &mut World) {
     NODES.into_iter().for_each(|id| world.net.cut(id, old, FOR_GOOD));
     world.expect_within(FAILOVER_US, "another node is active", |world| {
         world.active().is_some_and(|id| id != old)
+    });
+}
+
+/// Both standbys vote, but each is barred or unable. Once one of them can serve, it takes over at once.
+pub fn nodes_that_cannot_serve_leave_a_hold_alone(world: &mut World) {
+    let active = world.serve_with_hold();
+    let (one, other) = world.others(active);
+    for id in [one, other] {
+        let finding = world
+            .random
+            .one_of(&[Finding::Drained, Finding::NeverServes, Finding::AgentMissing]);
+        world.set_findings(id, Findings::NONE.with(finding));
+    }
+    world.run_for(SECOND);
+    world.cut_off(active);
+    world.run_unharmed(active, 15 * SECOND);
+    world.restore_everything();
+    world.expect_thaw(active);
+
+    world.cut_off(active);
+    world.run_unharmed(active, 8 * SECOND);
+    world.set_findings(one, Findings::NONE);
+    world.expect_within(3 * SECOND, "that standby is active", |world| {
+        world.active() == Some(one)
     });
 }

@@ -8,6 +8,7 @@ mod hazards;
 mod history;
 mod holds;
 mod leases;
+mod orders;
 mod placement;
 mod priorities;
 mod register;
@@ -106,4 +107,9 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     holds::a_leader_whose_disk_hangs_lets_two_good_nodes_go_on,
     addresses::a_move_outlasts_the_disk_of_the_only_peer_that_knew,
     history::a_recovery_outranks_two_nodes_that_were_restored,
+    orders::only_a_better_node_takes_over,
+    orders::a_pin_holds_until_the_agent_is_lost,
+    orders::a_new_agent_knows_the_failures_and_the_due_orders,
+    orders::the_named_successor_takes_over,
+    holds::nodes_that_cannot_serve_leave_a_hold_alone,
 ];

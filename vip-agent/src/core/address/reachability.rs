@@ -1,15 +1,15 @@
 //! Whether phones can reach the VIP on this node, as opposed to whether the kernel has the address.
 //!
-//! An active node with a fault asks for a failover. A standby with one is not eligible, so the role stays where it is
-//! when all nodes have the fault. Some faults show only while the VIP is held. A node remembers those as a standby, or
-//! the role would go round for ever.
+//! Some faults show only while the VIP is held. A node remembers those as a standby, or the role would go round for ever.
 
+use holdfast_placement::Finding;
 use holdfast_status::Kind;
 
 use std::time::Duration;
 
 use super::witness::Witness;
 use crate::clock::{BootMs, Now};
+use crate::core::findings::Objection;
 use crate::core::notices::Notices;
 
 /// Routes are briefly incomplete while a network manager applies its configuration.
@@ -34,6 +34,15 @@ impl Fault {
             Self::Source(_) => Kind::VipSourceError,
             Self::Route(_) | Self::DefaultRouteLost => Kind::VipNoRoute,
             Self::Unanswered => Kind::VipUnreachable,
+        }
+    }
+
+    /// Without a default route, the VIP's own network still has service.
+    fn finding(&self, otherwise: Finding) -> Finding {
+        if *self == Self::DefaultRouteLost {
+            Finding::GatewayUnreachable
+        } else {
+            otherwise
         }
     }
 
@@ -204,14 +213,20 @@ impl Reachability {
         (self.interface.is_some() && !self.has_link) || self.fault.is_some()
     }
 
-    /// Why this node, as a standby, should take over only if no other can.
-    pub(super) fn objection(&self) -> Option<String> {
+    pub(super) fn finding(&self) -> Option<Finding> {
+        self.fault.as_ref().map(|fault| fault.finding(Finding::VipFailed))
+    }
+
+    /// Returns what speaks against holding the VIP on this standby.
+    pub(super) fn objection(&self) -> Option<Objection> {
         let former = self.former_fault.as_ref().map(|fault| {
-            format!(
+            let why = format!(
                 "the VIP failed here when this node was active ({}); fix the cause, then run `holdfast clear`",
                 fault.what()
-            )
+            );
+            (fault.finding(Finding::FailedBefore), why)
         });
-        self.link_problem().or_else(|| self.silence()).or(former)
+        let link = self.link_problem().map(|why| (Finding::LinkDown, why));
+        link.or_else(|| Some((Finding::VipFailed, self.silence()?))).or(former)
     }
 }

@@ -15,12 +15,15 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use holdfast_config::{Health, ReachTarget};
+use holdfast_placement::Finding;
 use holdfast_proto::control::reach_check::State;
 use holdfast_proto::control::{ReachCheck, ReachReport};
+use holdfast_status::Kind;
 
 pub(crate) use check::{Job, Subject};
 pub(crate) use routes::{Gateway, Route, Routes};
 
+use super::findings::Objection;
 use super::notices::Notices;
 use crate::clock::{BootMs, Now};
 use check::{Check, EVERY, FRESH_FOR, passes, round};
@@ -137,18 +140,23 @@ impl Reach {
         (self.left_for, self.forgiven_at, self.judged_in) = (None, None, None);
     }
 
+    /// Returns what the active node lacks and a standby has.
+    pub(super) fn fault(&self) -> Option<Finding> {
+        self.verdict.leave_for.as_ref().map(|cause| cause.finding)
+    }
+
+    /// The daemon of an older release hands over whenever this is true, whatever the orders are.
     pub(super) fn gives_up(&self) -> bool {
-        self.verdict.leave_for.is_some()
+        self.fault().is_some() && self.situation.may_move
     }
 
-    /// Why this node, as a standby, should take over only if no other can.
-    pub(super) fn objections(&self) -> impl Iterator<Item = String> {
-        self.verdict.objections()
+    /// Returns what this standby cannot reach, or could not when it was active.
+    pub(super) fn objections(&self) -> impl Iterator<Item = Objection> {
+        self.verdict.objections(|kind| kind != Kind::VipRoutesDiffer)
     }
 
-    /// These count for less than objections: a PBX that fails on the active node still moves here.
-    pub(super) fn route_differences(&self) -> impl Iterator<Item = String> {
-        self.verdict.route_differences()
+    pub(super) fn route_differences(&self) -> impl Iterator<Item = Objection> {
+        self.verdict.objections(|kind| kind == Kind::VipRoutesDiffer)
     }
 
     pub(super) fn update(&mut self, now: Now, situation: Situation, notices: &mut Notices) {

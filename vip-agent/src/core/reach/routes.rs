@@ -79,6 +79,11 @@ impl Routes {
         self.look_up(host, u32::MAX).is_some_and(|it| it.gateways.is_empty())
     }
 
+    /// Returns true if another node's route is a default route, and this node has none of its family.
+    pub(super) fn lacks_default(&self, theirs: &ReachRoute) -> bool {
+        theirs.prefix == 0 && theirs.network.parse().is_ok_and(|any| self.look_up(any, 0).is_none())
+    }
+
     /// Describes the difference if this node would route the traffic of `node`'s route in another way.
     pub(super) fn difference(&self, node: &str, theirs: &ReachRoute) -> Option<String> {
         let ReachRoute {

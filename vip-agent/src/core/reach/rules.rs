@@ -1,87 +1,84 @@
 //! The rules that turn the evidence into alarms, a failover or a standby's objection.
 //!
 //! 1. Only fresh evidence counts. A standby's probe must also belong to this term and to the current run of local passes.
-//! 2. The active node gives up if a critical probe passes locally, fails from both standbys, and has passed from a standby
-//!    before. Anything less is only reported.
-//! 3. The active node gives up if it fails to reach a gateway or target that a standby reaches steadily.
-//! 4. It never gives up during maintenance or while the operator has stopped the PBX.
-//! 5. A standby objects to taking over if another node reaches steadily what it does not. The daemon hands over only
-//!    to a standby that does not object. A missing route of the active node only makes a standby the second choice.
+//! 2. The active node has a fault if a critical probe passes locally, fails from both standbys, and has passed from a
+//!    standby before. Anything less is only an alarm.
+//! 3. It also has one if it fails to reach a gateway or target that a standby reaches steadily.
+//! 4. A standby has a fault if another node reaches steadily what it does not.
+//! 5. A standby needs the routes of the active node, and above all its default route.
 //! 6. What has never worked is no fault: a gateway may ignore pings, and a trunk may answer only the VIP.
 //! 7. A node that gave up objects until `holdfast clear`, so a fault on all nodes causes at most two failovers. After
-//!    rule 3 there are two more ways back. If the check fails on the standby too, rule 5 takes over. If it is steady here
+//!    rule 3 there are two more ways back. If the check fails on the standby too, rule 4 takes over. If it is steady here
 //!    and on the new active node, the node is forgiven, but only once an hour.
 
 use std::time::Duration;
 
+use holdfast_placement::Finding;
 use holdfast_proto::control::ReachReport;
 use holdfast_proto::control::reach_check::State;
 use holdfast_status::Kind;
 
 use super::check::{Check, Subject};
-use super::{Position, Reach, UnitProbe, find, state};
+use super::{Position, Reach, Routes, UnitProbe, find, state};
 use crate::clock::{BootMs, Now};
+use crate::core::findings::Objection;
 use crate::core::notices::Notices;
 
 /// By then the peers have reported a failure that began on all nodes at once.
 const COMPARE_AFTER: Duration = Duration::from_secs(4);
 /// An operator changes the routes on one node after the other.
 const ROUTES_DIFFER_AFTER: Duration = Duration::from_secs(10);
+/// A network manager removes the default route for a moment when it applies its configuration.
+const NO_DEFAULT_ROUTE_AFTER: Duration = Duration::from_secs(1);
 const FORGIVE_EVERY: Duration = Duration::from_secs(3600);
 
 /// The check for which a node gives up.
 pub(super) struct Cause {
     name: String,
-    is_probe: bool,
+    pub finding: Finding,
 }
 
-struct Finding {
+struct Alarm {
     id: Kind,
     subject: String,
     what: String,
+    /// What it means for a standby.
+    finding: Option<Finding>,
 }
 
 #[derive(Default)]
 pub(super) struct Verdict {
     pub leave_for: Option<Cause>,
-    findings: Vec<Finding>,
+    alarms: Vec<Alarm>,
 }
 
 impl Verdict {
-    fn add(&mut self, id: Kind, subject: &str, what: String) {
-        self.findings.push(Finding {
+    fn add(&mut self, id: Kind, subject: &str, what: String) -> &mut Alarm {
+        self.alarms.push(Alarm {
             id,
             subject: subject.to_owned(),
             what,
+            finding: None,
         });
+        self.alarms.last_mut().expect("it has just been added")
     }
 
-    pub(super) fn objections(&self) -> impl Iterator<Item = String> {
-        let alarms = self
-            .findings
-            .iter()
-            .filter(|it| it.id.needs_action() && it.id != Kind::VipRoutesDiffer);
-        alarms.map(|it| it.what.clone())
-    }
-
-    pub(super) fn route_differences(&self) -> impl Iterator<Item = String> {
-        self.findings
-            .iter()
-            .filter(|it| it.id == Kind::VipRoutesDiffer)
-            .map(|it| it.what.clone())
+    pub(super) fn objections(&self, is_wanted: fn(Kind) -> bool) -> impl Iterator<Item = Objection> {
+        let wanted = self.alarms.iter().filter(move |alarm| is_wanted(alarm.id));
+        wanted.filter_map(|alarm| Some((alarm.finding?, alarm.what.clone())))
     }
 
     pub(super) fn raise(&self, earlier: &Self, now: Now, notices: &mut Notices) {
-        for old in &earlier.findings {
+        for old in &earlier.alarms {
             if !self
-                .findings
+                .alarms
                 .iter()
                 .any(|new| new.id == old.id && new.subject == old.subject)
             {
                 notices.clear((old.id, &old.subject));
             }
         }
-        for it in &self.findings {
+        for it in &self.alarms {
             notices.raise(now, (it.id, &it.subject), it.what.clone(), it.id.needs_action());
         }
     }
@@ -99,11 +96,15 @@ impl Reach {
                 Some(probe) => self.is_active() && self.judge_probe(probe, &mut verdict),
                 None => self.judge_target(now, check, &mut verdict),
             };
-            if is_better_elsewhere && self.is_active() && self.situation.may_move {
-                verdict.leave_for.get_or_insert_with(|| Cause {
-                    name: check.name.clone(),
-                    is_probe: check.is_probe(),
-                });
+            if is_better_elsewhere && self.is_active() {
+                let (name, finding) = (check.name.clone(), self.finding_for(check));
+                if verdict
+                    .leave_for
+                    .as_ref()
+                    .is_none_or(|known| known.finding.grade() < finding.grade())
+                {
+                    verdict.leave_for = Some(Cause { name, finding });
+                }
             }
         }
         self.judge_routes(now, &mut verdict);
@@ -113,6 +114,24 @@ impl Reach {
             verdict.add(Kind::VipContainerSource, "", what);
         }
         verdict
+    }
+
+    fn finding_for(&self, check: &Check) -> Finding {
+        let mut defaults = self
+            .routes
+            .iter()
+            .flat_map(Routes::for_phones)
+            .filter(|route| route.prefix == 0);
+        match &check.subject {
+            _ if check.is_probe() => Finding::VipFailed,
+            Subject::Gateway(gateways) if defaults.any(|route| route.gateways == *gateways) => {
+                Finding::GatewayUnreachable
+            }
+            Subject::GatewayPing(gateway) if defaults.any(|route| route.gateways == [*gateway]) => {
+                Finding::GatewayUnreachable
+            }
+            _ => Finding::TargetUnreachable,
+        }
     }
 
     /// Returns the standbys that test this run of a probe's local passes.
@@ -161,7 +180,7 @@ impl Reach {
         probe.is_critical && witnesses.len() == 2
     }
 
-    /// Applies rules 3, 5 and 6 to a gateway or target. Returns true if a standby is steadily better.
+    /// Applies rules 3, 4 and 6 to a gateway or target. Returns true if a standby is steadily better.
     fn judge_target(&self, now: BootMs, check: &Check, verdict: &mut Verdict) -> bool {
         let name = &check.name;
         let fails = check.state(now) == State::Failing && now.since(check.since) >= COMPARE_AFTER;
@@ -206,7 +225,7 @@ impl Reach {
             format!("but {} can", names(&better))
         };
         let what = format!("this node cannot reach {name} ({why}), {others}");
-        verdict.add(Kind::VipTargetUnreachable, name, what);
+        verdict.add(Kind::VipTargetUnreachable, name, what).finding = Some(self.finding_for(check));
         better.iter().any(|peer| !peer.active)
     }
 
@@ -214,9 +233,9 @@ impl Reach {
     fn judge_past(&mut self, now: BootMs, verdict: &mut Verdict) {
         let Some(cause) = self.left_for.take() else { return };
         let name = &cause.name;
-        if cause.is_probe {
+        if cause.finding == Finding::VipFailed {
             let what = format!("{name} stopped answering the standbys when this node was active");
-            verdict.add(Kind::VipServiceBlocked, name, what);
+            verdict.add(Kind::VipServiceBlocked, name, what).finding = Some(Finding::FailedBefore);
         } else {
             let check = self.checks.iter().find(|check| check.name == *name);
             if check.is_some_and(|it| it.state(now) == State::Failing && now.since(it.since) >= COMPARE_AFTER) {
@@ -230,7 +249,7 @@ impl Reach {
                 return;
             }
             let what = format!("this node could not reach {name} when it was active, and may need `holdfast clear`");
-            verdict.add(Kind::VipTargetUnreachable, name, what);
+            verdict.add(Kind::VipTargetUnreachable, name, what).finding = Some(cause.finding);
         }
         self.left_for = Some(cause);
     }
@@ -260,8 +279,12 @@ impl Reach {
                 continue;
             };
             let since = known.get(&network).copied().unwrap_or(Some(now));
-            if since.is_some_and(|since| now.since(since) >= ROUTES_DIFFER_AFTER) {
-                verdict.add(Kind::VipRoutesDiffer, &network, what);
+            let (finding, patience) = match routes.lacks_default(route) {
+                true => (Finding::GatewayUnreachable, NO_DEFAULT_ROUTE_AFTER),
+                false => (Finding::OtherRoutes, ROUTES_DIFFER_AFTER),
+            };
+            if since.is_some_and(|since| now.since(since) >= patience) {
+                verdict.add(Kind::VipRoutesDiffer, &network, what).finding = Some(finding);
             }
             current.push((network, since));
         }

@@ -303,7 +303,10 @@ fn a_standby_without_a_route_objects_even_after_the_active_node_has_died() {
     assert!(model.is_ready(1) && model.alarms(0).is_empty());
     let expected = "n0 routes 10.9.1.0/24 via 10.0.0.2, but this node routes it via 10.0.0.1";
     assert_eq!(model.nodes[2].reach.objections().count(), 0);
-    assert_eq!(Vec::from_iter(model.nodes[2].reach.route_differences()), [expected]);
+    assert_eq!(
+        Vec::from_iter(model.nodes[2].reach.route_differences()),
+        [(Finding::OtherRoutes, expected.to_owned())]
+    );
     model.nodes[2].reach.forget();
     model.pass(15);
     assert!(model.is_ready(2));

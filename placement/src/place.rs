@@ -1,0 +1,335 @@
+//! The rules, in the order of their precedence. The first that applies decides.
+//!
+//! 1. An active node without a quorum holds its PBX. If no node has the role, the best one above `Unable` starts.
+//! 2. A switchover, a shutdown or a drain is obeyed, or refused with a reason.
+//! 3. A restore, a stop or maintenance keeps the role in place while the node has its mount and its agent.
+//! 4. A strictly better node takes over when a finding has outlasted its patience.
+//! 5. A command with `--when-idle` has its turn when there are no calls.
+//! 6. Failback runs when there are no calls.
+//! 7. The PBX stays.
+
+use std::cmp::Reverse;
+
+use serde::Serialize;
+
+use crate::facts::{Claim, Facts, Node, Pin, Role, Switchover};
+use crate::finding::{Finding, Grade};
+
+/// A node that has failed waits this long for a better one. A restarted daemon or agent is ready again by then.
+pub(crate) const LAST_RESORT_AFTER_MS: u64 = 5000;
+/// A standby that became better only after the fault began must stay so for this long. The ports of a restarted switch
+/// return one by one.
+pub(crate) const STEADY_MS: u64 = 5000;
+/// After a move for a fault that follows the role, one of its kind causes no move for this long.
+pub(crate) const SETTLE_MS: u64 = 300_000;
+/// A preferred node that keeps failing must not cause one outage after another.
+pub(crate) const FAILBACK_AGAIN_MS: u64 = 24 * 3_600_000;
+/// The patience for `Finding::BelowFloor` while there are no calls.
+const IDLE_FLOOR_MS: u64 = 1000;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Decision {
+    pub action: Action,
+    pub reason: Reason,
+    pub pbx: Intent,
+    pub grades: [Grade; 3],
+    /// The nodes that would take over from the active one. If there are two, they are equal and an election decides.
+    pub successors: Vec<Node>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(tag = "kind", rename_all = "kebab-case")]
+pub enum Action {
+    Stay,
+    /// The role goes to this node after so long, unless something changes.
+    Wait {
+        to: Node,
+        for_ms: u64,
+    },
+    /// The active node hands over.
+    Move {
+        to: Node,
+    },
+    /// This node takes the vacant role.
+    Start {
+        on: Node,
+    },
+    /// The PBX is kept where it is until that node can write again, or another one is elected.
+    Hold,
+    Nowhere,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(tag = "kind", content = "detail", rename_all = "kebab-case")]
+pub enum Reason {
+    NoQuorum,
+    Suspended,
+    BestNode,
+    Chosen,
+    NoNodeIsAble,
+    Switchover,
+    /// This target is worse than the active node, but `--force` would accept it.
+    NeedsForce(Node),
+    /// No order moves the role to this target.
+    Refused(Node),
+    Drained,
+    /// The active node is drained, but every standby is worse.
+    DrainWaits,
+    Pinned(Pin),
+    Fault(Finding),
+    NoBetterNode(Finding),
+    /// A standby is better, but writes would be no better without the third node.
+    Incurable(Finding),
+    WaitingOrder,
+    Failback,
+    /// A failback needs to know that there are no calls.
+    FailbackWaits,
+    Healthy,
+}
+
+/// What Holdfast does with the PBX on the node that has the role.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Intent {
+    Run,
+    Stopped,
+    Untouched,
+}
+
+type Outcome = (Action, Reason);
+
+pub fn place(facts: &Facts) -> Decision {
+    let rules = Rules {
+        facts,
+        grades: Node::ALL.map(|node| facts.findings(node).grade()),
+    };
+    let (action, reason) = match facts.role {
+        Role::Vacant { leader, claim, for_ms } => rules.start(leader, claim, for_ms),
+        Role::NoLeader if rules.has_quorum() => rules.elect(),
+        Role::NoLeader => (Action::Nowhere, Reason::NoQuorum),
+        Role::Suspended(holder) => rules.hold(holder),
+        Role::Active(holder) => rules.keep_or_move(holder),
+    };
+    Decision {
+        action,
+        reason,
+        pbx: match facts.orders.pin() {
+            Some(Pin::Restore | Pin::Stop) => Intent::Stopped,
+            Some(Pin::Maintenance) => Intent::Untouched,
+            None => Intent::Run,
+        },
+        grades: rules.grades,
+        successors: rules.successors(),
+    }
+}
+
+struct Rules<'a> {
+    facts: &'a Facts,
+    grades: [Grade; 3],
+}
+
+impl Rules<'_> {
+    fn grade(&self, node: Node) -> Grade {
+        self.grades[node.index()]
+    }
+
+    /// A lower rank is better.
+    fn rank(&self, node: Node) -> (Grade, bool, Reverse<u32>) {
+        let facts = self.facts.node(node);
+        (self.grade(node), facts.is_suspect, Reverse(facts.priority))
+    }
+
+    /// Returns the nodes without the role, best first.
+    fn standbys(&self) -> impl Iterator<Item = Node> {
+        let mut nodes = Node::ALL;
+        nodes.sort_by_key(|node| (self.rank(*node), Reverse((self.facts.node(*node).last_index, *node))));
+        nodes.into_iter().filter(|node| Some(*node) != self.facts.holder())
+    }
+
+    /// Returns the standbys that could take the role, best first.
+    fn candidates(&self) -> impl Iterator<Item = Node> {
+        self.standbys().filter(|node| self.grade(*node) < Grade::Unable)
+    }
+
+    fn successors(&self) -> Vec<Node> {
+        let best = self.candidates().next().map(|node| self.rank(node));
+        let is_best = |node: &Node| Some(*node) != self.facts.holder() && Some(self.rank(*node)) == best;
+        Node::ALL.into_iter().filter(is_best).collect()
+    }
+
+    fn has_quorum(&self) -> bool {
+        let is_present = |node: &&Node| !self.facts.node(**node).findings.contains_key(&Finding::Unreachable);
+        self.facts.is_alone || Node::ALL.iter().filter(is_present).count() >= 2
+    }
+
+    /// Rule 1 before an election: whoever wins it will decide for this node, or for an equal one.
+    fn elect(&self) -> Outcome {
+        match self.candidates().next() {
+            Some(best) => self.start(best, Claim::Elected, 0),
+            None => (Action::Nowhere, Reason::NoNodeIsAble),
+        }
+    }
+
+    /// Rule 1 for a leader without the role.
+    fn start(&self, leader: Node, claim: Claim, vacant_ms: u64) -> Outcome {
+        let Some(best) = self.candidates().next() else {
+            return (Action::Nowhere, Reason::NoNodeIsAble);
+        };
+        let patience_left_ms = LAST_RESORT_AFTER_MS.saturating_sub(vacant_ms);
+        // A chosen node that has still not started, for want of a lease, is graded like the others.
+        if claim == Claim::Chosen && self.grade(leader) < Grade::Unable && patience_left_ms > 0 {
+            return (Action::Start { on: leader }, Reason::Chosen);
+        }
+        let yields = match claim {
+            Claim::Elected => self.rank(best) < self.rank(leader),
+            Claim::Retained | Claim::Chosen => self.grade(best) < self.grade(leader),
+        };
+        let on = if yields { best } else { leader };
+        if self.grade(on) >= Grade::Failed && patience_left_ms > 0 {
+            let for_ms = patience_left_ms;
+            return (Action::Wait { to: on, for_ms }, Reason::BestNode);
+        }
+        (Action::Start { on }, Reason::BestNode)
+    }
+
+    /// Rule 1 for a suspended node. If it keeps the leadership but not the lease, no election would ever replace it.
+    fn hold(&self, holder: Node) -> Outcome {
+        match self.cure(holder, |finding| finding == Finding::LateAnswers) {
+            Some(outcome @ (Action::Move { .. }, _)) => outcome,
+            _ if self.has_quorum() => (Action::Hold, Reason::Suspended),
+            _ => (Action::Hold, Reason::NoQuorum),
+        }
+    }
+
+    /// Rules 2 to 7.
+    fn keep_or_move(&self, holder: Node) -> Outcome {
+        let orders = &self.facts.orders;
+        if let Some(switchover) = orders.switchover {
+            return self.switch_over(holder, switchover);
+        }
+        if !self.has_quorum() {
+            return (Action::Hold, Reason::NoQuorum);
+        }
+        let pin = orders.pin();
+        // A drain that has found no standby does not undo a later order.
+        let is_drained = orders.drain > orders.stop.max(orders.maintenance);
+        let as_good = self.candidates().find(|to| self.grade(*to) <= self.grade(holder));
+        let drain = as_good
+            .filter(|_| is_drained)
+            .map(|to| self.after(0, to, Reason::Drained));
+        let cure = self.cure(holder, |finding| pin.is_none() || finding.ends_pin());
+        if let Some(outcome) = [drain, cure].into_iter().flatten().min_by_key(delay_ms) {
+            return outcome;
+        }
+        let findings = self.facts.findings(holder);
+        let is_veto = |finding: &Finding| self.facts.vetoes.incurable.contains(*finding);
+        let has_better = |finding: &Finding| self.candidates().any(|to| self.grade(to) < finding.grade());
+        let reason = match (pin, findings.iter().filter(is_veto).find(has_better), findings.worst()) {
+            _ if is_drained => Reason::DrainWaits,
+            (Some(pin), ..) => Reason::Pinned(pin),
+            (None, Some(finding), _) => Reason::Incurable(finding),
+            (None, None, Some(finding)) => Reason::NoBetterNode(finding),
+            _ if orders.is_waiting => Reason::WaitingOrder,
+            _ => return self.fail_back(holder),
+        };
+        (Action::Stay, reason)
+    }
+
+    /// Rule 2. A refusal names the target, so that the caller can report its findings.
+    fn switch_over(&self, holder: Node, Switchover { to, force }: Switchover) -> Outcome {
+        let Some(to) = to.filter(|to| *to != holder).or_else(|| self.standbys().next()) else {
+            return (Action::Stay, Reason::NoNodeIsAble);
+        };
+        if self.facts.findings(to).iter().any(Finding::refuses_force) {
+            (Action::Stay, Reason::Refused(to))
+        } else if force || self.grade(to) <= self.grade(holder) {
+            (Action::Move { to }, Reason::Switchover)
+        } else {
+            (Action::Stay, Reason::NeedsForce(to))
+        }
+    }
+
+    /// Rule 4. Returns the earliest move that would cure one of the findings for which `counts` is true.
+    fn cure(&self, holder: Node, counts: impl Fn(Finding) -> bool) -> Option<Outcome> {
+        let mut moves = Vec::new();
+        for to in self.candidates() {
+            // The worst finding comes first, so that it is the one that is reported.
+            for (finding, age_ms) in self.facts.node(holder).findings.iter().rev() {
+                let is_cured = self.grade(to) < finding.grade() && !self.facts.vetoes.incurable.contains(*finding);
+                if let Some(wait_ms) = self
+                    .wait_ms(*finding, *age_ms, to)
+                    .filter(|_| is_cured && counts(*finding))
+                {
+                    moves.push(self.after(wait_ms, to, Reason::Fault(*finding)));
+                }
+            }
+        }
+        moves.into_iter().min_by_key(delay_ms)
+    }
+
+    /// Returns how much longer a finding must last before it moves the role to this node.
+    fn wait_ms(&self, finding: Finding, age_ms: u64, to: Node) -> Option<u64> {
+        let patience_ms = match finding {
+            Finding::BelowFloor if self.facts.calls == Some(0) => IDLE_FLOOR_MS,
+            _ => finding.patience_ms()?,
+        };
+        let better_ms = self.facts.node(to).better_for_ms(finding.grade());
+        let steady_ms = if better_ms < age_ms {
+            STEADY_MS.saturating_sub(better_ms)
+        } else {
+            0
+        };
+        let settle_ms = match self.facts.history.last_move {
+            Some((cause, ago_ms))
+                if cause.follows_role() && finding.follows_role() && cause.grade() == finding.grade() =>
+            {
+                SETTLE_MS.saturating_sub(ago_ms)
+            }
+            _ => 0,
+        };
+        Some(patience_ms.saturating_sub(age_ms).max(steady_ms).max(settle_ms))
+    }
+
+    /// Rules 6 and 7, for an active node without findings.
+    fn fail_back(&self, holder: Node) -> Outcome {
+        let is_preferred = |to: &Node| {
+            self.grade(*to) == Grade::Ready && self.facts.node(*to).priority > self.facts.node(holder).priority
+        };
+        let (Some(after_ms), Some(to)) = (
+            self.facts.orders.failback_after_ms,
+            self.candidates().find(is_preferred),
+        ) else {
+            return (Action::Stay, Reason::Healthy);
+        };
+        if self.facts.calls != Some(0) {
+            return (Action::Stay, Reason::FailbackWaits);
+        }
+        let ready_ms = self.facts.node(to).better_for_ms(Grade::Strained);
+        let last_ms = self.facts.history.last_failback.unwrap_or(u64::MAX);
+        let wait_ms = after_ms
+            .saturating_sub(ready_ms)
+            .max(FAILBACK_AGAIN_MS.saturating_sub(last_ms));
+        self.after(wait_ms, to, Reason::Failback)
+    }
+
+    /// Returns an automatic move that is due after so long, or when a failed one may be tried again.
+    fn after(&self, wait_ms: u64, to: Node, reason: Reason) -> Outcome {
+        // These leave no PBX that another attempt could disturb.
+        let is_urgent = matches!(reason, Reason::Fault(finding) if finding.patience_ms() == Some(0));
+        match if is_urgent {
+            wait_ms
+        } else {
+            wait_ms.max(self.facts.vetoes.retry_in_ms)
+        } {
+            0 => (Action::Move { to }, reason),
+            for_ms => (Action::Wait { to, for_ms }, reason),
+        }
+    }
+}
+
+fn delay_ms((action, _): &Outcome) -> u64 {
+    match action {
+        Action::Wait { for_ms, .. } => *for_ms,
+        _ => 0,
+    }
+}

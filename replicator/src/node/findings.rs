@@ -1,0 +1,192 @@
+//! Collects the facts on which `holdfast_placement::place` decides. Nothing here decides anything.
+
+use super::Node;
+use super::disk_health::Fault;
+use super::role::Role;
+use crate::id::NodeId;
+use holdfast_placement::{self as placement, Claim, Facts, Finding, Findings, NodeFacts, Timeline, Vetoes};
+use holdfast_storage::disk::Disk;
+use holdfast_storage::meta::Meta;
+
+/// The largest backlog of unapplied entries on a ready node: twice what an active node allows. A slow disk may fall
+/// behind by the whole log, all of which must be applied before the node can serve.
+pub const UNAPPLIED_MAX: u64 = 128 << 20;
+/// How long the peers' answers may be too late to keep the lease, or to keep it long enough to hold the VIP. A
+/// congested link or a paused machine has recovered by then.
+const LATE_MAX_MS: u64 = 10_000;
+
+#[derive(Default)]
+pub(super) struct Observed {
+    timelines: [Timeline; 3],
+    /// True if a finding has changed since the view was last published.
+    pub(super) has_changed: bool,
+    /// Since when this leader has lacked the lease or the VIP.
+    late_since_ms: Option<u64>,
+    /// True if it has lacked the lease at any time since then.
+    has_lacked_lease: bool,
+    /// The term in which this node has been the leader without the role, and since when.
+    vacant_since: Option<(u64, u64)>,
+}
+
+pub(super) fn member(id: u64) -> placement::Node {
+    id.try_into()
+        .expect("the configuration has three nodes, and the core knows no others")
+}
+
+impl<D: Disk, M: Meta> Node<D, M> {
+    /// Brings the findings about all nodes up to date, and tells the peers this node's own.
+    pub(super) fn observe_nodes(&mut self) {
+        let (now_ms, own) = (self.now.boot_ms, self.config.id);
+        self.observe_lease();
+        let findings = self.own_findings();
+        self.core.set_findings(findings);
+        for node in placement::Node::ALL {
+            let findings = match NodeId(node.id()) {
+                id if id == own => findings,
+                id => {
+                    let reported = self.core.findings_of(id.0, now_ms);
+                    reported.with_if(self.divergent == Some(id), Finding::Divergent)
+                }
+            };
+            self.observed.has_changed |= self.observed.timelines[node.index()].observe(findings, now_ms);
+        }
+        let (term, since) = (self.core.term(), self.observed.vacant_since);
+        let is_vacant = self.core.is_leader() && !self.has_role();
+        self.observed.vacant_since = is_vacant.then(|| since.filter(|it| it.0 == term).unwrap_or((term, now_ms)));
+    }
+
+    fn observe_lease(&mut self) {
+        let (now_ms, observed) = (self.now.boot_ms, &mut self.observed);
+        let should_hold_vip = self.config.has_vip
+            && self.agent.connected
+            && matches!(self.role, Role::Active { .. })
+            && now_ms >= self.vip_not_before_ms;
+        let lacks_lease = now_ms >= self.core.lease_until_ms();
+        let is_late = self.core.is_leader() && (lacks_lease || (should_hold_vip && !self.agent.vip_held));
+        observed.late_since_ms = is_late.then(|| observed.late_since_ms.unwrap_or(now_ms));
+        observed.has_lacked_lease = is_late && (observed.has_lacked_lease || lacks_lease);
+    }
+
+    pub(super) fn has_role(&self) -> bool {
+        !matches!(self.role, Role::None | Role::Lost { .. })
+    }
+
+    /// Returns the findings that count against this node in its present role.
+    pub(super) fn own_findings(&self) -> Findings {
+        let disk = self.disk_trouble.as_ref().map(|trouble| match trouble.fault {
+            Fault::Stalled | Fault::Mute => Finding::DiskStalled,
+            Fault::Slow(_) => Finding::SlowDisk,
+            Fault::Full => Finding::DiskFull,
+            Fault::Unreadable(_) => Finding::DiskUnreadable,
+            Fault::Mending => Finding::DiskRecovering,
+        });
+        let is_late = self
+            .observed
+            .late_since_ms
+            .is_some_and(|since_ms| self.now.boot_ms >= since_ms + LATE_MAX_MS);
+        let late = if self.observed.has_lacked_lease {
+            Finding::LateAnswers
+        } else {
+            Finding::VipNotHeld
+        };
+        let findings = Findings::from_iter(disk)
+            .union(self.agent.all_findings(self.config.needs_agent))
+            .with_if(self.config.never_serves, Finding::NeverServes)
+            .with_if(self.halted.is_some(), Finding::Halted)
+            .with_if(self.is_below_floor(), Finding::BelowFloor)
+            .with_if(!self.has_room(), Finding::BelowReserve)
+            .with_if(self.divergent == Some(self.config.id), Finding::Divergent)
+            .with_if(self.core.unapplied() > UNAPPLIED_MAX, Finding::Backlog)
+            .with_if(is_late, late)
+            // A node that has just started cannot vote yet, so no leader could transfer the role to it.
+            .with_if(!self.core.has_settled() && !self.core.is_leader(), Finding::Starting);
+        if self.has_role() {
+            findings.while_active()
+        } else {
+            findings
+        }
+    }
+
+    /// Returns the facts as of the last `observe_nodes`.
+    pub(super) fn placement_facts(&self) -> Facts {
+        let (now_ms, own) = (self.now.boot_ms, member(self.config.id.0));
+        let mut orders = self.agent.orders;
+        orders.failback_after_ms = self.agent.failback_after_ms.or(orders.failback_after_ms);
+        orders.drain = self.agent.drained.then(|| orders.drain.unwrap_or(u64::MAX));
+        Facts {
+            nodes: placement::Node::ALL.map(|node| self.facts_about(node)),
+            role: match self.role {
+                Role::Suspended { .. } => placement::Role::Suspended(own),
+                _ if self.has_role() => placement::Role::Active(own),
+                _ => self.vacancy(own),
+            },
+            orders,
+            calls: self.agent.failback_after_ms.map_or(self.agent.calls, |_| Some(0)),
+            history: self.moves.history(now_ms),
+            vetoes: Vetoes {
+                incurable: self.incurable(),
+                retry_in_ms: self.moves.retry_in_ms(now_ms),
+            },
+            is_alone: self.core.is_alone(),
+        }
+    }
+
+    fn vacancy(&self, leader: placement::Node) -> placement::Role {
+        let Some((_, since_ms)) = self.observed.vacant_since else {
+            return placement::Role::NoLeader;
+        };
+        let claim = if self.core.was_chosen() {
+            Claim::Chosen
+        } else if self.core.may_relay() && self.moves.may_yield(self.now.boot_ms) {
+            Claim::Elected
+        } else {
+            Claim::Retained
+        };
+        let for_ms = self.now.boot_ms.saturating_sub(since_ms);
+        placement::Role::Vacant { leader, claim, for_ms }
+    }
+
+    fn facts_about(&self, node: placement::Node) -> NodeFacts {
+        let (core, id, timeline) = (&self.core, node.id(), &self.observed.timelines[node.index()]);
+        if id != self.config.id.0 {
+            return NodeFacts {
+                priority: core.priority_of(id),
+                is_suspect: core.is_leader() && (core.has_replaced(id) || !core.is_followed_by(id)),
+                last_index: core
+                    .peer(id)
+                    .and_then(|peer| peer.state)
+                    .map_or(0, |state| state.last_index),
+                ..timeline.facts(self.now.boot_ms)
+            };
+        }
+        // The active node's findings age only while a standby answers its heartbeats. If the same fault has cut
+        // replication too, stopping the PBX would achieve nothing.
+        let as_of_ms = match self.role {
+            Role::Active { .. } => core
+                .lease_until_ms()
+                .saturating_sub(self.config.lease_ms)
+                .min(self.now.boot_ms),
+            _ => self.now.boot_ms,
+        };
+        NodeFacts {
+            priority: core.priority,
+            last_index: core.last(),
+            ..timeline.facts(as_of_ms)
+        }
+    }
+
+    /// Returns this node's findings that would remain after a move, because the new active node needs a second disk.
+    fn incurable(&self) -> Findings {
+        let (core, now_ms) = (&self.core, self.now.boot_ms);
+        let fault = self.disk_trouble.as_ref().map(|trouble| &trouble.fault);
+        let lacks_disks = matches!(fault, Some(Fault::Stalled | Fault::Slow(_)))
+            && !core.are_peers_healthy(now_ms)
+            && !core.go_on_alone(now_ms, self.sequencer.is_full());
+        let lacks_room = !self.is_full_alone();
+        Findings::NONE
+            .with_if(lacks_disks, Finding::SlowDisk)
+            .with_if(lacks_disks, Finding::DiskStalled)
+            .with_if(lacks_room, Finding::BelowFloor)
+            .with_if(lacks_room, Finding::BelowReserve)
+    }
+}

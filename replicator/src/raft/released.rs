@@ -1,0 +1,105 @@
+//! Translates between findings and the flags and sentences that earlier releases send and expect.
+
+use holdfast_placement::{Finding, Findings, Grade, Reason};
+use holdfast_proto::stream::NodeState;
+
+// Nodes of other releases compare these values with the reason in a handover message. Do not reword them.
+/// The reason for a switchover that an operator requested.
+pub const PLANNED: &str = "planned";
+/// The reason for a switchover from a drained node.
+pub const DRAINED: &str = "it is drained";
+/// The reason for a failback.
+pub const FAILBACK: &str = "failback to a node with a higher priority";
+pub(crate) const LATE: &str = "its lease, or the virtual address, doesn't hold here: the others' answers come too late";
+
+/// Returns the sentence of a handover message.
+pub(crate) fn sentence(reason: Reason) -> &'static str {
+    match reason {
+        Reason::Drained => DRAINED,
+        Reason::Failback => FAILBACK,
+        Reason::Fault(Finding::LateAnswers | Finding::VipNotHeld) => LATE,
+        Reason::Fault(finding) if finding != Finding::AgentStopping => finding.clause(),
+        _ => PLANNED,
+    }
+}
+
+/// Returns the finding for which an older release may have handed over, as far as it limits the next move.
+pub(crate) fn cause(sentence: &str) -> Option<Finding> {
+    match sentence {
+        PLANNED | FAILBACK => None,
+        LATE => Some(Finding::LateAnswers),
+        _ => Some(Finding::SlowDisk),
+    }
+}
+
+/// The flags of `NodeState`.
+pub(crate) struct Flags {
+    pub(crate) eligible: bool,
+    pub(crate) second_best: bool,
+    pub(crate) last_resort: bool,
+    pub(crate) healthy_replica: bool,
+}
+
+impl Flags {
+    pub(crate) fn of(findings: Findings) -> Self {
+        use Finding::*;
+        let of_replica = [
+            SlowDisk,
+            DiskRecovering,
+            Divergent,
+            Backlog,
+            BelowReserve,
+            DiskFull,
+            DiskUnreadable,
+            DiskStalled,
+            Halted,
+        ];
+        Self {
+            eligible: findings.is_ready(),
+            second_best: findings.without(&[BelowReserve, DiskFull]).grade() <= Grade::Doubtful,
+            last_resort: findings.grade() < Grade::Unable,
+            healthy_replica: findings.without(&of_replica) == findings,
+        }
+    }
+}
+
+/// Returns what a peer reports. Its flags stand in for the findings that it does not send or this release does not know.
+pub(crate) fn findings(state: &NodeState) -> Findings {
+    let known = Findings::from_bits(state.findings.unwrap_or(0));
+    match state {
+        _ if state.findings == Some(known.bits()) => known,
+        NodeState { priority: Some(0), .. } => known.with(Finding::NeverServes),
+        NodeState { eligible: true, .. } => known,
+        NodeState { second_best: true, .. } => known.with(Finding::NotReady),
+        NodeState { last_resort: true, .. } => known.with(Finding::FailedBefore),
+        _ => known.with(Finding::NotAble),
+    }
+}
+
+pub(crate) fn has_healthy_replica(state: &NodeState) -> bool {
+    state.healthy_replica || state.eligible
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_flags_of_each_finding_are_read_back_as_a_similar_grade() {
+        for finding in Finding::ALL {
+            let flags = Flags::of(Findings::NONE.with(*finding));
+            for bits in [None, Some(1 << 63)] {
+                let grade = findings(&NodeState {
+                    findings: bits,
+                    eligible: flags.eligible,
+                    second_best: flags.second_best,
+                    last_resort: flags.last_resort,
+                    ..NodeState::default()
+                })
+                .grade();
+                assert_eq!(grade >= Grade::Unable, finding.grade() >= Grade::Unable, "{finding:?}");
+                assert_eq!(grade == Grade::Ready, *finding == Finding::BelowFloor, "{finding:?}");
+            }
+        }
+    }
+}

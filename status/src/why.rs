@@ -1,0 +1,318 @@
+//! Explains where the PBX runs, for `holdfast why`, the status document and the page.
+
+use holdfast_logging::escape::printable;
+use holdfast_placement::{Action, Claim, Decision, Facts, Finding, Intent, Node, Pin, Reason, Role, place};
+use serde_json::{Value, json};
+
+use crate::view::Cluster;
+use crate::words;
+
+const EXPECTED: &str = "expected NODE=down, NODE=drained, NODE=pbx-failed, maintenance=on or maintenance=off";
+
+/// Facts, with the names of their nodes.
+pub struct Explanation {
+    facts: Facts,
+    names: [String; 3],
+    /// The command that waits for an idle PBX.
+    waiting: Option<String>,
+}
+
+impl Explanation {
+    /// Returns `None` if the node that decides does not answer, or runs another release.
+    pub fn of(cluster: &Cluster<'_>) -> Option<Self> {
+        let names = Vec::from_iter(cluster.nodes.iter().map(|node| node.name.to_owned()));
+        let mut facts = cluster.placement()?;
+        facts.orders.is_waiting = cluster.waiting().is_some();
+        Some(Self {
+            facts,
+            names: names.try_into().ok()?,
+            waiting: cluster.waiting().map(|order| order.value.clone()),
+        })
+    }
+
+    /// Reads the key `placement` of an event.
+    pub fn of_event(placement: &Value) -> Option<Self> {
+        Some(Self {
+            facts: serde_json::from_value(placement.get("facts")?.clone()).ok()?,
+            names: serde_json::from_value(placement.get("nodes")?.clone()).ok()?,
+            waiting: None,
+        })
+    }
+
+    /// Changes the facts as if a fault had just begun or an order had just been given, such as `n1=down`.
+    pub fn suppose(&mut self, supposition: &str) -> Result<(), String> {
+        let (subject, state) = supposition.split_once('=').ok_or(EXPECTED)?;
+        let node = Node::ALL.into_iter().find(|node| self.name(*node) == subject);
+        let facts = &mut self.facts;
+        facts.orders.switchover = None;
+        let latest = facts.orders.stop.max(facts.orders.maintenance).max(facts.orders.drain);
+        let revision = Some(latest.unwrap_or(0).saturating_add(1));
+        let (node, finding) = match (subject, state, node) {
+            ("maintenance", "on" | "off", _) => {
+                facts.orders.maintenance = revision.filter(|_| state == "on");
+                return Ok(());
+            }
+            (_, "down", Some(node)) => (node, Finding::Unreachable),
+            (_, "drained", Some(node)) => (node, Finding::Drained),
+            (_, "pbx-failed", Some(node)) if facts.holder() == Some(node) => (node, Finding::PbxFailed),
+            (_, "pbx-failed", Some(node)) => (node, Finding::FailedBefore),
+            (_, "down" | "drained" | "pbx-failed", None) => {
+                return Err(format!(
+                    "there is no node {subject:?}; the nodes are {}",
+                    self.names.join(", ")
+                ));
+            }
+            _ => return Err(EXPECTED.to_owned()),
+        };
+        facts.nodes[node.index()].findings.entry(finding).or_insert(0);
+        let leads = facts.holder() == Some(node) || matches!(facts.role, Role::Vacant { leader, .. } if leader == node);
+        match finding {
+            Finding::Unreachable if leads => facts.role = Role::NoLeader,
+            Finding::Drained if leads => facts.orders.drain = revision,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    pub fn text(&self) -> String {
+        let decision = place(&self.facts);
+        let mut lines = vec![self.reason(&decision), String::new()];
+        let width = self.names.iter().map(String::len).max().unwrap_or(0);
+        for node in Node::ALL {
+            let (grade, causes) = (decision.grades[node.index()].name(), self.causes(node).join("; "));
+            let role = if self.facts.holder() == Some(node) {
+                "active"
+            } else {
+                ""
+            };
+            let line = format!("  {:width$}  {role:6}  {grade:8}  {causes}", self.name(node));
+            lines.push(line.trim_end().to_owned());
+        }
+        lines.push(String::new());
+        lines.push(format!("Next: {}", self.next(&decision)));
+        lines.extend(self.successor(&decision));
+        lines.extend(self.facts.calls.map(|calls| format!("Calls in progress: {calls}.")));
+        lines.iter().map(|line| printable(line) + "\n").collect()
+    }
+
+    pub fn json(&self) -> Value {
+        let decision = place(&self.facts);
+        let (target, wait_ms) = match decision.action {
+            Action::Wait { to, for_ms } => (Some(to), Some(for_ms)),
+            Action::Move { to } | Action::Start { on: to } => (Some(to), None),
+            Action::Stay | Action::Hold | Action::Nowhere => (None, None),
+        };
+        let node = |node: Node| {
+            json!({
+                "name": self.name(node),
+                "grade": decision.grades[node.index()],
+                "findings": self.facts.findings(node),
+                "causes": self.causes(node),
+            })
+        };
+        json!({
+            "active": self.facts.holder().map(|node| self.name(node)),
+            "action": json!(decision.action)["kind"],
+            "target": target.map(|node| self.name(node)),
+            "wait_ms": wait_ms,
+            "reason": json!(decision.reason)["kind"],
+            "finding": match decision.reason {
+                Reason::Fault(finding) | Reason::NoBetterNode(finding) | Reason::Incurable(finding) => Some(finding),
+                _ => None,
+            },
+            "pbx": decision.pbx,
+            "summary": self.reason(&decision),
+            "next": self.next(&decision),
+            "successors": Vec::from_iter(self.successors(&decision)),
+            "calls": self.facts.calls,
+            "nodes": Node::ALL.map(node),
+        })
+    }
+
+    fn name(&self, node: Node) -> &str {
+        &self.names[node.index()]
+    }
+
+    /// Returns the findings of a node, the worst first.
+    fn causes(&self, node: Node) -> Vec<&'static str> {
+        let mut findings = Vec::from(self.facts.findings(node));
+        findings.sort_by_key(|finding| std::cmp::Reverse(finding.grade()));
+        findings.into_iter().map(Finding::clause).collect()
+    }
+
+    fn reason(&self, decision: &Decision) -> String {
+        let holder = self.facts.holder().map_or("", |node| self.name(node));
+        match decision.reason {
+            Reason::NoQuorum if holder.is_empty() => "No node is active, because there is no quorum.".to_owned(),
+            Reason::NoQuorum => format!("{holder} has no quorum, so it cannot serve."),
+            Reason::Suspended => format!("{holder} is suspended, because it has no lease or its writes stall."),
+            Reason::BestNode => "No node is active, so the best one takes the role.".to_owned(),
+            Reason::Chosen => "No node is active, and the previous leader has chosen its successor.".to_owned(),
+            Reason::NoNodeIsAble => "No node is able to take the role.".to_owned(),
+            Reason::Switchover => format!("{holder} hands over, because of a switchover or its shutdown."),
+            Reason::NeedsForce(to) | Reason::Refused(to) => format!("A switchover to {} is refused.", self.name(to)),
+            Reason::Drained => format!("{holder} hands over, because it is drained."),
+            Reason::DrainWaits => format!("{holder} is drained but stays active, because no standby is as good."),
+            Reason::Pinned(pin) => {
+                let order = match pin {
+                    Pin::Restore => "a restore is unfinished",
+                    Pin::Stop => "`holdfast pbx stop` is in force",
+                    Pin::Maintenance => "maintenance is on",
+                };
+                format!("{holder} stays active, because {order}.")
+            }
+            Reason::Fault(finding) => format!("Another node is better than {holder}: {}.", finding.clause()),
+            Reason::NoBetterNode(finding) => {
+                format!(
+                    "{holder} stays active, because no node is better, although {}.",
+                    finding.clause()
+                )
+            }
+            Reason::Incurable(finding) => format!(
+                "{holder} stays active although {}, because a move helps only if the disks of both standbys are better.",
+                finding.clause()
+            ),
+            Reason::Failback | Reason::FailbackWaits => {
+                format!("{holder} is active, but a node with a higher priority is ready.")
+            }
+            Reason::WaitingOrder | Reason::Healthy => format!("{holder} is active and has no fault."),
+        }
+    }
+
+    fn next(&self, decision: &Decision) -> String {
+        let delay = |ms: u64| words::duration(ms.div_ceil(1000));
+        let action = match (decision.action, &self.waiting) {
+            (Action::Wait { to, for_ms }, _)
+                if decision.reason == Reason::Fault(Finding::BelowFloor) && self.facts.calls > Some(0) =>
+            {
+                format!(
+                    "{} takes over when there are no calls, or in {}",
+                    self.name(to),
+                    delay(for_ms)
+                )
+            }
+            (Action::Wait { to, for_ms }, _) => {
+                format!(
+                    "{} takes over in {}, unless something changes",
+                    self.name(to),
+                    delay(for_ms)
+                )
+            }
+            (Action::Start { .. }, _) if self.facts.role == Role::NoLeader => {
+                format!(
+                    "{} takes over after an election",
+                    self.successors(decision).collect::<Vec<_>>().join(" or ")
+                )
+            }
+            (Action::Start { on }, _) if matches!(self.facts.role, Role::Vacant { leader, claim: Claim::Elected, .. } if leader != on) =>
+            {
+                format!("the winner of the election passes the role to {}", self.name(on))
+            }
+            (Action::Move { to } | Action::Start { on: to }, _) => format!("{} takes over", self.name(to)),
+            (Action::Hold, _) => {
+                return "the PBX goes on if this ends within `timers.grace_ms` and `timers.hold_ms`, and is killed otherwise.".to_owned();
+            }
+            (Action::Nowhere, _) => return "the PBX stays down until that changes.".to_owned(),
+            (Action::Stay, Some(command)) => format!("`holdfast {command}` runs when there are no calls"),
+            (Action::Stay, None) if decision.reason == Reason::FailbackWaits => {
+                "a failback runs when the PBX reports no calls".to_owned()
+            }
+            (Action::Stay, None) => "nothing moves".to_owned(),
+        };
+        match (decision.pbx, decision.action) {
+            (Intent::Stopped, _) => format!("{action}, and the PBX stays stopped."),
+            (Intent::Untouched, Action::Stay) => format!("{action}, and a PBX that fails is not restarted."),
+            _ => format!("{action}."),
+        }
+    }
+
+    fn successors<'a>(&'a self, decision: &'a Decision) -> impl Iterator<Item = &'a str> {
+        // The two standbys need each other's votes.
+        let is_present = |node: &&Node| !self.facts.findings(**node).contains(Finding::Unreachable);
+        let voters = Node::ALL
+            .iter()
+            .filter(is_present)
+            .filter(|node| Some(**node) != self.facts.holder())
+            .count();
+        let elected = decision.successors.iter().filter(move |_| voters >= 2);
+        elected.map(|node| self.name(*node))
+    }
+
+    /// Returns what the loss of the active node would lead to.
+    fn successor(&self, decision: &Decision) -> Option<String> {
+        let holder = self.name(
+            self.facts
+                .holder()
+                .filter(|_| matches!(decision.action, Action::Stay | Action::Wait { .. }))?,
+        );
+        Some(match Vec::from_iter(self.successors(decision)).join(" or ").as_str() {
+            "" => format!("If {holder} is lost, no node can take over."),
+            names => format!("If {holder} is lost, {names} takes over."),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// This is also the form in which events keep their facts, which later releases must still read.
+    fn explanation(suppositions: &[&str]) -> Explanation {
+        let node = |findings| json!({"priority": 1, "findings": findings, "earlier_grades": {}, "is_suspect": false, "last_index": 9});
+        let event = json!({
+            "nodes": ["n1", "n2", "n3"],
+            "facts": {
+                "nodes": [node(json!({})), node(json!({"other-software": 9000})), node(json!({}))],
+                "role": {"active": 1},
+                "orders": {"maintenance": 4, "is_restoring": false, "is_waiting": false},
+                "calls": 3,
+                "history": {"last_move": ["slow-disk", 900_000]},
+                "vetoes": {"incurable": ["below-floor"], "retry_in_ms": 0},
+                "is_alone": false,
+            },
+        });
+        let mut explanation = Explanation::of_event(&event).unwrap();
+        suppositions.iter().for_each(|it| explanation.suppose(it).unwrap());
+        explanation
+    }
+
+    #[test]
+    fn the_text_names_the_reason_the_grades_and_the_successor() {
+        let expected = "\
+n1 stays active, because maintenance is on.
+
+  n1  active  ready
+  n2          doubtful  its software differs from the active node's
+  n3          ready
+
+Next: nothing moves, and a PBX that fails is not restarted.
+If n1 is lost, n3 takes over.
+Calls in progress: 3.
+";
+        assert_eq!(explanation(&[]).text(), expected);
+    }
+
+    #[test]
+    fn suppositions_add_up() {
+        for (suppositions, action, target) in [
+            (&["n1=down"][..], "start", Some("n3")),
+            (&["n1=down", "n3=drained"], "start", Some("n2")),
+            (&["n1=down", "n2=down"], "nowhere", None),
+            (&["n2=down", "n3=down"], "hold", None),
+            (&["n1=drained"], "move", Some("n3")),
+            (&["n1=pbx-failed"], "stay", None),
+            (&["n1=pbx-failed", "maintenance=off"], "wait", Some("n3")),
+        ] {
+            let document = explanation(suppositions).json();
+            let found = (document["action"].as_str(), document["target"].as_str());
+            assert_eq!(found, (Some(action), target), "{suppositions:?}");
+        }
+        assert!(
+            explanation(&["n2=down"])
+                .text()
+                .contains("If n1 is lost, no node can take over.")
+        );
+        assert!(explanation(&[]).suppose("n4=down").unwrap_err().contains("n1, n2, n3"));
+        assert_eq!(explanation(&[]).suppose("n1=up").unwrap_err(), EXPECTED);
+    }
+}

@@ -1,0 +1,62 @@
+//! Runs the `acquire` and `release` commands of `[vip]` on the ordinary runtime, one at a time.
+
+use holdfast_config::{Config, VipCommands};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tracing::{info, warn};
+
+use crate::core::{Event, VipCommand};
+use crate::pbx::probes::run;
+use crate::pbx::units::Environment;
+
+pub(crate) struct CommandRunner {
+    commands: VipCommands,
+    environment: Environment,
+    runtime: Handle,
+    events: mpsc::UnboundedSender<Event>,
+    running: Option<JoinHandle<()>>,
+}
+
+impl CommandRunner {
+    /// Must be called inside the runtime on which the commands are to run.
+    pub(crate) fn new(config: &Config, events: mpsc::UnboundedSender<Event>) -> Self {
+        Self {
+            commands: config.vip.as_ref().map(|vip| vip.commands.clone()).unwrap_or_default(),
+            environment: Environment::of_node(config),
+            runtime: Handle::current(),
+            events,
+            running: None,
+        }
+    }
+
+    /// Kills the command that still runs, and starts this one. A command that is not configured succeeds at once.
+    pub(crate) fn begin(&mut self, job: u64, command: VipCommand) {
+        let words = match command {
+            VipCommand::Acquire => self.commands.acquire.clone(),
+            VipCommand::Release => self.commands.release.clone(),
+        };
+        let environment = self.environment.clone().with("HOLDFAST_VIP_ACTION", command.name());
+        let (earlier, events, within) = (self.running.take(), self.events.clone(), self.commands.timeout);
+        earlier.iter().for_each(JoinHandle::abort);
+        self.running = Some(self.runtime.spawn(async move {
+            if let Some(earlier) = earlier {
+                // Its processes have been killed when it has ended.
+                let _ = earlier.await;
+            }
+            let mut error = None;
+            if !words.is_empty() {
+                error = run(&words, &environment, within)
+                    .await
+                    .err()
+                    .map(|error| error.sentence());
+                match &error {
+                    Some(error) => warn!("the VIP's {} command failed: {error}", command.name()),
+                    None => info!("the VIP's {} command succeeded", command.name()),
+                }
+            }
+            // Nobody listens any more only when the agent ends.
+            let _ = events.send(Event::VipCommand { job, error });
+        }));
+    }
+}

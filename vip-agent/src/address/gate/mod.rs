@@ -1,0 +1,168 @@
+//! The gate: a packet filter with which the kernel silences the VIPs when the lease ends (docs/adr/0030-vip-gate.md).
+//!
+//! The filter compares the clock with the end of the lease for each packet. It closes without any action of this
+//! process, and stays in place if the process is stopped or killed. Nothing here decides about leases.
+
+mod bpf;
+mod program;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use crate::address::frames::{self, IPV4, IPV6};
+use crate::clock::{self, BootMs};
+use crate::error::{Error, Result};
+use bpf::{Hook, Map, Program};
+use program::{DROP, Direction, assemble};
+
+/// Stands for the interface of a VIP that has none. Zero would match the packets that this node creates.
+const NO_INTERFACE: u32 = u32::MAX;
+/// The self-test accepts a kernel whose clock is at most this far ahead of the agent's.
+const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
+
+pub(crate) struct Gate {
+    map: Map,
+    ingress: Program,
+    egress: Program,
+}
+
+impl Gate {
+    /// Loads the programs and tests them, but attaches nothing. If an earlier agent has left a gate on one of the
+    /// interfaces, this one starts with the same end of the lease, so that it can replace that gate at any time.
+    pub(crate) fn load(addresses: &[IpAddr], interfaces: &[u32]) -> Result<Self> {
+        let map = Map::create().map_err(failed("creating its BPF map"))?;
+        let load = |direction| {
+            Program::load(&assemble(direction, addresses, map.fd())).map_err(failed("loading its BPF program"))
+        };
+        let (ingress, egress) = (load(Direction::Ingress)?, load(Direction::Egress)?);
+        let gate = Self { map, ingress, egress };
+        for position in 0..addresses.len() {
+            gate.set_interface(position, None);
+        }
+        addresses.iter().try_for_each(|address| gate.test(*address))?;
+        let earlier = interfaces
+            .iter()
+            .filter_map(|index| egress_of(*index).gate().ok().flatten());
+        let ends = earlier.map(|program| program.lease_end().map_or(clock::now().boot, BootMs));
+        gate.close_at(ends.max().unwrap_or_default());
+        Ok(gate)
+    }
+
+    /// Checks that the gate closes by the agent's clock. It does not in a time namespace with an offset.
+    fn test(&self, address: IpAddr) -> Result<()> {
+        let drops = |after: Duration| {
+            self.close_at(clock::now().boot.plus(after));
+            let verdict = self.egress.verdict(&frame_from(address));
+            verdict
+                .map(|verdict| verdict == DROP)
+                .map_err(failed("testing its BPF program"))
+        };
+        // The second test is repeated, because this thread may be delayed during it.
+        if drops(Duration::ZERO)? && !(drops(CLOCK_TOLERANCE)? && drops(CLOCK_TOLERANCE)?) {
+            return Ok(());
+        }
+        Err(Error::GateClock)
+    }
+
+    /// Zero means that there is nothing to silence.
+    pub(crate) fn close_at(&self, lease_end: BootMs) {
+        self.map.shared().lease_end.store(lease_end.0, Ordering::SeqCst);
+    }
+
+    fn set_interface(&self, position: usize, interface: Option<u32>) {
+        self.map.shared().interfaces[position].store(interface.unwrap_or(NO_INTERFACE), Ordering::SeqCst);
+    }
+
+    /// Makes sure that both directions of a VIP's own interface are filtered.
+    pub(crate) fn cover_vip(&self, position: usize, interface: Option<u32>) -> Result<()> {
+        self.set_interface(position, interface);
+        let mut hooks = interface.into_iter().flat_map(hooks_of);
+        hooks.try_for_each(|hook| self.attach(hook))
+    }
+
+    /// Makes sure that no VIP can send through this interface. Linux answers ARP for an address on all of them.
+    pub(crate) fn cover_other(&self, interface: u32) -> Result<()> {
+        let _ = remove_from(Hook {
+            interface,
+            direction: Direction::Ingress,
+        });
+        self.attach(egress_of(interface))
+    }
+
+    fn attach(&self, hook: Hook) -> Result<()> {
+        let program = match hook.direction {
+            Direction::Ingress => &self.ingress,
+            Direction::Egress => &self.egress,
+        };
+        let attach = || {
+            let mut attached = hook.attached()?;
+            if !attached.contains(&program.id) {
+                hook.attach(program, hook.gate()?.as_ref())?;
+                attached = hook.attached()?;
+            }
+            io::Result::Ok(attached.first() == Some(&program.id))
+        };
+        match attach() {
+            Ok(true) => Ok(()),
+            // The other program could accept a packet before the gate sees it.
+            Ok(false) => Err(Error::GateNotFirst { index: hook.interface }),
+            // The interface has just been deleted, together with its addresses.
+            Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(()),
+            Err(error) => Err(failed("attaching its BPF program, which needs Linux 6.6")(error)),
+        }
+    }
+}
+
+/// Removes the gate of this or an earlier agent from an interface.
+pub(crate) fn remove(interface: u32) {
+    for hook in hooks_of(interface) {
+        // A kernel that refuses this has no gate, and one that is left behind stops filtering within a minute.
+        let _ = remove_from(hook);
+    }
+}
+
+fn remove_from(hook: Hook) -> io::Result<()> {
+    hook.gate()?.map_or(Ok(()), |program| hook.detach(&program))
+}
+
+/// Asks the gate on an interface of this thread's network namespace whether it would drop a packet from the address
+/// now. A node whose agent hangs can still list an address that is silenced in this way.
+pub fn silences(interface: u32, address: IpAddr) -> io::Result<bool> {
+    let Some(program) = egress_of(interface).gate()? else {
+        return Ok(false);
+    };
+    Ok(program.verdict(&frame_from(address))? == DROP)
+}
+
+fn egress_of(interface: u32) -> Hook {
+    Hook {
+        interface,
+        direction: Direction::Egress,
+    }
+}
+
+fn hooks_of(interface: u32) -> [Hook; 2] {
+    [Direction::Egress, Direction::Ingress].map(|direction| Hook { interface, direction })
+}
+
+/// An Ethernet frame with an IP header that has nothing but its source address.
+fn frame_from(address: IpAddr) -> Vec<u8> {
+    let (protocol, source_at, source) = match address {
+        IpAddr::V4(address) => (IPV4, 12, address.octets().to_vec()),
+        IpAddr::V6(address) => (IPV6, 8, address.octets().to_vec()),
+    };
+    let mut packet = [0; 48];
+    packet[source_at..source_at + source.len()].copy_from_slice(&source);
+    [frames::ethernet([0; 6], [0; 6], protocol), packet.into()].concat()
+}
+
+fn failed(doing: &'static str) -> impl Fn(io::Error) -> Error {
+    move |source| Error::Io {
+        doing: doing.to_owned(),
+        source,
+    }
+}

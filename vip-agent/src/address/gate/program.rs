@@ -1,0 +1,216 @@
+//! The gate's BPF programs. They are assembled here, because the addresses are part of the code.
+//!
+//! Both programs read one shared value: the end of the lease, followed by the index of each VIP's interface. They let
+//! everything pass before the end of the lease, and drop the traffic of the VIPs from then on.
+
+use std::net::IpAddr;
+use std::os::fd::RawFd;
+use std::time::Duration;
+
+use crate::address::frames::{ADVERTISEMENT, ARP, ICMPV6, IPV4, IPV6};
+
+/// A gate stops filtering this long after the lease, when the addresses have long expired. A gate that a killed agent
+/// left behind would otherwise silence the address for whatever manages it next, such as an older release.
+pub(super) const CLOSED_FOR: Duration = Duration::from_secs(60);
+
+/// The verdicts `TCX_NEXT` and `TCX_DROP`.
+const PASS: i32 = -1;
+pub(super) const DROP: i32 = 2;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Direction {
+    Ingress,
+    Egress,
+}
+
+// The operation codes of linux/bpf.h.
+const LOAD_WIDE: u8 = 0x18;
+const LOAD_U8: u8 = 0x71;
+const LOAD_U32: u8 = 0x61;
+const LOAD_U64: u8 = 0x79;
+const SET: u8 = 0xb7;
+const COPY: u8 = 0xbf;
+const ADD: u8 = 0x07;
+const SUBTRACT_REGISTER: u8 = 0x1f;
+const DIVIDE: u8 = 0x37;
+const JUMP: u8 = 0x05;
+const IF_EQUAL: u8 = 0x15;
+const IF_EQUAL_REGISTER: u8 = 0x1d;
+const IF_NOT_EQUAL_U32: u8 = 0x56;
+const IF_NOT_EQUAL_REGISTER: u8 = 0x5d;
+const IF_AT_LEAST: u8 = 0x35;
+const IF_LESS_REGISTER: u8 = 0xad;
+const CALL: u8 = 0x85;
+const EXIT: u8 = 0x95;
+const PSEUDO_MAP_VALUE: u8 = 2;
+
+// The kernel's helper functions.
+const SKB_PULL_DATA: i32 = 39;
+const SKB_LOAD_BYTES_RELATIVE: i32 = 68;
+const KTIME_GET_BOOT_NS: i32 = 125;
+const FROM_NETWORK_HEADER: i32 = 1;
+
+// The offsets in `struct __sk_buff`.
+const PROTOCOL: i16 = 16;
+const INGRESS_INTERFACE: i16 = 36;
+const INTERFACE: i16 = 40;
+
+// A call takes its arguments in registers 1 to 5, returns in register 0 and preserves these.
+const PACKET: u8 = 6;
+const SHARED: u8 = 7;
+const LEASE_END: u8 = 8;
+const STACK: u8 = 10;
+
+/// The packets of one protocol that have these bytes at these offsets from the network header.
+struct Pattern {
+    protocol: u16,
+    fields: Vec<(i32, Vec<u8>)>,
+}
+
+/// Only what the VIP sends and what is addressed to it matches, so this node can still be a client of another holder.
+fn patterns(direction: Direction, address: IpAddr) -> Vec<Pattern> {
+    let pattern = |protocol, fields| Pattern { protocol, fields };
+    match (direction, address) {
+        (Direction::Ingress, IpAddr::V4(vip)) => vec![pattern(IPV4, vec![(16, vip.octets().into())])],
+        (Direction::Ingress, IpAddr::V6(vip)) => vec![pattern(IPV6, vec![(24, vip.octets().into())])],
+        (Direction::Egress, IpAddr::V4(vip)) => vec![
+            pattern(IPV4, vec![(12, vip.octets().into())]),
+            pattern(ARP, vec![(14, vip.octets().into())]),
+        ],
+        (Direction::Egress, IpAddr::V6(vip)) => vec![
+            pattern(IPV6, vec![(8, vip.octets().into())]),
+            pattern(
+                IPV6,
+                vec![(6, vec![ICMPV6]), (40, vec![ADVERTISEMENT]), (48, vip.octets().into())],
+            ),
+        ],
+    }
+}
+
+#[derive(Default)]
+struct Assembler {
+    code: Vec<[u8; 8]>,
+    /// The jumps whose target is the next call of `land`.
+    jumps: Vec<usize>,
+}
+
+impl Assembler {
+    fn emit(&mut self, operation: u8, target: u8, source: u8, offset: i16, value: i32) {
+        let registers = if cfg!(target_endian = "little") {
+            source << 4 | target
+        } else {
+            target << 4 | source
+        };
+        let ([a, b], [c, d, e, f]) = (offset.to_ne_bytes(), value.to_ne_bytes());
+        self.code.push([operation, registers, a, b, c, d, e, f]);
+    }
+
+    fn set(&mut self, register: u8, value: i32) {
+        self.emit(SET, register, 0, 0, value);
+    }
+
+    fn call(&mut self, helper: i32) {
+        self.emit(CALL, 0, 0, 0, helper);
+    }
+
+    fn jump(&mut self, condition: u8, left: u8, right: u8, value: i32) {
+        self.jumps.push(self.code.len());
+        self.emit(condition, left, right, 0, value);
+    }
+
+    fn land(&mut self) {
+        for jump in std::mem::take(&mut self.jumps) {
+            let distance = (self.code.len() - jump - 1) as i16;
+            self.code[jump][2..4].copy_from_slice(&distance.to_ne_bytes());
+        }
+    }
+
+    fn exit(&mut self, verdict: i32) {
+        self.set(0, verdict);
+        self.emit(EXIT, 0, 0, 0, 0);
+    }
+
+    /// Lets the packet pass unless the lease has ended. An end of zero means that there is nothing to silence.
+    fn pass_while_open(&mut self, map: RawFd) {
+        self.emit(COPY, PACKET, 1, 0, 0);
+        self.emit(LOAD_WIDE, SHARED, PSEUDO_MAP_VALUE, 0, map);
+        self.emit(0, 0, 0, 0, 0);
+        self.emit(LOAD_U64, LEASE_END, SHARED, 0, 0);
+        self.jump(IF_EQUAL, LEASE_END, 0, 0);
+        self.call(KTIME_GET_BOOT_NS);
+        self.emit(DIVIDE, 0, 0, 0, 1_000_000);
+        self.jump(IF_LESS_REGISTER, 0, LEASE_END, 0);
+        self.emit(SUBTRACT_REGISTER, 0, LEASE_END, 0, 0);
+        self.jump(IF_AT_LEAST, 0, 0, CLOSED_FOR.as_millis() as i32);
+        // The gate is closed, so the two instructions of the verdict are skipped.
+        self.emit(JUMP, 0, 0, 2, 0);
+        self.land();
+        self.exit(PASS);
+    }
+
+    /// A driver may leave the IP header outside the part of the packet that `compare` can read.
+    fn pull_headers(&mut self) {
+        for ethernet_and_ip_bytes in [14 + 20, 14 + 40] {
+            self.emit(COPY, 1, PACKET, 0, 0);
+            self.set(2, ethernet_and_ip_bytes);
+            self.call(SKB_PULL_DATA);
+        }
+    }
+
+    /// Jumps if the packet is another holder's, which this node forwards for a client such as a container.
+    fn jump_if_forwarded(&mut self, direction: Direction, position: usize) {
+        self.emit(LOAD_U32, 1, SHARED, (8 + 4 * position) as i16, 0);
+        self.emit(LOAD_U32, 2, PACKET, INTERFACE, 0);
+        match direction {
+            Direction::Ingress => self.jump(IF_NOT_EQUAL_REGISTER, 1, 2, 0),
+            Direction::Egress => {
+                // It came in through the VIP's interface and leaves through another one.
+                self.emit(IF_EQUAL_REGISTER, 1, 2, 2, 0);
+                self.emit(LOAD_U32, 2, PACKET, INGRESS_INTERFACE, 0);
+                self.jump(IF_EQUAL_REGISTER, 1, 2, 0);
+            }
+        }
+    }
+
+    /// Jumps unless the packet has these bytes, which are one byte or up to four words.
+    fn compare(&mut self, offset: i32, bytes: &[u8]) {
+        self.emit(COPY, 1, PACKET, 0, 0);
+        self.set(2, offset);
+        self.emit(COPY, 3, STACK, 0, 0);
+        self.emit(ADD, 3, 0, 0, -16);
+        self.set(4, bytes.len() as i32);
+        self.set(5, FROM_NETWORK_HEADER);
+        self.call(SKB_LOAD_BYTES_RELATIVE);
+        self.jump(IF_NOT_EQUAL_U32, 0, 0, 0);
+        for (at, part) in (-16..).step_by(4).zip(bytes.chunks(4)) {
+            let (load, value) = match part.try_into() {
+                Ok(word) => (LOAD_U32, i32::from_ne_bytes(word)),
+                Err(_) => (LOAD_U8, part[0].into()),
+            };
+            self.emit(load, 1, STACK, at, 0);
+            self.jump(IF_NOT_EQUAL_U32, 1, 0, value);
+        }
+    }
+}
+
+pub(super) fn assemble(direction: Direction, addresses: &[IpAddr], map: RawFd) -> Vec<[u8; 8]> {
+    let mut program = Assembler::default();
+    program.pass_while_open(map);
+    if direction == Direction::Ingress {
+        program.pull_headers();
+    }
+    for (position, address) in addresses.iter().enumerate() {
+        for pattern in patterns(direction, *address) {
+            program.jump_if_forwarded(direction, position);
+            program.emit(LOAD_U32, 1, PACKET, PROTOCOL, 0);
+            program.jump(IF_NOT_EQUAL_U32, 1, 0, pattern.protocol.to_be().into());
+            for (offset, bytes) in &pattern.fields {
+                program.compare(*offset, bytes);
+            }
+            program.exit(DROP);
+            program.land();
+        }
+    }
+    program.exit(PASS);
+    program.code
+}

@@ -1,0 +1,15 @@
+//! The virtual IP addresses: holding, announcing and silencing them, and checking that phones can reach them.
+//!
+//! `vips` holds all addresses behind their common `gate`, and `vip` holds one. `reach` runs the network checks, and
+//! `connections` resets the TCP clients after a failover.
+
+pub(crate) mod announce;
+pub(crate) mod commands;
+pub(crate) mod connections;
+pub(crate) mod frames;
+pub mod gate;
+pub(crate) mod neighbours;
+pub mod netlink;
+pub(crate) mod reach;
+pub(crate) mod vip;
+pub(crate) mod vips;

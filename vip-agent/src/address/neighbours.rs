@@ -1,0 +1,210 @@
+//! Probing for the VIP and listening to what the other hosts on its network say about it, by ARP (RFC 5227) or IPv6
+//! neighbour discovery (RFC 4861). The answers come from kernels, so a node whose user space hangs answers too.
+
+use std::io::{self, ErrorKind, Read};
+use std::net::{IpAddr, Ipv6Addr};
+
+use socket2::Socket;
+
+use crate::address::frames::{self, ADVERTISEMENT, ARP, BROADCAST, ICMPV6, IPV6, Mac, SOLICITATION};
+use crate::address::netlink::Place;
+use crate::error::{Error, Result};
+
+/// At most this many frames are read at once, so that a flood cannot delay a renewal.
+const FRAMES_MAX: usize = 256;
+/// A nonce option (RFC 3971) that tells the nodes' solicitations from those of phones and routers.
+const PROBE_MARK: &[u8; 8] = b"\x0e\x01holdfa";
+
+/// What has arrived since the last look.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Heard {
+    /// Another host that says it has the VIP.
+    pub claimant: Option<Mac>,
+    /// That claim was an answer to this node's probe.
+    pub answer: bool,
+    /// Another node has probed for the VIP.
+    pub probe: bool,
+}
+
+pub(crate) struct Neighbours {
+    address: IpAddr,
+    index: u32,
+    own: Mac,
+    socket: Socket,
+}
+
+impl Neighbours {
+    /// Starts to listen on the interface.
+    pub(crate) fn open(address: IpAddr, place: &Place) -> Result<Self> {
+        let interface = &place.interface;
+        let own = interface.mac.ok_or_else(|| Error::NotEthernet {
+            name: interface.name.clone(),
+        })?;
+        let socket = frames::listener(interface.index, address).map_err(|source| Error::Ask { address, source })?;
+        Ok(Self {
+            address,
+            index: interface.index,
+            own,
+            socket,
+        })
+    }
+
+    pub(crate) fn is_on(&self, place: &Place) -> bool {
+        (self.index, Some(self.own)) == (place.interface.index, place.interface.mac)
+    }
+
+    /// Reads what has arrived, without waiting. Frames from `own_macs` do not count.
+    pub(crate) fn listen(&self, own_macs: &[Mac]) -> Heard {
+        let (mut heard, mut buffer) = (Heard::default(), [0; 128]);
+        for _ in 0..FRAMES_MAX {
+            match (&self.socket).read(&mut buffer) {
+                Ok(length) => heard.add(self.address, &buffer[..length], self.own, own_macs),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                // The socket reports once that its interface went down, and works again when it is up.
+                Err(_) => {}
+            }
+        }
+        heard
+    }
+
+    pub(crate) fn probe(&self) -> Result<()> {
+        self.ask_from(None)
+    }
+
+    /// With a source, this is an ordinary ARP request. A router may take a probe for its address as a conflict.
+    pub(crate) fn ask_from(&self, source: Option<IpAddr>) -> Result<()> {
+        let frame = match (source, self.address) {
+            (Some(IpAddr::V4(from)), IpAddr::V4(to)) => {
+                frames::arp(BROADCAST, 1, (self.own, from.octets()), ([0; 6], to.octets()))
+            }
+            _ => probe(self.address, self.own),
+        };
+        let send = || -> io::Result<usize> { self.socket.send_to(&frame, &frames::through(self.index)?) };
+        send().map(drop).map_err(|source| Error::Ask {
+            address: self.address,
+            source,
+        })
+    }
+}
+
+impl Heard {
+    fn add(&mut self, address: IpAddr, frame: &[u8], own: Mac, own_macs: &[Mac]) {
+        let is_own = |at: usize| own_macs.iter().any(|mac| frame.get(at..at + 6) == Some(mac));
+        // A switch that suppresses ARP answers from its own MAC address, but names this node inside the packet.
+        let named_at = if address.is_ipv4() { 22 } else { 80 };
+        if is_own(6) || is_own(named_at) {
+            return;
+        }
+        if let Some(mac) = claimant(address, frame) {
+            self.claimant = Some(mac);
+            self.answer |= frame[..6] == own;
+        }
+        self.probe |= is_probe(address, frame);
+    }
+}
+
+pub(crate) fn mac_text(mac: Mac) -> String {
+    mac.map(|byte| format!("{byte:02x}")).join(":")
+}
+
+/// A probe never has the VIP as its sender, so no host caches anything about the VIP from it.
+fn probe(address: IpAddr, own: Mac) -> Vec<u8> {
+    match address {
+        IpAddr::V4(address) => frames::arp(BROADCAST, 1, (own, [0; 4]), ([0; 6], address.octets())),
+        IpAddr::V6(address) => {
+            let (group, group_mac) = frames::solicited_node(address);
+            let mut message = vec![SOLICITATION, 0, 0, 0, 0, 0, 0, 0]; // type, code, checksum
+            message.extend(address.octets());
+            message.extend([1, 1]); // option: source link-layer address, one unit of 8 bytes
+            message.extend(own);
+            message.extend(PROBE_MARK);
+            // From the unspecified address, the answer would go to all hosts and overwrite their caches.
+            let [a, b, c, d, e, f] = own;
+            let link_local = Ipv6Addr::from([0xfe, 0x80, 0, 0, 0, 0, 0, 0, a ^ 2, b, c, 0xff, 0xfe, d, e, f]);
+            frames::icmpv6((own, group_mac), link_local, group, message)
+        }
+    }
+}
+
+fn is_probe(address: IpAddr, frame: &[u8]) -> bool {
+    let has = |at: usize, bytes: &[u8]| frame.get(at..at + bytes.len()) == Some(bytes);
+    match address {
+        IpAddr::V4(address) => has(12, &ARP.to_be_bytes()) && has(28, &[0; 4]) && has(38, &address.octets()),
+        IpAddr::V6(address) => has(54, &[SOLICITATION]) && has(62, &address.octets()) && has(86, PROBE_MARK),
+    }
+}
+
+/// The host that says with this frame that it has the address.
+pub(crate) fn claimant(address: IpAddr, frame: &[u8]) -> Option<Mac> {
+    let kind = u16::from_be_bytes(frame.get(12..14)?.try_into().ok()?);
+    let sender: Mac = frame.get(6..12)?.try_into().ok()?;
+    match address {
+        // Answers, announcements and requests for other addresses all carry the sender's own address.
+        IpAddr::V4(address) => (kind == ARP && frame.get(28..32)? == address.octets()).then_some(sender),
+        IpAddr::V6(address) => {
+            let claimed = match (kind, *frame.get(20)?, *frame.get(54)?) {
+                (IPV6, ICMPV6, ADVERTISEMENT) => frame.get(62..78)?,
+                (IPV6, ICMPV6, SOLICITATION) => frame.get(22..38)?,
+                _ => return None,
+            };
+            (claimed == address.octets()).then_some(sender)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OWN: Mac = [2, 0, 0, 0, 0, 7];
+    const SECOND_NIC: Mac = [2, 0, 0, 0, 1, 7];
+    const OTHER: Mac = [2, 0, 0, 0, 0, 8];
+
+    /// Returns the claimant, whether the frame is an answer, and whether it is a probe.
+    fn heard(address: impl Into<IpAddr>, frame: &[u8]) -> (Option<Mac>, bool, bool) {
+        let mut heard = Heard::default();
+        heard.add(address.into(), frame, OWN, &[OWN, SECOND_NIC]);
+        (heard.claimant, heard.answer, heard.probe)
+    }
+
+    const NOTHING: (Option<Mac>, bool, bool) = (None, false, false);
+
+    #[test]
+    fn arp_frames_are_told_apart() {
+        let vip = [10, 0, 0, 9];
+        assert_eq!(heard(vip, &probe(vip.into(), OTHER)), (None, false, true));
+        assert_eq!(heard(vip, &probe(vip.into(), OWN)), NOTHING);
+        let answer = frames::arp(OWN, 2, (OTHER, vip), (OWN, [0; 4]));
+        assert_eq!(heard(vip, &answer), (Some(OTHER), true, false));
+        assert_eq!(heard(vip, &answer[..20]), NOTHING);
+        let request = frames::arp(BROADCAST, 1, (OTHER, vip), ([0; 6], [10, 0, 0, 1]));
+        assert_eq!(heard(vip, &request), (Some(OTHER), false, false));
+        let of_a_phone = frames::arp(BROADCAST, 1, (OTHER, [10, 0, 0, 8]), ([0; 6], vip));
+        assert_eq!(heard(vip, &of_a_phone), NOTHING);
+    }
+
+    #[test]
+    fn an_answer_by_this_machine_or_in_its_name_is_no_conflict() {
+        let vip = [10, 0, 0, 9];
+        let mut answer = frames::arp(OWN, 2, (SECOND_NIC, vip), (OWN, [0; 4]));
+        assert_eq!(heard(vip, &answer), NOTHING);
+        answer[6..12].copy_from_slice(&OTHER);
+        assert_eq!(heard(vip, &answer), NOTHING);
+    }
+
+    #[test]
+    fn neighbour_discovery_frames_are_told_apart() {
+        let [vip, phone] = ["fd00::9", "fd00::8"].map(|text| text.parse::<Ipv6Addr>().unwrap());
+        let asked = probe(vip.into(), OTHER);
+        assert_eq!(asked[..6], [0x33, 0x33, 0xff, 0, 0, 9]);
+        assert_eq!(heard(vip, &asked), (None, false, true));
+        let frame = |kind, from, target: Ipv6Addr| {
+            let message = [&[kind, 0, 0, 0, 0, 0, 0, 0][..], &target.octets()].concat();
+            frames::icmpv6((OTHER, OWN), from, phone, message)
+        };
+        assert_eq!(heard(vip, &frame(ADVERTISEMENT, vip, vip)), (Some(OTHER), true, false));
+        assert_eq!(heard(vip, &frame(SOLICITATION, vip, phone)).0, Some(OTHER));
+        assert_eq!(heard(vip, &frame(SOLICITATION, phone, vip)), NOTHING);
+        assert_eq!(heard(vip, &frame(ADVERTISEMENT, phone, phone)), NOTHING);
+    }
+}

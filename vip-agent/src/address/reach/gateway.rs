@@ -1,0 +1,88 @@
+//! Asks gateways for their MAC address, which even those answer that ignore pings.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures::future::select_ok;
+use tokio::time::sleep;
+
+use super::ping::REPEAT_EVERY;
+use crate::address::neighbours::Neighbours;
+use crate::address::netlink::Survey;
+use crate::core::reach::Gateway;
+use crate::error::{Error, Result};
+use crate::pbx::probes::limited;
+
+struct Link {
+    /// Two routes may share a gateway, and their checks must not take each other's answers.
+    answers: Mutex<u64>,
+    neighbours: Neighbours,
+    source: Option<IpAddr>,
+}
+
+/// The sockets stay open, because closing a packet socket blocks for milliseconds.
+#[derive(Default)]
+pub(super) struct Gateways(Mutex<BTreeMap<Gateway, Arc<Link>>>);
+
+impl Gateways {
+    pub(super) fn follow(&self, survey: &Survey) {
+        let mut links = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = std::mem::take(&mut *links);
+        for (gateway, (place, source)) in &survey.gateways {
+            let open = || {
+                // `ask` reports a gateway without a socket, such as one behind a tunnel.
+                let neighbours = Neighbours::open(gateway.address, place).ok()?;
+                Some(Arc::new(Link {
+                    answers: Mutex::new(0),
+                    neighbours,
+                    source: *source,
+                }))
+            };
+            let link = known
+                .get(gateway)
+                .filter(|it| it.neighbours.is_on(place) && it.source == *source);
+            links.extend(link.cloned().or_else(open).map(|link| (*gateway, link)));
+        }
+    }
+
+    /// Succeeds if one of the gateways answers.
+    pub(super) async fn ask(&self, gateways: &[Gateway], within: Duration) -> Result<()> {
+        let addresses = Vec::from_iter(gateways.iter().map(|it| it.address.to_string()));
+        let doing = format!("asking {} for its MAC address", addresses.join(" and "));
+        let link = |gateway| {
+            self.0
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .get(gateway)
+                .cloned()
+        };
+        let asked = Vec::from_iter(gateways.iter().filter_map(link).map(|link| Box::pin(link.ask())));
+        if asked.is_empty() {
+            return Err(Error::Unhealthy {
+                what: format!("{doing}: cannot open a packet socket on its interface"),
+            });
+        }
+        limited(within, &doing, async { select_ok(asked).await.map(drop) }).await
+    }
+}
+
+impl Link {
+    async fn ask(self: Arc<Self>) -> Result<()> {
+        let before = self.count_answers();
+        while self.count_answers() == before {
+            self.neighbours.ask_from(self.source)?;
+            if self.count_answers() == before {
+                sleep(REPEAT_EVERY).await;
+            }
+        }
+        Ok(())
+    }
+
+    fn count_answers(&self) -> u64 {
+        let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        *answers += u64::from(self.neighbours.listen(&[]).answer);
+        *answers
+    }
+}

@@ -1,0 +1,149 @@
+//! Runs the checks that `core::reach` asks for, and tells it about the routes. The work is done on the ordinary runtime.
+
+mod container_source;
+mod gateway;
+mod ping;
+mod unit_probes;
+
+use std::net::{IpAddr, SocketAddr, SocketAddrV6};
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_config::{Config, Health, ReachTarget, Unit, Vip};
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+use crate::address::netlink::{self, Netlink};
+use crate::core::reach::{Gateway, Input, Job, Subject};
+use crate::error::{Result, program_of};
+use crate::pbx::probes::{limited, probe};
+use crate::pbx::units::Environment;
+use container_source::ContainerSource;
+use gateway::Gateways;
+
+/// A firewall reload may remove the containers' rules. A failed survey is repeated at this interval too.
+const REPAIR_EVERY: Duration = Duration::from_secs(1);
+
+pub(crate) struct Checker {
+    /// A send fails only when the agent ends.
+    pub inputs: mpsc::UnboundedSender<Input>,
+    pub network_changed: Notify,
+    vips: Vec<IpAddr>,
+    static_address: IpAddr,
+    gateways: Gateways,
+    environment: Environment,
+    runtime: Handle,
+}
+
+impl Checker {
+    /// Must be called inside the runtime on which the checks are to run. Without a VIP, nothing is checked.
+    pub(crate) fn start(config: &Config, inputs: mpsc::UnboundedSender<Input>) -> Result<Arc<Self>> {
+        let vips = config.vip.iter().flat_map(Vip::addresses);
+        let checker = Arc::new(Self {
+            inputs,
+            network_changed: Notify::new(),
+            vips: vips.clone().map(|vip| vip.address).collect(),
+            static_address: config.cluster.nodes[config.this].address,
+            gateways: Gateways::default(),
+            environment: Environment::of_node(config),
+            runtime: Handle::current(),
+        });
+        if let Some(vip) = &config.vip {
+            let targets = vip.reach.iter().map(|target| (name_of(target), target.clone()));
+            let _ = checker.inputs.send(Input::Targets(targets.collect()));
+            checker.follow(&config.units);
+            let sockets = vips.map(|it| {
+                Netlink::open(&Vip {
+                    interface: it.interface,
+                    ..Vip::new(it.address, it.prefix)
+                })
+            });
+            tokio::spawn(checker.clone().watch_network(sockets.collect::<Result<_>>()?));
+        }
+        Ok(checker)
+    }
+
+    /// Uses the probes of these units from now on.
+    pub(crate) fn follow(&self, units: &[Unit]) {
+        let _ = self
+            .inputs
+            .send(Input::Probes(unit_probes::of(units, &self.vips, self.static_address)));
+    }
+
+    pub(crate) fn begin(self: &Arc<Self>, jobs: Vec<Job>) {
+        if jobs.is_empty() {
+            return;
+        }
+        let this = self.clone();
+        self.runtime.spawn(async move {
+            futures::future::join_all(jobs.into_iter().map(|job| this.run(job))).await;
+        });
+    }
+
+    async fn run(&self, Job { id, subject, within }: Job) {
+        let environment = &self.environment;
+        let result = match subject {
+            Subject::Gateway(gateways) => self.gateways.ask(&gateways, within).await,
+            Subject::GatewayPing(gateway) => limited(within, "ping", ping::ping(scoped(gateway))).await,
+            Subject::Target(ReachTarget::Ping(host)) => limited(within, "ping", ping::ping((host, 0))).await,
+            Subject::Target(ReachTarget::Sip(target)) => probe(&Health::Sip(target), environment, within).await,
+            Subject::Target(ReachTarget::Command(words)) => probe(&Health::Command(words), environment, within).await,
+            Subject::LocalProbe(it) | Subject::OutsideProbe { probe: it, .. } => probe(&it, environment, within).await,
+        };
+        let error = result.err().map(|error| error.sentence());
+        let _ = self.inputs.send(Input::Result { job: id, error });
+    }
+
+    async fn watch_network(self: Arc<Self>, sockets: Vec<Netlink>) {
+        let (mut containers, mut reported) = (ContainerSource::default(), None);
+        loop {
+            let survey = match netlink::survey(&sockets).await {
+                Ok(survey) => survey,
+                Err(error) => {
+                    warn!("{}", error.sentence());
+                    sleep(REPAIR_EVERY).await;
+                    continue;
+                }
+            };
+            self.gateways.follow(&survey);
+            let _ = self.inputs.send(Input::Routes(survey.routes.clone()));
+            let every = if survey.container_interfaces.is_empty() {
+                Duration::MAX
+            } else {
+                REPAIR_EVERY
+            };
+            loop {
+                let error = containers.repair(&survey).await;
+                if error != reported {
+                    reported.clone_from(&error);
+                    let _ = self.inputs.send(Input::ContainerSource(error));
+                }
+                if timeout(every, self.network_changed.notified()).await.is_ok() {
+                    break;
+                }
+            }
+        }
+    }
+}
+
+fn name_of(target: &ReachTarget) -> String {
+    match target {
+        ReachTarget::Ping(host) => format!("host {host}"),
+        ReachTarget::Sip(target) => format!("SIP server {target}"),
+        // The arguments may hold a secret, so a hash tells the commands apart.
+        ReachTarget::Command(words) => {
+            let hash = blake3::hash(words.join("\0").as_bytes()).to_hex();
+            format!("the target of `{}` [{}]", program_of(words), &hash[..4])
+        }
+    }
+}
+
+/// An IPv6 gateway usually has a link-local address, which needs its interface.
+fn scoped(gateway: Gateway) -> SocketAddr {
+    match gateway.address {
+        IpAddr::V4(address) => (address, 0).into(),
+        IpAddr::V6(address) => SocketAddrV6::new(address, 0, 0, gateway.interface).into(),
+    }
+}

@@ -1,0 +1,243 @@
+//! Carries out the core's duties on one VIP and reports what it finds. It runs on the thread that renews the VIP and
+//! uses only netlink and non-blocking packet sockets.
+
+use std::time::Duration;
+
+use holdfast_config::{Vip, VipAddress};
+use tracing::warn;
+
+use crate::address::announce::announce;
+use crate::address::frames::Mac;
+use crate::address::neighbours::{Neighbours, mac_text};
+use crate::address::netlink::{Links, Netlink, Sibling};
+use crate::clock::{self, BootMs};
+use crate::core::{AddressEvent, Duty};
+use crate::error::{Error, Result};
+
+/// The kernel reports the changes of its interfaces, so they are listed this rarely without a report.
+const LIST_INTERFACES_EVERY: Duration = Duration::from_secs(5);
+
+pub(crate) struct VipDriver {
+    netlink: Netlink,
+    prefix: u8,
+    /// The name of the interface and when it was found, unless the kernel has reported a change since.
+    found: Option<(String, BootMs)>,
+    /// The index and the MAC address of the interface, as the core knows them.
+    identity: Option<(u32, Option<Mac>)>,
+    /// The last duty was a renewal, and the kernel has reported no change since then.
+    is_confirmed: bool,
+    may_probe: bool,
+    neighbours: Option<Neighbours>,
+    /// The host that has claimed the VIP since the last probe.
+    claimant: Option<Mac>,
+    /// The last warning, so that one that recurs every few seconds is logged once.
+    warned: String,
+}
+
+impl VipDriver {
+    pub(crate) fn open(vip: &Vip, address: &VipAddress) -> Result<Self> {
+        let alone = Vip {
+            interface: address.interface.clone(),
+            valid: vip.valid,
+            ..Vip::new(address.address, address.prefix)
+        };
+        Ok(Self {
+            netlink: Netlink::open(&alone)?,
+            prefix: address.prefix,
+            found: None,
+            identity: None,
+            is_confirmed: false,
+            may_probe: vip.probe,
+            neighbours: None,
+            claimant: None,
+            warned: String::new(),
+        })
+    }
+
+    pub(crate) fn changed(&mut self) {
+        (self.found, self.is_confirmed) = (None, false);
+    }
+
+    pub(crate) async fn links(&self) -> Result<Links> {
+        self.netlink.classify_links().await
+    }
+
+    /// Returns the index of the interface to which the VIP would be added now.
+    pub(crate) async fn locate(&mut self) -> Option<u32> {
+        if self.netlink.known_place().is_none() {
+            // The next read reports a missing interface.
+            let _ = self.netlink.refresh_place().await;
+        }
+        self.as_sibling().interface
+    }
+
+    pub(crate) fn as_sibling(&self) -> Sibling {
+        Sibling {
+            address: self.netlink.address(),
+            prefix: self.prefix,
+            interface: self.netlink.known_place().map(|place| place.interface.index),
+        }
+    }
+
+    pub(crate) fn set_siblings(&mut self, siblings: Vec<Sibling>) {
+        self.netlink.siblings = siblings;
+    }
+
+    pub(crate) async fn perform(&mut self, duty: Duty) -> Vec<AddressEvent> {
+        let was_confirmed = std::mem::take(&mut self.is_confirmed);
+        let done = match duty {
+            // Listing the addresses would tell nothing new.
+            Duty::ReadVip if was_confirmed => Ok(self.inspect(true).await),
+            Duty::AddVip | Duty::RenewVip => self.put(duty).await,
+            Duty::DropVip => match self.netlink.drop_address().await {
+                Ok(present) => Ok(self.inspect(present).await),
+                Err(error) => Err(error),
+            },
+            Duty::ReadVip => self.read().await,
+            Duty::AskForVip { anew } => Ok(self.probe(anew)),
+            Duty::Announce => Ok(self.announce()),
+            Duty::SetSource => Ok(self.set_routes().await),
+            Duty::ClearSource => Ok(vec![match self.netlink.clear_source().await {
+                Ok(()) => AddressEvent::SourceCleared,
+                Err(error) => AddressEvent::SourceFailed { what: error.sentence() },
+            }]),
+            Duty::Unit { .. } | Duty::VipCommand { .. } => Ok(Vec::new()),
+        };
+        done.unwrap_or_else(|error| vec![failed(&error)])
+    }
+
+    /// Returns what the other hosts have said about the VIP since the last call.
+    pub(crate) fn listen(&mut self) -> Vec<AddressEvent> {
+        let (Some(neighbours), Some(place)) = (&self.neighbours, self.netlink.known_place()) else {
+            return Vec::new();
+        };
+        let heard = neighbours.listen(&place.own_macs);
+        self.claimant = heard.claimant.or(self.claimant);
+        let claim = heard.claimant.map(|mac| AddressEvent::Claimed {
+            mac: mac_text(mac),
+            is_answer: heard.answer,
+        });
+        claim
+            .into_iter()
+            .chain(heard.probe.then_some(AddressEvent::ProbeHeard))
+            .collect()
+    }
+
+    async fn put(&mut self, duty: Duty) -> Result<Vec<AddressEvent>> {
+        let asked = clock::now().boot;
+        if self.netlink.known_place().is_none() {
+            // An interface that has appeared only now is not behind the gate yet.
+            return self.read().await;
+        }
+        self.netlink.put_address().await.inspect_err(|_| self.found = None)?;
+        self.is_confirmed = true;
+        let mut events = vec![AddressEvent::Renewed { asked }];
+        if duty == Duty::AddVip {
+            events.extend(self.read().await.unwrap_or_else(|error| vec![failed(&error)]));
+        }
+        Ok(events)
+    }
+
+    async fn read(&mut self) -> Result<Vec<AddressEvent>> {
+        let present = self.netlink.read_address().await?;
+        Ok(self.inspect(present).await)
+    }
+
+    /// Finds the VIP's interface again, and follows it if it is another one or has another MAC address.
+    async fn inspect(&mut self, present: bool) -> Vec<AddressEvent> {
+        let interface = self.interface_name().await;
+        let place = self.netlink.known_place();
+        let has_link = place.is_some_and(|place| place.interface.has_link);
+        self.neighbours
+            .take_if(|open| !place.is_some_and(|place| open.is_on(place)));
+        if let (None, Some(place)) = (&self.neighbours, place.filter(|_| self.may_probe)) {
+            let opened = Neighbours::open(self.netlink.address(), place);
+            self.neighbours = self.warn_once(opened);
+        }
+        let read = AddressEvent::Read {
+            present,
+            interface,
+            has_link,
+        };
+        let identity = self
+            .netlink
+            .known_place()
+            .map(|it| (it.interface.index, it.interface.mac));
+        let before = std::mem::replace(&mut self.identity, identity);
+        let has_moved = before.is_some() && before != identity;
+        [read]
+            .into_iter()
+            .chain(has_moved.then_some(AddressEvent::Moved))
+            .collect()
+    }
+
+    async fn interface_name(&mut self) -> std::result::Result<String, String> {
+        let now = clock::now().boot;
+        self.found.take_if(|(_, at)| now.since(*at) >= LIST_INTERFACES_EVERY);
+        if let Some((name, _)) = &self.found {
+            return Ok(name.clone());
+        }
+        match (self.netlink.refresh_place().await, self.netlink.known_place()) {
+            (Ok(name), _) => Ok(self.found.insert((name, now)).0.clone()),
+            // A busy kernel says nothing about the interface.
+            (Err(error), Some(place)) if !error.is_missing_interface() => Ok(place.interface.name.clone()),
+            (Err(error), _) => Err(error.sentence()),
+        }
+    }
+
+    /// Where no probe can be sent, nobody answers, and only the lease and the lifetimes keep the VIP unique.
+    fn probe(&mut self, anew: bool) -> Vec<AddressEvent> {
+        let mut events = self.listen();
+        let other = self.claimant.take().filter(|_| !anew).map(mac_text);
+        if let Some(sent) = self
+            .neighbours
+            .as_ref()
+            .filter(|_| self.has_link())
+            .map(Neighbours::probe)
+        {
+            self.warn_once(sent);
+        }
+        events.push(AddressEvent::Asked { other });
+        events
+    }
+
+    fn announce(&mut self) -> Vec<AddressEvent> {
+        if let Some(place) = self.netlink.known_place().filter(|_| self.has_link()) {
+            let sent = announce(self.netlink.address(), &place.interface);
+            self.warn_once(sent);
+        }
+        Vec::new()
+    }
+
+    async fn set_routes(&mut self) -> Vec<AddressEvent> {
+        let removed = self.netlink.drop_duplicates().await;
+        self.warn_once(removed);
+        if let Err(error) = self.netlink.set_source().await {
+            return vec![AddressEvent::SourceFailed { what: error.sentence() }];
+        }
+        let checked = self.netlink.check_routes().await;
+        let checked = self.warn_once(checked).map(|check| AddressEvent::RoutesChecked {
+            problem: check.problem,
+            has_default_route: check.has_default_route,
+        });
+        [AddressEvent::SourceSet].into_iter().chain(checked).collect()
+    }
+
+    fn has_link(&self) -> bool {
+        self.netlink.known_place().is_some_and(|place| place.interface.has_link)
+    }
+
+    fn warn_once<T>(&mut self, result: Result<T>) -> Option<T> {
+        if let Some(text) = result.as_ref().err().map(Error::sentence)
+            && text != self.warned
+        {
+            warn!("{text}");
+            self.warned = text;
+        }
+        result.ok()
+    }
+}
+
+fn failed(error: &Error) -> AddressEvent {
+    AddressEvent::Failed { what: error.sentence() }
+}

@@ -1,0 +1,56 @@
+//! What an agent keeps in the register for the next agent on its node (docs/formats.md).
+
+use holdfast_placement::Finding;
+use holdfast_status::orders::agent_record;
+use serde::{Deserialize, Serialize};
+
+use super::Core;
+use super::orders::Completed;
+use crate::lease::{Facts, Standing};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Record {
+    completed: Completed,
+    /// The critical unit that has failed here, and why.
+    failed_unit: Option<(String, String)>,
+    /// How the VIP has failed here.
+    vip_failures: Vec<String>,
+}
+
+impl Core {
+    /// The first facts bring the previous agent's record. Later ones show whether the register has this agent's.
+    pub(super) fn hear_record(&mut self, facts: &Facts) {
+        let key = agent_record(&facts.node);
+        let text = facts.records.get(&key);
+        if self.facts.as_ref().is_some_and(|last| last.records.get(&key) == text) {
+            return;
+        }
+        self.recorded = text.and_then(|text| serde_json::from_str(text).ok());
+        if self.facts.is_some() {
+            return;
+        }
+        let record = self.recorded.clone();
+        self.orders
+            .resume(record.as_ref().map(|it| it.completed.clone()), facts);
+        let record = record.unwrap_or_default();
+        self.pbx.recall_failure(record.failed_unit);
+        self.earlier_vip_failures = record.vip_failures;
+    }
+
+    /// Returns the key and the value of the record, unless the register has it.
+    pub(super) fn changed_record(&self) -> Option<(String, String)> {
+        let key = agent_record(&self.facts.as_ref()?.node);
+        let is_standby = self.standing(self.last_step) == Standing::Idle;
+        let failures = self
+            .vip_objections()
+            .filter(|(finding, _)| is_standby && *finding == Finding::FailedBefore);
+        let record = Record {
+            completed: self.orders.completed.clone(),
+            failed_unit: self.pbx.lasting_failure(self.last_step),
+            vip_failures: failures.map(|(_, why)| why).collect(),
+        };
+        let is_new = self.recorded.as_ref() != Some(&record);
+        is_new.then(|| (key, serde_json::json!(record).to_string()))
+    }
+}

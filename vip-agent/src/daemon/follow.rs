@@ -1,0 +1,156 @@
+//! The conversation with the daemon: its facts come in, our reports go out. Connects again for ever.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures::stream;
+use holdfast_proto::control::AgentReport;
+use holdfast_proto::control::agent_client::AgentClient;
+use hyper_util::rt::TokioIo;
+use tokio::net::UnixStream;
+use tokio::sync::{mpsc, watch};
+use tonic::Status;
+use tonic::transport::{Endpoint, Uri};
+use tracing::{info, warn};
+
+use crate::clock;
+use crate::core::reach::Input;
+use crate::core::{AddressEvent, Event};
+use crate::daemon::exit::{Daemon, PeerProcess, exited};
+use crate::lease::Facts;
+
+const FIRST_WAIT: Duration = Duration::from_millis(50);
+const LONGEST_WAIT: Duration = Duration::from_millis(500);
+const REPORT_AT_LEAST_EVERY: Duration = Duration::from_secs(1);
+
+type AnyError = Box<dyn std::error::Error + Send + Sync>;
+
+pub(crate) struct Follower {
+    pub socket: PathBuf,
+    pub reports: watch::Receiver<AgentReport>,
+    pub events: mpsc::UnboundedSender<Event>,
+    pub reach: mpsc::UnboundedSender<Input>,
+    /// Receives each new `config_revision`.
+    pub reload_requests: watch::Sender<u64>,
+}
+
+impl Follower {
+    pub(crate) async fn run(self) {
+        let mut wait = FIRST_WAIT;
+        let mut logged = String::new();
+        let mut daemon = None;
+        loop {
+            let why = match self.converse(&mut wait, &mut daemon).await {
+                Ok(()) => "the daemon closed the connection".to_owned(),
+                Err(error) => sentence(error.as_ref()),
+            };
+            if self.events.send(Event::Disconnected).is_err() {
+                return;
+            }
+            self.tell_peers((false, false));
+            if why != logged {
+                warn!(
+                    "not connected to the daemon at {}: {why}; retrying",
+                    self.socket.display()
+                );
+                logged = why;
+            }
+            // The socket closes a moment before the process has ended.
+            if let Ok(boot) = tokio::time::timeout(wait, exited(daemon.as_ref())).await {
+                daemon = None;
+                let _ = self.events.send(Event::DaemonExited { boot });
+            }
+            wait = (wait * 2).min(LONGEST_WAIT);
+        }
+    }
+
+    /// Returns when the connection ends. `daemon` becomes the process from which the last facts came.
+    async fn converse(&self, wait: &mut Duration, daemon: &mut Option<Daemon>) -> Result<(), AnyError> {
+        let stream = UnixStream::connect(&self.socket).await?;
+        let mut process = Some(PeerProcess::of(&stream));
+        // The channel gets this one connection, because another one could lead to another process.
+        let mut stream = Some(TokioIo::new(stream));
+        let connector = tower::service_fn(move |_: Uri| {
+            std::future::ready(
+                stream
+                    .take()
+                    .ok_or(std::io::Error::from(std::io::ErrorKind::NotConnected)),
+            )
+        });
+        let channel = endpoint().connect_with_connector(connector).await?;
+        let reports = outgoing(self.reports.clone());
+        let mut facts = AgentClient::new(channel).follow(reports).await?.into_inner();
+        info!("connected to the daemon at {}", self.socket.display());
+        *wait = FIRST_WAIT;
+        let mut peers = (false, false);
+        let mut peer_reach = Vec::new();
+        while let Some(heard) = facts.message().await? {
+            if let Some(process) = process.take() {
+                *daemon = process.and_then(|process| process.into_daemon(&heard));
+            }
+            if peer_reach != heard.peer_reach {
+                peer_reach.clone_from(&heard.peer_reach);
+                let _ = self.reach.send(Input::Peers(peer_reach.clone()));
+            }
+            let facts = Facts::new(&heard, clock::now().boot);
+            if self.events.send(Event::Facts(facts)).is_err() {
+                break;
+            }
+            if peers != (heard.vip_served_elsewhere, heard.vip_unanswered) {
+                peers = (heard.vip_served_elsewhere, heard.vip_unanswered);
+                self.tell_peers(peers);
+            }
+            if heard.config_revision != 0 && heard.config_revision != *self.reload_requests.borrow() {
+                self.reload_requests.send_replace(heard.config_revision);
+            }
+        }
+        Ok(())
+    }
+
+    fn tell_peers(&self, (serve_vip, get_no_answer): (bool, bool)) {
+        // Nobody listens any more only when the agent ends.
+        let _ = self.events.send(Event::Address(AddressEvent::Peers {
+            serve_vip,
+            get_no_answer,
+        }));
+    }
+}
+
+/// The name is only there because a URI needs one.
+pub(crate) fn endpoint() -> Endpoint {
+    Endpoint::from_static("http://daemon.local")
+}
+
+pub(crate) fn connector(
+    socket: PathBuf,
+) -> impl tower::Service<Uri, Response = TokioIo<UnixStream>, Error = std::io::Error, Future: Send> + Send + 'static {
+    tower::service_fn(move |_: Uri| {
+        let socket = socket.clone();
+        async move { UnixStream::connect(socket).await.map(TokioIo::new) }
+    })
+}
+
+/// The newest report at once, then whenever it changed and at least once a second.
+fn outgoing(reports: watch::Receiver<AgentReport>) -> impl futures::Stream<Item = AgentReport> {
+    stream::unfold((reports, true), |(mut reports, first)| async move {
+        if !first {
+            // Neither outcome matters: a change and the time out both mean that it is time to report.
+            let _ = tokio::time::timeout(REPORT_AT_LEAST_EVERY, reports.changed()).await;
+        }
+        if reports.has_changed().is_err() {
+            return None;
+        }
+        let report = reports.borrow_and_update().clone();
+        Some((report, (reports, false)))
+    })
+}
+
+/// The innermost cause: what is around it says what the transport was doing.
+fn sentence(error: &(dyn std::error::Error + 'static)) -> String {
+    match (error.source(), error.downcast_ref::<Status>()) {
+        (Some(cause), _) => sentence(cause),
+        (None, Some(status)) if status.message().is_empty() => status.code().description().to_owned(),
+        (None, Some(status)) => status.message().to_owned(),
+        (None, None) => error.to_string(),
+    }
+}

@@ -1,0 +1,126 @@
+//! Finds the ports on which this machine listens, and which of them belong to the PBX.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_proto::control::Listener;
+use rustix::process::Pid;
+use tokio::task::spawn_blocking;
+
+use crate::pbx::units::Runner;
+
+const EVERY: Duration = Duration::from_secs(8);
+/// By default the kernel gives the ports from here on to clients.
+const FIRST_EPHEMERAL: u32 = 32768;
+/// A media server has thousands of ports. Those of services are lower, and TCP comes first.
+const REPORTED_MAX: usize = 128;
+
+/// Each listening socket, by its inode.
+type Sockets = BTreeMap<u64, Listener>;
+
+/// Calls `report` after each look. A socket counts from its second look on, so that short-lived ones do not.
+pub(crate) async fn watch(critical: Vec<Arc<Runner>>, report: impl Fn(Vec<Listener>)) {
+    let mut known = Sockets::new();
+    while let Ok(mut found) = spawn_blocking(read_sockets).await {
+        let (mut processes, mut listeners) = (Vec::new(), Vec::new());
+        let has_new = found.keys().any(|inode| !known.contains_key(inode));
+        for runner in &critical {
+            if has_new {
+                processes.extend(runner.processes().await);
+            }
+            if let Some(compose) = runner.compose() {
+                listeners.extend(compose.published_ports().await);
+            }
+        }
+        let owned = spawn_blocking(move || socket_inodes(&processes))
+            .await
+            .unwrap_or_default();
+        for (inode, listener) in &mut found {
+            // Docker itself listens on the ports that a container publishes.
+            let is_published = listeners
+                .iter()
+                .any(|it: &Listener| (it.udp, it.port) == (listener.udp, listener.port));
+            listener.of_pbx = is_published || owned.contains(inode) || known.get(inode).is_some_and(|it| it.of_pbx);
+        }
+        listeners.extend(
+            found
+                .iter()
+                .filter(|(inode, _)| known.contains_key(inode))
+                .map(|(_, it)| it.clone()),
+        );
+        listeners.sort_by_key(|it| (it.udp, it.port, it.address.clone(), it.of_pbx));
+        listeners.dedup();
+        listeners.truncate(REPORTED_MAX);
+        report(listeners);
+        known = found;
+        tokio::time::sleep(EVERY).await;
+    }
+}
+
+/// `/proc/net/tcp` is not used, because reading it takes milliseconds. A kernel without IPv6 has no `udp6`.
+fn read_sockets() -> Sockets {
+    let tables =
+        ["udp", "udp6"].map(|table| fs::read_to_string(format!("/proc/thread-self/net/{table}")).unwrap_or_default());
+    let udp = tables
+        .iter()
+        .flat_map(|table| table.lines())
+        .filter_map(parse_udp)
+        .map(|found| (true, found));
+    let tcp = crate::address::connections::tcp_listeners()
+        .into_iter()
+        .flatten()
+        .map(|found| (false, found));
+    let listener = |(udp, (inode, at)): (bool, (u64, SocketAddr))| {
+        (
+            inode,
+            Listener {
+                udp,
+                address: at.ip().to_canonical().to_string(),
+                port: at.port().into(),
+                of_pbx: false,
+            },
+        )
+    };
+    udp.chain(tcp)
+        .map(listener)
+        .filter(|(_, it)| it.port < FIRST_EPHEMERAL)
+        .collect()
+}
+
+/// Parses a row of `/proc/net/udp`, if it is an unconnected socket.
+fn parse_udp(line: &str) -> Option<(u64, SocketAddr)> {
+    let fields = Vec::from_iter(line.split_whitespace());
+    fields.get(3).filter(|state| **state == "07")?;
+    let (address, port) = fields[1].split_once(':')?;
+    let word = |at: usize| Some(u32::from_str_radix(address.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
+    let address = match address.len() {
+        8 => IpAddr::from(word(0)?),
+        _ => IpAddr::from(<[u8; 16]>::try_from([word(0)?, word(8)?, word(16)?, word(24)?].concat()).ok()?),
+    };
+    Some((
+        fields.get(9)?.parse().ok()?,
+        SocketAddr::new(address, u16::from_str_radix(port, 16).ok()?),
+    ))
+}
+
+/// Reading these links does not touch the files, so a mount that hangs does no harm.
+fn socket_inodes(processes: &[Pid]) -> BTreeSet<u64> {
+    let descriptors = processes
+        .iter()
+        .filter_map(|pid| fs::read_dir(format!("/proc/{}/fd", pid.as_raw_nonzero())).ok())
+        .flatten()
+        .flatten();
+    let inode = |entry: fs::DirEntry| {
+        fs::read_link(entry.path())
+            .ok()?
+            .to_str()?
+            .strip_prefix("socket:[")?
+            .strip_suffix(']')?
+            .parse()
+            .ok()
+    };
+    descriptors.filter_map(inode).collect()
+}

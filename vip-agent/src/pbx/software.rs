@@ -1,0 +1,365 @@
+//! Finds out which software this node would start, so that the daemon can compare it between the nodes.
+//!
+//! The same round keeps each compose unit's view of its file current, prepares its containers, and collects the problems
+//! that would make a start fail. It runs on the ordinary runtime and reads nothing from the mount for `compare`.
+
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use blake3::{Hash, Hasher};
+use holdfast_config::{Config, Vip};
+use holdfast_proto::control::Listener;
+use holdfast_proto::control::{Notice, Software};
+use holdfast_status::Kind;
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, spawn_blocking};
+
+use crate::clock;
+use crate::pbx::needs::Needs;
+use crate::pbx::units::{Problem, Runner, UnitSet};
+
+const EVERY: Duration = Duration::from_secs(5);
+
+const MISSING: &str = "missing";
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Inventory {
+    pub software: Vec<Software>,
+    pub notices: Vec<Notice>,
+    pub obstacles: Vec<String>,
+    pub listeners: Vec<Listener>,
+    pub fingerprint: String,
+}
+
+impl Inventory {
+    /// Returns true if a critical service could not start for want of its image.
+    pub(crate) fn lacks_image(&self) -> bool {
+        self.software.iter().any(|item| item.required && item.digest == MISSING)
+    }
+}
+
+/// Takes the inventory every few seconds.
+pub(crate) struct Surveyor {
+    vip: Option<Vip>,
+    mount: PathBuf,
+    inventory: watch::Sender<Inventory>,
+    tasks: Vec<JoinHandle<()>>,
+}
+
+impl Surveyor {
+    pub(crate) fn new(config: &Config) -> (Self, watch::Receiver<Inventory>) {
+        let (inventory, receiver) = watch::channel(Inventory::default());
+        let surveyor = Self {
+            vip: config.vip.clone().filter(|_| !config.never_serves()),
+            mount: config.mount.path.clone(),
+            inventory,
+            tasks: Vec::new(),
+        };
+        (surveyor, receiver)
+    }
+
+    /// Surveys these units from now on. Must be called inside a runtime.
+    pub(crate) fn follow(&mut self, units: &UnitSet) {
+        let surveys = units.members.iter().map(|member| Survey {
+            unit: member.config.name.clone(),
+            runner: member.runner.clone(),
+            critical: member.config.critical,
+            mount: self.mount.clone(),
+            paths: member.config.compare.iter().map(|path| (path.clone(), None)).collect(),
+        });
+        let needs = Needs {
+            units: units.members.iter().map(|member| member.config.clone()).collect(),
+            vip: self.vip.clone(),
+            mount: self.mount.clone(),
+        };
+        let critical = Vec::from_iter(
+            units
+                .members
+                .iter()
+                .filter(|member| member.config.critical)
+                .map(|member| member.runner.clone()),
+        );
+        self.tasks.iter().for_each(JoinHandle::abort);
+        self.tasks = vec![tokio::spawn(take_inventory(
+            surveys.collect(),
+            Arc::new(needs),
+            self.inventory.clone(),
+        ))];
+        let inventory = self.inventory.clone();
+        let report = move |found| inventory.send_modify(|inventory| inventory.listeners = found);
+        if critical.is_empty() {
+            report(Vec::new());
+        } else {
+            self.tasks
+                .push(tokio::spawn(crate::pbx::listeners::watch(critical, report)));
+        }
+    }
+}
+
+async fn take_inventory(mut surveys: Vec<Survey>, needs: Arc<Needs>, sender: watch::Sender<Inventory>) {
+    while !sender.is_closed() {
+        let rounds = futures::future::join_all(surveys.iter_mut().map(Survey::round)).await;
+        let (software, problems): (Vec<_>, Vec<_>) = rounds.into_iter().unzip();
+        let needs = needs.clone();
+        let mut found = spawn_blocking(move || needs.check()).await.unwrap_or_default();
+        for survey in &surveys {
+            if let Some(why) = survey.runner.not_installed() {
+                let what = format!(
+                    "the resource agent of unit {} answers that it is not installed here",
+                    survey.unit
+                );
+                found.notices.push(Notice {
+                    subject: survey.unit.clone(),
+                    ..Kind::UnitUnavailable.notice(format!("{what}: {why}"))
+                });
+                found.obstacles.extend(survey.critical.then_some(what));
+            }
+        }
+        sender.send_modify(|inventory| {
+            let named = surveys
+                .iter()
+                .zip(problems)
+                .flat_map(|(survey, problems)| problems.into_iter().map(|it| (&survey.unit, it)));
+            let notices = named.map(|(unit, problem)| notice(unit, problem, &inventory.notices));
+            inventory.notices = notices.chain(found.notices).collect();
+            inventory.software = software.concat();
+            inventory.obstacles = found.obstacles;
+            inventory.fingerprint = fingerprint(&found.stamp, &inventory.software);
+        });
+        tokio::time::sleep(EVERY).await;
+    }
+}
+
+/// Returns an empty text while a digest is unknown.
+fn fingerprint(stamp: &str, software: &[Software]) -> String {
+    let digests = Vec::from_iter(software.iter().map(|item| item.digest.as_str()));
+    if digests.contains(&"") {
+        return String::new();
+    }
+    blake3::hash(format!("{stamp}{digests:?}").as_bytes()).to_hex()[..16].to_owned()
+}
+
+fn notice(unit: &str, problem: Problem, earlier: &[Notice]) -> Notice {
+    let earlier = earlier.iter().find(|notice| notice.what == problem.what);
+    Notice {
+        since_unix_ms: earlier.map_or_else(|| clock::now().unix.0, |notice| notice.since_unix_ms),
+        advice: problem.advice,
+        subject: unit.to_owned(),
+        ..Kind::UnitMisconfigured.notice(problem.what)
+    }
+}
+
+/// What is remembered about one unit between rounds.
+struct Survey {
+    unit: String,
+    critical: bool,
+    runner: Arc<Runner>,
+    mount: PathBuf,
+    paths: Vec<(PathBuf, Option<Digest>)>,
+}
+
+impl Survey {
+    async fn round(&mut self) -> (Vec<Software>, Vec<Problem>) {
+        let (runner, mut software, mut missing) = (self.runner.clone(), Vec::new(), None);
+        if let Some(compose) = runner.compose() {
+            // A file on the mount can be read only where the unit runs.
+            let is_local = !compose.file().starts_with(&self.mount);
+            if is_local || compose.runs().await.unwrap_or(false) {
+                compose.refresh().await;
+            }
+            compose.patrol().await;
+            if is_local {
+                compose.prepare().await;
+            }
+            let images = compose.images().await;
+            missing = compose.missing_image(&images);
+            software.extend(images.into_iter().map(|image| {
+                let (digest, content) = match image.found {
+                    Some(Some(found)) => (found.id, found.content),
+                    Some(None) => (MISSING.to_owned(), String::new()),
+                    None => Default::default(),
+                };
+                Software {
+                    key: format!("{}/image/{}", self.unit, image.service),
+                    name: format!(
+                        "the image {}{}",
+                        image.name,
+                        if image.is_pinned { " that last ran" } else { "" }
+                    ),
+                    digest,
+                    content,
+                    required: image.critical && self.critical,
+                }
+            }));
+        }
+        for (index, (path, known)) in self.paths.iter_mut().enumerate() {
+            let (root, mount, earlier) = (path.clone(), self.mount.clone(), known.take());
+            let found = spawn_blocking(move || Digest::of(&root, &mount, earlier)).await;
+            software.push(Software {
+                key: format!("{}/path/{index}", self.unit),
+                name: path.display().to_string(),
+                digest: match found {
+                    Ok(Ok(Some(digest))) => known.insert(digest).contents.to_string(),
+                    Ok(Ok(None)) => MISSING.to_owned(),
+                    _ => String::new(),
+                },
+                ..Software::default()
+            });
+        }
+        let problems = spawn_blocking(move || runner.problems()).await;
+        (
+            software,
+            missing.into_iter().chain(problems.unwrap_or_default()).collect(),
+        )
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Digest {
+    /// A hash of sizes and times. The contents are read again only when it changes.
+    stamp: Hash,
+    /// A hash of names, contents and link targets. It leaves out the root's own name, owners, modes and times.
+    contents: Hash,
+}
+
+impl Digest {
+    /// Returns `None` if the path does not exist.
+    fn of(root: &Path, mount: &Path, earlier: Option<Self>) -> io::Result<Option<Self>> {
+        if root.starts_with(mount) {
+            return Err(io::Error::other("only the active node can read the mount"));
+        }
+        if !root.try_exists()? {
+            return Ok(None);
+        }
+        let stamp = hash_tree(root, Some(mount), hash_metadata)?;
+        let contents = match earlier {
+            Some(earlier) if earlier.stamp == stamp => earlier.contents,
+            _ => hash_tree(root, Some(mount), hash_contents)?,
+        };
+        Ok(Some(Self { stamp, contents }))
+    }
+}
+
+type HashEntry = fn(&mut Hasher, &Path, &Metadata) -> io::Result<()>;
+
+/// Hashes a file or a directory tree in the order of the names. A symbolic link is followed only if it is the root.
+fn hash_tree(root: &Path, skipped: Option<&Path>, hash_entry: HashEntry) -> io::Result<Hash> {
+    let mut hasher = Hasher::new();
+    let mut pending = vec![root.to_owned()];
+    while let Some(path) = pending.pop() {
+        let metadata = if path == root {
+            path.metadata()
+        } else {
+            path.symlink_metadata()
+        }?;
+        let mut entry = Hasher::new();
+        hash_entry(&mut entry, &path, &metadata)?;
+        let name = path.strip_prefix(root).unwrap_or(&path).as_os_str();
+        hasher
+            .update(name.as_bytes())
+            .update(b"\0")
+            .update(entry.finalize().as_bytes());
+        if metadata.is_dir() {
+            let children = fs::read_dir(&path)?.map(|child| Ok(child?.path()));
+            let mut children = children.collect::<io::Result<Vec<_>>>()?;
+            children.retain(|child| Some(child.as_path()) != skipped);
+            children.sort();
+            pending.extend(children);
+        }
+    }
+    Ok(hasher.finalize())
+}
+
+fn hash_metadata(hasher: &mut Hasher, _: &Path, metadata: &Metadata) -> io::Result<()> {
+    hasher
+        .update(&metadata.ino().to_le_bytes())
+        .update(&metadata.size().to_le_bytes());
+    for time in [
+        metadata.mtime(),
+        metadata.mtime_nsec(),
+        metadata.ctime(),
+        metadata.ctime_nsec(),
+    ] {
+        hasher.update(&time.to_le_bytes());
+    }
+    Ok(())
+}
+
+fn hash_contents(hasher: &mut Hasher, path: &Path, metadata: &Metadata) -> io::Result<()> {
+    hasher.update(&(metadata.mode() & libc::S_IFMT).to_le_bytes());
+    if metadata.is_file() {
+        hasher.update_reader(File::open(path)?)?;
+    } else if metadata.is_symlink() {
+        hasher.update(fs::read_link(path)?.as_os_str().as_bytes());
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use tempfile::TempDir;
+
+    use super::*;
+
+    fn tree(files: &[(&str, &str)]) -> TempDir {
+        let root = tempfile::tempdir().unwrap();
+        for (name, text) in files {
+            let path = root.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        }
+        root
+    }
+
+    fn digest(root: &Path, earlier: Option<Digest>) -> Digest {
+        Digest::of(root, &root.join("mnt"), earlier).unwrap().unwrap()
+    }
+
+    #[test]
+    fn only_names_and_contents_count() {
+        let contents = |files| digest(tree(files).path(), None).contents;
+        let original = contents(&[("a", "1"), ("zones/b", "2")]);
+        assert_eq!(contents(&[("zones/b", "2"), ("a", "1"), ("mnt/c", "3")]), original);
+        assert_ne!(contents(&[("a", "1"), ("zones/b", "3")]), original);
+        assert_ne!(contents(&[("a", "1"), ("zones/c", "2")]), original);
+        assert_ne!(contents(&[("a", "1"), ("zones/b", "2"), ("c", "")]), original);
+    }
+
+    #[test]
+    fn contents_are_read_again_only_after_a_change() {
+        let root = tree(&[("a", "1")]);
+        let marked = Digest {
+            contents: blake3::hash(b"not read again"),
+            ..digest(root.path(), None)
+        };
+        assert_eq!(digest(root.path(), Some(marked)), marked);
+        fs::write(root.path().join("a"), "22").unwrap();
+        assert_eq!(digest(root.path(), Some(marked)), digest(root.path(), None));
+    }
+
+    #[test]
+    fn links_and_pipes_in_a_tree_are_not_opened() {
+        let root = tree(&[]);
+        symlink(".", root.path().join("loop")).unwrap();
+        rustix::fs::mkfifoat(rustix::fs::CWD, root.path().join("pipe"), rustix::fs::Mode::RUSR).unwrap();
+        let before = digest(root.path(), None).contents;
+        fs::remove_file(root.path().join("loop")).unwrap();
+        symlink("nowhere", root.path().join("loop")).unwrap();
+        assert_ne!(digest(root.path(), None).contents, before);
+    }
+
+    #[test]
+    fn an_absent_path_is_missing_and_one_on_the_mount_is_unknown() {
+        let root = tree(&[("mnt/a", "1")]);
+        let mount = root.path().join("mnt");
+        assert_eq!(Digest::of(&root.path().join("absent"), &mount, None).unwrap(), None);
+        assert!(Digest::of(&mount.join("a"), &mount, None).is_err());
+    }
+}
