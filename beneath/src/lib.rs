@@ -9,6 +9,7 @@
 //! `users.clippy.toml` keeps the calls by path out of the crates that use this one.
 
 mod node;
+mod open;
 mod resolve;
 mod rooted;
 #[cfg(test)]

@@ -54,7 +54,7 @@ fn trusted_target(directory: &Path, name: &Path) -> io::Result<Option<PathBuf>> 
         _ => return Ok(None),
     }
     // The descriptors make sure that the owners and the target belong to the same link.
-    let parent = crate::rooted::open_resolved(directory)?;
+    let parent = crate::open::open_resolved(directory)?;
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let link = fs::File::from(rustix::fs::openat(&parent, name, flags, Mode::empty())?);
     let is_trusted = |it: &Metadata| [0, rustix::process::geteuid().as_raw()].contains(&it.uid());

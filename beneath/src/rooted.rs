@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
-use std::os::fd::{AsFd, AsRawFd as _};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -13,6 +13,7 @@ use rustix::fs::{AtFlags, CWD, Dev, FileType, Mode, OFlags, RenameFlags, Resolve
 use rustix::io::Errno;
 
 use crate::node::{Node, path_of};
+use crate::open::{open_at, open_resolved};
 use crate::resolve;
 
 /// A path below an open directory, its root. No call follows a symbolic link or leaves the root.
@@ -41,22 +42,6 @@ impl Iterator for Entries {
         let describe = |entry: fs::DirEntry| Ok((entry.file_name(), entry.file_type()?));
         self.0.next().map(|entry| describe(entry?))
     }
-}
-
-fn open_at(directory: impl AsFd, path: &Path, flags: OFlags, mode: u32, how: ResolveFlags) -> io::Result<File> {
-    let (flags, mode) = (flags | OFlags::CLOEXEC, Mode::from_raw_mode(mode));
-    match rustix::fs::openat2(directory, path, flags, mode, how | ResolveFlags::NO_SYMLINKS) {
-        Err(Errno::LOOP) => Err(io::Error::new(
-            ErrorKind::InvalidInput,
-            "a symbolic link is in the way, and Holdfast does not follow it; replace it with what it points to",
-        )),
-        opened => Ok(opened?.into()),
-    }
-}
-
-/// Opens a directory by an absolute path that has no links.
-pub(crate) fn open_resolved(path: &Path) -> io::Result<File> {
-    open_at(CWD, path, OFlags::PATH | OFlags::DIRECTORY, 0, ResolveFlags::empty())
 }
 
 /// Makes and shows paths.

@@ -1,7 +1,7 @@
 //! What the archiver, the upkeep and the operator's commands share on the active node.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,16 +12,12 @@ use holdfast_proto::recordings::{ArchivedCopy, KnownArchive};
 use crate::archive::{self, Archive};
 use crate::backlog::Backlog;
 use crate::catalog::{self, Listed};
+pub use crate::sync::lock;
 use crate::watch::Watchers;
 use crate::{Error, Result, Volume, moves, store};
 
 /// The most missing copies that are remembered. An archive that has been lost may lack millions.
 pub const MISSING_MAX: usize = 100_000;
-
-/// Ignores poisoning, because the status and the mount must outlive a panic in the work on recordings.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The pending work and its locks. It is kept only in memory, and a scan rebuilds it.
 #[derive(Default)]

@@ -32,6 +32,7 @@ pub mod purge;
 mod reindex;
 pub mod retention;
 pub mod store;
+mod sync;
 mod upload;
 mod volume;
 pub mod watch;

@@ -6,8 +6,8 @@
 use std::sync::{Arc, Mutex, Weak};
 
 use crate::Change;
-use crate::active::lock;
 use crate::catalog::{COPIES, Listed};
+use crate::sync::lock;
 
 type Written = Mutex<Vec<Listed>>;
 

@@ -350,10 +350,23 @@ fn a_resync_removes_the_blocks_of_the_log_that_it_gives_up() {
 
 #[test]
 fn no_checkpoint_follows_the_failed_sync_of_a_placement() {
-    let mut replica = Replica::after(&[Step::Append(100), Step::Log, Step::Apply(1), Step::Append(4 * BLOCK)]);
-    replica.disk.fail_sync_after(0);
-    assert!(replica.step(Step::Log).is_err());
-    assert!(replica.step(Step::Checkpoint).is_err());
+    // The first placement in a file syncs its directory first.
+    for first in [100, BLOCK] {
+        let mut replica = Replica::after(&[Step::Append(first), Step::Log, Step::Apply(1), Step::Append(4 * BLOCK)]);
+        replica.disk.fail_sync_after(0);
+        assert!(replica.step(Step::Log).is_err());
+        assert!(replica.step(Step::Checkpoint).is_err());
+        replica.crash(1);
+        replica.assert_exact();
+    }
+}
+
+#[test]
+fn a_placement_that_cannot_be_listed_falls_back_to_the_log() {
+    let mut replica = Replica::after(&[Step::Append(4 * BLOCK)]);
+    replica.disk.fail_sync_after(1);
+    replica.step(Step::Log).unwrap();
+    assert_eq!(replica.opened.store.placements.bytes(), 0);
     replica.crash(1);
     replica.assert_exact();
 }

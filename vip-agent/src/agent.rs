@@ -20,7 +20,6 @@ use tracing::{error, info, warn};
 
 use crate::address::commands::CommandRunner;
 use crate::address::connections;
-use crate::address::netlink::{self, Change};
 use crate::address::reach::Checker;
 use crate::address::vips::Vips;
 use crate::clock::{self, BootMs};
@@ -30,6 +29,7 @@ use crate::daemon::exit::ExitReporter;
 use crate::daemon::follow::Follower;
 use crate::daemon::report::Reporter;
 use crate::error::{Error, Result};
+use crate::netlink::{self, Change};
 use crate::notify::Notify;
 use crate::pbx::reload::{Reload, Reloader};
 use crate::pbx::software::Surveyor;

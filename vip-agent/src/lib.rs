@@ -24,13 +24,15 @@ mod error;
 pub mod fuzzing;
 mod handoff;
 mod lease;
+pub mod netlink;
 mod notify;
 mod pbx;
 mod realtime;
 mod restart;
+mod sockets;
 mod watchdog;
 
-pub use address::{gate, netlink};
+pub use address::gate;
 pub use agent::{Shutdown, run};
 pub use clock::{BootMs, Now, UnixMs};
 pub use daemon::report::role_report;

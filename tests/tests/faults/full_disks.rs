@@ -375,7 +375,7 @@ fn an_active_node_that_is_full_alone_hands_over_once_both_standbys_have_room() {
     fs::remove_file(standby.point().join("ballast")).unwrap();
     let next = wait_other(&lab, &active);
     wait_room(&lab, &next);
-    wait_said(&lab, &next, "its disk is out of space");
+    wait_said(&lab, &next, "handed over: its disk is below the reserve");
     fs::remove_file(disks.of(active.name()).point().join("ballast")).unwrap();
     lab.wait_all_up_to_date(PATIENCE)
         .unwrap_or_else(|error| panic!("{error:#}\n{}", lab.log_tails(20)));

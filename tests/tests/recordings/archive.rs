@@ -348,7 +348,7 @@ fn the_copies_of_a_renamed_directory_are_listed_under_its_new_name() {
     let aside = active.mnt().join(holdfast_config::defaults::SET_ASIDE);
     fs::create_dir(&aside).unwrap();
     fs::rename(&path, aside.join("call")).unwrap();
-    std::thread::sleep(seconds(2));
+    holdfast_tests::clock::pause(seconds(2));
     assert!(run(&active, &["purge", "--yes"], &path).contains("removed"));
     assert!(aside.join("call").exists() && listed(&active, &active.mnt(), "recordings").is_empty());
 }

@@ -9,7 +9,6 @@ pub(crate) mod connections;
 pub(crate) mod frames;
 pub mod gate;
 pub(crate) mod neighbours;
-pub mod netlink;
 pub(crate) mod reach;
 pub(crate) mod vip;
 pub(crate) mod vips;

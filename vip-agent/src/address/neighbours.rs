@@ -7,8 +7,8 @@ use std::net::{IpAddr, Ipv6Addr};
 use socket2::Socket;
 
 use crate::address::frames::{self, ADVERTISEMENT, ARP, BROADCAST, ICMPV6, IPV6, Mac, SOLICITATION};
-use crate::address::netlink::Place;
 use crate::error::{Error, Result};
+use crate::netlink::Place;
 
 /// At most this many frames are read at once, so that a flood cannot delay a renewal.
 const FRAMES_MAX: usize = 256;

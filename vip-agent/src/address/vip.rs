@@ -9,10 +9,10 @@ use tracing::warn;
 use crate::address::announce::announce;
 use crate::address::frames::Mac;
 use crate::address::neighbours::{Neighbours, mac_text};
-use crate::address::netlink::{Links, Netlink, Sibling};
 use crate::clock::{self, BootMs};
 use crate::core::{AddressEvent, Duty};
 use crate::error::{Error, Result};
+use crate::netlink::{Links, Netlink, Sibling};
 
 /// The kernel reports the changes of its interfaces, so they are listed this rarely without a report.
 const LIST_INTERFACES_EVERY: Duration = Duration::from_secs(5);

@@ -6,11 +6,11 @@ use holdfast_config::Vip;
 use tracing::{info, warn};
 
 use crate::address::gate::{self, Gate};
-use crate::address::netlink::{Links, Sibling};
 use crate::address::vip::VipDriver;
 use crate::clock::BootMs;
 use crate::core::{AddressEvent, Duty, Event};
 use crate::error::Result;
+use crate::netlink::{Links, Sibling};
 
 pub(crate) struct Vips {
     /// In the order of `Vip::addresses`.

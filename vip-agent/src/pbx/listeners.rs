@@ -69,7 +69,7 @@ fn read_sockets() -> Sockets {
         .flat_map(|table| table.lines())
         .filter_map(parse_udp)
         .map(|found| (true, found));
-    let tcp = crate::address::connections::tcp_listeners()
+    let tcp = crate::sockets::scan::tcp_listeners()
         .into_iter()
         .flatten()
         .map(|found| (false, found));

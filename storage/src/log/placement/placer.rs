@@ -191,7 +191,8 @@ impl<D: Disk> Placer<D> {
                 let directory = data::directory(ino);
                 self.disk
                     .sync_dir(&directory)
-                    .map_err(StoreError::disk("syncing", &directory))?;
+                    .map_err(StoreError::disk("syncing", &directory))
+                    .inspect_err(|_| self.placements.has_failed_sync.store(true, Ordering::Release))?;
             }
             let file = Arc::new(file);
             targets.insert(ino, Target { file, start });

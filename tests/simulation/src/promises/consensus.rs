@@ -67,11 +67,8 @@ impl Consensus {
                     self.votes.insert((sender.id, message.term, message.to));
                 }
                 let is_early = replica.ticks <= u64::from(sender.timers.election_ticks);
-                if is_early
-                    && !replica.started_new
-                    && !self.was_transferred(message.term)
-                    && !(sender.is_blank && is_transfer)
-                {
+                let is_forced = self.was_transferred(message.term) || (sender.is_blank && is_transfer);
+                if is_early && !replica.started_new && !is_forced {
                     return Err(format!("n{} votes {} ticks after its start", sender.id, replica.ticks));
                 }
             }

@@ -128,7 +128,10 @@ fn one_short_standby_causes_no_refusal_and_no_deletion() {
 fn the_floors_hold_for_inodes_and_the_role_moves_only_to_more_of_them() {
     // The floors are 1,600, 1,200 and 800 inodes.
     let disks = Disks::of_few_inodes(VOLUME_MIB, 16_000);
-    let lab = lab(disks.options());
+    let mut options = disks.options();
+    // A floor moves only a PBX without calls at once.
+    options.units = crate::failover::takeover::with_pbx().units + "calls_command = ['/bin/echo', '0']\n";
+    let lab = lab(options);
     let active = ready(&lab);
     let standbys = lab.others(active.name());
     let recordings = directory_of("recordings", &active.mnt());

@@ -5,11 +5,7 @@
 //! runs on the ordinary runtime.
 
 mod arrivals;
-mod list;
-mod scan;
 mod tickle;
-
-pub(crate) use scan::tcp_listeners;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -25,6 +21,7 @@ use tracing::{debug, info, warn};
 
 use crate::clock;
 use crate::daemon::follow;
+use crate::sockets::{list, scan};
 use arrivals::Arrivals;
 
 /// The pauses after the rounds of tickle ACKs. Linux answers one of them in 0.5 s, so the early ones cover a lost

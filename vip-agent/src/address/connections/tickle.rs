@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 
-use super::list::{Connection, octets};
 use crate::address::frames;
+use crate::sockets::list::{Connection, octets};
 
 const ACK: u8 = 0x10;
 /// A pause after this many segments keeps them and their answers from overflowing a queue.

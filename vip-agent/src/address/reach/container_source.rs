@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::address::netlink::{Survey, dump, realm};
+use crate::netlink::{Survey, dump, realm};
 use crate::pbx::probes::run;
 use crate::pbx::units::Environment;
 

@@ -10,9 +10,9 @@ use tokio::time::sleep;
 
 use super::ping::REPEAT_EVERY;
 use crate::address::neighbours::Neighbours;
-use crate::address::netlink::Survey;
 use crate::core::reach::Gateway;
 use crate::error::{Error, Result};
+use crate::netlink::Survey;
 use crate::pbx::probes::limited;
 
 struct Link {

@@ -15,9 +15,9 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use crate::address::netlink::{self, Netlink};
 use crate::core::reach::{Gateway, Input, Job, Subject};
 use crate::error::{Result, program_of};
+use crate::netlink::{self, Netlink};
 use crate::pbx::probes::{limited, probe};
 use crate::pbx::units::Environment;
 use container_source::ContainerSource;

@@ -6,7 +6,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use super::list::{CONNECTIONS_MAX, Connection, address_of};
-use crate::address::netlink::{bytes_at, dump};
+use crate::netlink::{bytes_at, dump};
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 /// ESTABLISHED, SYN_RECV, FIN_WAIT1, CLOSE_WAIT, LAST_ACK and CLOSING. In these, the client may not have seen a FIN.
@@ -35,13 +35,13 @@ const IPS_DST_NAT: u32 = 1 << 5;
 const CONNTRACK_STATES: std::ops::RangeInclusive<u8> = 2..=5;
 
 #[derive(Default)]
-pub(super) struct Scan {
-    pub(super) connections: BTreeSet<Connection>,
+pub(crate) struct Scan {
+    pub(crate) connections: BTreeSet<Connection>,
     /// Why some connections are missing.
-    pub(super) problem: Option<String>,
+    pub(crate) problem: Option<String>,
 }
 
-pub(super) fn scan(vips: &[IpAddr]) -> Scan {
+pub(crate) fn scan(vips: &[IpAddr]) -> Scan {
     let (mut connections, mut is_full) = (BTreeSet::new(), false);
     // A connection from a VIP ends with this machine.
     let mut add = |found: Option<Connection>| match found {
@@ -84,16 +84,16 @@ pub(super) fn scan(vips: &[IpAddr]) -> Scan {
 
 /// The addresses on which this machine accepts TCP connections.
 #[derive(Default)]
-pub(super) struct Listeners(Vec<SocketAddr>);
+pub(crate) struct Listeners(Vec<SocketAddr>);
 
 impl Listeners {
-    pub(super) fn list() -> io::Result<Self> {
+    pub(crate) fn list() -> io::Result<Self> {
         let mut all = Vec::new();
         sockets(LISTEN, |found| all.push(found.vip))?;
         Ok(Self(all))
     }
 
-    pub(super) fn accept(&self, address: SocketAddr) -> bool {
+    pub(crate) fn accept(&self, address: SocketAddr) -> bool {
         let covers =
             |own: IpAddr| own == address.ip() || (own.is_unspecified() && (own.is_ipv6() || address.is_ipv4()));
         self.0

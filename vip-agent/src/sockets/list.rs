@@ -6,18 +6,18 @@ use std::net::{IpAddr, SocketAddr};
 use holdfast_proto::connections::{ConnectionList, Endpoint};
 
 /// At most this many connections are shared. The lists of two peers then fit one gRPC message of 4 MiB.
-pub(super) const CONNECTIONS_MAX: usize = 32_768;
+pub(crate) const CONNECTIONS_MAX: usize = 32_768;
 
 /// Both ends are of the same address family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Connection {
-    pub(super) vip: SocketAddr,
+pub(crate) struct Connection {
+    pub(crate) vip: SocketAddr,
     /// False if the connection is forwarded, or the node has opened it.
-    pub(super) has_listener: bool,
-    pub(super) client: SocketAddr,
+    pub(crate) has_listener: bool,
+    pub(crate) client: SocketAddr,
 }
 
-pub(super) fn encode(connections: &BTreeSet<Connection>) -> ConnectionList {
+pub(crate) fn encode(connections: &BTreeSet<Connection>) -> ConnectionList {
     let (mut endpoints, mut current) = (Vec::<Endpoint>::new(), None);
     for Connection {
         vip,
@@ -42,7 +42,7 @@ pub(super) fn encode(connections: &BTreeSet<Connection>) -> ConnectionList {
 }
 
 /// Skips whatever is malformed.
-pub(super) fn decode(list: &ConnectionList) -> BTreeSet<Connection> {
+pub(crate) fn decode(list: &ConnectionList) -> BTreeSet<Connection> {
     let mut connections = BTreeSet::new();
     for endpoint in &list.endpoints {
         let (Some(address), Ok(port)) = (address_of(&endpoint.address), u16::try_from(endpoint.port)) else {
@@ -61,14 +61,14 @@ pub(super) fn decode(list: &ConnectionList) -> BTreeSet<Connection> {
     connections
 }
 
-pub(super) fn octets(address: IpAddr) -> Vec<u8> {
+pub(crate) fn octets(address: IpAddr) -> Vec<u8> {
     match address {
         IpAddr::V4(address) => address.octets().into(),
         IpAddr::V6(address) => address.octets().into(),
     }
 }
 
-pub(super) fn address_of(bytes: &[u8]) -> Option<IpAddr> {
+pub(crate) fn address_of(bytes: &[u8]) -> Option<IpAddr> {
     let ipv4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     ipv4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
