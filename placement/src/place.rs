@@ -133,6 +133,21 @@ impl Rules<'_> {
         self.grades[node.index()]
     }
 
+    /// Returns the grade that an order's target must match. A fault within its patience may be over in a moment, and must
+    /// not let the order move a working PBX to a worse node.
+    fn lasting_grade(&self, holder: Node) -> Grade {
+        let lasts = |(finding, age_ms): &(&Finding, &u64)| {
+            finding
+                .patience_ms()
+                .is_some_and(|ms| **age_ms >= ms || finding.grade() == Grade::Strained)
+        };
+        let lasting = self.facts.node(holder).findings.iter().filter(lasts);
+        lasting
+            .map(|(finding, _)| finding.grade())
+            .max()
+            .unwrap_or(Grade::Ready)
+    }
+
     /// A lower rank is better.
     fn rank(&self, node: Node) -> (Grade, bool, Reverse<u32>) {
         let facts = self.facts.node(node);
@@ -213,7 +228,9 @@ impl Rules<'_> {
         let pin = orders.pin();
         // A drain that has found no standby does not undo a later order.
         let is_drained = orders.drain > orders.stop.max(orders.maintenance);
-        let as_good = self.candidates().find(|to| self.grade(*to) <= self.grade(holder));
+        let as_good = self
+            .candidates()
+            .find(|to| self.grade(*to) <= self.lasting_grade(holder));
         let drain = as_good
             .filter(|_| is_drained)
             .map(|to| self.after(0, to, Reason::Drained));
@@ -242,7 +259,7 @@ impl Rules<'_> {
         };
         if self.facts.findings(to).iter().any(Finding::refuses_force) {
             (Action::Stay, Reason::Refused(to))
-        } else if force || self.grade(to) <= self.grade(holder) {
+        } else if force || self.grade(to) <= self.lasting_grade(holder) {
             (Action::Move { to }, Reason::Switchover)
         } else {
             (Action::Stay, Reason::NeedsForce(to))

@@ -142,11 +142,16 @@ fn every_move_obeys_the_grades_and_the_orders() {
             decision.grades[to.index()],
             facts.orders,
         );
+        let is_brief = |(finding, age_ms): (&Finding, &u64)| Some(*age_ms) < finding.patience_ms();
+        let lasting = match facts.node(holder).findings.iter().any(is_brief) {
+            true => from.min(Grade::Strained),
+            false => from,
+        };
         moves += 1;
         assert!(to < Grade::Unable, "{facts:?}");
         let is_allowed = match decision.reason {
             Reason::Fault(finding) => to < from && (orders.pin().is_none() || finding.ends_pin()),
-            Reason::Drained => to <= from && orders.drain > orders.stop.max(orders.maintenance),
+            Reason::Drained => to <= lasting && orders.drain > orders.stop.max(orders.maintenance),
             Reason::Failback => {
                 to == Grade::Ready && facts.calls == Some(0) && orders.pin().is_none() && !orders.is_waiting
             }

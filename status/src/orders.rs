@@ -42,7 +42,7 @@ pub fn cancelled_by(orders: &Orders, revision: u64) -> Option<(&str, &Order)> {
     };
     let later = orders.by_key.iter().filter(|(_, order)| order.revision > revision);
     // An order that was taken back has still come in between.
-    let conflicting = later.filter(|(key, _)| conflicts(key));
+    let conflicting = later.filter(|(key, order)| conflicts(key) || (order.on && key.starts_with(LOCAL_STOP_PREFIX)));
     conflicting
         .max_by_key(|(_, order)| (order.revision, order.on))
         .map(|(key, order)| (key.as_str(), order))
@@ -176,7 +176,7 @@ mod tests {
     fn only_a_later_order_cancels_a_waiting_command() {
         let waits =
             |key, revision| waiting(&orders(&[(WAITING, 4, "n1", true), (key, revision, "n2", true)])).is_some();
-        for key in [STOP, MAINTENANCE, RESTART, "drain/n2", "restart/pbx"] {
+        for key in [STOP, MAINTENANCE, RESTART, "drain/n2", "restart/pbx", "stop-on/n2"] {
             assert!(waits(key, 2) && !waits(key, 6), "{key}");
         }
         assert!(waits(CLEAR, 6) && waits("record/probes/pbx", 9));

@@ -7,7 +7,7 @@ use crate::raft::core::Core;
 use crate::raft::memory_log::OldEntries;
 use crate::raft::released;
 use crate::write::epoch::RoleEpoch;
-use holdfast_placement::{self as placement, Reason};
+use holdfast_placement::{self as placement, Claim, Reason};
 use holdfast_storage::apply::Committed;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::log::admission;
@@ -84,7 +84,15 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let outage = self.core.handover_outage();
         let (began_ms, detected_ms) = outage.unwrap_or((self.previous_leader_heard_ms, self.core.campaign_ms));
         let relay = given.and_then(|(_, handover)| handover.relay);
-        let handover = given.map(|(_, handover)| handover).filter(|_| self.core.was_chosen());
+        let role = start.as_ref().map(|facts| facts.role);
+        let is_chosen = matches!(
+            role,
+            Some(placement::Role::Vacant {
+                claim: Claim::Chosen,
+                ..
+            })
+        );
+        let handover = given.map(|(_, handover)| handover).filter(|_| is_chosen);
         let decided = handover.and_then(|handover| serde_json::from_str::<placement::Facts>(&handover.facts).ok());
         let cause = match decided.as_ref().map(|facts| placement::place(facts).reason) {
             Some(Reason::Fault(finding)) => Some(finding),

@@ -408,7 +408,7 @@ impl<O: OldEntries> Core<O> {
             // The promise to the last leader must still expire. Otherwise this node could never vote again.
             let elapsed = &mut self.node.raft.election_elapsed;
             *elapsed = (*elapsed + 1).min(self.config.election_ticks as usize);
-            self.forget_silent_survivor();
+            self.forget_silent_leader();
         }
         self.after_step();
         self.campaign_early();

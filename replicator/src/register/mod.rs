@@ -139,18 +139,16 @@ pub async fn read(node: &impl Environment) -> Result<(), WriteError> {
         .map_err(WriteError::NoQuorum)
 }
 
+fn highest_revision(copy: &Orders) -> u64 {
+    let all = copy.by_key.values().chain(&copy.configuration);
+    all.map(|order| order.revision).max().unwrap_or(0)
+}
+
 /// Reads the register and reserves a revision. Returns an order with that revision, for [`write()`].
 pub async fn reserve(node: &impl Environment) -> Result<Order, WriteError> {
     read(node).await?;
-    let copy = node.copy();
-    let highest = copy
-        .by_key
-        .values()
-        .chain(&copy.configuration)
-        .map(|order| order.revision)
-        .max()
-        .unwrap_or(0);
-    // An older release uses the revision in between for a stop without a quorum.
+    let highest = highest_revision(&node.copy());
+    // A stop without a quorum uses the revision in between.
     let reserved = order(node, highest.saturating_add(2), true, String::new());
     exchange(node, &single(RESERVED, reserved.clone()), QUORUM)
         .await
@@ -167,8 +165,17 @@ pub async fn write(node: &impl Environment, changes: &Orders) -> Result<Vec<Stri
 
 /// Stops the PBX of a node that has no quorum. Only that node obeys it, until the next `holdfast pbx start` or `stop`.
 pub fn stop_without_quorum(node: &impl Environment) -> Orders {
-    let value = revision(&node.copy(), STOP).to_string();
-    record(node, &orders::local_stop(&node.own_name()), true, value)
+    let copy = node.copy();
+    // It is later than every order that this node knows of, and earlier than the next that a quorum reserves.
+    let stop = order(
+        node,
+        highest_revision(&copy).saturating_add(1),
+        true,
+        revision(&copy, STOP).to_string(),
+    );
+    let change = single(&orders::local_stop(&node.own_name()), stop);
+    node.merge(&change);
+    change
 }
 
 /// Ends a stop without a quorum. Call this when another node leads, or a later failover would find the PBX stopped.
@@ -321,12 +328,16 @@ pub fn with_placement_orders(mut facts: AgentFacts, copy: &Orders, node: &str) -
 }
 
 /// Returns the keys and values that an agent's report changes. A standby may record only what concerns itself.
-pub fn records<'a>(
-    report: &'a AgentReport,
-    node: &str,
-    is_active: bool,
-) -> impl Iterator<Item = (String, String)> + 'a {
+pub fn records(report: &AgentReport, node: &str, is_active: bool) -> impl Iterator<Item = (String, String)> + use<> {
     let own = orders::agent_record(node);
-    let allowed = report.records.iter().filter(move |(key, _)| is_active || **key == own);
-    allowed.map(|(key, value)| (format!("{}{key}", orders::RECORD_PREFIX), value.clone()))
+    // An older agent carries out orders without recording them, so a record that outlived it would repeat them.
+    let void = report.findings.is_none().then(|| (own.clone(), String::new()));
+    let allowed = report
+        .records
+        .clone()
+        .into_iter()
+        .filter(move |(key, _)| is_active || *key == own);
+    allowed
+        .chain(void)
+        .map(|(key, value)| (format!("{}{key}", orders::RECORD_PREFIX), value))
 }

@@ -413,7 +413,7 @@ impl Core {
 
     /// The revision of each `holdfast pbx restart NAME` that has been taken up.
     pub(crate) fn part_restarts(&self) -> HashMap<String, u64> {
-        self.orders.completed.parts.clone().into_iter().collect()
+        self.orders.parts.clone().into_iter().collect()
     }
 
     /// What the cluster should remember and does not have yet.

@@ -80,6 +80,22 @@ fn an_order_that_arrives_between_two_agents_is_carried_out_once() {
 }
 
 #[test]
+fn a_restart_of_one_unit_is_complete_only_when_the_unit_has_stopped() {
+    let mut world = World::new(1).activated();
+    world.part_restarts.insert("u0".into(), 4);
+    world.hear(Role::Active, 7, 1000);
+    world.records.extend(world.core.changed_records());
+    assert_eq!(world.state(0), "stopping");
+    for expected in [&[(0, Verb::Stop), (0, Verb::Start)][..], &[]] {
+        let mut next = successor(&world);
+        (next.part_restarts, next.running) = (world.part_restarts.clone(), vec![true]);
+        run(&mut next, 5000);
+        assert_eq!(next.verbs(), expected);
+        world = next;
+    }
+}
+
+#[test]
 fn a_failure_outlives_the_agent_until_it_is_cleared() {
     let mut world = World::new(1).activated();
     world.sick[0] = true;

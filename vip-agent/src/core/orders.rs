@@ -16,7 +16,7 @@ pub(super) struct Completed {
     clear: u64,
     maintenance: bool,
     /// The restarts of single units and services, by `UNIT` or `UNIT/SERVICE`.
-    pub(super) parts: BTreeMap<String, u64>,
+    parts: BTreeMap<String, u64>,
 }
 
 #[derive(Default)]
@@ -24,6 +24,8 @@ pub(super) struct OrderTracker {
     current: Orders,
     /// A stop or a restart was ordered, and not all units have stopped yet.
     stop_due: bool,
+    /// The restarts of parts that have been taken up. Each is completed once its part has stopped.
+    pub(super) parts: BTreeMap<String, u64>,
     pub(super) completed: Completed,
 }
 
@@ -38,6 +40,7 @@ impl OrderTracker {
             maintenance: facts.orders.maintenance,
             parts: facts.part_restarts.clone().into_iter().collect(),
         });
+        self.parts = self.completed.parts.clone();
         self.current = Orders {
             stop_revision: self.completed.stop,
             restart_revision: self.completed.restart,
@@ -50,7 +53,7 @@ impl OrderTracker {
     /// Returns true if there has been a `holdfast clear`.
     pub(super) fn hear(&mut self, facts: &Facts, now: Now, pbx: &mut Pbx, notices: &mut Notices) -> bool {
         for (path, revision) in &facts.part_restarts {
-            let known = self.completed.parts.entry(path.clone()).or_default();
+            let known = self.parts.entry(path.clone()).or_default();
             if *revision <= *known || pbx.order_restart(path) {
                 *known = *revision;
             }
@@ -78,6 +81,11 @@ impl OrderTracker {
         let (completed, current) = (&mut self.completed, self.current);
         self.stop_due &= !pbx.all_stopped();
         (completed.clear, completed.maintenance) = (current.clear_revision, current.maintenance);
+        for (path, revision) in &self.parts {
+            if completed.parts.get(path) != Some(revision) && !pbx.is_restarting(path) {
+                completed.parts.insert(path.clone(), *revision);
+            }
+        }
         if !self.stop_due {
             (completed.stop, completed.restart) = (current.stop_revision, current.restart_revision);
         }

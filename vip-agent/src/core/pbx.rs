@@ -131,6 +131,14 @@ impl Pbx {
         unit.is_none_or(|unit| unit.order_restart(service))
     }
 
+    /// Returns true until the old processes of this part's unit have ended for an ordered restart.
+    pub(super) fn is_restarting(&self, path: &str) -> bool {
+        let name = path.split_once('/').map_or(path, |(unit, _)| unit);
+        self.units
+            .iter()
+            .any(|unit| unit.policy.name == name && unit.is_restarting())
+    }
+
     /// Takes over the failure that an earlier agent has recorded.
     pub(super) fn recall_failure(&mut self, failure: Option<(String, String)>) {
         self.failure = failure.map(|(unit, why)| Failure {

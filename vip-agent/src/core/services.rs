@@ -238,6 +238,12 @@ impl Services {
         }
     }
 
+    pub(super) fn is_restarting(&self) -> bool {
+        self.0
+            .values()
+            .any(|service| service.is_restart_ordered || service.job.is_some())
+    }
+
     pub(super) fn take_ordered(&mut self, now: BootMs) -> Vec<Action> {
         let ordered = self.0.iter_mut().filter(|(_, service)| service.is_restart_ordered);
         ordered

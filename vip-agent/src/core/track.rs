@@ -202,6 +202,12 @@ impl Track {
         true
     }
 
+    pub(super) fn is_restarting(&self) -> bool {
+        self.is_restart_ordered
+            || matches!(self.state, State::Stopping | State::Killing)
+            || self.services.is_restarting()
+    }
+
     /// Kills a unit that has had a moment to stop.
     pub(super) fn cut_stop_short(&mut self, step: &mut Step<'_>) {
         if self.state == State::Stopping && step.now.boot.since(self.since.boot) >= SHORT_STOP {

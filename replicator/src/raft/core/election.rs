@@ -59,7 +59,7 @@ impl<O: OldEntries> Core<O> {
 
     /// Returns true if a peer may be holding its PBX, and a victory of this node would let nobody serve. Any other leader
     /// ends a hold, because it discards the entries that the held node has only sequenced.
-    fn would_end_hold_in_vain(&self) -> bool {
+    pub(super) fn would_end_hold_in_vain(&self) -> bool {
         let can_serve = |findings: Findings| findings.without(&[Finding::Starting]).grade() < Grade::Unable;
         if self.hold_ms == 0 || self.suspended || self.survivor().is_some() || self.findings.is_none_or(can_serve) {
             return false;

@@ -145,9 +145,11 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// A node normally forgets a silent leader when it campaigns, which rule 2 may prevent for good.
-    pub(super) fn forget_silent_survivor(&mut self) {
-        if self.survivor().is_some() && self.node.raft.election_elapsed >= self.config.election_ticks as usize {
+    /// A node normally forgets a silent leader when it campaigns, which rule 2 may prevent for good, and a possible hold for
+    /// long.
+    pub(super) fn forget_silent_leader(&mut self) {
+        let abstains = self.survivor().is_some() || self.would_end_hold_in_vain();
+        if abstains && self.node.raft.election_elapsed >= self.config.election_ticks as usize {
             self.node.raft.leader_id = raft::INVALID_ID;
         }
     }

@@ -4,7 +4,7 @@ use super::script::{FAILOVER_US, FOR_GOOD, NODES};
 use crate::choice::make;
 use crate::clock::SECOND;
 use crate::world::World;
-use holdfast_placement::{Finding, Findings};
+use holdfast_placement::{Finding, Findings, Reason, place};
 use holdfast_storage::types::Ino;
 
 const HOLD_US: u64 = 30 * SECOND;
@@ -171,6 +171,14 @@ pub fn nodes_that_cannot_serve_leave_a_hold_alone(world: &mut World) {
 
     world.cut_off(active);
     world.run_unharmed(active, 8 * SECOND);
+    let facts = world
+        .replica(one)
+        .node
+        .view()
+        .placement
+        .clone()
+        .expect("it follows no leader");
+    assert_eq!(place(&facts).reason, Reason::NoNodeIsAble);
     world.set_findings(one, Findings::NONE);
     world.expect_within(3 * SECOND, "that standby is active", |world| {
         world.active() == Some(one)

@@ -112,4 +112,5 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     orders::a_new_agent_knows_the_failures_and_the_due_orders,
     orders::the_named_successor_takes_over,
     holds::nodes_that_cannot_serve_leave_a_hold_alone,
+    orders::a_fault_that_follows_the_role_moves_it_once,
 ];

@@ -1,6 +1,6 @@
 //! Scenarios in which findings and the operator's orders decide where the PBX runs.
 
-use holdfast_placement::{Finding, Findings, place};
+use holdfast_placement::{Finding, Findings, Reason, place};
 use holdfast_status::orders::{self, CLEAR, MAINTENANCE, RESTART, STOP};
 
 use super::register::give_and_wait;
@@ -128,4 +128,22 @@ pub fn the_named_successor_takes_over(world: &mut World) {
             .for_each(|id| world.set_findings(id, Findings::NONE));
         world.restore_everything();
     }
+}
+
+pub fn a_fault_that_follows_the_role_moves_it_once(world: &mut World) {
+    let (first, ..) = world.serve_with_register();
+    world.find(first, Finding::SlowDisk);
+    let second = world.expect_successor(first);
+    let failover = world
+        .replica(second)
+        .node
+        .view()
+        .failover
+        .clone()
+        .expect("it has taken over");
+    let decided = place(&failover.facts.expect("the handover has them"));
+    assert_eq!(decided.reason, Reason::Fault(Finding::SlowDisk));
+    world.set_findings(first, Findings::NONE);
+    world.find(second, Finding::SlowDisk);
+    world.expect_no_move(12 * SECOND);
 }
