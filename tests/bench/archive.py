@@ -90,7 +90,7 @@ class Server:
                     "Last-Modified: Thu, 01 Jan 2026 00:00:00 GMT\r\n\r\n"
                 )
                 writer.write(head.encode() + (b"" if method == "HEAD" else body))
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except (asyncio.IncompleteReadError, asyncio.CancelledError, ConnectionError):
             writer.close()
 
 
