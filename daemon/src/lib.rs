@@ -286,7 +286,13 @@ async fn give_away(local: &LocalNode, units_stop: std::time::Duration) {
 /// Syncs and marks the stop as clean; a stop that hangs ends as a crash, which recovery knows how to mend.
 fn end(replica: Replica) -> anyhow::Result<()> {
     let (done, stopped) = std::sync::mpsc::channel();
-    std::thread::spawn(move || done.send(replica.stop()));
+    std::thread::spawn(move || {
+        // This is otherwise written only once a second, and `holdfast recover` must know that a store is obsolete.
+        if let Err(error) = replica.handle.shared().record_lineage() {
+            tracing::error!(%error, "cannot record in the store which node has the data");
+        }
+        done.send(replica.stop())
+    });
     let outcome = stopped
         .recv_timeout(STOP_WITHIN)
         .context("syncing the store took too long; the next start will catch up from the peers")?;

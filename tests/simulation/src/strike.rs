@@ -595,5 +595,12 @@ impl World {
         self.judge.addresses = None;
         self.process_or_disk_is_gone();
         self.tell(&format!("n{id} has a new disk"));
+        // Two empty nodes that have not recorded their membership yet may create a file system of their own.
+        let is_new = |id: &u64| self.machines[*id as usize - 1].is_blank && !self.machines[*id as usize - 1].was_member;
+        let new = Vec::from_iter((1..=3).filter(is_new));
+        if new.len() >= 2 && new.contains(&id) {
+            self.fork(&new, 0, true);
+            self.timeline_mut(id).order.forget_proposals();
+        }
     }
 }

@@ -7,7 +7,7 @@ const SAMPLE: u64 = 220;
 
 /// Found more in memory than a short log holds, nodes that nobody could copy a store from, and faults of the simulation itself. Seeds from before faults were drawn as they are now show
 /// nothing of what they found, and are gone.
-const KNOWN: [u64; 20] = [
+const KNOWN: [u64; 21] = [
     219,
     316,
     393,
@@ -18,6 +18,7 @@ const KNOWN: [u64; 20] = [
     60_496,
     60_554,
     70_085,
+    80_170,
     40_004_883,
     70_000_492,
     90_002_914,

@@ -3,7 +3,7 @@
 //! - An operator recovers a store by force. Only the entries that its log lacks may be lost.
 //! - A machine is restored from a backup of its recovery, or its disk loses writes. Two machines are restored at once.
 //!   Only the entries that their logs lack may be lost.
-//! - An operator confirms an empty file system.
+//! - An operator confirms an empty file system, or two stores are emptied before their nodes have recorded that there is one.
 //!
 //! The machine then starts a timeline of its own. The stores of the previous one must keep what they have committed.
 
