@@ -13,10 +13,12 @@ use std::cmp::Reverse;
 use serde::Serialize;
 
 use crate::facts::{Claim, Facts, Node, Pin, Role, Switchover};
-use crate::finding::{Finding, Grade};
+use crate::finding::{Finding, Findings, Grade};
 
 /// A node that has failed waits this long for a better one. A restarted daemon or agent is ready again by then.
 pub(crate) const LAST_RESORT_AFTER_MS: u64 = 5000;
+/// A node with a drawback waits this long for a better one that has just started or has not answered the new leader yet.
+pub(crate) const ARRIVAL_MS: u64 = 1000;
 /// A standby that became better only after the fault began must stay so for this long. The ports of a restarted switch
 /// return one by one.
 pub(crate) const STEADY_MS: u64 = 5000;
@@ -200,11 +202,29 @@ impl Rules<'_> {
             Claim::Retained | Claim::Chosen => self.grade(best) < self.grade(leader),
         };
         let on = if yields { best } else { leader };
-        if self.grade(on) >= Grade::Failed && patience_left_ms > 0 {
-            let for_ms = patience_left_ms;
-            return (Action::Wait { to: on, for_ms }, Reason::BestNode);
+        let for_ms = if self.grade(on) >= Grade::Failed {
+            patience_left_ms
+        } else if Node::ALL
+            .into_iter()
+            .any(|node| self.grade_on_arrival(node) < self.grade(on))
+        {
+            ARRIVAL_MS.saturating_sub(vacant_ms)
+        } else {
+            0
+        };
+        match for_ms {
+            0 => (Action::Start { on }, Reason::BestNode),
+            _ => (Action::Wait { to: on, for_ms }, Reason::BestNode),
         }
-        (Action::Start { on }, Reason::BestNode)
+    }
+
+    /// Returns the grade that a node will have once it has started and caught up.
+    fn grade_on_arrival(&self, node: Node) -> Grade {
+        let findings = self.facts.findings(node);
+        let lasting = findings
+            .iter()
+            .filter(|it| !matches!(it, Finding::Starting | Finding::CatchingUp));
+        Findings::from_iter(lasting).grade()
     }
 
     /// Rule 1 for a suspended node. If it keeps the leadership but not the lease, no election would ever replace it.

@@ -1,7 +1,7 @@
 //! Checks the invariants of `place` by enumeration. Those about restarts and holds are scenarios of the simulator.
 
 use crate::Finding::*;
-use crate::place::{FAILBACK_AGAIN_MS, LAST_RESORT_AFTER_MS, SETTLE_MS, STEADY_MS};
+use crate::place::{ARRIVAL_MS, FAILBACK_AGAIN_MS, LAST_RESORT_AFTER_MS, SETTLE_MS, STEADY_MS};
 use crate::*;
 
 const LONG_MS: u64 = 48 * 3_600_000;
@@ -347,4 +347,18 @@ fn without_a_quorum_nothing_moves_or_starts() {
         place(&facts(Role::Suspended(A), [Some(PbxFailed), None, None])).action,
         Action::Hold
     );
+}
+
+#[test]
+fn a_divergent_leader_waits_a_moment_for_a_peer_that_has_just_started() {
+    let action = |for_ms, peer| {
+        let (leader, claim) = (A, Claim::Elected);
+        let role = Role::Vacant { leader, claim, for_ms };
+        place(&facts(role, [Some(Divergent), Some(peer), Some(NeedsResync)])).action
+    };
+    for peer in [Starting, CatchingUp] {
+        assert_eq!(action(ARRIVAL_MS - 1, peer), Action::Wait { to: A, for_ms: 1 });
+        assert_eq!(action(ARRIVAL_MS, peer), Action::Start { on: A });
+    }
+    assert_eq!(action(0, Unreachable), Action::Start { on: A });
 }
