@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use holdfast_config::{Config, Node};
 use holdfast_proto::control::control_client::ControlClient;
-use holdfast_proto::control::{ClusterStatus, ClusterStatusRequest};
+use holdfast_proto::control::operator_client::OperatorClient;
+use holdfast_proto::control::{ClusterStatus, ClusterStatusRequest, OrderAnswer, OrderRequest, SwitchoverRequest};
 use holdfast_proto::route::Route;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Streaming};
@@ -17,6 +18,12 @@ use crate::error::{Error, Result};
 
 /// Status is answered from memory: longer means that something hangs.
 pub const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const ORDER_WITHIN: Duration = Duration::from_secs(10);
+/// The agents hear of a stored order at once, but a change of eligibility reaches the active node only with the next tick.
+/// A command waits this long, so that a `switchover` right after `clear` or `undrain` is not refused.
+const TAKES_EFFECT_WITHIN: Duration = Duration::from_millis(300);
+/// One step may be the graceful stop of the PBX. The agent enforces each unit's own timeout.
+const SWITCHOVER_STEP_WITHIN: Duration = Duration::from_secs(1200);
 
 /// A connection to the daemon.
 pub struct Daemon {
@@ -65,6 +72,31 @@ impl Daemon {
     pub async fn cluster(&self) -> Result<ClusterStatus> {
         self.answer(ANSWER_WITHIN, self.client().get_cluster_status(ClusterStatusRequest {}))
             .await
+    }
+
+    /// Stores orders on a quorum.
+    pub async fn give(&self, request: OrderRequest) -> Result<OrderAnswer> {
+        let mut client = OperatorClient::new(self.channel());
+        let answer = self.answer(ORDER_WITHIN, client.give(request)).await?;
+        tokio::time::sleep(TAKES_EFFECT_WITHIN).await;
+        Ok(answer)
+    }
+
+    /// Moves the role, passes each step to `show`, and returns the new active node.
+    pub async fn switch_over(&self, request: SwitchoverRequest, show: &dyn Fn(&str) -> Result<()>) -> Result<String> {
+        // The first answer may wait for the first step.
+        let mut events = self
+            .answer(SWITCHOVER_STEP_WITHIN, self.client().switchover(request))
+            .await?;
+        loop {
+            let event = self.next(SWITCHOVER_STEP_WITHIN, &mut events).await?;
+            if !event.step.is_empty() {
+                show(&event.step)?;
+            }
+            if event.done {
+                return Ok(event.active);
+            }
+        }
     }
 
     /// The answer to one call, within `limit`.
@@ -160,4 +192,13 @@ fn io_cause(error: &tonic::transport::Error) -> Option<&io::Error> {
         cause = error.source();
     }
     None
+}
+
+/// Runs a conversation with the daemons on a runtime of its own.
+pub fn block_on<T, E: From<Error>>(work: impl Future<Output = std::result::Result<T, E>>) -> std::result::Result<T, E> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(Error::Runtime)?;
+    runtime.block_on(work)
 }

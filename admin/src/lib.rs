@@ -11,19 +11,26 @@ pub mod classes;
 pub mod client;
 #[doc(hidden)]
 pub mod compat;
+pub mod configure;
 pub mod doctor;
 pub mod enrolment;
 pub mod error;
 pub mod export;
 pub mod history;
+pub mod idle;
 pub mod import;
+pub mod install;
 pub mod migrate;
 pub mod nodes;
 mod observer;
+pub mod outcome;
+pub mod procedures;
 pub mod recordings;
-pub mod restart;
 pub mod restore;
+mod runner;
 
+#[doc(hidden)]
+pub use crate::compat::restart;
 use holdfast_host::paths;
 use holdfast_logging::escape;
 use holdfast_monitoring::clock;

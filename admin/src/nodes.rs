@@ -34,7 +34,7 @@ impl Nodes<'_> {
     }
 
     pub async fn restart(&self, node: usize, request: RestartRequest) -> Result<()> {
-        self.call(node, CHANGE_WITHIN, async |to| {
+        self.change(node, async |to| {
             match HostClient::new(to).restart(request).await {
                 // The daemon may stop before it has answered.
                 Err(status) if status.source().is_some() => Ok(()),
@@ -45,10 +45,25 @@ impl Nodes<'_> {
     }
 
     pub async fn migrate(&self, node: usize, request: MigrateRequest) -> Result<()> {
-        self.call(node, CHANGE_WITHIN, async |to| {
-            HostClient::new(to).migrate(request).await.map(drop)
-        })
-        .await
+        self.change(node, async |to| HostClient::new(to).migrate(request).await.map(drop))
+            .await
+    }
+
+    /// A change may take long, but it is not awaited from a node that has died.
+    async fn change(&self, node: usize, request: impl AsyncFnOnce(Channel) -> Result<(), Status>) -> Result<()> {
+        let death = async {
+            loop {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                if self.status(node).await.is_err() {
+                    self.status(node).await?;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            answer = self.call(node, CHANGE_WITHIN, request) => answer,
+            error = death => error,
+        }
     }
 
     async fn call<T>(

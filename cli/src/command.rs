@@ -35,6 +35,9 @@ pub enum Command {
     /// Restart all nodes, one at a time
     #[command(subcommand, after_help = "Example:\n  holdfast cluster restart")]
     Cluster(crate::cluster::Command),
+    /// Continue or abort an unfinished setup, migration, restart, restore or drill
+    #[command(subcommand, after_help = "Example:\n  holdfast procedure continue")]
+    Procedure(crate::procedure::Command),
     /// Create the configuration and the certificates of a new cluster, to distribute them yourself
     #[command(after_help = "\
 Example:
@@ -180,6 +183,7 @@ impl Command {
             Self::Setup(setup) => return setup.run(),
             Self::Migrate(migrate) => migrate.run()?,
             Self::Cluster(command) => command.run()?,
+            Self::Procedure(command) => command.run()?,
             Self::Init(init) => init.run()?,
             Self::Serve { config } => serve::run(holdfast_config::load(&config)?)?,
             Self::Status(status) => return Ok(status.run()?),

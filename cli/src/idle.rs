@@ -1,23 +1,13 @@
-//! `--when-idle`: a command waits until the PBX has no calls. The register shows it meanwhile. Ending the command
-//! cancels it, and so does any later order about the PBX.
+//! The arguments with which a command first waits until the PBX has no calls.
 
 use std::time::Duration;
 
 use clap::Args;
-use holdfast_daemon::report::view::Cluster;
-use holdfast_daemon::words::count;
-use holdfast_proto::control::waiting_orders_client::WaitingOrdersClient;
-use holdfast_proto::control::{Order, WaitingOrder};
-use tonic::{Code, Response, Streaming};
+pub(crate) use holdfast_admin::idle::Interrupts;
 
-use crate::error::{Error, Result};
-use crate::escape::printable;
-use crate::local::{Daemon, Target};
-use crate::orders;
+use crate::error::Result;
+use crate::local::Target;
 use crate::output::say;
-
-const POLL: Duration = Duration::from_millis(500);
-const ANNOUNCE_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Args, Default)]
 pub struct WhenIdle {
@@ -26,7 +16,7 @@ pub struct WhenIdle {
     pub(crate) when_idle: bool,
     /// With --when-idle: give up after this long, such as 30m, and change nothing [default: no limit]
     #[arg(long, value_name = "DURATION", requires = "when_idle", value_parser = parse_deadline)]
-    deadline: Option<Duration>,
+    pub(crate) deadline: Option<Duration>,
 }
 
 fn parse_deadline(text: &str) -> std::result::Result<Duration, &'static str> {
@@ -36,103 +26,12 @@ fn parse_deadline(text: &str) -> std::result::Result<Duration, &'static str> {
         .ok_or("expected a duration, such as 90s, 30m or 8h")
 }
 
-/// The node whose PBX a command interrupts.
-#[derive(Clone, Copy)]
-pub(crate) enum Interrupts<'a> {
-    /// This is the node that is active at first. If another takes over meanwhile, the command is cancelled.
-    Active,
-    /// Like `Active`, for a switchover to this node.
-    ActiveFor(&'a str),
-    /// There is nothing to wait for while this node is a standby.
-    Node(&'a str),
-}
-
 impl WhenIdle {
     /// `command` is shown in status, without the program's name.
     pub(crate) async fn wait(&self, target: &Target, command: &str, interrupts: Interrupts<'_>) -> Result<()> {
         if !self.when_idle {
             return Ok(());
         }
-        let daemon = Daemon::connect(target.resolve()?).await?;
-        let mut shown = String::new();
-        let waited = tokio::time::timeout(
-            self.deadline.unwrap_or(Duration::MAX),
-            poll(&daemon, command, interrupts, &mut shown),
-        )
-        .await;
-        waited.unwrap_or_else(|_| Err(cancelled(format!("the deadline has passed ({shown})"))))
-    }
-}
-
-fn cancelled(why: impl Into<String>) -> Error {
-    Error::NotIdle { why: why.into() }
-}
-
-/// Puts the command into the register until the returned stream is dropped. An older daemon cannot do that.
-async fn announce(daemon: &Daemon, command: &str) -> Result<Option<(u64, Streaming<Order>)>> {
-    let mut client = WaitingOrdersClient::new(daemon.channel());
-    let call = async {
-        let command = command.to_owned();
-        match client.announce(WaitingOrder { command }).await {
-            Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
-            answer => answer.map(|answer| answer.map(Some)),
-        }
-    };
-    let Some(mut stream) = daemon.answer(ANNOUNCE_WITHIN, call).await? else {
-        return Ok(None);
-    };
-    Ok(Some((
-        daemon.next(ANNOUNCE_WITHIN, &mut stream).await?.revision,
-        stream,
-    )))
-}
-
-async fn poll(daemon: &Daemon, command: &str, interrupts: Interrupts<'_>, shown: &mut String) -> Result<()> {
-    let (mut first, mut announced, mut revision) = (None, None, None);
-    loop {
-        let status = daemon.cluster().await?;
-        let cluster = Cluster::of(&status);
-        match (cluster.active().map(|node| node.name), interrupts) {
-            (_, Interrupts::ActiveFor(to)) if cluster.nodes.iter().all(|node| node.name != to) => {
-                return Err(cancelled(format!(
-                    "there is no node {to:?}; `holdfast status` lists the nodes"
-                )));
-            }
-            (Some(active), Interrupts::ActiveFor(to)) if active == to && first.is_none() => return Ok(()),
-            (Some(active), Interrupts::Node(node)) if active != node => return Ok(()),
-            (Some(active), _) if first.get_or_insert_with(|| active.to_owned()) != active => {
-                return Err(cancelled(format!("{active} has taken over meanwhile")));
-            }
-            _ => {}
-        }
-        let latest = cluster.orders.by_key.values().map(|order| order.revision).max();
-        if let Some((key, order)) = orders::cancelled_by(&cluster.orders, *revision.get_or_insert(latest.unwrap_or(0)))
-        {
-            let what = if key == orders::WAITING { "--when-idle" } else { key };
-            let why = format!("a later order ({what}), given on {}, has cancelled it", order.node);
-            return Err(cancelled(printable(&why)));
-        }
-        let state = match cluster.active().and_then(|node| node.agent()).map(|agent| &agent.calls) {
-            None => "the number of calls is unknown, because no active node reports it".to_owned(),
-            Some(None) => {
-                return Err(cancelled(
-                    "--when-idle needs a unit with a `calls_command`; see docs/units.md",
-                ));
-            }
-            Some(Some(calls)) => match calls.count {
-                Some(0) => return say("There are no calls."),
-                Some(number) => format!("{} in progress", count(number, "call")),
-                None => format!("the number of calls is unknown, because {}", calls.unknown_because),
-            },
-        };
-        if shown.is_empty() {
-            announced = announce(daemon, command).await?;
-        }
-        revision = announced.as_ref().map(|(revision, _)| *revision).or(revision);
-        if state != *shown {
-            say(&format!("Waiting: {state}."))?;
-            *shown = state;
-        }
-        tokio::time::sleep(POLL).await;
+        holdfast_admin::idle::wait(&target.resolve()?, command, interrupts, self.deadline, &say).await
     }
 }

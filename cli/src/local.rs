@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+pub(crate) use holdfast_admin::client::block_on as run;
 pub use holdfast_admin::client::{ANSWER_WITHIN, Daemon};
 use holdfast_config::{ConfigError, defaults};
 
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::output;
 
 /// Which daemon is meant.
@@ -58,15 +59,4 @@ impl Target {
 /// Runs a command's conversation with the daemon.
 pub fn block_on<T>(conversation: impl Future<Output = Result<T>>) -> Result<T> {
     run(conversation)
-}
-
-/// Like `block_on`, with any type of error.
-pub(crate) fn run<T, E: From<Error>>(
-    work: impl Future<Output = std::result::Result<T, E>>,
-) -> std::result::Result<T, E> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(Error::Runtime)?;
-    runtime.block_on(work)
 }

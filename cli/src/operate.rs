@@ -2,25 +2,19 @@
 
 mod restart_part;
 
-use std::time::Duration;
-
 use clap::{Args, Subcommand};
+use holdfast_admin::outcome::{POLL, is_healthy};
 use holdfast_daemon::report::view::Cluster;
 use holdfast_placement::{Reason, place};
-use holdfast_proto::control::operator_client::OperatorClient;
 use holdfast_proto::control::{AgentReport, ClusterStatus, NodeStatus, OrderRequest, Orders, Role};
 
 use crate::error::{Error, Result};
 use crate::idle::{Interrupts, WhenIdle};
 use crate::local::{Daemon, Target, block_on};
 use crate::orders;
-use crate::outcome::{POLL, WaitForPbx, is_healthy};
+use crate::outcome::WaitForPbx;
 use crate::output::say;
 
-const ORDER_WITHIN: Duration = Duration::from_secs(10);
-/// The agents hear of a stored order at once, but a change of eligibility reaches the active node only with the next tick.
-/// A command waits this long, so that a `switchover` right after `clear` or `undrain` is not refused.
-const TAKES_EFFECT_WITHIN: Duration = Duration::from_millis(300);
 /// A command gives up waiting when nothing has been under way for this many polls in a row.
 const IDLE_POLLS_MAX: u32 = 50;
 /// A node waits up to 30 s between two attempts to give the role away.
@@ -169,7 +163,7 @@ impl Drain {
                 return Ok(());
             }
             let successor = wait_for_switchover(&daemon, node).await?;
-            wait.on(&socket, &successor, say).await.map_err(|error| match error {
+            wait.on(&socket, &successor).await.map_err(|error| match error {
                 Error::NotReached { why } => Error::NotReached {
                     why: format!("{why}. {node} stays drained until `holdfast node undrain {node}`"),
                 },
@@ -196,9 +190,9 @@ pub(crate) async fn give(target: &Target, set: &[(&str, bool)]) -> Result<(Daemo
     let daemon = Daemon::connect(target.resolve()?).await?;
     let request = OrderRequest {
         set: set.iter().map(|(key, on)| ((*key).to_owned(), *on)).collect(),
+        of_procedure: false,
     };
-    let mut client = OperatorClient::new(daemon.channel());
-    let answer = daemon.answer(ORDER_WITHIN, client.give(request)).await?;
+    let answer = daemon.give(request).await?;
     let stored = answer.orders.unwrap_or_default();
     // A stop without a quorum stays on its node.
     let is_local = set == [(orders::STOP, true)] && orders::in_force(&stored, orders::STOP).is_none();
@@ -207,7 +201,6 @@ pub(crate) async fn give(target: &Target, set: &[(&str, bool)]) -> Result<(Daemo
             "One node will receive this command when it is reachable again ({node})."
         ))?;
     }
-    tokio::time::sleep(TAKES_EFFECT_WITHIN).await;
     Ok((daemon, stored))
 }
 

@@ -1,19 +1,13 @@
 //! `holdfast switchover`: asks for a planned change of the active node and shows its steps.
 
-use std::path::Path;
-use std::time::Duration;
-
 use clap::Args;
 use holdfast_proto::control::SwitchoverRequest;
 
 use crate::error::Result;
 use crate::idle::{Interrupts, WhenIdle};
 use crate::local::{Daemon, Target, block_on};
-use crate::outcome::{Show, WaitForPbx};
+use crate::outcome::WaitForPbx;
 use crate::output::say;
-
-/// One step may be the graceful stop of the PBX. The agent enforces each unit's own timeout.
-const STEP_WITHIN: Duration = Duration::from_secs(1200);
 
 #[derive(Args)]
 pub struct Switchover {
@@ -49,22 +43,12 @@ impl Switchover {
                 to: to.unwrap_or_default(),
                 force: self.force,
             };
-            switch(&self.target.resolve()?, request, &self.wait, say).await
+            let socket = self.target.resolve()?;
+            let active = Daemon::connect(socket.clone())
+                .await?
+                .switch_over(request, &say)
+                .await?;
+            self.wait.on(&socket, &active).await
         })
-    }
-}
-
-pub(crate) async fn switch(socket: &Path, request: SwitchoverRequest, wait: &WaitForPbx, show: Show) -> Result<()> {
-    let daemon = Daemon::connect(socket.to_owned()).await?;
-    // The first answer may wait for the first step.
-    let mut events = daemon.answer(STEP_WITHIN, daemon.client().switchover(request)).await?;
-    loop {
-        let event = daemon.next(STEP_WITHIN, &mut events).await?;
-        if !event.step.is_empty() {
-            show(&event.step)?;
-        }
-        if event.done {
-            return wait.on(socket, &event.active, show).await;
-        }
     }
 }

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use clap::Args;
+use holdfast_admin::outcome::{State, Waiter, readiness};
 use holdfast_daemon::report::view::Cluster;
 use holdfast_daemon::report::{self, Health};
 
 use crate::error::Result;
 use crate::local::{Target, block_on};
-use crate::outcome::{State, Waiter, parse_timeout, readiness};
+use crate::outcome::parse_timeout;
 use crate::output::say;
 
 /// Wait until the cluster is healthy, or until a node is ready
@@ -36,7 +37,7 @@ impl Wait {
             Some(node) => readiness(cluster, node),
             None => health(cluster),
         };
-        block_on(Waiter::new(self.timeout).run(&self.target.resolve()?, say, judge))
+        block_on(Waiter::new(self.timeout).run(&self.target.resolve()?, &say, judge))
     }
 }
 

@@ -32,6 +32,7 @@ mod operator;
 mod options;
 pub mod orders;
 mod peers;
+mod procedures;
 mod readiness;
 mod recordings;
 mod recovery;

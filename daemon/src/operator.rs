@@ -7,6 +7,7 @@ use holdfast_proto::control::operator_server::Operator;
 use holdfast_proto::control::{Order, OrderAnswer, OrderRequest, Orders};
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::register::{self, Environment as _, WriteError};
+use holdfast_status::procedures;
 use tonic::{Request, Response, Status};
 
 use crate::local::LocalNode;
@@ -30,10 +31,13 @@ impl Operator for OperatorService {
                 "operator commands are accepted only on a node's local socket",
             ));
         }
-        let (register, set) = (&*self.register, request.into_inner().set);
+        let (register, OrderRequest { set, of_procedure }) = (&*self.register, request.into_inner());
         self.refuse_older_release()?;
         if set.get(orders::STOP) == Some(&false) {
             crate::backup::refuse_during_restore(&self.local)?;
+        }
+        if !of_procedure {
+            self.refuse_to_end_held_order(&set).await?;
         }
 
         // A held node has no quorum to ask, and its operator must still be able to stop the PBX.
@@ -80,6 +84,23 @@ impl OperatorService {
             ))),
             None => Ok(()),
         }
+    }
+
+    /// A procedure relies on its orders. They become the operator's if its node is lost.
+    async fn refuse_to_end_held_order(&self, set: &HashMap<String, bool>) -> Result<(), Status> {
+        let given = self.register.current();
+        for node in self.local.config.cluster.nodes.iter().map(|node| &node.name) {
+            let mut all = procedures::of_node(&given, node).into_iter();
+            if let Some(holder) = all.find(|it| it.orders.iter().any(|key| set.get(key) == Some(&false)))
+                && (*node == self.local.node().name || self.peers.fresh(node).await.is_some())
+            {
+                return Err(Status::failed_precondition(format!(
+                    "`holdfast {}` is unfinished and has given that order. Run `holdfast procedure continue` on {node}",
+                    holder.command
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Checks the requested orders, and returns them with the reserved revision.

@@ -58,7 +58,9 @@ use crate::resync::Offers;
 use crate::resync::ResyncService;
 use crate::status::Sources;
 use crate::waiting::WaitingService;
-use crate::{backup, integrity, last_heard, membership, mounts, orders, readiness, repair, snapshot, space, status};
+use crate::{
+    backup, integrity, last_heard, membership, mounts, orders, procedures, readiness, repair, snapshot, space, status,
+};
 use holdfast_proto::control::waiting_orders_server::WaitingOrdersServer;
 
 /// Returns the parts, as the status reads them, and the repairer.
@@ -66,6 +68,7 @@ pub(crate) fn create(
     local: Arc<LocalNode>,
     monitor: Arc<Monitor>,
 ) -> Result<(Arc<Sources>, Arc<Repairer>), StoreError> {
+    procedures::note_start(&local.config.file, &monitor);
     let peers = Arc::new(Peers::new(local.clone()));
     let register = Arc::new(Register::open(local.clone(), peers.clone()));
     let agent = Arc::new(AgentLink::new(local.clone(), peers.clone(), register.clone()));
@@ -208,6 +211,7 @@ impl Tasks {
         tasks.keep(parts, |it| {
             readiness::record_healthy_runs(it.local.clone(), it.agent.clone(), it.register.clone())
         });
+        tasks.keep(parts, |it| procedures::supervise(it.local.clone(), it.register.clone()));
         tasks.keep(parts, status::log_notices);
         tasks.keep(parts, |it| space::follow(it.local.clone(), it.space.clone()));
         tasks.keep(parts, |it| {

@@ -1,10 +1,12 @@
 //! Examines and changes the server that Holdfast runs on. The daemon and the administrator's tools share this code.
 
 pub mod files;
+pub mod likeness;
 pub mod migration;
 pub mod mounts;
 pub mod paths;
 pub mod preflight;
+pub mod procedures;
 
 use std::process::{Command, Stdio};
 
@@ -25,7 +27,7 @@ pub fn run(words: &[impl AsRef<str>]) -> anyhow::Result<()> {
 }
 
 /// Like `run`, and returns what the program has printed.
-fn output(words: &[impl AsRef<str>]) -> anyhow::Result<String> {
+pub fn output(words: &[impl AsRef<str>]) -> anyhow::Result<String> {
     let words = Vec::from_iter(words.iter().map(AsRef::as_ref));
     let output = Command::new(words[0])
         .args(&words[1..])

@@ -11,7 +11,7 @@ use holdfast_proto::setup::MigrateRequest;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::mount::{UnmountFlags, mount_bind_recursive, unmount};
 
-use super::{files, mounts, run};
+use super::{files, likeness, mounts, run};
 use crate::escape;
 use crate::preflight::find_program;
 use crate::preflight::network::{interfaces, vip_interface};
@@ -65,8 +65,21 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
         &text::read(file)?,
         &[("mount", "path", &directory.to_string_lossy())],
     )?;
-    files::install(&file.with_file_name(""), &request.files, &mut Vec::new())?;
-    let mut obstacles = obstacles(running, &future)?;
+    let mut written = Vec::new();
+    let found = files::install(&file.with_file_name(""), &request.files, &mut written);
+    let found = found.and_then(|()| obstacles(running, &future));
+    for path in written.iter().filter(|_| request.dry_run) {
+        fs::remove_file(path).with_context(|| format!("removing {}", escape::path(path)))?;
+        // This succeeds for the last file of a directory that was created for them.
+        let _ = fs::remove_dir(path.with_file_name(""));
+    }
+    let mut obstacles = found?;
+    if !running.never_serves() && future.this != running.this {
+        let source = &future.cluster.nodes[future.this].name;
+        let (accounts, images) = (request.accounts.iter(), request.images.iter());
+        obstacles.extend(accounts.filter_map(|it| likeness::compare_account(it, source)));
+        obstacles.extend(images.filter_map(|it| likeness::compare_image(it, &future.units, source)));
+    }
     if !(request.check_only && request.unconfirmed) {
         obstacles.extend(old_managers(
             &[vec![directory.clone()], missing_links(running, &future)].concat(),

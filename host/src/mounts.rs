@@ -26,7 +26,11 @@ pub fn processes() -> impl Iterator<Item = PathBuf> {
 
 /// Returns nothing if the process has ended.
 pub fn of(process: &Path) -> Vec<Mount> {
-    let table = std::fs::read(process.join("mountinfo")).unwrap_or_default();
+    read(process).unwrap_or_default()
+}
+
+pub fn read(process: &Path) -> std::io::Result<Vec<Mount>> {
+    let table = std::fs::read(process.join("mountinfo"))?;
     let parse = |line: &str| {
         let mut fields = line.split(' ').skip(2).map(|field| field.replace("\\040", " "));
         Some(Mount {
@@ -35,7 +39,7 @@ pub fn of(process: &Path) -> Vec<Mount> {
             point: fields.next()?.into(),
         })
     };
-    String::from_utf8_lossy(&table).lines().filter_map(parse).collect()
+    Ok(String::from_utf8_lossy(&table).lines().filter_map(parse).collect())
 }
 
 /// Returns the mount that contains a path without symbolic links.

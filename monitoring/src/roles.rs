@@ -39,6 +39,8 @@ struct State {
     began_unix_ms: u64,
     /// The term whose active node a drill has isolated.
     drill_term: Option<u64>,
+    /// The procedure that kept the PBX down when this daemon started, and the first term that it has seen led since.
+    procedure: Option<(String, Option<u64>)>,
     /// The last number of calls that an active peer has reported, and when.
     calls: Option<(u64, u64)>,
 }
@@ -89,6 +91,17 @@ impl Roles {
         self.state().drill_term = term;
     }
 
+    /// The election that follows this start of the daemon belongs to this command.
+    pub fn hear_procedure(&self, command: String) {
+        self.state().procedure = Some((command, None));
+    }
+
+    fn procedure_of(&self, moments: &view::Failover) -> Option<String> {
+        let (command, term) = self.state().procedure.clone()?;
+        term.is_none_or(|term| term == moments.election_term())
+            .then_some(command)
+    }
+
     fn is_drill(&self, moments: &view::Failover) -> bool {
         let state = self.state();
         let former = state.leaders.range(..moments.election_term()).next_back();
@@ -97,7 +110,7 @@ impl Roles {
 
     /// Returns the failover as status and events show it.
     pub fn describe(&self, config: &Config, moments: &view::Failover) -> Failover {
-        let drill = self.is_drill(moments);
+        let (drill, procedure) = (self.is_drill(moments), self.procedure_of(moments));
         let moments = &self.complete(moments);
         let began = if moments.began_ms == 0 || moments.began_ms > moments.lease_ms {
             moments.lease_ms
@@ -133,6 +146,7 @@ impl Roles {
             reason: match moments.given_away.as_deref() {
                 Some(PLANNED) => format!("planned, from {from}"),
                 Some(why) => format!("{from} handed over: {why}"),
+                None if let Some(command) = &procedure => format!("it was restarted during `holdfast {command}`"),
                 None if drill => "this was a drill".into(),
                 None if moments.after_exit => "the daemon of the former active node exited".into(),
                 None if moments.election_term() == 1 => "first election".into(),
@@ -174,6 +188,9 @@ impl Roles {
         let mut state = self.state();
         if let Some(leader) = view.leader {
             state.leaders.insert(view.term, leader);
+            if let Some((_, term)) = &mut state.procedure {
+                term.get_or_insert(view.term);
+            }
             if state.leaders.len() > TERMS_KEPT {
                 state.leaders.pop_first();
             }

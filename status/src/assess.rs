@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use holdfast_proto::control::{ClusterStatus, Role};
 
 use super::view::Cluster;
-use super::{Assessment, Health, Kind, Problem, Severity, intended, network, node, quorum, service};
+use super::{Assessment, Health, Kind, Problem, Severity, intended, network, node, procedures, quorum, service};
 use crate::words;
 use holdfast_logging::escape::printable;
 
@@ -57,6 +57,7 @@ pub fn assess(status: &ClusterStatus) -> Assessment {
     node::merge_shared_causes(&cluster, &mut problems);
     drop_consequences(&mut problems);
     add_unexplained(&cluster, &links, &mut problems);
+    procedures::review(&cluster, &mut problems);
 
     let mut keys = HashSet::new();
     problems.retain(|problem| keys.insert(problem.key()));
@@ -117,14 +118,29 @@ pub fn headline(status: &ClusterStatus, assessment: &Assessment) -> String {
     let cluster = Cluster::of(status);
     let ready = cluster.nodes.iter().filter(|node| node.could_take_over());
     let ready: Vec<&str> = ready.map(|node| node.name).collect();
+    let no_pbx = if cluster.has_no_pbx() {
+        " files, but no PBX is configured"
+    } else {
+        ""
+    };
     let state = match (assessment.health, cluster.active()) {
         (Health::Critical, _) => "no service".to_owned(),
         (_, None) => "the active node does not answer status queries".to_owned(),
         (_, Some(active)) if active.status.alone => {
-            format!("{} is serving alone; its disk has the only copy", active.name)
+            let rest = if cluster.has_no_pbx() {
+                "; no PBX is configured"
+            } else {
+                ""
+            };
+            format!("{} is serving alone; its disk has the only copy{rest}", active.name)
         }
-        (_, Some(active)) if ready.is_empty() => format!("{} is serving; no standby could take over", active.name),
-        (_, Some(active)) => format!("{} is serving; {} could take over", active.name, words::list(&ready)),
+        (_, Some(active)) if ready.is_empty() => {
+            format!("{} is serving{no_pbx}; no standby could take over", active.name)
+        }
+        (_, Some(active)) => {
+            let ready = words::list(&ready);
+            format!("{} is serving{no_pbx}; {ready} could take over", active.name)
+        }
     };
     printable(&format!("{}: {state}", assessment.health.as_str().to_uppercase()))
 }

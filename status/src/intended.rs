@@ -35,7 +35,11 @@ pub(super) fn problems(cluster: &Cluster<'_>) -> Vec<Problem> {
         Problem::new(kind, what).advice(advice).since(order.unix_ms)
     };
     let mut problems = Vec::new();
-    if let Some(order) = cluster.order(orders::STOP) {
+    // A procedure's own problem stands for the orders that it has given.
+    if let Some(order) = cluster
+        .order(orders::STOP)
+        .filter(|_| !cluster.is_held_by_procedure(orders::STOP))
+    {
         let what = "the PBX is kept stopped";
         problems.push(problem(Kind::PbxStopped, order, what, "pbx start"));
     }
@@ -43,7 +47,10 @@ pub(super) fn problems(cluster: &Cluster<'_>) -> Vec<Problem> {
         let what = "maintenance is on: a PBX that fails is neither restarted nor moved";
         problems.push(problem(Kind::MaintenanceOn, order, what, "maintenance off"));
     }
-    for (node, order) in cluster.drained() {
+    for (node, order) in cluster
+        .drained()
+        .filter(|(node, _)| !cluster.is_held_by_procedure(&orders::drain(node)))
+    {
         let (what, command) = (format!("{node} is drained"), format!("node undrain {node}"));
         problems.push(problem(Kind::NodeDrained, order, &what, &command).on(node));
     }

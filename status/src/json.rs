@@ -29,6 +29,7 @@ pub fn json(status: &ClusterStatus) -> Value {
         "vip_holders": cluster.vip_holders(),
         "vip_fencing": (!status.vip.is_empty()).then(|| if cluster.why_vip_wait().is_none() { "gate" } else { "expiry" }),
         "intended": super::intended::json(&cluster),
+        "procedures": super::procedures::json(&cluster),
         "backups": crate::snapshot::last_successes(status).into_iter().map(|(name, success)| json!({
             "name": name,
             "node": success.node,

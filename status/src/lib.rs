@@ -12,6 +12,7 @@ mod network;
 mod node;
 pub mod orders;
 mod problem;
+pub mod procedures;
 mod quorum;
 mod readiness;
 pub mod requirements;

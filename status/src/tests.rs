@@ -142,6 +142,43 @@ fn alarm(id: &str, subject: &str) -> Notice {
 }
 
 #[test]
+fn a_cut_over_is_one_critical_problem_until_its_node_is_lost() {
+    let mut scene = Scene::asked_on("n2");
+    let progress = r#"[{"command": "migrate", "step": "Stopping", "is_down": true, "orders": ["stop", "drain/n2"]}]"#;
+    let order = |(key, value): (&str, &str)| {
+        let order = Order {
+            on: true,
+            revision: 1,
+            value: value.into(),
+            ..Order::default()
+        };
+        (key.to_owned(), order)
+    };
+    scene.node("n2").unix_ms = NOW;
+    scene.node("n2").orders = Some(Orders {
+        by_key: [("procedures/n1", progress), ("stop", ""), ("drain/n2", "")]
+            .map(order)
+            .into(),
+        ..Orders::default()
+    });
+    let ids = |scene: &Scene| Vec::from_iter(assess(&scene.0).problems.into_iter().map(|it| it.id));
+    assert_eq!(ids(&scene), [PROCEDURE_RUNNING]);
+    assert_eq!(assess(&scene.0).health, Health::Critical);
+    scene.cut("n1", "n2");
+    let found = ids(&scene);
+    for id in [PROCEDURE_UNFINISHED, PBX_STOPPED, NODE_DRAINED] {
+        assert!(found.iter().any(|it| it == id), "{found:?}");
+    }
+}
+
+#[test]
+fn a_cluster_without_units_says_so() {
+    let mut scene = Scene::asked_on("n1");
+    scene.agent("n1").units.clear();
+    assert!(headline(&scene.0, &assess(&scene.0)).contains("no PBX is configured"));
+}
+
+#[test]
 fn a_healthy_cluster_has_no_problem() {
     let status = Scene::asked_on("n2").0;
     let assessment = assess(&status);

@@ -302,3 +302,10 @@ pub fn phases(failover: &Failover) -> [(&'static str, Option<u64>); 6] {
         ("first_write", came(failover.first_write_ms)),
     ]
 }
+
+/// Returns true if the node can be one of the two that keep the quorum.
+pub fn is_up(status: &NodeStatus) -> bool {
+    matches!(status.role(), Role::Active | Role::Standby)
+        && !status.forgetful
+        && !status.restart.is_some_and(|restart| restart.under_way)
+}

@@ -11,6 +11,7 @@ mod pass;
 mod progress;
 mod report;
 
+use std::ffi::OsString;
 use std::fs::File;
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt;
@@ -71,6 +72,31 @@ impl Import<'_> {
         observer: &dyn Observer,
         retire_source: impl FnOnce() -> anyhow::Result<()>,
     ) -> anyhow::Result<Imported> {
+        self.pass(observer, |into, volumes| {
+            retire_source()?;
+            Ok(finish(into, volumes)?)
+        })
+    }
+
+    /// Like `run`, but even a complete final pass can be repeated until `unmark_with_volumes` has been called. It adds
+    /// the paths that this needs to `volumes`.
+    pub(crate) fn run_repeatably(
+        &self,
+        observer: &dyn Observer,
+        volumes: &mut Vec<OsString>,
+    ) -> anyhow::Result<Imported> {
+        self.pass(observer, |_, found| {
+            volumes.extend(found.iter().map(|it| it.relative().into()));
+            Ok(())
+        })
+    }
+
+    /// A complete final pass ends with `conclude`, which gets the target and the copies of volumes in it.
+    fn pass(
+        &self,
+        observer: &dyn Observer,
+        conclude: impl FnOnce(&RootedPath, &[RootedPath]) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Imported> {
         let source = open_source(self.source)?;
         let mount = RootedPath::open_root(self.mount).map_err(|error| failed("opening", self.mount, error))?;
         let into = mount.join(place(self.mount, self.into)?);
@@ -102,8 +128,7 @@ impl Import<'_> {
             "everything was imported but may not be on two disks yet; see `holdfast status`, then repeat the command:",
         )?;
         if self.last && whole {
-            retire_source()?;
-            finish(&into, &report)?;
+            conclude(&into, &report.volumes())?;
         }
         Ok(Imported {
             is_whole: whole,
@@ -116,9 +141,17 @@ impl Import<'_> {
 
 /// Ends an import that was interrupted after its source had been retired.
 pub fn unmark(into: &Path) -> Result<()> {
+    unmark_with_volumes(into, &[])
+}
+
+pub(crate) fn unmark_with_volumes(into: &Path, volumes: &[OsString]) -> Result<()> {
     let into = &RootedPath::open_root(into).map_err(|error| failed("opening", into, error))?;
     if mark(into)?.is_some() {
-        finish(into, &report::Report::default())?;
+        let is_marked = |it: &RootedPath| matches!(it.node().and_then(|node| node.attribute(VOLUME)), Ok(Some(_)));
+        finish(
+            into,
+            &Vec::from_iter(volumes.iter().map(|it| into.join(it)).filter(is_marked)),
+        )?;
     }
     Ok(())
 }
@@ -220,7 +253,8 @@ fn begin(source: &RootedPath, place: &RootedPath) -> Result<(RootedPath, File)> 
     }
     let is_empty = |path: &RootedPath| {
         // A volume that was just made has only lost+found.
-        let is_other = |entry: &std::io::Result<(std::ffi::OsString, _)>| !matches!(entry, Ok((name, _)) if name == pass::LOST_FOUND);
+        let is_other =
+            |entry: &std::io::Result<(OsString, _)>| !matches!(entry, Ok((name, _)) if name == pass::LOST_FOUND);
         let other = path
             .entries()
             .and_then(|mut entries| entries.find(is_other).transpose());
@@ -263,8 +297,7 @@ fn begin(source: &RootedPath, place: &RootedPath) -> Result<(RootedPath, File)> 
 }
 
 /// The directory's own attributes are the source's from here on.
-fn finish(into: &RootedPath, report: &report::Report) -> Result<()> {
-    let volumes = report.volumes();
+fn finish(into: &RootedPath, volumes: &[RootedPath]) -> Result<()> {
     for (path, name) in volumes.iter().map(|volume| (volume, VOLUME)).chain([(into, MARK)]) {
         let unmarked = path.node().and_then(|node| {
             let meta = node.metadata()?;

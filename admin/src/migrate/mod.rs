@@ -1,12 +1,14 @@
-//! Decides where `holdfast migrate` begins. This is pure.
+//! What `holdfast migrate` knows about the PBX and its data. `procedures::migrate` has the steps.
 //!
-//! 1. The old directory is the valid copy until it is set aside, which happens only after a complete final pass. Until
-//!    then, a repeated command stops the PBX and makes the final pass again.
-//! 2. Afterwards nothing is imported, because a pass would delete what the PBX has written to the cluster.
-//! 3. Nothing is imported into a cluster that has units.
+//! [`Facts::stage`] decides where a migration without a record begins, including one that release 5a04c3b has left.
+//! Nothing is imported once the old directory has been set aside, or into a cluster that has units.
 
+mod data;
 pub mod old_pbx;
 pub mod parents;
+pub(crate) mod users;
+
+pub use data::Data;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Facts {

@@ -9,6 +9,7 @@
 
 pub mod aside;
 mod compare;
+pub mod marker;
 mod plan;
 mod selection;
 #[cfg(test)]

@@ -5,9 +5,9 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use holdfast_admin::restore::aside;
+use holdfast_admin::restore::marker::{Marker, active_here, lock};
 use holdfast_daemon::backup::SET_ASIDE;
 
-use super::restore::{Marker, active_here, lock};
 use crate::local::Target;
 use crate::output::say;
 use crate::{escape, question, words};

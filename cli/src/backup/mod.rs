@@ -57,8 +57,8 @@ pub enum Backup {
     /// Newer recordings and voicemail stay in place. Every other file that must go is moved to .holdfast-before-restore in
     /// the mount, until `holdfast backup discard`.
     ///
-    /// No node starts the PBX until the restore is complete. After an interruption, repeat the command on the node that
-    /// is active then.
+    /// No node starts the PBX until the restore is complete. If this command is lost, the daemon continues it. If
+    /// another node has become active, repeat the command there.
     #[command(
         after_help = "Examples:\n  holdfast backup restore --dry-run\n  holdfast backup restore 4f2a91c0\n  holdfast backup restore --only postgresql"
     )]
@@ -180,16 +180,6 @@ fn record_command<T>(target: &Target, command: String, outcome: &anyhow::Result<
         has_only_begun: false,
     };
     let _ = record(target, Fact::Finished(finished));
-}
-
-/// Leaves an event even if the command is killed.
-fn record_beginning(target: &Target, command: String) {
-    let begun = FinishedCommand {
-        command,
-        error: String::new(),
-        has_only_begun: true,
-    };
-    let _ = record(target, Fact::Finished(begun));
 }
 
 fn cluster(target: &Target) -> Result<ClusterStatus> {

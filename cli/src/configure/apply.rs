@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::Args;
+use holdfast_admin::configure::{WITHIN, problems};
 use holdfast_config::{settings, text};
 use holdfast_daemon::escape::printable;
 use holdfast_proto::configure::{ApplyAnswer, ApplyRequest, Change, NodeOutcome, Prepared};
@@ -14,9 +14,6 @@ use super::{change_lines, connect};
 use crate::error::{Error, Result};
 use crate::local::{Target, block_on};
 use crate::output::{complain, print};
-
-/// The daemon waits up to ten minutes for units that must stop.
-const WITHIN: Duration = Duration::from_secs(12 * 60);
 
 #[derive(Args)]
 pub struct Apply {
@@ -45,6 +42,7 @@ impl Apply {
             text: self.file.map(read).transpose()?,
             dry_run: self.dry_run,
             force: self.force,
+            of_procedure: false,
         };
         let answer = block_on(async {
             let (daemon, mut client) = connect(&self.target).await?;
@@ -66,51 +64,6 @@ impl Apply {
             ExitCode::FAILURE
         })
     }
-}
-
-/// Applies a file that the caller has checked on all nodes, and prints nothing.
-pub(crate) async fn apply_checked(target: &Target, text: String) -> anyhow::Result<()> {
-    let (daemon, mut client) = connect(target).await?;
-    let request = ApplyRequest {
-        text: Some(text),
-        dry_run: false,
-        force: true,
-    };
-    let problems = problems(&daemon.answer(WITHIN, client.apply(request)).await?);
-    anyhow::ensure!(
-        problems.is_empty(),
-        "applying the configuration: {}",
-        problems.join("\n")
-    );
-    Ok(())
-}
-
-/// What went wrong, followed by the state in which that leaves the nodes. Empty after a success.
-fn problems(answer: &ApplyAnswer) -> Vec<String> {
-    let mut problems = Vec::new();
-    for node in &answer.nodes {
-        let refusal = node.prepared.as_ref().map(|prepared| &prepared.refusal);
-        let reload = node.activated.as_ref().map(|activated| &activated.problem);
-        let reasons = [Some(&node.error), refusal, reload].into_iter().flatten();
-        problems.extend(
-            reasons
-                .filter(|why| !why.is_empty())
-                .map(|why| format!("{}: {why}", node.node)),
-        );
-    }
-    let uncertain = answer.nodes.iter().filter(|node| node.may_have_changed);
-    let uncertain: Vec<&str> = uncertain.map(|node| node.node.as_str()).collect();
-    if !uncertain.is_empty() {
-        problems.push(format!(
-            "The change was rolled back, but {} did not confirm that. Run `holdfast config diff` when it answers.",
-            uncertain.join(" and ")
-        ));
-    } else if !problems.is_empty() && answer.committed {
-        problems.push("The change is decided, but it is not in effect everywhere yet. See `holdfast status`.".into());
-    } else if !problems.is_empty() {
-        problems.push("Nothing was changed on any node.".into());
-    }
-    problems
 }
 
 fn report(answer: &ApplyAnswer) -> String {

@@ -12,7 +12,6 @@ use tonic::transport::Channel;
 use crate::error::Result;
 use crate::local::{Daemon, Target};
 pub use apply::Apply;
-pub(crate) use apply::apply_checked;
 pub use diff::Diff;
 
 /// Three nodes' settings, each from a file of the largest size.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use holdfast_admin::enrolment::{self, Token};
+use holdfast_admin::install::{self, file};
 use holdfast_config::Config;
 use holdfast_config::edit::{self, Elsewhere};
 use holdfast_config::limits::FILE_BYTES_MAX;
@@ -20,7 +21,6 @@ use holdfast_proto::route::Route;
 use holdfast_replicator::runtime::member_file;
 
 use super::{pem, token};
-use crate::install::{self, file};
 use crate::local::{self, block_on};
 use crate::output::say;
 use crate::words;
@@ -84,7 +84,7 @@ impl Join {
         }
         let mut with_backups = false;
         let config = if into.join(install::CONFIG).exists() {
-            install::write(into, &[], install::check_machine)?
+            install::write(into, &[], |config| install::check_machine(config, &say))?
         } else {
             files::install(into, &[file("join.key", 0o600, enrolment::new_key()?)], &mut Vec::new())?;
             let key = read_pem(&key_file).context("reading join.key")?;
@@ -92,7 +92,7 @@ impl Join {
             with_backups = answer.configuration.as_ref().is_some_and(|it| it.backup_timer);
             let identity = [ca, answer.certificate, key];
             let (all, _) = self.files(into, &answer.node, identity, answer.configuration.unwrap_or_default())?;
-            install::write(into, &all, install::check_machine)?
+            install::write(into, &all, |config| install::check_machine(config, &say))?
         };
         self.start(&config, with_backups)?;
         std::fs::remove_file(key_file).context("removing join.key")?;
@@ -177,7 +177,7 @@ impl Join {
             "{node} of cluster {cluster}: the configuration is in {}",
             self.into.display()
         ))?;
-        install::start(config, with_backups, self.no_start)
+        install::start(config, with_backups, self.no_start, &say)
     }
 }
 

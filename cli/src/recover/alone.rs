@@ -3,10 +3,11 @@
 use std::io::ErrorKind;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_admin::install;
 use holdfast_config::{Config, Node};
 use holdfast_daemon::preflight::network::{connect, interfaces, is_local};
 
-use crate::{escape, install, local, question};
+use crate::{escape, local, question};
 
 /// Refuses unless this node can serve and no other host seems to. Returns warnings about machines that are still on.
 pub(super) fn check(config: &Config) -> Result<String> {

@@ -1,4 +1,4 @@
-//! Completes the options of `holdfast setup` by detection and questions, and writes the first node's files.
+//! Completes the options of `holdfast setup` by detection and questions, and drafts the first node's files.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -6,14 +6,15 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
+use holdfast_admin::install::{self, CONFIG, any_address, file};
+use holdfast_config::edit;
 use holdfast_config::monitoring::WEB_PORT;
-use holdfast_config::{Config, edit};
 use holdfast_daemon::host::files::WEB_TOKEN;
 use holdfast_daemon::preflight::network::{interfaces, is_local};
+use holdfast_proto::control::SharedFile;
 
 use crate::clock::Clock;
 use crate::init::{Init, Placeholders, Profile, parse};
-use crate::install::{self, CONFIG, any_address, file};
 use crate::output::say;
 use crate::{escape, question};
 
@@ -58,10 +59,10 @@ pub(super) struct Options {
 }
 
 impl Options {
-    /// Writes this node's files and the CA, unless an earlier run has.
-    pub(super) fn install(&self, into: &Path) -> Result<Config> {
+    /// Returns this node's files and the CA's, unless an earlier run has written them, and the path of the socket.
+    pub(super) fn draft(&self, into: &Path) -> Result<(Vec<SharedFile>, PathBuf)> {
         if into.join(CONFIG).exists() {
-            return self.resume(into);
+            return Ok((Vec::new(), self.resume(into)?));
         }
         install::refuse_existing(into)?;
         ensure!(
@@ -137,11 +138,11 @@ impl Options {
             "This server is {} ({}) of cluster {}.",
             own.name, own.address, config.cluster.name
         ))?;
-        install::write(into, &all, install::check_machine)
+        Ok((all, config.socket))
     }
 
-    fn resume(&self, into: &Path) -> Result<Config> {
-        let config = install::write(into, &[], install::check_machine)?;
+    fn resume(&self, into: &Path) -> Result<PathBuf> {
+        let config = holdfast_config::load(&into.join(CONFIG))?;
         let name = escape::path(&config.file);
         let is_known = |node: &holdfast_config::Node| config.cluster.nodes.iter().any(|it| it.address == node.address);
         ensure!(
@@ -151,7 +152,7 @@ impl Options {
         say(&format!(
             "Continuing with {name}. Options do not change an existing configuration."
         ))?;
-        Ok(config)
+        Ok(config.socket)
     }
 
     /// Returns the three nodes as `holdfast init` takes them.

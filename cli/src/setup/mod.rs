@@ -2,28 +2,22 @@
 
 mod first_node;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, ensure};
 use clap::Args;
-use holdfast_admin::doctor;
-use holdfast_admin::enrolment::Server;
-use holdfast_admin::nodes::Nodes;
-use holdfast_config::Config;
-use holdfast_daemon::report::view::Cluster;
+use holdfast_admin::procedures::{Ended, setup};
+use holdfast_admin::{doctor, install};
+use holdfast_config::defaults;
 
-use crate::authority::Authority;
-use crate::clock::Clock;
 use crate::drill::Drill;
 use crate::local::{self, Target};
-use crate::outcome::{State, Waiter, every_node_ready, parse_timeout};
-use crate::output::{Terminal, print, say};
-use crate::{cluster, escape, install, question, words};
-
-/// The first start of a profile creates its database.
-const READY_WITHIN: Duration = Duration::from_secs(600);
+use crate::outcome::parse_timeout;
+use crate::output::{print, say};
+use crate::procedure::{Flags, Screen};
+use crate::{cluster, escape, question};
 
 /// Create a cluster on this server, and print the command that joins each of the other two
 ///
@@ -41,6 +35,9 @@ pub struct Setup {
     /// How long the tokens are valid, and how long the command waits for the other servers
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_timeout)]
     expires: Duration,
+    /// Only check the options and this machine, and show the steps
+    #[arg(long)]
+    dry_run: bool,
     /// End with a failover drill, without asking
     #[arg(long)]
     drill: bool,
@@ -56,14 +53,17 @@ impl Setup {
     pub fn run(self) -> Result<ExitCode> {
         ensure!(rustix::process::geteuid().is_root(), "run `holdfast setup` as root");
         let into = std::path::absolute(&self.into).context("--into")?;
-        let (_lock, ca) = (install::lock(&into)?, into.join("ca"));
-        let config = self.options.install(&into)?;
-        install::start(&config, false, false)?;
+        let (file, ca, screen) = (into.join(install::CONFIG), into.join("ca"), Screen::default());
+        let flags = Flags {
+            dry_run: self.dry_run,
+            yes: false,
+        };
+        let context = screen.context_at(setup::NAME, file.clone(), defaults::SOCKET.into(), flags)?;
+        if setup::run(&context, self.expires, || self.options.draft(&into))? == Ended::Unchanged {
+            return Ok(ExitCode::SUCCESS);
+        }
+        let config = holdfast_config::load(&file)?;
         local::run(async {
-            self.enrol(&config, &ca).await?;
-            Waiter::new(READY_WITHIN)
-                .run(&config.socket, say, every_node_ready)
-                .await?;
             let node = doctor::Node::find(None, Some(config.file.clone())).await?;
             print(&doctor::examine(&node, None, Duration::ZERO).await.problems())?;
             cluster::summarize(&config).await
@@ -94,58 +94,5 @@ impl Setup {
             return Drill::confirmed(Target::of(&config)).run();
         }
         Ok(ExitCode::SUCCESS)
-    }
-
-    /// Invites the nodes that do not answer, and waits until they do.
-    async fn enrol(&self, config: &Config, ca: &Path) -> Result<()> {
-        let mut missing = Vec::new();
-        for (index, node) in config.cluster.nodes.iter().enumerate() {
-            if index != config.this && Nodes(config).status(index).await.is_err() {
-                missing.push(node);
-            }
-        }
-        let Some(first) = missing.first() else { return Ok(()) };
-        ensure!(
-            ca.exists() && !first.removed,
-            "this cluster is set up already, but {} does not answer. Start it, or use `holdfast node replace`",
-            first.name
-        );
-        let mut server = Server::open(config, Authority::load(ca, Clock::read().now_unix_ms)?).await?;
-        for node in missing {
-            say(&format!(
-                "\nOn {} ({}), run:\n  holdfast join {}",
-                node.name,
-                node.address,
-                server.invite(node, self.expires).encode()
-            ))?;
-        }
-        say(&format!(
-            "\nEach token works once, for {}, while this command runs.",
-            humantime::format_duration(self.expires)
-        ))?;
-        tokio::select! {
-            failure = server.serve(&Terminal) => failure,
-            waited = Waiter::new(self.expires).run(&config.socket, say, have_joined) => {
-                waited.map_err(|error| anyhow!("{error}\nThe tokens have expired. Run `holdfast setup` again for new ones."))
-            }
-        }
-    }
-}
-
-fn have_joined(cluster: &Cluster<'_>) -> State {
-    match Vec::from_iter(
-        cluster
-            .nodes
-            .iter()
-            .filter(|node| !node.reachable)
-            .map(|node| node.name),
-    )
-    .as_slice()
-    {
-        [] => State::Settled("All three nodes have joined.".to_owned()),
-        names => State::Stalled(format!(
-            "no answer from {}. If that lasts after the join, run `holdfast doctor` there",
-            words::list(names)
-        )),
     }
 }

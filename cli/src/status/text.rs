@@ -168,7 +168,8 @@ fn healthy_runs(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
         let text = match cluster.last_healthy_run(node) {
             None => "never; `holdfast drill --all` proves every node".to_owned(),
             Some((unix_ms, has_changed)) => {
-                let is_now = node.name == cluster.status.active && node.agent().is_some_and(crate::outcome::is_healthy);
+                let is_now =
+                    node.name == cluster.status.active && node.agent().is_some_and(holdfast_admin::outcome::is_healthy);
                 let when = if is_now { "now".to_owned() } else { clock.at(unix_ms) };
                 when + if has_changed == Some(true) {
                     "; the software has changed since that start"

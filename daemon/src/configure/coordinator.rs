@@ -234,7 +234,9 @@ impl Coordinator for CoordinatorService {
     }
 
     async fn apply(&self, request: Request<ApplyRequest>) -> Result<Response<ApplyAnswer>, Status> {
-        let ApplyRequest { text, dry_run, force } = request.into_inner();
+        let ApplyRequest {
+            text, dry_run, force, ..
+        } = request.into_inner();
         let text = match text {
             Some(text) => text,
             None => self.own_text().await?,

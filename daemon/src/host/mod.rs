@@ -14,7 +14,7 @@ use crate::peers::{Peers, admit};
 use crate::sync::blocking;
 
 pub use holdfast_host::{files, migration, mounts, run};
-pub use restart::is_up;
+pub use holdfast_status::view::is_up;
 pub(crate) use restart::state as restart_state;
 
 #[derive(Clone)]

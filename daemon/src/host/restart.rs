@@ -10,10 +10,10 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use holdfast_config::ConfigError;
 use holdfast_proto::control::control_client::ControlClient;
-use holdfast_proto::control::{NodeStatus, NodeStatusRequest, RestartState, Role};
+use holdfast_proto::control::{NodeStatusRequest, RestartState, Role};
 use holdfast_proto::setup::RestartRequest;
 
-use super::HostService;
+use super::{HostService, is_up};
 use crate::local::LocalNode;
 use crate::orders;
 use crate::sync::blocking;
@@ -35,13 +35,6 @@ pub(crate) fn state() -> RestartState {
     }
 }
 
-/// Returns true if the node can be one of the two that keep the quorum.
-pub fn is_up(status: &NodeStatus) -> bool {
-    matches!(status.role(), Role::Active | Role::Standby)
-        && !status.forgetful
-        && !status.restart.is_some_and(|restart| restart.under_way)
-}
-
 pub(super) async fn run(host: HostService, request: RestartRequest) -> Result<()> {
     ensure!(*IS_SERVICE, "its daemon does not run as holdfast.service");
     ensure!(request.instance == *INSTANCE, "it has been restarted meanwhile");
@@ -54,6 +47,14 @@ pub(super) async fn run(host: HostService, request: RestartRequest) -> Result<()
 }
 
 async fn check_and_restart(host: HostService, in_place: bool) -> Result<()> {
+    // While the PBX is stopped, a moment without a quorum harms nothing.
+    if !(in_place && host.register.is_on(orders::STOP)) {
+        check_is_dispensable(&host).await?;
+    }
+    blocking(move || restart(&host.local)).await?
+}
+
+async fn check_is_dispensable(host: &HostService) -> Result<()> {
     for peer in host
         .local
         .config
@@ -71,11 +72,8 @@ async fn check_and_restart(host: HostService, in_place: bool) -> Result<()> {
         );
     }
     let is_standby = host.local.view().reported_role() == Role::Standby;
-    ensure!(
-        is_standby || (in_place && host.register.is_on(orders::STOP)),
-        "it is no longer a standby"
-    );
-    blocking(move || restart(&host.local)).await?
+    ensure!(is_standby, "it is no longer a standby");
+    Ok(())
 }
 
 fn restart(local: &LocalNode) -> Result<()> {

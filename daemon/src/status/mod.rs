@@ -135,6 +135,7 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         resident_bytes: resident_bytes(),
         unix_ms: unix_ms(),
         guards_restores: true,
+        config_file: sources.local.config.file.to_string_lossy().into_owned(),
         file_system_created_ns: sources.backup.file_system_created_ns.load(Ordering::Relaxed),
         priority: Some(sources.local.live.now().config.priority()),
         restart: Some(crate::host::restart_state()),

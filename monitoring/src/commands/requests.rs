@@ -10,7 +10,7 @@ use holdfast_proto::control::{ChangeRequest, CheckRequest, OrderRequest, Switcho
 use holdfast_proto::failover::DrillRequest;
 use holdfast_proto::recordings::{FetchRequest, PurgeRequest, ReindexRequest, RepairRequest};
 use holdfast_proto::recovery::ConfirmRequest;
-use holdfast_proto::setup::MigrateRequest;
+use holdfast_proto::setup::{MigrateRequest, RestartRequest};
 use holdfast_proto::snapshot::{CreateRequest, DeleteRequest, RecordRequest, record_request::Fact};
 use holdfast_status::orders;
 use prost::Message as _;
@@ -42,7 +42,9 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
     use Effect::{Command, CommandOfAnyNode, Internal, ReadOnly};
     Some(match path.strip_prefix("/holdfast.")? {
         "configure.Coordinator/Apply" => Command(|bytes| {
-            let request = ApplyRequest::decode(bytes).ok().filter(|it| !it.dry_run)?;
+            let request = ApplyRequest::decode(bytes)
+                .ok()
+                .filter(|it| !it.dry_run && !it.of_procedure)?;
             command(format!("config apply{}", flag(request.force, "force")))
         }),
         "control.Control/Check" => Command(|bytes| {
@@ -55,7 +57,9 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
             let option = if to.is_empty() { "" } else { " --to " };
             command(format!("switchover{option}{to}{}", flag(force, "force")))
         }),
-        "control.Operator/Give" => Command(|bytes| command(order(&OrderRequest::decode(bytes).ok()?))),
+        "control.Operator/Give" => {
+            Command(|bytes| command(order(&OrderRequest::decode(bytes).ok().filter(|it| !it.of_procedure)?)))
+        }
         "control.WaitingOrders/Announce" => {
             Command(|bytes| command(format!("{} --when-idle", WaitingOrder::decode(bytes).ok()?.command)))
         }
@@ -91,7 +95,10 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
             MigrateRequest::decode(bytes).ok().filter(|it| !it.check_only)?;
             command("migrate")
         }),
-        "setup.Host/Restart" => CommandOfAnyNode(|_| command("cluster restart")),
+        "setup.Host/Restart" => CommandOfAnyNode(|bytes| {
+            RestartRequest::decode(bytes).ok().filter(|it| !it.in_place)?;
+            command("cluster restart")
+        }),
         "snapshot.Backups/Record" => Command(backup_record),
         "snapshot.Snapshots/Create" => Command(|bytes| {
             let request = CreateRequest::decode(bytes).ok()?;

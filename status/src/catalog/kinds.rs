@@ -30,6 +30,15 @@ kinds! {
         text: "The PBX is stopping on one node or starting on another.",
         advice: "Wait. If it lasts, read that node's journal.",
     }
+    ProcedureRunning, PROCEDURE_RUNNING = "procedure-running", Roles, Info {
+        text: "A [procedure](procedures.md), such as a migration, is running. The problem is critical while it keeps \
+            the PBX down.",
+        advice: "Wait. `holdfast procedure continue` on its node follows it.",
+    }
+    ProcedureUnfinished, PROCEDURE_UNFINISHED = "procedure-unfinished", Roles, Alarm {
+        text: "A [procedure](procedures.md) could be neither completed nor undone, or its node is down.",
+        advice: "Fix the cause. Its node keeps trying, and `holdfast procedure continue` there tries now.",
+    }
     LeaseExpired, LEASE_EXPIRED = "lease-expired", Roles, Outage {
         text: "No standby answers the active node. The VIP is removed and requests wait.",
         advice: "If a standby answers within the grace period, the calls continue. Otherwise this node holds or kills \

@@ -59,6 +59,10 @@ fn a_restore_after_a_broken_schema_survives_a_cut_and_keeps_newer_recordings() {
     }
     lab.heal().unwrap();
     assert!(text(&interrupted.within(seconds(120)).unwrap().stderr).contains("To resume"));
+    wait_for("the first node to give its restore up", seconds(120), || {
+        Ok((lab.status()?["procedures"] == serde_json::json!([])).then_some(()))
+    })
+    .unwrap();
 
     // Even nodes that know nothing of the stop order leave the PBX stopped.
     for node in lab.nodes() {

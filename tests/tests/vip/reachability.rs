@@ -112,6 +112,23 @@ fn a_firewall_that_rejects_a_port_causes_a_failover_once_maintenance_is_over() {
 }
 
 #[test]
+fn a_drill_fails_if_the_standbys_keep_the_phones_out() {
+    let lab = lab_with_units();
+    let [first, standbys @ ..] = settled(&lab);
+    for node in &standbys {
+        filter(&lab, node.name(), "input", "iifname != lo tcp dport 8080 reject");
+    }
+    let output = first
+        .exec_within(&["holdfast", "drill", "--yes"], seconds(200))
+        .unwrap();
+    assert!(
+        String::from_utf8_lossy(&output.stdout).contains("The drill FAILED"),
+        "{output:?}"
+    );
+    assert!(!output.status.success());
+}
+
+#[test]
 fn firewalls_that_drop_the_answers_on_all_nodes_do_not_rotate_the_pbx() {
     let lab = lab_with_units();
     let [first, ..] = settled(&lab);

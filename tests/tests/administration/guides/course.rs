@@ -34,7 +34,14 @@ fn five_commands_lead_to_a_passed_drill_and_one_upgrades() {
     );
     let output = set_up(&machines, &setup, "10.0.0.132\n10.0.0.133\n10.0.0.131\n\nyes\n");
     assert!(output.contains("Move /etc/holdfast/ca") && output.contains("The drill passed"));
+    assert!(sh(n1, "holdfast wait").contains("no PBX is configured"));
+    let before = sh(n1, "holdfast events");
     assert!(sh(n1, &format!("echo yes | {migrate}")).contains("will be down for about"));
+    let events = sh(n1, "holdfast wait; holdfast events");
+    for line in events.lines().filter(|line| !before.contains(line)) {
+        let faults = ["stopped answering", "--force", "failed", "warning", "pbx stop"];
+        assert!(!faults.iter().any(|word| line.contains(word)), "{line}");
+    }
     assert!(sh(n1, &format!("echo yes | {drill}")).contains("The drill passed"));
 
     let successor = active(&machines);

@@ -54,7 +54,7 @@ fn bad_tokens_are_refused_and_a_bad_package_reaches_one_node() {
 }
 
 #[test]
-fn a_migration_can_be_repeated_and_says_how_to_go_back() {
+fn a_migration_is_refused_undone_or_completed_and_says_how_to_go_back() {
     let machines = Machines::boot_empty(ADDRESSES, VIP).unwrap();
     let [n1, n2, n3] = install(&machines);
     set_up(&machines, QUICK_SETUP, "");
@@ -86,22 +86,50 @@ fn a_migration_can_be_repeated_and_says_how_to_go_back() {
     refused(n2, &migrate.replace("pbx.service", "typo"), "does not exist");
 
     let migrate = migrate + " --yes";
+    // Every obstacle is named at once, while the PBX runs.
+    sh(
+        n2,
+        "systemd-run --unit other sh -c 'exec sleep 1000 >>/var/lib/pbx/other'",
+    );
+    sh(
+        n2,
+        "useradd --system --uid 901 voice; chown voice /var/lib/pbx; holdfast maintenance on",
+    );
+    sh(n3, "useradd --system --uid 902 voice");
+    let output = refused(n2, &format!("{migrate} --dry-run"), "of other.service");
+    assert!(output.contains("usermod --uid 901 voice") && output.contains("maintenance off"));
+    sh(n2, "systemctl stop other; holdfast maintenance off");
+    sh(n3, "usermod --uid 901 voice");
+    assert!(sh(n2, &format!("{migrate} --dry-run")).contains("Stopping the PBX. This interrupts calls."));
     refused(n2, &format!("{migrate} --stop true"), "still in use by sh");
     assert_eq!(n2.main_process("pbx").unwrap(), pbx);
 
-    write(n2, "/root/broken", "");
-    for moment in ["Making the final pass", "Configuring", "Restarting n3"] {
-        Terminal::start(n2, &migrate, "").kill_at(moment);
-    }
-    sh(n2, "holdfast pbx start || true");
-    let output = refused(n2, &migrate, "To go back");
-    sh(
+    // A failure before the point of no return brings the old PBX back, and so does an abort.
+    refused(
         n2,
-        &format!(
-            "cmp /var/lib/pbx/calls /var/lib/pbx.before-holdfast/calls; rm /root/broken; {migrate}; holdfast wait"
-        ),
+        &format!("{migrate} --stop 'systemctl stop pbx; false'"),
+        "was undone",
     );
-    assert_eq!(active(&machines).name(), "n2");
+    sh(n2, "systemctl is-active pbx; systemctl is-enabled pbx; holdfast wait");
+    let slow = Terminal::start(n2, &format!("{migrate} --stop 'systemctl stop pbx; sleep 8'"), "");
+    wait_output(n1, "holdfast status || true", "(Stopping the PBX)");
+    refused(n1, "holdfast pbx start", "is unfinished");
+    refused(n1, "holdfast cluster restart --dry-run", "one procedure");
+    sh(n2, "holdfast procedure abort; systemctl is-active pbx; holdfast wait");
+    slow.finish(1);
+
+    // The daemon completes a migration whose command has died. This PBX starts nowhere at first.
+    for machine in [n1, n2, n3] {
+        write(machine, "/root/broken", "");
+    }
+    Terminal::start(n2, &migrate, "").kill_at("Making the final pass");
+    let output = refused(n2, &migrate, "To go back");
+    wait_output(n1, "holdfast status || true", "[procedure-unfinished]");
+    sh(n2, "cmp /var/lib/pbx/calls /var/lib/pbx.before-holdfast/calls");
+    for machine in [n1, n2, n3] {
+        sh(machine, "rm /root/broken");
+    }
+    sh(n2, "holdfast clear; holdfast wait");
 
     let step = |number: &str| {
         output
@@ -114,13 +142,13 @@ fn a_migration_can_be_repeated_and_says_how_to_go_back() {
         sh(machine, step("  1."));
     }
     sh(n2, step("  2."));
-    assert_eq!(sh(n2, "cat /var/lib/pbx/starts"), "n2");
+    assert_eq!(sh(n2, "cat /var/lib/pbx/starts"), "n2\nn2\nn2");
     start_single_server(n2);
-    wait_output(n2, "cat /var/lib/pbx/starts", "n2\nn2");
+    wait_output(n2, "cat /var/lib/pbx/starts", "n2\nn2\nn2\nn2");
 }
 
 #[test]
-fn a_migration_of_several_directories_can_be_repeated_and_undone() {
+fn a_migration_of_several_directories_is_completed_without_its_command_and_one_node() {
     let machines = Machines::boot_empty(ADDRESSES, VIP).unwrap();
     let [n1, n2, _] = install(&machines);
     set_up(&machines, QUICK_SETUP, "");
@@ -136,25 +164,41 @@ fn a_migration_of_several_directories_can_be_repeated_and_undone() {
         format!("holdfast migrate --service pbx --vip {VIP}/24 --yes /var/spool/pbx /var/lib/pbx /etc/pbx /opt/empty");
     refused(n1, &format!("{migrate} /var/spool"), "overlaps");
     refused(n1, &format!("{migrate} /var/typo"), "is not a directory");
-    write(n1, "/root/broken", "");
-    for moment in ["Making the final pass", "Configuring"] {
-        Terminal::start(n1, &migrate, "").kill_at(moment);
-    }
+    // The second server is down from the cut-over on, and is prepared when it returns.
+    let migration = Terminal::start(n1, &migrate, "");
+    migration.wait("Setting the old data aside");
+    sh(n2, "systemctl stop vip-agent holdfast");
+    migration.kill_at("Configuring");
+    wait_output(n1, "cat /var/lib/pbx/starts || true", "n1\nn1");
+    wait_output(n1, "holdfast status || true", "[procedure-unfinished]");
     refused(n1, &migrate.replace("/etc/pbx", ""), "with the same directories");
-    let output = refused(n1, &migrate, "To go back");
-    sh(
-        n1,
-        &format!("rm /root/broken; {migrate}; holdfast wait; holdfast switchover n2"),
-    );
+    sh(n2, "systemctl start vip-agent holdfast");
+    sh(n1, "holdfast wait; holdfast switchover n2");
     let files = "cat /etc/pbx/file /var/spool/pbx/file /var/lib/pbx/starts; ls /opt/empty/";
     assert_eq!(sh(n2, files), "settings\nmail\nn1\nn1\nn2");
     assert!(sh(n1, &migrate).contains("Nothing was changed"));
+}
+
+#[test]
+fn a_migration_that_an_earlier_release_has_left_is_completed() {
+    let machines = Machines::boot_empty(ADDRESSES, VIP).unwrap();
+    let [n1, ..] = install(&machines);
+    set_up(&machines, QUICK_SETUP, "");
+    start_single_server(n1);
+    wait_output(n1, "cat /var/lib/pbx/calls", "0");
+    // This is what 5a04c3b has done when it has set the directory aside.
     sh(
         n1,
-        output
-            .lines()
-            .find_map(|line| line.strip_prefix("  2. On this node: "))
-            .unwrap(),
+        "holdfast switchover n1; holdfast pbx stop; holdfast node drain n2; holdfast node drain n3
+        printf /var/lib/pbx >/etc/holdfast/migrating; systemctl disable --now pbx
+        holdfast import /var/lib/pbx --final; mv /var/lib/pbx /var/lib/pbx.before-holdfast",
     );
-    assert_eq!(sh(n1, files), "settings\nmail\nn1");
+    wait_output(n1, "holdfast status || true", "an earlier release");
+    let [migrate, _] = blocks("migrate", "Procedure");
+    sh(
+        n1,
+        &format!("{migrate} --yes; holdfast wait; test ! -e /etc/holdfast/migrating"),
+    );
+    assert_eq!(sh(n1, "cat /var/lib/pbx/starts"), "n1\nn1");
+    machines.ping_vip().unwrap();
 }

@@ -91,7 +91,8 @@ fn running_containers_are_migrated_with_the_portsip_profile() {
         ),
     );
     let [_, _, _, migrate] = blocks("portsip", "An existing site");
-    refused(n1, &format!("echo yes | {migrate}"), "still in use by sleep");
+    refused(n1, &format!("echo yes | {migrate}"), "in the container other");
+    sh(n1, "! grep stop /var/lib/portsip/pbx/log");
     sh(n1, &format!("docker rm --force other; echo yes | {migrate}"));
     assert_eq!(sh(n1, "grep -c stop /var/lib/portsip/pbx/log"), "17");
     wait_output(n1, "grep -c start /var/lib/portsip/pbx/log", "34");

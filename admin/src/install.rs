@@ -5,20 +5,20 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use anyhow::{Result, anyhow, ensure};
-use holdfast_admin::doctor::{self, Status};
 use holdfast_config::{Config, Store, defaults};
-use holdfast_daemon::host::{files, run};
-use holdfast_daemon::preflight::find_program;
-use holdfast_daemon::preflight::network::connect;
+use holdfast_host::preflight::find_program;
+use holdfast_host::preflight::network::connect;
+use holdfast_host::{files, run};
 use holdfast_proto::control::SharedFile;
 
+use crate::client::block_on;
+use crate::doctor::{self, Status};
 use crate::escape;
-use crate::local::block_on;
-use crate::output::{print, say};
+use crate::outcome::Show;
 
-pub(crate) const CONFIG: &str = "holdfast.toml";
+pub const CONFIG: &str = "holdfast.toml";
 
-pub(crate) fn file(path: &str, mode: u32, contents: impl Into<Vec<u8>>) -> SharedFile {
+pub fn file(path: &str, mode: u32, contents: impl Into<Vec<u8>>) -> SharedFile {
     SharedFile {
         path: path.to_owned(),
         mode,
@@ -31,7 +31,7 @@ pub(crate) fn file(path: &str, mode: u32, contents: impl Into<Vec<u8>>) -> Share
     clippy::disallowed_methods,
     reason = "it is in the configuration or the installation"
 )]
-pub(crate) fn lock(into: &Path) -> Result<std::fs::File> {
+pub fn lock(into: &Path) -> Result<std::fs::File> {
     let name = escape::path(into);
     let directory = std::fs::create_dir_all(into).and_then(|()| std::fs::File::open(into));
     let directory = directory.map_err(|error| anyhow!("opening {name}: {error}"))?;
@@ -43,7 +43,7 @@ pub(crate) fn lock(into: &Path) -> Result<std::fs::File> {
     Ok(directory)
 }
 
-pub(crate) fn refuse_existing(into: &Path) -> Result<()> {
+pub fn refuse_existing(into: &Path) -> Result<()> {
     for path in [CONFIG, "ca.pem", "node.pem", "node.key"].map(|name| into.join(name)) {
         ensure!(
             !path.exists(),
@@ -60,7 +60,7 @@ pub(crate) fn refuse_existing(into: &Path) -> Result<()> {
     clippy::disallowed_methods,
     reason = "it is in the configuration or the installation"
 )]
-pub(crate) fn write(into: &Path, all: &[SharedFile], check: fn(&Config) -> Result<()>) -> Result<Config> {
+pub fn write(into: &Path, all: &[SharedFile], check: impl FnOnce(&Config) -> Result<()>) -> Result<Config> {
     let mut written = Vec::new();
     let outcome = files::install(into, all, &mut written).and_then(|()| {
         let config = holdfast_config::load(&into.join(CONFIG))?;
@@ -69,18 +69,20 @@ pub(crate) fn write(into: &Path, all: &[SharedFile], check: fn(&Config) -> Resul
     outcome.inspect_err(|_| written.iter().rev().for_each(|path| drop(std::fs::remove_file(path))))
 }
 
-pub(crate) fn check_machine(config: &Config) -> Result<()> {
+/// Shows the doctor's warnings, and fails with its findings if the machine cannot be a node.
+pub fn check_machine(config: &Config, say: Show<'_>) -> Result<()> {
     let report = doctor::examine_machine(&block_on(doctor::Node::find(None, Some(config.file.clone())))?, None);
-    print(&report.problems())?;
+    let problems = report.problems();
     ensure!(
         report.count(Status::Failed) == 0,
-        "this machine is not ready. Fix what has failed or change the options, then repeat the command"
+        "this machine is not ready. Fix what has failed or change the options, then repeat the command.\n{}",
+        problems.trim_end()
     );
-    Ok(())
+    Ok(problems.lines().try_for_each(say)?)
 }
 
 /// Enables and starts the services, or tells the operator to if systemd would not use this configuration.
-pub(crate) fn start(config: &Config, with_backups: bool, by_hand: bool) -> Result<()> {
+pub fn start(config: &Config, with_backups: bool, by_hand: bool, say: Show<'_>) -> Result<()> {
     let mut words = vec!["systemctl", "enable", "--now", "holdfast", "vip-agent"];
     if with_backups {
         words.push("holdfast-backup.timer");
@@ -103,20 +105,19 @@ pub(crate) fn start(config: &Config, with_backups: bool, by_hand: bool) -> Resul
             &mut Vec::new(),
         )?;
     }
-    say("Starting the services.")?;
     run(&words).map_err(|error| anyhow!("{error:#}\nThe configuration is installed. See `journalctl -u holdfast -u vip-agent`, fix the cause and run `{line}`."))
 }
 
 /// Returns true if a host accepts or refuses a connection to the address.
-pub(crate) fn answers(address: IpAddr) -> Result<bool> {
-    let to = SocketAddr::new(address, holdfast_admin::enrolment::PORT);
-    let connected = block_on(async { Ok(connect(any_address(address), to).await) })?;
+pub fn answers(address: IpAddr) -> Result<bool> {
+    let to = SocketAddr::new(address, crate::enrolment::PORT);
+    let connected = block_on(async { anyhow::Ok(connect(any_address(address), to).await) })?;
     Ok(connected
         .err()
         .is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused))
 }
 
-pub(crate) fn any_address(like: IpAddr) -> IpAddr {
+pub fn any_address(like: IpAddr) -> IpAddr {
     if like.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()
     } else {
@@ -125,7 +126,7 @@ pub(crate) fn any_address(like: IpAddr) -> IpAddr {
 }
 
 /// Returns true if a host has the address, which the cluster would take from it. A host behind a firewall still answers ARP.
-pub(crate) fn is_in_use(vip: IpAddr) -> Result<bool> {
+pub fn is_in_use(vip: IpAddr) -> Result<bool> {
     // The kernel may remember a holder that has died. Without `ip`, that entry counts until it expires.
     let _ = run(&["ip", "neighbour", "flush", "to", &vip.to_string()]);
     let answers = answers(vip)?;

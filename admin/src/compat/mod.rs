@@ -1,5 +1,7 @@
 //! Released items that the product no longer calls.
 
+pub mod restart;
+
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
 
@@ -63,4 +65,10 @@ impl Trees<'_> {
         let spared = self.compare(|comparison| comparison.clear_way(plan, "restore"))?;
         Ok(spared.iter().map(|path| self.mount.join(path)).collect())
     }
+}
+
+/// Names the processes that have a file in the directory open for writing, or whose container mounts a part of it.
+pub fn users(directory: &Path) -> Vec<String> {
+    let found = crate::migrate::users::of(directory).unwrap_or_default();
+    found.iter().map(ToString::to_string).collect()
 }

@@ -1,5 +1,4 @@
-//! Decides the steps of `holdfast cluster restart`. This is pure, and nothing is stored: a repeated command finds out
-//! from the nodes what is left to do.
+//! Decides the steps of a rolling restart from what the nodes show. This is pure.
 //!
 //! 1. A step begins only while all three nodes are up and the active one serves.
 //! 2. A standby that needs no further restart must be able to take over. A bad package therefore reaches one node.

@@ -3,15 +3,17 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use holdfast_admin::migrate::{Facts, parents};
 use holdfast_config::Config;
 use holdfast_config::preflight::files::is_linked;
-use holdfast_daemon::host::migration::{aside, is_occupied, links};
-use holdfast_daemon::host::mounts;
+use holdfast_host::migration::{aside, is_occupied, links};
+use holdfast_host::mounts;
+use serde::{Deserialize, Serialize};
 
+use super::{Facts, parents};
 use crate::{escape, words};
 
-pub(super) enum Data {
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub enum Data {
     /// The one directory becomes the mount point.
     Mounted(PathBuf),
     /// Each directory becomes a link into the present mount. They are sorted, and there is at least one.
@@ -19,7 +21,7 @@ pub(super) enum Data {
 }
 
 impl Data {
-    pub(super) fn directories(&self) -> &[PathBuf] {
+    pub fn directories(&self) -> &[PathBuf] {
         match self {
             Self::Mounted(directory) => std::slice::from_ref(directory),
             Self::Linked(directories) => directories,
@@ -27,7 +29,7 @@ impl Data {
     }
 
     /// Returns the mount path after the migration.
-    pub(super) fn mount<'a>(&'a self, config: &'a Config) -> &'a Path {
+    pub fn mount<'a>(&'a self, config: &'a Config) -> &'a Path {
         match self {
             Self::Mounted(directory) => directory,
             Self::Linked(_) => &config.mount.path,
@@ -35,7 +37,7 @@ impl Data {
     }
 
     /// Returns the place of a directory's copy, relative to the mount.
-    pub(super) fn place<'a>(&self, directory: &'a Path) -> &'a Path {
+    pub(crate) fn place<'a>(&self, directory: &'a Path) -> &'a Path {
         match self {
             Self::Mounted(_) => Path::new(""),
             Self::Linked(_) => directory.strip_prefix("/").unwrap_or(directory),
@@ -43,19 +45,14 @@ impl Data {
     }
 
     /// Lists the directories for the operator, each changed by `rename`.
-    pub(super) fn names(&self, rename: fn(&Path) -> PathBuf) -> String {
+    pub fn names(&self, rename: fn(&Path) -> PathBuf) -> String {
         words::list(&Vec::from_iter(
             self.directories().iter().map(|it| escape::path(rename(it))),
         ))
     }
 
-    /// Returns the contents of the marker file: one directory a line.
-    pub(super) fn marker(&self) -> String {
-        Vec::from_iter(self.directories().iter().map(|it| it.to_string_lossy())).join("\n")
-    }
-
     /// The directories are set aside in their order after all final passes, so the first one stands for all of them.
-    pub(super) fn facts(&self, config: &Config, is_begun: bool) -> Facts {
+    pub(crate) fn facts(&self, config: &Config, is_begun: bool) -> Facts {
         let first = &self.directories()[0];
         let (has_old_data, is_mount) = match self {
             Self::Mounted(_) => (is_occupied(first), config.mount.path == *first),
@@ -74,7 +71,7 @@ impl Data {
     }
 
     /// Creates the directories above the copies.
-    pub(super) fn create_parents(&self, mount: &Path) -> Result<()> {
+    pub(crate) fn create_parents(&self, mount: &Path) -> Result<()> {
         let Self::Linked(directories) = self else { return Ok(()) };
         directories.iter().try_for_each(|directory| {
             let what = || format!("creating the directories above the copy of {}", escape::path(directory));
@@ -82,17 +79,14 @@ impl Data {
         })
     }
 
-    /// Tells the operator how to undo an unfinished cut-over.
-    pub(super) fn way_back(&self, config: &Config) -> String {
-        if self.facts(config, true).has_old_data {
-            return "To go back, enable and start the PBX as before. Its data is unchanged.".to_owned();
-        }
+    /// Tells the operator how to go back by hand after the point of no return.
+    pub(crate) fn way_back(&self) -> String {
         let moved = self.directories().iter().filter(|it| aside(it).exists());
         let restore = Vec::from_iter(moved.map(|it| self.restore_command(it))).join("; ");
         format!(
             "To go back to the data as it was when the PBX stopped:\n  \
              1. On each node, this one first: systemctl disable --now vip-agent holdfast\n  \
-             2. On this node: {restore}\n  \
+             2. On this node: holdfast procedure abort --force; {restore}\n  \
              3. Give this server the PBX's address again, then enable and start the PBX.\n\
              See \"Rollback\" in docs/migrate.md."
         )

@@ -1,0 +1,36 @@
+//! Applies a configuration to all nodes.
+
+use std::time::Duration;
+
+use holdfast_proto::configure::ApplyAnswer;
+
+/// The daemon waits up to ten minutes for units that must stop.
+pub const WITHIN: Duration = Duration::from_secs(12 * 60);
+
+/// What went wrong, followed by the state in which that leaves the nodes. Empty after a success.
+pub fn problems(answer: &ApplyAnswer) -> Vec<String> {
+    let mut problems = Vec::new();
+    for node in &answer.nodes {
+        let refusal = node.prepared.as_ref().map(|prepared| &prepared.refusal);
+        let reload = node.activated.as_ref().map(|activated| &activated.problem);
+        let reasons = [Some(&node.error), refusal, reload].into_iter().flatten();
+        problems.extend(
+            reasons
+                .filter(|why| !why.is_empty())
+                .map(|why| format!("{}: {why}", node.node)),
+        );
+    }
+    let uncertain = answer.nodes.iter().filter(|node| node.may_have_changed);
+    let uncertain: Vec<&str> = uncertain.map(|node| node.node.as_str()).collect();
+    if !uncertain.is_empty() {
+        problems.push(format!(
+            "The change was rolled back, but {} did not confirm that. Run `holdfast config diff` when it answers.",
+            uncertain.join(" and ")
+        ));
+    } else if !problems.is_empty() && answer.committed {
+        problems.push("The change is decided, but it is not in effect everywhere yet. See `holdfast status`.".into());
+    } else if !problems.is_empty() {
+        problems.push("Nothing was changed on any node.".into());
+    }
+    problems
+}

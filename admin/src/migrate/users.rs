@@ -1,0 +1,196 @@
+//! Finds the processes that use a directory. What they wrote after a migration would never reach the cluster.
+//!
+//! A process uses it if it has a file there open for writing, or has a part of it mounted. Seeing it below a mount of one
+//! of its parents, as a snap or a monitoring container does, is no use.
+
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::{fmt, fs};
+
+use anyhow::{Context as _, Result};
+use holdfast_host::mounts::{self, Mount};
+
+use crate::escape;
+
+pub(crate) struct User {
+    program: String,
+    process: PathBuf,
+    /// The parts of the process's cgroup paths.
+    groups: Vec<String>,
+}
+
+impl User {
+    pub(crate) fn is_in_service(&self, service: &str) -> bool {
+        self.groups.iter().any(|group| group == service)
+    }
+
+    /// Returns the system service to which the process belongs.
+    pub(crate) fn service(&self) -> Option<&str> {
+        let service = self.groups.iter().rfind(|group| group.ends_with(".service"))?;
+        (!self.is_in_service("user.slice") && self.container().is_none()).then_some(service)
+    }
+
+    /// Docker names a container's cgroup `ID` or `docker-ID.scope`.
+    pub(crate) fn container(&self) -> Option<&str> {
+        let mut names = self
+            .groups
+            .iter()
+            .rev()
+            .map(|it| it.trim_start_matches("docker-").trim_end_matches(".scope"));
+        names.find(|name| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    }
+}
+
+impl fmt::Display for User {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let id = self.process.file_name().unwrap_or_default();
+        write!(out, "{} (process {})", escape::printable(&self.program), id.display())
+    }
+}
+
+/// A place in a file system, wherever that is mounted: the device, and the path from its root.
+#[derive(Debug, PartialEq)]
+struct Place<'a>(&'a str, PathBuf);
+
+impl<'a> Place<'a> {
+    fn of(path: &Path, table: &'a [Mount]) -> Option<Self> {
+        let above = table.iter().filter(|mount| path.starts_with(&mount.point));
+        let mount = above.max_by_key(|mount| mount.point.as_os_str().len())?;
+        Some(Self(
+            &mount.device,
+            mount.root.join(path.strip_prefix(&mount.point).ok()?),
+        ))
+    }
+
+    fn shown_by(mount: &'a Mount) -> Self {
+        Self(&mount.device, mount.root.clone())
+    }
+}
+
+struct Tree<'a> {
+    /// The directory, and the volumes that are mounted in it.
+    tops: Vec<Place<'a>>,
+    parents: Vec<Place<'a>>,
+}
+
+impl<'a> Tree<'a> {
+    fn new(directory: &Path, host: &'a [Mount]) -> Self {
+        let volumes = host.iter().filter(|mount| mount.point.starts_with(directory));
+        Self {
+            tops: Place::of(directory, host)
+                .into_iter()
+                .chain(volumes.map(Place::shown_by))
+                .collect(),
+            parents: directory
+                .ancestors()
+                .skip(1)
+                .filter_map(|it| Place::of(it, host))
+                .collect(),
+        }
+    }
+
+    fn contains(&self, place: &Place<'_>) -> bool {
+        self.tops
+            .iter()
+            .any(|top| top.0 == place.0 && place.1.starts_with(&top.1))
+    }
+
+    fn is_mounted_in(&self, table: &[Mount]) -> bool {
+        let views = Vec::from_iter(table.iter().filter(|it| self.parents.contains(&Place::shown_by(it))));
+        let is_only_seen = |mount: &Mount| views.iter().any(|view| mount.point.starts_with(&view.point));
+        table
+            .iter()
+            .any(|it| self.contains(&Place::shown_by(it)) && !is_only_seen(it))
+    }
+}
+
+fn has_gone(error: &io::Error) -> bool {
+    error.kind() == ErrorKind::NotFound || matches!(error.raw_os_error(), Some(libc::ESRCH | libc::EINVAL))
+}
+
+fn examine(process: &Path, tree: &Tree<'_>, host: &[Mount]) -> io::Result<Option<User>> {
+    let table = mounts::read(process)?;
+    // A process that has only changed its root has paths that count from ours.
+    let shares_mounts = fs::read_link(process.join("ns/mnt"))? == fs::read_link("/proc/self/ns/mnt")?;
+    let mut is_user = !shares_mounts && tree.is_mounted_in(&table);
+    for descriptor in fs::read_dir(process.join("fd"))? {
+        let writes = |link: PathBuf| -> io::Result<bool> {
+            let place = Place::of(&fs::read_link(&link)?, if shares_mounts { host } else { &table });
+            // The link's own mode tells how the file was opened.
+            Ok(place.is_some_and(|it| tree.contains(&it)) && link.symlink_metadata()?.mode() & 0o200 != 0)
+        };
+        is_user |= writes(descriptor?.path()).or_else(|error| if has_gone(&error) { Ok(false) } else { Err(error) })?;
+    }
+    if !is_user {
+        return Ok(None);
+    }
+    let text = |name| fs::read(process.join(name)).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    Ok(Some(User {
+        program: text("comm")?.trim().to_owned(),
+        process: process.to_owned(),
+        groups: text("cgroup")?.split(['/', '\n']).map(str::to_owned).collect(),
+    }))
+}
+
+pub(crate) fn of(directory: &Path) -> Result<Vec<User>> {
+    let reading = |path: &Path| format!("reading {}", escape::path(path));
+    let directory = directory.canonicalize().with_context(|| reading(directory))?;
+    let host = mounts::read(Path::new("/proc/self")).context("reading /proc/self/mountinfo")?;
+    let (tree, mut found) = (Tree::new(&directory, &host), Vec::new());
+    for process in mounts::processes() {
+        match examine(&process, &tree, &host) {
+            Err(error) if has_gone(&error) => {}
+            user => found.extend(user.with_context(|| reading(&process))?),
+        }
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn table(rows: &[(&str, &str, &str)]) -> Vec<Mount> {
+        let mount = |&(device, root, point): &(&str, &str, &str)| Mount {
+            device: device.into(),
+            root: root.into(),
+            point: point.into(),
+        };
+        rows.iter().map(mount).collect()
+    }
+
+    #[test]
+    fn only_a_mount_of_the_data_itself_is_a_use() {
+        let host = table(&[("root", "/", "/"), ("volume", "/", "/var/lib/pbx")]);
+        let tree = Tree::new(Path::new("/var/lib/pbx"), &host);
+        let (image, whole) = (("image", "/", "/"), ("root", "/", "/host"));
+        for (rows, is_use) in [
+            (vec![image, whole, ("volume", "/", "/host/var/lib/pbx")], false),
+            (
+                vec![image, ("root", "/var", "/var"), ("volume", "/", "/var/lib/pbx")],
+                false,
+            ),
+            (vec![image, ("volume", "/", "/var/lib/pbx")], true),
+            (vec![image, whole, ("volume", "/im", "/data")], true),
+        ] {
+            assert_eq!(tree.is_mounted_in(&table(&rows)), is_use, "{rows:?}");
+        }
+        // A container's own directory of the same name is another place.
+        let own = table(&[image]);
+        assert!(!tree.contains(&Place::of(Path::new("/var/lib/pbx/file"), &own).unwrap()));
+    }
+
+    #[test]
+    fn a_file_counts_only_while_it_is_open_for_writing() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
+        let is_own = |user: &User| user.process.ends_with(std::process::id().to_string());
+        let is_used = || of(directory.path()).unwrap().iter().any(is_own);
+        let written = fs::File::create(&path).unwrap();
+        assert!(is_used());
+        drop(written);
+        let _read = fs::File::open(&path).unwrap();
+        assert!(!is_used());
+    }
+}

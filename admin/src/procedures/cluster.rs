@@ -1,0 +1,307 @@
+//! The checks and actions that several procedures share.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use holdfast_config::settings;
+use holdfast_host::procedures::Files;
+use holdfast_proto::configure::coordinator_client::CoordinatorClient;
+use holdfast_proto::configure::{ApplyAnswer, ApplyRequest, DiffRequest};
+use holdfast_proto::control::{OrderRequest, Role, SwitchoverRequest};
+use holdfast_proto::setup::RestartRequest;
+use holdfast_status::view::{Cluster, is_up};
+use holdfast_status::{Kind, orders};
+
+use super::Context;
+use crate::client::block_on;
+use crate::configure;
+use crate::nodes::Nodes;
+use crate::outcome::{State, Waiter, readiness, service};
+
+const DIFF_WITHIN: Duration = Duration::from_secs(20);
+/// The answer has all settings of all nodes.
+const DIFF_BYTES_MAX: usize = 64 << 20;
+/// This allows for the graceful stop of the PBX in a switchover that somebody else has begun.
+const ROLE_SETTLES_WITHIN: Duration = Duration::from_secs(30);
+
+pub(super) fn judge(cx: &Context<'_>, judge: impl FnOnce(&Cluster<'_>) -> State) -> Result<State> {
+    Ok(judge(&Cluster::of(&cx.status()?)))
+}
+
+/// A node that is down runs nothing, and other guards report it.
+pub(super) fn no_other_procedure(cx: &Context<'_>, own: &str) -> Result<State> {
+    let advice = "Only one procedure runs at a time; see `holdfast status`";
+    for other in Files::unfinished(&cx.config_file)?.iter().filter(|it| it.name != own) {
+        if let Some(progress) = other.progress()? {
+            bail!("`holdfast {}` is unfinished on this node. {advice}", progress.command);
+        }
+    }
+    let status = cx.status().unwrap_or_default();
+    let cluster = Cluster::of(&status);
+    if let Some((node, other)) = cluster
+        .procedures()
+        .find(|(node, _)| node.reachable && node.name != status.asked)
+    {
+        bail!("`holdfast {}` is unfinished on {}. {advice}", other.command, node.name);
+    }
+    let is_restoring = cluster
+        .active()
+        .is_some_and(|node| node.notices().any(|it| it.id == Kind::RestoreUnfinished));
+    Ok(State::once(!is_restoring, format!("a restore is unfinished. {advice}")))
+}
+
+/// Unlike `no_other_procedure`, this accepts one that has failed and keeps nothing down.
+pub(super) fn none_is_running(cluster: &Cluster<'_>) -> State {
+    let mut all = cluster.procedures();
+    let running = all.find(|(node, it)| node.reachable && (it.is_down || it.failure.is_none()));
+    running.map_or(State::MET, |(node, it)| {
+        State::Stalled(format!(
+            "`holdfast {}` is under way on {}, so nothing was changed",
+            it.command, node.name
+        ))
+    })
+}
+
+pub(super) fn no_maintenance(cluster: &Cluster<'_>) -> State {
+    match cluster.order(orders::MAINTENANCE) {
+        Some(_) => {
+            State::Failed("maintenance is on, so the PBX cannot move. Run `holdfast maintenance off` first".into())
+        }
+        None => State::MET,
+    }
+}
+
+/// A restart must not put files into effect that contradict each other. A release that cannot report its file is not
+/// compared, and a node that is down is reported by `nodes_up`.
+pub(super) fn files_agree(cx: &Context<'_>) -> Result<State> {
+    if let Some(node) = cx.config()?.cluster.nodes.iter().find(|node| node.removed) {
+        let why = "was removed, so restarting another node would stop the cluster. Replace it first";
+        return Ok(State::Failed(format!("{} {why}", node.name)));
+    }
+    let nodes = block_on(async {
+        let daemon = cx.daemon().await?;
+        let mut client = CoordinatorClient::new(daemon.channel()).max_decoding_message_size(DIFF_BYTES_MAX);
+        let call = async {
+            match client.diff(DiffRequest {}).await {
+                Err(status) if status.code() == tonic::Code::Unimplemented => Ok(tonic::Response::new(Vec::new())),
+                answer => answer.map(|answer| answer.map(|it| it.nodes)),
+            }
+        };
+        daemon.answer(DIFF_WITHIN, call).await
+    })?;
+    let mut shared = nodes
+        .iter()
+        .flat_map(|node| &node.file)
+        .filter(|(key, _)| settings::is_shared(key));
+    let differs =
+        |(key, value): &(&String, &String)| nodes.iter().any(|it| it.file.get(*key).is_some_and(|it| it != *value));
+    Ok(shared.find(differs).map_or(State::MET, |(key, _)| {
+        State::Failed(format!(
+            "{key} differs between the nodes' files. Run `holdfast config apply` first"
+        ))
+    }))
+}
+
+/// Judges whether `wanted` accepts the node that is active.
+pub(super) fn active_is(cluster: &Cluster<'_>, wanted: impl Fn(&str) -> bool) -> State {
+    match cluster.active() {
+        Some(node) if node.role == Role::Handover => State::Starting(format!("{} is handing over", node.name)),
+        Some(node) => State::once(wanted(node.name), format!("{} is active", node.name)),
+        None => State::Stalled("no node is active".to_owned()),
+    }
+}
+
+pub(super) fn pbx_stopped(cluster: &Cluster<'_>) -> State {
+    let Some(node) = cluster.active() else {
+        return State::Stalled("no node is active".to_owned());
+    };
+    match node.agent() {
+        Some(agent) if agent.units.iter().any(|unit| unit.state == "stopping") => {
+            State::Starting(format!("{}: {}", node.name, agent.phase))
+        }
+        Some(agent) => State::once(
+            agent.units.iter().all(|unit| unit.state == "stopped"),
+            format!("the PBX still runs on {}", node.name),
+        ),
+        None => State::once(
+            !cluster.status.needs_agent,
+            format!("vip-agent is not running on {}", node.name),
+        ),
+    }
+}
+
+/// A PBX that fails on one node may yet serve on another.
+pub(super) fn serving(cluster: &Cluster<'_>) -> State {
+    match service(cluster) {
+        State::Failed(why) => State::Stalled(why),
+        state => state,
+    }
+}
+
+pub(super) fn set_orders(cx: &Context<'_>, keys: &[String], on: bool) -> Result<()> {
+    block_on(async {
+        let daemon = cx.daemon().await?;
+        let status = daemon.cluster().await?;
+        let cluster = Cluster::of(&status);
+        let is_own = |key: &&String| on || cluster.order(key).is_some_and(|order| order.node == status.asked);
+        let request = OrderRequest {
+            set: keys.iter().filter(is_own).map(|key| (key.clone(), on)).collect(),
+            of_procedure: true,
+        };
+        if !request.set.is_empty() {
+            daemon.give(request).await?;
+        }
+        Ok(())
+    })
+}
+
+/// Switches over, to the best standby if `to` is empty, unless `wanted` accepts the node that is active.
+pub(super) fn switch(cx: &Context<'_>, to: &str, wanted: impl Fn(&str) -> bool) -> Result<()> {
+    block_on(async {
+        let has_settled = |cluster: &Cluster<'_>| active_is(cluster, |_| true);
+        Waiter::for_start(ROLE_SETTLES_WITHIN)
+            .run(&cx.socket, &cx.show(), has_settled)
+            .await?;
+        let daemon = cx.daemon().await?;
+        let status = daemon.cluster().await?;
+        // Without a PBX, the daemon's words about stopping it would alarm the operator.
+        let has_pbx = Cluster::of(&status)
+            .active()
+            .and_then(|it| it.agent())
+            .is_some_and(|it| !it.units.is_empty());
+        if !wanted(&status.active) {
+            let request = SwitchoverRequest {
+                to: to.to_owned(),
+                force: false,
+            };
+            let show = |line: &str| if has_pbx { cx.show()(line) } else { Ok(()) };
+            daemon.switch_over(request, &show).await?;
+        }
+        Ok(())
+    })
+}
+
+/// Applies a configuration despite its warnings, which the guards have dealt with.
+pub(super) async fn apply(cx: &Context<'_>, text: &str, dry_run: bool) -> Result<()> {
+    let daemon = cx.daemon().await?;
+    let request = ApplyRequest {
+        text: Some(text.to_owned()),
+        dry_run,
+        force: true,
+        of_procedure: true,
+    };
+    let mut client = CoordinatorClient::new(daemon.channel()).max_decoding_message_size(DIFF_BYTES_MAX);
+    let answer: ApplyAnswer = daemon.answer(configure::WITHIN, client.apply(request)).await?;
+    let problems = configure::problems(&answer);
+    ensure!(
+        answer.committed || problems.is_empty(),
+        "the configuration is refused: {}",
+        problems.join(" ")
+    );
+    Ok(())
+}
+
+/// What a node says about itself. All of it comes from one answer, so nothing predates its restart.
+#[derive(Default)]
+pub(super) struct Observed {
+    /// Why the node cannot count for the quorum, or is active and does not serve.
+    pub unavailable: Option<String>,
+    /// Why this standby could not take over, unless it is drained.
+    pub not_ready: Option<String>,
+    /// Why the node needs a restart.
+    pub outdated: Option<String>,
+    pub is_active: bool,
+    /// This changes with each start of the daemon.
+    pub instance: u64,
+    is_automatic: bool,
+}
+
+async fn observe(nodes: &Nodes<'_>, index: usize) -> Observed {
+    let (name, status) = (nodes.name(index), nodes.status(index).await.unwrap_or_default());
+    let cluster = Cluster::of(&status);
+    let Some(node) = cluster.asked() else {
+        return Observed {
+            unavailable: Some(format!("{name} does not answer")),
+            ..Observed::default()
+        };
+    };
+    let notice = |kinds: &[Kind]| {
+        let found = node.notices().find(|it| kinds.iter().any(|kind| it.id == *kind));
+        found.map(|it| format!("{name}: {}", it.what))
+    };
+    let (restart, is_active) = (node.status.restart.unwrap_or_default(), node.role == Role::Active);
+    let lacking = readiness(&cluster, name).obstacle().map(str::to_owned);
+    let is_older = || {
+        node.status
+            .restart
+            .is_none()
+            .then(|| format!("{name} has not been restarted"))
+    };
+    Observed {
+        unavailable: match () {
+            () if restart.under_way => Some(format!("{name} is restarting")),
+            () if !is_up(&node.status) => Some(format!("{name} is not up; its role is {}", node.role_word())),
+            () => notice(&[Kind::ConfigInvalid]).or(lacking.clone().filter(|_| is_active)),
+        },
+        not_ready: lacking.filter(|_| cluster.order(&orders::drain(name)).is_none()),
+        outdated: notice(&[Kind::RestartPending, Kind::ConfigPending]).or_else(is_older),
+        is_active,
+        instance: restart.instance,
+        is_automatic: restart.automatic,
+    }
+}
+
+pub(super) fn observe_all(cx: &Context<'_>) -> Result<[Observed; 3]> {
+    let config = cx.config()?;
+    let nodes = Nodes(&config);
+    block_on(async { Ok(tokio::join!(observe(&nodes, 0), observe(&nodes, 1), observe(&nodes, 2)).into()) })
+}
+
+fn observe_one(cx: &Context<'_>, node: usize) -> Result<Observed> {
+    let config = cx.config()?;
+    block_on(async { Ok(observe(&Nodes(&config), node).await) })
+}
+
+/// A standby that needs no further restart must be able to take over. A bad package therefore reaches one node.
+pub(super) fn nodes_up(cx: &Context<'_>, due: &[(usize, u64)]) -> Result<State> {
+    let all = observe_all(cx)?;
+    let obstacle = |(index, node): (usize, &Observed)| {
+        let not_ready = node
+            .not_ready
+            .clone()
+            .filter(|_| !due.contains(&(index, node.instance)));
+        node.unavailable.clone().or(not_ready)
+    };
+    let found = Vec::from_iter(all.iter().enumerate().filter_map(obstacle));
+    Ok(match found.is_empty() {
+        true => State::once(all.iter().any(|node| node.is_active), "no node is active"),
+        false => State::Stalled(found.join("; ")),
+    })
+}
+
+pub(super) fn restarted(cx: &Context<'_>, node: usize, before: Option<u64>) -> Result<State> {
+    let (seen, name) = (observe_one(cx, node)?, &cx.config()?.cluster.nodes[node].name);
+    let is_same = (before == Some(seen.instance)).then(|| format!("{name} has not been restarted"));
+    let obstacle = seen.unavailable.or(seen.outdated).or(is_same).or(seen.not_ready);
+    Ok(obstacle.map_or(State::Good(String::new()), State::Stalled))
+}
+
+/// With `in_place`, the node may be active or needed for the quorum while the PBX is kept stopped.
+pub(super) fn restart(cx: &Context<'_>, node: usize, in_place: bool) -> Result<()> {
+    let config = cx.config()?;
+    let nodes = Nodes(&config);
+    let seen = observe_one(cx, node)?;
+    if let Some(why) = seen.unavailable.filter(|_| seen.instance == 0) {
+        bail!(why);
+    }
+    if !seen.is_automatic {
+        cx.say(&format!(
+            "{} runs an older release or no systemd service. With the new package installed, run this there now:\n  \
+             systemctl restart holdfast vip-agent",
+            nodes.name(node)
+        ));
+        return Ok(());
+    }
+    let instance = seen.instance;
+    block_on(nodes.restart(node, RestartRequest { instance, in_place }))
+}

@@ -1,0 +1,208 @@
+//! `holdfast drill`. With `--all`, each node runs the PBX and fails once, and the first one is active again at the end.
+//!
+//! A drill begins only while every node is ready, and the first failure ends the tour. Nothing needs undoing.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use holdfast_proto::failover::drill_client::DrillClient;
+use holdfast_proto::failover::{DrillRequest, DrillResult};
+use holdfast_status::view::{Cluster, Node};
+use holdfast_status::{Kind, orders};
+use serde::{Deserialize, Serialize};
+
+use super::live::Job;
+use super::session::{AfterInterruption, Session};
+use super::{Context, Ended, cluster};
+use crate::client::block_on;
+use crate::outcome::{State, Waiter, every_node_ready, wait_for_takeover};
+use crate::runner::{Action, Check, Effect, Procedure, Step};
+
+pub const NAME: &str = "drill";
+const BEGIN_WITHIN: Duration = Duration::from_secs(10);
+/// One step may be the start of the PBX. The daemon enforces the units' own timeouts.
+const STEP_WITHIN: Duration = Duration::from_secs(3600);
+const REJOINS_WITHIN: Duration = Duration::from_secs(120);
+/// A peer's status may still show the procedure that has just ended there.
+const GUARDS_WITHIN: Duration = Duration::from_secs(2);
+
+fn call(cx: &Context<'_>, request: DrillRequest) -> Result<DrillResult> {
+    block_on(async {
+        let daemon = cx.daemon().await?;
+        let mut events = daemon
+            .answer(BEGIN_WITHIN, DrillClient::new(daemon.channel()).run(request))
+            .await?;
+        loop {
+            let event = daemon.next(STEP_WITHIN, &mut events).await?;
+            match event.result {
+                Some(result) => return Ok(result),
+                None => cx.say(&event.step),
+            }
+        }
+    })
+}
+
+/// Makes this node fail, or the active one if the name is empty. The drill passes only if the PBX then serves.
+fn fail(cx: &Context<'_>, active: String) -> Result<DrillResult> {
+    let mut result = call(cx, DrillRequest { active, dry_run: false })?;
+    if result.failure.is_empty()
+        && let Err(error) = block_on(wait_for_takeover(&cx.socket, &result.to, None, &cx.show()))
+    {
+        result.failure = match error {
+            crate::error::Error::NotReached { why } => why,
+            error => error.to_string(),
+        };
+    }
+    cx.console.show_drill(&result);
+    Ok(result)
+}
+
+fn confirm(cx: &Context<'_>, who: &str) -> Result<()> {
+    cx.confirm(
+        &format!("This makes {who} fail. Its PBX is killed, and calls are interrupted.\nContinue?"),
+        "the drill was not confirmed; nothing was changed. Answer yes, or pass --yes",
+    )
+}
+
+/// Drills the active node, and returns whether it has passed. This is one action of the daemon, so no progress is kept.
+pub fn once(cx: &Context<'_>) -> Result<bool> {
+    block_on(Waiter::new(GUARDS_WITHIN).run(&cx.socket, &|_| Ok(()), cluster::none_is_running))?;
+    let request = DrillRequest {
+        dry_run: true,
+        ..DrillRequest::default()
+    };
+    let active = call(cx, request)?.from;
+    if cx.is_dry_run {
+        cx.say(&format!(
+            "A drill would make {active} fail. Nothing was changed, because this was a dry run."
+        ));
+        return Ok(true);
+    }
+    confirm(cx, &format!("the active node {active}"))?;
+    Ok(fail(cx, active)?.failure.is_empty())
+}
+
+/// Drills every node. It returns the node that was active at first, and how the tour has ended or why it has failed.
+pub fn all(cx: &Context<'_>) -> Result<(String, Result<Ended, String>)> {
+    let (session, status) = (Session::open(cx, NAME)?, cx.status()?);
+    let servers = Cluster::of(&status)
+        .nodes
+        .into_iter()
+        .filter(|node| !node.never_serves());
+    let tour = Tour::new(servers.map(|node| node.name.to_owned()).collect());
+    let ended = match session.begin(
+        tour.procedure(&status.active),
+        Job::Drill(tour),
+        GUARDS_WITHIN,
+        Vec::new(),
+    ) {
+        Err(error) if error.is::<AfterInterruption>() => Err(error.to_string()),
+        ended => Ok(ended?),
+    };
+    Ok((status.active, ended))
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Tour {
+    remaining: Vec<String>,
+    pub passed: usize,
+}
+
+impl Tour {
+    pub(super) fn new(remaining: Vec<String>) -> Self {
+        Self { remaining, passed: 0 }
+    }
+
+    pub(super) fn procedure(&self, first: &str) -> Procedure {
+        let when_ready = |step| Step {
+            guards: vec![Check::DrillIsPossible],
+            effect: Effect::Interrupts,
+            patience_s: REJOINS_WITHIN.as_secs(),
+            ..step
+        };
+        let drill = |count| Step::until("Making a node fail", [Action::Drill], Check::Drilled(count));
+        let mut steps = vec![Step::new("Asking for the confirmation", [Action::Confirm])];
+        steps.extend((1..=self.remaining.len()).map(drill).map(when_ready));
+        steps.extend([
+            when_ready(Step::until(
+                format!("Returning to {first}"),
+                [Action::SwitchTo(first.to_owned())],
+                Check::IsActive(first.to_owned()),
+            )),
+            Step::check_service(),
+            Step {
+                effect: Effect::None,
+                ..when_ready(Step {
+                    evidence: Some(Check::IsActive(first.to_owned())),
+                    ..Step::new("Checking the standbys", [])
+                })
+            },
+        ]);
+        Procedure::new("drill --all", &[Check::NoOtherProcedure], steps)
+    }
+
+    /// A drill cannot choose who is elected. If that node has had its turn, a switchover leads to the next one.
+    pub(super) fn next(&self, active: &str) -> Option<&String> {
+        self.remaining
+            .iter()
+            .find(|node| *node == active)
+            .or(self.remaining.first())
+    }
+
+    pub(super) fn pass(&mut self, node: &str) {
+        self.remaining.retain(|other| other != node);
+        self.passed += 1;
+    }
+
+    pub(super) fn check(&self, cx: &Context<'_>, check: &Check) -> Result<State> {
+        match check {
+            Check::DrillIsPossible => cluster::judge(cx, is_possible),
+            Check::Drilled(count) => Ok(State::once(self.passed >= *count, "the drill has not passed")),
+            _ => bail!("a drill has no check {check:?}"),
+        }
+    }
+
+    pub(super) fn act(&mut self, cx: &Context<'_>, action: &Action) -> Result<()> {
+        match action {
+            Action::Confirm => confirm(cx, "each node in turn"),
+            Action::Drill => self.drill_next(cx),
+            _ => bail!("a drill has no action {action:?}"),
+        }
+    }
+
+    fn drill_next(&mut self, cx: &Context<'_>) -> Result<()> {
+        let active = cx.status()?.active;
+        let Some(node) = self.next(&active).cloned() else {
+            return Ok(());
+        };
+        if node != active {
+            cluster::switch(cx, &node, |active| active == node)?;
+            block_on(wait_for_takeover(&cx.socket, &node, None, &cx.show()))?;
+            block_on(Waiter::new(REJOINS_WITHIN).run(&cx.socket, &cx.show(), is_possible))?;
+        }
+        let DrillResult { to, failure, .. } = fail(cx, node.clone())?;
+        let successor = if to.is_empty() { "no node" } else { &to };
+        ensure!(failure.is_empty(), "{successor} took over from {node}: {failure}");
+        self.pass(&node);
+        Ok(())
+    }
+}
+
+fn is_possible(cluster: &Cluster<'_>) -> State {
+    let mut found = Vec::new();
+    if cluster.order(orders::STOP).is_some() {
+        found.push("a stopped PBX proves nothing, so run `holdfast pbx start` first".to_owned());
+    }
+    found.extend(cluster::no_maintenance(cluster).obstacle().map(str::to_owned));
+    let is_blocked = |node: &Node<'_>| node.notices().any(|notice| notice.id == Kind::VipServiceBlocked);
+    let has_failed = |node: &&Node<'_>| {
+        node.name != cluster.status.active
+            && (is_blocked(node) || node.agent().is_some_and(|agent| !agent.failed_unit.is_empty()))
+    };
+    let failed = cluster.nodes.iter().filter(has_failed);
+    found.extend(failed.map(|node| format!("the PBX has failed on {}: {}", node.name, node.why_not_ready())));
+    match found.is_empty() {
+        true => every_node_ready(cluster),
+        false => State::Failed(found.join("; ")),
+    }
+}

@@ -1,0 +1,293 @@
+//! The checks and actions of a migration, and what they need to remember.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_config::Config;
+use holdfast_host::migration::{self, aside};
+use holdfast_host::preflight::network::is_local;
+use holdfast_proto::control::{Account, SharedFile};
+use holdfast_proto::setup::MigrateRequest;
+use holdfast_status::view::{Cluster, is_up};
+use serde::{Deserialize, Serialize};
+
+use super::Migration;
+use crate::client::block_on;
+use crate::clock::Stopwatch;
+use crate::import::{self, Import};
+use crate::migrate::Data;
+use crate::migrate::old_pbx::OldPbx;
+use crate::nodes::Nodes;
+use crate::outcome::{POLL, State};
+use crate::procedures::{Context, cluster};
+use crate::runner::{Action, Check};
+use crate::{escape, install, words};
+
+/// The estimate allows this long for configuring and restarting the three nodes.
+const CUT_OVER: Duration = Duration::from_secs(20);
+/// Once this node has the new configuration, a peer that has died meanwhile is awaited no longer than this.
+const PEERS_WITHIN: Duration = Duration::from_secs(3);
+
+#[derive(Serialize, Deserialize)]
+pub(in crate::procedures) struct Job {
+    pub(super) data: Data,
+    /// This node's future configuration.
+    pub(super) text: String,
+    /// The mount path during the import.
+    mount: PathBuf,
+    pub(super) old: OldPbx,
+    accept: bool,
+    /// The copies of volumes in the copy of each directory.
+    volumes: BTreeMap<PathBuf, Vec<OsString>>,
+    /// Until then, whatever lets the old PBX survive a reboot is no obstacle.
+    is_confirmed: bool,
+    // The rest is needed only before the PBX is stopped.
+    #[serde(skip)]
+    files: Vec<SharedFile>,
+    #[serde(skip)]
+    pub(super) accounts: Vec<Account>,
+    #[serde(skip)]
+    with_classes: Option<String>,
+    #[serde(skip)]
+    pass_time: Duration,
+}
+
+fn met(outcome: Result<()>) -> Result<State> {
+    outcome.map(|()| State::MET)
+}
+
+impl Job {
+    pub(super) fn new(migration: &Migration<'_>, config: &Config, request: MigrateRequest, is_confirmed: bool) -> Self {
+        Self {
+            data: migration.data.clone(),
+            text: request.text,
+            mount: config.mount.path.clone(),
+            old: OldPbx::default(),
+            accept: migration.accept,
+            volumes: BTreeMap::new(),
+            is_confirmed,
+            files: request.files,
+            accounts: Vec::new(),
+            with_classes: migration.with_classes.clone(),
+            pass_time: Duration::ZERO,
+        }
+    }
+
+    pub(in crate::procedures) fn way_back(&self) -> String {
+        self.data.way_back()
+    }
+
+    pub(in crate::procedures) fn check(&self, cx: &Context<'_>, check: &Check) -> Result<State> {
+        let directories = self.data.directories();
+        match check {
+            Check::AcceptsMigration(node) => {
+                let request = MigrateRequest {
+                    check_only: true,
+                    unconfirmed: !self.is_confirmed,
+                    dry_run: cx.is_dry_run,
+                    accounts: self.accounts.clone(),
+                    images: self.old.images.clone(),
+                    ..self.request()
+                };
+                met(block_on(Nodes(&cx.config()?).migrate(*node, request)))
+            }
+            Check::AcceptsConfiguration => met(block_on(cluster::apply(cx, &self.text, true))),
+            Check::VipIsAvailable => met(self.describe_vip(cx).map(drop)),
+            Check::OnlyPbxUsesData => met(self.old.ensure_unused(directories, true)),
+            Check::DataIsUnused => met(self.old.ensure_unused(directories, false)),
+            Check::OldPbxRuns => self.old.ensure_running().map(|()| State::Good(String::new())),
+            Check::DataIsSetAside => Ok(State::once(
+                aside(&directories[0]).symlink_metadata().is_ok(),
+                "the old data is in its place",
+            )),
+            Check::Migrated(node) => Ok(self.migration_of(cx, *node)?.1),
+            _ => bail!("a migration has no check {check:?}"),
+        }
+    }
+
+    pub(in crate::procedures) fn act(&mut self, cx: &Context<'_>, action: &Action) -> Result<()> {
+        match action {
+            Action::ApplyClasses => block_on(cluster::apply(
+                cx,
+                self.with_classes.as_deref().unwrap_or_default(),
+                false,
+            )),
+            Action::Import => self.import(cx),
+            Action::Confirm => self.confirm(cx),
+            Action::StopOldPbx => self.old.stop(),
+            Action::StartOldPbx => self.old.start(self.data.directories()),
+            Action::FinalPass => self.final_pass(cx),
+            Action::Prepare(node) => match cx.config()? {
+                // In the daemon, this could go on while a later run undoes it.
+                config if config.this == *node => migration::prepare(&config, &self.request()),
+                config => block_on(Nodes(&config).migrate(*node, self.request())),
+            },
+            Action::EndImport => self.end_import(cx),
+            Action::Configure => self.configure(cx),
+            Action::Restart(node) if self.migration_of(cx, *node)?.0 => Ok(()),
+            Action::Restart(node) => cluster::restart(cx, *node, true),
+            _ => bail!("a migration has no action {action:?}"),
+        }
+    }
+
+    fn request(&self) -> MigrateRequest {
+        MigrateRequest {
+            text: self.text.clone(),
+            files: self.files.clone(),
+            ..MigrateRequest::default()
+        }
+    }
+
+    fn future(&self, cx: &Context<'_>) -> Result<Config> {
+        Ok(holdfast_config::parse_without_keys(&cx.config_file, &self.text)?)
+    }
+
+    /// Returns whether the node's daemon has started with the new configuration, and whether the node is up with it.
+    fn migration_of(&self, cx: &Context<'_>, index: usize) -> Result<(bool, State)> {
+        let config = cx.config()?;
+        let (nodes, mount) = (Nodes(&config), self.future(cx)?.mount.path);
+        let (name, status) = (nodes.name(index), block_on(nodes.status(index)).unwrap_or_default());
+        let cluster = Cluster::of(&status);
+        let Some(node) = cluster.asked() else {
+            return Ok((false, State::Stalled(format!("{name} does not answer"))));
+        };
+        let has_units = node.agent().is_none_or(|agent| !agent.units.is_empty()) || node.never_serves();
+        let is_restarted = Path::new(&node.status.mount_path) == mount && !status.vip.is_empty() && has_units;
+        let is_back = is_restarted && is_up(&node.status) && node.agent().is_some() && cluster.active().is_some();
+        // A cluster that had a VIP takes the units without a restart, and a restart must not be overlooked for that.
+        let is_current = node.notices().all(|it| it.id != holdfast_status::Kind::ConfigPending);
+        Ok((
+            is_restarted && is_current,
+            State::once(is_back && is_current, format!("{name} is restarting")),
+        ))
+    }
+
+    /// Returns what the operator must know about the VIP before confirming, and refuses the address of another host.
+    fn describe_vip(&self, cx: &Context<'_>) -> Result<String> {
+        let vip = self
+            .future(cx)?
+            .vip
+            .context("the new configuration has no VIP")?
+            .address;
+        if cx.config()?.vip.is_some() {
+            return Ok(format!("Phones must then use the cluster's VIP, {vip}."));
+        }
+        if is_local(vip) {
+            return Ok(format!(
+                "Holdfast then manages {vip}. Afterwards, remove it from this server's network files."
+            ));
+        }
+        ensure!(
+            !install::is_in_use(vip)?,
+            "--vip: another host has {vip}. Give the address at which phones reach this server"
+        );
+        Ok(format!(
+            "WARNING: this server does not have {vip} now. Only phones that use {vip} will survive a failover."
+        ))
+    }
+
+    fn pass<'a>(&'a self, source: &'a Path, last: bool) -> Import<'a> {
+        Import {
+            source,
+            mount: &self.mount,
+            into: self.data.place(source),
+            last,
+            accept: self.accept && last,
+            thorough: false,
+            report: None,
+        }
+    }
+
+    /// The second pass shows how long the final one will take.
+    fn import(&mut self, cx: &Context<'_>) -> Result<()> {
+        self.data.create_parents(&self.mount)?;
+        let mut findings = String::new();
+        for _ in 0..2 {
+            let began = Stopwatch::start();
+            findings.clear();
+            for directory in self.data.directories() {
+                let imported = self.pass(directory, false).run(cx.console)?;
+                ensure!(
+                    self.accept || !imported.has_problems,
+                    "{}Fix these files, or leave them out with --accept.",
+                    imported.findings
+                );
+                findings += &imported.findings;
+            }
+            self.pass_time = began.elapsed();
+        }
+        findings.lines().for_each(|line| cx.say(line));
+        Ok(())
+    }
+
+    fn confirm(&mut self, cx: &Context<'_>) -> Result<()> {
+        let downtime = words::duration((self.pass_time + CUT_OVER).as_secs());
+        cx.say(&format!(
+            "\nThe PBX will be down for about {downtime}, plus the time that it needs to stop and start.\nIt is stopped with:"
+        ));
+        for line in self.old.stop_lines() {
+            cx.say(&format!("  {}", escape::printable(&line)));
+        }
+        if !self.old.was_running() {
+            cx.say("The PBX is not running, so it stays stopped until `holdfast pbx start`.");
+        } else if !self.old.can_be_started() {
+            cx.say("WARNING: if the cut-over fails, you must start the PBX yourself. To avoid that, pass --start.");
+        }
+        cx.say(&self.describe_vip(cx)?);
+        cx.confirm(
+            "Stop the PBX now?",
+            "the migration was not confirmed. Repeat the command when you are ready; it imports only the changes",
+        )?;
+        self.is_confirmed = true;
+        Ok(())
+    }
+
+    fn final_pass(&mut self, cx: &Context<'_>) -> Result<()> {
+        for directory in self.data.directories() {
+            let mut volumes = Vec::new();
+            let imported = self.pass(directory, true).run_repeatably(cx.console, &mut volumes)?;
+            imported.findings.lines().for_each(|line| cx.say(line));
+            ensure!(imported.is_whole, "the final pass is incomplete");
+            self.volumes.insert(directory.clone(), volumes);
+        }
+        Ok(())
+    }
+
+    /// A mark that stays only keeps another import out of that directory, so it does not hold up the PBX on another node.
+    fn end_import(&self, cx: &Context<'_>) -> Result<()> {
+        let status = cx.status()?;
+        let cluster = Cluster::of(&status);
+        let active = cluster
+            .active()
+            .filter(|node| node.status.writable)
+            .context("no node is active")?;
+        for directory in self.data.directories().iter().filter(|_| active.name == status.asked) {
+            let copy = Path::new(&active.status.mount_path).join(self.data.place(directory));
+            import::unmark_with_volumes(&copy, self.volumes.get(directory).map_or(&[], Vec::as_slice))?;
+        }
+        Ok(())
+    }
+
+    fn configure(&self, cx: &Context<'_>) -> Result<()> {
+        let has_units = || holdfast_config::load_without_keys(&cx.config_file).is_ok_and(|it| !it.units.is_empty());
+        // A repetition must not replace what the operator has applied since.
+        if has_units() {
+            return Ok(());
+        }
+        let installed = async {
+            while !has_units() {
+                tokio::time::sleep(POLL).await;
+            }
+            tokio::time::sleep(PEERS_WITHIN).await;
+        };
+        block_on(async {
+            tokio::select! {
+                applied = cluster::apply(cx, &self.text, false) => applied,
+                () = installed => Ok(()),
+            }
+        })
+    }
+}

@@ -1,0 +1,148 @@
+//! `holdfast migrate`: takes a running PBX into the cluster. `steps` has the order, and `job` does the work.
+
+mod job;
+mod steps;
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use holdfast_config::{Config, UnitControl, text};
+use holdfast_host::likeness;
+use holdfast_host::migration::aside;
+use holdfast_host::procedures::OLD_MIGRATION_MARKER;
+use holdfast_proto::setup::MigrateRequest;
+
+pub(super) use self::job::Job;
+pub(super) use self::steps::Plan;
+use super::session::Session;
+use super::{Context, Ended, cluster, live};
+use crate::migrate::old_pbx::OldPbx;
+use crate::migrate::{Data, Stage};
+use crate::{escape, words};
+
+pub const NAME: &str = "migrate";
+/// A standby may be catching up, or a job may have a file open.
+const GUARDS_WITHIN: Duration = Duration::from_secs(3);
+
+pub struct Migration<'a> {
+    pub data: &'a Data,
+    /// Returns this node's future configuration and the profile's files. It may ask the operator.
+    pub request: &'a dyn Fn() -> Result<MigrateRequest>,
+    /// This node's file with the classes that it lacks, if it lacks any.
+    pub with_classes: Option<String>,
+    /// The operator's shell commands for the running PBX.
+    pub stop: Option<&'a str>,
+    pub start: Option<&'a str>,
+    /// Files that cannot be imported are left out.
+    pub accept: bool,
+}
+
+impl Migration<'_> {
+    pub fn run(&self, cx: &Context<'_>) -> Result<Ended> {
+        let (session, data) = (Session::open(cx, NAME)?, self.data);
+        if let Some(earlier) = session.undo_earlier()? {
+            if let live::Job::Migrate(job) = &earlier.job {
+                ensure_same(data, job.data.directories(), !cx.is_dry_run)?;
+            }
+            cx.say("Continuing the unfinished migration. Options do not change it.");
+            return session.resume(earlier);
+        }
+        let config = cx.config()?;
+        let (stage, is_begun) = stage(&config, data)?;
+        let request = match stage {
+            Stage::Finished => {
+                let name = data.names(Path::to_owned);
+                cx.say(&match session.has_waited {
+                    true => format!("The migration of {name} has ended; see `holdfast status`."),
+                    false => format!("The cluster already has {name}. Nothing was changed."),
+                });
+                return Ok(Ended::Unchanged);
+            }
+            Stage::Start => MigrateRequest {
+                text: text::read(&config.file)?,
+                ..MigrateRequest::default()
+            },
+            Stage::Import | Stage::Configure => (self.request)()?,
+        };
+        let mut job = Job::new(self, &config, request, cx.is_confirmed || cx.is_dry_run);
+        let mut found = Vec::new();
+        if stage == Stage::Import {
+            found = self.survey(&config, &mut job, is_begun)?;
+        }
+        let nodes = cluster::observe_all(cx)?;
+        let plan = Plan {
+            names: config.cluster.nodes.iter().map(|node| node.name.as_str()).collect(),
+            this: config.this,
+            adds_classes: self.with_classes.is_some(),
+            outdated: (0..3).filter(|&node| nodes[node].outdated.is_some()).collect(),
+            starts_pbx: is_begun || job.old.was_running(),
+            begun: is_begun.then_some(stage),
+        };
+        session.begin(plan.procedure(), live::Job::Migrate(job.into()), GUARDS_WITHIN, found)
+    }
+
+    /// Examines the PBX as it runs, and returns the obstacles that this shows.
+    fn survey(&self, config: &Config, job: &mut Job, is_begun: bool) -> Result<Vec<String>> {
+        let (directories, mut found) = (self.data.directories(), Vec::new());
+        if config.never_serves() {
+            found.push("this node has priority 0. Run the command on the server that runs the PBX".to_owned());
+        }
+        let units = holdfast_config::parse_without_keys(&config.file, &job.text)?.units;
+        match OldPbx::survey(&units, directories, (self.stop, self.start), is_begun) {
+            Ok(old) => job.old = old,
+            Err(error) => {
+                job.old = OldPbx::unknown();
+                found.push(format!("{error:#}"));
+            }
+        }
+        // The ids in a container have nothing to do with the names on its host.
+        if units
+            .iter()
+            .any(|unit| !matches!(unit.control, UnitControl::Compose(_)))
+        {
+            match likeness::owners(directories) {
+                Ok(accounts) => job.accounts = accounts,
+                Err(error) => found.push(format!("{error:#}")),
+            }
+        }
+        Ok(found)
+    }
+}
+
+fn ensure_same(data: &Data, begun: &[impl AsRef<Path>], may_continue: bool) -> Result<()> {
+    ensure!(
+        may_continue && begun.iter().map(AsRef::as_ref).eq(data.directories()),
+        "the migration of {} is unfinished. Run `holdfast procedure continue`, or repeat the command with the same directories",
+        words::list(&Vec::from_iter(begun.iter().map(|it| escape::path(it.as_ref()))))
+    );
+    Ok(())
+}
+
+/// Returns where the migration begins, and whether release 5a04c3b has begun its cut-over.
+fn stage(config: &Config, data: &Data) -> Result<(Stage, bool)> {
+    let marker = config.file.with_file_name(OLD_MIGRATION_MARKER);
+    let begun = match marker.exists() {
+        true => text::read(&marker).with_context(|| format!("reading {}", escape::path(&marker)))?,
+        false => String::new(),
+    };
+    let begun = Vec::from_iter(begun.lines().map(Path::new));
+    if begun.iter().any(|it| aside(it).exists()) {
+        ensure_same(data, &begun, true)?;
+    }
+    let facts = data.facts(config, begun.iter().eq(data.directories()));
+    let stage = facts
+        .stage()
+        .map_err(|why| anyhow!("cannot migrate {}: {why}", data.names(Path::to_owned)))?;
+    Ok((stage, facts.is_begun))
+}
+
+/// The procedure's own record has taken its place.
+#[expect(clippy::disallowed_methods, reason = "it is next to root's configuration")]
+pub(super) fn remove_old_marker(cx: &Context<'_>) -> Result<()> {
+    let marker = cx.config_file.with_file_name(OLD_MIGRATION_MARKER);
+    if marker.exists() {
+        std::fs::remove_file(&marker).with_context(|| format!("removing {}", escape::path(&marker)))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,19 @@
+//! The procedures: setup, migration, rolling restart, restore and the drill of all nodes.
+//!
+//! Each module lists its steps for the `runner`, and has the checks and actions that only it needs. `cluster` has the
+//! shared ones, and `session` keeps the progress.
+
+mod cluster;
+mod context;
+pub mod drill;
+mod live;
+pub mod migrate;
+pub mod restart;
+pub mod restore;
+mod session;
+pub mod setup;
+#[cfg(test)]
+mod tests;
+
+pub use context::{Console, Context};
+pub use session::{Ended, abort, cancel, resume};

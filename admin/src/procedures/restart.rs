@@ -1,0 +1,143 @@
+//! `holdfast cluster restart`.
+//!
+//! 1. A step begins only while all three nodes are up and the active one serves.
+//! 2. Standbys are restarted first, and each must be ready before the next.
+//! 3. There is one switchover, and none if the active node needs no restart.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use serde::{Deserialize, Serialize};
+
+use super::live::{self, pause};
+use super::session::Session;
+use super::{Context, Ended, cluster};
+use crate::clock::Stopwatch;
+use crate::idle::{self, Interrupts};
+use crate::outcome::{POLL, State};
+use crate::runner::{Action, Check, Effect, Procedure, Step};
+
+pub const NAME: &str = "restart";
+const COMMAND: &str = "cluster restart";
+
+pub struct Restart {
+    /// Also restart the nodes that run what is installed.
+    pub all: bool,
+    pub when_idle: bool,
+    /// How long to wait for an idle PBX.
+    pub deadline: Option<Duration>,
+    /// How long to wait for a node.
+    pub timeout: Duration,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Job {
+    active: String,
+    deadline: Option<Duration>,
+}
+
+impl Restart {
+    pub fn run(&self, cx: &Context<'_>) -> Result<Ended> {
+        let (config, session) = (cx.config()?, Session::open(cx, NAME)?);
+        let mut found = Vec::new();
+        if self.when_idle && config.units.iter().all(|unit| unit.calls_command.is_empty()) {
+            found.push("--when-idle needs a unit with a `calls_command`; see docs/units.md".to_owned());
+        }
+        // The steps depend on what the nodes say, so they must all be up. Other obstacles are reported at once.
+        let is_refused = [cluster::files_agree(cx), cluster::judge(cx, cluster::no_maintenance)]
+            .iter()
+            .any(|state| matches!(state, Ok(State::Failed(_))));
+        let (began, mut shown) = (Stopwatch::start(), String::new());
+        let nodes = loop {
+            let nodes = cluster::observe_all(cx)?;
+            let mut lacking = Vec::from_iter(nodes.iter().filter_map(|node| node.unavailable.clone())).join("; ");
+            if lacking.is_empty() && nodes.iter().all(|node| !node.is_active) {
+                "no node is active".clone_into(&mut lacking);
+            }
+            if lacking.is_empty() {
+                break nodes;
+            }
+            if is_refused || cx.is_dry_run || !found.is_empty() || began.elapsed() >= self.timeout {
+                found.push(lacking);
+                break nodes;
+            }
+            if std::mem::replace(&mut shown, lacking.clone()) != lacking {
+                cx.say(&format!("Waiting: {lacking}"));
+            }
+            pause(POLL);
+        };
+        let names = Vec::from_iter(config.cluster.nodes.iter().map(|node| node.name.as_str()));
+        let due = (0..)
+            .zip(&nodes)
+            .filter(|(_, node)| self.all || node.outdated.is_some());
+        let due = Vec::from_iter(due.map(|(index, node)| (index, node.instance)));
+        let active = nodes.iter().position(|node| node.is_active).unwrap_or(config.this);
+        let job = Job {
+            active: names[active].to_owned(),
+            deadline: self.deadline,
+        };
+        session.begin(
+            self.procedure(&names, &due, active),
+            live::Job::Restart(job),
+            self.timeout,
+            found,
+        )
+    }
+
+    /// `due` has the nodes that need a restart, each with its present instance.
+    pub(super) fn procedure(&self, names: &[&str], due: &[(usize, u64)], active: usize) -> Procedure {
+        let (all_up, name) = (Check::NodesUp(due.to_vec()), names[active].to_owned());
+        let restart = |&(node, instance): &(usize, u64)| Step {
+            guards: vec![all_up.clone()],
+            ..Step::until(
+                format!("Restarting {}", names[node]),
+                [Action::Restart(node)],
+                Check::Restarted(node, Some(instance)),
+            )
+        };
+        let mut steps = Vec::from_iter(due.iter().filter(|(node, _)| *node != active).map(restart));
+        if let Some(last) = due.iter().find(|(node, _)| *node == active) {
+            steps.extend(
+                self.when_idle
+                    .then(|| Step::new("Waiting for an idle PBX", [Action::AwaitIdle])),
+            );
+            let has_moved = Check::IsStandby(name.clone());
+            steps.extend([
+                Step {
+                    guards: vec![all_up.clone()],
+                    effect: Effect::Interrupts,
+                    commits: Some(has_moved.clone()),
+                    ..Step::until(
+                        format!("Switching over from {name}"),
+                        [Action::SwitchFrom(name)],
+                        has_moved,
+                    )
+                },
+                Step::check_service(),
+                restart(last),
+            ]);
+        }
+        for step in steps.iter_mut().filter(|step| !step.guards.is_empty()) {
+            step.patience_s = self.timeout.as_secs();
+        }
+        steps.push(Step {
+            guards: vec![all_up.clone()],
+            ..Step::check_service()
+        });
+        let guards = [Check::NoOtherProcedure, Check::NoMaintenance, Check::FilesAgree];
+        Procedure::new(COMMAND, &guards, steps)
+    }
+}
+
+impl Job {
+    pub(super) fn act(&self, cx: &Context<'_>, action: &Action) -> Result<()> {
+        match action {
+            Action::Restart(node) => cluster::restart(cx, *node, false),
+            Action::AwaitIdle => cx.unless_aborted(NAME, async {
+                let interrupts = Interrupts::Node(&self.active);
+                Ok(idle::wait(&cx.socket, COMMAND, interrupts, self.deadline, &cx.show()).await?)
+            }),
+            _ => bail!("a restart has no action {action:?}"),
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! `holdfast setup`: installs the first node of a new cluster, and enrols the other two. It interrupts nothing.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use holdfast_proto::control::SharedFile;
+use holdfast_status::view::Cluster;
+use serde::{Deserialize, Serialize};
+
+use super::session::Session;
+use super::{Context, Ended, cluster, live};
+use crate::authority::Authority;
+use crate::clock::Clock;
+use crate::enrolment::Server;
+use crate::nodes::Nodes;
+use crate::outcome::{State, Waiter};
+use crate::runner::{Action, Check, Procedure, Step};
+use crate::{escape, install, words};
+
+pub const NAME: &str = "setup";
+/// The first start of a profile creates its database.
+const READY_WITHIN: Duration = Duration::from_secs(600);
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Job {
+    /// They include keys, and are not needed once they have been written.
+    #[serde(skip)]
+    files: Vec<SharedFile>,
+    /// The paths of those that did not exist.
+    created: Vec<OsString>,
+    expires: Duration,
+}
+
+/// `draft` returns the new node's files, or none if it has them, and the path of its socket.
+pub fn run(
+    cx: &Context<'_>,
+    expires: Duration,
+    draft: impl FnOnce() -> Result<(Vec<SharedFile>, PathBuf)>,
+) -> Result<Ended> {
+    let into = cx.config_file.with_file_name("");
+    let (_keeps_join_out, session) = (install::lock(&into)?, Session::open(cx, NAME)?);
+    session.undo_earlier()?;
+    let (files, socket) = draft()?;
+    let paths = files.iter().map(|file| into.join(&file.path));
+    let job = Job {
+        created: paths.filter(|path| !path.exists()).map(OsString::from).collect(),
+        files,
+        expires,
+    };
+    let cx = Context {
+        socket,
+        config_file: cx.config_file.clone(),
+        ..*cx
+    };
+    session
+        .with(&cx)
+        .begin(procedure(), live::Job::Setup(job), Duration::ZERO, Vec::new())
+}
+
+pub(super) fn procedure() -> Procedure {
+    let steps = vec![
+        Step {
+            guards: vec![Check::MachineIsReady],
+            undo: vec![Action::RemoveFiles],
+            commits: Some(Check::Installed),
+            ..Step::new("Writing this node's configuration", [Action::WriteFiles])
+        },
+        Step::new("Starting the services", [Action::StartServices]),
+        Step::until("Enrolling the other servers", [Action::Enrol], Check::Joined),
+        Step {
+            evidence: Some(Check::NodesReady),
+            patience_s: READY_WITHIN.as_secs(),
+            ..Step::new("Waiting until every node is ready", [])
+        },
+        Step::check_service(),
+    ];
+    Procedure::new(NAME, &[Check::NoOtherProcedure], steps)
+}
+
+impl Job {
+    pub(super) fn check(&mut self, cx: &Context<'_>, check: &Check) -> Result<State> {
+        match check {
+            // The doctor examines the files in their place. Otherwise, writing them includes this.
+            Check::MachineIsReady if cx.is_dry_run => {
+                let examined = self.write_files(cx);
+                self.remove_files(cx)?;
+                examined.map(|()| State::MET)
+            }
+            Check::MachineIsReady => Ok(State::MET),
+            Check::Installed => Ok(State::once(cx.config_file.exists(), "the configuration is missing")),
+            Check::Joined => cluster::judge(cx, have_joined),
+            _ => bail!("setup has no check {check:?}"),
+        }
+    }
+
+    pub(super) fn act(&self, cx: &Context<'_>, action: &Action) -> Result<()> {
+        match action {
+            Action::WriteFiles => self.write_files(cx),
+            Action::RemoveFiles => self.remove_files(cx),
+            Action::StartServices => install::start(&cx.config()?, false, false, &cx.show()),
+            Action::Enrol => cx.unless_aborted(NAME, self.enrol(cx)),
+            _ => bail!("setup has no action {action:?}"),
+        }
+    }
+
+    fn write_files(&self, cx: &Context<'_>) -> Result<()> {
+        let check = |config: &_| install::check_machine(config, &cx.show());
+        install::write(&cx.config_file.with_file_name(""), &self.files, check).map(drop)
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "they are in root's configuration")]
+    fn remove_files(&self, cx: &Context<'_>) -> Result<()> {
+        let into = cx.config_file.with_file_name("");
+        for path in self
+            .created
+            .iter()
+            .rev()
+            .map(PathBuf::from)
+            .filter(|path| path.exists())
+        {
+            std::fs::remove_file(&path).with_context(|| format!("removing {}", escape::path(&path)))?;
+            // This succeeds for the last file of a directory that was created for them.
+            let _ = path.parent().filter(|it| *it != into).map(std::fs::remove_dir);
+        }
+        Ok(())
+    }
+
+    /// Invites the nodes that do not answer, and waits until they do.
+    async fn enrol(&self, cx: &Context<'_>) -> Result<()> {
+        let (config, ca, mut missing) = (&cx.config()?, cx.config_file.with_file_name("ca"), Vec::new());
+        for (index, node) in config.cluster.nodes.iter().enumerate() {
+            if index != config.this && Nodes(config).status(index).await.is_err() {
+                missing.push(node);
+            }
+        }
+        let Some(first) = missing.first() else { return Ok(()) };
+        ensure!(
+            ca.exists() && !first.removed,
+            "this cluster is set up already, but {} does not answer. Start it, or use `holdfast node replace`",
+            first.name
+        );
+        ensure!(
+            !cx.is_unattended,
+            "{} has not joined. Run `holdfast setup` again for new tokens",
+            first.name
+        );
+        let mut server = Server::open(config, Authority::load(&ca, Clock::read().now_unix_ms)?).await?;
+        for node in missing {
+            let token = server.invite(node, self.expires).encode();
+            cx.say(&format!(
+                "\nOn {} ({}), run:\n  holdfast join {token}",
+                node.name, node.address
+            ));
+        }
+        let lifetime = humantime::format_duration(self.expires);
+        cx.say(&format!(
+            "\nEach token works once, for {lifetime}, while this command runs."
+        ));
+        let show = cx.show();
+        tokio::select! {
+            failure = server.serve(cx.console) => failure,
+            waited = Waiter::new(self.expires).run(&config.socket, &show, have_joined) => {
+                waited.map_err(|error| anyhow!("{error}\nThe tokens have expired. Run `holdfast setup` again for new ones."))
+            }
+        }
+    }
+}
+
+fn have_joined(cluster: &Cluster<'_>) -> State {
+    let silent = Vec::from_iter(
+        cluster
+            .nodes
+            .iter()
+            .filter(|node| !node.reachable)
+            .map(|node| node.name),
+    );
+    let names = words::list(&silent);
+    State::once(
+        silent.is_empty(),
+        format!("no answer from {names}. If that lasts after the join, run `holdfast doctor` there"),
+    )
+}

@@ -1,0 +1,96 @@
+//! The marker that keeps every node from starting the PBX during a restore, and the lock that keeps a second one out.
+
+use std::fs::File;
+use std::path::Path;
+
+use anyhow::{Context as _, Result, bail};
+use holdfast_beneath::RootedPath;
+use holdfast_host::RESTORE_MARKER;
+use holdfast_proto::control::{ClusterStatus, NodeStatus};
+use rustix::fs::FlockOperation;
+use serde::{Deserialize, Serialize};
+
+use super::Selection;
+use crate::clock::Clock;
+use crate::escape;
+
+/// The value of [`RESTORE_MARKER`].
+#[derive(Serialize, Deserialize)]
+pub struct Marker {
+    /// Earlier releases wrote `backup`. They must fail to read this marker, because they would delete what is set aside.
+    #[serde(rename = "backup_id", alias = "backup")]
+    pub(crate) backup: String,
+    pub(crate) host: String,
+    pub(crate) delete_newer_recordings: bool,
+    pub(crate) start_pbx: bool,
+    pub(crate) copying: bool,
+    #[serde(default)]
+    pub(crate) selection: Selection,
+    /// The name of this restore's directory in [`holdfast_host::SET_ASIDE`].
+    #[serde(default = "name_by_time")]
+    pub(crate) set_aside: String,
+}
+
+pub(crate) fn name_by_time() -> String {
+    let now = jiff::Timestamp::from_millisecond(Clock::read().now_unix_ms.cast_signed());
+    now.unwrap_or_default().strftime("%Y%m%dT%H%M%SZ").to_string()
+}
+
+impl Marker {
+    pub fn read(mount: &RootedPath) -> Result<Option<Self>> {
+        let parse = || {
+            Ok(mount
+                .node()?
+                .attribute(RESTORE_MARKER)?
+                .map(|it| serde_json::from_slice(&it))
+                .transpose()?)
+        };
+        parse().map_err(|error: anyhow::Error| error.context(format!("reading the mount's attribute {RESTORE_MARKER}")))
+    }
+
+    pub(crate) fn write(&self, mount: &RootedPath) -> Result<()> {
+        mount
+            .node()?
+            .set_attribute(RESTORE_MARKER, &serde_json::to_vec(self)?)?;
+        Ok(mount.open_directory()?.sync_all()?)
+    }
+
+    pub(crate) fn remove(mount: &RootedPath) -> Result<()> {
+        if mount.node()?.attribute(RESTORE_MARKER)?.is_some() {
+            mount.node()?.remove_attribute(RESTORE_MARKER)?;
+        }
+        Ok(mount.open_directory()?.sync_all()?)
+    }
+}
+
+/// Returns this node's status if a restore can run here.
+pub fn active_here(cluster: &ClusterStatus) -> Result<&NodeStatus> {
+    let heard = cluster
+        .nodes
+        .iter()
+        .filter(|it| !it.removed && it.last_heard_unix_ms > 0);
+    let mut nodes = heard.filter_map(|it| it.status.as_ref());
+    // A node that is being resynced reports little else.
+    if let Some(older) = nodes.clone().find(|it| !it.guards_restores && it.copy.is_none()) {
+        bail!(
+            "{} runs an older release, which could start the PBX during a restore; upgrade it first",
+            older.name
+        );
+    }
+    let own = nodes.find(|it| it.name == cluster.asked && it.writable);
+    own.with_context(|| match cluster.active.as_str() {
+        "" => "this command needs an active node, and there is none; see `holdfast status`".into(),
+        active => format!("this command must run on the active node; run it on {active}"),
+    })
+}
+
+/// Opens the active mount. The returned file keeps other restores and imports away.
+pub fn lock(path: &Path) -> Result<(RootedPath, File)> {
+    let opened = RootedPath::open_root(path).and_then(|mount| Ok((mount.open_directory()?, mount)));
+    let (root, mount) = opened.with_context(|| format!("opening {}", escape::path(path)))?;
+    rustix::fs::fgetxattr(&root, "holdfast.class", &mut [0; 64][..])
+        .with_context(|| format!("{} is not the active mount; see `holdfast status`", escape::path(path)))?;
+    rustix::fs::flock(&root, FlockOperation::NonBlockingLockExclusive)
+        .context("another restore or import is running; wait until it ends")?;
+    Ok((mount, root))
+}

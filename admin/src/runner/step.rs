@@ -1,0 +1,245 @@
+//! Procedures and their steps as values. They are stored as they are, so no field or variant may be renamed or removed.
+
+use std::time::Duration;
+
+use holdfast_status::procedures::Progress;
+use serde::{Deserialize, Serialize};
+
+/// A change, which can be repeated. A number is a node's position in the configuration.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Action {
+    /// Tells the operator what follows, and asks.
+    Confirm,
+    /// Gives the orders with these keys.
+    Give(Vec<String>),
+    /// Ends those of these orders that were given on this node.
+    Release(Vec<String>),
+    Restart(usize),
+    SwitchTo(String),
+    /// Switches over if this node is active.
+    SwitchFrom(String),
+    AwaitIdle,
+
+    ApplyClasses,
+    Import,
+    StopOldPbx,
+    StartOldPbx,
+    FinalPass,
+    /// Disables the PBX's own services on a node, sets its directories aside and writes its new mount path.
+    Prepare(usize),
+    EndImport,
+    Configure,
+
+    /// Makes a node fail that has not had its turn.
+    Drill,
+
+    MarkRestore,
+    UnmarkRestore,
+    CopyBackup,
+    DeleteDownload,
+
+    WriteFiles,
+    RemoveFiles,
+    StartServices,
+    Enrol,
+}
+
+/// An observation, which serves as a guard or as evidence.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Check {
+    Always,
+    NoOtherProcedure,
+    NoMaintenance,
+    FilesAgree,
+    Answers(usize),
+    /// All nodes are up. Each is also ready, unless it still runs as the listed instance and so awaits its restart.
+    NodesUp(Vec<(usize, u64)>),
+    NodesReady,
+    /// The node is ready and runs what is installed, as another instance than this one.
+    Restarted(usize, Option<u64>),
+    IsActive(String),
+    /// Another node is active.
+    IsStandby(String),
+    PbxStopped,
+    /// The definition of success: the PBX serves at the VIP, unless it is kept stopped or there is none.
+    Serving,
+
+    AcceptsMigration(usize),
+    AcceptsConfiguration,
+    VipIsAvailable,
+    OnlyPbxUsesData,
+    DataIsUnused,
+    OldPbxRuns,
+    DataIsSetAside,
+    /// The node runs with the new mount path and the VIP.
+    Migrated(usize),
+
+    DrillIsPossible,
+    /// This many nodes have passed their drill.
+    Drilled(usize),
+
+    MachineIsReady,
+    Installed,
+    Joined,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Effect {
+    #[default]
+    None,
+    /// The step interrupts calls, and the cluster recovers by itself.
+    Interrupts,
+    /// The PBX is down from the beginning of this step until it is undone, or until one that `Starts` is done.
+    Stops,
+    Starts,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Mark {
+    #[default]
+    New,
+    Begun,
+    Done,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Step {
+    pub title: String,
+    /// These must hold before the procedure begins, before it interrupts service, and before this step.
+    pub guards: Vec<Check>,
+    pub actions: Vec<Action>,
+    /// Without it, the step is done when its actions have succeeded.
+    pub evidence: Option<Check>,
+    pub undo: Vec<Action>,
+    pub undo_evidence: Option<Check>,
+    pub effect: Effect,
+    /// This step is the point of no return. While it has only begun, the check tells whether that has been passed.
+    pub commits: Option<Check>,
+    /// After the point of no return, the procedure goes on without this node if the step fails.
+    pub node: Option<usize>,
+    /// The evidence alone shows that nothing needs to be done.
+    pub is_skipped_if_evident: bool,
+    /// What the step has achieved may be lost while nobody watches, so a later run repeats it.
+    pub is_volatile: bool,
+    /// After the point of no return, a failure is left to the daemon only after this many further attempts.
+    pub retries: usize,
+    /// How long guards and evidence may make no progress.
+    pub patience_s: u64,
+    pub mark: Mark,
+}
+
+impl Step {
+    pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+
+    pub(crate) fn new(title: impl Into<String>, actions: impl Into<Vec<Action>>) -> Self {
+        Self {
+            title: title.into(),
+            actions: actions.into(),
+            patience_s: Self::PATIENCE.as_secs(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns a step that is done as soon as the evidence holds, with or without its actions.
+    pub(crate) fn until(title: impl Into<String>, actions: impl Into<Vec<Action>>, evidence: Check) -> Self {
+        Self {
+            evidence: Some(evidence),
+            is_skipped_if_evident: true,
+            ..Self::new(title, actions)
+        }
+    }
+
+    /// Returns the step that confirms the success of every procedure.
+    pub(crate) fn check_service() -> Self {
+        Self {
+            evidence: Some(Check::Serving),
+            ..Self::new("Checking the service", [])
+        }
+    }
+
+    pub(super) fn patience(&self) -> Duration {
+        Duration::from_secs(self.patience_s)
+    }
+
+    pub(crate) fn interrupts(&self) -> bool {
+        matches!(self.effect, Effect::Interrupts | Effect::Stops)
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Procedure {
+    /// The command, without the program's name.
+    pub command: String,
+    pub steps: Vec<Step>,
+    pub undo_because: Option<String>,
+    /// Why the last run has left work undone.
+    pub failure: Option<String>,
+}
+
+impl Procedure {
+    /// Every step gets these guards until the point of no return, in addition to its own.
+    pub(crate) fn new(command: impl Into<String>, guards: &[Check], mut steps: Vec<Step>) -> Self {
+        let last = steps.iter().position(|step| step.commits.is_some());
+        for step in steps.iter_mut().take(last.map_or(usize::MAX, |last| last + 1)) {
+            step.guards.splice(0..0, guards.iter().cloned());
+        }
+        Self {
+            command: command.into(),
+            steps,
+            ..Self::default()
+        }
+    }
+
+    fn begun(&self) -> impl Iterator<Item = &Step> {
+        self.steps.iter().filter(|step| step.mark != Mark::New)
+    }
+
+    pub(crate) fn has_interrupted(&self) -> bool {
+        self.begun().any(Step::interrupts)
+    }
+
+    pub(crate) fn is_down(&self) -> bool {
+        let has_started = |step: &Step| step.effect == Effect::Starts && step.mark == Mark::Done;
+        self.begun().any(|step| step.effect == Effect::Stops) && !self.steps.iter().any(has_started)
+    }
+
+    /// Returns what status shows.
+    pub(crate) fn progress(&self) -> Progress {
+        let at = match self.undo_because {
+            Some(_) => self.steps.iter().rposition(|step| step.mark != Mark::New),
+            None => (self.steps.iter().rposition(|step| step.mark == Mark::Begun))
+                .or(self.steps.iter().position(|step| step.mark == Mark::New)),
+        };
+        let at = at.unwrap_or(self.steps.len().saturating_sub(1));
+        let mut orders = Vec::new();
+        for (step, action) in self
+            .begun()
+            .flat_map(|step| step.actions.iter().map(move |it| (step, it)))
+        {
+            match action {
+                Action::Give(keys) => orders.extend_from_slice(keys),
+                Action::Release(keys) if step.mark == Mark::Done => orders.retain(|key| !keys.contains(key)),
+                _ => {}
+            }
+        }
+        let is_final = |step: &Step| match step.commits {
+            Some(Check::Always) => true,
+            Some(_) => step.mark == Mark::Done,
+            None => false,
+        };
+        Progress {
+            command: self.command.clone(),
+            step: self.steps.get(at).map(|step| step.title.clone()).unwrap_or_default(),
+            number: at + 1,
+            total: self.steps.len(),
+            is_undoing: self.undo_because.is_some(),
+            is_committed: self.begun().any(is_final),
+            is_down: self.is_down(),
+            reconfigures: self.steps.iter().any(|step| step.actions.contains(&Action::Configure)),
+            orders,
+            failure: self.failure.clone(),
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! The result of a drill, as text and as JSON.
+
+use std::fmt::Write as _;
+
+use holdfast_daemon::report::view::phases;
+use holdfast_proto::failover::DrillResult;
+use serde_json::{Map, Value, json};
+
+use crate::words;
+
+/// Returns the phases with their times. The first write depends on the PBX, so the marker stands in for it.
+fn timeline(result: &DrillResult) -> impl Iterator<Item = (&'static str, Option<u64>)> {
+    let all = result.failover.iter().flat_map(phases);
+    all.filter(|(name, _)| *name != "first_write")
+}
+
+pub(crate) fn to_json(result: &DrillResult) -> Value {
+    let phases: Map<_, _> = timeline(result)
+        .map(|(name, ms)| (format!("{name}_ms"), json!(ms)))
+        .collect();
+    json!({
+        "passed": result.failure.is_empty(),
+        "error": Some(&result.failure).filter(|why| !why.is_empty()),
+        "from": result.from,
+        "to": Some(&result.to).filter(|to| !to.is_empty()),
+        "phases": phases,
+        "marker_survived": result.marker_survived,
+    })
+}
+
+pub(crate) fn to_text(result: &DrillResult) -> String {
+    let mut text = String::new();
+    for (name, ms) in timeline(result) {
+        let what = match name {
+            "detected" => "failure detected",
+            "lease" => "elected, lease held",
+            "mounted" => "file system mounted",
+            "vip" => "VIP added",
+            "units" => "PBX healthy",
+            other => other,
+        };
+        if let Some(ms) = ms {
+            let _ = writeln!(text, "  {:>8}  {what}", words::seconds(ms));
+        }
+    }
+    text += match result.marker_survived {
+        Some(true) => "The synced marker survived.\n",
+        Some(false) => "The synced marker was LOST.\n",
+        None => "The synced marker could not be read.\n",
+    };
+    let DrillResult { from, to, failure, .. } = result;
+    let _ = if failure.is_empty() {
+        writeln!(
+            text,
+            "The drill passed: {to} is active, and {from} rejoins as a standby."
+        )
+    } else {
+        writeln!(
+            text,
+            "The drill FAILED: {failure}. See `holdfast status` and `holdfast events`."
+        )
+    };
+    text
+}

@@ -1,0 +1,174 @@
+//! `holdfast procedure`, and the terminal of every procedure.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use anyhow::Result;
+use clap::{Args, Subcommand};
+use holdfast_admin::Observer;
+use holdfast_admin::procedures::{self, Console, Context};
+use holdfast_config::defaults;
+use holdfast_daemon::report::view::Cluster;
+use holdfast_proto::failover::DrillResult;
+
+use crate::escape::printable;
+use crate::local::{self, Daemon, Target, block_on};
+use crate::output::{Terminal, complain, say};
+use crate::{drill_report, question};
+
+/// The exit code of a program that Ctrl-C has ended.
+const INTERRUPTED: i32 = 130;
+
+#[derive(Subcommand)]
+pub enum Command {
+    /// Follow the procedure that was begun on this node, and do what is left of it
+    ///
+    /// The daemon does this by itself when a procedure has lost its command, and at least once a minute after a failure.
+    #[command(after_help = "Example:\n  holdfast procedure continue")]
+    Continue {
+        #[command(flatten)]
+        which: Which,
+        /// The daemon runs this command
+        #[arg(long, hide = true)]
+        unattended: bool,
+    },
+    /// Undo the procedure that was begun on this node, or give up its remaining steps
+    ///
+    /// After its point of no return, nothing is undone, and the command is refused while the procedure keeps the PBX down.
+    #[command(after_help = "Example:\n  holdfast procedure abort")]
+    Abort {
+        #[command(flatten)]
+        which: Which,
+        /// Only forget the procedure. Nothing is undone, and the PBX may stay down
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+#[derive(Args)]
+pub struct Which {
+    /// The procedure, if a restore is unfinished beside another [default: the restore]
+    #[arg(value_parser = ["drill", "migrate", "restart", "restore", "setup"])]
+    name: Option<String>,
+    #[command(flatten)]
+    target: Target,
+}
+
+impl Command {
+    pub(crate) fn run(self) -> Result<()> {
+        let (Self::Continue { which, .. } | Self::Abort { which, .. }) = &self;
+        let (screen, name) = (Screen::default(), which.name.as_deref());
+        let socket = which.target.resolve()?;
+        let context = screen.bare_context(config_file(&which.target, &socket), socket, Flags::default())?;
+        match self {
+            Self::Continue { unattended, .. } => procedures::resume(
+                &Context {
+                    is_unattended: unattended,
+                    ..context
+                },
+                name,
+            ),
+            Self::Abort { force, .. } => procedures::abort(&context, name, force),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Flags {
+    pub dry_run: bool,
+    pub yes: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Screen {
+    /// The command prints JSON instead.
+    pub is_quiet: bool,
+    pub drills: Mutex<Vec<DrillResult>>,
+}
+
+impl Screen {
+    /// Returns the context of a command that begins the procedure of this name. From now on, Ctrl-C undoes that.
+    pub(crate) fn context(&self, name: &'static str, target: &Target, flags: Flags) -> Result<Context<'_>> {
+        let socket = target.resolve()?;
+        self.context_at(name, config_file(target, &socket), socket, flags)
+    }
+
+    pub(crate) fn context_at(
+        &self,
+        name: &'static str,
+        file: PathBuf,
+        socket: PathBuf,
+        flags: Flags,
+    ) -> Result<Context<'_>> {
+        let context = self.bare_context(file, socket, flags)?;
+        let file = context.config_file.clone();
+        std::thread::spawn(move || {
+            if local::run(async { anyhow::Ok(tokio::signal::ctrl_c().await?) }).is_ok() {
+                if !flags.dry_run && procedures::cancel(&file, name) {
+                    Terminal.clear_progress();
+                    complain("\nThe daemon undoes what was begun, or completes it if it must. See `holdfast status`.");
+                }
+                std::process::exit(INTERRUPTED);
+            }
+        });
+        Ok(context)
+    }
+
+    fn bare_context(&self, file: PathBuf, socket: PathBuf, flags: Flags) -> Result<Context<'_>> {
+        Ok(Context {
+            socket: std::path::absolute(socket)?,
+            config_file: std::path::absolute(file)?,
+            console: self,
+            is_dry_run: flags.dry_run,
+            is_confirmed: flags.yes,
+            is_unattended: false,
+        })
+    }
+}
+
+/// A daemon of an older release does not name its file, and continues nothing.
+fn config_file(target: &Target, socket: &Path) -> PathBuf {
+    let status = block_on(async { Daemon::connect(socket.to_owned()).await?.cluster().await }).unwrap_or_default();
+    let named = Cluster::of(&status).asked().map(|node| node.status.config_file.clone());
+    let named = named.filter(|file| !file.is_empty()).map(PathBuf::from);
+    named.or(target.config.clone()).unwrap_or(defaults::CONFIG_FILE.into())
+}
+
+impl Observer for Screen {
+    fn note(&self, line: &str) {
+        Terminal.note(line);
+    }
+
+    fn progress(&self, done: u64, total: u64, text: String) {
+        Terminal.progress(done, total, text);
+    }
+
+    fn clear_progress(&self) {
+        Terminal.clear_progress();
+    }
+
+    fn shows_progress(&self) -> bool {
+        Terminal.shows_progress()
+    }
+}
+
+impl Console for Screen {
+    fn say(&self, text: &str) {
+        self.clear_progress();
+        for line in text.split('\n').filter(|_| !self.is_quiet) {
+            let _ = say(&printable(line));
+        }
+    }
+
+    fn confirm(&self, question: &str) -> Result<bool> {
+        question::confirm(question)
+    }
+
+    fn show_drill(&self, result: &DrillResult) {
+        self.say(drill_report::to_text(result).trim_end());
+        self.drills
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(result.clone());
+    }
+}

@@ -1,0 +1,175 @@
+//! Publishes this node's procedures, and continues each one that has lost its command.
+//!
+//! The work is done by `holdfast procedure continue` in a process of its own, because a step may restart the daemon.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_host::procedures::{Files, OLD_MIGRATION_MARKER, Request};
+use holdfast_monitoring::Monitor;
+use holdfast_replicator::runtime::clock::boottime_ms;
+use holdfast_status::procedures::{self, Progress};
+
+use crate::escape;
+use crate::local::LocalNode;
+use crate::orders::Register;
+
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The time between two attempts doubles from the first value to the second.
+const RETRY_MS: (u64, u64) = (4_000, 60_000);
+
+#[derive(Default)]
+struct Worker {
+    process: Option<Child>,
+    /// Since when nobody has run the procedure.
+    idle_since_ms: Option<u64>,
+    attempts: u32,
+    /// Why the last process has left no outcome.
+    fault: Option<String>,
+}
+
+struct Supervisor {
+    config_file: PathBuf,
+    workers: BTreeMap<String, Worker>,
+}
+
+pub(crate) async fn supervise(local: Arc<LocalNode>, register: Arc<Register>) {
+    let mut supervisor = Supervisor {
+        config_file: local.config.file.clone(),
+        workers: BTreeMap::new(),
+    };
+    loop {
+        let looked = tokio::task::spawn_blocking(move || (supervisor.look(), supervisor)).await;
+        let Ok((all, returned)) = looked else { return };
+        supervisor = returned;
+        let value = match all.is_empty() {
+            true => String::new(),
+            false => serde_json::json!(all).to_string(),
+        };
+        let key = procedures::key(&local.node().name);
+        // The peers must know of a step before they see its effects.
+        if local.active().is_some() && register.value(&key).unwrap_or_default() != value {
+            register.announce(&key, value).await;
+        } else {
+            register.set_value(&key, value);
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Call this once, when the daemon starts.
+pub(crate) fn note_start(config_file: &Path, monitor: &Monitor) {
+    for files in Files::unfinished(config_file).unwrap_or_default() {
+        // After a reboot, the service may be back. It is not interrupted again while nobody watches.
+        if matches!(files.lock(), Ok(Some(_))) {
+            let _ = files.ask(Request::Undo);
+        }
+        if let Ok(Some(progress)) = files.progress()
+            && progress.is_down
+        {
+            monitor.roles.hear_procedure(progress.command);
+        }
+    }
+}
+
+fn unreadable(command: &str, path: &Path, error: &io::Error) -> Progress {
+    Progress {
+        command: command.to_owned(),
+        step: "Reading its progress".to_owned(),
+        failure: Some(format!("cannot read {}: {error}", escape::path(path))),
+        ..Progress::default()
+    }
+}
+
+impl Supervisor {
+    fn look(&mut self) -> Vec<Progress> {
+        let unfinished = match Files::unfinished(&self.config_file) {
+            Ok(unfinished) => unfinished,
+            Err(error) => return vec![unreadable("procedure", &self.config_file.with_file_name(""), &error)],
+        };
+        self.workers
+            .retain(|name, worker| worker.is_running() || unfinished.iter().any(|it| it.name == *name));
+        let mut all = Vec::new();
+        for files in &unfinished {
+            match files.progress() {
+                Ok(None) => {}
+                Ok(Some(mut progress)) => {
+                    let worker = self.workers.entry(files.name.clone()).or_default();
+                    worker.keep_running(files, &progress, &self.config_file);
+                    progress.failure = progress.failure.or(worker.fault.clone());
+                    all.push(progress);
+                }
+                Err(error) => all.push(unreadable(&files.name, &files.record(), &error)),
+            }
+        }
+        if all.is_empty() && self.config_file.with_file_name(OLD_MIGRATION_MARKER).exists() {
+            all.push(Progress {
+                command: "migrate".to_owned(),
+                step: "The cut-over".to_owned(),
+                number: 1,
+                total: 1,
+                is_committed: true,
+                is_down: true,
+                failure: Some("an earlier release began it, so repeat that command".to_owned()),
+                ..Progress::default()
+            });
+        }
+        all
+    }
+}
+
+impl Worker {
+    fn is_running(&mut self) -> bool {
+        match self.process.as_mut().map(Child::try_wait) {
+            Some(Ok(None)) => return true,
+            Some(Ok(Some(status))) if !status.success() => {
+                self.fault = Some(format!(
+                    "continuing it has failed ({status}); see `journalctl -u holdfast`"
+                ));
+            }
+            _ => {}
+        }
+        self.process = None;
+        false
+    }
+
+    fn keep_running(&mut self, files: &Files, progress: &Progress, config_file: &Path) {
+        if self.is_running() {
+            self.idle_since_ms = None;
+            return;
+        }
+        if !matches!(files.lock(), Ok(Some(_))) {
+            *self = Self::default();
+            return;
+        }
+        let delay_ms = match progress.failure.is_some() || self.fault.is_some() {
+            true => (RETRY_MS.0 << self.attempts.min(8)).min(RETRY_MS.1),
+            false => 0,
+        };
+        if boottime_ms() < *self.idle_since_ms.get_or_insert_with(boottime_ms) + delay_ms {
+            return;
+        }
+        tracing::info!(command = progress.command, "continuing an unfinished procedure");
+        (self.attempts, self.idle_since_ms) = (self.attempts + u32::from(delay_ms > 0), None);
+        match start(files, config_file) {
+            Ok(process) => self.process = Some(process),
+            Err(error) => self.fault = Some(format!("cannot start `holdfast procedure continue`: {error}")),
+        }
+    }
+}
+
+fn start(files: &Files, config_file: &Path) -> io::Result<Child> {
+    // The kernel adds this suffix when an upgrade has replaced the program.
+    let program = std::env::current_exe()?;
+    let replaced = program.to_str().and_then(|path| path.strip_suffix(" (deleted)"));
+    Command::new(replaced.map_or(program.as_path(), Path::new))
+        .args(["procedure", "continue", &files.name, "--unattended", "--config"])
+        .arg(config_file)
+        .env_remove("NOTIFY_SOCKET")
+        .stdin(Stdio::null())
+        .spawn()
+}

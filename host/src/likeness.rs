@@ -1,0 +1,115 @@
+//! Compares the accounts and images of the PBX's server with those of the nodes that will stand in for it.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::{fs, io};
+
+use anyhow::{Context as _, Result};
+use holdfast_config::{Compose, Unit, UnitControl};
+use holdfast_proto::control::Account;
+use holdfast_proto::setup::Image;
+use holdfast_status::requirements::differing_account;
+use nix::errno::Errno;
+use nix::unistd::{Group, User};
+
+use crate::{escape, output};
+
+/// The tree may have millions of files, so only its top is sampled, breadth first.
+const ENTRIES_MAX: usize = 5000;
+const PER_DIRECTORY: usize = 100;
+/// Accounts from this id on belong to people, whose files the PBX does not own.
+const FIRST_PERSON: u32 = 1000;
+
+/// Some name services report an unknown name as an error.
+fn if_known<T>(lookup: nix::Result<Option<T>>) -> nix::Result<Option<T>> {
+    lookup.or_else(|error| if error == Errno::ENOENT { Ok(None) } else { Err(error) })
+}
+
+/// Returns the owners of the directories, and the system accounts that own something in them, if they have a name.
+pub fn owners(directories: &[PathBuf]) -> Result<Vec<Account>> {
+    let (mut ids, mut left) = (BTreeSet::new(), ENTRIES_MAX);
+    let mut pending = VecDeque::from_iter(directories.iter().map(|it| it.join(".")));
+    while let Some(path) = pending.pop_front() {
+        let is_top = directories.contains(&path);
+        let mut visit = || -> io::Result<()> {
+            let meta = fs::symlink_metadata(&path)?;
+            let owners = [(meta.uid(), false), (meta.gid(), true)];
+            ids.extend(
+                owners
+                    .into_iter()
+                    .filter(|(id, _)| *id != 0 && (is_top || *id < FIRST_PERSON)),
+            );
+            if meta.is_dir() {
+                for entry in fs::read_dir(&path)?.take(left.min(PER_DIRECTORY)) {
+                    pending.push_back(entry?.path());
+                    left -= 1;
+                }
+            }
+            Ok(())
+        };
+        match visit() {
+            // The PBX is running.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            visited => visited.with_context(|| format!("reading {}", escape::path(&path)))?,
+        }
+    }
+    let mut named = Vec::new();
+    for (id, group) in ids {
+        let name = match group {
+            true => if_known(Group::from_gid(id.into())).map(|found| found.map(|it| it.name)),
+            false => if_known(User::from_uid(id.into())).map(|found| found.map(|it| it.name)),
+        };
+        let name = name.with_context(|| format!("looking up the id {id}"))?;
+        named.extend(name.map(|name| Account { group, id, name }));
+    }
+    Ok(named)
+}
+
+/// Returns what is wrong with this machine's account of the same name. One that does not exist runs nothing here.
+pub(crate) fn compare_account(account: &Account, source: &str) -> Option<String> {
+    let here = match account.group {
+        true => if_known(Group::from_name(&account.name)).map(|found| found.map(|it| it.gid.as_raw())),
+        false => if_known(User::from_name(&account.name)).map(|found| found.map(|it| it.uid.as_raw())),
+    };
+    match here {
+        Ok(here) => differing_account(account, Some(here?), source)
+            .map(|notice| format!("{}. {}", notice.what, notice.advice.trim_end_matches('.'))),
+        Err(error) => Some(format!("cannot look up the account {}: {error}", account.name)),
+    }
+}
+
+/// Returns the beginning of a command line that reaches the project's engine.
+pub fn with_engine(compose: &Compose, program: &[&str]) -> Vec<String> {
+    let socket = compose.docker_socket.iter();
+    let prefix = socket.flat_map(|socket| ["env".to_owned(), format!("DOCKER_HOST=unix://{}", socket.display())]);
+    prefix.chain(program.iter().map(|word| (*word).to_owned())).collect()
+}
+
+pub fn image_layers(compose: &Compose, image: &str) -> Result<String> {
+    let inspect = [
+        "docker",
+        "image",
+        "inspect",
+        "--format={{json .RootFS.Layers}}",
+        "--",
+        image,
+    ];
+    Ok(output(&with_engine(compose, &inspect))?.trim().to_owned())
+}
+
+/// Returns what is wrong with this machine's image of the same name.
+pub(crate) fn compare_image(image: &Image, units: &[Unit], source: &str) -> Option<String> {
+    let UnitControl::Compose(compose) = &units.iter().find(|unit| unit.name == image.unit)?.control else {
+        return None;
+    };
+    let name = &image.name;
+    let problem = match image_layers(compose, name) {
+        Ok(layers) if layers == image.layers => return None,
+        Ok(_) => format!("its image {name} differs from that of {source}"),
+        Err(error) => format!("it lacks the image {name} ({error:#})"),
+    };
+    Some(format!(
+        "{problem}. Copy it with `docker save {name}` on {source} and `docker load` here"
+    ))
+}

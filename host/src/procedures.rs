@@ -1,0 +1,118 @@
+//! The files in which a node keeps the progress of its procedures. Whoever holds a procedure's lock is running it.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use holdfast_config::atomic_file;
+use holdfast_status::procedures::Progress;
+use rustix::fs::{FlockOperation, flock};
+
+/// Release 5a04c3b keeps this file next to the configuration during a migration. It lists the directories.
+pub const OLD_MIGRATION_MARKER: &str = "migrating";
+
+/// What is asked of whoever runs a procedure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Request {
+    /// Undo it, if that is still possible.
+    Undo,
+    /// Undo it, or else give up its remaining steps.
+    Abort,
+}
+
+/// The files of one kind of procedure.
+#[derive(Clone)]
+pub struct Files {
+    directory: PathBuf,
+    pub name: String,
+}
+
+fn unless_missing<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
+    match outcome {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}
+
+impl Files {
+    pub fn new(config_file: &Path, name: &str) -> Self {
+        Self {
+            directory: config_file.with_file_name("procedures"),
+            name: name.to_owned(),
+        }
+    }
+
+    /// Returns the procedures that have begun and not ended.
+    pub fn unfinished(config_file: &Path) -> io::Result<Vec<Self>> {
+        let mut found = Vec::new();
+        for entry in unless_missing(fs::read_dir(Self::new(config_file, "").directory))?
+            .into_iter()
+            .flatten()
+        {
+            let name = entry?.file_name();
+            let name = name.to_str().and_then(|name| name.strip_suffix(".json"));
+            found.extend(name.map(|name| Self::new(config_file, name)));
+        }
+        found.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(found)
+    }
+
+    fn path(&self, extension: &str) -> PathBuf {
+        self.directory.join(format!("{}.{extension}", self.name))
+    }
+
+    pub fn record(&self) -> PathBuf {
+        self.path("json")
+    }
+
+    pub fn read(&self) -> io::Result<Option<Vec<u8>>> {
+        unless_missing(fs::read(self.record()))
+    }
+
+    pub fn progress(&self) -> io::Result<Option<Progress>> {
+        Ok(self.read()?.as_deref().map(Progress::of_record).transpose()?)
+    }
+
+    /// A record may quote the configuration, which can hold secrets.
+    pub fn write(&self, record: &[u8]) -> io::Result<()> {
+        atomic_file::write(&self.record(), record, 0o600)
+    }
+
+    pub fn remove(&self) -> io::Result<()> {
+        unless_missing(fs::remove_file(self.record()))?;
+        File::open(&self.directory)?.sync_all()?;
+        self.withdraw_request()
+    }
+
+    /// Returns nothing if another process has the lock. It lasts until the file is closed.
+    pub fn lock(&self) -> io::Result<Option<File>> {
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.directory)?;
+        let file = File::options().create(true).append(true).open(self.path("lock"))?;
+        match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+            Err(rustix::io::Errno::WOULDBLOCK) => Ok(None),
+            locked => Ok(locked.map(|()| Some(file))?),
+        }
+    }
+
+    pub fn request(&self) -> Option<Request> {
+        let is_asked = |extension| self.path(extension).exists();
+        (is_asked("abort").then_some(Request::Abort)).or(is_asked("undo").then_some(Request::Undo))
+    }
+
+    pub fn ask(&self, request: Request) -> io::Result<()> {
+        let extension = match request {
+            Request::Undo => "undo",
+            Request::Abort => "abort",
+        };
+        File::create(self.path(extension)).map(drop)
+    }
+
+    pub fn withdraw_request(&self) -> io::Result<()> {
+        let remove = |extension| unless_missing(fs::remove_file(self.path(extension))).map(drop);
+        remove("abort").and(remove("undo"))
+    }
+}
