@@ -196,10 +196,12 @@ pub(crate) fn service(cluster: &Cluster<'_>) -> State {
     };
     let units = Vec::from_iter(agent.units.iter().filter(|unit| unit.state != "healthy").map(describe)).join(", ");
     if agent.gives_up {
-        State::Failed(format!(
-            "the PBX cannot serve on {name}: {}",
-            agent.not_eligible_because.join("; ")
-        ))
+        let alarms = agent.notices.iter().filter(|notice| notice.serious);
+        let reasons = match agent.not_eligible_because.is_empty() {
+            true => Vec::from_iter(alarms.map(|notice| notice.what.clone())),
+            false => agent.not_eligible_because.clone(),
+        };
+        State::Failed(format!("the PBX cannot serve on {name}: {}", reasons.join("; ")))
     } else if !cluster.status.vip.is_empty() && !agent.vip_held {
         State::Stalled(format!("{name} does not hold the VIP"))
     } else if agent.units.is_empty() {

@@ -138,7 +138,8 @@ pub(crate) fn of(directory: &Path) -> Result<Vec<User>> {
     let directory = directory.canonicalize().with_context(|| reading(directory))?;
     let host = mounts::read(Path::new("/proc/self")).context("reading /proc/self/mountinfo")?;
     let (tree, mut found) = (Tree::new(&directory, &host), Vec::new());
-    for process in mounts::processes() {
+    // The init process has no data open, and may have more privileges than root.
+    for process in mounts::processes().filter(|process| !process.ends_with("1")) {
         match examine(&process, &tree, &host) {
             Err(error) if has_gone(&error) => {}
             user => found.extend(user.with_context(|| reading(&process))?),

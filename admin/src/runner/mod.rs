@@ -13,6 +13,8 @@ pub(crate) use self::step::{Action, Check, Effect, Mark, Procedure, Step};
 use crate::outcome::{State, Waiter};
 
 const RETRY_AFTER: Duration = Duration::from_secs(2);
+/// A wait for a guard is shown only after this long, and no more often.
+const QUIET_FOR: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(200);
 
 /// The cluster and its machines, or a model of them.
@@ -62,7 +64,7 @@ fn unmet<'a>(system: &mut dyn System, guards: impl Iterator<Item = &'a Check>, p
             open.push(guard);
         }
     }
-    let (deadline, mut shown) = (system.now() + patience, String::new());
+    let (deadline, mut shown, mut quiet_until) = (system.now() + patience, String::new(), system.now() + QUIET_FOR);
     loop {
         let (mut found, mut may_pass) = (Vec::new(), true);
         open.retain(|guard| {
@@ -75,7 +77,8 @@ fn unmet<'a>(system: &mut dyn System, guards: impl Iterator<Item = &'a Check>, p
         if found.is_empty() || !may_pass || system.now() >= deadline {
             return found;
         }
-        if std::mem::replace(&mut shown, found[0].clone()) != found[0] {
+        if system.now() >= quiet_until && std::mem::replace(&mut shown, found[0].clone()) != found[0] {
+            quiet_until = system.now() + QUIET_FOR;
             system.say(&format!("Waiting: {shown}"));
         }
         system.pause(POLL);

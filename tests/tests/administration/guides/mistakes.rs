@@ -93,13 +93,13 @@ fn a_migration_is_refused_undone_or_completed_and_says_how_to_go_back() {
     );
     sh(
         n2,
-        "useradd --system --uid 901 voice; chown voice /var/lib/pbx; holdfast maintenance on",
+        "useradd --system --uid 901 phones; chown phones /var/lib/pbx; holdfast maintenance on",
     );
-    sh(n3, "useradd --system --uid 902 voice");
+    sh(n3, "useradd --system --uid 902 phones");
     let output = refused(n2, &format!("{migrate} --dry-run"), "of other.service");
-    assert!(output.contains("usermod --uid 901 voice") && output.contains("maintenance off"));
+    assert!(output.contains("usermod --uid 901 phones") && output.contains("maintenance off"));
     sh(n2, "systemctl stop other; holdfast maintenance off");
-    sh(n3, "usermod --uid 901 voice");
+    sh(n3, "usermod --uid 901 phones");
     assert!(sh(n2, &format!("{migrate} --dry-run")).contains("Stopping the PBX. This interrupts calls."));
     refused(n2, &format!("{migrate} --stop true"), "still in use by sh");
     assert_eq!(n2.main_process("pbx").unwrap(), pbx);
@@ -189,7 +189,8 @@ fn a_migration_that_an_earlier_release_has_left_is_completed() {
     // This is what 5a04c3b has done when it has set the directory aside.
     sh(
         n1,
-        "holdfast switchover n1; holdfast pbx stop; holdfast node drain n2; holdfast node drain n3
+        "holdfast status | grep '^n1 is active' || holdfast switchover n1
+        holdfast pbx stop; holdfast node drain n2; holdfast node drain n3
         printf /var/lib/pbx >/etc/holdfast/migrating; systemctl disable --now pbx
         holdfast import /var/lib/pbx --final; mv /var/lib/pbx /var/lib/pbx.before-holdfast",
     );
