@@ -1,7 +1,10 @@
 //! The PBX as it runs before the migration: what belongs to it, how it is stopped, and how it is started again.
 
 use std::collections::BTreeSet;
+use std::io::{Read as _, Seek as _};
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
+use std::process::Stdio;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_config::{Compose, Unit, UnitControl};
@@ -65,6 +68,30 @@ fn shell(line: &str) -> Result<Command> {
     ))
 }
 
+/// Runs a command that may leave the PBX running behind it, which must outlive the terminal and must not be waited for.
+fn run_detached(words: &[String]) -> Result<()> {
+    let mut complaint = tempfile::tempfile().context("creating a temporary file")?;
+    let mut child = std::process::Command::new(&words[0]);
+    child
+        .args(&words[1..])
+        .process_group(0)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null());
+    let status = child
+        .stderr(complaint.try_clone()?)
+        .status()
+        .context("running the command of --start")?;
+    let mut text = Vec::new();
+    if !status.success() {
+        complaint.rewind().and_then(|()| complaint.read_to_end(&mut text))?;
+        bail!(
+            "the command of --start failed ({status}): {}",
+            String::from_utf8_lossy(&text).trim()
+        );
+    }
+    Ok(())
+}
+
 /// Returns these properties of a systemd unit, as words.
 fn properties(unit: &str, names: &str) -> Result<Vec<String>> {
     words_of(&[
@@ -111,6 +138,13 @@ pub(crate) struct OldPbx {
     containers: Vec<String>,
     /// Those of `containers` that belong to no project.
     single_containers: Vec<String>,
+    /// The services that require one of the PBX's, and so would stop with it for good.
+    dependents: Vec<String>,
+    /// With `--stop`: the programs that used the data, and those of them that were gone when the undo began.
+    programs: BTreeSet<String>,
+    awaited: BTreeSet<String>,
+    /// An earlier release has stopped the PBX, so every part counts as having run.
+    has_been_stopped: bool,
     /// A stop may have been cut short, and Docker may still be carrying it out.
     may_be_stopping: bool,
     #[serde(skip)]
@@ -118,7 +152,6 @@ pub(crate) struct OldPbx {
 }
 
 impl OldPbx {
-    /// With `has_been_stopped`, every part counts as running.
     pub(crate) fn survey(
         units: &[Unit],
         directories: &[PathBuf],
@@ -129,34 +162,58 @@ impl OldPbx {
             stop: stop.map_or_else(|| stop_commands(units), |line| Ok(vec![shell(line)?]))?,
             start: start.map(shell).transpose()?,
             is_custom: stop.is_some(),
-            docker: vec!["docker".to_owned()],
-            may_be_stopping: !has_been_stopped,
+            has_been_stopped,
             ..Self::default()
         };
+        this.look(units, directories)?;
+        Ok(this)
+    }
+
+    /// Notes what the PBX consists of now, and which parts run.
+    pub(crate) fn look(&mut self, units: &[Unit], directories: &[PathBuf]) -> Result<()> {
+        *self = Self {
+            stop: self.stop.clone(),
+            start: self.start.clone(),
+            is_custom: self.is_custom,
+            has_been_stopped: self.has_been_stopped,
+            may_be_stopping: !self.has_been_stopped,
+            docker: vec!["docker".to_owned()],
+            ..Self::default()
+        };
+        let mut own = Vec::new();
         for unit in units {
             match &unit.control {
-                UnitControl::Systemd { unit } => this.add_service(unit, has_been_stopped)?,
-                UnitControl::Compose(compose) => this.add_project(&unit.name, compose, has_been_stopped)?,
+                UnitControl::Systemd { unit } => {
+                    self.add_service(unit, self.has_been_stopped)?;
+                    own.extend(properties(unit, "Id,ConsistsOf")?);
+                }
+                UnitControl::Compose(compose) => self.add_project(&unit.name, compose, self.has_been_stopped)?,
                 _ => {}
             }
         }
-        for directory in directories.iter().filter(|it| stop.is_some() && it.is_dir()) {
+        let is_dependent = |name: &&String| name.ends_with(".service") && !own.contains(name);
+        if !self.is_custom {
+            self.dependents = self.active.iter().filter(is_dependent).cloned().collect();
+            return Ok(());
+        }
+        for directory in directories.iter().filter(|it| it.is_dir()) {
             for user in users::of(directory)? {
                 match (user.container(), user.service()) {
-                    _ if this.includes(&user) => {}
+                    _ if self.includes(&user) => {}
                     (Some(id), _) => {
-                        this.containers.push(id.to_owned());
-                        this.single_containers.push(id.to_owned());
+                        self.containers.push(id.to_owned());
+                        self.single_containers.push(id.to_owned());
                     }
                     // The cgroups may be those of a host on which this machine is a container.
                     (None, Some(service)) if run(&["systemctl", "is-active", "--", service]).is_ok() => {
-                        this.add_service(service, false)?;
+                        self.add_service(service, false)?;
                     }
                     (None, _) => {}
                 }
+                self.programs.insert(user.program);
             }
         }
-        Ok(this)
+        Ok(())
     }
 
     /// Returns a PBX of which nothing is known, so that none of its processes is taken for another user.
@@ -180,7 +237,10 @@ impl OldPbx {
         // systemd stops the services that are a part of a unit or require it.
         let related = properties(unit, "Id,ConsistsOf,BoundBy,RequiredBy")?;
         let related = related.into_iter().filter(|name| name.ends_with(".service"));
-        let own = with_triggers(unit)?;
+        let mut own = with_triggers(unit)?;
+        // The unit may have been named by an alias.
+        own.splice(own.len() - 1.., properties(unit, "Id")?);
+        let unit = own.last().cloned().unwrap_or_default();
         for name in own.iter().cloned().chain(related) {
             if self.services.contains(&name) {
                 continue;
@@ -238,7 +298,8 @@ impl OldPbx {
 
     fn has_running_parts(&self) -> bool {
         let has_containers = !self.containers.is_empty() || self.projects.iter().any(|it| !it.services.is_empty());
-        has_containers || !self.active.is_empty()
+        // A socket or a timer alone is no running PBX.
+        has_containers || self.active.iter().any(|name| name.ends_with(".service"))
     }
 
     pub(crate) fn was_running(&self) -> bool {
@@ -269,6 +330,15 @@ impl OldPbx {
             found.is_empty(),
             "{}. Stop that first, or make it one of the units",
             found.join("; ")
+        );
+        Ok(())
+    }
+
+    pub(crate) fn ensure_nothing_depends(&self) -> Result<()> {
+        ensure!(
+            self.dependents.is_empty(),
+            "systemd would stop {} with the PBX, and nothing would start it again. Make it one of the units, or disable it first",
+            words::list(&self.dependents)
         );
         Ok(())
     }
@@ -308,38 +378,73 @@ impl OldPbx {
             // A container that is still stopping would count as started. Only the start has to succeed.
             let _ = self.stop();
         }
-        if self.was_running() && !self.can_be_started() {
-            let is_unused = self.ensure_unused(directories, false).is_ok();
+        let is_by_hand = self.start.is_some() || (self.is_custom && !self.can_be_started());
+        let gone = if is_by_hand {
+            self.gone(directories)?
+        } else {
+            BTreeSet::new()
+        };
+        // The operator's command may not be repeatable, and a reboot may have started the PBX.
+        let needs_start = is_by_hand && !self.is_back(&gone);
+        if needs_start {
+            self.awaited = gone;
             ensure!(
-                !is_unused,
+                self.start.is_some(),
                 "it is not known how to start the PBX. Start it as before; its data is unchanged"
             );
         }
         let with = |first: Command, names: &[String]| (!names.is_empty()).then(|| command(&first, names));
         let mut all = vec![with(command(&["systemctl"], ["enable", "--"]), &self.enabled)];
-        match &self.start {
-            Some(start) => all.push(Some(start.clone())),
-            None => {
-                // A socket cannot be started while its service runs, so each unit is started by itself.
-                all.extend(
-                    self.active
-                        .iter()
-                        .map(|name| Some(command(&["systemctl", "start", "--"], [name]))),
-                );
-                all.extend(
-                    self.projects
-                        .iter()
-                        .map(|it| with(command(&it.compose, ["start"]), &it.services)),
-                );
-                all.push(with(command(&self.docker, ["start"]), &self.single_containers));
-            }
+        if self.start.is_none() {
+            // A socket cannot be started while its service runs, so each unit is started by itself.
+            all.extend(
+                self.active
+                    .iter()
+                    .map(|name| Some(command(&["systemctl", "start", "--"], [name]))),
+            );
+            all.extend(
+                self.projects
+                    .iter()
+                    .map(|it| with(command(&it.compose, ["start"]), &it.services)),
+            );
+            all.push(with(command(&self.docker, ["start"]), &self.single_containers));
         }
-        Vec::from_iter(all.iter().flatten().map(|words| run(words)))
-            .into_iter()
-            .collect()
+        let mut outcomes = Vec::from_iter(all.iter().flatten().map(|words| run(words)));
+        outcomes.extend(
+            self.start
+                .iter()
+                .filter(|_| needs_start)
+                .map(|words| run_detached(words)),
+        );
+        outcomes.into_iter().collect()
     }
 
-    pub(crate) fn ensure_running(&self) -> Result<()> {
+    /// Returns the programs that used the data at first and do not now.
+    fn gone(&self, directories: &[PathBuf]) -> Result<BTreeSet<String>> {
+        let mut gone = self.programs.clone();
+        for directory in directories {
+            for user in users::of(directory)? {
+                gone.remove(&user.program);
+            }
+        }
+        Ok(gone)
+    }
+
+    fn is_back(&self, gone: &BTreeSet<String>) -> bool {
+        (!self.programs.is_empty() && gone.is_empty()) || !self.awaited.is_subset(gone)
+    }
+
+    pub(crate) fn ensure_running(&self, directories: &[PathBuf]) -> Result<()> {
+        // The operator's command need not start the PBX in the way in which it ran.
+        if self.start.is_some() && !self.programs.is_empty() {
+            let gone = self.gone(directories)?;
+            ensure!(
+                self.is_back(&gone),
+                "the data is not in use by {}",
+                words::list(&Vec::from_iter(gone))
+            );
+            return Ok(());
+        }
         for name in &self.active {
             ensure!(properties(name, "ActiveState")? == ["active"], "{name} is not running");
         }

@@ -14,7 +14,7 @@ use holdfast_host::mounts::{self, Mount};
 use crate::escape;
 
 pub(crate) struct User {
-    program: String,
+    pub(crate) program: String,
     process: PathBuf,
     /// The parts of the process's cgroup paths.
     groups: Vec<String>,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 use holdfast_config::Config;
-use holdfast_host::procedures::Files;
+use holdfast_host::procedures::{Files, Request};
 use holdfast_proto::control::ClusterStatus;
 use holdfast_proto::failover::DrillResult;
 
@@ -73,7 +73,7 @@ impl Context<'_> {
     /// Runs a wait that has no short limit, until it ends or the procedure of this name is aborted.
     pub(super) fn unless_aborted(&self, name: &str, wait: impl Future<Output = Result<()>>) -> Result<()> {
         let aborted = async {
-            while self.files(name).request().is_none() {
+            while self.files(name).request() != Some(Request::Abort) {
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
         };

@@ -178,8 +178,9 @@ impl Tour {
         if node != active {
             cluster::switch(cx, &node, |active| active == node)?;
             block_on(wait_for_takeover(&cx.socket, &node, None, &cx.show()))?;
-            block_on(Waiter::new(REJOINS_WITHIN).run(&cx.socket, &cx.show(), is_possible))?;
         }
+        // The peers' reports lag, so their readiness must last.
+        block_on(Waiter::new(REJOINS_WITHIN).run(&cx.socket, &cx.show(), is_possible))?;
         let DrillResult { to, failure, .. } = fail(cx, node.clone())?;
         let successor = if to.is_empty() { "no node" } else { &to };
         ensure!(failure.is_empty(), "{successor} took over from {node}: {failure}");

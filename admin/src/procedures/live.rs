@@ -163,6 +163,11 @@ impl System for Live<'_> {
         self.files.request()
     }
 
+    fn withdraw_request(&mut self) {
+        // It is withdrawn again before every step.
+        let _ = self.files.withdraw_request();
+    }
+
     fn now(&self) -> Duration {
         self.clock.elapsed()
     }

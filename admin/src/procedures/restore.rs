@@ -91,6 +91,10 @@ impl Restore<'_> {
         let classes = classes(cx)?;
         let rules = Rules::new(&classes, !delete_newer_recordings, selection);
         let work = self.work_directory(&status, &mount)?;
+        ensure!(
+            !cx.is_dry_run || earlier.is_none() || resumed.is_some() || work.find()?.is_none(),
+            "this dry run would delete the download of the unfinished restore. Choose another --work-dir"
+        );
         let comparison = Comparison {
             backup: &backup::download(self.repository, &backup, &rules, &mount, &work, cx.console)?,
             mount: &mount,

@@ -317,14 +317,20 @@ pub fn abort(cx: &Context<'_>, name: Option<&str>, force: bool) -> Result<()> {
     files.ask(Request::Abort).context("asking for the abort")?;
     let session = Session::acquire(cx, &files.name, true)?;
     if force {
+        let command = files.progress().ok().flatten().map(|it| it.command);
         files.remove().context("removing the progress")?;
+        session.wait_until_unlisted(command.as_deref().unwrap_or(&files.name));
         cx.say("The procedure is forgotten. Nothing was undone, and its orders stay; see `holdfast status`.");
         return Ok(());
     }
     if let Some(Record { mut procedure, job, .. }) = session.earlier()? {
+        // The process that has just left may have found the request too late.
+        files.ask(Request::Abort).context("asking for the abort")?;
         let mut live = Live::new(cx, &files, job);
-        if let outcome @ Outcome::Unfinished(_) = session.drive(&mut live, &mut procedure, true) {
-            session.conclude(&live, &procedure, outcome)?;
+        let outcome = session.drive(&mut live, &mut procedure, true);
+        files.withdraw_request()?;
+        if matches!(outcome, Outcome::Unfinished(_) | Outcome::Postponed(_)) {
+            return session.conclude(&live, &procedure, outcome).map(drop);
         }
     }
     files.withdraw_request()?;

@@ -25,6 +25,7 @@ pub(crate) trait System {
     /// Makes the progress durable. `None` removes it.
     fn save(&mut self, procedure: Option<&Procedure>) -> Result<()>;
     fn request(&mut self) -> Option<Request>;
+    fn withdraw_request(&mut self);
     fn now(&self) -> Duration;
     fn pause(&mut self, time: Duration);
     fn say(&mut self, line: &str);
@@ -183,24 +184,35 @@ impl<'a> Runner<'a> {
     }
 
     pub(crate) fn is_committed(&mut self) -> bool {
-        self.procedure
+        // An undo that has begun is completed, and what cannot be observed counts as not having happened.
+        let may_have_passed = self.procedure.undo_because.is_none();
+        for step in self
+            .procedure
             .steps
-            .iter()
-            .any(|step| match (&step.commits, step.mark) {
-                (None, _) | (_, Mark::New) => false,
-                (Some(_), Mark::Done) => true,
-                // An undo that has begun is completed, and what cannot be observed counts as not having happened.
-                (Some(check), Mark::Begun) => {
-                    self.procedure.undo_because.is_none() && self.system.check(check).obstacle().is_none()
-                }
-            })
+            .iter_mut()
+            .filter(|it| may_have_passed && it.mark == Mark::Begun)
+        {
+            if let Some(check) = step
+                .commits
+                .as_mut()
+                .filter(|it| self.system.check(it).obstacle().is_none())
+            {
+                *check = Check::Always;
+            }
+        }
+        self.procedure.is_committed()
     }
 
     fn observe(&mut self) -> Seen {
+        let (is_committed, is_down) = (self.is_committed(), self.procedure.is_down());
+        // An abort that came too late must not take effect once the PBX has started.
+        if is_committed && is_down {
+            self.system.withdraw_request();
+        }
         Seen {
-            is_committed: self.is_committed(),
+            is_committed,
             has_failed: self.procedure.undo_because.is_some(),
-            is_down: self.procedure.is_down(),
+            is_down,
             request: self.system.request(),
             absent: self.absent.clone(),
         }
@@ -233,7 +245,10 @@ impl<'a> Runner<'a> {
         let step = self.procedure.steps[index].clone();
         // What an earlier run has begun may come to its end while the guards are awaited.
         let is_done = self.is_evident(&step) || {
-            self.check_guards(&step)?;
+            // The guards of the point of no return are the conditions for passing it, and hold up nothing afterwards.
+            if !seen.is_committed || self.procedure.steps[index..].iter().all(|it| it.commits.is_none()) {
+                self.check_guards(&step)?;
+            }
             step.mark == Mark::Begun && self.is_evident(&step)
         };
         if !is_done {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use holdfast_status::orders;
 use holdfast_status::procedures::Progress;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +23,8 @@ pub(crate) enum Action {
 
     ApplyClasses,
     Import,
+    /// Notes again what the old PBX consists of and which parts run.
+    SurveyOldPbx,
     StopOldPbx,
     StartOldPbx,
     FinalPass,
@@ -200,6 +203,15 @@ impl Procedure {
         self.begun().any(Step::interrupts)
     }
 
+    /// Returns true if it is known that the point of no return has been passed.
+    pub(super) fn is_committed(&self) -> bool {
+        self.begun().any(|step| match step.commits {
+            Some(Check::Always) => true,
+            Some(_) => step.mark == Mark::Done,
+            None => false,
+        })
+    }
+
     pub(crate) fn is_down(&self) -> bool {
         let has_started = |step: &Step| step.effect == Effect::Starts && step.mark == Mark::Done;
         self.begun().any(|step| step.effect == Effect::Stops) && !self.steps.iter().any(has_started)
@@ -224,18 +236,21 @@ impl Procedure {
                 _ => {}
             }
         }
-        let is_final = |step: &Step| match step.commits {
-            Some(Check::Always) => true,
-            Some(_) => step.mark == Mark::Done,
-            None => false,
-        };
+        // An order to stop that outlasts the step that `Starts` is meant for the operator to end.
+        if self
+            .steps
+            .iter()
+            .any(|step| step.effect == Effect::Starts && step.mark == Mark::Done)
+        {
+            orders.retain(|key| key != orders::STOP);
+        }
         Progress {
             command: self.command.clone(),
             step: self.steps.get(at).map(|step| step.title.clone()).unwrap_or_default(),
             number: at + 1,
             total: self.steps.len(),
             is_undoing: self.undo_because.is_some(),
-            is_committed: self.begun().any(is_final),
+            is_committed: self.is_committed(),
             is_down: self.is_down(),
             reconfigures: self.steps.iter().any(|step| step.actions.contains(&Action::Configure)),
             orders,

@@ -54,11 +54,13 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.now.boot_ms < self.isolated_until_ms
     }
 
-    /// Returns true if a drill drops this message. The first heartbeat of a new leader ends the isolation.
-    pub(super) fn drill_drops(&mut self, message: &PeerMessage) -> bool {
+    /// Returns true if a drill drops this message. The first heartbeat of a new leader ends the isolation, unless that
+    /// never serves and so might hand the role back.
+    pub(super) fn drill_drops(&mut self, from: u64, message: &PeerMessage) -> bool {
         if let PeerMessage::Raft(raft) = message
             && raft.message.msg_type == MessageType::MsgHeartbeat
             && raft.message.term > self.core.term()
+            && self.core.priority_of(from) > 0
         {
             self.isolated_until_ms = 0;
         }

@@ -80,7 +80,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             _ => None,
         };
         if self.withdrawn
-            || self.drill_drops(&message)
+            || self.drill_drops(from.0, &message)
             || state.is_some_and(|state| self.hear_history(from, state))
             || self.peers.get(&from.0).is_some_and(|peer| peer.is_obsolete_survivor)
             || !self.store_ids.is_heard(from.0)

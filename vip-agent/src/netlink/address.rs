@@ -7,7 +7,7 @@
 use std::net::IpAddr;
 
 use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, CacheInfo};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::{Netlink, ask, list};
 use crate::error::Result;
@@ -59,6 +59,7 @@ impl Netlink {
                 interface = message.header.index,
                 "removing a second instance of the VIP"
             );
+            spare_secondaries(&message);
             ask(
                 "removing a second instance of the VIP",
                 self.handle.address().del(message).execute(),
@@ -73,6 +74,7 @@ impl Netlink {
         self.is_held = false;
         for message in self.addresses().await? {
             if address_of(&message) == Some(self.vip) {
+                spare_secondaries(&message);
                 // It may have run out since it was listed: what counts is what is read back.
                 let _ = ask("removing the VIP", self.handle.address().del(message).execute()).await;
             }
@@ -91,6 +93,15 @@ impl Netlink {
 
     pub(super) async fn addresses(&self) -> Result<Vec<AddressMessage>> {
         list("listing the addresses", self.handle.address().get().execute()).await
+    }
+}
+
+/// Deleting the first IPv4 address of a network also deletes the others, unless the kernel is told to promote one. A VIP
+/// that the network files have added can be that first address.
+fn spare_secondaries(doomed: &AddressMessage) {
+    let is_in_network = address_of(doomed).is_some_and(|it| it.is_ipv4() && doomed.header.prefix_len < host_prefix(it));
+    if is_in_network && let Err(error) = std::fs::write("/proc/sys/net/ipv4/conf/all/promote_secondaries", "1") {
+        warn!(%error, "cannot set promote_secondaries; removing the VIP may remove this node's own address");
     }
 }
 

@@ -96,9 +96,19 @@ impl Job {
             }
             Check::AcceptsConfiguration => met(block_on(cluster::apply(cx, &self.text, true))),
             Check::VipIsAvailable => met(self.describe_vip(cx).map(drop)),
-            Check::OnlyPbxUsesData => met(self.old.ensure_unused(directories, true)),
+            Check::OnlyPbxUsesData => {
+                let found = [
+                    self.old.ensure_unused(directories, true),
+                    self.old.ensure_nothing_depends(),
+                ];
+                let found = Vec::from_iter(found.iter().filter_map(|it| Some(format!("{:#}", it.as_ref().err()?))));
+                Ok(State::once(found.is_empty(), found.join("\n  ")))
+            }
             Check::DataIsUnused => met(self.old.ensure_unused(directories, false)),
-            Check::OldPbxRuns => self.old.ensure_running().map(|()| State::Good(String::new())),
+            Check::OldPbxRuns => self
+                .old
+                .ensure_running(directories)
+                .map(|()| State::Good(String::new())),
             Check::DataIsSetAside => Ok(State::once(
                 aside(&directories[0]).symlink_metadata().is_ok(),
                 "the old data is in its place",
@@ -117,6 +127,15 @@ impl Job {
             )),
             Action::Import => self.import(cx),
             Action::Confirm => self.confirm(cx),
+            Action::SurveyOldPbx => {
+                let was_running = self.old.was_running();
+                self.old.look(&self.future(cx)?.units, self.data.directories())?;
+                ensure!(
+                    self.old.was_running() == was_running,
+                    "the PBX was started or stopped meanwhile. Repeat the command; it imports only the changes"
+                );
+                Ok(())
+            }
             Action::StopOldPbx => self.old.stop(),
             Action::StartOldPbx => self.old.start(self.data.directories()),
             Action::FinalPass => self.final_pass(cx),

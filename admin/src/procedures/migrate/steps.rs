@@ -105,7 +105,8 @@ impl Plan<'_> {
         let held = [&[orders::STOP.to_owned()], &drains[..]].concat();
         vec![
             Step::new("Importing the data while the PBX runs", [Action::Import]),
-            Step::new("Estimating the downtime", [Action::Confirm]),
+            // The question may be open for hours.
+            Step::new("Estimating the downtime", [Action::Confirm, Action::SurveyOldPbx]),
             Step {
                 undo: vec![Action::Release(held.clone())],
                 evidence: Some(Check::IsActive(self.names[self.this].to_owned())).filter(|_| self.begun.is_none()),

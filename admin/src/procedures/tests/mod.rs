@@ -169,8 +169,10 @@ fn trial(case: &Case, at: usize, moment: Moment, fault: Fault) -> Result<(), &'s
 
     // The operator fixes the cause, and does nothing else.
     (model.failing, model.is_disk_full) = (None, false);
-    if let Fault::Loses(node) = fault {
-        model.boot(node);
+    match fault {
+        Fault::Loses(node) => model.boot(node),
+        Fault::KilledAndLosesPeer => model.boot(2),
+        _ => {}
     }
     supervise(&mut model);
     model.broken.map_or(Ok(()), Err)?;
@@ -212,6 +214,7 @@ fn faults(case: &Case) -> impl Iterator<Item = (usize, Moment, Fault)> {
         Repeats,
         Killed,
         KilledAndStarted,
+        KilledAndLosesPeer,
         CtrlC,
         Aborted,
         DiskFull,
@@ -290,6 +293,14 @@ fn a_stopped_pbx_stays_stopped() {
         assert_eq!(run(&mut model, procedure, false), Some(Outcome::Finished));
         assert_eq!(model.orders, [STOP.to_owned()].into());
     }
+    // The operator can start it while the migration still waits for a node.
+    let Case {
+        procedure, mut model, ..
+    } = migration("migrate", None, false);
+    model.failing = Some(Action::Prepare(2));
+    assert!(matches!(run(&mut model, procedure, false), Some(Outcome::Postponed(_))));
+    let progress = model.record.unwrap().progress();
+    assert_eq!((progress.orders, &*progress.step), (vec![drain("n3")], "Preparing n3"));
 }
 
 #[test]

@@ -30,6 +30,8 @@ pub(super) enum Fault {
     Killed,
     /// Before the daemon takes over, somebody starts the old PBX.
     KilledAndStarted,
+    /// The third node is lost at the same time.
+    KilledAndLosesPeer,
     CtrlC,
     Aborted,
     /// The progress cannot be saved from now on.
@@ -145,7 +147,7 @@ impl Model {
                 bail!("a lasting fault")
             }
             Fault::Repeats => return self.perform(action, false),
-            Fault::Aborted => self.request = Some(Request::Abort).filter(|_| !self.is_past_return_and_down()),
+            Fault::Aborted => self.request = Some(Request::Abort),
             Fault::DiskFull => self.is_disk_full = true,
             Fault::Loses(node) => self.lose(node),
             Fault::Reboots => {
@@ -154,6 +156,7 @@ impl Model {
             }
             Fault::Killed => {}
             Fault::KilledAndStarted => self.old_runs |= self.old_is_enabled,
+            Fault::KilledAndLosesPeer => self.lose(2),
             Fault::CtrlC => self.request = Some(Request::Undo),
         }
         if !matches!(fault, Fault::Aborted | Fault::DiskFull | Fault::Loses(1..)) {
@@ -161,12 +164,6 @@ impl Model {
             std::panic::resume_unwind(Box::new(Death));
         }
         Ok(())
-    }
-
-    /// `holdfast procedure abort` is refused then.
-    fn is_past_return_and_down(&self) -> bool {
-        let progress = self.record.as_ref().map(Procedure::progress);
-        progress.is_some_and(|it| it.is_committed && it.is_down)
     }
 
     fn position(name: &str) -> usize {
@@ -260,6 +257,7 @@ impl Model {
             Action::ApplyClasses => self.nodes.iter_mut().for_each(|node| node.is_outdated = true),
             Action::Confirm
             | Action::AwaitIdle
+            | Action::SurveyOldPbx
             | Action::SwitchFrom(_)
             | Action::EndImport
             | Action::DeleteDownload
@@ -329,6 +327,10 @@ impl System for Model {
 
     fn request(&mut self) -> Option<Request> {
         self.request
+    }
+
+    fn withdraw_request(&mut self) {
+        self.request = None;
     }
 
     fn now(&self) -> Duration {

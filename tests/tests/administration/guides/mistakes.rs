@@ -95,10 +95,12 @@ fn a_migration_is_refused_undone_or_completed_and_says_how_to_go_back() {
         n2,
         "useradd --system --uid 901 phones; chown phones /var/lib/pbx; holdfast maintenance on",
     );
+    sh(n2, "systemd-run --unit panel -p Requires=pbx.service sleep 1000");
     sh(n3, "useradd --system --uid 902 phones");
     let output = refused(n2, &format!("{migrate} --dry-run"), "of other.service");
     assert!(output.contains("usermod --uid 901 phones") && output.contains("maintenance off"));
-    sh(n2, "systemctl stop other; holdfast maintenance off");
+    assert!(output.contains("would stop panel.service"));
+    sh(n2, "systemctl stop other panel; holdfast maintenance off");
     sh(n3, "usermod --uid 901 phones");
     assert!(sh(n2, &format!("{migrate} --dry-run")).contains("Stopping the PBX. This interrupts calls."));
     refused(n2, &format!("{migrate} --stop true"), "still in use by sh");
