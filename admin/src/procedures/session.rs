@@ -4,7 +4,7 @@ use std::fs::File;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use holdfast_host::procedures::{Files, Request};
+use holdfast_host::procedures::{Files, OLD_MIGRATION_MARKER, Request};
 use holdfast_proto::snapshot::FinishedCommand;
 use holdfast_status::view::Cluster;
 
@@ -260,6 +260,11 @@ fn choose(cx: &Context<'_>, name: Option<&str>) -> Result<Option<Files>> {
     all.retain(|files| name.is_none_or(|name| files.name == name));
     all.sort_by_key(|files| files.name != super::restore::NAME);
     if all.is_empty() {
+        ensure!(
+            !cx.config_file.with_file_name(OLD_MIGRATION_MARKER).exists(),
+            "an earlier release has begun `holdfast migrate`. Repeat that command, or forget it with `holdfast procedure \
+             abort --force`"
+        );
         let status = cx.status().unwrap_or_default();
         if let Some((node, other)) = Cluster::of(&status)
             .procedures()
@@ -302,6 +307,9 @@ fn bail_unless_serving(cx: &Context<'_>) -> Result<()> {
 
 /// Undoes a procedure, or gives up its remaining steps. With `force`, it only forgets it.
 pub fn abort(cx: &Context<'_>, name: Option<&str>, force: bool) -> Result<()> {
+    if force {
+        super::migrate::remove_old_marker(cx)?;
+    }
     let Some(files) = choose(cx, name)? else { return Ok(()) };
     if !force
         && let Some(record) = Record::read(&files)?

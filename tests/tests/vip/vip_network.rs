@@ -166,3 +166,25 @@ fn a_switch_port_that_stops_forwarding_causes_a_failover() {
     wait_answer(&lab, "the failover");
     wait_problem(&second, "vip-network-silent", &[]);
 }
+
+#[test]
+fn removing_a_vip_from_the_network_files_spares_the_other_addresses() {
+    let (lab, active) = lab_with_a_network_for_the_phones();
+    let standby = lab.others(active.name())[0].clone();
+    standby.kill().unwrap();
+    let forget = "sysctl -qw net.ipv4.conf.all.promote_secondaries=0 net.ipv4.conf.eth1.promote_secondaries=0";
+    assert!(
+        standby
+            .exec_within(&["sh", "-c", forget], PATIENCE)
+            .unwrap()
+            .status
+            .success()
+    );
+    let first = format!("address add {VIP}/24 dev eth1");
+    ip(&lab, standby.name(), &[&first, "address add 10.78.0.22/24 dev eth1"]);
+    standby.start().unwrap();
+    let left = wait_for("the VIP to be removed", PATIENCE, || {
+        Ok(Some(ip(&lab, standby.name(), &["address show eth1"])).filter(|it| !it.contains(&format!("{VIP}/"))))
+    });
+    assert!(left.unwrap().contains("10.78.0.22/24"));
+}

@@ -165,7 +165,7 @@ impl Job {
     }
 
     /// Returns whether the node's daemon has started with the new configuration, and whether the node is up with it.
-    fn migration_of(&self, cx: &Context<'_>, index: usize) -> Result<(bool, State)> {
+    pub(super) fn migration_of(&self, cx: &Context<'_>, index: usize) -> Result<(bool, State)> {
         let config = cx.config()?;
         let (nodes, mount) = (Nodes(&config), self.future(cx)?.mount.path);
         let (name, status) = (nodes.name(index), block_on(nodes.status(index)).unwrap_or_default());

@@ -78,6 +78,7 @@ impl Migration<'_> {
             outdated: (0..3).filter(|&node| nodes[node].outdated.is_some()).collect(),
             starts_pbx: is_begun || job.old.was_running(),
             begun: is_begun.then_some(stage),
+            is_restarted: stage == Stage::Start && job.migration_of(cx, config.this)?.0,
         };
         session.begin(plan.procedure(), live::Job::Migrate(job.into()), GUARDS_WITHIN, found)
     }

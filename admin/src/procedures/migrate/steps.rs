@@ -26,6 +26,8 @@ pub(in crate::procedures) struct Plan<'a> {
     pub starts_pbx: bool,
     /// How far release 5a04c3b has come, if it began this migration.
     pub begun: Option<Stage>,
+    /// It has also restarted this node, so the PBX may be serving already.
+    pub is_restarted: bool,
 }
 
 impl Plan<'_> {
@@ -46,7 +48,7 @@ impl Plan<'_> {
         if let Some(stage @ (Stage::Configure | Stage::Start)) = self.begun {
             let is_redone = |step: &Step| match step.actions[..] {
                 // The operator may have ended the orders, and this node may be prepared only in part.
-                [Action::Give(_)] => true,
+                [Action::Give(_)] => !self.is_restarted,
                 [Action::Prepare(_)] | [Action::Configure] => stage == Stage::Configure,
                 _ => false,
             };

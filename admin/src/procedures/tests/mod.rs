@@ -43,6 +43,7 @@ fn migration(name: &'static str, begun: Option<Stage>, starts_pbx: bool) -> Case
         outdated: Vec::new(),
         starts_pbx,
         begun,
+        is_restarted: false,
     };
     let mut model = Model {
         active: Some(if begun.is_some() { 0 } else { 1 }),
@@ -301,6 +302,23 @@ fn a_stopped_pbx_stays_stopped() {
     assert!(matches!(run(&mut model, procedure, false), Some(Outcome::Postponed(_))));
     let progress = model.record.unwrap().progress();
     assert_eq!((progress.orders, &*progress.step), (vec![drain("n3")], "Preparing n3"));
+}
+
+#[test]
+fn completing_the_migration_of_an_earlier_release_leaves_a_serving_pbx_alone() {
+    let plan = migrate::Plan {
+        names: NAMES.to_vec(),
+        this: 0,
+        adds_classes: false,
+        outdated: Vec::new(),
+        starts_pbx: true,
+        begun: Some(Stage::Start),
+        is_restarted: true,
+    };
+    let mut model = serving_cluster();
+    model.failing = Some(Action::Give(vec![STOP.to_owned(), drain("n2"), drain("n3")]));
+    assert_eq!(run(&mut model, plan.procedure(), false), Some(Outcome::Finished));
+    assert!(model.serves() && model.nodes.iter().all(|node| node.instance == 1));
 }
 
 #[test]

@@ -127,7 +127,9 @@ fn a_migration_is_refused_undone_or_completed_and_says_how_to_go_back() {
     Terminal::start(n2, &migrate, "").kill_at("Making the final pass");
     let output = refused(n2, &migrate, "To go back");
     wait_output(n1, "holdfast status || true", "[procedure-unfinished]");
-    sh(n2, "cmp /var/lib/pbx/calls /var/lib/pbx.before-holdfast/calls");
+    let copies = [n1, n2, n3].map(|machine| machine.try_run("cksum </var/lib/pbx/calls").unwrap_or_default());
+    let original = sh(n2, "cksum </var/lib/pbx.before-holdfast/calls");
+    assert!(copies.iter().any(|copy| copy.trim_end() == original), "{copies:?}");
     for machine in [n1, n2, n3] {
         sh(machine, "rm /root/broken");
     }
@@ -196,7 +198,8 @@ fn a_migration_that_an_earlier_release_has_left_is_completed() {
         printf /var/lib/pbx >/etc/holdfast/migrating; systemctl disable --now pbx
         holdfast import /var/lib/pbx --final; mv /var/lib/pbx /var/lib/pbx.before-holdfast",
     );
-    wait_output(n1, "holdfast status || true", "an earlier release");
+    wait_output(n1, "holdfast status || true", "[procedure-unfinished]");
+    refused(n1, "holdfast procedure continue", "Repeat that command");
     let [migrate, _] = blocks("migrate", "Procedure");
     sh(
         n1,
