@@ -123,7 +123,7 @@ impl Migrate {
         }
         if config.vip.is_none() {
             say(
-                "Remove the VIP from this server's network files, or the server may lose its own address at the next boot.",
+                "Remove the VIP from this server's network files, or the server will claim it for a moment at every boot.",
             )?;
         }
         say("Make a test call, then test a failover with `holdfast drill`.")?;

@@ -23,7 +23,7 @@ const INTERRUPTED: i32 = 130;
 pub enum Command {
     /// Follow the procedure that was begun on this node, and do what is left of it
     ///
-    /// The daemon does this by itself when a procedure has lost its command, and at least once a minute after a failure.
+    /// The daemon does this automatically when a procedure has lost its command, and at least once a minute after a failure.
     #[command(after_help = "Example:\n  holdfast procedure continue")]
     Continue {
         #[command(flatten)]

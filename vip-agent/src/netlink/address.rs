@@ -98,6 +98,7 @@ impl Netlink {
 
 /// Deleting the first IPv4 address of a network also deletes the others, unless the kernel is told to promote one. A VIP
 /// that the network files have added can be that first address.
+#[expect(clippy::disallowed_methods, reason = "it is a setting of the kernel")]
 fn spare_secondaries(doomed: &AddressMessage) {
     let is_in_network = address_of(doomed).is_some_and(|it| it.is_ipv4() && doomed.header.prefix_len < host_prefix(it));
     if is_in_network && let Err(error) = std::fs::write("/proc/sys/net/ipv4/conf/all/promote_secondaries", "1") {

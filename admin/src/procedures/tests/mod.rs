@@ -242,6 +242,8 @@ fn without_a_fault_every_procedure_has_its_effect() {
         is_complete,
     } in cases()
     {
+        // A later process gets the steps in their stored form.
+        let procedure: Procedure = serde_json::from_value(serde_json::json!(procedure)).unwrap();
         assert_eq!(obstacles(&mut model, &procedure, Duration::ZERO), [""; 0], "{name}");
         assert_eq!(run(&mut model, procedure, false), Some(Outcome::Finished), "{name}");
         let is_clean = model.record.is_none() && model.orders.is_empty() && model.broken.is_none();

@@ -320,8 +320,7 @@ impl System for Model {
 
     fn save(&mut self, procedure: Option<&Procedure>) -> Result<()> {
         ensure!(!self.is_disk_full || procedure.is_none(), "the disk is full");
-        // What the next process reads has been through the stored form.
-        self.record = procedure.map(|it| serde_json::from_value(serde_json::json!(it)).unwrap());
+        self.record = procedure.cloned();
         Ok(())
     }
 
