@@ -44,7 +44,7 @@ impl State {
         }
     }
 
-    /// Returns the state of a condition that may come true by itself.
+    /// Returns the state of a condition that may still come true.
     pub(crate) fn once(is_met: bool, otherwise: impl Into<String>) -> Self {
         if is_met {
             Self::MET

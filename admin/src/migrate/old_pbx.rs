@@ -61,11 +61,14 @@ fn compose_command(compose: &Compose) -> Result<Command> {
 /// Returns the command that runs the operator's line in the present directory, whichever process does that later.
 fn shell(line: &str) -> Result<Command> {
     let directory = std::env::current_dir().context("reading the working directory")?;
-    let path = format!("PATH={}", std::env::var("PATH").unwrap_or_default());
-    Ok(command(
-        &["env", "-C", &directory.to_string_lossy(), &path],
-        ["sh", "-c", line],
-    ))
+    let mut words = command(&["env", "-C"], [directory.to_string_lossy()]);
+    words.extend(std::env::var("PATH").map(|path| format!("PATH={path}")));
+    Ok(command(&words, ["sh", "-c", line]))
+}
+
+fn boot_id() -> Result<String> {
+    const FILE: &str = "/proc/sys/kernel/random/boot_id";
+    std::fs::read_to_string(FILE).with_context(|| format!("reading {FILE}"))
 }
 
 /// Runs a command that may leave the PBX running behind it, which must outlive the terminal and must not be waited for.
@@ -147,6 +150,8 @@ pub(crate) struct OldPbx {
     has_been_stopped: bool,
     /// A stop may have been cut short, and Docker may still be carrying it out.
     may_be_stopping: bool,
+    /// The boot in which the PBX was surveyed.
+    boot: String,
     #[serde(skip)]
     pub(crate) images: Vec<Image>,
 }
@@ -177,6 +182,7 @@ impl OldPbx {
             is_custom: self.is_custom,
             has_been_stopped: self.has_been_stopped,
             may_be_stopping: !self.has_been_stopped,
+            boot: boot_id()?,
             docker: vec!["docker".to_owned()],
             ..Self::default()
         };
@@ -374,7 +380,9 @@ impl OldPbx {
 
     /// Enables and starts what ran before. A part that fails does not keep the others from starting.
     pub(crate) fn start(&mut self, directories: &[PathBuf]) -> Result<()> {
-        if std::mem::take(&mut self.may_be_stopping) && !self.containers.is_empty() {
+        // No stop outlasts a reboot, after which the containers may be serving again.
+        let is_same_boot = boot_id().is_ok_and(|boot| boot == self.boot);
+        if std::mem::take(&mut self.may_be_stopping) && is_same_boot && !self.containers.is_empty() {
             // A container that is still stopping would count as started. Only the start has to succeed.
             let _ = self.stop();
         }
@@ -396,7 +404,7 @@ impl OldPbx {
         let with = |first: Command, names: &[String]| (!names.is_empty()).then(|| command(&first, names));
         let mut all = vec![with(command(&["systemctl"], ["enable", "--"]), &self.enabled)];
         if self.start.is_none() {
-            // A socket cannot be started while its service runs, so each unit is started by itself.
+            // A socket cannot be started while its service runs, so each unit is started separately.
             all.extend(
                 self.active
                     .iter()
@@ -455,5 +463,27 @@ impl OldPbx {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_undo_repeats_the_stop_only_in_the_boot_that_began_it() {
+        for (boot, is_repeated) in [(boot_id().unwrap(), true), ("another".to_owned(), false)] {
+            let directory = tempfile::tempdir().unwrap();
+            let trace = directory.path().join("stopped");
+            let mut old = OldPbx {
+                stop: vec![command(&["touch"], [trace.to_string_lossy()])],
+                containers: vec!["id".to_owned()],
+                may_be_stopping: true,
+                boot,
+                ..OldPbx::default()
+            };
+            old.start(&[]).unwrap();
+            assert_eq!(trace.exists(), is_repeated);
+        }
     }
 }

@@ -257,7 +257,7 @@ pub(super) fn observe_all(cx: &Context<'_>) -> Result<[Observed; 3]> {
     block_on(async { Ok(tokio::join!(observe(&nodes, 0), observe(&nodes, 1), observe(&nodes, 2)).into()) })
 }
 
-fn observe_one(cx: &Context<'_>, node: usize) -> Result<Observed> {
+pub(super) fn observe_one(cx: &Context<'_>, node: usize) -> Result<Observed> {
     let config = cx.config()?;
     block_on(async { Ok(observe(&Nodes(&config), node).await) })
 }

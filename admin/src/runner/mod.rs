@@ -48,7 +48,7 @@ pub(crate) enum Outcome {
     Unfinished(String),
 }
 
-/// Returns every obstacle to the steps that remain. It waits up to `patience` for those that may pass by themselves.
+/// Returns every obstacle to the steps that remain. It waits up to `patience` for those that may be temporary.
 pub(crate) fn obstacles(system: &mut dyn System, procedure: &Procedure, patience: Duration) -> Vec<String> {
     // A step that can be left for later keeps nothing else from beginning.
     let remaining = procedure

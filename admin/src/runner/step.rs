@@ -90,7 +90,7 @@ pub(crate) enum Check {
 pub(crate) enum Effect {
     #[default]
     None,
-    /// The step interrupts calls, and the cluster recovers by itself.
+    /// The step interrupts calls, and the cluster recovers automatically.
     Interrupts,
     /// The PBX is down from the beginning of this step until it is undone, or until one that `Starts` is done.
     Stops,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -109,10 +110,7 @@ impl Job {
                 .old
                 .ensure_running(directories)
                 .map(|()| State::Good(String::new())),
-            Check::DataIsSetAside => Ok(State::once(
-                aside(&directories[0]).symlink_metadata().is_ok(),
-                "the old data is in its place",
-            )),
+            Check::DataIsSetAside => Ok(State::once(self.is_set_aside()?, "the old data is in its place")),
             Check::Migrated(node) => Ok(self.migration_of(cx, *node)?.1),
             _ => bail!("a migration has no check {check:?}"),
         }
@@ -137,7 +135,14 @@ impl Job {
                 Ok(())
             }
             Action::StopOldPbx => self.old.stop(),
-            Action::StartOldPbx => self.old.start(self.data.directories()),
+            Action::StartOldPbx => {
+                // The runner also undoes a migration if it could not see whether the directory has been renamed.
+                ensure!(
+                    !self.is_set_aside()?,
+                    "the old data has been set aside, so the old PBX cannot start"
+                );
+                self.old.start(self.data.directories())
+            }
             Action::FinalPass => self.final_pass(cx),
             Action::Prepare(node) => match cx.config()? {
                 // In the daemon, this could go on while a later run undoes it.
@@ -146,10 +151,25 @@ impl Job {
             },
             Action::EndImport => self.end_import(cx),
             Action::Configure => self.configure(cx),
-            Action::Restart(node) if self.migration_of(cx, *node)?.0 => Ok(()),
+            Action::Restart(node) if self.needs_no_restart(cx, *node)? => Ok(()),
             Action::Restart(node) => cluster::restart(cx, *node, true),
             _ => bail!("a migration has no action {action:?}"),
         }
+    }
+
+    fn is_set_aside(&self) -> Result<bool> {
+        let kept = aside(&self.data.directories()[0]);
+        match kept.symlink_metadata() {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+            found => found
+                .map(|_| true)
+                .with_context(|| format!("reading {}", escape::path(&kept))),
+        }
+    }
+
+    /// A node may have the future configuration and still await a restart for a new package.
+    fn needs_no_restart(&self, cx: &Context<'_>, node: usize) -> Result<bool> {
+        Ok(self.migration_of(cx, node)?.0 && cluster::observe_one(cx, node)?.outdated.is_none())
     }
 
     fn request(&self) -> MigrateRequest {
