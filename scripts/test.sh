@@ -139,6 +139,10 @@ fi
 
 step "format and lints" scripts/check.sh
 
+# The builds are done, so this is the space that the test clusters get.
+used=$(df --output=pcent /var/tmp | tr --complement --delete 0-9)
+((used <= 87)) || { need "the volume of /var/tmp is $used % full, so the clusters would report space-low; free 15 % of it"; finish; }
+
 if [[ $scope == all ]]; then
     tests_in "$clusters"
 else

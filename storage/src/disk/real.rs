@@ -140,9 +140,11 @@ impl Disk for RealDisk {
         let stat = rustix::fs::fstatvfs(&self.root.folder)?;
         // Some file systems make inodes as they are needed.
         let no_limit = stat.f_files == 0;
+        // Blocks that the file system reserves are neither used nor available, and `df` leaves them out of `Use%` too.
+        let reserved = stat.f_bfree.saturating_sub(stat.f_bavail);
         Ok(Space {
             free: stat.f_bavail * stat.f_frsize,
-            total: stat.f_blocks * stat.f_frsize,
+            total: stat.f_blocks.saturating_sub(reserved) * stat.f_frsize,
             free_files: if no_limit { u64::MAX } else { stat.f_favail },
             files: if no_limit { u64::MAX } else { stat.f_files },
         })
