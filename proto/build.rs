@@ -17,6 +17,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "proto/repair.proto",
         "proto/setup.proto",
         "proto/snapshot.proto",
+        "proto/software.proto",
         "proto/stream.proto",
     ];
     for file in files {
@@ -38,6 +39,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .skip_debug([
             ".holdfast.control.JoinToken",
             ".holdfast.control.SharedFile",
+            ".holdfast.software.Entry",
             ".holdfast.setup.EnrolRequest",
             ".holdfast.setup.MigrateRequest",
             ".holdfast.control.Configuration",

@@ -37,6 +37,8 @@ pub enum Error {
     NotIdle { why: String },
     #[error("{why}. Nothing was restarted")]
     NotRestarted { why: String },
+    #[error("{why}")]
+    Failed { why: String },
     #[error("{why}; see `holdfast status`")]
     NotReached { why: String },
     #[error("starting the runtime")]

@@ -10,6 +10,8 @@ use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::{ClusterStatus, ClusterStatusRequest};
 use holdfast_proto::setup::host_client::HostClient;
 use holdfast_proto::setup::{MigrateRequest, RestartRequest};
+use holdfast_proto::software::software_client::SoftwareClient;
+use holdfast_proto::software::{Files, ReadFilesRequest, Written};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -47,6 +49,16 @@ impl Nodes<'_> {
     pub async fn migrate(&self, node: usize, request: MigrateRequest) -> Result<()> {
         self.change(node, async |to| HostClient::new(to).migrate(request).await.map(drop))
             .await
+    }
+
+    pub async fn read_files(&self, node: usize) -> Result<Files> {
+        let request = async |to| SoftwareClient::new(to).read_files(ReadFilesRequest {}).await;
+        Ok(self.call(node, ANSWER_WITHIN, request).await?.into_inner())
+    }
+
+    pub async fn write_files(&self, node: usize, files: Files) -> Result<Written> {
+        let request = async |to| SoftwareClient::new(to).write_files(files).await;
+        Ok(self.call(node, CHANGE_WITHIN, request).await?.into_inner())
     }
 
     /// A change may take long, but it is not awaited from a node that has died.

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use holdfast_proto::control::reach_check::State as Reach;
-use holdfast_proto::control::{AgentReport, Role, UnitStatus};
-use holdfast_status::orders;
+use holdfast_proto::control::{AgentReport, Notice, Role, UnitStatus};
 use holdfast_status::view::Cluster;
+use holdfast_status::{Kind, orders};
 
 use crate::client::Daemon;
 use crate::clock::Stopwatch;
@@ -176,6 +176,19 @@ pub fn is_healthy(agent: &AgentReport) -> bool {
         .all(|unit| unit.non_critical || unit.state == "healthy")
 }
 
+/// Returns why Holdfast does not start a critical unit, if a stop by hand or an unfinished upgrade keeps it down.
+pub fn kept_down(agent: &AgentReport) -> Option<&str> {
+    let mut down = agent
+        .units
+        .iter()
+        .filter(|unit| !unit.non_critical && matches!(&*unit.state, "stopped" | "unhealthy"));
+    down.find_map(|unit| {
+        let is_cause =
+            |it: &&Notice| it.subject == unit.name && (it.id == Kind::UnitStopped || it.id == Kind::UpgradeUnfinished);
+        Some(agent.notices.iter().find(is_cause)?.what.as_str())
+    })
+}
+
 /// Judges whether the active node does all that it should.
 pub(crate) fn service(cluster: &Cluster<'_>) -> State {
     let Some(node) = cluster
@@ -195,7 +208,11 @@ pub(crate) fn service(cluster: &Cluster<'_>) -> State {
         detail => format!("unit {} {} ({detail})", unit.name, unit.state),
     };
     let units = Vec::from_iter(agent.units.iter().filter(|unit| unit.state != "healthy").map(describe)).join(", ");
-    if agent.gives_up {
+    if let Some(why) = kept_down(agent).filter(|_| agent.vip_held || cluster.status.vip.is_empty()) {
+        State::Settled(format!(
+            "The PBX does not serve on {name}: {why}. See `holdfast status`."
+        ))
+    } else if agent.gives_up {
         let alarms = agent.notices.iter().filter(|notice| notice.serious);
         let reasons = match agent.not_eligible_because.is_empty() {
             true => Vec::from_iter(alarms.map(|notice| notice.what.clone())),

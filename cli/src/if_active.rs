@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use holdfast_proto::control::{NodeStatusRequest, Role};
 
@@ -57,6 +57,19 @@ impl IfActive {
                 .answer(ANSWER_WITHIN, daemon.client().get_node_status(NodeStatusRequest {}))
                 .await
         })?;
-        Ok(status.role() == Role::Active && status.writable)
+        let is_active = status.role() == Role::Active && status.writable;
+        if let Some(directory) = status
+            .agent
+            .iter()
+            .flat_map(|agent| &agent.unbound)
+            .next()
+            .filter(|_| is_active)
+        {
+            bail!(
+                "this node is active, but {} does not show the replicated data; see `holdfast status`",
+                escape::path(directory)
+            );
+        }
+        Ok(is_active)
     }
 }

@@ -1,16 +1,17 @@
 //! `holdfast migrate`: turns the arguments into the future configuration, and prints what is left for the operator.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
-use holdfast_admin::migrate::Data;
+use holdfast_admin::migrate::{Data, asterisk, jobs};
 use holdfast_admin::procedures::Ended;
-use holdfast_admin::procedures::migrate::{Migration, NAME};
+use holdfast_admin::procedures::migrate::{Migration, NAME, convert_links};
 use holdfast_config::preflight::files::resolve_parent;
-use holdfast_config::{Config, defaults, edit, text};
-use holdfast_daemon::host::migration::{aside, links};
+use holdfast_config::{Config, Unit, UnitControl, defaults, edit, text};
+use holdfast_daemon::host::migration::{aside, binds, links};
 use holdfast_daemon::host::mounts;
 use holdfast_proto::setup::MigrateRequest;
 
@@ -26,17 +27,18 @@ use crate::{cluster, escape, local, question};
 /// data is kept as DIR.before-holdfast. A failure before that starts the old PBX again. If the terminal is lost once
 /// the PBX has been stopped, the daemon goes on.
 ///
-/// With several directories, or with units that have `links`, the mount stays where it is and each directory becomes a
-/// link into it.
+/// With several directories, or with units that have `binds`, the mount stays where it is. The active node then binds
+/// each replicated directory over the local one.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
   holdfast migrate /var/lib/portsip --profile portsip --vip 10.0.0.130/24
   holdfast migrate /var/lib/pbx --service pbx.service
   holdfast migrate --profile asterisk --vip 10.0.0.130/24
-  holdfast migrate /etc/pbx /var/lib/pbx --service pbx.service")]
+  holdfast migrate /etc/pbx /var/lib/pbx --service pbx.service
+  holdfast migrate --from-links")]
 pub struct Migrate {
-    /// The PBX's data directories, in addition to the units' `links`
+    /// The PBX's data directories, in addition to the units' `binds` and `links`
     #[arg(value_name = "DIR")]
     directories: Vec<PathBuf>,
     #[command(flatten)]
@@ -79,6 +81,13 @@ struct Pbx {
     /// A file with the PBX's [[unit]] tables
     #[arg(long, value_name = "FILE")]
     units: Option<PathBuf>,
+    /// Turn the cluster's `links` into `binds`, so that package updates work on a standby. This restarts the PBX
+    #[arg(long, conflicts_with_all = ["directories", "vip", "stop"])]
+    from_links: bool,
+}
+
+fn replicated(units: &[Unit]) -> BTreeSet<PathBuf> {
+    links(units).into_iter().chain(binds(units)).collect()
 }
 
 impl Migrate {
@@ -89,24 +98,53 @@ impl Migrate {
             escape::path(&self.config)
         );
         let config = holdfast_config::load(&self.config)?;
-        let (data, screen) = (&self.data(&config)?, Screen::default());
+        let flags = Flags {
+            dry_run: self.dry_run,
+            yes: self.yes,
+        };
+        let screen = Screen::default();
+        let context = screen.context_at(NAME, config.file.clone(), config.socket.clone(), flags)?;
+        let discover = |is_asterisk: bool| {
+            if is_asterisk {
+                asterisk::directories(!self.dry_run)
+            } else {
+                Vec::new()
+            }
+        };
+        if self.pbx.from_links {
+            let is_asterisk =
+                |unit: &Unit| matches!(&unit.control, UnitControl::Systemd { unit } if unit == "asterisk.service");
+            let has_links = |unit: &Unit| !unit.links.is_empty();
+            let discovered = discover(config.units.iter().any(is_asterisk) && config.units.iter().any(has_links));
+            return match convert_links(&context, discovered, self.accept)? {
+                Ended::Unchanged => Ok(()),
+                _ => Ok(say(
+                    "The links are replaced, so each standby has directories of its own.",
+                )?),
+            };
+        }
+        let data = &self.data(&config)?;
         let (text, with_classes) = self.with_classes(&config)?;
         let migration = Migration {
             data,
-            request: &|| self.request(&config, data),
+            discover: &|| discover(self.pbx.profile == Some(Profile::Asterisk)),
+            request: &|data| self.request(&config, data),
             with_classes: (with_classes.classes != config.classes).then_some(text),
             stop: self.stop.as_deref(),
             start: self.start.as_deref(),
             accept: self.accept,
         };
-        let flags = Flags {
-            dry_run: self.dry_run,
-            yes: self.yes,
-        };
-        let context = screen.context_at(NAME, config.file.clone(), config.socket.clone(), flags)?;
         if migration.run(&context)? == Ended::Unchanged {
             return Ok(());
         }
+        let data = &match data {
+            Data::Linked(_) => Data::Linked(
+                replicated(&holdfast_config::load(&self.config)?.units)
+                    .into_iter()
+                    .collect(),
+            ),
+            mounted => mounted.clone(),
+        };
         let kept = data.names(aside);
         say(&format!(
             "The PBX is in the cluster. The old data stays in {kept} until you delete it."
@@ -126,6 +164,9 @@ impl Migrate {
                 "Remove the VIP from this server's network files, or the server will claim it for a moment at every boot.",
             )?;
         }
+        jobs::warning(data.directories())
+            .iter()
+            .try_for_each(|line| say(line))?;
         say("Make a test call, then test a failover with `holdfast drill`.")?;
         local::run(cluster::summarize(&config))
     }
@@ -148,9 +189,9 @@ impl Migrate {
         Ok(units)
     }
 
-    /// Combines the directories on the command line with the links of the units.
+    /// Combines the directories on the command line with those of the units.
     fn data(&self, config: &Config) -> Result<Data> {
-        // Only the links matter here, so any address will do as the VIP.
+        // Only the directories matter here, so any address will do as the VIP.
         let placeholders = Placeholders::new(config.cluster.nodes[config.this].address, &config.mount.path, None)?;
         let bare = holdfast_config::render(&Config {
             units: Vec::new(),
@@ -158,12 +199,12 @@ impl Migrate {
         });
         let with_units =
             holdfast_config::parse_without_keys(&config.file, &(bare + &placeholders.fill(&self.units()?)));
-        let mut all = links(
+        let mut all = replicated(
             &with_units
                 .context("the units would make the configuration invalid")?
                 .units,
         );
-        let has_links = !all.is_empty();
+        let has_directories = !all.is_empty();
         for directory in &self.directories {
             let directory = resolve_parent(&std::path::absolute(directory)?);
             ensure!(
@@ -178,7 +219,7 @@ impl Migrate {
             !all.is_empty(),
             "expected the PBX's data directory, such as /var/lib/pbx; got none"
         );
-        Ok(if has_links || all.len() > 1 {
+        Ok(if has_directories || all.len() > 1 {
             Data::Linked(all)
         } else {
             Data::Mounted(all.remove(0))
@@ -224,8 +265,8 @@ impl Migrate {
             "--units: expected at least one [[unit]] table; got none"
         );
         if let Data::Linked(directories) = data {
-            text = edit::with_links(&config.file, &text, directories)
-                .context("these directories cannot be linked")?
+            text = edit::with_binds(&config.file, &text, directories)
+                .context("these directories cannot be replicated")?
                 .0;
         }
         if self.pbx.profile.is_some_and(Profile::repairs_recordings) {

@@ -1,14 +1,18 @@
 //! The commands that give standing orders: `pbx`, `maintenance`, `node drain`, `node undrain` and `clear`.
 
 mod restart_part;
+mod sync;
+mod versions;
 
 use clap::{Args, Subcommand};
 use holdfast_admin::outcome::{POLL, is_healthy};
+use holdfast_daemon::report::Kind;
 use holdfast_daemon::report::view::Cluster;
-use holdfast_placement::{Reason, place};
-use holdfast_proto::control::{AgentReport, ClusterStatus, NodeStatus, OrderRequest, Orders, Role};
+use holdfast_placement::{Finding, Node, Reason, place};
+use holdfast_proto::control::{AgentReport, ClusterStatus, NodeStatus, Notice, OrderRequest, Orders, Role};
 
 use crate::error::{Error, Result};
+use crate::escape::printable;
 use crate::idle::{Interrupts, WhenIdle};
 use crate::local::{Daemon, Target, block_on};
 use crate::orders;
@@ -25,7 +29,7 @@ pub enum Pbx {
     /// Stop the PBX and keep it stopped; the mount and the VIP stay. This ends all calls
     #[command(after_help = "Example:\n  holdfast pbx stop")]
     Stop(Target),
-    /// Start the PBX after `holdfast pbx stop`, and wait until it is healthy
+    /// Start the PBX after `holdfast pbx stop` or a stop through systemd or Docker, and wait until it is healthy
     #[command(after_help = "Example:\n  holdfast pbx start")]
     Start(Target),
     /// Stop and start the PBX, which interrupts all calls, or only one of its units or services
@@ -41,6 +45,16 @@ pub enum Pbx {
         #[command(flatten)]
         target: Target,
     },
+    /// Name the version that the data has, after an unfinished upgrade or before a change of the database's version
+    ///
+    /// Without VERSION, it lists the versions that can be named. Status prints the command where one is needed.
+    #[command(after_help = "Examples:\n  holdfast pbx accept\n  holdfast pbx accept 22.3")]
+    Accept(versions::Accept),
+    /// Copy the files that the units compare from this node to the others, after showing the differences
+    ///
+    /// Each node keeps the files that are replaced, in the directory `replaced` next to its configuration.
+    #[command(after_help = "Example:\n  holdfast pbx sync")]
+    Sync(sync::SyncFiles),
     #[doc(hidden)]
     #[command(skip)]
     Restart(Target),
@@ -68,6 +82,10 @@ impl Pbx {
     pub fn run(self) -> Result<()> {
         block_on(async {
             match self {
+                Self::Accept(accept) => accept.run().await,
+                Self::Sync(sync) => sync.run().await.map_err(|error| Error::Failed {
+                    why: format!("{error:#}"),
+                }),
                 Self::Stop(target) => {
                     let (daemon, given) = give(&target, &[(orders::STOP, true)]).await?;
                     let done = if orders::in_force(&given, orders::STOP).is_some() {
@@ -104,12 +122,25 @@ impl Pbx {
     }
 }
 
+fn active_agent(status: &ClusterStatus) -> Option<&AgentReport> {
+    reachable(status)
+        .find(|node| node.name == status.active)?
+        .agent
+        .as_ref()
+}
+
 /// Refuses to stop what could not start again. `prefix` selects a unit's items.
 pub(crate) fn check_images(status: &ClusterStatus, prefix: &str) -> Result<()> {
-    let agents = reachable(status)
-        .filter(|node| node.name == status.active)
-        .flat_map(|node| &node.agent);
-    let missing = agents
+    let agent = active_agent(status);
+    let is_unfinished = |it: &&Notice| {
+        it.id == Kind::UpgradeUnfinished && (prefix.is_empty() || prefix.starts_with(&format!("{}/", it.subject)))
+    };
+    if let Some(notice) = agent.iter().flat_map(|agent| &agent.notices).find(is_unfinished) {
+        let why = format!("{}. Name it with `holdfast pbx accept`", printable(&notice.what));
+        return Err(Error::NotRestarted { why });
+    }
+    let missing = agent
+        .iter()
         .flat_map(|agent| &agent.software)
         .find(|item| item.required && item.digest == "missing" && item.key.starts_with(prefix));
     missing.map_or(Ok(()), |image| {
@@ -120,7 +151,9 @@ pub(crate) fn check_images(status: &ClusterStatus, prefix: &str) -> Result<()> {
 }
 
 async fn restart(target: &Target) -> Result<()> {
-    check_images(&Daemon::connect(target.resolve()?).await?.cluster().await?, "")?;
+    let status = Daemon::connect(target.resolve()?).await?.cluster().await?;
+    check_images(&status, "")?;
+    versions::accept_edits(target, &status).await?;
     let (daemon, given) = give(target, &[(orders::STOP, false), (orders::RESTART, true)]).await?;
     let revision = orders::revision(&given, orders::RESTART);
     let is_done = |agent: &AgentReport| agent.restart_revision >= revision && is_healthy(agent);
@@ -260,10 +293,21 @@ fn is_stuck(agent: &AgentReport) -> bool {
 async fn wait_for_switchover(daemon: &Daemon, node: &str) -> Result<String> {
     let mut status = daemon.cluster().await?;
     say(&format!("{node} is active, so the PBX moves to a standby."))?;
-    let mut idle_polls = 0;
+    let (mut idle_polls, mut has_told) = (0, false);
     while status.active == node || status.active.is_empty() {
         let is_moving = reachable(&status).any(|node| node.role() == Role::Handover);
-        let has_successor = match Cluster::of(&status).placement() {
+        let facts = Cluster::of(&status).placement();
+        let is_updating = |node: Node| {
+            facts
+                .as_ref()
+                .is_some_and(|it| Vec::from(it.findings(node)) == [Finding::Updating])
+        };
+        let awaits_update = !is_moving && Node::ALL.into_iter().any(is_updating);
+        if awaits_update && !std::mem::replace(&mut has_told, true) {
+            say("Waiting: a package update is running on a standby")?;
+        }
+        let is_moving = is_moving || awaits_update;
+        let has_successor = match facts {
             _ if status.active.is_empty() => true,
             Some(facts) => place(&facts).reason != Reason::DrainWaits,
             None => reachable(&status).any(|node| node.could_take_over),

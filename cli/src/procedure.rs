@@ -127,7 +127,7 @@ impl Screen {
 }
 
 /// A daemon of an older release does not name its file, and continues nothing.
-fn config_file(target: &Target, socket: &Path) -> PathBuf {
+pub(crate) fn config_file(target: &Target, socket: &Path) -> PathBuf {
     let status = block_on(async { Daemon::connect(socket.to_owned()).await?.cluster().await }).unwrap_or_default();
     let named = Cluster::of(&status).asked().map(|node| node.status.config_file.clone());
     let named = named.filter(|file| !file.is_empty()).map(PathBuf::from);

@@ -21,6 +21,9 @@ pub(crate) fn report(file: &Path, is_strict: bool) -> Result<bool> {
     let mut review = Review::of_file(file)?;
     preflight::check(&mut review);
     let name = escape::path(file);
+    for difference in review_compose(&mut review) {
+        output::complain(&format!("{name}: note: {}", escape::printable(&difference)));
+    }
     for finding in review.findings() {
         output::complain(&format!("{name}:{finding}"));
     }
@@ -50,6 +53,29 @@ pub(crate) fn report(file: &Path, is_strict: bool) -> Result<bool> {
         }
     }
     Ok(false)
+}
+
+/// Warns about data outside the mount, and returns what Holdfast does differently from Compose.
+fn review_compose(review: &mut Review) -> Vec<String> {
+    let (Some(config), mut differences) = (review.config().cloned(), Vec::new()) else {
+        return Vec::new();
+    };
+    for (index, unit) in config.own_units().iter().enumerate() {
+        let remarks = preflight::compose::remarks(&config, unit).unwrap_or_default();
+        for place in &remarks.local_data {
+            let message = format!(
+                "a container writes to {place:?}, which is not replicated. Move it below the mount, or add it to local_data"
+            );
+            review.warn(&format!("unit[{index}].compose"), &message);
+        }
+        differences.extend(
+            remarks
+                .differences
+                .iter()
+                .map(|what| format!("in unit {}, {what}", unit.name)),
+        );
+    }
+    differences
 }
 
 fn summary(config: &Config) -> String {

@@ -171,6 +171,10 @@ impl Unit {
             probe_services: std::collections::BTreeMap::new(),
             compare: Vec::new(),
             links: Vec::new(),
+            binds: Vec::new(),
+            local_data: Vec::new(),
+            version_command: Vec::new(),
+            manual_stop_limit: None,
         }
     }
 }

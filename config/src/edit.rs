@@ -105,20 +105,49 @@ pub fn with_values(file: &Path, text: &str, values: &[(&str, &str, &str)]) -> Re
 
 /// Returns the text with these paths added to the `links` of the first unit, unless a unit has them.
 pub fn with_links(file: &Path, text: &str, links: &[PathBuf]) -> Result<(String, Config), ConfigError> {
+    with_directories(file, text, links, ("links", |unit| &unit.links))
+}
+
+/// Returns the text with these paths added to the `binds` of the first unit, unless a unit binds or links them.
+pub fn with_binds(file: &Path, text: &str, binds: &[PathBuf]) -> Result<(String, Config), ConfigError> {
+    with_directories(file, text, binds, ("binds", |unit| &unit.binds))
+}
+
+type DirectoryKey = (&'static str, fn(&crate::Unit) -> &Vec<PathBuf>);
+
+fn with_directories(
+    file: &Path,
+    text: &str,
+    paths: &[PathBuf],
+    (key, of): DirectoryKey,
+) -> Result<(String, Config), ConfigError> {
     let mut changed = parse(&Document::of(file, text))?;
     let units = checked(file, &changed)?.1.units;
-    let new = links
-        .iter()
-        .filter(|link| units.iter().all(|unit| !unit.links.contains(link)));
-    if let Some(first) = units.first().filter(|_| new.clone().next().is_some()) {
-        let all = first
-            .links
+    let is_new = |path: &&PathBuf| {
+        units
             .iter()
-            .chain(new)
-            .map(|link| link.to_string_lossy().into_owned());
-        changed["unit"][0]["links"] = Item::Value(all.collect());
+            .all(|unit| !unit.links.contains(path) && !unit.binds.contains(path))
+    };
+    if let Some(first) = units.first().filter(|_| paths.iter().any(|path| is_new(&path))) {
+        changed["unit"][0][key] = path_list(of(first).iter().chain(paths.iter().filter(is_new)));
     }
     checked(file, &changed)
+}
+
+/// Returns the text with each unit's `links` moved to its `binds`.
+pub fn with_links_as_binds(file: &Path, text: &str) -> Result<(String, Config), ConfigError> {
+    let mut changed = parse(&Document::of(file, text))?;
+    for (index, unit) in checked(file, &changed)?.1.units.iter().enumerate() {
+        let table = &mut changed["unit"][index];
+        if table.as_table_like_mut().and_then(|it| it.remove("links")).is_some() {
+            table["binds"] = path_list(unit.binds.iter().chain(&unit.links));
+        }
+    }
+    checked(file, &changed)
+}
+
+fn path_list<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> Item {
+    Item::Value(paths.map(|path| path.to_string_lossy().into_owned()).collect())
 }
 
 /// Returns the text with this key of this table set to true.

@@ -6,9 +6,11 @@
 
 pub mod agent_arguments;
 pub mod atomic_file;
+pub mod binds;
 mod check;
 mod classes;
 mod cluster;
+pub mod compose;
 pub mod defaults;
 mod document;
 pub mod edit;
@@ -330,6 +332,33 @@ pub struct Unit {
     pub compare: Vec<PathBuf>,
     /// Paths that must be symbolic links into the mount; see `link_target`.
     pub links: Vec<PathBuf>,
+    /// Local directories over which the active node binds the replicated ones; see `link_target`.
+    pub binds: Vec<PathBuf>,
+    /// The directories and Docker volumes outside the mount to which the unit's containers may write.
+    pub local_data: Vec<String>,
+    /// Prints the version of the data format that the installed software uses. It is empty if it is not set.
+    pub version_command: Vec<String>,
+    /// How long a stop through systemd or Docker stays in force. `None` means until the next start.
+    pub manual_stop_limit: Option<Duration>,
+}
+
+impl Config {
+    /// Returns the environment variables that every unit of this node gets.
+    pub fn unit_variables(&self) -> Vec<(&'static str, String)> {
+        let mut variables = vec![
+            ("HOLDFAST_NODE", self.cluster.nodes[self.this].name.clone()),
+            ("HOLDFAST_MOUNT", self.mount.path.display().to_string()),
+        ];
+        if let Some(vip) = &self.vip {
+            let all = Vec::from_iter(vip.addresses().iter().map(ToString::to_string));
+            variables.extend([
+                ("HOLDFAST_VIP", vip.address.to_string()),
+                ("HOLDFAST_VIP_PREFIX", vip.prefix.to_string()),
+                ("HOLDFAST_VIPS", all.join(" ")),
+            ]);
+        }
+        variables
+    }
 }
 
 impl Unit {
@@ -359,6 +388,7 @@ impl Unit {
             }
         }
         commands.push(("calls_command", &self.calls_command));
+        commands.push(("version_command", &self.version_command));
         commands.retain(|(_, command)| !command.is_empty());
         commands
     }

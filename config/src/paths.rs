@@ -69,7 +69,7 @@ pub(crate) fn apart(document: &Document, config: &Config) {
     }
 }
 
-/// Returns where one of a unit's `links` must point: the same path below the mount.
+/// Returns where the data of one of a unit's `links` or `binds` is: at the same path below the mount.
 pub fn link_target(mount: &Path, link: &Path) -> PathBuf {
     mount.join(link.strip_prefix("/").unwrap_or(link))
 }
@@ -83,23 +83,27 @@ pub(crate) fn links_apart(document: &Document, config: &Config) {
         &config.file,
         &config.tls.key,
     ];
-    for (index, unit) in config.units.iter().enumerate() {
-        for link in &unit.links {
-            let others = config
-                .units
-                .iter()
-                .flat_map(|unit| &unit.links)
-                .filter(|other| *other != link);
-            let mut taken = own.into_iter().chain(others).filter(|path| path.is_absolute());
-            if let Some(other) = taken.find(|other| other.starts_with(link) || link.starts_with(other)) {
-                let what =
-                    "a directory that overlaps neither another link nor Holdfast's mount, store and configuration";
-                document.report(document.expected(
-                    &format!("unit[{index}].links"),
-                    what,
-                    format!("{link:?} and {other:?}"),
-                ));
-            }
+    let keyed = config.units.iter().enumerate().flat_map(|(index, unit)| {
+        let lists = [("links", &unit.links), ("binds", &unit.binds)].into_iter();
+        lists.flat_map(move |(key, paths)| paths.iter().map(move |path| (index, key, path)))
+    });
+    for (index, key, path) in keyed.clone() {
+        // Several units may name one directory, but only with the same key.
+        let others = keyed
+            .clone()
+            .filter(|(_, other_key, other)| (*other_key, *other) != (key, path));
+        let mut taken = own
+            .into_iter()
+            .chain(others.map(|(.., other)| other))
+            .filter(|it| it.is_absolute());
+        if let Some(other) = taken.find(|other| other.starts_with(path) || path.starts_with(other)) {
+            let what =
+                "a directory that overlaps neither another link or bind nor Holdfast's mount, store and configuration";
+            document.report(document.expected(
+                &format!("unit[{index}].{key}"),
+                what,
+                format!("{path:?} and {other:?}"),
+            ));
         }
     }
 }

@@ -10,6 +10,7 @@ use crate::peers::admit;
 use crate::peers::forward;
 use crate::{escape, orders, words};
 use holdfast_beneath::RootedPath;
+use holdfast_placement::Finding;
 use holdfast_proto::control::{Failover, NodeStatus};
 use holdfast_proto::failover::drill_client::DrillClient;
 use holdfast_proto::failover::drill_server::Drill;
@@ -92,6 +93,16 @@ fn refusal(why: impl std::fmt::Display) -> Status {
 }
 
 async fn conduct(DrillService { local, peers, register }: DrillService, dry_run: bool, events: Events) {
+    if local.view().findings.contains(Finding::LeftAlone) {
+        let why = format!(
+            "{}, so a drill would prove nothing. Start the PBX first",
+            Finding::LeftAlone.clause()
+        );
+        let _ = events
+            .send(Err(refusal(format!("{} is active, but {why}", local.node().name))))
+            .await;
+        return;
+    }
     let mut drill = Run {
         result: DrillResult {
             from: local.node().name.clone(),

@@ -39,6 +39,7 @@ mod recovery;
 mod repair;
 mod resync;
 pub mod snapshot;
+mod software;
 mod space;
 mod status;
 mod stop;
@@ -97,6 +98,7 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
     );
     holdfast_monitoring::panics::install_hook();
     mounts::check_path(&config.mount.path)?;
+    mounts::detach_dead_binds();
     // Whether the store's checksums surely fit its files.
     let mut copy = Receiver::is_needed(&options(&config, protocol))?.then_some(false);
     let live = Arc::new(Live::new(config)?);
@@ -232,6 +234,7 @@ async fn serve(local: &Arc<LocalNode>, monitor: Arc<Monitor>, replica: &Replica,
     give_away(local, parts.agent.units_stop_timeout()).await;
     drop(tasks);
     parts.mounts.end_mount().await;
+    let _ = sync::blocking(mounts::detach_dead_binds).await;
     let why = match ended {
         Ended::Stopped => "the daemon was stopped",
         Ended::NeedsResync => "this node began a resync",

@@ -70,6 +70,13 @@ fn end(mount: Arc<Mounted>) {
     }
 }
 
+/// Brings the local directories back, even if vip-agent is not running.
+pub(crate) fn detach_dead_binds() {
+    if let Err(error) = holdfast_config::binds::detach_dead() {
+        tracing::warn!(%error, "cannot detach the replicated directories");
+    }
+}
+
 /// Before anything is started: the path must be absolute, and the device there.
 pub(crate) fn check_path(path: &Path) -> anyhow::Result<()> {
     if !Path::new("/dev/fuse").exists() {
@@ -208,6 +215,7 @@ async fn ensure(mounts: &Arc<Mounts>, kind: MountKind) -> bool {
         if let Some((_, old)) = old {
             end(old);
         }
+        detach_dead_binds();
         mount(&begin.local, kind)
     });
     let outcome = match begun.await {

@@ -45,7 +45,13 @@ impl Operator for OperatorService {
         let view = self.local.view();
         let is_held = view.hold_ms > 0 && matches!(view.role, Role::Suspended { .. });
         let not_stored = match register::reserve(register).await {
-            Ok(reserved) => register::write(register, &self.changes(set, &reserved)?).await,
+            Ok(reserved) => {
+                let mut changes = self.changes(set, &reserved)?;
+                if !of_procedure {
+                    end_stops(&register.current(), &mut changes, &reserved);
+                }
+                register::write(register, &changes).await
+            }
             Err(WriteError::NoQuorum(missing)) if is_stop && is_held => {
                 register.is_stored(&register::stop_without_quorum(register)).await;
                 Ok(missing)
@@ -66,6 +72,21 @@ impl Operator for OperatorService {
             .map_err(Status::failed_precondition)?;
         let copy = register::accept(&*self.register, request.get_ref()).await;
         copy.map(Response::new).map_err(Status::unavailable)
+    }
+}
+
+/// `pbx start`, `pbx restart` and the end of maintenance also start what was stopped through systemd or Docker.
+fn end_stops(given: &Orders, changes: &mut Orders, reserved: &Order) {
+    let ends = |key| changes.by_key.get(key).is_some_and(|order| !order.on);
+    if ends(orders::STOP) || (ends(orders::MAINTENANCE) && orders::in_force(given, orders::MAINTENANCE).is_some()) {
+        let prefix = format!("{}{}", orders::RECORD_PREFIX, orders::STOPPED_RECORD);
+        for (part, _) in orders::below(given, &prefix).filter(|(_, order)| order.on) {
+            let ended = Order {
+                on: false,
+                ..reserved.clone()
+            };
+            changes.by_key.insert(format!("{prefix}{part}"), ended);
+        }
     }
 }
 

@@ -1,14 +1,15 @@
 //! This node's copy of the register, which holds the operator's orders. `holdfast_replicator::register` has the rules.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_proto::control::NodeStatus;
-use holdfast_proto::control::Orders;
 use holdfast_proto::control::operator_client::OperatorClient;
+use holdfast_proto::control::{Order, Orders};
 use holdfast_replicator::node::lineage::Lineage;
 use holdfast_replicator::node::role::Role;
-use holdfast_replicator::register::{self, Environment};
+use holdfast_replicator::register::{self, Environment, WriteError};
 use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
 use holdfast_replicator::runtime::register_file;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -86,6 +87,32 @@ impl Register {
         if self.value(key).unwrap_or_default() != value {
             register::record(self, key, !value.is_empty(), value);
         }
+    }
+
+    /// Sets one of an agent's records. The peers get one that a failover depends on without having to ask.
+    pub(crate) fn set_record(self: &Arc<Self>, key: &str, value: String) {
+        if self.value(key).unwrap_or_default() != value {
+            let (this, change) = (self.clone(), register::record(&**self, key, !value.is_empty(), value));
+            if is_urgent(key) {
+                // A peer that does not answer learns it from this node's status.
+                tokio::spawn(async move { register::write(&*this, &change).await });
+            }
+        }
+    }
+
+    /// Sets records on a quorum. An empty value removes one.
+    pub(crate) async fn write_records(&self, records: HashMap<String, String>) -> Result<(), WriteError> {
+        let reserved = register::reserve(self).await?;
+        let mut changes = Orders::default();
+        for (key, value) in records {
+            let order = Order {
+                on: !value.is_empty(),
+                value,
+                ..reserved.clone()
+            };
+            changes.by_key.insert(format!("{RECORD_PREFIX}{key}"), order);
+        }
+        register::write(self, &changes).await.map(drop)
     }
 
     /// Sets a value, and waits until the peers that answer have it.

@@ -17,6 +17,9 @@ use crate::peers::Peers;
 
 /// How long a new active node may take until it serves.
 const SERVING_MS_MAX: u64 = 30_000;
+/// How long a switchover waits for a package update on its target, and how often it says so.
+const UPDATE_WITHIN_MS: u64 = 30 * 60_000;
+const REPEAT_WAIT_MS: u64 = 20_000;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 type Events = mpsc::Sender<Result<SwitchoverEvent, Status>>;
@@ -38,6 +41,9 @@ pub(crate) async fn run(
     request: SwitchoverRequest,
     events: Events,
 ) {
+    if !request.force && !await_update(&local, &request.to, &events).await {
+        return;
+    }
     peers.refresh().await;
     let last = match worse_target(&local, &request.to)
         .and_then(|(name, is_forcible)| Some((peers.heard(&name)?, is_forcible)))
@@ -47,6 +53,35 @@ pub(crate) async fn run(
         Some((target, _)) => Err(refusal(&target)),
     };
     let _ = events.send(last).await;
+}
+
+/// A package's scripts would stop the PBX that has just moved there. Returns false if the operator has given up waiting.
+async fn await_update(local: &LocalNode, to: &str, events: &Events) -> bool {
+    let updating = || {
+        let (name, _) = worse_target(local, to).filter(|(_, is_forcible)| *is_forcible)?;
+        let node = Node::ALL
+            .into_iter()
+            .find(|node| local.config.cluster.nodes[node.index()].name == name)?;
+        local
+            .view()
+            .placement
+            .as_ref()?
+            .findings(node)
+            .contains(Finding::Updating)
+            .then_some(name)
+    };
+    let (began_ms, mut told_ms) = (boottime_ms(), None);
+    while let Some(name) = updating().filter(|_| boottime_ms() < began_ms + UPDATE_WITHIN_MS) {
+        if told_ms.is_none_or(|told_ms| boottime_ms() >= told_ms + REPEAT_WAIT_MS) {
+            told_ms = Some(boottime_ms());
+            report_step(events, format!("Waiting: a package update is running on {name}")).await;
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+        if events.is_closed() {
+            return false;
+        }
+    }
+    true
 }
 
 /// Returns the target if `place` refuses it for a reason whose details only the target knows, and whether `--force` would change that.

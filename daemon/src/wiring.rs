@@ -59,7 +59,8 @@ use crate::resync::ResyncService;
 use crate::status::Sources;
 use crate::waiting::WaitingService;
 use crate::{
-    backup, integrity, last_heard, membership, mounts, orders, procedures, readiness, repair, snapshot, space, status,
+    backup, integrity, last_heard, membership, mounts, orders, procedures, readiness, repair, snapshot, software,
+    space, status,
 };
 use holdfast_proto::control::waiting_orders_server::WaitingOrdersServer;
 
@@ -143,6 +144,7 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>) -> (Routes,
         peers: peers(),
         register: register(),
     }))
+    .add_service(software::server(local(), peers(), register(), parts.agent.clone()))
     .add_service(DiagnosticsServer::new(DiagnosticsService(local())))
     .add_service(ConnectionsServer::new(ConnectionsService::start(
         &parts.local,
@@ -212,6 +214,7 @@ impl Tasks {
             readiness::record_healthy_runs(it.local.clone(), it.agent.clone(), it.register.clone())
         });
         tasks.keep(parts, |it| procedures::supervise(it.local.clone(), it.register.clone()));
+        tasks.keep(parts, |it| software::fetch_images(it.peers.clone(), it.agent.clone()));
         tasks.keep(parts, status::log_notices);
         tasks.keep(parts, |it| space::follow(it.local.clone(), it.space.clone()));
         tasks.keep(parts, |it| {

@@ -64,11 +64,12 @@ fn of_units(config: &Config) -> impl Iterator<Item = PathBuf> {
     let compared = config
         .units
         .iter()
-        .flat_map(|unit| &unit.compare)
+        .flat_map(|unit| unit.compared())
+        .map(|(_, path)| path)
         .filter(|path| !path.starts_with(&config.mount.path));
     commands
         .map(|(_, words)| PathBuf::from(&words[0]))
-        .chain(compared.flat_map(|path| entries(path).chain([path.clone()])))
+        .chain(compared.flat_map(|path| entries(&path).chain([path])))
 }
 
 fn named_by_backup(settings: &str) -> impl Iterator<Item = PathBuf> {

@@ -1,7 +1,9 @@
 //! Examines and changes the server that Holdfast runs on. The daemon and the administrator's tools share this code.
 
+pub mod compared;
 pub mod files;
 pub mod likeness;
+mod local_directories;
 pub mod migration;
 pub mod mounts;
 pub mod paths;

@@ -11,7 +11,7 @@ use holdfast_proto::setup::MigrateRequest;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::mount::{UnmountFlags, mount_bind_recursive, unmount};
 
-use super::{files, likeness, mounts, run};
+use super::{files, likeness, local_directories, mounts, run};
 use crate::escape;
 use crate::preflight::find_program;
 use crate::preflight::network::{interfaces, vip_interface};
@@ -32,6 +32,11 @@ pub fn is_occupied(directory: &Path) -> bool {
 /// Returns the links of all units, in the order in which a migration creates them.
 pub fn links(units: &[Unit]) -> BTreeSet<PathBuf> {
     units.iter().flat_map(|unit| unit.links.clone()).collect()
+}
+
+/// Returns the binds of all units, in the order in which a migration prepares them.
+pub fn binds(units: &[Unit]) -> BTreeSet<PathBuf> {
+    units.iter().flat_map(|unit| unit.binds.clone()).collect()
 }
 
 /// Returns the sockets, timers and paths that would start a service on demand, followed by the service itself.
@@ -59,7 +64,10 @@ fn missing_links(running: &Config, future: &Config) -> Vec<PathBuf> {
 pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
     let file = &running.file;
     let future = holdfast_config::parse_without_keys(file, &request.text)?;
-    let directory = &future.mount.path;
+    let (directory, bound) = (&future.mount.path, binds(own_units(running, &future)));
+    if request.only_unlink {
+        return unlink(&bound, directory, request.check_only);
+    }
     let (edited, _) = edit::with_values(
         file,
         &text::read(file)?,
@@ -74,6 +82,12 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
         let _ = fs::remove_dir(path.with_file_name(""));
     }
     let mut obstacles = found?;
+    let has_data = future.this == running.this;
+    // Later, that name is the migration's own.
+    let moved = bound
+        .iter()
+        .filter(|it| request.check_only && local_directories::must_move(it, directory, has_data));
+    obstacles.extend(moved.filter_map(|it| name_is_taken(it)));
     if !running.never_serves() && future.this != running.this {
         let source = &future.cluster.nodes[future.this].name;
         let (accounts, images) = (request.accounts.iter(), request.images.iter());
@@ -82,7 +96,12 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
     }
     if !(request.check_only && request.unconfirmed) {
         obstacles.extend(old_managers(
-            &[vec![directory.clone()], missing_links(running, &future)].concat(),
+            &[
+                vec![directory.clone()],
+                missing_links(running, &future),
+                Vec::from_iter(bound.clone()),
+            ]
+            .concat(),
         )?);
     }
     ensure!(obstacles.is_empty(), "{}", obstacles.join("\n  "));
@@ -97,9 +116,13 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
         }
     }
     set_aside(directory).with_context(|| format!("setting {} aside", escape::path(directory)))?;
-    for link in missing_links(running, &future) {
-        replace_with_link(&link, directory)
-            .with_context(|| format!("replacing {} with a link", escape::path(&link)))?;
+    // The first directory that is set aside marks the point of no return.
+    for path in BTreeSet::from_iter(missing_links(running, &future).iter().chain(&bound)) {
+        let replaced = match bound.contains(path) {
+            true => local_directories::prepare(path, directory, has_data),
+            false => replace_with_link(path, directory),
+        };
+        replaced.with_context(|| format!("setting {} aside", escape::path(path)))?;
     }
     if let Some((interface, vip)) = foreign_vip(running, &future)? {
         // Otherwise removing the first address of a network removes this node's own address with it.
@@ -108,6 +131,25 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
         run(&["ip", "address", "flush", "dev", &interface, "to", &vip])?;
     }
     edit::replace(file, &edited).with_context(|| format!("writing {}", escape::path(file)))
+}
+
+/// Replaces the links that these directories have been with local ones.
+fn unlink(directories: &BTreeSet<PathBuf>, mount: &Path, check_only: bool) -> Result<()> {
+    for directory in directories {
+        holdfast_config::binds::can_be_bound(directory, mount).map_err(anyhow::Error::msg)?;
+        if !check_only {
+            local_directories::create(directory, mount)
+                .with_context(|| format!("creating {}", escape::path(directory)))?;
+        }
+    }
+    Ok(())
+}
+
+fn name_is_taken(directory: &Path) -> Option<String> {
+    let is_taken =
+        directory.symlink_metadata().is_ok() && aside(directory).symlink_metadata().is_ok() && !is_vacated(directory);
+    let (name, kept) = (escape::path(directory), escape::path(aside(directory)));
+    is_taken.then(|| format!("{kept} exists already. Rename it, because {name} gets that name"))
 }
 
 /// Returns the interface and the address if this machine has the future VIP, and vip-agent has not added it.
@@ -147,15 +189,11 @@ fn obstacles(running: &Config, future: &Config) -> Result<Vec<String>> {
             "{name} is a file or a symbolic link. Replace it with a directory or a bind mount"
         ));
     }
-    for link in missing_links(running, future) {
-        if link.symlink_metadata().is_ok() && aside(&link).symlink_metadata().is_ok() && !is_vacated(&link) {
-            found.push(format!(
-                "{} exists already. Rename it, because {} gets that name",
-                escape::path(aside(&link)),
-                escape::path(&link)
-            ));
-        }
-    }
+    found.extend(
+        missing_links(running, future)
+            .iter()
+            .filter_map(|link| name_is_taken(link)),
+    );
     match foreign_vip(running, future)? {
         Some((interface, vip)) if !runs_pbx => found.push(format!("it has the VIP. If the PBX runs there, migrate there. Otherwise run `ip address flush dev {interface} to {vip}`")),
         Some(_) if find_program("ip").is_none() => found.push("`ip` is missing. Install the package iproute2".to_owned()),
@@ -179,6 +217,7 @@ fn obstacles(running: &Config, future: &Config) -> Result<Vec<String>> {
         let faults = preflight::unit(
             &Unit {
                 links: Vec::new(),
+                binds: Vec::new(),
                 ..unit.clone()
             },
             directory,
@@ -246,21 +285,26 @@ fn is_in_fstab(fstab: &str, directory: &Path) -> bool {
 }
 
 /// Returns true for the empty mount point that remains when a volume has been set aside.
-fn is_vacated(directory: &Path) -> bool {
+pub(crate) fn is_vacated(directory: &Path) -> bool {
     let kept = aside(directory);
     occupant(&kept).is_some() && !directory.is_symlink() && directory.is_dir() && !is_occupied(directory)
 }
 
-/// Sets aside whatever is at `link`, which may itself be a link to a DRBD volume. Each step can be repeated.
+/// Sets aside whatever is at `path`, which may be a link to a DRBD volume. Each step can be repeated.
+pub(crate) fn move_aside(path: &Path) -> Result<()> {
+    if !path.is_symlink() {
+        set_aside(path)?;
+    }
+    if is_vacated(path) {
+        fs::remove_dir(path)?;
+    } else if path.symlink_metadata().is_ok() {
+        renameat_with(CWD, path, CWD, aside(path), RenameFlags::NOREPLACE)?;
+    }
+    Ok(())
+}
+
 fn replace_with_link(link: &Path, mount: &Path) -> Result<()> {
-    if !link.is_symlink() {
-        set_aside(link)?;
-    }
-    if is_vacated(link) {
-        fs::remove_dir(link)?;
-    } else if link.symlink_metadata().is_ok() {
-        renameat_with(CWD, link, CWD, aside(link), RenameFlags::NOREPLACE)?;
-    }
+    move_aside(link)?;
     let parent = link.with_file_name("");
     fs::create_dir_all(&parent)?;
     std::os::unix::fs::symlink(link_target(mount, link), link)?;

@@ -116,13 +116,15 @@ pub struct Switchover {
     pub force: bool,
 }
 
-/// An order that keeps the role where it is.
+/// What keeps the role where it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Pin {
     Restore,
     Stop,
     Maintenance,
+    /// The active node has the finding `LeftAlone`.
+    Intervention,
 }
 
 /// Recent moves, each with how many milliseconds ago it was. A past failure is the finding `FailedBefore`.
@@ -153,6 +155,12 @@ impl Facts {
             Role::Active(node) | Role::Suspended(node) => Some(node),
             Role::Vacant { .. } | Role::NoLeader => None,
         }
+    }
+
+    pub fn pin(&self) -> Option<Pin> {
+        let is_left_alone = |node: Node| self.node(node).findings.contains_key(&Finding::LeftAlone);
+        let intervention = self.holder().is_some_and(is_left_alone).then_some(Pin::Intervention);
+        self.orders.pin().or(intervention)
     }
 
     /// Returns the findings that count against a node in its present role.

@@ -77,6 +77,8 @@ macro_rules! table {
 }
 
 const STANDBY: Option<u64> = None;
+/// The finding is no fault. It keeps the role where it is.
+const PIN: Option<u64> = None;
 const AT_ONCE: Option<u64> = Some(0);
 /// This is a little less than a cut of the replication link needs to cause a failover.
 const LINK: Option<u64> = Some(700);
@@ -135,6 +137,10 @@ table! {
 
     NeverServes: Barred, STANDBY, "its priority is 0";
     Drained: Barred, STANDBY, "it is drained";
+
+    LeftAlone: Ready, PIN, "somebody has stopped its PBX, or is restarting or upgrading it";
+    Updating: Strained, STANDBY, "a package update is running on it";
+    OtherVersion: Unable, STANDBY, "its database has another major version than the data";
 }
 
 impl Finding {
@@ -215,9 +221,10 @@ impl Findings {
         self.iter().filter(|finding| finding.patience_ms().is_some()).collect()
     }
 
-    /// Returns true if status counts a standby with these findings as ready. A floor is often reached on all nodes at once.
+    /// Returns true if status counts a standby with these findings as ready. A floor is often reached on all nodes
+    /// at once, and an update is routine.
     pub fn is_ready(self) -> bool {
-        self.without(&[Finding::BelowFloor]) == Self::NONE
+        self.without(&[Finding::BelowFloor, Finding::Updating, Finding::LeftAlone]) == Self::NONE
     }
 
     pub fn worst(self) -> Option<Finding> {

@@ -2,7 +2,8 @@
 //!
 //! 1. An active node without a quorum holds its PBX. If no node has the role, the best one above `Unable` starts.
 //! 2. A switchover, a shutdown or a drain is obeyed, or refused with a reason.
-//! 3. A restore, a stop or maintenance keeps the role in place while the node has its mount and its agent.
+//! 3. A restore, a stop, maintenance or an intervention by hand keeps the role in place while the node has its mount and
+//!    its agent.
 //! 4. A strictly better node takes over when a finding has outlasted its patience.
 //! 5. A command with `--when-idle` has its turn when there are no calls.
 //! 6. Failback runs when there are no calls.
@@ -115,9 +116,9 @@ pub fn place(facts: &Facts) -> Decision {
     Decision {
         action,
         reason,
-        pbx: match facts.orders.pin() {
+        pbx: match facts.pin() {
             Some(Pin::Restore | Pin::Stop) => Intent::Stopped,
-            Some(Pin::Maintenance) => Intent::Untouched,
+            Some(Pin::Maintenance | Pin::Intervention) => Intent::Untouched,
             None => Intent::Run,
         },
         grades: rules.grades,
@@ -245,7 +246,7 @@ impl Rules<'_> {
         if !self.has_quorum() {
             return (Action::Hold, Reason::NoQuorum);
         }
-        let pin = orders.pin();
+        let pin = self.facts.pin();
         // A drain that has found no standby does not undo a later order.
         let is_drained = orders.drain > orders.stop.max(orders.maintenance);
         let as_good = self

@@ -150,10 +150,10 @@ fn every_move_obeys_the_grades_and_the_orders() {
         moves += 1;
         assert!(to < Grade::Unable, "{facts:?}");
         let is_allowed = match decision.reason {
-            Reason::Fault(finding) => to < from && (orders.pin().is_none() || finding.ends_pin()),
+            Reason::Fault(finding) => to < from && (facts.pin().is_none() || finding.ends_pin()),
             Reason::Drained => to <= lasting && orders.drain > orders.stop.max(orders.maintenance),
             Reason::Failback => {
-                to == Grade::Ready && facts.calls == Some(0) && orders.pin().is_none() && !orders.is_waiting
+                to == Grade::Ready && facts.calls == Some(0) && facts.pin().is_none() && !orders.is_waiting
             }
             _ => false,
         };
@@ -176,7 +176,7 @@ fn a_fault_leaves_at_its_patience_for_the_named_successor_if_that_is_better() {
             .successors
             .iter()
             .any(|to| decision.grades[to.index()] < finding.grade());
-        let may_move = facts.orders.pin().is_none() || finding.ends_pin();
+        let may_move = facts.pin().is_none() || finding.ends_pin();
         let is_due = has_better && may_move && Some(*age_ms) >= finding.patience_ms();
         assert_eq!(target(decision).is_some(), is_due, "{decision:?} for {facts:?}");
         assert!(target(decision).is_none_or(|to| decision.successors.contains(&to)));

@@ -33,6 +33,12 @@ pub mod diagnostics {
     tonic::include_proto!("holdfast.diagnostics");
 }
 
+/// The PBX's images, compared files and versions (tonic).
+pub mod software {
+    #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]
+    tonic::include_proto!("holdfast.software");
+}
+
 /// Snapshots of the file system (tonic).
 pub mod snapshot {
     #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]

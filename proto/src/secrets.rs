@@ -5,6 +5,7 @@ use std::fmt;
 use crate::configure::{ApplyRequest, PrepareRequest};
 use crate::control::{Configuration, JoinToken, SharedFile};
 use crate::setup::{EnrolRequest, MigrateRequest};
+use crate::software::Entry;
 
 macro_rules! opaque_debug {
     ($($message:ident),*) => {$(
@@ -20,6 +21,7 @@ opaque_debug!(
     ApplyRequest,
     Configuration,
     EnrolRequest,
+    Entry,
     JoinToken,
     MigrateRequest,
     PrepareRequest,

@@ -33,7 +33,7 @@ const ABOUT_A_PEER: &[Kind] = &[
 ];
 
 /// These reduce redundancy even while they need no action.
-const DEGRADING: &[Kind] = &[Kind::StoreChanged, Kind::DiskSlow];
+const DEGRADING: &[Kind] = &[Kind::StoreChanged, Kind::DiskSlow, Kind::UnitRestarting];
 /// A node with one of these gets no entries on purpose, so advice about its network would mislead.
 const LEFT_OUT: &[Kind] = &[Kind::StoreObsolete, Kind::HistoryConflict];
 

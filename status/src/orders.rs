@@ -17,6 +17,23 @@ pub const RESTART_PREFIX: &str = "restart/";
 /// These keys are no orders. They hold what vip-agent needs to remember across nodes.
 pub const RECORD_PREFIX: &str = "record/";
 
+/// The rest of such a record's key is a unit, or `UNIT/SERVICE`, that somebody has stopped through systemd or Docker.
+pub const STOPPED_RECORD: &str = "stopped/";
+/// The rest of such a record's key is a unit whose data may have either of two versions. The value says why.
+pub const UPGRADE_RECORD: &str = "upgrade/";
+/// These records have the images and the version that belong to the data of a unit.
+pub const IMAGES_RECORD: &str = "images/";
+pub const VERSION_RECORD: &str = "version/";
+
+/// Returns true for a record that the next active node must know, so that it is sent to the peers at once.
+pub fn is_urgent(key: &str) -> bool {
+    key.strip_prefix(RECORD_PREFIX).is_some_and(|key| {
+        [STOPPED_RECORD, UPGRADE_RECORD, IMAGES_RECORD, VERSION_RECORD]
+            .iter()
+            .any(|it| key.starts_with(it))
+    })
+}
+
 /// The value is the term whose active node `holdfast drill` has isolated.
 pub const DRILL: &str = "drill/term";
 

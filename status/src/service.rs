@@ -8,6 +8,14 @@ use super::view::{Cluster, Node};
 use super::{Kind, Problem, Severity};
 use crate::orders;
 
+/// The reasons for which Holdfast leaves a unit down, the most important first.
+const INTERVENTIONS: [Kind; 4] = [
+    Kind::UpgradeUnfinished,
+    Kind::UnitStopped,
+    Kind::UnitRestartOverdue,
+    Kind::UnitRestarting,
+];
+
 /// Adds to the node's `problems`. Where a notice already names the cause of an outage, it is made critical instead.
 pub(super) fn review(cluster: &Cluster<'_>, node: &Node<'_>, problems: &mut Vec<Problem>) {
     let is_active = node.role == Role::Active && cluster.active().is_some_and(|active| active.name == node.name);
@@ -150,6 +158,7 @@ impl Review<'_> {
 
     fn unit(&mut self, agent: &AgentReport, unit: &UnitStatus) {
         let has_notice = |id: Kind| move |problem: &Problem| problem.id == id && problem.subject == unit.name;
+        self.name_versions(agent, unit);
         let is_stopped_by_order = self.cluster.order(orders::STOP).is_some();
         if unit.state == "healthy"
             || (is_stopped_by_order && matches!(unit.state.as_str(), "unknown" | "stopped" | "stopping"))
@@ -161,6 +170,9 @@ impl Review<'_> {
         } else {
             Severity::Critical
         };
+        if INTERVENTIONS.iter().any(|id| self.escalate(severity, has_notice(*id))) {
+            return;
+        }
         if self.escalate(severity, has_notice(Kind::UnitFailed)) {
             self.problems
                 .retain(|problem| !has_notice(Kind::UnitRestarted)(problem));
@@ -203,6 +215,25 @@ impl Review<'_> {
                 .advice(format!("Read the unit's own log and {journal}."))
         };
         self.add(problem.about(&unit.name));
+    }
+
+    /// Adds the commands that end an unfinished upgrade to its advice.
+    fn name_versions(&mut self, agent: &AgentReport, unit: &UnitStatus) {
+        let is_unfinished = |it: &&mut Problem| it.id == Kind::UpgradeUnfinished && it.subject == unit.name;
+        let versions = agent.versions.iter().filter(|it| it.unit == unit.name);
+        let commands =
+            Vec::from_iter(versions.map(|it| format!("`holdfast pbx accept {}` for {}", it.name, it.description)));
+        if let Some(problem) = self
+            .problems
+            .iter_mut()
+            .find(is_unfinished)
+            .filter(|_| !commands.is_empty())
+        {
+            problem.advice = format!(
+                "Let a running upgrade finish. Otherwise find out which version the data has, and run {}.",
+                commands.join(", or ")
+            );
+        }
     }
 
     fn describe(&self, unit: &UnitStatus) -> String {
@@ -273,7 +304,7 @@ impl Review<'_> {
 }
 
 fn is_agent_alarm(problem: &Problem) -> bool {
-    let is_unrelated = problem.is_any(&[Kind::WatchdogUnavailable, Kind::SoftwareDiffers]);
+    let is_unrelated = problem.is_any(&[Kind::WatchdogUnavailable, Kind::SoftwareDiffers, Kind::UnitLocalData]);
     problem.needs_action && !is_unrelated && (problem.concerns(Topic::Vip) || problem.concerns(Topic::Pbx))
 }
 

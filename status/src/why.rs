@@ -158,6 +158,7 @@ impl Explanation {
                     Pin::Restore => "a restore is unfinished",
                     Pin::Stop => "`holdfast pbx stop` is in force",
                     Pin::Maintenance => "maintenance is on",
+                    Pin::Intervention => Finding::LeftAlone.clause(),
                 };
                 format!("{holder} stays active, because {order}.")
             }

@@ -442,6 +442,7 @@ impl Agent {
         let mut report = AgentReport { calls, ..report };
         report.records.extend(self.cluster.changed_records());
         self.pbx_is_up.send_replace(is_running);
+        self.cluster.set_fenced(self.core.is_fenced(now.boot));
         if report.phase != self.phase {
             info!("{}", report.phase);
             self.phase.clone_from(&report.phase);

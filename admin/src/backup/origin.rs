@@ -37,6 +37,12 @@ pub struct Backup {
     pub(super) tags: Vec<String>,
 }
 
+impl Backup {
+    pub(crate) fn unix_ms(&self) -> u64 {
+        self.time.as_millisecond().try_into().unwrap_or(0)
+    }
+}
+
 pub(super) fn rfc3339<'de, D: Deserializer<'de>>(from: D) -> Result<Timestamp, D::Error> {
     String::deserialize(from)?.parse().map_err(de::Error::custom)
 }

@@ -1,22 +1,26 @@
 //! Where the PBX keeps its data, and how it finds that data after a migration.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use holdfast_config::Config;
 use holdfast_config::preflight::files::is_linked;
-use holdfast_host::migration::{aside, is_occupied, links};
+use holdfast_host::migration::{aside, binds, is_occupied, links};
 use holdfast_host::mounts;
 use serde::{Deserialize, Serialize};
 
 use super::{Facts, parents};
 use crate::{escape, words};
 
+/// Lets the PBX's services start on the local directories.
+const DROP_INS: &str = "rm -f /etc/systemd/system/*.d/holdfast-binds.conf; systemctl daemon-reload";
+
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub enum Data {
     /// The one directory becomes the mount point.
     Mounted(PathBuf),
-    /// Each directory becomes a link into the present mount. They are sorted, and there is at least one.
+    /// Each directory is copied into the present mount, and then bound or linked. They are sorted.
     Linked(Vec<PathBuf>),
 }
 
@@ -26,6 +30,24 @@ impl Data {
             Self::Mounted(directory) => std::slice::from_ref(directory),
             Self::Linked(directories) => directories,
         }
+    }
+
+    /// Adds directories that overlap none of the present ones.
+    pub(crate) fn with(&self, more: Vec<PathBuf>) -> Self {
+        let Self::Linked(present) = self else {
+            return self.clone();
+        };
+        let mut all = present.clone();
+        for directory in BTreeSet::from_iter(more) {
+            if !all
+                .iter()
+                .any(|it| it.starts_with(&directory) || directory.starts_with(it))
+            {
+                all.push(directory);
+            }
+        }
+        all.sort();
+        Self::Linked(all)
     }
 
     /// Returns the mount path after the migration.
@@ -56,10 +78,17 @@ impl Data {
         let first = &self.directories()[0];
         let (has_old_data, is_mount) = match self {
             Self::Mounted(_) => (is_occupied(first), config.mount.path == *first),
-            Self::Linked(all) => (
-                is_linked(first, &config.mount.path).is_err() && first.is_dir(),
-                all.iter().all(|it| links(&config.units).contains(it)),
-            ),
+            Self::Linked(all) => {
+                let is_mount = all
+                    .iter()
+                    .all(|it| links(&config.units).contains(it) || binds(&config.units).contains(it));
+                // A directory that is bound has a local one in its place.
+                let is_replaced = binds(&config.units).contains(first) || (is_begun && aside(first).exists());
+                (
+                    !is_replaced && is_linked(first, &config.mount.path).is_err() && first.is_dir(),
+                    is_mount,
+                )
+            }
         };
         Facts {
             has_old_data,
@@ -85,7 +114,7 @@ impl Data {
         let restore = Vec::from_iter(moved.map(|it| self.restore_command(it))).join("; ");
         format!(
             "To go back to the data as it was when the PBX stopped:\n  \
-             1. On each node, this one first: systemctl disable --now vip-agent holdfast\n  \
+             1. On each node, this one first: systemctl disable --now vip-agent holdfast; {DROP_INS}\n  \
              2. On this node: holdfast procedure abort --force; {restore}\n  \
              3. Give this server the PBX's address again, then enable and start the PBX.\n\
              See \"Rollback\" in docs/migrate.md."
@@ -95,16 +124,15 @@ impl Data {
     fn restore_command(&self, directory: &Path) -> String {
         let quoted = |path: &Path| format!("'{}'", escape::path(path).replace('\'', r"'\''"));
         let (name, kept) = (quoted(directory), quoted(&aside(directory)));
-        let release = if matches!(self, Self::Linked(_)) {
-            "rm -f"
-        } else {
-            "chattr -i"
+        let release = match self {
+            Self::Linked(_) => format!("mv -T {name} {}", quoted(&directory.with_added_extension("unused"))),
+            Self::Mounted(_) => format!("chattr -i {name}"),
         };
         match mounts::containing(&aside(directory)) {
             Some(volume) if volume.point == aside(directory) => {
-                format!("{release} {name}; mkdir -p {name}; mount --rbind {kept} {name}")
+                format!("{release}; mkdir -p {name}; mount --rbind {kept} {name}")
             }
-            _ => format!("{release} {name}; mv -T {kept} {name}"),
+            _ => format!("{release}; mv -T {kept} {name}"),
         }
     }
 }

@@ -3,7 +3,9 @@
 //! [`Facts::stage`] decides where a migration without a record begins, including one that release 5a04c3b has left.
 //! Nothing is imported once the old directory has been set aside, or into a cluster that has units.
 
+pub mod asterisk;
 mod data;
+pub mod jobs;
 pub mod old_pbx;
 pub mod parents;
 pub(crate) mod users;

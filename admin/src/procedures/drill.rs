@@ -191,7 +191,12 @@ impl Tour {
 
 fn is_possible(cluster: &Cluster<'_>) -> State {
     let mut found = Vec::new();
-    if cluster.order(orders::STOP).is_some() {
+    let is_kept_down = cluster
+        .active()
+        .and_then(|node| node.agent())
+        .and_then(crate::outcome::kept_down)
+        .is_some();
+    if cluster.order(orders::STOP).is_some() || is_kept_down {
         found.push("a stopped PBX proves nothing, so run `holdfast pbx start` first".to_owned());
     }
     found.extend(cluster::no_maintenance(cluster).obstacle().map(str::to_owned));

@@ -12,6 +12,8 @@ use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_beneath::RootedPath;
 use holdfast_host::SET_ASIDE;
 use holdfast_proto::control::{Classes, ClusterStatus, ListClassesRequest};
+use holdfast_proto::software::RestoredRequest;
+use holdfast_proto::software::software_client::SoftwareClient;
 use holdfast_status::orders;
 use holdfast_status::view::Cluster;
 use serde::{Deserialize, Serialize};
@@ -26,6 +28,7 @@ use crate::restore::{Comparison, Rules, Selection};
 use crate::runner::{Action, Check, Effect, Procedure, Step, Superseded};
 
 pub const NAME: &str = "restore";
+const RECORDED_WITHIN: Duration = Duration::from_secs(20);
 
 /// Finds a backup by the operator's words for its cluster and for itself, and returns it with the cluster's name.
 pub type Choose<'a> = &'a dyn Fn(&ClusterStatus, Option<String>, &str) -> Result<(Backup, String)>;
@@ -50,6 +53,8 @@ pub(super) struct Job {
     /// The directory of the download, and the top of the backup's files in it.
     work: OsString,
     files: OsString,
+    #[serde(default)]
+    backup_unix_ms: u64,
     /// The mount of one period as the active node, and its lock. A path could reach a later mount, in which another node
     /// may have finished the restore and started the PBX.
     #[serde(skip)]
@@ -139,6 +144,7 @@ impl Restore<'_> {
             term: node.term,
             work: work.path().into(),
             files: comparison.backup.path().into(),
+            backup_unix_ms: backup.unix_ms(),
             mount: Some((mount, held)),
         };
         session.begin(procedure, live::Job::Restore(job.into()), Duration::ZERO, Vec::new())
@@ -261,6 +267,23 @@ impl Job {
         Superseded(format!("{why}\n{}", self.how_to_resume())).into()
     }
 
+    /// The backup may be older than the recorded images. An older daemon has no such record.
+    fn doubt_versions(&self, cx: &Context<'_>) -> Result<()> {
+        let request = RestoredRequest {
+            backup_unix_ms: self.backup_unix_ms,
+        };
+        block_on(async {
+            let daemon = cx.daemon().await?;
+            let call = async {
+                match SoftwareClient::new(daemon.channel()).restored(request).await {
+                    Err(status) if status.code() == tonic::Code::Unimplemented => Ok(tonic::Response::new(())),
+                    answer => answer.map(|answer| answer.map(drop)),
+                }
+            };
+            Ok(daemon.answer(RECORDED_WITHIN, call).await?)
+        })
+    }
+
     /// All changes form one log, so a node that has any of them also has those before it.
     fn copy(&self, cx: &Context<'_>, mount: &RootedPath) -> Result<()> {
         let Some(mut marker) = Marker::read(mount)? else {
@@ -286,6 +309,7 @@ impl Job {
         marker.copying = true;
         marker.write(mount)?;
         comparison.copy(&plan, spared, &marker.set_aside, cx.console)?;
+        self.doubt_versions(cx)?;
         Marker::remove(mount)?;
         cx.say("The restore is complete and on two disks.");
         if let aside = mount.join(SET_ASIDE)

@@ -32,6 +32,8 @@ pub(crate) enum Action {
     Prepare(usize),
     EndImport,
     Configure,
+    /// Replaces a node's links with local directories.
+    Unlink(usize),
 
     /// Makes a node fail that has not had its turn.
     Drill,
@@ -76,6 +78,8 @@ pub(crate) enum Check {
     DataIsSetAside,
     /// The node runs with the new mount path and the VIP.
     Migrated(usize),
+    /// This node's configuration has the binds that replace the links.
+    HasBinds,
 
     DrillIsPossible,
     /// This many nodes have passed their drill.

@@ -8,7 +8,7 @@ use std::path::{Component, Path, PathBuf};
 /// The kernel's limit on symbolic links in one path.
 const LINKS_MAX: usize = 40;
 
-pub(super) enum Lookup {
+pub(crate) enum Lookup {
     Found(Metadata),
     Missing,
     /// The path is below the mount point, or this user may not see it.
@@ -16,7 +16,7 @@ pub(super) enum Lookup {
 }
 
 /// Follows the symbolic links in `path`, but stops when the path enters `mount`.
-pub(super) fn look_up(path: &Path, mount: &Path) -> Lookup {
+pub(crate) fn look_up(path: &Path, mount: &Path) -> Lookup {
     let mounts = [mount.to_owned(), resolve_parent(mount)];
     let (mut reached, mut rest, mut links) = (PathBuf::new(), path.to_owned(), 0);
     loop {

@@ -80,6 +80,9 @@ pub fn unit(unit: &Unit, mount: &Path) -> Checked {
     for link in &unit.links {
         checked.note("links", files::is_linked(link, mount));
     }
+    for directory in &unit.binds {
+        checked.note("binds", crate::binds::can_be_bound(directory, mount));
+    }
     match &unit.control {
         UnitControl::Command { .. } => {}
         UnitControl::Systemd { unit } => systemd::check(unit, mount, &mut checked),

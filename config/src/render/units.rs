@@ -45,11 +45,26 @@ pub(super) fn render(out: &mut String, units: &[Unit]) {
         line!(out, "stop_timeout_ms = {}", to_ms(unit.stop_timeout));
         line!(out, "restarts = {}", unit.restarts);
         line!(out, "restart_window_ms = {}", to_ms(unit.restart_window));
-        for (key, paths) in [("compare", &unit.compare), ("links", &unit.links)] {
+        for (key, paths) in [
+            ("compare", &unit.compare),
+            ("links", &unit.links),
+            ("binds", &unit.binds),
+        ] {
             if !paths.is_empty() {
                 let paths: Vec<String> = paths.iter().map(|file| path(file)).collect();
                 line!(out, "{key} = [{}]", paths.join(", "));
             }
+        }
+        for (key, words) in [
+            ("local_data", &unit.local_data),
+            ("version_command", &unit.version_command),
+        ] {
+            if !words.is_empty() {
+                line!(out, "{key} = {}", list(words));
+            }
+        }
+        if let Some(limit) = unit.manual_stop_limit {
+            line!(out, "manual_stop_limit_ms = {}", to_ms(limit));
         }
         if unit.internal {
             line!(out, "internal = true");

@@ -133,12 +133,18 @@ impl Entry<'_> {
             compare: compare
                 .filter_map(|path| self.path("compare", Some(path), "/etc/pbx"))
                 .collect(),
-            links: raw
-                .links
-                .into_iter()
-                .flatten()
-                .map(|path| crate::paths::absolute(self.document, &self.key("links"), Some(path), "/etc/pbx".into()))
-                .collect(),
+            links: self.directories("links", raw.links),
+            binds: self.directories("binds", raw.binds),
+            local_data: raw.local_data.unwrap_or_default(),
+            version_command: self.command("version_command", raw.version_command),
+            manual_stop_limit: raw.manual_stop_limit_ms.map(|value| {
+                ms(
+                    "manual_stop_limit_ms",
+                    Some(value),
+                    default.stop_timeout,
+                    1000..=7 * 24 * HOUR_MS,
+                )
+            }),
             after: raw.after,
             calls_command: self.command("calls_command", raw.calls_command),
             ..default
@@ -169,6 +175,11 @@ impl Entry<'_> {
         }
         self.reject(name, COMMAND, shorten(&format!("{command:?}")));
         Vec::new()
+    }
+
+    fn directories(&self, name: &str, paths: Option<Vec<String>>) -> Vec<PathBuf> {
+        let check = |path| crate::paths::absolute(self.document, &self.key(name), Some(path), "/etc/pbx".into());
+        paths.into_iter().flatten().map(check).collect()
     }
 
     fn path(&self, name: &str, path: Option<String>, example: &str) -> Option<PathBuf> {

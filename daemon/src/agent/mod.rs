@@ -33,6 +33,8 @@ pub(crate) struct AgentState {
     pub(crate) accounts: Vec<proto::Account>,
     /// On a standby, the ports and accounts that differ from the active node.
     pub(crate) differences: Vec<proto::Notice>,
+    /// Why an image that this node lacks could not be copied.
+    pub(crate) image_failure: Option<String>,
 }
 
 pub(crate) struct AgentLink {
@@ -53,6 +55,7 @@ impl AgentLink {
             is_restoring: false,
             accounts: Vec::new(),
             differences: Vec::new(),
+            image_failure: None,
         });
         Self {
             local,

@@ -57,7 +57,7 @@ async fn receive(connection: Connection, mut reports: Streaming<AgentReport>) {
         link.reload.hear(&report);
         let is_active = link.local.view().role.accepts();
         for (key, value) in register::records(&report, &link.local.node().name, is_active) {
-            link.register.set_value(&key, value);
+            link.register.set_record(&key, value);
         }
         link.set_report(Some(report));
     }

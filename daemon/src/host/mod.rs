@@ -13,7 +13,7 @@ use crate::orders::Register;
 use crate::peers::{Peers, admit};
 use crate::sync::blocking;
 
-pub use holdfast_host::{files, migration, mounts, run};
+pub use holdfast_host::{compared, files, migration, mounts, run};
 pub use holdfast_status::view::is_up;
 pub(crate) use restart::state as restart_state;
 

@@ -117,6 +117,9 @@ impl Notices<'_> {
             notice.since_unix_ms = gone_unix_ms.unwrap_or(0);
         }
         self.found.extend(self.sources.agent.state().differences.clone());
+        let failure = self.sources.agent.state().image_failure.clone();
+        self.found
+            .extend(failure.map(|what| Kind::ImageCopyFailed.notice(what)));
         let differences = self.sources.agent.software_differences();
         if !differences.is_empty() {
             let what = format!("software differs from the active node: {}", differences.join("; "));

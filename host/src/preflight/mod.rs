@@ -4,6 +4,7 @@
 //! The checks change nothing and start no program. They never look below the mount point, whose files exist only on the
 //! active node and whose daemon may hang.
 
+pub mod compose;
 pub mod network;
 mod places;
 mod units;

@@ -12,6 +12,7 @@ use holdfast_proto::recordings::{FetchRequest, PurgeRequest, ReindexRequest, Rep
 use holdfast_proto::recovery::ConfirmRequest;
 use holdfast_proto::setup::{MigrateRequest, RestartRequest};
 use holdfast_proto::snapshot::{CreateRequest, DeleteRequest, RecordRequest, record_request::Fact};
+use holdfast_proto::software::AcceptRequest;
 use holdfast_status::orders;
 use prost::Message as _;
 
@@ -99,6 +100,11 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
             RestartRequest::decode(bytes).ok().filter(|it| !it.in_place)?;
             command("cluster restart")
         }),
+        "software.Software/Accept" => Command(|bytes| {
+            let AcceptRequest { name, force } = AcceptRequest::decode(bytes).ok()?;
+            command(format!("pbx accept {name}{}", flag(force, "force")))
+        }),
+        "software.Software/WriteFiles" => CommandOfAnyNode(|_| command("pbx sync")),
         "snapshot.Backups/Record" => Command(backup_record),
         "snapshot.Snapshots/Create" => Command(|bytes| {
             let request = CreateRequest::decode(bytes).ok()?;
@@ -129,7 +135,9 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
         | "repair.Repair/Block"
         | "repair.Repair/Examine"
         | "repair.Repair/Value"
-        | "snapshot.Snapshots/List" => ReadOnly,
+        | "snapshot.Snapshots/List"
+        | "software.Software/ReadFiles"
+        | "software.Software/SaveImage" => ReadOnly,
 
         "configure.Participant/Abort"
         | "configure.Participant/Activate"
@@ -147,7 +155,8 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
         | "failover.Exits/Report"
         | "recovery.Moves/Announce"
         | "repair.Repair/Mend"
-        | "snapshot.Barrier/Place" => Internal,
+        | "snapshot.Barrier/Place"
+        | "software.Software/Restored" => Internal,
         _ => return None,
     })
 }

@@ -98,7 +98,8 @@ mod tests {
                 })
                 .grade();
                 assert_eq!(grade >= Grade::Unable, finding.grade() >= Grade::Unable, "{finding:?}");
-                assert_eq!(grade == Grade::Ready, *finding == Finding::BelowFloor, "{finding:?}");
+                let is_routine = matches!(finding, Finding::BelowFloor | Finding::Updating | Finding::LeftAlone);
+                assert_eq!(grade == Grade::Ready, is_routine, "{finding:?}");
             }
         }
     }

@@ -410,9 +410,50 @@ kinds! {
     }
     SoftwareDiffers, SOFTWARE_DIFFERS = "software-differs", Pbx, Alarm {
         text: "A standby has other images or files than the active node.",
-        advice: "Copy them from the active node, images with `docker save ID | ssh NODE docker load`. Do not pull. \
-            Until then this node takes over only if no other is better, or with `holdfast switchover --force`. \
-            See [Equal software](units.md#equal-software).",
+        advice: "Holdfast copies missing images. For files, run `holdfast pbx sync` on the active node, and for a \
+            program, install the same package. Until then this node takes over only if no other is better, or with \
+            `holdfast switchover --force`. See [Equal software](units.md#equal-software).",
+    }
+    ImageCopyFailed, IMAGE_COPY_FAILED = "image-copy-failed", Pbx, Alarm {
+        text: "A node lacks an image that belongs to the data, and could not copy it from another node.",
+        advice: "It is tried again. Check Docker and its free space on both nodes. If no node has the image, load it on \
+            one.",
+    }
+    VersionDiffers, VERSION_DIFFERS = "version-differs", Pbx, Alarm {
+        text: "A node's database or compose file has another [version](upgrades.md) than the data.",
+        advice: "Install the data's version there, or name the other one with `holdfast pbx accept`.",
+    }
+    UpgradeUnfinished, UPGRADE_UNFINISHED = "upgrade-unfinished", Pbx, Alarm {
+        text: "An [upgrade](upgrades.md#an-unfinished-upgrade) is running or has failed, so Holdfast does not start the \
+            unit.",
+        advice: "Let the upgrade finish. If it has failed, find out which version the data has, and name that with \
+            `holdfast pbx accept`.",
+    }
+    UnitStopped, UNIT_STOPPED = "unit-stopped", Pbx, Alarm {
+        text: "Somebody has [stopped](upgrades.md#stops-and-restarts) a unit or service through systemd or Docker.",
+        advice: "It stays stopped, also after a failover. Start it in the same way, or run `holdfast pbx start`. To \
+            test a failover, start it and run `holdfast drill`.",
+    }
+    UnitRestarting, UNIT_RESTARTING = "unit-restarting", Pbx, Passing {
+        text: "Somebody is stopping or restarting a unit or service, or a package update has stopped it.",
+        advice: "Wait. Holdfast leaves it alone meanwhile.",
+    }
+    UnitRestartOverdue, UNIT_RESTART_OVERDUE = "unit-restart-overdue", Pbx, Alarm {
+        text: "Such a restart or update has outlasted the unit's stop and start timeouts.",
+        advice: "Check `systemctl list-jobs` or `docker ps`, and whether apt waits for an answer. `holdfast pbx \
+            restart` starts the PBX without waiting.",
+    }
+    UnitCheckSlow, UNIT_CHECK_SLOW = "unit-check-slow", Pbx, Alarm {
+        text: "A container's health check does not end within `health_timeout_ms`.",
+        advice: "Nothing is restarted while the unit's probes pass. Check the server's load and the container's log.",
+    }
+    UnitLocalData, UNIT_LOCAL_DATA = "unit-local-data", Pbx, Alarm {
+        text: "A container writes to a directory or volume that is not replicated, and that a failover leaves behind.",
+        advice: "Move it below the mount. If it is shared or dispensable, add it to the unit's `local_data`.",
+    }
+    ComposeDiffers, COMPOSE_DIFFERS = "compose-differs", Pbx, Info {
+        text: "The compose file uses something that Holdfast runs differently from `docker compose`.",
+        advice: "See [Differences from Compose](units.md#differences-from-compose).",
     }
     PbxStopped, PBX_STOPPED = "pbx-stopped", Pbx, Pause {
         text: "An operator stopped the PBX.",

@@ -1,6 +1,7 @@
 //! A compose unit on three real Docker engines.
 
 mod portsip;
+mod vendor;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -189,7 +190,7 @@ fn a_crash_looping_non_critical_service_disturbs_nothing(cluster: &Cluster, node
 
 fn a_dead_container_is_restarted_and_then_fails_over(cluster: &Cluster, node: &Node) -> Node {
     // The container exits with 0, which does not make a long-running service complete.
-    cluster.engine(node).docker("stop callmanager");
+    cluster.engine(node).docker("exec callmanager /bin/sh -c kill${IFS}1");
     wait(node, "the dependent service to restart", || {
         starts(node, "voicemail") == 2
     });

@@ -20,7 +20,8 @@ impl Core {
             findings = findings
                 .union(faults.into_iter().flatten().collect())
                 .union(self.additional.faults().collect())
-                .with_if(self.commands.has_given_up(), Finding::VipFailed);
+                .with_if(self.commands.has_given_up(), Finding::VipFailed)
+                .with_if(self.pbx.is_left_alone(), Finding::LeftAlone);
         }
         findings
     }

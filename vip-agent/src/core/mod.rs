@@ -15,6 +15,7 @@ mod commands;
 mod daemon_exit;
 mod exit;
 mod findings;
+mod interventions;
 mod notices;
 mod orders;
 mod pbx;
@@ -27,6 +28,8 @@ mod track;
 mod unit;
 mod vips;
 
+#[cfg(test)]
+mod intervention_tests;
 #[cfg(test)]
 mod order_tests;
 #[cfg(test)]
@@ -60,7 +63,7 @@ pub use commands::VipCommand;
 pub use daemon_exit::ExitNotice;
 pub use notices::Notice;
 pub use pbx::{Goal, Pbx, ReloadedUnit};
-pub use unit::{Check, Outcome, ProbePolicy, Seen, ServiceSeen, State, UnitPolicy, UnitReport, Verb};
+pub use unit::{Check, Intervention, Outcome, ProbePolicy, Seen, ServiceSeen, State, UnitPolicy, UnitReport, Verb};
 
 use crate::clock::{BootMs, Now, UnixMs};
 use crate::lease::{Facts, Role, Standing};
@@ -399,6 +402,11 @@ impl Core {
     /// Every critical unit has been healthy here for its whole restart window.
     pub fn pbx_stable(&self, now: BootMs) -> bool {
         self.pbx.is_stable(now)
+    }
+
+    /// Returns true if this node has no role, and nothing of the PBX runs here.
+    pub(crate) fn is_fenced(&self, now: BootMs) -> bool {
+        matches!(self.standing(now), Standing::Idle | Standing::Lost) && self.pbx.all_stopped()
     }
 
     /// Returns true once `holdfast pbx stop` has been carried out.

@@ -89,7 +89,10 @@ impl Pbx {
 
     /// A new role starts the PBX, also during maintenance, and gives each unit its full restart budget.
     pub fn begin_role(&mut self) {
-        self.units.iter_mut().for_each(Track::reset_budget);
+        for unit in &mut self.units {
+            unit.reset_budget();
+            unit.interventions.forget_own();
+        }
         self.allow_start();
         self.all_healthy = None;
     }
@@ -162,13 +165,22 @@ impl Pbx {
         for unit in &mut self.units {
             let record = facts.records.get(&record_key(unit));
             unit.probes.hear_record(&facts.node, record);
+            unit.hear_stops(facts);
         }
     }
 
     pub(super) fn changed_records(&self) -> impl Iterator<Item = (String, String)> {
-        self.units
-            .iter()
-            .filter_map(|unit| unit.probes.changed_record().map(|record| (record_key(unit), record)))
+        self.units.iter().flat_map(|unit| {
+            let probes = unit.probes.changed_record().map(|record| (record_key(unit), record));
+            probes
+                .into_iter()
+                .chain(unit.interventions.changed_records(&unit.policy.name))
+        })
+    }
+
+    /// Returns true if a part that calls need is down on purpose.
+    pub(super) fn is_left_alone(&self) -> bool {
+        self.units.iter().any(Track::is_left_alone)
     }
 
     pub(super) fn set_limits(&mut self, limits: Limits) {
@@ -189,6 +201,7 @@ impl Pbx {
     pub(super) fn calm_for(&self) -> Duration {
         let calm = self.retiring.iter().chain(&self.units).map(|unit| match unit.state {
             State::Healthy if !unit.is_suspect() => unit.policy.health_every / 4,
+            State::Stopped if unit.interventions.concerns_any() => Duration::ZERO,
             State::Stopped => Duration::MAX,
             _ => Duration::ZERO,
         });
@@ -229,6 +242,10 @@ impl Pbx {
             None => "active: the PBX is healthy".to_owned(),
             Some(_) if self.limits.orders_unconfirmed => {
                 "starting the PBX: asking the peers whether an operator has stopped it".to_owned()
+            }
+            Some(unit) if unit.is_left_alone() => {
+                let why = unit.interventions.describe(&unit.policy.name);
+                format!("active: {}", why.unwrap_or_default())
             }
             Some(unit) if unit.state == State::Failed => {
                 format!("active, but unit {} has failed: {}", unit.policy.name, unit.detail)

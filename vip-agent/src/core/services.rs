@@ -6,6 +6,7 @@
 //! 3. It is restarted at once while it has a budget. After that it has failed, and is retried with a growing delay.
 //! 4. A critical service that has failed makes the unit fail. If no standby takes over, and its own restart has not made
 //!    its probe pass, the retry restarts the whole unit.
+//! 5. A service that is left alone is not judged. Its next start is no restart, and neither is that of its dependents.
 
 use holdfast_status::Kind;
 
@@ -49,6 +50,9 @@ struct Service {
     job: Option<u64>,
     /// Checks with a lower job id began before the last restart ended.
     checks_from: u64,
+    is_left_alone: bool,
+    /// It, or a service that it depends on, is left alone.
+    is_excused: bool,
 }
 
 impl Service {
@@ -67,6 +71,8 @@ impl Service {
             is_restart_unconfirmed: false,
             job: None,
             checks_from: 0,
+            is_left_alone: false,
+            is_excused: false,
         }
     }
 
@@ -222,7 +228,7 @@ impl Services {
         }));
         let mut actions = Vec::new();
         for (service, (is_dependency_down, is_dependency_suspect)) in self.0.values_mut().zip(surroundings) {
-            if is_dependency_down {
+            if is_dependency_down || service.is_excused {
                 service.allow_start_time(step.now.boot);
             } else if !(is_dependency_suspect && service.runs()) {
                 actions.extend(service.supervise(policy, probes, step));
@@ -238,6 +244,40 @@ impl Services {
         }
     }
 
+    /// Starts a service whose stop has ended, during maintenance too.
+    pub(super) fn order_start(&mut self, name: &str) {
+        if self
+            .0
+            .values()
+            .any(|it| it.seen.name == name && it.seen.fault.is_some())
+        {
+            self.order_restart(name);
+        }
+    }
+
+    pub(super) fn leave_alone(&mut self, is_concerned: impl Fn(&str) -> bool, now: BootMs) {
+        for service in self.0.values_mut() {
+            service.is_left_alone = is_concerned(&service.seen.name);
+        }
+        let is_excused = |service: &Service| self.dependencies(service).chain([service]).any(|it| it.is_left_alone);
+        let excused = Vec::from_iter(self.0.values().map(is_excused));
+        for (service, is_excused) in self.0.values_mut().zip(excused) {
+            if std::mem::replace(&mut service.is_excused, is_excused) || is_excused {
+                service.is_start_due = service.seen.fault.is_some();
+                service.allow_start_time(now);
+            }
+        }
+    }
+
+    pub(super) fn is_critical_left_alone(&self) -> bool {
+        self.0.values().any(|it| it.is_left_alone && it.seen.critical)
+    }
+
+    /// Returns true if no service is down for any other reason than an intervention.
+    pub(super) fn are_down_on_purpose(&self) -> bool {
+        self.0.values().all(|it| it.is_excused || it.seen.fault.is_none())
+    }
+
     pub(super) fn is_restarting(&self) -> bool {
         self.0
             .values()
@@ -245,10 +285,10 @@ impl Services {
     }
 
     pub(super) fn take_ordered(&mut self, now: BootMs) -> Vec<Action> {
-        let ordered = self.0.iter_mut().filter(|(_, service)| service.is_restart_ordered);
-        ordered
-            .map(|(id, service)| service.restart(Verb::RestartServiceGracefully(*id), now))
-            .collect()
+        let mut ordered = Vec::from_iter(self.0.values_mut().filter(|service| service.is_restart_ordered));
+        ordered.sort_by_key(|service| service.seen.depends_on.len());
+        let restart = |service: &mut Service| service.restart(Verb::RestartServiceGracefully(service.seen.id), now);
+        ordered.into_iter().map(restart).collect()
     }
 
     pub(super) fn restarting(&mut self, id: u16, job: u64) {
@@ -287,7 +327,7 @@ impl Services {
         let found = self
             .0
             .values()
-            .filter(|service| service.seen.critical)
+            .filter(|service| service.seen.critical && !service.is_excused)
             .filter_map(|service| Some((service, why(service)?)));
         let (service, why) = found.min_by_key(|(service, _)| service.seen.depends_on.len())?;
         Some(service.describe(why.as_ref()))
@@ -334,6 +374,13 @@ impl Services {
 
     /// The unit's own alarm covers the critical services.
     pub(super) fn update_alarms(&self, policy: &UnitPolicy, step: &mut Step<'_>) {
+        for service in self.0.values() {
+            let path = service.path(policy);
+            let what = format!("the health check of {path} takes more than {:?}", policy.health_timeout);
+            let is_slow = service.seen.is_slow && service.runs();
+            step.notices
+                .set_alarm(step.now, (Kind::UnitCheckSlow, &path), is_slow.then_some(what));
+        }
         for service in self.0.values().filter(|service| !service.seen.critical) {
             let path = service.path(policy);
             let what = service
@@ -355,6 +402,7 @@ impl Services {
             state: match service.trouble() {
                 _ if service.is_restart_ordered => "stopping",
                 None => "healthy",
+                Some(_) if service.is_left_alone && service.seen.fault.is_some() => "stopped",
                 Some(_) if service.exhausted.is_some() => "failed",
                 Some(_) if service.up_since.is_none() && service.seen.fault.is_none() => "starting",
                 Some(_) => "unhealthy",

@@ -3,6 +3,7 @@
 
 mod alarms;
 mod hold;
+mod interventions;
 mod recovery;
 
 use std::time::Duration;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use holdfast_placement::Finding;
 
 use super::findings::Objection;
+use super::interventions::Interventions;
 use super::notices::{Key, Notices};
 use super::probes::Probes;
 use super::restarts::Restarts;
@@ -111,6 +113,7 @@ pub(super) struct Track {
     /// Since when and why Docker or systemd does not answer.
     engine_down: Option<(BootMs, String)>,
     pub(super) probes: Probes,
+    pub(super) interventions: Interventions,
     services: Services,
     freezer: Freezer,
 }
@@ -135,6 +138,7 @@ impl Track {
             is_restart_ordered: false,
             engine_down: None,
             probes: Probes::default(),
+            interventions: Interventions::default(),
             services: Services::default(),
             freezer: Freezer::Thawed,
             policy,
@@ -156,6 +160,7 @@ impl Track {
                 self.exhausted = None;
                 self.start_due = true;
                 self.is_restart_ordered = false;
+                self.interventions.forget_under_way();
             }
         }
         if self.state == State::Starting {
@@ -193,12 +198,16 @@ impl Track {
         match service {
             _ if self.state == State::Unknown => return false,
             Some(_) if is_up && self.services.report().is_empty() => return false,
-            Some(name) => self.services.order_restart(name),
+            Some(name) => {
+                self.services.order_restart(name);
+                self.start_due |= self.state == State::Stopped && self.interventions.concerns(name);
+            }
             None => {
                 self.reset_budget();
                 (self.is_restart_ordered, self.start_due) = (true, true);
             }
         }
+        self.interventions.overrule(service);
         true
     }
 
@@ -294,8 +303,12 @@ impl Track {
                 },
                 _ => return,
             };
+            self.observe_interventions(&check, now);
+            self.observe_freezer(&check);
             let seen = self.combine(now.boot, job, check);
-            self.hear_seen(now, seen, notices);
+            if !self.discount(now, &seen) {
+                self.hear_seen(now, seen, notices);
+            }
         } else {
             self.services.restarted(job, self.next_job);
         }
@@ -477,6 +490,7 @@ impl Track {
             State::Unknown => "unknown",
             State::Stopped => "stopped",
             _ if failure.is_some() => "failed",
+            State::Starting if self.is_down_on_purpose() && self.interventions.has_stop() => "unhealthy",
             State::Starting => "starting",
             State::Healthy if trouble.is_some() => "unhealthy",
             State::Healthy if self.is_suspect() || self.unclear_for(now, UNCLEAR_REPORTED_AFTER).is_some() => {
@@ -486,7 +500,9 @@ impl Track {
             State::Stopping | State::Killing => "stopping",
             State::Failed => "failed",
         };
+        let intervention = self.interventions.describe(&self.policy.name);
         let detail = match self.state {
+            State::Stopped | State::Starting if intervention.is_some() => intervention.unwrap_or_default(),
             _ if !self.detail.is_empty() => self.detail.clone(),
             State::Unknown => "not checked yet".to_owned(),
             _ => trouble.unwrap_or_default(),

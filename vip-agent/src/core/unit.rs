@@ -26,6 +26,7 @@ pub struct UnitPolicy {
     pub after: Option<Vec<String>>,
     pub needs_vip: bool,
     pub probes: Vec<ProbePolicy>,
+    pub manual_stop_limit: Option<Duration>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -60,6 +61,7 @@ impl From<&Unit> for UnitPolicy {
             restart_window: unit.restart_window,
             after: unit.after.clone(),
             needs_vip: unit.needs_vip,
+            manual_stop_limit: unit.manual_stop_limit,
             probes: Vec::from_iter(unit.probes().enumerate().map(|(position, probe)| ProbePolicy {
                 service: unit.probe_services.get(&position).cloned(),
                 fingerprint: blake3::hash(format!("{probe:?}").as_bytes()).to_hex()[..8].to_owned(),
@@ -124,6 +126,18 @@ pub struct Check {
     pub services: Vec<ServiceSeen>,
     /// Why Docker or systemd does not answer. The rest then comes from the kernel.
     pub engine_error: Option<String>,
+    pub intervention: Option<Intervention>,
+}
+
+/// What somebody other than this agent has asked of systemd or Docker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Intervention {
+    /// A stop or a start is under way, or a start has ended since the last check.
+    Restart,
+    /// A package update has stopped it, and still goes on.
+    Update,
+    /// It was stopped. The number tells one stop from the next.
+    Stop(u64),
 }
 
 impl From<Seen> for Check {
@@ -133,6 +147,7 @@ impl From<Seen> for Check {
             probes: Vec::new(),
             services: Vec::new(),
             engine_error: None,
+            intervention: None,
         }
     }
 }
@@ -164,6 +179,9 @@ pub struct ServiceSeen {
     pub critical: bool,
     /// The critical services that it depends on, directly or through others.
     pub depends_on: Vec<u16>,
+    pub intervention: Option<Intervention>,
+    /// Its health check does not end in time.
+    pub is_slow: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

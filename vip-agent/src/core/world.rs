@@ -22,7 +22,7 @@ pub(super) struct Service {
 impl Service {
     fn start(&mut self) {
         (self.seen.fault, self.is_hung) = (self.crashes.then(|| "it has exited".to_owned()), false);
-        self.seen.is_starting = self.never_starts;
+        (self.seen.is_starting, self.seen.intervention) = (self.never_starts, None);
     }
 }
 
@@ -48,6 +48,9 @@ pub(super) struct World {
     /// The services of unit 0. Each has a probe if the policy names it.
     pub(super) services: Vec<Service>,
     pub(super) is_engine_down: bool,
+    /// What systemd reports about each unit.
+    pub(super) interventions: Vec<Option<Intervention>>,
+    pub(super) frozen: Vec<bool>,
     pub(super) node: String,
     pub(super) records: HashMap<String, String>,
     pub(super) part_restarts: HashMap<String, u64>,
@@ -124,6 +127,8 @@ impl World {
             refuses: vec![false; units],
             services: Vec::new(),
             is_engine_down: false,
+            interventions: vec![None; units],
+            frozen: vec![false; units],
             node: String::new(),
             records: HashMap::new(),
             part_restarts: HashMap::new(),
@@ -344,15 +349,23 @@ impl World {
                     Outcome::StartFailed("a part of it waits".to_owned())
                 }
                 Verb::Start => {
-                    self.running[unit] = !self.refuses[unit];
-                    self.services.iter_mut().filter(|_| unit == 0).for_each(Service::start);
+                    (self.running[unit], self.interventions[unit]) = (!self.refuses[unit], None);
+                    for service in self.services.iter_mut().filter(|_| unit == 0) {
+                        match self.records.get(&format!("stopped/u0/{}", service.seen.name)) {
+                            Some(stop) if !stop.is_empty() => service.seen.fault = Some("not started".to_owned()),
+                            _ => service.start(),
+                        }
+                    }
                     Outcome::Started
                 }
                 Verb::Revive => {
                     self.sick[unit] &= !self.revives[unit];
                     Outcome::Started
                 }
-                Verb::Freeze | Verb::Thaw => Outcome::Freezer(Ok(())),
+                verb @ (Verb::Freeze | Verb::Thaw) => {
+                    self.frozen[unit] = verb == Verb::Freeze;
+                    Outcome::Freezer(Ok(()))
+                }
                 Verb::RestartBroken => unreachable!(),
                 Verb::RestartService(id) | Verb::RestartServiceGracefully(id) => {
                     self.services[usize::from(id)].start();
@@ -367,12 +380,14 @@ impl World {
                     Outcome::Stopped(Ok(()))
                 }
                 Verb::Kill => {
+                    self.frozen[unit] = false;
                     self.running[unit] &= self.immortal[unit];
                     Outcome::Killed(Ok(()))
                 }
                 Verb::Look | Verb::Check if self.unclear[unit] => {
                     Outcome::Seen(Seen::Unclear("nobody answers".to_owned()))
                 }
+                Verb::Look if self.running[unit] && self.frozen[unit] => Outcome::Seen(Seen::Frozen),
                 Verb::Look if self.running[unit] => Outcome::Seen(Seen::Running),
                 Verb::Check
                     if self.running[unit] && unit == 0 && !(self.services.is_empty() && self.probes.is_empty()) =>
@@ -385,7 +400,13 @@ impl World {
                 Verb::Check if self.running[unit] => Outcome::Seen(Seen::Healthy),
                 Verb::Look | Verb::Check => Outcome::Seen(Seen::NotRunning),
             };
-
+            let outcome = match outcome {
+                Outcome::Seen(seen) => Outcome::Checked(Check {
+                    intervention: self.interventions[unit],
+                    ..seen.into()
+                }),
+                other => other,
+            };
             self.step(Event::Unit { unit, job, outcome });
         }
     }
@@ -407,6 +428,7 @@ impl World {
                 .collect(),
             services: self.services.iter().map(|it| it.seen.clone()).collect(),
             engine_error: self.is_engine_down.then(|| "no answer".to_owned()),
+            intervention: None,
         }
     }
 

@@ -62,7 +62,9 @@ impl Reporter {
         let inventory = self.inventory.borrow().clone();
         let findings = (core.findings(now))
             .with_if(!inventory.obstacles.is_empty(), Finding::ProgramMissing)
-            .with_if(inventory.lacks_image(), Finding::ImageMissing);
+            .with_if(inventory.lacks_image(), Finding::ImageMissing)
+            .with_if(inventory.has_other_version, Finding::OtherVersion)
+            .with_if(inventory.is_updating, Finding::Updating);
         AgentReport {
             units: core.units(now.boot).into_iter().map(unit_status).collect(),
             part_restarts: core.part_restarts(),
@@ -83,7 +85,10 @@ impl Reporter {
             pid: self.pid,
             version: holdfast_config::version::full().to_owned(),
             log_lines_dropped: holdfast_logging::dropped_lines(),
-            notices: [notices(core), inventory.notices].concat(),
+            notices: [notices(core), inventory.notices, inventory.bind_notices].concat(),
+            images: inventory.images,
+            versions: inventory.versions,
+            unbound: inventory.unbound,
             pbx_stable: core.pbx_stable(now.boot),
             restart_revision: core.restart_revision(),
             software: inventory.software,

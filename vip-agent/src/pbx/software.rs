@@ -12,18 +12,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blake3::{Hash, Hasher};
-use holdfast_config::{Config, Vip};
-use holdfast_proto::control::Listener;
-use holdfast_proto::control::{Notice, Software};
+use holdfast_config::{Config, Unit, Vip};
+use holdfast_proto::control::{DataVersion, Listener, Notice, RecordedImage, Software};
 use holdfast_status::Kind;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::clock;
 use crate::pbx::needs::Needs;
-use crate::pbx::units::{Problem, Runner, UnitSet};
+use crate::pbx::units::{Binds, ClusterView, Problem, Runner, UnitSet, packages};
 
 const EVERY: Duration = Duration::from_secs(5);
+const HOST_EVERY: Duration = Duration::from_secs(1);
 
 const MISSING: &str = "missing";
 
@@ -34,6 +34,23 @@ pub(crate) struct Inventory {
     pub obstacles: Vec<String>,
     pub listeners: Vec<Listener>,
     pub fingerprint: String,
+    pub images: Vec<RecordedImage>,
+    pub versions: Vec<DataVersion>,
+    /// A critical unit's software has another version than its data.
+    pub has_other_version: bool,
+    pub is_updating: bool,
+    pub unbound: Vec<String>,
+    pub bind_notices: Vec<Notice>,
+}
+
+/// What one round has found out about a unit.
+#[derive(Default)]
+pub(crate) struct Surveyed {
+    pub software: Vec<Software>,
+    pub problems: Vec<Problem>,
+    pub images: Vec<RecordedImage>,
+    pub versions: Vec<DataVersion>,
+    pub has_other_version: bool,
 }
 
 impl Inventory {
@@ -66,11 +83,16 @@ impl Surveyor {
     /// Surveys these units from now on. Must be called inside a runtime.
     pub(crate) fn follow(&mut self, units: &UnitSet) {
         let surveys = units.members.iter().map(|member| Survey {
-            unit: member.config.name.clone(),
+            unit: member.config.clone(),
             runner: member.runner.clone(),
-            critical: member.config.critical,
             mount: self.mount.clone(),
-            paths: member.config.compare.iter().map(|path| (path.clone(), None)).collect(),
+            paths: Vec::from_iter(
+                member
+                    .config
+                    .compared()
+                    .into_iter()
+                    .map(|(key, path)| (key, path, None)),
+            ),
         });
         let needs = Needs {
             units: units.members.iter().map(|member| member.config.clone()).collect(),
@@ -85,11 +107,18 @@ impl Surveyor {
                 .map(|member| member.runner.clone()),
         );
         self.tasks.iter().for_each(JoinHandle::abort);
-        self.tasks = vec![tokio::spawn(take_inventory(
-            surveys.collect(),
-            Arc::new(needs),
-            self.inventory.clone(),
-        ))];
+        let (binds, cluster) = (units.binds.clone(), units.cluster.clone());
+        self.inventory
+            .send_modify(|inventory| inventory.unbound = binds.unbound());
+        self.tasks = vec![
+            tokio::spawn(take_inventory(
+                surveys.collect(),
+                Arc::new(needs),
+                cluster.clone(),
+                self.inventory.clone(),
+            )),
+            tokio::spawn(watch_host(binds, cluster, self.inventory.clone())),
+        ];
         let inventory = self.inventory.clone();
         let report = move |found| inventory.send_modify(|inventory| inventory.listeners = found);
         if critical.is_empty() {
@@ -101,37 +130,60 @@ impl Surveyor {
     }
 }
 
-async fn take_inventory(mut surveys: Vec<Survey>, needs: Arc<Needs>, sender: watch::Sender<Inventory>) {
+/// Keeps the binds as the role requires, and watches for package updates.
+async fn watch_host(binds: Arc<Binds>, cluster: Arc<ClusterView>, sender: watch::Sender<Inventory>) {
+    let mut changes = cluster.changes();
+    while !sender.is_closed() {
+        let (problems, is_updating) = (binds.keep().await, packages::is_updating().await);
+        sender.send_modify(|inventory| {
+            let notices = problems
+                .into_iter()
+                .map(|(unit, it)| notice(&unit, it, &inventory.bind_notices));
+            inventory.bind_notices = notices.collect();
+            (inventory.unbound, inventory.is_updating) = (binds.unbound(), is_updating);
+        });
+        let _ = tokio::time::timeout(HOST_EVERY, changes.changed()).await;
+    }
+}
+
+async fn take_inventory(
+    mut surveys: Vec<Survey>,
+    needs: Arc<Needs>,
+    cluster: Arc<ClusterView>,
+    sender: watch::Sender<Inventory>,
+) {
+    let mut changes = cluster.version_changes();
     while !sender.is_closed() {
         let rounds = futures::future::join_all(surveys.iter_mut().map(Survey::round)).await;
-        let (software, problems): (Vec<_>, Vec<_>) = rounds.into_iter().unzip();
         let needs = needs.clone();
         let mut found = spawn_blocking(move || needs.check()).await.unwrap_or_default();
         for survey in &surveys {
             if let Some(why) = survey.runner.not_installed() {
                 let what = format!(
                     "the resource agent of unit {} answers that it is not installed here",
-                    survey.unit
+                    survey.unit.name
                 );
                 found.notices.push(Notice {
-                    subject: survey.unit.clone(),
+                    subject: survey.unit.name.clone(),
                     ..Kind::UnitUnavailable.notice(format!("{what}: {why}"))
                 });
-                found.obstacles.extend(survey.critical.then_some(what));
+                found.obstacles.extend(survey.unit.critical.then_some(what));
             }
         }
         sender.send_modify(|inventory| {
-            let named = surveys
-                .iter()
-                .zip(problems)
-                .flat_map(|(survey, problems)| problems.into_iter().map(|it| (&survey.unit, it)));
-            let notices = named.map(|(unit, problem)| notice(unit, problem, &inventory.notices));
-            inventory.notices = notices.chain(found.notices).collect();
-            inventory.software = software.concat();
+            let named = surveys.iter().zip(&rounds).flat_map(|(survey, round)| {
+                let problems = round.problems.iter().cloned();
+                problems.map(|it| notice(&survey.unit.name, it, &inventory.notices))
+            });
+            inventory.notices = named.chain(found.notices).collect();
+            inventory.software = rounds.iter().flat_map(|it| it.software.clone()).collect();
+            inventory.images = rounds.iter().flat_map(|it| it.images.clone()).collect();
+            inventory.versions = rounds.iter().flat_map(|it| it.versions.clone()).collect();
+            inventory.has_other_version = rounds.iter().any(|it| it.has_other_version);
             inventory.obstacles = found.obstacles;
             inventory.fingerprint = fingerprint(&found.stamp, &inventory.software);
         });
-        tokio::time::sleep(EVERY).await;
+        let _ = tokio::time::timeout(EVERY, changes.changed()).await;
     }
 }
 
@@ -150,22 +202,23 @@ fn notice(unit: &str, problem: Problem, earlier: &[Notice]) -> Notice {
         since_unix_ms: earlier.map_or_else(|| clock::now().unix.0, |notice| notice.since_unix_ms),
         advice: problem.advice,
         subject: unit.to_owned(),
-        ..Kind::UnitMisconfigured.notice(problem.what)
+        ..problem.kind.notice(problem.what)
     }
 }
 
 /// What is remembered about one unit between rounds.
 struct Survey {
-    unit: String,
-    critical: bool,
+    unit: Unit,
     runner: Arc<Runner>,
     mount: PathBuf,
-    paths: Vec<(PathBuf, Option<Digest>)>,
+    /// Each compared path, with its key.
+    paths: Vec<(String, PathBuf, Option<Digest>)>,
 }
 
 impl Survey {
-    async fn round(&mut self) -> (Vec<Software>, Vec<Problem>) {
-        let (runner, mut software, mut missing) = (self.runner.clone(), Vec::new(), None);
+    async fn round(&mut self) -> Surveyed {
+        let runner = self.runner.clone();
+        let mut found = runner.survey_version().await;
         if let Some(compose) = runner.compose() {
             // A file on the mount can be read only where the unit runs.
             let is_local = !compose.file().starts_with(&self.mount);
@@ -177,15 +230,16 @@ impl Survey {
                 compose.prepare().await;
             }
             let images = compose.images().await;
-            missing = compose.missing_image(&images);
-            software.extend(images.into_iter().map(|image| {
+            found.problems.extend(compose.missing_image(&images));
+            compose.survey_versions(&images, &mut found).await;
+            found.software.extend(images.into_iter().map(|image| {
                 let (digest, content) = match image.found {
                     Some(Some(found)) => (found.id, found.content),
                     Some(None) => (MISSING.to_owned(), String::new()),
                     None => Default::default(),
                 };
                 Software {
-                    key: format!("{}/image/{}", self.unit, image.service),
+                    key: format!("{}/image/{}", self.unit.name, image.service),
                     name: format!(
                         "the image {}{}",
                         image.name,
@@ -193,17 +247,17 @@ impl Survey {
                     ),
                     digest,
                     content,
-                    required: image.critical && self.critical,
+                    required: image.critical && self.unit.critical,
                 }
             }));
         }
-        for (index, (path, known)) in self.paths.iter_mut().enumerate() {
+        for (key, path, known) in &mut self.paths {
             let (root, mount, earlier) = (path.clone(), self.mount.clone(), known.take());
-            let found = spawn_blocking(move || Digest::of(&root, &mount, earlier)).await;
-            software.push(Software {
-                key: format!("{}/path/{index}", self.unit),
+            let digest = spawn_blocking(move || Digest::of(&root, &mount, earlier)).await;
+            found.software.push(Software {
+                key: key.clone(),
                 name: path.display().to_string(),
-                digest: match found {
+                digest: match digest {
                     Ok(Ok(Some(digest))) => known.insert(digest).contents.to_string(),
                     Ok(Ok(None)) => MISSING.to_owned(),
                     _ => String::new(),
@@ -212,10 +266,8 @@ impl Survey {
             });
         }
         let problems = spawn_blocking(move || runner.problems()).await;
-        (
-            software,
-            missing.into_iter().chain(problems.unwrap_or_default()).collect(),
-        )
+        found.problems.extend(problems.unwrap_or_default());
+        found
     }
 }
 

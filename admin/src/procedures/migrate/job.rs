@@ -15,7 +15,6 @@ use holdfast_proto::setup::MigrateRequest;
 use holdfast_status::view::{Cluster, is_up};
 use serde::{Deserialize, Serialize};
 
-use super::Migration;
 use crate::client::block_on;
 use crate::clock::Stopwatch;
 use crate::import::{self, Import};
@@ -40,7 +39,10 @@ pub(in crate::procedures) struct Job {
     /// The mount path during the import.
     mount: PathBuf,
     pub(super) old: OldPbx,
-    accept: bool,
+    pub(super) accept: bool,
+    /// The cluster has the PBX already, and its links become binds. `data` has the directories that are added.
+    #[serde(default)]
+    pub(super) is_conversion: bool,
     /// The copies of volumes in the copy of each directory.
     volumes: BTreeMap<PathBuf, Vec<OsString>>,
     /// Until then, whatever lets the old PBX survive a reboot is no obstacle.
@@ -51,7 +53,7 @@ pub(in crate::procedures) struct Job {
     #[serde(skip)]
     pub(super) accounts: Vec<Account>,
     #[serde(skip)]
-    with_classes: Option<String>,
+    pub(super) with_classes: Option<String>,
     #[serde(skip)]
     pass_time: Duration,
 }
@@ -61,24 +63,28 @@ fn met(outcome: Result<()>) -> Result<State> {
 }
 
 impl Job {
-    pub(super) fn new(migration: &Migration<'_>, config: &Config, request: MigrateRequest, is_confirmed: bool) -> Self {
+    pub(super) fn new(data: Data, config: &Config, request: MigrateRequest, is_confirmed: bool) -> Self {
         Self {
-            data: migration.data.clone(),
+            data,
             text: request.text,
             mount: config.mount.path.clone(),
             old: OldPbx::default(),
-            accept: migration.accept,
+            accept: false,
+            is_conversion: false,
             volumes: BTreeMap::new(),
             is_confirmed,
             files: request.files,
             accounts: Vec::new(),
-            with_classes: migration.with_classes.clone(),
+            with_classes: None,
             pass_time: Duration::ZERO,
         }
     }
 
     pub(in crate::procedures) fn way_back(&self) -> String {
-        self.data.way_back()
+        match self.is_conversion {
+            true => "A node that still has its links can serve with them.".to_owned(),
+            false => self.data.way_back(),
+        }
     }
 
     pub(in crate::procedures) fn check(&self, cx: &Context<'_>, check: &Check) -> Result<State> {
@@ -111,6 +117,7 @@ impl Job {
                 .ensure_running(directories)
                 .map(|()| State::Good(String::new())),
             Check::DataIsSetAside => Ok(State::once(self.is_set_aside()?, "the old data is in its place")),
+            Check::HasBinds => Ok(State::once(self.is_configured(cx), "the configuration has links")),
             Check::Migrated(node) => Ok(self.migration_of(cx, *node)?.1),
             _ => bail!("a migration has no check {check:?}"),
         }
@@ -124,6 +131,10 @@ impl Job {
                 false,
             )),
             Action::Import => self.import(cx),
+            Action::Confirm if self.is_conversion => cx.confirm(
+                "This restarts the PBX and ends all calls. Continue?",
+                "the conversion was not confirmed. Repeat the command when you are ready",
+            ),
             Action::Confirm => self.confirm(cx),
             Action::SurveyOldPbx => {
                 let was_running = self.old.was_running();
@@ -144,7 +155,7 @@ impl Job {
                 self.old.start(self.data.directories())
             }
             Action::FinalPass => self.final_pass(cx),
-            Action::Prepare(node) => match cx.config()? {
+            Action::Prepare(node) | Action::Unlink(node) => match cx.config()? {
                 // In the daemon, this could go on while a later run undoes it.
                 config if config.this == *node => migration::prepare(&config, &self.request()),
                 config => block_on(Nodes(&config).migrate(*node, self.request())),
@@ -176,6 +187,7 @@ impl Job {
         MigrateRequest {
             text: self.text.clone(),
             files: self.files.clone(),
+            only_unlink: self.is_conversion,
             ..MigrateRequest::default()
         }
     }
@@ -310,8 +322,16 @@ impl Job {
         Ok(())
     }
 
+    fn is_configured(&self, cx: &Context<'_>) -> bool {
+        holdfast_config::load_without_keys(&cx.config_file).is_ok_and(|Config { units, .. }| {
+            let is_bound = |directory| migration::binds(&units).contains(directory);
+            let is_converted = migration::links(&units).is_empty() && self.data.directories().iter().all(is_bound);
+            !units.is_empty() && (is_converted || !self.is_conversion)
+        })
+    }
+
     fn configure(&self, cx: &Context<'_>) -> Result<()> {
-        let has_units = || holdfast_config::load_without_keys(&cx.config_file).is_ok_and(|it| !it.units.is_empty());
+        let has_units = || self.is_configured(cx);
         // A repetition must not replace what the operator has applied since.
         if has_units() {
             return Ok(());

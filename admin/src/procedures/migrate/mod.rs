@@ -1,9 +1,10 @@
 //! `holdfast migrate`: takes a running PBX into the cluster. `steps` has the order, and `job` does the work.
 
+mod conversion;
 mod job;
 mod steps;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
@@ -13,12 +14,15 @@ use holdfast_host::migration::aside;
 use holdfast_host::procedures::OLD_MIGRATION_MARKER;
 use holdfast_proto::setup::MigrateRequest;
 
+pub use self::conversion::convert_links;
+#[cfg(test)]
+pub(super) use self::conversion::procedure as conversion;
 pub(super) use self::job::Job;
 pub(super) use self::steps::Plan;
 use super::session::Session;
 use super::{Context, Ended, cluster, live};
 use crate::migrate::old_pbx::OldPbx;
-use crate::migrate::{Data, Stage};
+use crate::migrate::{Data, Stage, jobs};
 use crate::{escape, words};
 
 pub const NAME: &str = "migrate";
@@ -27,8 +31,10 @@ const GUARDS_WITHIN: Duration = Duration::from_secs(3);
 
 pub struct Migration<'a> {
     pub data: &'a Data,
+    /// Returns the further directories that the PBX's own settings name.
+    pub discover: &'a dyn Fn() -> Vec<PathBuf>,
     /// Returns this node's future configuration and the profile's files. It may ask the operator.
-    pub request: &'a dyn Fn() -> Result<MigrateRequest>,
+    pub request: &'a dyn Fn(&Data) -> Result<MigrateRequest>,
     /// This node's file with the classes that it lacks, if it lacks any.
     pub with_classes: Option<String>,
     /// The operator's shell commands for the running PBX.
@@ -42,7 +48,9 @@ impl Migration<'_> {
     pub fn run(&self, cx: &Context<'_>) -> Result<Ended> {
         let (session, data) = (Session::open(cx, NAME)?, self.data);
         if let Some(earlier) = session.undo_earlier()? {
-            if let live::Job::Migrate(job) = &earlier.job {
+            if let live::Job::Migrate(job) = &earlier.job
+                && !job.is_conversion
+            {
                 ensure_same(data, job.data.directories(), !cx.is_dry_run)?;
             }
             cx.say("Continuing the unfinished migration. Options do not change it.");
@@ -50,6 +58,11 @@ impl Migration<'_> {
         }
         let config = cx.config()?;
         let (stage, is_begun) = stage(&config, data)?;
+        let data = &data.with(if stage == Stage::Import && !is_begun {
+            (self.discover)()
+        } else {
+            Vec::new()
+        });
         let request = match stage {
             Stage::Finished => {
                 let name = data.names(Path::to_owned);
@@ -63,11 +76,14 @@ impl Migration<'_> {
                 text: text::read(&config.file)?,
                 ..MigrateRequest::default()
             },
-            Stage::Import | Stage::Configure => (self.request)()?,
+            Stage::Import | Stage::Configure => (self.request)(data)?,
         };
-        let mut job = Job::new(self, &config, request, cx.is_confirmed || cx.is_dry_run);
+        let mut job = Job::new(data.clone(), &config, request, cx.is_confirmed || cx.is_dry_run);
+        (job.accept, job.with_classes) = (self.accept, self.with_classes.clone());
         let mut found = Vec::new();
         if stage == Stage::Import {
+            cx.say(&format!("The cluster takes in {}.", data.names(Path::to_owned)));
+            jobs::warning(data.directories()).iter().for_each(|line| cx.say(line));
             found = self.survey(&config, &mut job, is_begun)?;
         }
         let nodes = cluster::observe_all(cx)?;
@@ -85,7 +101,7 @@ impl Migration<'_> {
 
     /// Examines the PBX as it runs, and returns the obstacles that this shows.
     fn survey(&self, config: &Config, job: &mut Job, is_begun: bool) -> Result<Vec<String>> {
-        let (directories, mut found) = (self.data.directories(), Vec::new());
+        let (directories, mut found) = (&job.data.directories().to_vec(), Vec::new());
         if config.never_serves() {
             found.push("this node has priority 0. Run the command on the server that runs the PBX".to_owned());
         }
@@ -113,7 +129,12 @@ impl Migration<'_> {
 
 fn ensure_same(data: &Data, begun: &[impl AsRef<Path>], may_continue: bool) -> Result<()> {
     ensure!(
-        may_continue && begun.iter().map(AsRef::as_ref).eq(data.directories()),
+        // The first run may have discovered further directories.
+        may_continue
+            && data
+                .directories()
+                .iter()
+                .all(|it| begun.iter().any(|other| other.as_ref() == it)),
         "the migration of {} is unfinished. Run `holdfast procedure continue`, or repeat the command with the same directories",
         words::list(&Vec::from_iter(begun.iter().map(|it| escape::path(it.as_ref()))))
     );

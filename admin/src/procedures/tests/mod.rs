@@ -97,6 +97,12 @@ fn cases() -> Vec<Case> {
         migration("migrate, begun before the final pass", Some(Stage::Import), true),
         migration("migrate, begun and set aside", Some(Stage::Configure), true),
         migration("migrate, begun and configured", Some(Stage::Start), true),
+        Case {
+            name: "migrate --from-links",
+            procedure: migrate::conversion(&NAMES, 0, true),
+            model: serving_cluster(),
+            is_complete: |model| model.nodes.iter().all(|node| node.is_unlinked),
+        },
         restore("restore", false),
         restore("restore, resumed", true),
         Case {
@@ -195,7 +201,7 @@ fn trial(case: &Case, at: usize, moment: Moment, fault: Fault) -> Result<(), &'s
     // An abort gives up the steps that would end the drains, and status then shows those as the operator's.
     check(model.orders.is_empty() || fault == Fault::Aborted, "an order is left")?;
     check(
-        !model.is_set_aside || (case.is_complete)(&model) || fault == Fault::Aborted,
+        !(model.has_binds || model.is_set_aside) || (case.is_complete)(&model) || fault == Fault::Aborted,
         "a node is left out",
     )
 }

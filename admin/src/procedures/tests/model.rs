@@ -52,6 +52,7 @@ pub(super) struct Node {
     pub is_prepared: bool,
     /// The daemon has started with the VIP and the units.
     pub has_units: bool,
+    pub is_unlinked: bool,
 }
 
 #[derive(Clone, Default)]
@@ -66,6 +67,7 @@ pub(super) struct Model {
     pub old_is_enabled: bool,
     pub is_set_aside: bool,
     pub is_configured: bool,
+    pub has_binds: bool,
     /// How many calls the old directory and its copy in the cluster have.
     pub old_data: u64,
     pub copy: u64,
@@ -235,7 +237,14 @@ impl Model {
             }
             Action::Configure => {
                 ensure!(self.has_quorum(), "there is no quorum");
-                self.is_configured = true;
+                (self.is_configured, self.has_binds) = (true, true);
+            }
+            Action::Unlink(node) => {
+                ensure!(!self.nodes[*node].is_down, "the node is down");
+                self.nodes[*node].is_unlinked = true;
+                self.broken = self
+                    .broken
+                    .or((!self.has_binds).then_some("a node has neither links nor binds"));
             }
             Action::Drill => {
                 let Some(active) = self.active.filter(|_| self.nodes.iter().all(|it| !it.is_down)) else {
@@ -282,6 +291,7 @@ impl Model {
             Check::DataIsUnused => !self.old_runs,
             Check::OldPbxRuns => self.old_runs,
             Check::DataIsSetAside => self.is_set_aside,
+            Check::HasBinds => self.has_binds,
             Check::Migrated(node) => is_up(*node) && self.nodes[*node].has_units,
             Check::Drilled(count) => self.tour.as_ref().unwrap().passed >= *count,
             Check::Installed => self.is_installed,

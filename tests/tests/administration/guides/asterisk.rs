@@ -84,24 +84,24 @@ fn registrations_voicemail_call_records_and_recordings_survive_a_cut() {
 
     machines.set_link("n1", true).unwrap();
     sh(n2, "holdfast wait --node n1");
-    rotate_logs_on_the_active_node(n2, n1);
+    for (server, rotated) in [(n1, "!"), (n2, "")] {
+        sh(server, "logrotate --force /etc/logrotate.d/asterisk");
+        sh(n2, &format!("test {rotated} -e /var/log/asterisk/queue_log.1"));
+    }
+    sh(
+        n2,
+        "echo music >/usr/share/asterisk/moh/site.wav; echo prompt >/usr/share/asterisk/sounds/custom/site.wav",
+    );
+    sh(n1, "rm -r /var/spool/asterisk; touch /var/spool/asterisk");
+    wait_output(n2, "holdfast status", "expected a directory");
+    refused(n2, "holdfast switchover", "`binds`");
     sh(
         n1,
-        "rm /var/spool/asterisk; mkdir /var/spool/asterisk; rm -r /var/spool/asterisk.before-holdfast",
+        "rm /var/spool/asterisk; holdfast wait --node n1; holdfast switchover",
     );
-    wait_output(n2, "holdfast status", "expected a link");
-    refused(n2, "holdfast switchover", "`links`");
-    let [link] = blocks("asterisk", "Add a server later");
-    sh(n1, &format!("{link}\nholdfast wait --node n1; holdfast switchover"));
+    sh(
+        n1,
+        "cat /usr/share/asterisk/moh/site.wav /usr/share/asterisk/sounds/custom/site.wav",
+    );
     assert_eq!(sh(n1, CALL_RECORDS), "101>500,102>101");
-}
-
-fn rotate_logs_on_the_active_node(active: &Machine, standby: &Machine) {
-    let [install] = blocks("asterisk", "Cron jobs and logrotate");
-    for (server, rotated) in [(standby, "!"), (active, "")] {
-        sh(server, &install);
-        sh(server, "sed -i 's/weekly/size 1/' /etc/holdfast/asterisk.logrotate");
-        assert_eq!(sh(server, "cut -d' ' -f3- /etc/cron.d/asterisk-logs | sh"), "");
-        sh(active, &format!("test {rotated} -e /var/log/asterisk/queue_log.1"));
-    }
 }

@@ -3,6 +3,7 @@
 mod asterisk;
 mod course;
 mod mistakes;
+mod ordinary;
 mod profiles;
 
 use std::fs;

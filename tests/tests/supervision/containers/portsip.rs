@@ -150,15 +150,11 @@ fn an_upgrade_during_maintenance_is_followed(cluster: &Cluster, active: &Node, l
     )
     .unwrap();
     wait_whole(active);
-    wait(active, "the image to be named once", || {
-        let view = cluster_status::of_node(active).unwrap_or_default();
-        let differences = cluster_status::entry(&view, lagging.name())["software_differences"].to_string();
-        differences.matches("pbx:22").count() == 1 && differences.contains("is missing")
+    wait(lagging, "the new image", || {
+        cluster.engine(lagging).docker("images --quiet").lines().count() == 2
     });
     // Each node takes its inventory every five seconds.
     pause(seconds(8));
-    assert!(refusal(active, &["switchover", lagging.name(), "--force"]).contains("copy the image"));
-    cluster.move_tag(lagging);
     wait_ready(active, lagging);
     holdfast(active, &["maintenance", "off"]);
     holdfast(active, &["switchover", lagging.name()]);
@@ -180,11 +176,12 @@ fn an_edited_file_waits_for_a_restart(cluster: &Cluster, active: &Node) {
     wait_status(active, &["pbx:absent"]);
     active.restart_agent().unwrap();
     wait_whole(active);
-    wait_problem(active, "unit-misconfigured", &["pbx:absent"]);
+    wait_problem(active, "version-differs", &["pbx:absent"]);
     assert!(refusal(active, &["pbx", "restart"]).contains("load it first"));
     assert_eq!(events(active, active, "start").len(), 17);
     save(&renamed);
     wait_problem(active, "unit-misconfigured", &["has other services"]);
+    wait(active, "the corrected image", || !status(active).contains("pbx:absent"));
     holdfast(active, &["pbx", "restart"]);
     wait_whole(active);
 }

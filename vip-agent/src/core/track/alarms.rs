@@ -11,6 +11,7 @@ impl Track {
         let name = &self.policy.name;
         let is_supervised = matches!(self.goal, Goal::Run | Goal::Leave) && !maintenance;
         self.services.update_alarms(&self.policy, step);
+        self.alarm_interventions(step);
 
         let what = self
             .engine_down

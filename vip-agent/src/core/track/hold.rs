@@ -4,12 +4,18 @@
 //! 2. A frozen unit is thawed only in order to run or to stop gracefully. Both need the lease and the unit's own mount.
 //! 3. A kill needs no thaw, so a unit whose mount has ended never runs again.
 //! 4. Nothing is judged until the thaw, after which the unit gets a new grace period.
+//! 5. A unit that something else thaws or starts is frozen again. If systemd has done that to stop it, it is killed.
+
+use std::time::Duration;
 
 use holdfast_status::Kind;
 
 use super::{POLL, Step, Track, issue};
 use crate::clock::Now;
-use crate::core::{Goal, State, Verb};
+use crate::core::{Check, Goal, Seen, State, Verb};
+
+/// How often a held unit is looked at.
+const PATROL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) enum Freezer {
@@ -28,6 +34,7 @@ impl Track {
         match (&self.freezer, self.goal) {
             (_, Goal::Kill) | (Freezer::Thawed, Goal::Run | Goal::Stop | Goal::Leave) => return false,
             (Freezer::Thawed, Goal::Hold) => self.freeze(step),
+            (Freezer::Frozen, Goal::Hold) => self.ask(Verb::Look, PATROL, step),
             (Freezer::Frozen, Goal::Run | Goal::Stop) => {
                 self.freezer = Freezer::Thawing(issue(self.id, &mut self.next_job, Verb::Thaw, step).id);
             }
@@ -46,7 +53,7 @@ impl Track {
 
     fn freeze(&mut self, step: &mut Step<'_>) {
         match self.state {
-            State::Stopped => {}
+            State::Stopped => self.ask(Verb::Look, PATROL, step),
             // A killed process that waits for the mount stays until the hold ends, which is no reason for an alarm.
             State::Unknown | State::Killing => self.ask(Verb::Look, POLL, step),
             State::Starting | State::Healthy => {
@@ -54,6 +61,15 @@ impl Track {
                 self.freezer = Freezer::Freezing(issue(self.id, &mut self.next_job, Verb::Freeze, step).id);
             }
             State::Stopping | State::Failed => self.begin_kill(step),
+        }
+    }
+
+    pub(super) fn observe_freezer(&mut self, check: &Check) {
+        if self.freezer == Freezer::Frozen && self.goal == Goal::Hold && check.seen == Seen::Running {
+            self.freezer = match check.intervention {
+                Some(_) => Freezer::Failed("systemd has thawed it to stop or restart it".to_owned()),
+                None => Freezer::Thawed,
+            };
         }
     }
 

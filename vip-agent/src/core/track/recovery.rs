@@ -21,6 +21,9 @@ const REVIVE_AFTER_START: Duration = Duration::from_secs(15);
 /// A unit whose state cannot be determined for this long has failed. A restart would need the same broken tool.
 const UNCLEAR_FAILS_AFTER: Duration = Duration::from_secs(60);
 
+/// How often a unit is checked while it is left alone.
+const WATCH: Duration = Duration::from_millis(500);
+
 /// A faulty unit waits this long for Docker or systemd, which may only be restarting, before it has failed.
 const ENGINE_PATIENCE: Duration = Duration::from_secs(5);
 
@@ -38,7 +41,8 @@ pub(in crate::core) struct Context {
 
 impl Track {
     pub(in crate::core) fn run(&mut self, context: Context, step: &mut Step<'_>) {
-        let may_start = context.may_start && (self.start_due || !context.maintenance);
+        self.follow_interventions(step.now);
+        let may_start = context.may_start && (self.start_due || !context.maintenance) && !self.is_kept_down();
         let is_restart_ordered = std::mem::take(&mut self.is_restart_ordered);
         match self.state {
             // Whether it runs is asked first, because a probe may pass without it.
@@ -48,7 +52,11 @@ impl Track {
                 self.enter(step.now, State::Starting, "");
                 self.begin(Verb::Start, step);
             }
-            State::Stopped if context.maintenance => self.ask(Verb::Look, PATROL_ACTIVE, step),
+            // Only a check tells of the single services.
+            State::Stopped if self.interventions.concerns_any() => self.ask(Verb::Check, WATCH, step),
+            State::Stopped if context.maintenance || self.interventions.is_upgrading() => {
+                self.ask(Verb::Look, PATROL_ACTIVE, step);
+            }
             State::Stopped => {}
             State::Starting | State::Healthy | State::Failed if is_restart_ordered => {
                 self.begin_stop(Verb::Stop, "being restarted at an operator's request", step);
@@ -60,7 +68,13 @@ impl Track {
 
     fn supervise(&mut self, context: Context, step: &mut Step<'_>) {
         let now = step.now.boot;
-        if self.engine_down.is_none() {
+        let (is_upgrading, is_down_on_purpose) = (self.interventions.is_upgrading(), self.is_down_on_purpose());
+        if is_down_on_purpose {
+            // Any probe may fail for that reason, so only the crash of another service counts.
+            (self.judged_from, self.episode.failures) = (now, 0);
+            self.services.excuse(now);
+        }
+        if self.engine_down.is_none() && !is_upgrading {
             let ordered = self.services.take_ordered(now);
             self.carry_out(ordered, step);
         }
@@ -69,7 +83,7 @@ impl Track {
                 self.start_due = false;
                 return self.enter(step.now, State::Stopped, "");
             }
-        } else if !context.dependencies_up {
+        } else if !context.dependencies_up || is_upgrading {
             // Restarting it would not help. It gets a new grace period once the others are back.
             (self.judged_from, self.episode.failures) = (now, 0);
             self.services.excuse(now);
@@ -80,6 +94,7 @@ impl Track {
             self.restarts.reset();
         }
         match self.state {
+            State::Starting if is_down_on_purpose => self.ask(Verb::Check, WATCH, step),
             State::Starting if !context.maintenance || self.job.is_some() => self.ask(Verb::Check, POLL, step),
             State::Starting | State::Healthy | State::Failed => self.ask(Verb::Check, self.policy.health_every, step),
             _ => {}

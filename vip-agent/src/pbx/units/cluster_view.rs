@@ -3,17 +3,28 @@
 use std::collections::HashMap;
 use std::sync::Mutex;
 
+use holdfast_status::orders::{IMAGES_RECORD, STOPPED_RECORD, UPGRADE_RECORD, VERSION_RECORD};
+use tokio::sync::watch;
+
 use super::lock;
 use crate::clock::{self, Now, UnixMs};
 use crate::lease::{Facts, Role};
 
 #[derive(Default)]
-pub(crate) struct ClusterView(Mutex<State>);
+pub(crate) struct ClusterView {
+    state: Mutex<State>,
+    /// Changes when the mount has begun to serve, or the PBX has been fenced.
+    changes: watch::Sender<()>,
+    /// Changes with the records of the data's versions.
+    version_changes: watch::Sender<()>,
+}
 
 #[derive(Default)]
 struct State {
     role: Option<Role>,
     maintenance: bool,
+    is_writable: bool,
+    is_fenced: bool,
     /// Absent without a role, and if the role is older than this agent.
     role_began: Option<Now>,
     records: HashMap<String, String>,
@@ -23,51 +34,126 @@ struct State {
 
 impl ClusterView {
     pub(crate) fn hear(&self, facts: &Facts, now: Now) {
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         match (state.role.replace(facts.role), facts.role) {
             (_, Role::Standby | Role::Lost) => (state.role_began, state.changed) = (None, HashMap::new()),
             (Some(Role::Standby | Role::Lost), _) | (None, Role::Promoting) => state.role_began = Some(now),
             _ => {}
         }
         state.maintenance = facts.orders.maintenance;
-        state.changed.retain(|key, value| facts.records.get(key) != Some(value));
+        let is_writable = facts.writable && matches!(facts.role, Role::Promoting | Role::Active);
+        if std::mem::replace(&mut state.is_writable, is_writable) != is_writable {
+            self.changes.send_replace(());
+        }
+        let is_version = |key: &str| {
+            [IMAGES_RECORD, VERSION_RECORD, UPGRADE_RECORD]
+                .iter()
+                .any(|it| key.starts_with(it))
+        };
+        if (facts.records.iter()).any(|(key, value)| is_version(key) && state.records.get(key) != Some(value)) {
+            self.version_changes.send_replace(());
+        }
+        state
+            .changed
+            .retain(|key, value| facts.records.get(key).map_or("", String::as_str) != value);
         state.records.clone_from(&facts.records);
     }
 
+    pub(crate) fn set_fenced(&self, is_fenced: bool) {
+        if std::mem::replace(&mut lock(&self.state).is_fenced, is_fenced) != is_fenced {
+            self.changes.send_replace(());
+        }
+    }
+
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    pub(crate) fn version_changes(&self) -> watch::Receiver<()> {
+        self.version_changes.subscribe()
+    }
+
     pub(crate) fn changed_records(&self) -> HashMap<String, String> {
-        lock(&self.0).changed.clone()
+        lock(&self.state).changed.clone()
     }
 
     pub(super) fn records(&self) -> HashMap<String, String> {
-        let state = lock(&self.0);
+        let state = lock(&self.state);
         state.records.clone().into_iter().chain(state.changed.clone()).collect()
     }
 
+    /// Returns an empty text if there is no such record.
+    pub(super) fn value(&self, key: &str) -> String {
+        let state = lock(&self.state);
+        state
+            .changed
+            .get(key)
+            .or(state.records.get(key))
+            .cloned()
+            .unwrap_or_default()
+    }
+
     pub(super) fn record(&self, key: String, value: String) {
-        let mut state = lock(&self.0);
-        if state.changed.get(&key).or(state.records.get(&key)) != Some(&value) {
-            state.changed.insert(key, value);
+        if self.value(&key) != value {
+            lock(&self.state).changed.insert(key, value);
         }
+    }
+
+    pub(super) fn is_stopped(&self, unit: &str, service: &str) -> bool {
+        !self.value(&format!("{STOPPED_RECORD}{unit}/{service}")).is_empty()
+    }
+
+    pub(super) fn is_upgrading(&self, unit: &str) -> bool {
+        !self.value(&format!("{UPGRADE_RECORD}{unit}")).is_empty()
+    }
+
+    /// Records why the version of a unit's data is in doubt. An empty text says that it is known.
+    pub(super) fn record_upgrade(&self, unit: &str, why: String) {
+        self.record(format!("{UPGRADE_RECORD}{unit}"), why);
+    }
+
+    /// Returns the changes that end an unfinished upgrade, together with the stops that its script has left.
+    pub(super) fn end_of_upgrade(&self, unit: &str) -> HashMap<String, String> {
+        let is_stop = |key: &String| {
+            key.strip_prefix(STOPPED_RECORD)
+                .is_some_and(|it| it.split('/').next() == Some(unit))
+        };
+        let keys = self
+            .records()
+            .into_keys()
+            .filter(is_stop)
+            .chain([format!("{UPGRADE_RECORD}{unit}")]);
+        keys.filter(|_| self.is_upgrading(unit))
+            .map(|key| (key, String::new()))
+            .collect()
+    }
+
+    pub(super) fn is_writable(&self) -> bool {
+        lock(&self.state).is_writable
+    }
+
+    pub(super) fn is_fenced(&self) -> bool {
+        lock(&self.state).is_fenced
     }
 
     pub(super) fn is_active(&self) -> bool {
         matches!(
-            lock(&self.0).role,
+            lock(&self.state).role,
             Some(Role::Promoting | Role::Active | Role::Handover)
         )
     }
 
     pub(super) fn is_standby(&self) -> bool {
-        lock(&self.0).role == Some(Role::Standby)
+        lock(&self.state).role == Some(Role::Standby)
     }
 
     pub(super) fn is_in_maintenance(&self) -> bool {
-        lock(&self.0).maintenance
+        lock(&self.state).maintenance
     }
 
     /// Every file that was changed in this role has a later time, even if the clock has been set since.
     pub(super) fn role_began(&self) -> Option<UnixMs> {
-        let (began, now) = (lock(&self.0).role_began?, clock::now());
+        let (began, now) = (lock(&self.state).role_began?, clock::now());
         Some(UnixMs(
             began.unix.0.min(now.unix.0.saturating_sub(now.boot.0 - began.boot.0)),
         ))

@@ -17,24 +17,8 @@ pub(crate) struct Environment {
 impl Environment {
     /// The variables that every unit of this node gets.
     pub(crate) fn of_node(config: &Config) -> Self {
-        let node = &config.cluster.nodes[config.this];
-        let environment = Self::default()
-            .with("HOLDFAST_NODE", &node.name)
-            .with("HOLDFAST_MOUNT", config.mount.path.display());
-        match &config.vip {
-            Some(vip) => environment
-                .with("HOLDFAST_VIP", vip.address)
-                .with("HOLDFAST_VIP_PREFIX", vip.prefix)
-                .with(
-                    "HOLDFAST_VIPS",
-                    vip.addresses()
-                        .iter()
-                        .map(ToString::to_string)
-                        .collect::<Vec<_>>()
-                        .join(" "),
-                ),
-            None => environment,
-        }
+        let variables = config.unit_variables().into_iter();
+        variables.fold(Self::default(), |all, (name, value)| all.with(name, value))
     }
 
     pub(crate) fn with(mut self, name: &str, value: impl std::fmt::Display) -> Self {

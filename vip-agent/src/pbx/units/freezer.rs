@@ -32,6 +32,11 @@ pub(super) fn thaw(cgroup: &Path) -> Result<()> {
     write(cgroup, "cgroup.freeze", "0")
 }
 
+/// Returns `None` for a cgroup that is gone.
+fn is_set(cgroup: &Path) -> Option<bool> {
+    Some(fs::read(cgroup.join("cgroup.freeze")).ok()?.starts_with(b"1"))
+}
+
 impl Freezer {
     fn frozen(&self) -> MutexGuard<'_, Vec<PathBuf>> {
         self.frozen.lock().unwrap_or_else(PoisonError::into_inner)
@@ -45,9 +50,7 @@ impl Freezer {
 
     /// Takes over a hold that an earlier agent has begun, and completes it.
     pub(super) fn adopt(&self, cgroups: Vec<PathBuf>) -> Result<()> {
-        let is_frozen =
-            |cgroup: &PathBuf| fs::read(cgroup.join("cgroup.freeze")).is_ok_and(|value| value.starts_with(b"1"));
-        if cgroups.iter().any(is_frozen) {
+        if cgroups.iter().any(|cgroup| is_set(cgroup) == Some(true)) {
             self.freeze(cgroups)?;
         }
         Ok(())
@@ -55,6 +58,12 @@ impl Freezer {
 
     pub(super) fn is_frozen(&self) -> bool {
         !self.frozen().is_empty()
+    }
+
+    /// Returns true if one of the frozen cgroups, or of these, is not frozen now.
+    pub(super) fn is_defeated(&self, more: &[PathBuf]) -> bool {
+        let frozen = self.frozen();
+        !frozen.is_empty() && frozen.iter().chain(more).any(|cgroup| is_set(cgroup) == Some(false))
     }
 
     pub(super) fn thaw(&self) -> Result<()> {

@@ -2,6 +2,7 @@
 //!
 //! Everything here runs on the ordinary runtime, apart from the thread that renews the address.
 
+mod binds;
 mod calls;
 mod cgroup;
 mod cluster_view;
@@ -12,6 +13,7 @@ mod freezer;
 mod ocf;
 mod output;
 mod ownership;
+pub(crate) mod packages;
 mod pid_files;
 mod reaper;
 mod reclaim;
@@ -21,6 +23,7 @@ mod set;
 mod setting;
 pub(crate) mod spawn;
 mod systemd;
+mod version;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -28,10 +31,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use crate::clock::BootMs;
 use holdfast_proto::control::Calls;
+use holdfast_status::Kind;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
+pub(crate) use binds::Binds;
 pub(crate) use cluster_view::ClusterView;
 pub(crate) use environment::Environment;
 pub(crate) use reaper::reap_orphans;
@@ -50,8 +55,25 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Something on this node that is wrong with a unit, whether or not the unit runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Problem {
+    pub kind: Kind,
     pub what: String,
     pub advice: String,
+}
+
+impl Problem {
+    fn new(kind: Kind, what: String) -> Self {
+        let advice = kind.advice();
+        Self { kind, what, advice }
+    }
+
+    fn misconfigured(what: String, advice: impl Into<String>) -> Self {
+        Self::new(Kind::UnitMisconfigured, what).advise(advice)
+    }
+
+    fn advise(self, advice: impl Into<String>) -> Self {
+        let advice = advice.into();
+        Self { advice, ..self }
+    }
 }
 
 /// Where things of this node's units lie that aren't on the mount.
@@ -61,6 +83,7 @@ pub(crate) struct Places {
     /// Names this node's cgroup; no other agent on this machine has the same.
     pub cgroup: String,
     cluster: Arc<ClusterView>,
+    binds: Arc<Binds>,
     sandboxes: Mutex<BTreeMap<String, Weak<Sandbox>>>,
 }
 
@@ -72,6 +95,7 @@ impl Places {
             run: socket.with_extension("units"),
             cgroup: format!("vip-agent{escaped}"),
             cluster: Arc::default(),
+            binds: Arc::default(),
             sandboxes: Mutex::default(),
         }
     }

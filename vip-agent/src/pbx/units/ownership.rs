@@ -98,6 +98,7 @@ impl Ownership {
     /// Reports a unit that used to run in its cgroup and was not recognised after a start by hand.
     pub(super) fn problem(&self, unit: &str) -> Option<Problem> {
         (self.runs_outside() && self.reclaimer.try_lock().is_ok_and(|it| it.knows_processes())).then(|| Problem {
+            kind: holdfast_status::Kind::UnitMisconfigured,
             what: format!(
                 "unit {unit} runs outside its cgroup, so it cannot be frozen, and only its `stop` command can fence it"
             ),

@@ -15,10 +15,12 @@ use super::ocf::Ocf;
 use super::ownership::Ownership;
 use super::setting::Setting;
 use super::systemd::Systemd;
-use super::{Environment, Places, Problem};
+use super::version::Version;
+use super::{Binds, Environment, Places, Problem};
 use crate::core::{Check, Outcome, Seen, Verb};
 use crate::error::{Error, Result};
 use crate::pbx::probes;
+use crate::pbx::software::Surveyed;
 
 /// The time that a `status` command gets.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,6 +39,8 @@ pub(crate) struct Runner {
     settings: Setting<Unit>,
     freezer: Freezer,
     ownership: Ownership,
+    binds: Arc<Binds>,
+    version: Version,
     /// The last start has failed, and the unit has not passed a check since.
     has_failed_to_start: AtomicBool,
     /// True once it is known whether an earlier agent has left the unit frozen.
@@ -63,9 +67,7 @@ impl Runner {
                     sandbox,
                 ))
             }
-            UnitControl::Compose(compose) => {
-                Control::Compose(Arc::new(Compose::new(unit, compose, environment.clone(), places)))
-            }
+            UnitControl::Compose(compose) => Control::Compose(Compose::new(unit, compose, environment.clone(), places)),
             UnitControl::Ocf(ocf) => Control::Ocf(Ocf::new(unit, ocf, environment.clone(), places)),
         };
         let has_sandbox = matches!(control, Control::Command(_) | Control::Ocf(_));
@@ -77,6 +79,8 @@ impl Runner {
             environment,
             settings: Setting::new(unit.clone()),
             freezer: Freezer::default(),
+            binds: places.binds.clone(),
+            version: Version::new(places.cluster.clone()),
             is_adopted: AtomicBool::new(false),
         }
     }
@@ -96,7 +100,7 @@ impl Runner {
             ) => {
                 command.reconfigure([stop, status, kill, revive]);
             }
-            (Control::Compose(compose), UnitControl::Compose(config)) => compose.reconfigure(unit, config),
+            (Control::Compose(compose), _) => compose.reconfigure(unit),
             (Control::Ocf(ocf), _) => ocf.reconfigure(unit),
             _ => {}
         }
@@ -121,6 +125,12 @@ impl Runner {
         }
     }
 
+    pub(crate) async fn survey_version(&self) -> Surveyed {
+        self.version
+            .survey(&self.settings.get(), &self.environment, self.runs())
+            .await
+    }
+
     /// Returns the complaint of a resource agent that has answered a probe with "not installed".
     pub(crate) fn not_installed(&self) -> Option<String> {
         match &self.control {
@@ -138,8 +148,8 @@ impl Runner {
             Verb::Stop => Outcome::Stopped(self.logged("stopping", self.stop().await)),
             Verb::Kill => Outcome::Killed(self.logged("killing", self.fence().await)),
             Verb::Abort => Outcome::Stopped(self.logged("killing", self.abort().await)),
-            Verb::Look => Outcome::Checked(self.look().await),
-            Verb::Check => Outcome::Checked(self.check().await),
+            Verb::Look => Outcome::Checked(self.with_interventions(self.look().await).await),
+            Verb::Check => Outcome::Checked(self.with_interventions(self.check().await).await),
             Verb::Freeze => Outcome::Freezer(self.logged("freezing", self.freeze().await)),
             Verb::Thaw => Outcome::Freezer(self.logged("thawing", self.thaw())),
         }
@@ -177,9 +187,6 @@ impl Runner {
 
     fn thaw(&self) -> Result<()> {
         info!(unit = self.name, "thawing");
-        if let Some(compose) = self.compose() {
-            compose.note_thaw();
-        }
         self.freezer.thaw()
     }
 
@@ -204,6 +211,14 @@ impl Runner {
 
     async fn start(&self) -> Outcome {
         info!(unit = self.name, "starting");
+        let allowed = async {
+            self.binds.prepare(&self.name).await?;
+            self.version.check_start(&self.settings.get(), &self.environment).await
+        };
+        if let Err(error) = allowed.await {
+            self.has_failed_to_start.store(true, Ordering::Relaxed);
+            return self.started("starting", Err(error));
+        }
         let start = || async {
             match &self.control {
                 Control::Command(command) => command.start().await,
@@ -317,13 +332,36 @@ impl Runner {
         Ok(runs)
     }
 
+    /// This comes last, so that it explains whatever the check has seen.
+    async fn with_interventions(&self, mut check: Check) -> Check {
+        match &self.control {
+            Control::Systemd(systemd) if check.engine_error.is_none() && !matches!(check.seen, Seen::Unclear(_)) => {
+                check.intervention = systemd.intervention().await;
+            }
+            Control::Compose(compose) => compose.add_interventions(&mut check.services),
+            _ => {}
+        }
+        check
+    }
+
+    /// Returns true if the unit is frozen, and nothing has thawed it or started more of it.
+    async fn is_held(&self) -> bool {
+        self.freezer.is_frozen()
+            && !self
+                .freezer
+                .is_defeated(&self.cgroups().await.ok().flatten().unwrap_or_default())
+    }
+
     async fn look(&self) -> Check {
+        if self.freezer.is_defeated(&[]) {
+            return Seen::Running.into();
+        }
         let seen = match self
             .ownership
             .ask(|| self.adopt(), |runs| matches!(runs, Ok(true)))
             .await
         {
-            Ok(true) if self.freezer.is_frozen() => Seen::Frozen,
+            Ok(true) if self.is_held().await => Seen::Frozen,
             Ok(true) => Seen::Running,
             Ok(false) => Seen::NotRunning,
             Err(error) => return self.without_answer(&error),
@@ -399,6 +437,11 @@ impl Runner {
             }
             (Seen::Healthy, _) if errors().next().is_none() => self.has_failed_to_start.store(false, Ordering::Relaxed),
             _ => {}
+        }
+        for service in check.services.iter_mut().filter(|it| it.is_slow && !do_all_pass) {
+            service
+                .fault
+                .get_or_insert_with(|| "its container's health check does not end".to_owned());
         }
         check.probes = results
             .iter()

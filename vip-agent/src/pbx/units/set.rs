@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_config::{Config, Unit, UnitControl};
 use tracing::{info, warn};
 
-use super::{ClusterView, Environment, Places, Runner};
+use super::{Binds, ClusterView, Environment, Places, Runner};
 
 #[derive(Clone)]
 pub(crate) struct Member {
@@ -24,6 +24,8 @@ pub(crate) struct UnitSet {
     pub members: Vec<Member>,
     /// A node with priority 0 has no members. It only sends the probes of these units to the VIP.
     pub probed_only: Vec<Unit>,
+    pub binds: Arc<Binds>,
+    pub cluster: Arc<ClusterView>,
 }
 
 impl UnitSet {
@@ -52,13 +54,21 @@ pub(crate) struct UnitBuilder {
 impl UnitBuilder {
     /// The ids of the first units are their positions. Must be called inside a runtime.
     pub(crate) fn new(config: &Config, cluster: Arc<ClusterView>) -> Self {
+        let places = Places::beside(&config.socket);
+        let binds = Arc::new(Binds::new(&config.mount.path, &places.run, cluster.clone()));
+        binds.follow(config.own_units());
         let mut builder = Self {
             places: Places {
-                cluster,
-                ..Places::beside(&config.socket)
+                cluster: cluster.clone(),
+                binds: binds.clone(),
+                ..places
             },
             environment: Environment::of_node(config),
-            current: UnitSet::default(),
+            current: UnitSet {
+                binds,
+                cluster,
+                ..UnitSet::default()
+            },
             next_id: 0,
         };
         let file = builder.places.run.join("environment");
@@ -82,10 +92,13 @@ impl UnitBuilder {
 
     /// A unit that keeps running keeps its id and its runner, which uses the new settings from now on.
     pub(crate) fn rebuild(&mut self, mut units: Vec<Unit>, never_serves: bool) -> UnitSet {
-        let old = std::mem::take(&mut self.current).members;
-        if never_serves {
-            self.current.probed_only = std::mem::take(&mut units);
-        }
+        let old = std::mem::take(&mut self.current.members);
+        self.current.probed_only = if never_serves {
+            std::mem::take(&mut units)
+        } else {
+            Vec::new()
+        };
+        self.current.binds.follow(&units);
         let is_removed = |member: &&Member| units.iter().all(|unit| unit.name != member.config.name);
         for member in old.iter().filter(is_removed) {
             info!(unit = member.config.name, "reload: the unit is removed");

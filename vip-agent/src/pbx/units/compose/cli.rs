@@ -1,6 +1,6 @@
 //! The Compose program. It is run only for what needs the compose file, and never to stop or kill.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use super::project::{Project, directory_name};
 use crate::error::{Error, Result};
 use crate::pbx::probes::{output_of, run};
 use crate::pbx::units::Environment;
+use crate::pbx::units::spawn::off_runtime;
 
 const PROGRAMS: [&[&str]; 2] = [&["docker", "compose"], &["docker-compose"]];
 const RESOLVE_WITHIN: Duration = Duration::from_secs(30);
 
 pub(super) struct Cli {
-    file: PathBuf,
-    project: Option<String>,
+    compose: Compose,
     environment: Environment,
     /// The first of `PROGRAMS` that worked.
     program: Mutex<Option<&'static [&'static str]>>,
@@ -26,8 +26,7 @@ pub(super) struct Cli {
 impl Cli {
     pub(super) fn new(compose: &Compose, environment: Environment, socket: Option<&Path>) -> Self {
         Self {
-            file: compose.file.clone(),
-            project: compose.project.clone(),
+            compose: compose.clone(),
             environment: match socket {
                 Some(socket) => environment.with("DOCKER_HOST", format!("unix://{}", socket.display())),
                 None => environment,
@@ -36,15 +35,18 @@ impl Cli {
         }
     }
 
-    pub(super) async fn resolve(&self, non_critical: &[String]) -> Result<Project> {
-        let words = self.words(self.project.as_deref(), ["config"]).await?;
+    /// Returns the project, and the text that Compose has printed for it.
+    pub(super) async fn resolve(&self, non_critical: &[String]) -> Result<(Project, String)> {
+        let Compose { file, project, .. } = &self.compose;
+        let words = self.words(project.as_deref(), ["config"]).await?;
         let text = output_of(&words, &self.environment, RESOLVE_WITHIN).await;
         // The program may have been replaced by the other one.
         let text = text.inspect_err(|_| *lock(&self.program) = None)?;
-        let name = self.project.clone().unwrap_or_else(|| directory_name(&self.file));
-        Project::parse(&text, &name, non_critical).map_err(|why| Error::Unhealthy {
-            what: format!("reading {}: {why}", self.file.display()),
-        })
+        let name = project.clone().unwrap_or_else(|| directory_name(file));
+        let project = Project::parse(&text, &name, non_critical).map_err(|why| Error::Unhealthy {
+            what: format!("reading {}: {why}", file.display()),
+        })?;
+        Ok((project, text))
     }
 
     /// Runs `up` with these options for exactly these services, with a second file that overrides the first.
@@ -66,9 +68,11 @@ impl Cli {
     }
 
     async fn words(&self, project: Option<&str>, arguments: impl AsRef<[&str]>) -> Result<Vec<String>> {
-        let file = self.file.to_string_lossy();
+        let compose = self.compose.clone();
+        let files = off_runtime(move || Ok(compose.files())).await?;
+        let files = Vec::from_iter(files.iter().map(|file| file.to_string_lossy()));
         let mut words = self.program().await?.to_vec();
-        words.extend(["--file", &file]);
+        words.extend(files.iter().flat_map(|file| ["--file", file]));
         words.extend(project.into_iter().flat_map(|name| ["--project-name", name]));
         words.extend(arguments.as_ref());
         Ok(words.into_iter().map(str::to_owned).collect())

@@ -9,7 +9,7 @@ pub(super) struct Container {
     pub id: String,
     pub name: String,
     pub project: String,
-    /// `None` for a container of `docker compose run`, or one that is left from another project name.
+    /// `None` for a container of `docker compose run` or of another file, or one that is left from another project name.
     pub service: Option<String>,
     /// The compose files from which the container was created.
     pub files: Vec<String>,

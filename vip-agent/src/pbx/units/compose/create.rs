@@ -8,7 +8,7 @@ use tracing::info;
 
 use super::container::{Container, of_service};
 use super::engine::{DEFINITION_LABEL, IMAGE_LABEL};
-use super::images::{Pin, Pins};
+use super::images::Pins;
 use super::project::Project;
 use super::{Compose, Mode, lock};
 use crate::error::{Error, Result};
@@ -16,14 +16,6 @@ use crate::pbx::units::spawn::off_runtime;
 use crate::{clock, handoff};
 
 const PREPARE_AGAIN: Duration = Duration::from_secs(60);
-
-/// A restart of some services must not give them a newer image than the others have, even if the file names one.
-fn pin_for<'a>(pins: &'a Pins, project: &Project, name: &str, mode: Mode) -> Option<&'a Pin> {
-    pins.services
-        .get(name)
-        .filter(|_| mode != Mode::Start)
-        .or_else(|| pins.for_start(project, name))
-}
 
 impl Compose {
     /// Creates the containers on a standby. If that fails, the start creates them and reports the error.
@@ -75,15 +67,15 @@ impl Compose {
         }
         let _creating = self.creating.lock().await;
         for group in project.creation_groups(self.outdated(project, names, mode).await?) {
-            self.recreate(project, &group, mode).await?;
+            self.recreate(project, &group).await?;
         }
         Ok(())
     }
 
-    pub(super) async fn recreate(&self, project: &Project, names: &[&str], mode: Mode) -> Result<()> {
+    pub(super) async fn recreate(&self, project: &Project, names: &[&str]) -> Result<()> {
         // A service or project that was renamed leaves a container whose name is needed now.
         for old in self.engine.list().await? {
-            let is_own = old.project == project.name || old.files.iter().any(|file| self.file == *file);
+            let is_own = old.project == project.name || old.files.iter().any(|file| self.config.file == *file);
             let is_replaced_by = |name: &&str| {
                 project.services[*name].container_name.as_ref() == Some(&old.name)
                     && (old.project != project.name || old.service.as_deref() != Some(name))
@@ -96,7 +88,7 @@ impl Compose {
                 self.engine.remove(&old.id).await?;
             }
         }
-        self.up(project, names, mode, &["--no-start", "--force-recreate"]).await
+        self.up(project, names, &["--no-start", "--force-recreate"]).await
     }
 
     /// A container that runs is never replaced.
@@ -127,20 +119,21 @@ impl Compose {
         if mode == Mode::Start && container.definition.as_ref() != Some(&service.definition) {
             return Ok(false);
         }
-        let wanted = match (pin_for(pins, project, name, mode), &service.image) {
+        let wanted = match (pins.of(project, name), &service.image) {
             (Some(pin), _) => Some(pin.content.clone()),
             (None, Some(image)) if mode == Mode::Start => self.engine.image(image).await?.map(|it| it.content),
             // Only Compose knows the image that it builds.
             (None, _) => return Ok(mode != Mode::Start),
         };
-        Ok(wanted.is_some() && self.engine.content_of(&container.image_id).await? == wanted)
+        let image = self.engine.image_by_id(&container.image_id).await?;
+        Ok(wanted.is_some() && image.map(|it| it.content) == wanted)
     }
 
     /// Runs `up` for at least one service.
-    pub(super) async fn up(&self, project: &Project, names: &[&str], mode: Mode, options: &[&str]) -> Result<()> {
+    pub(super) async fn up(&self, project: &Project, names: &[&str], options: &[&str]) -> Result<()> {
         let mut services = BTreeMap::new();
         for name in names {
-            services.insert(name, self.overrides(project, name, mode).await?);
+            services.insert(name, self.overrides(project, name).await?);
         }
         let (file, text) = (
             self.run.join(format!("{}@{}.json", self.unit, names[0])),
@@ -153,21 +146,22 @@ impl Compose {
                 source,
             }),
         });
-        self.cli
+        let done = self
+            .cli
             .up(project, &written.await?, options, names, self.start_timeout())
-            .await
+            .await;
+        self.engine.note_change();
+        done
     }
 
-    async fn overrides(&self, project: &Project, name: &str, mode: Mode) -> Result<Value> {
+    async fn overrides(&self, project: &Project, name: &str) -> Result<Value> {
         let (service, pins) = (&project.services[name], self.pins());
-        let pin = pin_for(&pins, project, name, mode);
+        let pin = pins.of(project, name);
         let mut overrides = json!({ "restart": "no", "labels": { DEFINITION_LABEL: service.definition } });
         if let Some(reference) = pin.map(|pin| &pin.name).or(service.image.as_ref()) {
             let (image, is_named) = self.find_image(reference, pin).await?.ok_or_else(|| Error::Unhealthy {
                 what: if pin.is_some() {
-                    format!(
-                        "this node lacks the version of the image {reference} that last ran; copy it from another node"
-                    )
+                    format!("this node lacks the version of the image {reference} that belongs to the data")
                 } else {
                     format!("this node has no image {reference}; load it on all nodes")
                 },

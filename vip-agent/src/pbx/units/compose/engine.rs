@@ -2,24 +2,29 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bollard::errors::Error as ApiError;
 use bollard::exec::StartExecOptions;
 use bollard::models::{
-    ContainerSummary, ContainerUpdateBody, ExecConfig, ImageInspect, RestartPolicy, RestartPolicyNameEnum,
+    ContainerSummary, ContainerUpdateBody, EventMessage, ExecConfig, ImageInspect, RestartPolicy, RestartPolicyNameEnum,
 };
 use bollard::models::{PortSummary, PortSummaryTypeEnum};
 use bollard::query_parameters::{
-    ListContainersOptions, ListImagesOptions, RemoveContainerOptions, StopContainerOptions,
+    EventsOptions, ListContainersOptions, ListImagesOptions, RemoveContainerOptions, StopContainerOptions,
+    TagImageOptions,
 };
 use bollard::{API_DEFAULT_VERSION, Docker};
+use futures::Stream;
 use holdfast_proto::control::Listener;
 use rustix::process::Pid;
+use tokio::sync::{broadcast, watch};
 
 use super::container::{Container, State};
 use super::lock;
+use crate::clock::{self, BootMs};
 use crate::error::{Error, Result};
 
 const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
@@ -33,7 +38,11 @@ pub(super) const DEFINITION_LABEL: &str = "holdfast.definition";
 pub(super) const IMAGE_LABEL: &str = "holdfast.image";
 /// The client's own timeout is set beyond every deadline that is used here.
 const CLIENT_TIMEOUT_S: u64 = 2 * 3600;
-const EXEC_POLL: Duration = Duration::from_millis(10);
+/// The list is read again after this long even without an event, because a hung Docker sends none.
+const LIST_KEPT_FOR: Duration = Duration::from_secs(2);
+/// How often a command is asked about, in case the event about its end does not come.
+const EXEC_POLL: Duration = Duration::from_secs(1);
+const EXEC_POLL_WITHOUT_EVENTS: Duration = Duration::from_millis(50);
 const PROJECT_LABEL: &str = "com.docker.compose.project";
 const NOT_FOUND: u16 = 404;
 const CONFLICT: u16 = 409;
@@ -48,8 +57,15 @@ pub(super) struct Engine {
     outage: Mutex<Option<String>>,
     /// How often in a row containerd has not answered. `None` for an engine that has never reported one.
     runtime_misses: Mutex<Option<u32>>,
-    /// The `Image::content` of each image id.
-    contents: Mutex<HashMap<String, String>>,
+    /// By id.
+    images: Mutex<HashMap<String, Image>>,
+    has_events: AtomicBool,
+    /// Counts the events, and this agent's own changes.
+    changes: watch::Sender<u64>,
+    /// The last list, with the count of changes and the time at which it was asked for.
+    listed: Mutex<Option<(u64, BootMs, Vec<Container>)>>,
+    /// The id of each command that has ended in a container, and whether it succeeded.
+    execs: broadcast::Sender<(String, bool)>,
 }
 
 #[derive(Debug, Clone)]
@@ -57,6 +73,8 @@ pub(crate) struct Image {
     pub id: String,
     /// A hash of its layers and settings. Unlike the id, it is the same in both of Docker's image stores.
     pub content: String,
+    /// What its labels call its version, if anything.
+    pub version: String,
 }
 
 /// What Docker tells only about a single container.
@@ -69,6 +87,7 @@ pub(super) struct Details {
     pub health_check: Vec<String>,
     /// The service's `stop_grace_period`.
     pub stop_within: Option<Duration>,
+    pub stop_signal: i32,
 }
 
 impl Engine {
@@ -84,7 +103,11 @@ impl Engine {
             starts: Arc::default(),
             outage: Mutex::default(),
             runtime_misses: Mutex::default(),
-            contents: Mutex::default(),
+            images: Mutex::default(),
+            has_events: AtomicBool::new(false),
+            changes: watch::Sender::new(0),
+            listed: Mutex::default(),
+            execs: broadcast::Sender::new(64),
         }
     }
 
@@ -99,12 +122,69 @@ impl Engine {
             .or_else(|| lacks_runtime.then(|| "Docker gets no answer from containerd".to_owned()))
     }
 
+    /// Returns the events about the containers of all compose projects from now on.
+    pub(super) async fn events(
+        &self,
+    ) -> Result<impl Stream<Item = std::result::Result<EventMessage, ApiError>> + use<>> {
+        let (docker, now_ms) = (self.connect().await?, clock::now().unix.0);
+        let filter = |key: &str, value: &str| (key.to_owned(), vec![value.to_owned()]);
+        let options = EventsOptions {
+            // The request is sent later, so Docker repeats what happens until then.
+            since: Some(format!("{}.{:03}000000", now_ms / 1000, now_ms % 1000)),
+            filters: Some([filter("type", "container"), filter("label", PROJECT_LABEL)].into()),
+            ..EventsOptions::default()
+        };
+        self.note_change();
+        self.has_events.store(true, Ordering::Relaxed);
+        Ok(docker.events(Some(options)))
+    }
+
+    pub(super) fn end_events(&self) {
+        self.has_events.store(false, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_events(&self) -> bool {
+        self.has_events.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn note_change(&self) {
+        self.changes.send_modify(|count| *count += 1);
+    }
+
+    pub(super) fn changes(&self) -> watch::Receiver<u64> {
+        self.changes.subscribe()
+    }
+
+    pub(super) fn hear_exec(&self, id: &str, has_succeeded: bool) {
+        // Nobody waits for Docker's own health checks.
+        let _ = self.execs.send((id.to_owned(), has_succeeded));
+    }
+
+    /// An engine that shuts down closes its socket before it stops its containers.
+    pub(super) async fn accepts_connections(&self) -> bool {
+        matches!(tokio::time::timeout(LIST_WITHIN, self.connect()).await, Ok(Ok(_)))
+    }
+
+    /// Like `list`, but Docker is asked only if something may have changed.
+    pub(super) async fn recent_list(self: &Arc<Self>) -> Result<Vec<Container>> {
+        let is_current = |(count, at, _): &(u64, BootMs, _)| {
+            *count == *self.changes.borrow() && clock::now().boot.since(*at) < LIST_KEPT_FOR
+        };
+        let listed = lock(&self.listed).clone().filter(is_current);
+        match listed.filter(|_| self.has_events() && lock(&self.outage).is_none()) {
+            Some((.., containers)) => Ok(containers),
+            None => self.list().await,
+        }
+    }
+
     /// Lists the containers of all compose projects, running or not.
     pub(super) async fn list(self: &Arc<Self>) -> Result<Vec<Container>> {
         let (engine, is_down) = (self.clone(), lock(&self.outage).is_some());
         // The request outlives the wait for it, so that a late answer still ends the outage.
         let request = tokio::spawn(async move {
+            let (count, at) = (*engine.changes.borrow(), clock::now().boot);
             let listed = engine.request_list().await;
+            *lock(&engine.listed) = listed.as_ref().ok().map(|containers| (count, at, containers.clone()));
             *lock(&engine.outage) = listed.as_ref().err().map(Error::sentence);
             listed
         });
@@ -168,6 +248,11 @@ impl Engine {
                 Some((kind, words)) if kind == "CMD-SHELL" => [&shell, words].concat(),
                 _ => Vec::new(),
             },
+            stop_signal: config
+                .stop_signal
+                .as_deref()
+                .and_then(signal_number)
+                .unwrap_or(libc::SIGTERM),
             stop_within: config
                 .stop_timeout
                 .and_then(|s| Some(Duration::from_secs(s.try_into().ok()?))),
@@ -204,7 +289,9 @@ impl Engine {
                 Err(_) => request.await,
             }
         });
-        request.await.map_err(|error| Error::Io {
+        let answer = request.await;
+        self.note_change();
+        answer.map_err(|error| Error::Io {
             doing: "starting a container".to_owned(),
             source: error.into(),
         })?
@@ -222,12 +309,18 @@ impl Engine {
         };
         let docker = self.client().await?;
         let request = docker.stop_container(id, Some(options));
-        unless_gone(ask("stopping a container", grace + ANSWER_WITHIN, request).await)
+        self.changed(ask("stopping a container", grace + ANSWER_WITHIN, request).await)
+    }
+
+    /// The event about a change may come after the answer.
+    fn changed(&self, answer: Result<()>) -> Result<()> {
+        self.note_change();
+        unless_gone(answer)
     }
 
     pub(super) async fn kill(&self, id: &str) -> Result<()> {
         let docker = self.client().await?;
-        unless_gone(ask("killing a container", ANSWER_WITHIN, docker.kill_container(id, None)).await)
+        self.changed(ask("killing a container", ANSWER_WITHIN, docker.kill_container(id, None)).await)
     }
 
     /// The container's volumes stay.
@@ -239,7 +332,7 @@ impl Engine {
                 ..RemoveContainerOptions::default()
             },
         );
-        unless_gone(
+        self.changed(
             ask(
                 "removing a container",
                 ANSWER_WITHIN,
@@ -276,9 +369,26 @@ impl Engine {
             detach: true,
             ..StartExecOptions::default()
         };
+        let mut ended = self.execs.subscribe();
         ask(DOING, ANSWER_WITHIN, docker.start_exec(&exec, Some(detached))).await?;
         loop {
-            tokio::time::sleep(EXEC_POLL).await;
+            let event = async {
+                loop {
+                    if let Ok((id, has_succeeded)) = ended.recv().await
+                        && id == exec
+                    {
+                        return has_succeeded;
+                    }
+                }
+            };
+            let patience = if self.has_events() {
+                EXEC_POLL
+            } else {
+                EXEC_POLL_WITHOUT_EVENTS
+            };
+            if let Ok(has_succeeded) = tokio::time::timeout(patience, event).await {
+                return Ok(has_succeeded);
+            }
             let state = ask(DOING, ANSWER_WITHIN, docker.inspect_exec(&exec)).await?;
             if let (Some(false), Some(code)) = (state.running, state.exit_code) {
                 return Ok(code == 0);
@@ -286,13 +396,23 @@ impl Engine {
         }
     }
 
-    pub(super) async fn content_of(&self, id: &str) -> Result<Option<String>> {
-        let known = lock(&self.contents).get(id).cloned();
-        Ok(if known.is_some() {
-            known
+    /// Docker is asked only once about each id.
+    pub(super) async fn image_by_id(&self, id: &str) -> Result<Option<Image>> {
+        let known = lock(&self.images).get(id).cloned();
+        if known.is_some() {
+            Ok(known)
         } else {
-            self.image(id).await?.map(|image| image.content)
-        })
+            self.image(id).await
+        }
+    }
+
+    pub(super) async fn tag(&self, id: &str, name: &str) -> Result<()> {
+        let options = TagImageOptions {
+            repo: Some(name.to_owned()),
+            ..TagImageOptions::default()
+        };
+        let docker = self.client().await?;
+        ask("naming an image", ANSWER_WITHIN, docker.tag_image(id, Some(options))).await
     }
 
     /// Searches all images, including those that have lost their tag.
@@ -303,8 +423,12 @@ impl Engine {
         };
         let docker = self.client().await?;
         for listed in ask("listing images", ANSWER_WITHIN, docker.list_images(Some(options))).await? {
-            if let Some(content) = self.content_of(&listed.id).await?.filter(|found| found == content) {
-                return Ok(Some(Image { id: listed.id, content }));
+            if let Some(image) = self
+                .image_by_id(&listed.id)
+                .await?
+                .filter(|found| found.content == content)
+            {
+                return Ok(Some(image));
             }
         }
         Ok(None)
@@ -316,7 +440,7 @@ impl Engine {
         match ask("inspecting an image", ANSWER_WITHIN, docker.inspect_image(name)).await {
             Ok(found) => {
                 let image = image(found);
-                lock(&self.contents).insert(image.id.clone(), image.content.clone());
+                lock(&self.images).insert(image.id.clone(), image.clone());
                 Ok(Some(image))
             }
             Err(error) if status_of(&error) == Some(NOT_FOUND) => Ok(None),
@@ -328,6 +452,11 @@ impl Engine {
         if let Some(docker) = &*lock(&self.client) {
             return Ok(docker.clone());
         }
+        let docker = self.connect().await?;
+        Ok(lock(&self.client).insert(docker).clone())
+    }
+
+    async fn connect(&self) -> Result<Docker> {
         let socket = self
             .socket
             .as_ref()
@@ -336,8 +465,7 @@ impl Engine {
             let docker = Docker::connect_with_unix(&socket.to_string_lossy(), CLIENT_TIMEOUT_S, API_DEFAULT_VERSION)?;
             docker.negotiate_version().await
         };
-        let docker = ask("connecting", ANSWER_WITHIN, connect).await?;
-        Ok(lock(&self.client).insert(docker).clone())
+        ask("connecting", ANSWER_WITHIN, connect).await
     }
 }
 
@@ -394,13 +522,56 @@ fn image(found: ImageInspect) -> Image {
     Image {
         id: found.id.unwrap_or_default(),
         content: content.to_hex()[..32].to_owned(),
+        version: (labels
+            .get("version")
+            .or(labels.get("org.opencontainers.image.version"))
+            .cloned())
+        .unwrap_or_default(),
     }
 }
 
-fn container(summary: ContainerSummary) -> Option<Container> {
-    let mut labels = summary.labels?;
+/// Reads a stop signal as Docker does: a number, or a name with or without `SIG`.
+fn signal_number(name: &str) -> Option<i32> {
+    let name = name.to_ascii_uppercase();
+    Some(match name.trim_start_matches("SIG") {
+        "HUP" => libc::SIGHUP,
+        "INT" => libc::SIGINT,
+        "QUIT" => libc::SIGQUIT,
+        "KILL" => libc::SIGKILL,
+        "USR1" => libc::SIGUSR1,
+        "USR2" => libc::SIGUSR2,
+        "TERM" => libc::SIGTERM,
+        "WINCH" => libc::SIGWINCH,
+        "PWR" => libc::SIGPWR,
+        other => match other.strip_prefix("RTMIN+") {
+            Some(offset) => libc::SIGRTMIN().checked_add(offset.parse().ok()?)?,
+            None => other.parse().ok()?,
+        },
+    })
+}
+
+/// Returns what the labels of a container tell about it.
+pub(super) fn labelled(id: String, mut labels: HashMap<String, String>) -> Option<Container> {
     let is_one_off = labels.get("com.docker.compose.oneoff").is_some_and(|it| it == "True");
     let files = labels.remove("com.docker.compose.project.config_files");
+    Some(Container {
+        id,
+        definition: labels.remove(DEFINITION_LABEL),
+        project: labels.remove(PROJECT_LABEL)?,
+        service: labels.remove("com.docker.compose.service").filter(|_| !is_one_off),
+        files: files
+            .iter()
+            .flat_map(|list| list.split(','))
+            .map(str::to_owned)
+            .collect(),
+        name: String::new(),
+        state: State::Created,
+        image_id: String::new(),
+        ports: Vec::new(),
+    })
+}
+
+fn container(summary: ContainerSummary) -> Option<Container> {
     let published = |port: PortSummary| {
         Some(Listener {
             udp: port.typ == Some(PortSummaryTypeEnum::UDP),
@@ -411,7 +582,6 @@ fn container(summary: ContainerSummary) -> Option<Container> {
     };
     Some(Container {
         ports: summary.ports.into_iter().flatten().filter_map(published).collect(),
-        id: summary.id?,
         name: summary
             .names
             .iter()
@@ -421,14 +591,7 @@ fn container(summary: ContainerSummary) -> Option<Container> {
             .unwrap_or_default()
             .to_owned(),
         image_id: summary.image_id.unwrap_or_default(),
-        definition: labels.remove(DEFINITION_LABEL),
-        project: labels.remove(PROJECT_LABEL)?,
-        service: labels.remove("com.docker.compose.service").filter(|_| !is_one_off),
-        files: files
-            .iter()
-            .flat_map(|list| list.split(','))
-            .map(str::to_owned)
-            .collect(),
         state: State::parse(summary.state?.as_ref(), &summary.status.unwrap_or_default()),
+        ..labelled(summary.id?, summary.labels?)?
     })
 }

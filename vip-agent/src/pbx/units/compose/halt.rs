@@ -25,6 +25,7 @@ impl Compose {
     /// Kills every container of the project at once, orphans included.
     pub(crate) async fn kill(&self) -> Result<()> {
         self.launches.cancel();
+        self.end_health_checks();
         let was_starting = self.engine.is_starting();
         let killed = self.kill_where(|_| true).await;
         if !was_starting {
@@ -43,7 +44,7 @@ impl Compose {
                     .cgroups(&is_chosen)
                     .iter()
                     .for_each(|it| cgroup::kill_all(it));
-                let mut containers = self.survey().await?;
+                let mut containers = self.survey(true).await?;
                 containers.retain(|it| is_chosen(it) && it.state.runs());
                 if containers.is_empty() {
                     return Ok(());
@@ -91,11 +92,11 @@ impl Compose {
         let began = clock::now().boot;
         self.launches.cancel();
         self.settle().await;
-        let (Ok(mut containers), None) = (self.containers().await, self.engine.outage()) else {
+        let (Ok(mut containers), None) = (self.fresh_containers().await, self.engine.outage()) else {
             return self.kill().await;
         };
         containers.retain(|container| container.state.runs());
-        self.examine(&mut containers).await;
+        self.find_suspended(&mut containers).await;
         let project = self.supervised().ok();
         let (mut levels, mut non_critical) = (BTreeMap::<usize, Vec<Container>>::new(), Vec::new());
         for container in containers {
@@ -139,6 +140,7 @@ impl Compose {
         if container.state.is_frozen() {
             return self.engine.kill(&container.id).await;
         }
+        lock(&self.requests).expect_stop(&container.id);
         let own = lock(&self.details).get(&container.id).and_then(|it| it.stop_within);
         self.engine
             .stop(&container.id, own.map_or(grace, |own| own.min(grace)))

@@ -1,29 +1,45 @@
-//! Chooses the image that each service starts from, so that a moved tag upgrades nothing.
+//! Keeps the record of the images that belong to the data. Every node starts those, whatever its tags and files say.
 //!
-//! 1. The active node records the image that each service runs.
+//! 1. The active node records the image that each service runs. Only a start by hand can therefore change it.
 //! 2. A service that does not run follows the running services with the same `image:`, if they all agree.
-//! 3. Every node starts the recorded image for as long as the service's `image:` stays the same.
+//! 3. Another container of the project with another version of a recorded image may convert the data. The upgrade is
+//!    unfinished from then on, until a service runs either version without it, or an operator accepts one.
 //! 4. Without a record, the image is the one that has the name on this node. Nothing is ever pulled.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use holdfast_status::orders::IMAGES_RECORD;
 use serde::{Deserialize, Serialize};
 
 use super::Compose;
 use super::container::Container;
 use super::engine::Image;
 use super::project::Project;
+use crate::clock;
 use crate::error::Result;
 use crate::pbx::units::Problem;
-
-const KEY_PREFIX: &str = "images/";
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Pin {
     /// The `image:` of the service.
     pub name: String,
     pub content: String,
+    #[serde(default)]
+    pub version: String,
+}
+
+impl Pin {
+    pub(super) fn new(name: String, image: Image) -> Self {
+        let Image { content, version, .. } = image;
+        Self { name, content, version }
+    }
+
+    /// Returns the name without its registry, namespace, tag and digest.
+    fn repository(&self) -> &str {
+        let last = self.name.rsplit('/').next().unwrap_or_default();
+        last.split([':', '@']).next().unwrap_or_default()
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,37 +47,80 @@ pub(super) struct Pins {
     /// Finds the record again after the unit has been renamed.
     file: PathBuf,
     pub services: BTreeMap<String, Pin>,
+    /// The other version of each image, by its content: that of an unfinished upgrade, or else the previous one.
+    #[serde(default)]
+    pub other: BTreeMap<String, Pin>,
+    /// When an image last changed.
+    #[serde(default)]
+    pub changed_unix_ms: u64,
 }
 
-/// Returns the pin that all services with this `image:` share.
-fn common<'a>(pins: &'a BTreeMap<String, Pin>, name: &str) -> Option<&'a Pin> {
-    let mut found = BTreeSet::from_iter(pins.values().filter(|pin| pin.name == name));
-    found.pop_first().filter(|_| found.is_empty())
+/// Returns the first pin if all have its content.
+fn agreed<'a>(mut pins: impl Iterator<Item = &'a Pin>) -> Option<&'a Pin> {
+    pins.next().filter(|first| pins.all(|pin| pin.content == first.content))
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Upgrade {
+    Begun(Pin),
+    Ended,
 }
 
 impl Pins {
-    fn learn(&mut self, project: &Project, running: &BTreeMap<String, Pin>) {
+    /// `images` has the `image:` of each service, and `visitors` the images of the project's other containers.
+    fn learn(
+        &mut self,
+        images: &BTreeMap<String, String>,
+        running: &BTreeMap<String, Pin>,
+        visitors: &[Pin],
+        unix_ms: u64,
+    ) -> Option<Upgrade> {
         let pin = |(service, name): (&String, &String)| {
-            let pin = running
-                .get(service)
-                .or_else(|| common(running, name))
-                .or(self.services.get(service));
-            Some((service.clone(), pin?.clone()))
+            let siblings = running.iter().filter(|(other, _)| images.get(*other) == Some(name));
+            let pin = running.get(service).or_else(|| agreed(siblings.map(|(_, pin)| pin)));
+            Some((service.clone(), pin.or(self.services.get(service))?.clone()))
         };
-        let images = project
-            .services
-            .iter()
-            .filter_map(|(service, it)| Some((service, it.image.as_ref()?)));
-        self.services = images.filter_map(pin).collect();
+        self.change_to(images.iter().filter_map(pin).collect(), unix_ms);
+        let is_new = |visitor: &&Pin| self.services.values().all(|pin| pin.content != visitor.content);
+        for visitor in visitors.iter().filter(is_new) {
+            let replaced = self
+                .services
+                .values()
+                .filter(|pin| pin.repository() == visitor.repository());
+            let other = BTreeMap::from_iter(replaced.map(|pin| (pin.content.clone(), visitor.clone())));
+            if !other.is_empty() {
+                self.other = other;
+                return Some(Upgrade::Begun(visitor.clone()));
+            }
+        }
+        let runs_either = running.values().any(|pin| self.other.contains_key(&pin.content));
+        runs_either.then_some(Upgrade::Ended)
     }
 
-    /// Returns the pin for a start of the whole project.
-    pub(super) fn for_start(&self, project: &Project, service: &str) -> Option<&Pin> {
+    pub(super) fn change_to(&mut self, services: BTreeMap<String, Pin>, unix_ms: u64) {
+        let before = std::mem::replace(&mut self.services, services);
+        let replaced = before.into_iter().filter_map(|(service, old)| {
+            let new = self.services.get(&service).filter(|new| new.content != old.content)?;
+            Some((new.content.clone(), old))
+        });
+        let other = BTreeMap::from_iter(replaced);
+        if !other.is_empty() {
+            (self.other, self.changed_unix_ms) = (other, unix_ms);
+        }
+    }
+
+    /// A service that has never run follows the others with its `image:`.
+    pub(super) fn of(&self, project: &Project, service: &str) -> Option<&Pin> {
         let name = project.services[service].image.as_ref()?;
-        self.services
-            .get(service)
-            .filter(|pin| pin.name == *name)
-            .or_else(|| common(&self.services, name))
+        let is_sibling = |(other, pin): &(&String, &Pin)| {
+            pin.name == *name
+                || project
+                    .services
+                    .get(*other)
+                    .is_some_and(|it| it.image.as_ref() == Some(name))
+        };
+        let siblings = self.services.iter().filter(is_sibling).map(|(_, pin)| pin);
+        self.services.get(service).or_else(|| agreed(siblings))
     }
 }
 
@@ -76,8 +135,8 @@ pub(crate) struct ServiceImage {
 }
 
 impl Compose {
-    fn pins_key(&self) -> String {
-        format!("{KEY_PREFIX}{}", self.unit)
+    pub(super) fn pins_key(&self) -> String {
+        format!("{IMAGES_RECORD}{}", self.unit)
     }
 
     pub(super) fn pins(&self) -> Pins {
@@ -85,43 +144,54 @@ impl Compose {
             .cluster
             .records()
             .into_iter()
-            .filter(|(key, _)| key.starts_with(KEY_PREFIX));
+            .filter(|(key, _)| key.starts_with(IMAGES_RECORD));
         let mut all: BTreeMap<String, Pins> = records
             .filter_map(|(key, text)| Some((key, serde_json::from_str(&text).ok()?)))
             .collect();
         all.remove(&self.pins_key())
-            .or_else(|| all.into_values().find(|pins| pins.file == self.file))
+            .or_else(|| all.into_values().find(|pins| pins.file == self.config.file))
             .unwrap_or_default()
     }
 
-    /// Records the images of the running containers.
-    pub(super) async fn learn_images(&self, project: &Project, containers: &[Container]) -> Result<()> {
-        let mut running = BTreeMap::new();
-        for container in containers.iter().filter(|it| it.state.runs()) {
-            if let (Some(service), Some(content)) =
-                (&container.service, self.engine.content_of(&container.image_id).await?)
-            {
-                running.insert(
-                    service.clone(),
-                    Pin {
-                        name: self.details(&container.id).await?.image_name,
-                        content,
-                    },
-                );
+    /// Records the images of the containers that run, and of the one that has just been created.
+    pub(super) async fn learn_images(&self, containers: &[Container], created: Option<&str>) -> Result<()> {
+        let (mut running, mut visitors) = (BTreeMap::new(), Vec::new());
+        let (started, latest) = (self.supervised()?, self.project());
+        let services = started.services.iter().chain(latest.iter().flat_map(|it| &it.services));
+        let images = BTreeMap::from_iter(services.filter_map(|(name, it)| Some((name.clone(), it.image.clone()?))));
+        let counts = |it: &&Container| it.state.runs() || (it.service.is_none() && Some(it.id.as_str()) == created);
+        for container in containers.iter().filter(counts) {
+            if let Some(image) = self.engine.image_by_id(&container.image_id).await? {
+                let pin = Pin::new(self.details(&container.id).await?.image_name, image);
+                match container.service.clone().filter(|name| images.contains_key(name)) {
+                    Some(service) => drop(running.insert(service, pin)),
+                    None => visitors.push(pin),
+                }
             }
         }
+        if (running.is_empty() && visitors.is_empty()) || !self.cluster.is_active() {
+            return Ok(());
+        }
         let mut pins = Pins {
-            file: self.file.clone(),
+            file: self.config.file.clone(),
             ..self.pins()
         };
-        pins.learn(project, &running);
-        if running.is_empty() || !self.cluster.is_active() {
-            return Ok(());
+        match pins.learn(&images, &running, &visitors, clock::now().unix.0) {
+            Some(Upgrade::Begun(pin)) => {
+                let why = format!(
+                    "a container with another version of the image {} may have converted it",
+                    pin.name
+                );
+                self.cluster.record_upgrade(&self.unit, why);
+            }
+            Some(Upgrade::Ended) => self.cluster.record_upgrade(&self.unit, String::new()),
+            None => {}
         }
         // The records under the unit's earlier names are kept current too, because a name may be used again.
         let text = serde_json::json!(pins).to_string();
         let is_own = |old: &str| {
-            self.project_name.is_none() && serde_json::from_str::<Pins>(old).is_ok_and(|old| old.file == self.file)
+            self.config.project.is_none()
+                && serde_json::from_str::<Pins>(old).is_ok_and(|old| old.file == self.config.file)
         };
         let earlier = self
             .cluster
@@ -151,13 +221,14 @@ impl Compose {
         let image = images
             .iter()
             .find(|it| it.critical && matches!(it.found, Some(None)) && self.cluster.is_active())?;
-        Some(Problem {
-            what: format!(
-                "unit {} could not be started again, because this node lacks its image {}",
-                self.unit, image.name
-            ),
-            advice: "Load the image on all nodes, or correct the compose file.".to_owned(),
-        })
+        let what = format!(
+            "unit {} could not be started again, because this node lacks its image {}",
+            self.unit, image.name
+        );
+        Some(Problem::misconfigured(
+            what,
+            "If no other node has it, load the image or correct the compose file.",
+        ))
     }
 
     pub(crate) async fn images(&self) -> Vec<ServiceImage> {
@@ -167,7 +238,8 @@ impl Compose {
         let (pins, mut known, mut images) = (self.pins(), BTreeMap::new(), Vec::new());
         for (service, settings) in &project.services {
             let Some(name) = &settings.image else { continue };
-            let pin = pins.for_start(&project, service);
+            let pin = pins.of(&project, service);
+            let name = pin.map_or(name, |pin| &pin.name);
             let found = match known.get(&(name, pin)) {
                 Some(found) => Option::clone(found),
                 None => self
@@ -193,42 +265,64 @@ impl Compose {
 mod tests {
     use super::*;
 
-    fn project(images: [&str; 3]) -> Project {
-        let [a, b, c] = images;
-        Project::parse(
-            &format!("services: {{a: {{image: {a}}}, b: {{image: {b}}}, c: {{image: {c}}}}}"),
+    fn pin(content: &str) -> Pin {
+        Pin {
+            name: if content == "tool" {
+                "busybox".into()
+            } else {
+                format!("vendor/pbx:{content}")
+            },
+            content: content.into(),
+            version: String::new(),
+        }
+    }
+
+    /// The services `a` and `b` share an image. Returns what each would start, and the change of the upgrade.
+    fn learn(pins: &mut Pins, running: &[(&str, &str)], visitors: &[&str]) -> (String, Option<Upgrade>) {
+        let images = ["a", "b"]
+            .map(|name| (name.to_owned(), "vendor/pbx:22".to_owned()))
+            .into();
+        let running = running
+            .iter()
+            .map(|(name, content)| ((*name).into(), pin(content)))
+            .collect();
+        let upgrade = pins.learn(&images, &running, &Vec::from_iter(visitors.iter().map(|it| pin(it))), 7);
+        let stale = Project::parse(
+            "services: {a: {image: x}, b: {image: x}, added: {image: x}}",
             "pbx",
             &[],
         )
-        .unwrap()
+        .unwrap();
+        let starts = ["a", "b", "added"].map(|name| pins.of(&stale, name).map_or("tag", |pin| &pin.content));
+        (starts.join(" "), upgrade)
     }
 
     #[test]
-    fn the_images_change_only_with_the_running_containers_or_the_file() {
-        let mut pins = Pins::default();
-        let mut starts = |images, running: &[(&str, &str)]| {
-            let pin = |content: &str| Pin {
-                name: "v1".into(),
-                content: content.into(),
-            };
-            let project = project(images);
-            pins.learn(
-                &project,
-                &running
-                    .iter()
-                    .map(|(name, content)| ((*name).into(), pin(content)))
-                    .collect(),
-            );
-            ["a", "b", "c"].map(|name| {
-                pins.for_start(&project, name)
-                    .map_or("tag".into(), |pin| pin.content.clone())
-            })
-        };
-        assert_eq!(starts(["v1"; 3], &[]), ["tag"; 3]);
-        assert_eq!(starts(["v1"; 3], &[("a", "old")]), ["old"; 3]);
-        assert_eq!(starts(["v1"; 3], &[]), ["old"; 3]);
-        assert_eq!(starts(["v1"; 3], &[("a", "old"), ("b", "new")]), ["old", "new", "old"]);
-        assert_eq!(starts(["v1"; 3], &[("a", "new"), ("b", "new")]), ["new"; 3]);
-        assert_eq!(starts(["v2", "v1", "v1"], &[("a", "new")]), ["tag", "new", "new"]);
+    fn the_images_change_only_with_the_running_services() {
+        let pins = &mut Pins::default();
+        assert_eq!(learn(pins, &[], &[]).0, "tag tag tag");
+        assert_eq!(learn(pins, &[("a", "old")], &[]).0, "old old old");
+        assert_eq!(learn(pins, &[("a", "old"), ("b", "new")], &[]).0, "old new tag");
+        assert_eq!(learn(pins, &[("a", "new"), ("b", "new")], &[]).0, "new new new");
+        assert_eq!((&pins.other["new"], pins.changed_unix_ms), (&pin("old"), 7));
+    }
+
+    #[test]
+    fn a_conversion_is_unfinished_until_a_service_runs_without_it() {
+        let (pins, begun) = (&mut Pins::default(), || Some(Upgrade::Begun(pin("new"))));
+        assert_eq!(learn(pins, &[("a", "old")], &["tool", "old"]).1, None);
+        assert_eq!(learn(pins, &[], &["new"]), ("old old old".into(), begun()));
+        assert_eq!(learn(pins, &[], &[]).1, None);
+        assert_eq!(learn(pins, &[("a", "old")], &["new"]).1, begun());
+        assert_eq!(
+            learn(pins, &[("a", "new")], &[]),
+            ("new new new".into(), Some(Upgrade::Ended))
+        );
+    }
+
+    #[test]
+    fn the_record_of_an_earlier_release_is_read() {
+        let text = r#"{"file":"/opt/a.yml","services":{"a":{"name":"vendor/pbx:old","content":"old"}}}"#;
+        assert_eq!(serde_json::from_str::<Pins>(text).unwrap().services["a"], pin("old"));
     }
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -15,14 +15,10 @@ use tracing::warn;
 use super::container::{Container, State, of_service};
 use super::engine::is_refusal;
 use super::project::{Condition, Project};
-use super::{Compose, lock};
-use crate::clock;
+use super::{Compose, health, lock};
 use crate::error::Result;
 
 const POLL: Duration = Duration::from_millis(200);
-/// The pause between two runs of a health check by this agent is a tenth of the wait so far, within these bounds.
-const HEALTH_CHECK_PAUSE_MIN: Duration = Duration::from_millis(10);
-const HEALTH_CHECK_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A non-critical service leaves the machine to the critical ones for at most this long.
 const CRITICAL_FIRST_FOR: Duration = Duration::from_secs(5);
 
@@ -144,20 +140,21 @@ impl Compose {
         if mode != Mode::Start || !project.services[name].critical {
             self.create(project, &[name], mode).await?;
         }
-        match self.start_containers(project, name, mode).await {
+        match self.start_containers(project, name).await {
             // The container may refer to a network or another container that has been removed since its creation.
             Err(error) if is_refusal(&error) => {
-                self.recreate(project, &[name], mode).await?;
-                self.start_containers(project, name, mode).await
+                self.recreate(project, &[name]).await?;
+                self.start_containers(project, name).await
             }
             started => started,
         }
     }
 
-    async fn start_containers(&self, project: &Project, name: &str, mode: Mode) -> Result<()> {
+    async fn start_containers(&self, project: &Project, name: &str) -> Result<()> {
         let containers = self.containers().await?;
+        of_service(&containers, name).for_each(|it| lock(&self.requests).expect_start(name, &it.id));
         if project.services[name].started_by_compose {
-            return self.up(project, &[name], mode, &["--detach", "--no-recreate"]).await;
+            return self.up(project, &[name], &["--detach", "--no-recreate"]).await;
         }
         for container in of_service(&containers, name) {
             self.engine.start(&container.id, self.start_timeout()).await?;
@@ -198,22 +195,19 @@ impl Compose {
         }
     }
 
-    /// Runs the service's own health check until it passes. Docker first runs it several seconds after the start, which
-    /// would add those seconds to every failover.
+    /// Runs the health check of the service's containers until it passes. Without one, Docker's list decides.
     async fn pass_health_check(&self, name: &str) {
-        let began = clock::now().boot;
-        loop {
-            let ids = lock(&self.roster).ids(name);
-            let checks: Vec<_> = ids.iter().map(|id| self.passes(id)).collect();
-            if !checks.is_empty() && try_join_all(checks).await.is_ok_and(|passed| !passed.contains(&false)) {
-                return;
+        let ids = lock(&self.roster).ids(name);
+        let passes = |id| async move {
+            match self.details(id).await {
+                Ok(details) if !details.health_check.is_empty() => {
+                    health::until_passed(&self.engine, id, &details.health_check).await;
+                }
+                _ => std::future::pending().await,
             }
-            sleep((clock::now().boot.since(began) / 10).clamp(HEALTH_CHECK_PAUSE_MIN, HEALTH_CHECK_PAUSE_MAX)).await;
+        };
+        if join_all(ids.iter().map(String::as_str).map(passes)).await.is_empty() {
+            std::future::pending::<()>().await;
         }
-    }
-
-    async fn passes(&self, id: &str) -> Result<bool> {
-        let command = self.details(id).await?.health_check;
-        Ok(!command.is_empty() && self.engine.exec(id, &command).await?)
     }
 }

@@ -2,21 +2,27 @@
 //!
 //! The Compose program resolves the file and creates containers (`create`). They are started and stopped through the
 //! Docker Engine API (`launch`, `halt`), and watched and killed through their cgroups too (`roster`).
+//! Docker's `events` keep the list of containers current, and tell `requests` from crashes.
 //! The agent owns the restart policy: it sets Docker's policy to "no" on every container of the project.
 
 mod cli;
 mod container;
 mod create;
 mod engine;
+mod events;
 mod halt;
+mod health;
 mod hold;
 mod images;
 mod launch;
+mod problems;
 mod process;
 mod project;
+mod requests;
 mod resolve;
 mod roster;
 mod saved;
+mod versions;
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
@@ -24,7 +30,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::join_all;
-use holdfast_config::Unit;
+use holdfast_config::{Unit, UnitControl};
+use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use self::cli::Cli;
@@ -32,35 +39,35 @@ use self::container::{Container, State};
 use self::engine::{Details, Engine, unless_gone};
 pub(crate) use self::launch::Mode;
 use self::launch::{Launches, Stage};
-use self::project::Project;
+use self::project::{Condition, Project};
+use self::requests::Requests;
 use self::roster::Roster;
 use super::setting::Setting;
-use super::{ClusterView, Environment, Places, Problem, lock};
+use super::{Binds, ClusterView, Environment, Places, lock};
 use crate::clock::BootMs;
 use crate::core::{Check, Seen, ServiceSeen};
 use crate::error::{Error, Result};
 
 pub(crate) struct Compose {
     unit: String,
-    file: PathBuf,
-    /// The configured name of the project.
-    project_name: Option<String>,
-    non_critical: Setting<Vec<String>>,
-    start_timeout: Setting<Duration>,
+    /// The file, the project's name and the socket, which never change.
+    config: holdfast_config::Compose,
+    settings: Setting<Unit>,
     cli: Cli,
     engine: Arc<Engine>,
     roster: Mutex<Roster>,
     cluster: Arc<ClusterView>,
     /// The directory for the files that override the compose file.
     run: PathBuf,
-    /// The services that the unit's probes name.
-    probed: Setting<Vec<String>>,
+    binds: Arc<Binds>,
     /// Every service that has been seen. Its position is its id.
     service_ids: Mutex<Vec<String>>,
     /// What `project` was resolved from, and when.
     resolved: Mutex<Option<(resolve::Inputs, BootMs)>>,
     /// The latest version of the file that could be resolved.
     project: Mutex<Option<Arc<Project>>>,
+    /// That version as Compose has printed it.
+    resolved_text: Mutex<String>,
     /// The version that the containers were started from.
     started: tokio::sync::watch::Sender<Option<Project>>,
     /// Why the latest attempt to resolve the file failed.
@@ -74,8 +81,10 @@ pub(crate) struct Compose {
     creating: tokio::sync::Mutex<()>,
     /// Set when a standby has failed to create the containers.
     prepare_after: Mutex<Option<BootMs>>,
-    /// When the last hold ended.
-    thawed: Mutex<Option<BootMs>>,
+    requests: Mutex<Requests>,
+    own_checks: health::OwnChecks,
+    /// The task that follows Docker's events.
+    follower: Mutex<JoinSet<()>>,
 }
 
 impl Compose {
@@ -84,14 +93,12 @@ impl Compose {
         config: &holdfast_config::Compose,
         environment: Environment,
         places: &Places,
-    ) -> Self {
+    ) -> Arc<Self> {
         let engine = Arc::new(Engine::new(config.docker_socket.as_deref()));
-        Self {
+        let this = Arc::new(Self {
             unit: unit.name.clone(),
-            file: config.file.clone(),
-            project_name: config.project.clone(),
-            non_critical: Setting::new(config.non_critical.clone()),
-            start_timeout: Setting::new(unit.start_timeout),
+            config: config.clone(),
+            settings: Setting::new(unit.clone()),
             cli: Cli::new(config, environment, engine.socket()),
             engine,
             project: Mutex::default(),
@@ -102,28 +109,38 @@ impl Compose {
             roster: Mutex::new(Roster::open(places.run.join(format!("{}.containers", unit.name)))),
             cluster: places.cluster.clone(),
             run: places.run.clone(),
-            probed: Setting::new(unit.probe_services.values().cloned().collect()),
+            binds: places.binds.clone(),
+            resolved_text: Mutex::default(),
             service_ids: Mutex::default(),
             resolved: Mutex::default(),
             starting: tokio::sync::Mutex::default(),
             creating: tokio::sync::Mutex::default(),
             prepare_after: Mutex::default(),
-            thawed: Mutex::default(),
-        }
+            requests: Mutex::default(),
+            own_checks: health::OwnChecks::default(),
+            follower: Mutex::default(),
+        });
+        lock(&this.follower).spawn(events::follow(Arc::downgrade(&this), this.engine.clone()));
+        this
     }
 
-    pub(crate) fn reconfigure(&self, unit: &Unit, config: &holdfast_config::Compose) {
-        self.non_critical.set(config.non_critical.clone());
-        self.start_timeout.set(unit.start_timeout);
-        self.probed.set(unit.probe_services.values().cloned().collect());
+    pub(crate) fn reconfigure(&self, unit: &Unit) {
+        self.settings.set(unit.clone());
     }
 
     fn start_timeout(&self) -> Duration {
-        *self.start_timeout.get()
+        self.settings.get().start_timeout
+    }
+
+    fn non_critical(&self) -> Vec<String> {
+        match &self.settings.get().control {
+            UnitControl::Compose(config) => config.non_critical.clone(),
+            _ => Vec::new(),
+        }
     }
 
     pub(crate) fn file(&self) -> &Path {
-        &self.file
+        &self.config.file
     }
 
     pub(crate) fn engine_error(&self) -> Option<String> {
@@ -139,7 +156,7 @@ impl Compose {
         self.launches.cancel();
         if self.engine.is_starting()
             || self
-                .containers()
+                .fresh_containers()
                 .await?
                 .iter()
                 .any(|it| it.state.runs() || it.state == State::Vanished)
@@ -148,9 +165,19 @@ impl Compose {
             self.release(|_| true).await?;
         }
         self.started.send_replace(Some(Project::clone(&project)));
-        self.create(&project, &project.names(true), Mode::Start).await?;
-        self.launch(&project, project.services.keys().cloned().collect(), Mode::Start);
+        lock(&self.requests).clear();
+        let names = self.without_stopped(&project, project.services.keys().cloned().collect());
+        let critical = Vec::from_iter(project.names(true).into_iter().filter(|name| names.contains(*name)));
+        self.create(&project, &critical, Mode::Start).await?;
+        self.launch(&project, names, Mode::Start);
         Ok(())
+    }
+
+    /// Leaves out the services that somebody has stopped, and those that would wait for them.
+    fn without_stopped(&self, project: &Project, mut names: BTreeSet<String>) -> BTreeSet<String> {
+        let is_stopped = |name: &String| self.cluster.is_stopped(&self.unit, name);
+        names.retain(|name| !is_stopped(name) && !project.critical_dependencies(name).into_iter().any(is_stopped));
+        names
     }
 
     pub(crate) fn restart_service(self: &Arc<Self>, id: u16, mode: Mode) -> Result<()> {
@@ -158,11 +185,11 @@ impl Compose {
         let name = lock(&self.service_ids).get(usize::from(id)).cloned();
         // The service may have been removed from the file since the check.
         if let Some(name) = name.filter(|name| project.services.contains_key(name)) {
-            let names = if mode == Mode::Restart {
-                project.restarted_with(&name)
-            } else {
-                [name].into()
+            let mut names = match mode {
+                Mode::Restart => self.without_stopped(&project, project.restarted_with(&name)),
+                _ => BTreeSet::new(),
             };
+            names.insert(name);
             info!(unit = self.unit, "restarting the services {names:?}");
             self.launch(&project, names, mode);
         }
@@ -181,7 +208,7 @@ impl Compose {
     /// Whether any container of the project runs or is about to.
     pub(crate) async fn runs(&self) -> Result<bool> {
         let is_starting = self.engine.is_starting();
-        Ok(self.survey().await?.iter().any(|it| it.state.runs()) || is_starting)
+        Ok(self.survey(true).await?.iter().any(|it| it.state.runs()) || is_starting)
     }
 
     /// The state of the unit and of its services. The unit's probes are not considered.
@@ -191,9 +218,30 @@ impl Compose {
         }
         // A service that is started or restarted during the check must not be judged by its state in between.
         let before = self.launches.stages();
-        let mut containers = self.survey().await?;
+        let mut containers = self.survey(false).await?;
+        self.await_exits(&containers).await;
         self.follow_file(&containers);
-        self.examine(&mut containers).await;
+        self.find_suspended(&mut containers).await;
+        if self.engine.outage().is_none() {
+            // After an error, the next check tries again.
+            let _ = self.learn_images(&containers, None).await;
+        }
+        // A launch runs the health check that other services wait for.
+        let project = self.supervised();
+        let is_launch_checking = |name: &String, is_starting: bool| match before.get(name) {
+            Some(Stage::Waiting) => true,
+            Some(Stage::Ready) => is_starting,
+            Some(_) => project
+                .as_ref()
+                .is_ok_and(|it| it.condition_on(name) == Some(Condition::Healthy)),
+            None => false,
+        };
+        let unchecked = |it: &&mut Container| {
+            it.service
+                .as_ref()
+                .is_some_and(|name| !is_launch_checking(name, it.state == State::Starting))
+        };
+        let slow = self.check_health(containers.iter_mut().filter(unchecked)).await;
         let stages = self.launches.stages();
         let is_waiting = |name: &String| {
             [&before, &stages]
@@ -201,7 +249,7 @@ impl Compose {
                 .any(|all| all.get(name) == Some(&Stage::Waiting))
         };
         let runs = containers.iter().any(|it| it.state.runs()) || stages.keys().any(is_waiting);
-        let project = match self.supervised() {
+        let project = match project {
             Err(_) if !runs => return Ok(Seen::NotRunning.into()),
             known => known?,
         };
@@ -225,6 +273,8 @@ impl Compose {
                     }
                 }),
                 is_starting,
+                is_slow: slow.contains(name),
+                intervention: None,
                 critical: service.critical,
                 depends_on: project
                     .critical_dependencies(name)
@@ -249,47 +299,14 @@ impl Compose {
         self.engine.check_runtime().await;
         lock(&self.details).retain(|id, _| containers.iter().any(|container| container.id == *id));
         for container in containers {
-            if let Err(error) = unless_gone(self.take_over(&container.id).await.map(drop)) {
+            // An event tells when somebody changes the policy.
+            if !lock(&self.requests).without_policy.contains(&container.id)
+                && let Err(error) = unless_gone(self.take_over(&container.id).await.map(drop))
+            {
                 warn!(unit = self.unit, "{}", error.sentence());
                 return;
             }
         }
-    }
-
-    pub(crate) fn problems(&self) -> Vec<Problem> {
-        let (unit, file) = (&self.unit, self.file.display());
-        let mut problems = Vec::from_iter(lock(&self.file_error).iter().map(|why| Problem {
-            what: format!("unit {unit} cannot be started on this node: {why}"),
-            advice: format!("Check that `docker compose --file {file} config` works here."),
-        }));
-        if let Some(project) = self.project() {
-            if self.cluster.is_active()
-                && self
-                    .supervised()
-                    .is_ok_and(|old| old.services.keys().ne(project.services.keys()))
-            {
-                problems.push(Problem {
-                    what: format!("{file} has other services than unit {unit} was started with"),
-                    advice: "Run `holdfast pbx restart` when there are no calls.".to_owned(),
-                });
-            }
-            let services = Vec::from_iter(project.services.keys().map(String::as_str)).join(", ");
-            for (key, names) in [
-                ("non_critical", self.non_critical.get()),
-                ("a probe", self.probed.get()),
-            ] {
-                problems.extend(
-                    names
-                        .iter()
-                        .filter(|name| !project.services.contains_key(*name))
-                        .map(|name| Problem {
-                            what: format!("{key} of unit {unit} names {name:?}, which is not a service in {file}"),
-                            advice: format!("Correct or remove the name. The services are {services}."),
-                        }),
-                );
-            }
-        }
-        problems
     }
 
     fn project(&self) -> Option<Arc<Project>> {
@@ -298,7 +315,7 @@ impl Compose {
 
     fn known_project(&self) -> Result<Arc<Project>> {
         self.project().ok_or_else(|| {
-            let unread = || format!("{} has not been read yet", self.file.display());
+            let unread = || format!("{} has not been read yet", self.file().display());
             Error::Unhealthy {
                 what: lock(&self.file_error).clone().unwrap_or_else(unread),
             }
@@ -315,9 +332,20 @@ impl Compose {
             .collect()
     }
 
-    /// Lists the containers of the project. Their labels identify them even if the file cannot be read.
+    /// Returns the containers of the project as of Docker's last event.
     async fn containers(&self) -> Result<Vec<Container>> {
-        let mut containers = self.engine.list().await?;
+        let containers = self.select(self.engine.recent_list().await?);
+        Ok(lock(&self.roster).update(containers))
+    }
+
+    /// Asks Docker, because fencing must not miss a container whose event is still on its way.
+    async fn fresh_containers(&self) -> Result<Vec<Container>> {
+        let containers = self.select(self.engine.list().await?);
+        Ok(lock(&self.roster).update(containers))
+    }
+
+    /// Keeps the containers of the project. Their labels identify them even if the file cannot be read.
+    fn select(&self, mut containers: Vec<Container>) -> Vec<Container> {
         let started = self
             .started
             .borrow()
@@ -325,46 +353,49 @@ impl Compose {
             .filter(|_| !self.cluster.is_standby())
             .map(|it| it.name.clone());
         let name = self
-            .project_name
+            .config
+            .project
             .clone()
             .or(started)
             .or_else(|| Some(self.project()?.name.clone()));
         let mut projects = BTreeSet::from_iter(name.clone());
-        if self.project_name.is_none() {
-            let is_from_file = |it: &&Container| it.files.iter().any(|file| Path::new(file) == self.file);
+        if self.config.project.is_none() {
+            let is_from_file = |it: &&Container| it.files.iter().any(|file| Path::new(file) == self.file());
             projects.extend(containers.iter().filter(is_from_file).map(|it| it.project.clone()));
         }
         containers.retain(|container| projects.contains(&container.project));
-        for container in containers.iter_mut().filter(|it| Some(&it.project) != name.as_ref()) {
-            container.service = None;
+        // Compose 1 labels a container with the paths as they were typed.
+        let is_own_file = |file: &String| Path::new(file).file_name() == self.file().file_name();
+        for container in &mut containers {
+            let is_from_file = container.files.is_empty() || container.files.iter().any(is_own_file);
+            container
+                .service
+                .take_if(|_| !is_from_file || Some(&container.project) != name.as_ref());
         }
-        Ok(lock(&self.roster).update(containers))
+        containers
     }
 
-    /// Like `containers`, but asks the kernel if Docker does not answer.
-    async fn survey(&self) -> Result<Vec<Container>> {
-        self.containers()
-            .await
-            .or_else(|error| lock(&self.roster).without_docker().ok_or(error))
+    /// Returns the containers, and asks the kernel if Docker does not answer.
+    async fn survey(&self, is_fresh: bool) -> Result<Vec<Container>> {
+        let listed = if is_fresh {
+            self.fresh_containers().await
+        } else {
+            self.containers().await
+        };
+        listed.or_else(|error| lock(&self.roster).without_docker().ok_or(error))
     }
 
-    /// Corrects Docker's view of containers that a signal has stopped or a hold has frozen, and records their images.
-    async fn examine(&self, containers: &mut [Container]) {
+    /// Corrects Docker's view of containers that a signal has stopped.
+    async fn find_suspended(&self, containers: &mut [Container]) {
         let is_up = |it: &&mut Container| matches!(it.state, State::Running | State::Starting | State::Unhealthy);
         let examined = containers.iter_mut().filter(is_up).map(|container| async {
             // Without the details, Docker's own word stands.
             let process = self.details(&container.id).await.ok().and_then(|it| it.process);
             if process.is_some_and(process::is_stopped) {
                 container.state = State::Suspended;
-            } else if container.state == State::Unhealthy && self.has_recovered_from_hold(&container.id).await {
-                container.state = State::Running;
             }
         });
         join_all(examined.collect::<Vec<_>>()).await;
-        if let Some(project) = self.supervised().ok().filter(|_| self.engine.outage().is_none()) {
-            // After an error, the next check tries again.
-            let _ = self.learn_images(&project, containers).await;
-        }
     }
 
     /// The details of a running container. Docker is asked only if the container is new or has been restarted.
@@ -386,6 +417,8 @@ impl Compose {
         lock(&self.details).insert(id.to_owned(), details.clone());
         if details.has_restart_policy {
             self.engine.remove_restart_policy(id).await?;
+        } else if self.engine.has_events() {
+            lock(&self.requests).without_policy.insert(id.to_owned());
         }
         Ok(details)
     }

@@ -73,10 +73,10 @@ impl Project {
             .flat_map(|yaml| dependencies(yaml))
             .filter_map(|(name, dependency)| (dependency.condition == Condition::Completed).then_some(name))
             .collect();
-        let always_restarts = |yaml: &Yaml| matches!(yaml["restart"].as_str(), Some("always" | "unless-stopped"));
+        let always_restarts = |yaml: &Yaml| matches!(restart_policy(yaml), "always" | "unless-stopped" | "any");
         let has_policies = enabled.values().any(|yaml| always_restarts(yaml));
         let service = |(name, yaml): (&String, &&Yaml)| {
-            let on_failure = yaml["restart"].as_str().is_some_and(|it| it.starts_with("on-failure"));
+            let on_failure = restart_policy(yaml).starts_with("on-failure");
             let mut depends_on = dependencies(yaml);
             depends_on.retain(|name, _| enabled.contains_key(name));
             let shared = ["volumes", "networks", "configs", "secrets"].map(|key| &root[key]);
@@ -188,6 +188,12 @@ pub(super) fn directory_name(file: &Path) -> String {
     let mut name = directory.to_string_lossy().to_lowercase();
     name.retain(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
     name
+}
+
+/// `deploy.restart_policy` takes precedence over `restart`.
+fn restart_policy(service: &Yaml) -> &str {
+    let deployed = service["deploy"]["restart_policy"]["condition"].as_str();
+    deployed.or(service["restart"].as_str()).unwrap_or_default()
 }
 
 fn entries(map: &Yaml) -> impl Iterator<Item = (String, &Yaml)> {

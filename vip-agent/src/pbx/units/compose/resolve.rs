@@ -1,8 +1,9 @@
 //! Keeps the resolved compose file current. Resolving runs the Compose program, so a start avoids it if it can.
 
 use std::fs;
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use super::container::{Container, of_service};
 use super::project::Project;
@@ -17,9 +18,13 @@ const RESOLVE_EVERY: Duration = Duration::from_secs(300);
 
 #[derive(PartialEq, Eq)]
 pub(super) struct Inputs {
-    file: Option<Vec<u8>>,
-    variables: Option<Vec<u8>>,
-    non_critical: Arc<Vec<String>>,
+    /// The contents of the compose files, followed by those of `.env`.
+    files: Vec<Option<Vec<u8>>>,
+    non_critical: Vec<String>,
+}
+
+fn input_files(config: &holdfast_config::Compose) -> Vec<PathBuf> {
+    [config.files(), vec![config.file.with_file_name(".env")]].concat()
 }
 
 impl Compose {
@@ -32,8 +37,12 @@ impl Compose {
 
     pub(super) async fn project_for_start(&self) -> Result<Arc<Project>> {
         let inputs = self.inputs().await?;
-        let text = String::from_utf8_lossy(inputs.file.as_deref().unwrap_or_default());
-        let age_max = if REFERENCES.iter().any(|key| text.contains(key)) {
+        let mut texts = inputs
+            .files
+            .iter()
+            .flatten()
+            .map(|bytes| String::from_utf8_lossy(bytes));
+        let age_max = if texts.any(|text| REFERENCES.iter().any(|key| text.contains(key))) {
             Duration::ZERO
         } else {
             Duration::MAX
@@ -46,7 +55,7 @@ impl Compose {
         let Some(mut project) = self.started.borrow().clone() else {
             return self.known_project();
         };
-        let non_critical = self.non_critical.get();
+        let non_critical = self.non_critical();
         for (name, service) in &mut project.services {
             service.critical = !non_critical.contains(name);
         }
@@ -78,16 +87,27 @@ impl Compose {
     }
 
     async fn inputs(&self) -> Result<Inputs> {
-        let (file, non_critical) = (self.file.clone(), self.non_critical.get());
+        let (config, non_critical) = (self.config.clone(), self.non_critical());
         // Compose reports a file that cannot be read.
         off_runtime(move || {
-            Ok(Inputs {
-                file: fs::read(&file).ok(),
-                variables: fs::read(file.with_file_name(".env")).ok(),
-                non_critical,
-            })
+            let files = input_files(&config).iter().map(|file| fs::read(file).ok()).collect();
+            Ok(Inputs { files, non_critical })
         })
         .await
+    }
+
+    /// Returns when the compose files were last written, in milliseconds since 1970.
+    pub(super) async fn edited_unix_ms(&self) -> u64 {
+        let config = self.config.clone();
+        let time = |file: &PathBuf| {
+            fs::metadata(file)
+                .and_then(|it| it.modified())
+                .ok()?
+                .duration_since(UNIX_EPOCH)
+                .ok()
+        };
+        let latest = off_runtime(move || Ok(input_files(&config).iter().filter_map(time).max())).await;
+        latest.ok().flatten().map_or(0, |time| time.as_millis() as u64)
     }
 
     async fn resolve(&self, inputs: Inputs, age_max: Duration) -> Result<Arc<Project>> {
@@ -98,7 +118,10 @@ impl Compose {
         {
             return self.known_project();
         }
-        let outcome = self.cli.resolve(&inputs.non_critical).await.map(Arc::new);
+        let outcome = self.cli.resolve(&inputs.non_critical).await.map(|(project, text)| {
+            *lock(&self.resolved_text) = text;
+            Arc::new(project)
+        });
         let mut resolved = lock(&self.resolved);
         *lock(&self.file_error) = outcome.as_ref().err().map(Error::sentence);
         *resolved = outcome.is_ok().then_some((inputs, now));

@@ -75,6 +75,14 @@ impl Roster {
             .collect()
     }
 
+    /// Returns the compose files of the services that run.
+    pub(super) fn files(&self) -> impl Iterator<Item = String> + use<> {
+        let listed = self.listed.borrow().clone().into_iter().flatten();
+        listed
+            .filter(|it| it.state.runs() && it.service.is_some())
+            .flat_map(|it| it.files)
+    }
+
     /// Returns the cgroups of the chosen containers that have processes.
     pub(super) fn cgroups(&mut self, is_chosen: impl Fn(&Container) -> bool) -> Vec<PathBuf> {
         let running = self

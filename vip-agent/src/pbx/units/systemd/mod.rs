@@ -1,12 +1,18 @@
 //! A unit of systemd, by D-Bus.
 
+mod jobs;
+mod signals;
+
+use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::{cgroup, lock};
 use tokio::sync::Mutex;
 use zbus::zvariant::DynamicType;
 use zbus::{Connection, Message, OwnedObjectPath, OwnedVariant};
 
+use self::signals::Listener;
+use super::{cgroup, lock, packages};
+use crate::core::Intervention;
 use crate::error::{Error, Result};
 
 const SYSTEMD: &str = "org.freedesktop.systemd1";
@@ -16,16 +22,27 @@ const POLL: Duration = Duration::from_millis(100);
 
 /// One connection for all units, made when first needed (a machine without systemd has no use for it), and anew when it has
 /// ended: the bus may be restarted under a PBX that has to be stopped later.
-static BUS: Mutex<Option<Connection>> = Mutex::const_new(None);
+static BUS: Mutex<Option<(Connection, Listener)>> = Mutex::const_new(None);
+/// The latest jobs that this agent has caused. The lock is held during a request, whose signals precede its answer.
+static OWN_JOBS: Mutex<VecDeque<u32>> = Mutex::const_new(VecDeque::new());
+const OWN_JOBS_MAX: usize = 1024;
 
-async fn bus() -> zbus::Result<Connection> {
+/// A job's id and path, its unit's name and path, and its type.
+type Job = (u32, OwnedObjectPath, String, OwnedObjectPath, String);
+
+async fn bus() -> zbus::Result<(Connection, Listener)> {
     let mut kept = BUS.lock().await;
     if let Some(bus) = &*kept {
         return Ok(bus.clone());
     }
     let bus = Connection::system().await?;
-    *kept = Some(bus.clone());
-    Ok(bus)
+    let listener = Listener::start(&bus).await?;
+    Ok(kept.insert((bus, listener)).clone())
+}
+
+/// Makes systemd read the units' files again.
+pub(super) async fn reload() -> Result<()> {
+    Systemd::new("all units").manager("Reload", &()).await.map(drop)
 }
 
 /// The next call makes another one.
@@ -51,7 +68,7 @@ impl Systemd {
     pub(crate) async fn start(&self) -> Result<()> {
         // It may have tried by itself so often, while it lacked what it needs, that systemd refuses to start it. One that has never failed can't be reset.
         let _ = self.manager("ResetFailedUnit", &(&self.unit,)).await;
-        self.manager("StartUnit", &(&self.unit, "replace")).await?;
+        self.request("start").await?;
         loop {
             tokio::time::sleep(POLL).await;
             match self.state().await?.as_str() {
@@ -59,6 +76,8 @@ impl Systemd {
                 "activating" | "reloading" | "deactivating" => {}
                 // It waits for what it requires; failed is what it was killed as.
                 "inactive" | "failed" if self.has_job().await? => {}
+                // Somebody has stopped it meanwhile, which the next check reports.
+                _ if self.intervention().await.is_some() => return Ok(()),
                 state => {
                     return Err(Error::SystemdNotActive {
                         unit: self.unit.clone(),
@@ -71,7 +90,77 @@ impl Systemd {
 
     /// Asks; whether it has stopped is seen by looking.
     pub(crate) async fn stop(&self) -> Result<()> {
-        self.manager("StopUnit", &(&self.unit, "replace")).await.map(drop)
+        self.request("stop").await
+    }
+
+    /// Asks for a job, and notes it together with those that it causes for other units.
+    async fn request(&self, kind: &str) -> Result<()> {
+        let (mut own, path) = (OWN_JOBS.lock().await, self.watch().await?);
+        // A stop that joins somebody else's does not make that one this agent's.
+        let joined = signals::with_history(&path, |history| history.job())
+            .flatten()
+            .filter(|_| kind == "stop");
+        let reply = self.manager("EnqueueUnitJob", &(&self.unit, kind, "replace")).await?;
+        let answer = reply
+            .body()
+            .deserialize::<(u32, OwnedObjectPath, String, OwnedObjectPath, String, Vec<Job>)>();
+        let (id, .., affected) = answer.map_err(|source| self.error("EnqueueUnitJob", source))?;
+        own.extend(
+            affected
+                .iter()
+                .map(|job| job.0)
+                .chain([id])
+                .filter(|id| Some(*id) != joined),
+        );
+        let surplus = own.len().saturating_sub(OWN_JOBS_MAX);
+        own.drain(..surplus);
+        Ok(())
+    }
+
+    /// Makes sure that the unit's signals are followed, and returns its object's path.
+    async fn watch(&self) -> Result<String> {
+        let path = self.path().await?.to_string();
+        if signals::begin_history(&path) {
+            let (state, job) = (self.state().await?, self.job().await?);
+            let detail = self.text("SubState").await?;
+            signals::with_history(&path, |history| history.adopt(&state, &detail, job));
+        }
+        Ok(path)
+    }
+
+    /// Returns what somebody else has asked of systemd. It covers all that an earlier answer of systemd has shown.
+    pub(super) async fn intervention(&self) -> Option<Intervention> {
+        let (path, listener) = (self.watch().await.ok()?, BUS.lock().await.clone()?.1);
+        let own = OWN_JOBS.lock().await;
+        listener.catch_up().await;
+        let found = signals::with_history(&path, |history| history.report(|job| own.contains(&job)))??;
+        drop(own);
+        let is_requested = match found {
+            Intervention::Update => packages::is_updating().await,
+            _ => !self.has_lost_companion().await,
+        };
+        let state = self
+            .get(MANAGER, "Manager", "SystemState")
+            .await
+            .ok()
+            .and_then(|it| String::try_from(it).ok());
+        // A shutdown of the machine stops every service.
+        (is_requested && state.as_deref() != Some("stopping")).then_some(found)
+    }
+
+    /// systemd stops a service when one that it has in `BindsTo=` has crashed.
+    async fn has_lost_companion(&self) -> bool {
+        let names = self
+            .property("Unit", "BindsTo")
+            .await
+            .ok()
+            .and_then(|it| Vec::<String>::try_from(it).ok());
+        for name in names.unwrap_or_default() {
+            if !Self::new(&name).state().await.is_ok_and(|state| state == "active") {
+                return true;
+            }
+        }
+        false
     }
 
     /// All processes of the unit's cgroup by SIGKILL, then the word that it is to stay down, whatever its Restart= says.
@@ -123,26 +212,42 @@ impl Systemd {
     }
 
     async fn state(&self) -> Result<String> {
-        let value = self.property("Unit", "ActiveState").await?;
-        String::try_from(value).map_err(|source| self.error("ActiveState", source))
+        self.text("ActiveState").await
+    }
+
+    async fn text(&self, name: &str) -> Result<String> {
+        String::try_from(self.property("Unit", name).await?).map_err(|source| self.error(name, source))
     }
 
     /// Whether a start or a stop is queued or under way.
     pub(crate) async fn has_job(&self) -> Result<bool> {
+        Ok(self.job().await?.is_some())
+    }
+
+    async fn job(&self) -> Result<Option<u32>> {
         let value = self.property("Unit", "Job").await?;
         let (id, _path) = <(u32, OwnedObjectPath)>::try_from(value).map_err(|source| self.error("Job", source))?;
-        Ok(id != 0)
+        Ok((id != 0).then_some(id))
+    }
+
+    async fn path(&self) -> Result<OwnedObjectPath> {
+        let reply = self.manager("LoadUnit", &(&self.unit)).await?;
+        reply
+            .body()
+            .deserialize()
+            .map_err(|source| self.error("LoadUnit", source))
     }
 
     async fn property(&self, interface: &str, name: &str) -> Result<OwnedVariant> {
-        let reply = self.manager("LoadUnit", &(&self.unit)).await?;
-        let failed = |source: zbus::Error| self.error("LoadUnit", source);
-        let path: OwnedObjectPath = reply.body().deserialize().map_err(failed)?;
+        self.get(self.path().await?.as_str(), interface, name).await
+    }
+
+    async fn get(&self, path: &str, interface: &str, name: &str) -> Result<OwnedVariant> {
         let question = (format!("{SYSTEMD}.{interface}"), name);
         let reply = self
-            .call(path.as_str(), "org.freedesktop.DBus.Properties", "Get", &question)
+            .call(path, "org.freedesktop.DBus.Properties", "Get", &question)
             .await?;
-        reply.body().deserialize().map_err(failed)
+        reply.body().deserialize().map_err(|source| self.error(name, source))
     }
 
     async fn manager<B>(&self, method: &str, body: &B) -> Result<Message>
@@ -158,7 +263,7 @@ impl Systemd {
         B: serde::Serialize + DynamicType,
     {
         let ask = || async {
-            let bus = bus().await?;
+            let (bus, _) = bus().await?;
             bus.call_method(Some(SYSTEMD), path, Some(interface), method, body)
                 .await
         };

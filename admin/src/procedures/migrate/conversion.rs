@@ -1,0 +1,120 @@
+//! `holdfast migrate --from-links`: turns the `links` of a cluster into `binds`.
+//!
+//! A node serves on a link at one of its `binds` as before, so the configuration changes first and each node afterwards.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use holdfast_config::{edit, text};
+use holdfast_host::migration::{binds, links};
+use holdfast_proto::setup::MigrateRequest;
+use holdfast_status::orders;
+use holdfast_status::view::Cluster;
+
+use super::{GUARDS_WITHIN, Job, NAME};
+use crate::migrate::{Data, jobs};
+use crate::procedures::session::Session;
+use crate::procedures::{Context, Ended, live};
+use crate::runner::{Action, Check, Effect, Procedure, Step};
+
+const RETRIES: usize = 5;
+
+/// `discovered` has further directories of the PBX, which are taken in unless the cluster has them.
+pub fn convert_links(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool) -> Result<Ended> {
+    let session = Session::open(cx, NAME)?;
+    if let Some(earlier) = session.undo_earlier()? {
+        cx.say("Continuing the unfinished migration. Options do not change it.");
+        return session.resume(earlier);
+    }
+    let config = cx.config()?;
+    let present = Vec::from_iter(links(&config.units).into_iter().chain(binds(&config.units)));
+    let outside = discovered.into_iter().filter(|it| !it.starts_with(&config.mount.path));
+    let all = Data::Linked(present.clone()).with(outside.collect());
+    let added = Data::Linked(Vec::from_iter(
+        all.directories().iter().filter(|it| !present.contains(it)).cloned(),
+    ));
+    let was_running = Cluster::of(&cx.status()?).order(orders::STOP).is_none();
+    if present.is_empty() || (!present.iter().any(|it| it.is_symlink()) && links(&config.units).is_empty()) {
+        cx.say("The cluster has no links. Nothing was changed.");
+        return Ok(Ended::Unchanged);
+    }
+    if !added.directories().is_empty() {
+        cx.say(&format!(
+            "The cluster also takes in {}, as this node has them.",
+            added.names(Path::to_owned)
+        ));
+    }
+    jobs::warning(all.directories()).iter().for_each(|line| cx.say(line));
+    let (text, _) = edit::with_links_as_binds(&config.file, &text::read(&config.file)?)?;
+    let request = MigrateRequest {
+        text: edit::with_binds(&config.file, &text, added.directories())?.0,
+        ..MigrateRequest::default()
+    };
+    let mut job = Job::new(added, &config, request, true);
+    (job.accept, job.is_conversion) = (accept, true);
+    let names = Vec::from_iter(config.cluster.nodes.iter().map(|node| node.name.as_str()));
+    let procedure = procedure(&names, config.this, was_running);
+    session.begin(procedure, live::Job::Migrate(job.into()), GUARDS_WITHIN, Vec::new())
+}
+
+pub(in crate::procedures) fn procedure(names: &[&str], this: usize, was_running: bool) -> Procedure {
+    let (stop, is_active) = (vec![orders::STOP.to_owned()], Check::IsActive(names[this].to_owned()));
+    let start = Action::Release(if was_running { stop.clone() } else { Vec::new() });
+    let needed = |step| Step {
+        retries: RETRIES,
+        ..step
+    };
+    let unlink = |node: usize| {
+        Step::new(
+            format!("Replacing the links of {}", names[node]),
+            [Action::Unlink(node)],
+        )
+    };
+    let on_peer = |node| Step {
+        guards: vec![Check::Answers(node)],
+        node: Some(node),
+        ..unlink(node)
+    };
+    let mut accepted = Vec::from_iter((0..3).map(Check::AcceptsMigration));
+    accepted.extend([Check::AcceptsConfiguration, is_active.clone()]);
+    let steps = vec![
+        Step {
+            guards: vec![is_active],
+            ..Step::new("Importing further directories", [Action::Import, Action::Confirm])
+        },
+        Step {
+            guards: accepted,
+            evidence: Some(Check::PbxStopped),
+            undo: vec![start.clone()],
+            undo_evidence: Some(Check::Serving),
+            effect: Effect::Stops,
+            ..Step::new("Stopping the PBX", [Action::Give(stop)])
+        },
+        Step::new("Making the final pass", [Action::FinalPass]),
+        needed(Step {
+            commits: Some(Check::HasBinds),
+            ..Step::new("Changing `links` to `binds`", [Action::Configure])
+        }),
+        needed(Step::new("Ending the import", [Action::EndImport])),
+        needed(unlink(this)),
+        needed(Step {
+            effect: Effect::Starts,
+            ..Step::new(
+                if was_running {
+                    "Starting the PBX"
+                } else {
+                    "Leaving the PBX stopped, as it was"
+                },
+                [start],
+            )
+        }),
+        on_peer((this + 1) % 3),
+        on_peer((this + 2) % 3),
+        Step::check_service(),
+    ];
+    Procedure::new(
+        "migrate --from-links",
+        &[Check::NoOtherProcedure, Check::NoMaintenance],
+        steps,
+    )
+}

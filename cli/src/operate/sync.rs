@@ -1,0 +1,160 @@
+//! `holdfast pbx sync`: copies the compared files from this node to the others.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Args;
+use holdfast_admin::nodes::Nodes;
+use holdfast_daemon::host::compared::is_equal;
+use holdfast_proto::control::ClusterStatus;
+use holdfast_proto::software::{Entry, Files, Tree};
+
+use super::reachable;
+use crate::local::Target;
+use crate::output::say;
+use crate::{escape, procedure, question};
+
+#[derive(Args)]
+pub struct SyncFiles {
+    /// Only show the differences
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask
+    #[arg(long, short)]
+    yes: bool,
+    /// Copy from this node although it is not active
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+impl SyncFiles {
+    pub(super) async fn run(self) -> Result<()> {
+        let socket = self.target.resolve()?;
+        let config = holdfast_config::load(
+            &tokio::task::spawn_blocking({
+                let target = self.target.clone();
+                move || procedure::config_file(&target, &socket)
+            })
+            .await?,
+        )?;
+        let nodes = Nodes(&config);
+        let (status, own) = (nodes.status(config.this).await?, nodes.read_files(config.this).await?);
+        ensure!(
+            self.force || status.active == status.asked,
+            "this node is not active. Run the command on the active node, or add --force if this one has the right files"
+        );
+        let (mut changes, mut failures) = (Vec::new(), Vec::new());
+        for node in
+            (0..config.cluster.nodes.len()).filter(|node| *node != config.this && !config.cluster.nodes[*node].removed)
+        {
+            match nodes.read_files(node).await {
+                Ok(theirs) => changes.push((
+                    node,
+                    compare(&own, &theirs, (&status, nodes.name(node)), &mut failures)?,
+                )),
+                Err(error) => failures.push(format!("{error:#}")),
+            }
+        }
+        changes.retain(|(_, trees)| !trees.is_empty());
+        if changes.is_empty() && failures.is_empty() {
+            return Ok(say("The compared files are equal on all nodes.")?);
+        }
+        if !changes.is_empty() && !self.dry_run {
+            ensure!(
+                self.yes || question::confirm("Make these changes?")?,
+                "the changes were not confirmed. Nothing was changed"
+            );
+            for (node, trees) in changes {
+                match nodes.write_files(node, Files { trees }).await {
+                    Ok(written) if written.kept_in.is_empty() => {
+                        say(&format!("{} has the files now.", nodes.name(node)))?
+                    }
+                    Ok(written) => say(&format!(
+                        "{} has the files now. It keeps the previous ones in {}.",
+                        nodes.name(node),
+                        escape::printable(&written.kept_in)
+                    ))?,
+                    Err(error) => failures.push(format!("{error:#}")),
+                }
+            }
+        }
+        ensure!(
+            failures.is_empty(),
+            "not everything can be copied:\n  {}",
+            Vec::from_iter(failures.iter().map(|it| escape::printable(it))).join("\n  ")
+        );
+        Ok(())
+    }
+}
+
+/// Shows the differences, and returns the trees that the peer needs.
+fn compare(
+    own: &Files,
+    theirs: &Files,
+    (status, peer): (&ClusterStatus, &str),
+    failures: &mut Vec<String>,
+) -> Result<Vec<Tree>> {
+    let digest = |node: &str, key: &str| {
+        let agent = reachable(status).find(|it| it.name == node)?.agent.as_ref()?;
+        Some(&agent.software.iter().find(|it| it.key == key)?.digest)
+    };
+    let mut needed = Vec::new();
+    for old in &theirs.trees {
+        let Some(new) = own.trees.iter().find(|it| it.key == old.key) else {
+            continue;
+        };
+        if let Some(refusal) = [&new.refusal, &old.refusal].into_iter().find(|it| !it.is_empty()) {
+            if digest(peer, &old.key) != digest(&status.asked, &old.key) {
+                failures.push(format!("{peer}: {}: {refusal}", old.path));
+            }
+            continue;
+        }
+        let mut differs = false;
+        for path in BTreeSet::from_iter(old.entries.iter().chain(&new.entries).map(|it| &it.path)) {
+            let [before, after] = [old, new].map(|tree| tree.entries.iter().find(|it| it.path == *path));
+            if !before.zip(after).is_some_and(|(before, after)| is_equal(before, after)) {
+                let name = Path::new(&old.path).join(OsStr::from_bytes(path));
+                show(
+                    &format!("{peer}: {}", escape::path(name.components().as_path())),
+                    before,
+                    after,
+                )?;
+                differs = true;
+            }
+        }
+        needed.extend(differs.then(|| new.clone()));
+    }
+    Ok(needed)
+}
+
+#[expect(clippy::disallowed_methods, reason = "the directory is new and private")]
+fn show(name: &str, before: Option<&Entry>, after: Option<&Entry>) -> Result<()> {
+    let verb = match (before, after) {
+        (None, _) => "is added",
+        (_, None) => "is removed",
+        _ => "changes",
+    };
+    say(&format!("{name} {verb}"))?;
+    let directory = tempfile::Builder::new()
+        .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700))
+        .tempdir()?;
+    for (file, entry) in [("before", before), ("after", after)] {
+        std::fs::write(directory.path().join(file), entry.map_or(&[][..], |it| &it.contents))?;
+    }
+    let output = Command::new("diff")
+        .args(["--unified", "before", "after"])
+        .current_dir(&directory)
+        .output();
+    let text = String::from_utf8_lossy(&output.context("starting diff")?.stdout).into_owned();
+    // The first two lines name the temporary files.
+    Ok(text
+        .lines()
+        .skip(2)
+        .try_for_each(|line| say(&format!("  {}", escape::printable(line))))?)
+}

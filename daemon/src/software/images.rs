@@ -1,0 +1,171 @@
+//! Copies the images that belong to the data to a node that lacks them.
+//!
+//! TLS and Docker's own digests protect the transfer. vip-agent uses an image only if its contents are the recorded ones.
+
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use holdfast_proto::control::{RecordedImage, Role};
+use holdfast_proto::software::software_client::SoftwareClient;
+use holdfast_proto::software::{Chunk, ImageRequest};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::process::{Child, Command};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::{sleep, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use crate::agent::AgentLink;
+use crate::peers::{Peers, within};
+
+/// A quarter of a gigabit link, which leaves the rest to replication and calls.
+const BYTES_PER_SECOND: f64 = 30e6;
+const CHUNK_BYTES: u64 = 256 << 10;
+/// Docker assembles a whole image before it sends the first byte, and the peer may be sending another one.
+const PROGRESS_WITHIN: Duration = Duration::from_secs(900);
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// vip-agent has seen a new image by then.
+const REPORTED_WITHIN: Duration = Duration::from_secs(20);
+const RETRY_FIRST: Duration = Duration::from_secs(5);
+const RETRY_MAX: Duration = Duration::from_secs(300);
+
+pub(crate) type Chunks = ReceiverStream<Result<Chunk, Status>>;
+
+fn docker(image: &RecordedImage, arguments: &[&str], input: Stdio) -> Result<Child> {
+    let mut command = Command::new("docker");
+    command
+        .arg(format!("--host=unix://{}", image.docker_socket))
+        .args(arguments)
+        .env_remove("NOTIFY_SOCKET");
+    command
+        .stdin(input)
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true);
+    command.spawn().context("starting docker")
+}
+
+async fn finish(child: Child, command: &str) -> Result<()> {
+    let output = timeout(PROGRESS_WITHIN, child.wait_with_output()).await;
+    let output = output.map_err(|_| anyhow!("`docker {command}` does not end"))??;
+    let complaint = String::from_utf8_lossy(&output.stderr);
+    ensure!(
+        output.status.success(),
+        "`docker {command}` failed: {}",
+        complaint.trim()
+    );
+    Ok(())
+}
+
+/// The image is saved by its id, so loading it moves no tag.
+pub(super) fn save(image: RecordedImage, sending: Arc<Semaphore>) -> Chunks {
+    let (chunks, stream) = mpsc::channel(2);
+    tokio::spawn(async move {
+        let send = async {
+            let _turn = sending.acquire().await?;
+            let mut child = docker(&image, &["save", "--", &image.id], Stdio::null())?;
+            let mut output = child.stdout.take().context("docker has no output")?;
+            loop {
+                let mut data = Vec::new();
+                let bytes = (&mut output).take(CHUNK_BYTES).read_to_end(&mut data).await?;
+                if bytes == 0 {
+                    return finish(child, "save").await;
+                }
+                let pause = sleep(Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND));
+                chunks.send(Ok(Chunk { data })).await?;
+                pause.await;
+            }
+        };
+        tokio::select! {
+            sent = send => if let Err(error) = sent {
+                let _ = chunks.send(Err(Status::failed_precondition(format!("{error:#}")))).await;
+            },
+            () = chunks.closed() => {}
+        }
+    });
+    ReceiverStream::new(stream)
+}
+
+fn lacking(agent: &AgentLink) -> Vec<RecordedImage> {
+    let state = agent.state();
+    let images = state.agent.iter().flat_map(|report| &report.images);
+    images.filter(|image| image.id.is_empty()).cloned().collect()
+}
+
+pub(crate) async fn fetch_images(peers: Arc<Peers>, agent: Arc<AgentLink>) {
+    let mut retry = RETRY_FIRST;
+    loop {
+        let mut failure = None;
+        for image in lacking(&agent) {
+            if let Err(error) = fetch(&peers, &agent, &image).await {
+                failure = Some(format!(
+                    "the image {} could not be copied to this node: {error:#}",
+                    image.name
+                ));
+            }
+        }
+        agent.state().image_failure.clone_from(&failure);
+        // The operator may load the image meanwhile.
+        let _ = timeout(retry, until(|| failure.is_none() || lacking(&agent).is_empty())).await;
+        retry = if failure.is_some() {
+            (retry * 2).min(RETRY_MAX)
+        } else {
+            RETRY_FIRST
+        };
+    }
+}
+
+async fn until(holds: impl Fn() -> bool) {
+    sleep(LOOK_EVERY).await;
+    while !holds() {
+        sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Does nothing while no peer is known to have the image, which other problems report.
+async fn fetch(peers: &Peers, agent: &AgentLink, image: &RecordedImage) -> Result<()> {
+    let is_lacking = || lacking(agent).iter().any(|it| it.content == image.content);
+    let mut sources = Vec::new();
+    for name in peers.client.names() {
+        let has_it = |it: &RecordedImage| it.content == image.content && !it.id.is_empty();
+        let status = peers.fresh(&name).await;
+        sources.extend(status.filter(|status| status.agent.iter().flat_map(|it| &it.images).any(has_it)));
+    }
+    // Saving an image loads the disks, so the active node is the last choice.
+    sources.sort_by_key(|status| status.role() == Role::Active);
+    let mut outcome = Ok(());
+    for source in sources.iter().take_while(|_| is_lacking()) {
+        tracing::info!(
+            image = image.name,
+            from = source.name,
+            "copying an image that belongs to the data"
+        );
+        let copy = async {
+            load(peers, &source.name, image).await?;
+            let reported = timeout(REPORTED_WITHIN, until(|| !is_lacking())).await;
+            reported.map_err(|_| anyhow!("Docker has loaded it, but with other contents than the recorded ones"))
+        };
+        outcome = copy.await.with_context(|| format!("from {}", source.name));
+    }
+    outcome
+}
+
+async fn load(peers: &Peers, source: &str, image: &RecordedImage) -> Result<()> {
+    let mut client = SoftwareClient::new(peers.client.bulk_channel(source)?);
+    let request = ImageRequest {
+        content: image.content.clone(),
+    };
+    let mut chunks = within(PROGRESS_WITHIN, client.save_image(request)).await?.into_inner();
+    let mut child = docker(image, &["load", "--quiet"], Stdio::piped())?;
+    let mut input = child.stdin.take().context("docker has no input")?;
+    while let Some(chunk) = within(PROGRESS_WITHIN, chunks.message()).await? {
+        // Docker itself tells why it has stopped reading.
+        if !matches!(timeout(PROGRESS_WITHIN, input.write_all(&chunk.data)).await, Ok(Ok(()))) {
+            break;
+        }
+    }
+    drop(input);
+    finish(child, "load").await
+}

@@ -1,0 +1,172 @@
+//! The `Software` service: the versions of the data, the images and the compared files. vip-agent knows what they are,
+//! and the daemon carries them between the nodes.
+
+mod images;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use holdfast_host::compared;
+use holdfast_proto::control::{AgentReport, DataVersion};
+use holdfast_proto::software::software_server::{Software, SoftwareServer};
+use holdfast_proto::software::{AcceptRequest, Done, Files, ImageRequest, ReadFilesRequest, RestoredRequest, Written};
+use tokio::sync::Semaphore;
+use tonic::{Request, Response, Status};
+
+pub(crate) use self::images::fetch_images;
+use crate::agent::AgentLink;
+use crate::local::LocalNode;
+use crate::orders::{Register, UPGRADE_RECORD};
+use crate::peers::{Peers, admit};
+use crate::sync::blocking;
+use crate::words;
+
+pub(crate) struct SoftwareService {
+    local: Arc<LocalNode>,
+    peers: Arc<Peers>,
+    register: Arc<Register>,
+    agent: Arc<AgentLink>,
+    /// One image is sent at a time.
+    sending: Arc<Semaphore>,
+}
+
+pub(crate) fn server(
+    local: Arc<LocalNode>,
+    peers: Arc<Peers>,
+    register: Arc<Register>,
+    agent: Arc<AgentLink>,
+) -> SoftwareServer<SoftwareService> {
+    let sending = Arc::new(Semaphore::new(1));
+    SoftwareServer::new(SoftwareService {
+        local,
+        peers,
+        register,
+        agent,
+        sending,
+    })
+}
+
+#[tonic::async_trait]
+impl Software for SoftwareService {
+    type SaveImageStream = images::Chunks;
+
+    async fn accept(&self, request: Request<AcceptRequest>) -> Result<Response<Done>, Status> {
+        refuse_peer(&request)?;
+        let reports = self.reports().await;
+        let version = choose(&reports, request.get_ref());
+        let version = version.map_err(|why| Status::failed_precondition(format!("{why}. Nothing was changed")))?;
+        self.record(version.records.clone()).await
+    }
+
+    async fn restored(&self, request: Request<RestoredRequest>) -> Result<Response<Done>, Status> {
+        refuse_peer(&request)?;
+        let versions = self.own_report().into_iter().flat_map(|report| report.versions);
+        let why = "a backup from before its last upgrade was restored";
+        let superseded = versions.filter(|it| it.until_unix_ms > request.get_ref().backup_unix_ms);
+        let records = HashMap::from_iter(superseded.map(|it| (format!("{UPGRADE_RECORD}{}", it.unit), why.to_owned())));
+        if records.is_empty() {
+            return Ok(Response::new(Done {}));
+        }
+        self.record(records).await
+    }
+
+    async fn save_image(&self, request: Request<ImageRequest>) -> Result<Response<images::Chunks>, Status> {
+        admit(&self.local.live, &request)?;
+        let mut images = self.own_report().into_iter().flat_map(|report| report.images);
+        let image = images.find(|it| it.content == request.get_ref().content && !it.id.is_empty());
+        let image = image.ok_or_else(|| Status::not_found("it no longer has the image"))?;
+        Ok(Response::new(images::save(image, self.sending.clone())))
+    }
+
+    async fn read_files(&self, request: Request<ReadFilesRequest>) -> Result<Response<Files>, Status> {
+        admit(&self.local.live, &request)?;
+        let file = self.local.config.file.clone();
+        answer(blocking(move || compared::read(&file)).await?)
+    }
+
+    async fn write_files(&self, request: Request<Files>) -> Result<Response<Written>, Status> {
+        admit(&self.local.live, &request)?;
+        let file = self.local.config.file.clone();
+        answer(blocking(move || compared::write(&file, request.get_ref())).await?)
+    }
+}
+
+impl SoftwareService {
+    fn own_report(&self) -> Option<AgentReport> {
+        self.agent.state().agent.clone()
+    }
+
+    async fn reports(&self) -> Vec<AgentReport> {
+        let names = self.peers.client.names();
+        let peers = futures::future::join_all(names.iter().map(|name| self.peers.fresh(name))).await;
+        self.own_report()
+            .into_iter()
+            .chain(peers.into_iter().filter_map(|status| status?.agent))
+            .collect()
+    }
+
+    async fn record(&self, records: HashMap<String, String>) -> Result<Response<Done>, Status> {
+        let written = self.register.write_records(records).await;
+        written
+            .map(|()| Response::new(Done {}))
+            .map_err(|error| Status::unavailable(error.to_string()))
+    }
+}
+
+fn refuse_peer<T>(request: &Request<T>) -> Result<(), Status> {
+    match request.peer_certs() {
+        Some(_) => Err(Status::permission_denied(
+            "operator commands are accepted only on a node's local socket",
+        )),
+        None => Ok(()),
+    }
+}
+
+fn answer<T>(outcome: anyhow::Result<T>) -> Result<Response<T>, Status> {
+    outcome
+        .map(Response::new)
+        .map_err(|error| Status::failed_precondition(format!("{error:#}")))
+}
+
+fn choose<'a>(
+    reports: &'a [AgentReport],
+    AcceptRequest { name, force }: &AcceptRequest,
+) -> Result<&'a DataVersion, String> {
+    let all = reports
+        .iter()
+        .flat_map(|report| report.versions.iter().map(move |version| (report, version)));
+    let full_name = |it: &DataVersion| format!("{}/{}", it.unit, it.name);
+    let named = Vec::from_iter(all.clone().filter(|(_, it)| it.name == *name || full_name(it) == *name));
+    let Some((report, version)) = named.first() else {
+        let known = std::collections::BTreeSet::from_iter(all.map(|(_, it)| it.name.as_str()));
+        return Err(match known.is_empty() {
+            true => "no node has another version than the data".to_owned(),
+            false => format!(
+                "there is no version {name:?}; the versions are {}",
+                words::list(&Vec::from_iter(known))
+            ),
+        });
+    };
+    let runs = report
+        .units
+        .iter()
+        .any(|unit| unit.name == version.unit && unit.state != "stopped");
+    if named.iter().any(|(_, other)| other.unit != version.unit) {
+        Err(format!(
+            "several units have that version. Name it with its unit, such as {}",
+            full_name(version)
+        ))
+    } else if version.needs_stop && runs {
+        Err(format!(
+            "unit {} is running. Run `holdfast pbx stop` first",
+            version.unit
+        ))
+    } else if version.is_downgrade && !force {
+        Err(format!(
+            "{name} is older than the data of unit {}, and may damage it. If you have restored data of that version, add --force",
+            version.unit
+        ))
+    } else {
+        Ok(version)
+    }
+}

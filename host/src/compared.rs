@@ -1,0 +1,249 @@
+//! Reads and replaces the files that the units compare between the nodes, for `holdfast pbx sync`.
+
+use std::ffi::OsStr;
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
+use std::path::{Component, Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_beneath::{RootedPath, resolve};
+use holdfast_config::{Config, ConfigError};
+use holdfast_proto::software::{Entry, Files, Tree, Written};
+use rustix::fs::{FileType, OFlags, RenameFlags};
+
+use crate::{escape, run};
+
+/// All trees of a node must fit into one gRPC message.
+const BYTES_MAX: usize = 3 << 20;
+/// What lies below these directories belongs to packages.
+const PACKAGED: [&str; 4] = ["/bin", "/lib", "/sbin", "/usr"];
+/// This directory, next to the configuration, keeps the previous files.
+const REPLACED: &str = "replaced";
+
+fn load(file: &Path) -> Result<Config> {
+    Ok(holdfast_config::load_without_keys(file).map_err(ConfigError::without_secrets)?)
+}
+
+fn compared(config: &Config) -> impl Iterator<Item = (String, PathBuf)> {
+    config.own_units().iter().flat_map(|unit| unit.compared())
+}
+
+fn ensure_copyable(config: &Config, path: &Path) -> Result<()> {
+    let replicated = config
+        .units
+        .iter()
+        .flat_map(|unit| unit.links.iter().chain(&unit.binds));
+    let own = [&config.mount.path, &config.store.path, &config.file, &config.tls.key];
+    ensure!(
+        !replicated
+            .chain(own)
+            .any(|it| path.starts_with(it) || it.starts_with(path)),
+        "it overlaps Holdfast's own files or the replicated data"
+    );
+    ensure!(
+        path.starts_with("/usr/local") || !PACKAGED.iter().any(|it| path.starts_with(it)),
+        "it belongs to a package. Install the same version on each node"
+    );
+    Ok(())
+}
+
+fn below(root: &RootedPath, entry: &Entry) -> RootedPath {
+    match entry.path.is_empty() {
+        true => root.clone(),
+        false => root.join(OsStr::from_bytes(&entry.path)),
+    }
+}
+
+fn kind(entry: &Entry) -> FileType {
+    FileType::from_raw_mode(entry.mode)
+}
+
+/// Returns true if the nodes' comparison sees no difference between the two. It ignores owners and modes.
+pub fn is_equal(one: &Entry, other: &Entry) -> bool {
+    (&one.path, kind(one), &one.contents) == (&other.path, kind(other), &other.contents)
+}
+
+/// `room` is the number of bytes that may still be read.
+fn read_tree(path: &Path, room: &mut usize) -> Result<Vec<Entry>> {
+    let (root, mut entries) = (RootedPath::anywhere(&resolve(path)?)?, Vec::new());
+    let mut pending = vec![PathBuf::new()];
+    while let Some(relative) = pending.pop() {
+        let mut entry = Entry {
+            path: relative.as_os_str().as_bytes().to_vec(),
+            ..Entry::default()
+        };
+        let file = below(&root, &entry);
+        let Some(found) = file.find()? else { continue };
+        (entry.mode, entry.uid, entry.gid) = (found.mode(), found.uid(), found.gid());
+        match kind(&entry) {
+            FileType::Directory => {
+                for child in file.entries()? {
+                    pending.push(relative.join(child?.0));
+                }
+            }
+            FileType::RegularFile => drop(
+                file.open_file(OFlags::RDONLY)?
+                    .take(*room as u64)
+                    .read_to_end(&mut entry.contents)?,
+            ),
+            FileType::Symlink => entry.contents = file.read_link()?.into_os_string().into_vec(),
+            _ => bail!(
+                "{} is neither a file, a directory nor a link",
+                escape::path(file.path())
+            ),
+        }
+        let size = entry.contents.len() + entry.path.len() + size_of::<Entry>();
+        *room = room.checked_sub(size).context("it is too large. Copy it with rsync")?;
+        entries.push(entry);
+    }
+    entries.sort_by(|one, other| one.path.cmp(&other.path));
+    Ok(entries)
+}
+
+pub fn read(config_file: &Path) -> Result<Files> {
+    let (config, mut room) = (load(config_file)?, BYTES_MAX);
+    let tree = |(key, path): (String, PathBuf)| {
+        let mut left = room;
+        let entries = ensure_copyable(&config, &path).and_then(|()| read_tree(&path, &mut left));
+        room = if entries.is_ok() { left } else { room };
+        Tree {
+            key,
+            path: path.to_string_lossy().into_owned(),
+            refusal: entries
+                .as_ref()
+                .err()
+                .map(|error| format!("{error:#}"))
+                .unwrap_or_default(),
+            entries: entries.unwrap_or_default(),
+        }
+    };
+    let trees = compared(&config).map(tree).collect();
+    Ok(Files { trees })
+}
+
+pub fn write(config_file: &Path, files: &Files) -> Result<Written> {
+    let config = load(config_file)?;
+    let replaced = RootedPath::open_root(&config_file.with_file_name(""))?.join(REPLACED);
+    let mut numbered = (1..).map(|number: u32| replaced.join(number.to_string()));
+    let kept = numbered
+        .find(|it| !matches!(it.find(), Ok(Some(_))))
+        .context("no name is free")?;
+    let mut changes_firewall = false;
+    for tree in &files.trees {
+        let own = compared(&config).find(|(key, _)| *key == tree.key);
+        let (_, path) = own.with_context(|| {
+            format!(
+                "it does not compare {}. Run `holdfast config apply`",
+                escape::path(&tree.path)
+            )
+        })?;
+        let written = ensure_copyable(&config, &path).and_then(|()| write_tree(&path, &tree.entries, &kept));
+        written.with_context(|| format!("writing {}", escape::path(&path)))?;
+        changes_firewall |= path.starts_with("/etc/firewalld");
+    }
+    if changes_firewall && run(&["firewall-cmd", "--state"]).is_ok() {
+        run(&["firewall-cmd", "--reload"]).context("the files were written, but the firewall was not reloaded")?;
+    }
+    let kept_in = kept.find()?.map(|_| escape::path(kept.path())).unwrap_or_default();
+    Ok(Written { kept_in })
+}
+
+fn write_tree(path: &Path, wanted: &[Entry], kept: &RootedPath) -> Result<()> {
+    let is_below = |entry: &Entry| {
+        Path::new(OsStr::from_bytes(&entry.path))
+            .components()
+            .all(|it| matches!(it, Component::Normal(_)))
+    };
+    ensure!(wanted.iter().all(is_below), "a path leads out of it");
+    let (root, present) = (
+        RootedPath::anywhere(&resolve(path)?)?,
+        read_tree(path, &mut { BYTES_MAX })?,
+    );
+    let copies = kept.join(path.strip_prefix("/")?);
+    for old in present
+        .iter()
+        .rev()
+        .filter(|old| !wanted.iter().any(|new| is_equal(old, new)))
+    {
+        if kind(old) != FileType::Directory {
+            put(&below(&copies, old), old, 0o700)?;
+        }
+        // A file that is replaced by another one is never missing.
+        match wanted.iter().find(|new| new.path == old.path).map(kind) {
+            _ if kind(old) == FileType::Directory => below(&root, old).remove_directory()?,
+            None | Some(FileType::Directory) => below(&root, old).remove_file()?,
+            Some(_) => {}
+        }
+    }
+    for new in wanted
+        .iter()
+        .filter(|new| !present.iter().any(|old| is_equal(old, new)))
+    {
+        put(&below(&root, new), new, 0o755)?;
+    }
+    Ok(())
+}
+
+/// Missing directories above it get `parent_mode`.
+fn put(file: &RootedPath, entry: &Entry, parent_mode: u32) -> io::Result<()> {
+    if let Some(parent) = file.parent() {
+        parent.create_directories(&mut |new| new.node()?.set_mode(parent_mode))?;
+    }
+    let (new, mode) = (file.with_suffix(".holdfast-new"), entry.mode & 0o777);
+    if kind(entry) == FileType::Directory {
+        file.create_directory()?;
+        return file.set_directory_access((entry.uid, entry.gid), mode);
+    }
+    if new.find()?.is_some() {
+        new.remove_file()?;
+    }
+    if kind(entry) == FileType::Symlink {
+        new.create_symlink(Path::new(OsStr::from_bytes(&entry.contents)))?;
+    } else {
+        let mut out = new.create_new()?;
+        out.write_all(&entry.contents)?;
+        fchown(&out, Some(entry.uid), Some(entry.gid))?;
+        out.set_permissions(std::fs::Permissions::from_mode(mode))?;
+        out.sync_all()?;
+    }
+    new.rename(file, RenameFlags::empty())?;
+    file.sync_parent()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_tree_becomes_equal_and_what_it_had_is_kept() {
+        let top = tempfile::tempdir().unwrap();
+        let path = |name: &str| top.path().join(name);
+        for (name, text) in [
+            ("a/same", "1"),
+            ("a/changed", "new"),
+            ("a/kind/file", "2"),
+            ("b/same", "1"),
+            ("b/changed", "old"),
+            ("b/kind", "3"),
+            ("b/extra/file", "4"),
+        ] {
+            fs::create_dir_all(path(name).parent().unwrap()).unwrap();
+            fs::write(path(name), text).unwrap();
+        }
+        std::os::unix::fs::symlink("/nowhere", path("a/link")).unwrap();
+        let read = |name| read_tree(&path(name), &mut { BYTES_MAX }).unwrap();
+        let kept = RootedPath::open_root(top.path()).unwrap().join("kept");
+        for target in ["b", "new/c"] {
+            write_tree(&path(target), &read("a"), &kept).unwrap();
+            assert_eq!(read(target), read("a"));
+        }
+        let copies = kept.path().join(path("b").strip_prefix("/").unwrap());
+        let old = ["changed", "kind", "extra/file"].map(|name| fs::read_to_string(copies.join(name)).unwrap());
+        assert_eq!(old, ["old", "3", "4"]);
+        assert!(!copies.join("same").exists());
+        assert!(read_tree(&path("a"), &mut 100).is_err());
+    }
+}

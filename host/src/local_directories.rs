@@ -1,0 +1,99 @@
+//! Gives a node a real directory at each of the units' `binds`, for the time in which it is a standby.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use holdfast_beneath::RootedPath;
+use holdfast_config::preflight::files::is_linked;
+use holdfast_fuse_mount::{Occupant, occupant};
+use rustix::fs::RenameFlags;
+
+use crate::migration::{aside, is_vacated, move_aside};
+use crate::run;
+
+/// The packages' own files are below these directories, and their scripts expect to find them.
+const COPIED: [&str; 2] = ["/etc", "/usr"];
+
+/// Returns true if a migration sets the directory aside. Only the node that has the data gives up a plain directory.
+pub(crate) fn must_move(directory: &Path, mount: &Path, has_data: bool) -> bool {
+    match occupant(directory) {
+        Some(occupant) => matches!(occupant, Occupant::Other { .. }),
+        None if is_linked(directory, mount).is_ok() => false,
+        None => directory.symlink_metadata().is_ok_and(|it| has_data || !it.is_dir()),
+    }
+}
+
+/// Each step can be repeated. The migration's guard has made sure that nothing else has the name of the old data.
+pub(crate) fn prepare(directory: &Path, mount: &Path, has_data: bool) -> Result<()> {
+    let is_moved = aside(directory).symlink_metadata().is_ok() && !is_vacated(directory);
+    if must_move(directory, mount, has_data) && !is_moved {
+        move_aside(directory)?;
+    }
+    create(directory, mount)
+}
+
+/// Creates the directory where there is nothing, or a link to its data. It resembles the one that was set aside.
+pub(crate) fn create(directory: &Path, mount: &Path) -> Result<()> {
+    let is_link = is_linked(directory, mount).is_ok();
+    if !is_link && (occupant(directory).is_some() || directory.symlink_metadata().is_ok()) {
+        return Ok(());
+    }
+    let (place, old) = (RootedPath::anywhere(directory)?, aside(directory).join("."));
+    let new = place.with_suffix(".holdfast-new");
+    if new.find()?.is_some() {
+        new.remove_tree()?;
+    }
+    new.create_directories(&mut |created| created.set_directory_access((0, 0), 0o755))?;
+    if let Ok(original) = fs::metadata(&old) {
+        if COPIED.iter().any(|it| directory.starts_with(it)) {
+            let text = |path: PathBuf| path.to_string_lossy().into_owned();
+            run(&[
+                "cp",
+                "--archive",
+                "--one-file-system",
+                "--",
+                &text(old),
+                &text(new.path_for_child()),
+            ])?;
+        }
+        new.set_directory_access((original.uid(), original.gid()), original.mode())?;
+    }
+    new.rename(
+        &place,
+        if is_link {
+            RenameFlags::EXCHANGE
+        } else {
+            RenameFlags::NOREPLACE
+        },
+    )?;
+    if is_link {
+        new.remove_file()?;
+    }
+    Ok(place.sync_parent()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_node_with_the_data_sets_it_aside_and_only_once() {
+        let top = tempfile::tempdir().unwrap();
+        let (directory, mount) = (top.path().join("data"), top.path().join("mount"));
+        fs::create_dir(&directory).unwrap();
+        fs::write(directory.join("file"), "").unwrap();
+        prepare(&directory, &mount, false).unwrap();
+        assert!(directory.join("file").exists() && !aside(&directory).exists());
+        for _ in 0..2 {
+            prepare(&directory, &mount, true).unwrap();
+            assert!(directory.is_dir() && !directory.join("file").exists() && aside(&directory).join("file").exists());
+        }
+        fs::remove_dir(&directory).unwrap();
+        std::os::unix::fs::symlink(holdfast_config::link_target(&mount, &directory), &directory).unwrap();
+        create(&directory, &mount).unwrap();
+        assert!(directory.symlink_metadata().unwrap().is_dir());
+        assert_eq!(fs::read_dir(top.path()).unwrap().count(), 2);
+    }
+}

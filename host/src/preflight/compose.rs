@@ -1,0 +1,42 @@
+//! Reviews a compose unit's files with the Compose program, as vip-agent does.
+
+use holdfast_config::compose::{Remarks, review};
+use holdfast_config::{Config, Unit, UnitControl};
+
+use crate::likeness::with_engine;
+use crate::migration::{binds, links};
+use crate::output;
+
+/// Returns nothing for a project that cannot be resolved here, which other checks report.
+pub fn remarks(config: &Config, unit: &Unit) -> Option<Remarks> {
+    let (UnitControl::Compose(compose), mount) = (&unit.control, &config.mount.path) else {
+        return None;
+    };
+    if compose.file.starts_with(mount) {
+        return None;
+    }
+    let variables = config
+        .unit_variables()
+        .into_iter()
+        .chain([("HOLDFAST_UNIT", unit.name.clone())]);
+    let variables = Vec::from_iter(variables.map(|(name, value)| format!("{name}={value}")));
+    let files = Vec::from_iter(
+        compose
+            .files()
+            .into_iter()
+            .map(|file| format!("--file={}", file.display())),
+    );
+    let resolve = |program: &[&str]| {
+        let words = [
+            &["timeout", "30", "env"].map(str::to_owned)[..],
+            &variables,
+            &with_engine(compose, program),
+            &files,
+            &["config".to_owned()],
+        ];
+        output(&words.concat()).ok()
+    };
+    let text = resolve(&["docker", "compose"]).or_else(|| resolve(&["docker-compose"]))?;
+    let replicated = Vec::from_iter(links(&config.units).into_iter().chain(binds(&config.units)));
+    Some(review(&text, unit, mount, &replicated))
+}

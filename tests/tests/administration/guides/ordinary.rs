@@ -1,0 +1,168 @@
+//! A migrated server stays an ordinary one: its directories, `systemctl` and package updates work as before.
+
+use super::*;
+
+const UNITS: &str = r#"
+[[unit]]
+name = "pbx"
+systemd = "pbx.service"
+links = ["/var/lib/pbx"]
+version_command = ["/bin/cat", "/etc/pbx-version"]
+"#;
+/// Like MariaDB's, the package's scripts stop the service and need its directory. They wait while /root/slow exists.
+const PACKAGE: &str = r#"mkdir -p /root/pbx/DEBIAN; cd /root/pbx/DEBIAN; echo 1 >/etc/pbx-version
+printf 'Package: pbx\nVersion: 1\nArchitecture: all\nMaintainer: root\nDescription: PBX\n' >control
+printf '#!/bin/sh -e\nsystemctl stop pbx\n' >prerm
+printf '#!/bin/sh -e\nmkdir -p /var/lib/pbx\ntouch /var/lib/pbx/configured\nwhile [ -e /root/slow ]; do sleep 0.2; done\n' >postinst
+chmod 755 . prerm postinst; dpkg-deb --build /root/pbx /root/pbx.deb; dpkg -i /root/pbx.deb"#;
+const UPDATE: &str = "dpkg -i /root/pbx.deb";
+const IS_LOCAL: &str = "findmnt /var/lib/pbx || test -L /var/lib/pbx || echo local";
+
+fn wait_ok(active: &Machine) {
+    wait_output(
+        active,
+        "holdfast status || true",
+        &format!("OK: {} is serving", active.name()),
+    );
+}
+
+#[test]
+fn links_become_binds_and_then_updates_stops_and_versions_work() {
+    let machines = Machines::boot(ADDRESSES, VIP).unwrap();
+    let [n1, n2, n3] = install(&machines);
+    for machine in machines.all() {
+        sh(machine, PACKAGE);
+    }
+    set_up(&machines, QUICK_SETUP, "");
+    start_single_server(n1);
+    write(n1, "/root/units.toml", UNITS);
+    sh(
+        n1,
+        "mkdir -p /etc/cron.d; echo '@daily root rsync -a --delete /var/lib/pbx/ nas:' >/etc/cron.d/copy",
+    );
+    let migrated = sh(
+        n1,
+        &format!("holdfast migrate --units /root/units.toml --vip {VIP}/24 --yes"),
+    );
+    assert!(migrated.contains("/etc/cron.d/copy, line 1"));
+    sh(
+        n1,
+        "test -L /var/lib/pbx; holdfast wait; holdfast migrate --from-links --yes; mountpoint /var/lib/pbx",
+    );
+    assert!(sh(n1, "holdfast migrate --from-links --yes").contains("Nothing was changed"));
+    wait_ok(n1);
+
+    a_standby_is_updated_and_starts_nothing(n1, n2);
+    an_update_or_restart_of_the_active_node_moves_nothing(n2);
+    a_stop_outlasts_a_failover(&machines, n2);
+    let active = active(&machines);
+    a_held_service_is_not_thawed_for_good(&machines, active);
+    another_version_serves_only_when_it_is_accepted(active, if active.name() == "n1" { n3 } else { n1 });
+}
+
+fn a_standby_is_updated_and_starts_nothing(active: &Machine, standby: &Machine) {
+    wait_output(standby, "systemctl cat pbx", "ConditionPathIsMountPoint");
+    sh(
+        standby,
+        "sleep 2; systemctl start pbx; ! systemctl is-active pbx || exit 1; test ! -e /var/lib/pbx/starts; touch /root/slow",
+    );
+    let update = Terminal::start(standby, UPDATE, "");
+    wait_output(active, "holdfast why", "a package update is running");
+    let switchover = Terminal::start(active, &format!("holdfast switchover {}", standby.name()), "");
+    switchover.wait("Waiting: a package update");
+    sh(standby, "rm /root/slow");
+    update.finish(0);
+    switchover.finish(0);
+    sh(standby, "grep n1 /var/lib/pbx/starts");
+    wait_output(active, IS_LOCAL, "local");
+}
+
+fn an_update_or_restart_of_the_active_node_moves_nothing(node: &Machine) {
+    let starts = || sh(node, "wc -l </var/lib/pbx/starts").parse::<u32>().unwrap();
+    let before = starts();
+    for _ in 0..2 {
+        sh(node, "touch /root/slow");
+        let update = Terminal::start(node, UPDATE, "");
+        wait_output(node, "holdfast status || true", "a package update has stopped unit pbx");
+        sh(node, "sleep 3; ! systemctl is-active pbx || exit 1; rm /root/slow");
+        update.finish(0);
+        wait_ok(node);
+        sh(node, "systemctl restart pbx; sleep 2");
+        wait_ok(node);
+    }
+    assert_eq!(starts(), before + 4);
+    // A kill is still a fault, and finds the whole budget.
+    sh(node, "systemctl kill --signal KILL pbx");
+    wait_output(node, "holdfast status || true", "unit-restarted");
+    wait_ok(node);
+}
+
+/// The daemon's crash also shows that the binds are detached.
+fn a_stop_outlasts_a_failover(machines: &Machines, node: &Machine) {
+    sh(
+        node,
+        &format!("systemctl stop pbx; sleep 2; {UPDATE}; sleep 3; ! systemctl is-active pbx || exit 1"),
+    );
+    let status = wait_output(node, "holdfast status || true", "! [unit-stopped]");
+    assert!(status.starts_with("CRITICAL") && status.contains("holdfast drill"));
+    assert!(sh(node, "holdfast why").contains("because somebody has stopped its PBX"));
+    sh(
+        node,
+        "systemctl kill --kill-whom main --signal STOP holdfast; systemctl mask --runtime holdfast; systemctl kill --kill-whom main --signal KILL holdfast",
+    );
+    let next = machines.wait_active_other_than(node.name()).unwrap();
+    wait_output(node, IS_LOCAL, "local");
+    sh(node, "systemctl unmask --runtime holdfast; systemctl start holdfast");
+    wait_output(next, "holdfast status || true", "! [unit-stopped]");
+    sh(
+        next,
+        "sleep 3; ! systemctl is-active pbx || exit 1; holdfast if-active test -s /var/lib/pbx/starts; systemctl start pbx; holdfast clear",
+    );
+    wait_ok(next);
+}
+
+fn a_held_service_is_not_thawed_for_good(machines: &Machines, node: &Machine) {
+    let set_links = |is_up| {
+        machines
+            .all()
+            .iter()
+            .for_each(|it| machines.set_link(it.name(), is_up).unwrap())
+    };
+    let freezer = "/sys/fs/cgroup/system.slice/pbx.service/cgroup.freeze";
+    set_links(false);
+    wait_output(node, &format!("cat {freezer}"), "1");
+    sh(node, &format!("echo 0 >{freezer}"));
+    wait_output(node, &format!("cat {freezer}"), "1");
+    set_links(true);
+    sh(node, "holdfast wait");
+}
+
+fn another_version_serves_only_when_it_is_accepted(active: &Machine, standby: &Machine) {
+    let switchover = format!("holdfast switchover {}", standby.name());
+    sh(active, &format!("holdfast switchover {} || true", active.name()));
+    wait_ok(active);
+    sh(standby, "echo 2 >/etc/pbx-version");
+    wait_output(active, "holdfast status || true", "`holdfast pbx accept 2`");
+    wait_output(active, "holdfast why", "another major version");
+    sh(active, &format!("! {switchover} --force"));
+    sh(
+        active,
+        &format!(
+            "holdfast pbx accept 2; holdfast wait --node {}; {switchover}",
+            standby.name()
+        ),
+    );
+    wait_output(standby, "holdfast status || true", "Install version 2");
+    refused(standby, "holdfast pbx accept 1", "--force");
+
+    sh(standby, "touch /root/slow");
+    let update = Terminal::start(standby, UPDATE, "");
+    sh(standby, "echo 3 >/etc/pbx-version");
+    wait_output(standby, "holdfast status || true", "`holdfast pbx accept 3`");
+    sh(standby, "rm /root/slow");
+    update.finish(0);
+    sh(
+        standby,
+        "sleep 3; ! systemctl is-active pbx || exit 1; holdfast pbx accept 3; systemctl is-active pbx",
+    );
+}

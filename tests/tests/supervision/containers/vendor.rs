@@ -1,0 +1,248 @@
+//! A vendor's scripts, which know nothing of Holdfast, on a project whose services note their software and data.
+
+use std::fs;
+
+use holdfast_tests::clock::pause;
+use holdfast_tests::containers::{self, engine};
+use holdfast_tests::lab::Node;
+use holdfast_tests::process::run_ok;
+
+use super::{Cluster, holdfast, wait};
+use crate::common::skip::skip;
+use crate::common::{content, ready, seconds, status, wait_other, wait_problem};
+use crate::supervision::holdfast as try_holdfast;
+
+const UNIT: &str = r#"
+[[unit]]
+name = "pbx"
+compose = "{dir}/pbx/compose.yml"
+docker_socket = "{dir}/docker/docker.sock"
+compare = ["{dir}/pbx/compose.yml"]
+"#;
+const SERVICES: [&str; 2] = ["calls", "voicemail"];
+const SERVICE: &str =
+    "trap exit TERM; echo $$(cat /version) on $$(cat /data/VERSION || echo old) >>/data/starts; sleep 9999 & wait";
+
+fn file(image: &str, services: &[&str], script: &str) -> String {
+    let service = |name: &&str| {
+        format!(
+            "  {name}: {{image: '{image}', container_name: {name}, network_mode: host, volumes: ['data:/data'], command: [/bin/sh, -c, '{script}']}}\n"
+        )
+    };
+    let volume = "volumes: {data: {driver_opts: {type: none, o: bind, device: '${HOLDFAST_MOUNT}/pbx'}}}";
+    format!(
+        "{volume}\nservices:\n{}",
+        String::from_iter(services.iter().map(service))
+    )
+}
+
+fn up() -> Option<(Cluster, Node)> {
+    let cluster = Cluster::up(
+        &containers::compose_program()?,
+        &file("pbx:22", &SERVICES, SERVICE),
+        UNIT,
+    );
+    let active = ready(&cluster.lab);
+    cluster.wait_serving(&active, &SERVICES);
+    Some((cluster, active))
+}
+
+fn compose(node: &Node, file: &str, arguments: &str) {
+    let mut command = node.command(containers::compose_program().unwrap()).unwrap();
+    command.env(
+        "DOCKER_HOST",
+        format!("unix://{}/docker/docker.sock", node.dir().display()),
+    );
+    command
+        .env("HOLDFAST_MOUNT", node.mnt())
+        .arg("--file")
+        .arg(node.dir().join("pbx").join(file));
+    run_ok(command.args(arguments.split(' ')), seconds(120)).unwrap();
+}
+
+fn pull(cluster: &Cluster, node: &Node, image: &str, version: &str) {
+    let archive = cluster.files.path().join("pulled.tar");
+    engine::write_image(&archive, version);
+    cluster
+        .engine(node)
+        .docker(&format!("import {} {image}", archive.display()));
+}
+
+fn starts(node: &Node) -> Vec<String> {
+    let text = String::from_utf8(content(&node.mnt().join("pbx/starts"))).unwrap();
+    text.lines().map(str::to_owned).collect()
+}
+
+fn write_version(node: &Node, version: &str) {
+    crate::common::write_synced(&node.mnt().join("pbx/VERSION"), version.as_bytes());
+}
+
+fn wait_ok(node: &Node) {
+    wait(node, "both standbys to be ready", || status(node).starts_with("OK"));
+}
+
+fn cut(cluster: &Cluster, node: &Node) -> Node {
+    cluster.lab.cut(node.name()).unwrap();
+    let next = wait_other(&cluster.lab, node);
+    // A start that must not happen gets its time.
+    pause(seconds(4));
+    cluster.lab.heal().unwrap();
+    cluster.wait_nothing_runs(node);
+    next
+}
+
+/// The steps of PortSIP's `pbx_ctl.sh upgrade`.
+const STEPS: [&str; 7] = ["down", "pull", "begin", "half", "convert", "end", "up"];
+
+fn upgrade(cluster: &Cluster, node: &Node, step: &str, image: &str, version: &str) {
+    let save = |name: &str, text| fs::write(node.dir().join("pbx").join(name), text).unwrap();
+    match step {
+        "down" => compose(node, "compose.yml", "down --volumes"),
+        "pull" => pull(cluster, node, image, version),
+        "begin" => {
+            save(
+                "init.yml",
+                file(image, &["initdt"], "trap exit TERM; sleep 9999 & wait"),
+            );
+            compose(node, "init.yml", "up --detach");
+        }
+        "half" => write_version(node, "half"),
+        "convert" => write_version(node, version),
+        "end" => compose(node, "init.yml", "down --volumes"),
+        _ => {
+            save("compose.yml", file(image, &SERVICES, SERVICE));
+            compose(node, "compose.yml", "up --detach");
+        }
+    }
+}
+
+#[test]
+fn a_cut_at_any_step_of_an_upgrade_starts_no_software_on_other_data() {
+    let Some((cluster, mut active)) = up() else {
+        return skip(containers::NO_COMPOSE);
+    };
+    let mut version = "old".to_owned();
+    for (position, last) in STEPS.into_iter().enumerate() {
+        wait_ok(&active);
+        let (upgraded, new) = (active.clone(), format!("v{position}"));
+        let image = if last == "up" { "pbx:23" } else { "pbx:22" };
+        STEPS[..=position]
+            .iter()
+            .for_each(|step| upgrade(&cluster, &upgraded, step, image, &new));
+        if last == "up" {
+            cluster.wait_serving(&upgraded, &SERVICES);
+            for standby in cluster.lab.others(upgraded.name()) {
+                wait(&standby, "the new image", || {
+                    !cluster.engine(&standby).docker("images --quiet pbx:23").is_empty()
+                });
+            }
+        }
+        active = cut(&cluster, &upgraded);
+        let accept = |description: &str| {
+            wait_problem(&active, "upgrade-unfinished", &[]);
+            assert!(try_holdfast(&active, "pbx start").is_err() && try_holdfast(&active, "pbx restart").is_err());
+            assert!(cluster.engine(&active).running().is_empty());
+            wait(&active, "both images", || {
+                let status = crate::common::status(&active);
+                status.contains("holdfast pbx accept")
+                    && !status.contains("software-differs")
+                    && !status.contains("lacks")
+            });
+            let commands = try_holdfast(&active, "pbx accept").unwrap();
+            let line = commands.lines().find(|line| line.contains(description)).unwrap();
+            holdfast(&active, &Vec::from_iter(line.split(' ').skip(1).take(3)));
+        };
+        match last {
+            "down" | "pull" => {
+                wait_problem(&active, "unit-stopped", &["calls and voicemail"]);
+                holdfast(&active, &["pbx", "start"]);
+            }
+            "begin" | "half" => {
+                write_version(&active, &version);
+                accept("that last ran");
+            }
+            "convert" | "end" => {
+                accept("the other image");
+                version = new;
+            }
+            _ => version = new,
+        }
+        cluster.wait_serving(&active, &SERVICES);
+        wait(&active, "a start on the right data", || {
+            starts(&active).last() == Some(&format!("{version} on {version}"))
+        });
+        for line in starts(&active) {
+            assert!(
+                line.split_once(" on ").is_some_and(|(software, data)| software == data),
+                "after {last}: {line}"
+            );
+        }
+        if last == "up" {
+            wait_problem(&active, "version-differs", &["pbx:22"]);
+            holdfast(&active, &["pbx", "restart"]);
+            assert!(
+                try_holdfast(&upgraded, "pbx sync --yes")
+                    .unwrap_err()
+                    .contains("--force")
+            );
+            assert!(
+                try_holdfast(&upgraded, "pbx sync --yes --force")
+                    .unwrap()
+                    .contains("+  calls: {image: 'pbx:23'")
+            );
+            assert_eq!(starts(&active).last(), Some(&format!("{version} on {version}")));
+        }
+    }
+    wait_ok(&active);
+}
+
+#[test]
+fn stops_and_restarts_by_hand_are_no_faults_and_pruned_images_return() {
+    let Some((cluster, first)) = up() else {
+        return skip(containers::NO_COMPOSE);
+    };
+    wait_ok(&first);
+    for round in 2..5 {
+        compose(&first, "compose.yml", if round == 2 { "restart" } else { "stop" });
+        pause(seconds(2));
+        compose(&first, "compose.yml", "start");
+        cluster.wait_serving(&first, &SERVICES);
+        wait_ok(&first);
+        assert_eq!(starts(&first).len(), 2 * round);
+    }
+    cluster.assert_active(&first);
+
+    for standby in cluster.lab.others(first.name()) {
+        let engine = cluster.engine(&standby);
+        engine.docker("system prune --all --force");
+        wait(&standby, "the image", || {
+            !engine.docker("images --quiet pbx:22").is_empty()
+        });
+    }
+    wait_ok(&first);
+    cluster.engine(&first).docker("stop voicemail");
+    wait_problem(&first, "unit-stopped", &["pbx/voicemail"]);
+    assert!(
+        try_holdfast(&first, "drill --yes")
+            .unwrap_err()
+            .contains("Start the PBX first")
+    );
+    let second = cut(&cluster, &first);
+    wait(&second, "only the other service", || {
+        cluster.engine(&second).running() == ["calls"]
+    });
+    holdfast(&second, &["pbx", "start"]);
+    cluster.wait_serving(&second, &SERVICES);
+    assert_eq!(starts(&second).len(), 10);
+
+    // An edited file changes the image only with the operator's restart.
+    pull(&cluster, &second, "pbx:23", "new");
+    fs::write(second.dir().join("pbx/compose.yml"), file("pbx:23", &SERVICES, SERVICE)).unwrap();
+    wait_problem(&second, "version-differs", &["pbx:23"]);
+    holdfast(&second, &["pbx", "restart"]);
+    wait(&second, "the new image", || {
+        starts(&second).last().unwrap() == "new on old"
+    });
+    holdfast(&second, &["pbx", "sync", "--yes"]);
+    wait_ok(&second);
+}

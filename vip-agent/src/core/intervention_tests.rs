@@ -1,0 +1,239 @@
+//! Stops, restarts and updates that others ask for, in the world of `world`.
+
+use std::time::Duration;
+
+use proptest::prelude::*;
+
+use super::world::{Service, World, unit};
+use super::*;
+use holdfast_placement::Finding;
+
+const TERM: u64 = 7;
+
+impl World {
+    fn serve(&mut self, millis: u64) -> Vec<(usize, Verb)> {
+        self.pass_leased(Role::Active, TERM, millis);
+        self.verbs()
+    }
+
+    fn intervene(&mut self, unit: usize, runs: bool, intervention: Option<Intervention>) {
+        (self.running[unit], self.interventions[unit]) = (runs, intervention);
+    }
+
+    fn stop_service(&mut self, id: usize, number: u64) {
+        let seen = &mut self.services[id].seen;
+        (seen.fault, seen.intervention) = (Some("it has exited".to_owned()), Some(Intervention::Stop(number)));
+    }
+
+    fn has(&self, finding: Finding) -> bool {
+        self.core.findings(world::at(self.now)).contains(finding)
+    }
+
+    /// Does what the daemon does for `holdfast pbx start`.
+    fn order_start(&mut self) {
+        self.records.retain(|key, _| !key.starts_with("stopped/"));
+        self.orders.stop_revision += 1;
+    }
+
+    /// Returns the node that takes over, with this one's records.
+    fn successor(&self, mut next: Self) -> Self {
+        next.records.clone_from(&self.records);
+        next.activated()
+    }
+}
+
+/// Service 1 depends on service 0. Service 2 is not critical.
+fn with_services() -> World {
+    let service = |id: u16| Service {
+        seen: ServiceSeen {
+            id,
+            name: format!("s{id}"),
+            critical: id < 2,
+            depends_on: Vec::from_iter((id == 1).then_some(0)),
+            ..ServiceSeen::default()
+        },
+        ..Service::default()
+    };
+    let mut world = World::new(1);
+    world.services = (0..3).map(service).collect();
+    world
+}
+
+#[test]
+fn slow_restarts_spend_no_budget_and_become_an_alarm_when_they_are_overdue() {
+    let mut world = World::new(2).activated();
+    for _ in 0..3 {
+        world.sick[0] = true;
+        world.intervene(0, true, Some(Intervention::Restart));
+        assert_eq!(world.serve(3000), []);
+        assert!(world.has(Finding::LeftAlone) && !world.has_alarm("somebody"));
+        assert_eq!(world.serve(3000), []);
+        assert!(world.has_alarm("has taken more than"));
+        world.sick[0] = false;
+        world.intervene(0, true, None);
+        assert_eq!(world.serve(1000), []);
+        assert!(world.state(0) == "healthy" && !world.has(Finding::LeftAlone));
+    }
+    world.intervene(0, false, None);
+    assert_eq!(world.serve(1500), [(0, Verb::Abort), (0, Verb::Start)]);
+}
+
+#[test]
+fn the_end_of_an_update_starts_only_what_the_update_has_stopped() {
+    let mut world = World::new(2).activated();
+    world.intervene(1, false, Some(Intervention::Stop(1)));
+    world.serve(1000);
+    world.intervene(0, false, Some(Intervention::Update));
+    world.intervene(1, false, Some(Intervention::Update));
+    assert_eq!(world.serve(3000), []);
+    assert_eq!(world.successor(World::new(2)).running, [true, false]);
+    world.interventions.fill(None);
+    assert_eq!(world.serve(3000), [(0, Verb::Start)]);
+}
+
+#[test]
+fn a_stop_ends_by_hand_by_order_or_at_the_configured_limit() {
+    for way in ["hand", "start", "restart", "limit"] {
+        let manual_stop_limit = (way == "limit").then_some(Duration::from_secs(61));
+        let mut world = World::of(vec![UnitPolicy {
+            manual_stop_limit,
+            ..unit("u0")
+        }])
+        .activated();
+        world.intervene(0, false, Some(Intervention::Stop(1)));
+        assert_eq!(world.serve(60_000), []);
+        assert!(world.has_alarm("has stopped unit u0") && world.has(Finding::LeftAlone));
+        match way {
+            "hand" => world.intervene(0, true, None),
+            "start" => world.order_start(),
+            "restart" => drop(world.part_restarts.insert("u0".to_owned(), 1)),
+            _ => {}
+        }
+        assert_eq!(
+            world.serve(3000),
+            Vec::from_iter((way != "hand").then_some((0, Verb::Start))),
+            "{way}"
+        );
+        assert!(world.state(0) == "healthy" && world.core.notices().is_empty(), "{way}");
+        assert_eq!(world.successor(World::new(1)).running, [true], "{way}");
+    }
+}
+
+#[test]
+fn a_stopped_service_stays_stopped_while_the_others_are_supervised() {
+    let mut world = with_services().activated();
+    world.stop_service(2, 1);
+    assert_eq!(world.serve(5000), []);
+    assert!(world.state(0) == "healthy" && !world.has(Finding::LeftAlone));
+    world.services[1].seen.fault = Some("it has exited".to_owned());
+    assert_eq!(world.serve(2000), [(0, Verb::RestartService(1))]);
+    world.stop_service(0, 2);
+    assert_eq!(world.serve(5000), []);
+    assert!(world.has(Finding::LeftAlone) && !world.has(Finding::PbxFailed));
+
+    let mut next = world.successor(with_services());
+    assert_eq!(next.serve(5000), []);
+    next.order_start();
+    assert_eq!(
+        next.serve(3000),
+        [0, 2].map(|id| (0, Verb::RestartServiceGracefully(id)))
+    );
+    assert_eq!(next.state(0), "healthy");
+}
+
+#[test]
+fn nothing_starts_during_an_unfinished_upgrade() {
+    let mut world = World::new(1);
+    world.records.insert("upgrade/u0".to_owned(), "why".to_owned());
+    let mut world = world.activated();
+    world.order_start();
+    assert_eq!((world.serve(5000), world.running[0]), (vec![], false));
+    assert!(world.has_alarm("is not known: why") && world.has(Finding::LeftAlone));
+    world.records.clear();
+    assert_eq!(world.serve(1000), [(0, Verb::Start)]);
+}
+
+fn hold(world: &mut World, millis: u64) -> Vec<(usize, Verb)> {
+    for _ in 0..millis / 100 {
+        let facts = Facts {
+            grace_until: Some(BootMs(1)),
+            hold: Duration::from_secs(100_000),
+            ..world.facts(Role::Suspended, TERM, 0)
+        };
+        world.step(Event::Facts(facts));
+        world.pass(100);
+    }
+    world.verbs()
+}
+
+#[test]
+fn nothing_goes_on_running_in_a_hold() {
+    let mut world = World::new(1).activated();
+    assert_eq!(hold(&mut world, 1000), [(0, Verb::Freeze)]);
+    world.frozen[0] = false;
+    assert_eq!(hold(&mut world, 1000), [(0, Verb::Freeze)]);
+    world.frozen[0] = false;
+    world.intervene(0, true, Some(Intervention::Restart));
+    assert_eq!(hold(&mut world, 1000), [(0, Verb::Kill)]);
+    world.intervene(0, true, None);
+    assert_eq!(hold(&mut world, 1000), [(0, Verb::Freeze)]);
+}
+
+#[test]
+fn a_stop_without_a_quorum_holds_in_this_role_only() {
+    for is_same_role in [true, false] {
+        let mut world = World::new(1).activated();
+        hold(&mut world, 1000);
+        world.intervene(0, false, Some(Intervention::Stop(1)));
+        hold(&mut world, 1000);
+        if !is_same_role {
+            world.step(Event::Facts(world.facts(Role::Standby, TERM + 1, 0)));
+            world.pass(1000);
+            world.step(Event::Facts(world.facts(Role::Promoting, TERM + 2, 1500)));
+        }
+        world.pass_leased(Role::Active, if is_same_role { TERM } else { TERM + 2 }, 5000);
+        assert_eq!(world.running, [!is_same_role]);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    /// Whatever the operator and the packages do, the unit runs exactly if no stop is in force and no update goes on.
+    #[test]
+    fn the_unit_follows_the_last_request(steps in prop::collection::vec(0..7_u8, 1..16)) {
+        let mut world = World::new(1).activated();
+        let (mut is_stopped, mut is_updating) = (false, false);
+        for (number, step) in (1..).zip(steps) {
+            match step {
+                0 => {
+                    world.intervene(0, false, Some(Intervention::Stop(number)));
+                    (is_stopped, is_updating) = (true, false);
+                }
+                1 if world.running[0] => {
+                    world.intervene(0, false, Some(Intervention::Update));
+                    is_updating = true;
+                }
+                2 if std::mem::take(&mut is_updating) => world.interventions[0] = None,
+                3 => {
+                    world.intervene(0, true, Some(Intervention::Restart));
+                    world.serve(2500);
+                    world.interventions[0] = None;
+                    (is_stopped, is_updating) = (false, false);
+                }
+                4 => {
+                    world.order_start();
+                    is_stopped = false;
+                }
+                5 => {
+                    world = world.successor(World::new(1));
+                    is_updating = false;
+                }
+                _ => {}
+            }
+            prop_assert!(world.serve(2000).iter().all(|(_, verb)| *verb == Verb::Start));
+            prop_assert_eq!(world.running[0], !is_stopped && !is_updating);
+            prop_assert_eq!(world.has(Finding::LeftAlone), is_stopped || is_updating);
+        }
+    }
+}

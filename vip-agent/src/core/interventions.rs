@@ -1,0 +1,219 @@
+//! What others have done to a unit on purpose. A *part* is the unit as a whole, or one of its compose services.
+//!
+//! 1. A part that somebody is restarting, or that a package update has stopped, is left alone until that ends. Only this
+//!    node knows of it, so a failover starts the part.
+//! 2. Any other stop stays in force until the part runs again, an operator starts it, or the unit's limit has passed.
+//!    The active node records it, so it outlasts a failover. A stop without a quorum ends with the role.
+//! 3. A stop in force only prevents starts. It never stops anything, so an outdated record does no harm to a running PBX.
+//! 4. Nothing of a unit is started while an upgrade of its data is unfinished.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use holdfast_status::orders::{STOPPED_RECORD, UPGRADE_RECORD};
+use holdfast_status::{Kind, words};
+use serde::{Deserialize, Serialize};
+
+use super::track::Step;
+use super::unit::{Intervention, UnitPolicy};
+use crate::clock::{BootMs, Now, UnixMs};
+use crate::lease::Facts;
+
+/// The name of the part that is the unit as a whole.
+pub(super) const WHOLE: &str = "";
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Stop {
+    node: String,
+    unix_ms: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Interventions {
+    node: String,
+    stops: BTreeMap<String, Stop>,
+    /// The cluster's copy of `stops`.
+    recorded: BTreeMap<String, Stop>,
+    /// The number of each part's last stop. A stop is reported again and again, and must count once.
+    numbers: BTreeMap<String, u64>,
+    under_way: BTreeMap<String, (BootMs, Intervention)>,
+    /// Why the version of the data is in doubt.
+    upgrade: Option<String>,
+}
+
+fn key(unit: &str, part: &str) -> String {
+    let separator = if part == WHOLE { "" } else { "/" };
+    format!("{STOPPED_RECORD}{unit}{separator}{part}")
+}
+
+impl Interventions {
+    /// Takes over what has changed in the cluster's records, and returns the parts whose stop has ended there.
+    pub(super) fn hear_records(&mut self, unit: &str, facts: &Facts) -> Vec<String> {
+        self.node.clone_from(&facts.node);
+        let upgrade = facts.records.get(&format!("{UPGRADE_RECORD}{unit}"));
+        self.upgrade = upgrade.filter(|why| !why.is_empty()).cloned();
+        let stop = |(key, value): (&String, &String)| {
+            let path = key.strip_prefix(STOPPED_RECORD).filter(|_| !value.is_empty())?;
+            let (of, part) = path.split_once('/').unwrap_or((path, WHOLE));
+            (of == unit).then(|| (part.to_owned(), serde_json::from_str(value).unwrap_or_default()))
+        };
+        let before = std::mem::replace(&mut self.recorded, facts.records.iter().filter_map(stop).collect());
+        let new = self
+            .recorded
+            .iter()
+            .filter(|(part, stop)| before.get(*part) != Some(stop));
+        self.stops.extend(new.map(|(part, stop)| (part.clone(), stop.clone())));
+        let ended = before.into_iter().filter(|(part, _)| !self.recorded.contains_key(part));
+        // A later stop of the same part may be on its way into the records.
+        let ended = Vec::from_iter(ended.filter(|(part, stop)| self.stops.get(part) == Some(stop)));
+        self.end(|part, _| ended.iter().any(|(other, _)| other == part))
+    }
+
+    pub(super) fn changed_records(&self, unit: &str) -> Vec<(String, String)> {
+        let parts = BTreeSet::from_iter(self.stops.keys().chain(self.recorded.keys()));
+        let changed = parts
+            .into_iter()
+            .filter(|part| self.stops.get(*part) != self.recorded.get(*part));
+        let value = |part: &String| self.stops.get(part).map(|stop| serde_json::json!(stop).to_string());
+        changed
+            .map(|part| (key(unit, part), value(part).unwrap_or_default()))
+            .collect()
+    }
+
+    /// Takes in one check of a part. Without `counts`, the agent itself wants the part down.
+    pub(super) fn observe(&mut self, part: &str, seen: Option<Intervention>, runs: bool, counts: bool, now: Now) {
+        let since = self.under_way.remove(part).map_or(now.boot, |(since, _)| since);
+        match seen {
+            Some(Intervention::Stop(number)) => {
+                if self.numbers.insert(part.to_owned(), number) != Some(number) && counts {
+                    let (node, unix_ms) = (self.node.clone(), now.unix.0);
+                    self.stops.insert(part.to_owned(), Stop { node, unix_ms });
+                }
+                return;
+            }
+            Some(cause) if counts => drop(self.under_way.insert(part.to_owned(), (since, cause))),
+            _ => {}
+        }
+        if runs && counts {
+            self.stops.remove(part);
+        }
+    }
+
+    /// Forgets the services that the unit no longer has.
+    pub(super) fn retain(&mut self, exists: impl Fn(&str) -> bool) {
+        self.stops.retain(|part, _| exists(part));
+        self.under_way.retain(|part, _| exists(part));
+    }
+
+    /// Forgets all that the cluster has not recorded.
+    pub(super) fn forget_own(&mut self) {
+        self.stops.clone_from(&self.recorded);
+        self.under_way.clear();
+    }
+
+    pub(super) fn forget_under_way(&mut self) {
+        self.under_way.clear();
+    }
+
+    /// An operator restarts this part, or all parts.
+    pub(super) fn overrule(&mut self, part: Option<&str>) {
+        self.retain(|other| part.is_some_and(|part| part != other));
+    }
+
+    /// Ends the stops that have lasted this long, and returns their parts.
+    pub(super) fn expire(&mut self, limit: Option<Duration>, now: UnixMs) -> Vec<String> {
+        self.end(|_, stop| {
+            limit.is_some_and(|limit| Duration::from_millis(now.0.saturating_sub(stop.unix_ms)) >= limit)
+        })
+    }
+
+    fn end(&mut self, ends: impl Fn(&str, &Stop) -> bool) -> Vec<String> {
+        let ended = self.stops.extract_if(.., |part, stop| ends(part, stop));
+        ended.map(|(part, _)| part).collect()
+    }
+
+    pub(super) fn concerns(&self, part: &str) -> bool {
+        self.stops.contains_key(part) || self.under_way.contains_key(part)
+    }
+
+    pub(super) fn has_stop(&self) -> bool {
+        !self.stops.is_empty()
+    }
+
+    pub(super) fn concerns_any(&self) -> bool {
+        self.has_stop() || !self.under_way.is_empty()
+    }
+
+    pub(super) fn is_upgrading(&self) -> bool {
+        self.upgrade.is_some()
+    }
+
+    /// Returns the most important reason for which the unit is left alone.
+    pub(super) fn describe(&self, unit: &str) -> Option<String> {
+        self.describe_upgrade(unit)
+            .or_else(|| self.describe_stops(unit))
+            .or_else(|| self.describe_under_way(unit))
+    }
+
+    fn describe_upgrade(&self, unit: &str) -> Option<String> {
+        let why = self.upgrade.as_ref()?;
+        Some(format!(
+            "Holdfast does not start unit {unit}, because the version of its data is not known: {why}"
+        ))
+    }
+
+    fn describe_stops(&self, unit: &str) -> Option<String> {
+        let node = &self.stops.values().next()?.node;
+        let parts = name_parts(unit, self.stops.keys());
+        Some(format!(
+            "somebody has stopped {parts} on {node}, through systemd or Docker"
+        ))
+    }
+
+    fn describe_under_way(&self, unit: &str) -> Option<String> {
+        let parts = name_parts(unit, self.under_way.keys());
+        Some(match self.under_way.values().next()? {
+            (_, Intervention::Update) => {
+                format!("a package update has stopped {parts}, which starts when the update ends")
+            }
+            _ => format!("somebody is stopping or starting {parts}"),
+        })
+    }
+
+    pub(super) fn update_alarms(&self, policy: &UnitPolicy, is_supervised: bool, step: &mut Step<'_>) {
+        let name = policy.name.as_str();
+        let limit = policy.stop_timeout + policy.start_timeout;
+        let is_overdue = self
+            .under_way
+            .values()
+            .any(|(since, _)| step.now.boot.since(*since) >= limit);
+        let under_way = self.describe_under_way(name);
+        let overdue = under_way.as_ref().filter(|_| is_overdue);
+        for (kind, what) in [
+            (Kind::UpgradeUnfinished, self.describe_upgrade(name)),
+            (
+                Kind::UnitStopped,
+                self.describe_stops(name).filter(|_| !self.is_upgrading()),
+            ),
+            (
+                Kind::UnitRestartOverdue,
+                overdue.map(|what| format!("{what}; this has taken more than {limit:?}")),
+            ),
+            (Kind::UnitRestarting, under_way.filter(|_| !is_overdue)),
+        ] {
+            match what.filter(|_| is_supervised) {
+                Some(what) => drop(step.notices.raise(step.now, (kind, name), what, kind.needs_action())),
+                None => step.notices.clear((kind, name)),
+            }
+        }
+    }
+}
+
+fn name_parts<'a>(unit: &str, parts: impl Iterator<Item = &'a String>) -> String {
+    match Vec::from_iter(parts.filter(|part| *part != WHOLE)).as_slice() {
+        [] => format!("unit {unit}"),
+        [service] => format!("the service {unit}/{service}"),
+        services => format!("the services {} of unit {unit}", words::list(services)),
+    }
+}

@@ -1,0 +1,88 @@
+//! Leaves a unit alone where `Interventions` says so.
+
+use super::{Step, Track};
+use crate::clock::Now;
+use crate::core::Goal;
+use crate::core::interventions::WHOLE;
+use crate::core::unit::{Check, Seen, State};
+use crate::lease::Facts;
+
+impl Track {
+    pub(in crate::core) fn hear_stops(&mut self, facts: &Facts) {
+        let ended = self.interventions.hear_records(&self.policy.name, facts);
+        self.start_again(&ended);
+    }
+
+    pub(super) fn observe_interventions(&mut self, check: &Check, now: Now) {
+        let counts = !matches!(self.goal, Goal::Stop | Goal::Kill);
+        if check.services.is_empty() {
+            let runs = !matches!(check.seen, Seen::NotRunning | Seen::Unclear(_));
+            return self.interventions.observe(WHOLE, check.intervention, runs, counts, now);
+        }
+        for service in &check.services {
+            let runs = service.fault.is_none();
+            self.interventions
+                .observe(&service.name, service.intervention, runs, counts, now);
+        }
+        self.interventions
+            .retain(|part| check.services.iter().any(|service| service.name == part));
+    }
+
+    /// Ends the stops that have expired, and tells the services which of them are left alone.
+    pub(super) fn follow_interventions(&mut self, now: Now) {
+        let expired = self.interventions.expire(self.policy.manual_stop_limit, now.unix);
+        self.start_again(&expired);
+        self.services
+            .leave_alone(|name| self.interventions.concerns(name), now.boot);
+    }
+
+    fn start_again(&mut self, parts: &[String]) {
+        self.start_due |= !parts.is_empty() && self.state == State::Stopped;
+        parts.iter().for_each(|name| self.services.order_start(name));
+    }
+
+    /// Returns true if a part without which the unit cannot serve is left alone.
+    pub(super) fn is_down_on_purpose(&self) -> bool {
+        self.interventions.concerns(WHOLE) || self.services.is_critical_left_alone()
+    }
+
+    /// Returns true if the role must stay where it is.
+    pub(in crate::core) fn is_left_alone(&self) -> bool {
+        self.policy.critical && (self.is_down_on_purpose() || self.interventions.is_upgrading())
+    }
+
+    /// A start that is due leaves out the services that are kept stopped.
+    pub(super) fn is_kept_down(&self) -> bool {
+        let all = &self.interventions;
+        all.is_upgrading() || all.concerns(WHOLE) || (all.concerns_any() && !self.start_due)
+    }
+
+    /// Returns true if an intervention explains what a check has seen, which then is no fault.
+    pub(super) fn discount(&mut self, now: Now, seen: &Seen) -> bool {
+        if self.goal != Goal::Run || !matches!(self.state, State::Starting | State::Healthy | State::Failed) {
+            return false;
+        }
+        self.follow_interventions(now);
+        let all = &self.interventions;
+        let is_explained =
+            all.is_upgrading() || all.concerns(WHOLE) || (all.concerns_any() && self.services.are_down_on_purpose());
+        if *seen == Seen::NotRunning && is_explained {
+            self.start_due = false;
+            self.enter(now, State::Stopped, "");
+        } else if self.is_down_on_purpose() {
+            // When it is back, it gets the time of a start.
+            self.enter(now, State::Starting, "");
+            (self.episode.seen, self.episode.start_error, self.unclear) = (None, None, None);
+        } else {
+            return false;
+        }
+        true
+    }
+
+    pub(super) fn alarm_interventions(&self, step: &mut Step<'_>) {
+        let is_supervised = matches!(self.goal, Goal::Run | Goal::Leave);
+        // After `holdfast pbx stop`, the operator must still learn which command names the version.
+        let is_shown = is_supervised || (self.goal == Goal::Stop && self.interventions.is_upgrading());
+        self.interventions.update_alarms(&self.policy, is_shown, step);
+    }
+}

@@ -1,0 +1,168 @@
+//! Tells a requested stop or restart of a service from a crash, by the order of Docker's events. It does no I/O.
+//!
+//! `docker stop` causes `kill` with the container's stop signal, `die` and `stop`. A crash causes only `die`, and
+//! `docker kill` no `stop`. An engine that shuts down causes all three, so a stop counts only once it is confirmed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::clock::BootMs;
+use crate::core::Intervention;
+
+/// A container that still runs this long after its stop signal has ignored it.
+const STOPS_WITHIN: Duration = Duration::from_secs(600);
+/// After `die`, the event `stop` and its confirmation come within this time.
+const CONFIRMED_WITHIN: Duration = Duration::from_secs(5);
+/// Compose starts a container that it has created once its dependencies are ready.
+const STARTS_WITHIN: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    Create,
+    Start,
+    StopSignal,
+    Die,
+    /// The engine has reported `stop`, and has answered a new connection since.
+    ConfirmedStop,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Request {
+    Starting { until: BootMs },
+    Started,
+    Stopping { until: BootMs },
+    Stopped(u64),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Requests {
+    by_service: BTreeMap<String, Request>,
+    stops: u64,
+    /// The containers that this agent has asked Docker to start or to stop.
+    own_starts: BTreeSet<String>,
+    own_stops: BTreeSet<String>,
+    /// The containers that were seen running, and whose `die` has not been heard.
+    pub(super) running: BTreeSet<String>,
+    /// The containers that are known to have no restart policy.
+    pub(super) without_policy: BTreeSet<String>,
+}
+
+impl Requests {
+    pub(super) fn expect_start(&mut self, service: &str, id: &str) {
+        self.by_service.remove(service);
+        self.own_starts.insert(id.to_owned());
+    }
+
+    pub(super) fn expect_stop(&mut self, id: &str) {
+        self.own_stops.insert(id.to_owned());
+    }
+
+    /// Returns true if somebody else has caused the event.
+    pub(super) fn hear(&mut self, service: &str, id: &str, action: Action, now: BootMs) -> bool {
+        let is_stopping = matches!(self.by_service.get(service), Some(Request::Stopping { .. }));
+        let request = match action {
+            Action::Create => Some(Request::Starting {
+                until: now.plus(STARTS_WITHIN),
+            }),
+            Action::Start => {
+                self.own_stops.remove(id);
+                self.running.insert(id.to_owned());
+                (!self.own_starts.remove(id)).then_some(Request::Started)
+            }
+            Action::StopSignal => (!self.own_stops.contains(id)).then_some(Request::Stopping {
+                until: now.plus(STOPS_WITHIN),
+            }),
+            Action::Die => {
+                self.running.remove(id);
+                is_stopping.then_some(Request::Stopping {
+                    until: now.plus(CONFIRMED_WITHIN),
+                })
+            }
+            Action::ConfirmedStop => {
+                self.stops += 1;
+                // Another container of the service may have been stopped first.
+                is_stopping.then_some(Request::Stopped(self.stops))
+            }
+        };
+        self.by_service
+            .extend(request.map(|request| (service.to_owned(), request)));
+        request.is_some()
+    }
+
+    pub(super) fn forget_container(&mut self, id: &str) {
+        for ids in [
+            &mut self.own_starts,
+            &mut self.own_stops,
+            &mut self.running,
+            &mut self.without_policy,
+        ] {
+            ids.remove(id);
+        }
+    }
+
+    /// The events have ended, so only the confirmed stops still hold.
+    pub(super) fn interrupt(&mut self) {
+        self.by_service
+            .retain(|_, request| matches!(request, Request::Stopped(_)));
+        self.running.clear();
+        self.without_policy.clear();
+    }
+
+    /// The agent starts the whole project, which overrules all earlier requests.
+    pub(super) fn clear(&mut self) {
+        self.by_service.clear();
+    }
+
+    /// A start is reported once.
+    pub(super) fn report(&mut self, service: &str, is_engine_up: bool, now: BootMs) -> Option<Intervention> {
+        match *self.by_service.get(service)? {
+            Request::Stopped(number) => Some(Intervention::Stop(number)),
+            Request::Starting { until } | Request::Stopping { until } => {
+                (now < until && is_engine_up).then_some(Intervention::Restart)
+            }
+            Request::Started => self.by_service.remove(service).map(|_| Intervention::Restart),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Action::*;
+    use super::*;
+
+    /// Returns the reports after these events: at once, and ten seconds later.
+    fn after(requests: &mut Requests, actions: &[Action]) -> [Option<Intervention>; 2] {
+        for action in actions {
+            requests.hear("a", "id", *action, BootMs(0));
+        }
+        [0, 10_000].map(|ms| requests.report("a", true, BootMs(ms)))
+    }
+
+    #[test]
+    fn requests_are_told_from_crashes_and_kills() {
+        let (restart, stop) = (Some(Intervention::Restart), Some(Intervention::Stop(1)));
+        for (actions, expected) in [
+            (&[Die][..], [None, None]),
+            (&[Die, ConfirmedStop], [None, None]),
+            (&[StopSignal], [restart, restart]),
+            (&[StopSignal, Die], [restart, None]),
+            (&[StopSignal, Die, ConfirmedStop], [stop, stop]),
+            (&[StopSignal, Die, Start, ConfirmedStop], [restart, None]),
+            (&[Create, StopSignal, Die, ConfirmedStop, Start], [restart, None]),
+        ] {
+            assert_eq!(after(&mut Requests::default(), actions), expected, "{actions:?}");
+        }
+    }
+
+    #[test]
+    fn neither_the_agent_nor_a_dying_engine_makes_a_request() {
+        let mut requests = Requests::default();
+        requests.expect_stop("id");
+        assert_eq!(after(&mut requests, &[StopSignal, Die, ConfirmedStop]), [None; 2]);
+        requests.expect_start("a", "id");
+        assert_eq!(after(&mut requests, &[Start]), [None; 2]);
+        assert!(after(&mut requests, &[StopSignal, Die])[0].is_some());
+        requests.interrupt();
+        assert_eq!(after(&mut requests, &[]), [None; 2]);
+    }
+}

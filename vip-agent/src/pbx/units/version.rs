@@ -1,0 +1,218 @@
+//! Keeps a unit from opening data of another major version than its software's. These rules apply on the active node:
+//!
+//! 1. The version that runs first is recorded as that of the data.
+//! 2. If the software changes here and the unit goes down, a package's script may convert the data. The upgrade is then
+//!    unfinished, until somebody starts the unit by hand or accepts a version.
+//!
+//! No node starts the unit with another version than the recorded one.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use holdfast_config::{Unit, UnitControl};
+use holdfast_proto::control::DataVersion;
+use holdfast_status::Kind;
+use holdfast_status::orders::VERSION_RECORD;
+
+use super::{ClusterView, Environment, Problem, lock};
+use crate::error::{Error, Result};
+use crate::pbx::probes::output_of;
+use crate::pbx::software::Surveyed;
+
+/// These services need no `version_command`.
+const MYSQL_SERVICES: [&str; 3] = ["mariadb.service", "mysql.service", "mysqld.service"];
+const MYSQL_SERVERS: [&str; 2] = ["/usr/sbin/mariadbd", "/usr/sbin/mysqld"];
+
+#[derive(Debug, PartialEq, Eq)]
+enum Change {
+    /// The installed version becomes that of the data.
+    Record,
+    BeginUpgrade,
+}
+
+/// `before` is the version with which this node last matched the data in this role.
+fn decide(recorded: &str, installed: &str, before: &str, is_upgrading: bool, runs: bool) -> Option<Change> {
+    match runs {
+        true => (recorded.is_empty() || (is_upgrading && installed != recorded)).then_some(Change::Record),
+        false => (installed != recorded && !recorded.is_empty() && before == recorded).then_some(Change::BeginUpgrade),
+    }
+}
+
+pub(super) struct Version {
+    cluster: Arc<ClusterView>,
+    matched: Mutex<String>,
+}
+
+impl Version {
+    pub(super) fn new(cluster: Arc<ClusterView>) -> Self {
+        Self {
+            cluster,
+            matched: Mutex::default(),
+        }
+    }
+
+    /// Applies the rules, and returns the data's version.
+    fn follow(&self, unit: &str, installed: &str, runs: bool) -> String {
+        let (key, mut matched) = (format!("{VERSION_RECORD}{unit}"), lock(&self.matched));
+        let recorded = self.cluster.value(&key);
+        if !self.cluster.is_active() {
+            matched.clear();
+            return recorded;
+        }
+        match decide(&recorded, installed, &matched, self.cluster.is_upgrading(unit), runs) {
+            Some(Change::Record) => {
+                self.cluster.record(key.clone(), installed.to_owned());
+                self.cluster.record_upgrade(unit, String::new());
+            }
+            Some(Change::BeginUpgrade) => {
+                let why = format!("its software was changed from {recorded} to {installed} on the active node");
+                self.cluster.record_upgrade(unit, why);
+                matched.clear();
+            }
+            None => {}
+        }
+        let recorded = self.cluster.value(&key);
+        if recorded == installed {
+            installed.clone_into(&mut matched);
+        }
+        recorded
+    }
+
+    /// A version that cannot be read is reported by the survey, and keeps no PBX down.
+    pub(super) async fn check_start(&self, unit: &Unit, environment: &Environment) -> Result<()> {
+        let Ok(Some(installed)) = installed(unit, environment).await else {
+            return Ok(());
+        };
+        match self.follow(&unit.name, &installed, false) {
+            recorded if recorded.is_empty() || recorded == installed => Ok(()),
+            recorded => Err(Error::Unhealthy {
+                what: format!("this node has version {installed}, and the data has {recorded}"),
+            }),
+        }
+    }
+
+    pub(super) async fn survey(
+        &self,
+        unit: &Unit,
+        environment: &Environment,
+        runs: impl Future<Output = Result<bool>>,
+    ) -> Surveyed {
+        let (mut found, name) = (Surveyed::default(), &unit.name);
+        let installed = match installed(unit, environment).await {
+            Ok(Some(installed)) => installed,
+            Ok(None) => return found,
+            Err(error) => {
+                let what = format!("the version of unit {name} cannot be read here: {}", error.sentence());
+                found.problems.push(Problem::misconfigured(
+                    what,
+                    "Correct its `version_command`, or install the program.",
+                ));
+                return found;
+            }
+        };
+        let recorded = match runs.await {
+            Ok(runs) => self.follow(name, &installed, runs),
+            Err(_) => self.cluster.value(&format!("{VERSION_RECORD}{name}")),
+        };
+        let (differs, is_upgrading) = (
+            !recorded.is_empty() && recorded != installed,
+            self.cluster.is_upgrading(name),
+        );
+        let choice = |version: &str, description: &str| {
+            let mut records = self.cluster.end_of_upgrade(name);
+            records.insert(format!("{VERSION_RECORD}{name}"), version.to_owned());
+            DataVersion {
+                unit: name.clone(),
+                name: version.to_owned(),
+                description: description.to_owned(),
+                records,
+                is_downgrade: numbers(version) < numbers(&recorded) && !is_upgrading,
+                ..DataVersion::default()
+            }
+        };
+        found
+            .versions
+            .extend((is_upgrading && !recorded.is_empty()).then(|| choice(&recorded, "data that was not converted")));
+        if differs {
+            let own = choice(&installed, "the software that is installed");
+            let advice = match own.is_downgrade {
+                true => format!("Install version {recorded} on this node. If it is active, switch over first."),
+                false => format!(
+                    "Install version {recorded} on this node. To upgrade the data instead, make a backup, run `holdfast pbx \
+                     accept {installed}` and switch over to this node."
+                ),
+            };
+            let what = format!("unit {name} has version {installed} on this node, but its data has {recorded}");
+            found
+                .problems
+                .extend((!is_upgrading).then(|| Problem::new(Kind::VersionDiffers, what).advise(advice)));
+            found.versions.push(own);
+        }
+        found.has_other_version = differs && unit.critical;
+        found
+    }
+}
+
+async fn installed(unit: &Unit, environment: &Environment) -> Result<Option<String>> {
+    let is_mysql = matches!(&unit.control, UnitControl::Systemd { unit } if MYSQL_SERVICES.contains(&unit.as_str()));
+    if !unit.version_command.is_empty() {
+        let output = output_of(&unit.version_command, environment, unit.health_timeout).await?;
+        return Ok(output
+            .split_whitespace()
+            .next()
+            .map(|word| word.chars().take(64).collect()));
+    }
+    match MYSQL_SERVERS
+        .iter()
+        .find(|server| is_mysql && Path::new(server).exists())
+    {
+        Some(server) => {
+            let words = [(*server).to_owned(), "--version".to_owned()];
+            Ok(mysql_series(
+                &output_of(&words, environment, unit.health_timeout).await?,
+            ))
+        }
+        None => Ok(None),
+    }
+}
+
+/// MariaDB and MySQL change their files with the first two numbers of the version.
+fn mysql_series(output: &str) -> Option<String> {
+    let version = output.split_whitespace().skip_while(|word| *word != "Ver").nth(1)?;
+    match numbers(version).as_slice() {
+        [major, minor, ..] => Some(format!("{major}.{minor}")),
+        _ => None,
+    }
+}
+
+fn numbers(version: &str) -> Vec<u64> {
+    version.split(['.', '-']).map_while(|part| part.parse().ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_series_is_read_from_the_servers_own_words() {
+        let mariadb = "/usr/sbin/mariadbd  Ver 10.11.18-MariaDB-0+deb12u1 for debian-linux-gnu on x86_64 (Debian 12)";
+        assert_eq!(mysql_series(mariadb).as_deref(), Some("10.11"));
+        assert_eq!(
+            mysql_series("mysqld  Ver 8.0.39-0ubuntu0.24.04.2 for Linux").as_deref(),
+            Some("8.0")
+        );
+        assert!(numbers("10.5") < numbers("10.11"));
+    }
+
+    #[test]
+    fn only_a_change_on_the_active_node_puts_the_data_in_doubt() {
+        assert_eq!(decide("", "1", "", false, false), None);
+        assert_eq!(decide("", "1", "", false, true), Some(Change::Record));
+        // The old program still runs.
+        assert_eq!(decide("1", "2", "1", false, true), None);
+        assert_eq!(decide("1", "2", "1", false, false), Some(Change::BeginUpgrade));
+        assert_eq!(decide("1", "2", "", true, true), Some(Change::Record));
+        // The operator has accepted a standby's version, and this node hands over.
+        assert_eq!(decide("2", "1", "1", false, false), None);
+    }
+}
