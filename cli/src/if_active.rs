@@ -16,10 +16,10 @@ use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
 /// This is also the code with which `ExecCondition=` fails a unit instead of skipping it.
 pub(crate) const FAILED: u8 = 255;
 
-/// Run a command only on the active node, for cron jobs and logrotate
+/// Run a command only on the active node, for the site's own scheduled jobs
 ///
 /// On a standby, or if no daemon listens on the socket, it prints nothing and runs nothing. It does not ask whether the
-/// PBX runs. The role is checked once, so a job that is running during a failover loses its files. It needs root or the
+/// PBX runs. The role is checked once, so a job that is running during a failover loses its files, or sees the local directories. It needs root or the
 /// group holdfast.
 ///
 /// Exit code: that of COMMAND, or 0 if it was not run. Without COMMAND: 0 on the active node, 1 elsewhere. 255 means

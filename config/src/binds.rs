@@ -73,25 +73,30 @@ fn unescape(field: &[u8]) -> PathBuf {
     OsString::from_vec(bytes).into()
 }
 
-/// Detaches each bind whose file system has ended, which brings the local directory back.
-pub fn detach_dead() -> io::Result<()> {
-    loop {
-        let Mounts(mounts) = Mounts::read()?;
-        let mut binds = mounts.iter().filter(|it| resolve_parent(&it.root) == it.point);
-        let Some(dead) = binds.find(|it| is_dead(&it.point)) else {
-            return Ok(());
-        };
-        match unmount(&dead.point, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
-            // The other program may have been faster.
-            Ok(()) | Err(Errno::INVAL) if !is_same(&mounts, &Mounts::read()?.0) => {}
-            outcome => return Ok(outcome?),
+/// Detaches each bind whose file system has ended, which brings the local directory back. A bind is known by showing its
+/// own path, or by being at one of these.
+pub fn detach_dead(directories: &[PathBuf]) -> io::Result<()> {
+    for Mount { root, point, .. } in Mounts::read()?.0 {
+        if directories.iter().chain([&root]).any(|it| resolve_parent(it) == point) && is_dead(&point) {
+            detach(&point)?;
         }
     }
+    Ok(())
 }
 
-fn is_same(before: &[Mount], after: &[Mount]) -> bool {
-    let identity = |it: &Mount| (it.device.clone(), it.point.clone());
-    before.iter().map(identity).eq(after.iter().map(identity))
+/// Detaches what is bound over the directory from Holdfast's file system, if anything.
+pub fn detach(directory: &Path) -> io::Result<()> {
+    let point = resolve_parent(directory);
+    let is_bound = || io::Result::Ok(Mounts::read()?.0.iter().any(|it| it.point == point));
+    while is_bound()? {
+        // The other program may have been faster.
+        if let Err(error) = unmount(&point, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)
+            && is_bound()?
+        {
+            return Err(error.into());
+        }
+    }
+    Ok(())
 }
 
 fn is_dead(point: &Path) -> bool {

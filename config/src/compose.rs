@@ -88,7 +88,7 @@ pub fn review(text: &str, unit: &Unit, mount: &Path, replicated: &[PathBuf]) -> 
             .chain(unit.local_data.iter().map(Path::new));
         let mut exempt = exempt.chain(replicated.iter().map(PathBuf::as_path));
         !exempt.any(|above| path.starts_with(above) && above != Path::new(""))
-            && match path.is_absolute().then(|| look_up(path, mount)) {
+            && match path.is_absolute().then(|| look_up(path, &[mount.to_owned()])) {
                 Some(Lookup::Found(found)) => found.is_dir(),
                 Some(Lookup::Unknown) => false,
                 // Docker creates a missing directory, but such a path is a file on other servers.
@@ -148,8 +148,8 @@ fn differences(service: &Yaml, unit: &Unit) -> impl Iterator<Item = &'static str
             "has no image, so each node builds its own",
         ),
         (
-            exceeds(&service["stop_grace_period"], unit.stop_timeout),
-            "has a stop_grace_period that stop_timeout_ms cuts short",
+            exceeds(&service["stop_grace_period"], unit.stop_timeout / 3),
+            "has a stop_grace_period that its share of stop_timeout_ms may cut short",
         ),
         (
             exceeds(&service["healthcheck"]["start_period"], unit.start_timeout),

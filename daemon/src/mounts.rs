@@ -72,7 +72,7 @@ fn end(mount: Arc<Mounted>) {
 
 /// Brings the local directories back, even if vip-agent is not running.
 pub(crate) fn detach_dead_binds() {
-    if let Err(error) = holdfast_config::binds::detach_dead() {
+    if let Err(error) = holdfast_config::binds::detach_dead(&[]) {
         tracing::warn!(%error, "cannot detach the replicated directories");
     }
 }

@@ -40,7 +40,8 @@ pub(crate) fn create(directory: &Path, mount: &Path) -> Result<()> {
     if !is_link && (occupant(directory).is_some() || directory.symlink_metadata().is_ok()) {
         return Ok(());
     }
-    let (place, old) = (RootedPath::anywhere(directory)?, aside(directory).join("."));
+    let place = RootedPath::anywhere(&directory.with_file_name(""))?.join(directory.file_name().unwrap_or_default());
+    let old = aside(directory).join(".");
     let new = place.with_suffix(".holdfast-new");
     if new.find()?.is_some() {
         new.remove_tree()?;

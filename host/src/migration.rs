@@ -214,12 +214,13 @@ fn obstacles(running: &Config, future: &Config) -> Result<Vec<String>> {
                 escape::path(file)
             ));
         }
-        let faults = preflight::unit(
+        let faults = preflight::unit_among(
             &Unit {
                 links: Vec::new(),
                 binds: Vec::new(),
                 ..unit.clone()
             },
+            &future.units,
             directory,
         )
         .faults;

@@ -15,9 +15,9 @@ pub(crate) enum Lookup {
     Unknown,
 }
 
-/// Follows the symbolic links in `path`, but stops when the path enters `mount`.
-pub(crate) fn look_up(path: &Path, mount: &Path) -> Lookup {
-    let mounts = [mount.to_owned(), resolve_parent(mount)];
+/// Follows the symbolic links in `path`, but stops when the path enters the mount or a bind.
+pub(crate) fn look_up(path: &Path, replicated: &[PathBuf]) -> Lookup {
+    let mounts = Vec::from_iter(replicated.iter().flat_map(|it| [it.clone(), resolve_parent(it)]));
     let (mut reached, mut rest, mut links) = (PathBuf::new(), path.to_owned(), 0);
     loop {
         let mut parts = rest.components();
@@ -117,8 +117,8 @@ pub fn kind(found: &Metadata) -> &'static str {
 }
 
 /// Checks that the kernel can execute `program`, including the interpreter of a script.
-pub(super) fn executable(program: &Path, mount: &Path) -> Result<(), String> {
-    let fault = match look_up(program, mount) {
+pub(super) fn executable(program: &Path, replicated: &[PathBuf]) -> Result<(), String> {
+    let fault = match look_up(program, replicated) {
         Lookup::Unknown => return Ok(()),
         Lookup::Missing => "does not exist on this machine".to_owned(),
         Lookup::Found(found) if !found.is_file() => format!("is {}", kind(&found)),
@@ -126,7 +126,7 @@ pub(super) fn executable(program: &Path, mount: &Path) -> Result<(), String> {
         Lookup::Found(_) if is_on_noexec(program) => "is on a file system that is mounted with noexec".to_owned(),
         Lookup::Found(_) => match interpreter(program) {
             Some(name) if name.ends_with('\r') => "has Windows line endings; convert it with `dos2unix`".to_owned(),
-            Some(name) if matches!(look_up(Path::new(&name), mount), Lookup::Missing) => {
+            Some(name) if matches!(look_up(Path::new(&name), replicated), Lookup::Missing) => {
                 format!("needs the interpreter {name:?}, and that does not exist")
             }
             _ => return Ok(()),

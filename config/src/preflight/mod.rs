@@ -29,16 +29,23 @@ pub struct Fault {
 pub struct Checked {
     pub faults: Vec<Fault>,
     programs: Vec<PathBuf>,
+    /// What lies below these is on the mount, although a standby has other files there.
+    binds: Vec<PathBuf>,
 }
 
 impl Checked {
     /// Returns a value that changes when a program, script or service file is replaced.
     pub fn stamp(&self, mount: &Path) -> String {
-        let stamp = |path: &PathBuf| match look_up(path, mount) {
+        let replicated = &self.replicated(mount);
+        let stamp = |path: &PathBuf| match look_up(path, replicated) {
             Lookup::Found(found) => format!("{}:{}.{} ", found.size(), found.mtime(), found.mtime_nsec()),
             Lookup::Missing | Lookup::Unknown => "- ".to_owned(),
         };
         self.programs.iter().map(stamp).collect()
+    }
+
+    fn replicated(&self, mount: &Path) -> Vec<PathBuf> {
+        [&[mount.to_owned()], &self.binds[..]].concat()
     }
 
     fn note(&mut self, key: &'static str, outcome: Result<(), String>) {
@@ -53,27 +60,37 @@ impl Checked {
         let Some(program) = words.first().map(Path::new) else {
             return;
         };
-        if let Err(message) = is_split(words, mount) {
+        let replicated = &self.replicated(mount);
+        if let Err(message) = is_split(words, replicated) {
             return self.faults.push(Fault {
                 key,
                 message,
                 quotes_arguments: true,
             });
         }
-        self.note(key, executable(program, mount));
+        self.note(key, executable(program, replicated));
         self.programs.push(program.to_owned());
         let name = program.file_name().unwrap_or_default().to_string_lossy();
         if INTERPRETERS.contains(&name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.'))
             && let Some(script) = words.get(1).map(Path::new).filter(|script| script.is_absolute())
         {
-            self.note(key, regular_file("a script", script, mount));
+            self.note(key, regular_file("a script", script, replicated));
             self.programs.push(script.to_owned());
         }
     }
 }
 
 pub fn unit(unit: &Unit, mount: &Path) -> Checked {
-    let mut checked = Checked::default();
+    unit_among(unit, std::slice::from_ref(unit), mount)
+}
+
+/// Checks one of these units, whose files may be in the `binds` of any of them.
+pub fn unit_among(unit: &Unit, all: &[Unit], mount: &Path) -> Checked {
+    let mut checked = Checked {
+        binds: all.iter().flat_map(|unit| unit.binds.clone()).collect(),
+        ..Checked::default()
+    };
+    let replicated = &checked.replicated(mount);
     for (key, words) in unit.commands() {
         checked.command(key, words, mount);
     }
@@ -87,7 +104,7 @@ pub fn unit(unit: &Unit, mount: &Path) -> Checked {
         UnitControl::Command { .. } => {}
         UnitControl::Systemd { unit } => systemd::check(unit, mount, &mut checked),
         UnitControl::Compose(compose) => {
-            checked.note("compose", regular_file("a compose file", &compose.file, mount));
+            checked.note("compose", regular_file("a compose file", &compose.file, replicated));
             checked.note("compose", compose_program());
             checked.note(
                 if compose.docker_socket.is_some() {
@@ -103,7 +120,7 @@ pub fn unit(unit: &Unit, mount: &Path) -> Checked {
             let root = std::env::var_os("OCF_ROOT").filter(|root| !root.is_empty());
             let root = root.map_or_else(|| "/usr/lib/ocf".into(), PathBuf::from);
             let agent = root.join("resource.d").join(&ocf.provider).join(&ocf.agent);
-            checked.note("ocf", executable(&agent, mount));
+            checked.note("ocf", executable(&agent, replicated));
             checked.programs.push(agent);
         }
     }
@@ -122,13 +139,13 @@ pub fn vip(vip: &Vip, mount: &Path) -> Checked {
     checked
 }
 
-fn is_split(words: &[String], mount: &Path) -> Result<(), String> {
+fn is_split(words: &[String], replicated: &[PathBuf]) -> Result<(), String> {
     let program = &words[0];
     let parts: Vec<&str> = program.split_whitespace().collect();
     let is_command_line = parts.len() > 1
-        && match look_up(Path::new(program), mount) {
+        && match look_up(Path::new(program), replicated) {
             Lookup::Found(_) => false,
-            Lookup::Missing => words.len() == 1 || matches!(look_up(Path::new(parts[0]), mount), Lookup::Found(_)),
+            Lookup::Missing => words.len() == 1 || matches!(look_up(Path::new(parts[0]), replicated), Lookup::Found(_)),
             Lookup::Unknown => parts[1..].iter().any(|part| part.starts_with('-')),
         };
     if !is_command_line {
@@ -141,8 +158,8 @@ fn is_split(words: &[String], mount: &Path) -> Result<(), String> {
     ))
 }
 
-fn regular_file(what: &str, file: &Path, mount: &Path) -> Result<(), String> {
-    let fault = match look_up(file, mount) {
+fn regular_file(what: &str, file: &Path, replicated: &[PathBuf]) -> Result<(), String> {
+    let fault = match look_up(file, replicated) {
         Lookup::Missing => "does not exist on this machine".to_owned(),
         Lookup::Found(found) if !found.is_file() => format!("is {}", kind(&found)),
         _ => return Ok(()),

@@ -106,7 +106,11 @@ fn check_settings(files: Vec<PathBuf>, mount: &Path, checked: &mut Checked) {
     for file in values("EnvironmentFile").into_iter().filter(is_fixed_path) {
         checked.note(
             KEY,
-            regular_file("the service's environment file", Path::new(file), mount),
+            regular_file(
+                "the service's environment file",
+                Path::new(file),
+                &checked.replicated(mount),
+            ),
         );
     }
     let name = |key| {

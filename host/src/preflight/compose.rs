@@ -12,7 +12,8 @@ pub fn remarks(config: &Config, unit: &Unit) -> Option<Remarks> {
     let (UnitControl::Compose(compose), mount) = (&unit.control, &config.mount.path) else {
         return None;
     };
-    if compose.file.starts_with(mount) {
+    let replicated = Vec::from_iter(links(&config.units).into_iter().chain(binds(&config.units)));
+    if replicated.iter().chain([mount]).any(|it| compose.file.starts_with(it)) {
         return None;
     }
     let variables = config
@@ -37,6 +38,5 @@ pub fn remarks(config: &Config, unit: &Unit) -> Option<Remarks> {
         output(&words.concat()).ok()
     };
     let text = resolve(&["docker", "compose"]).or_else(|| resolve(&["docker-compose"]))?;
-    let replicated = Vec::from_iter(links(&config.units).into_iter().chain(binds(&config.units)));
     Some(review(&text, unit, mount, &replicated))
 }

@@ -17,7 +17,10 @@ impl Machine<'_> {
             return;
         }
         for (index, unit) in config.units.iter().enumerate() {
-            self.report_all(&format!("unit[{index}]"), preflight::unit(unit, &config.mount.path));
+            self.report_all(
+                &format!("unit[{index}]"),
+                preflight::unit_among(unit, &config.units, &config.mount.path),
+            );
         }
         if let Some(vip) = &config.vip {
             self.report_all("vip", preflight::vip(vip, &config.mount.path));

@@ -36,7 +36,7 @@ impl Needs {
                 format!("unit {}", unit.name),
                 unit.name.as_str(),
                 unit.critical,
-                preflight::unit(unit, &self.mount),
+                preflight::unit_among(unit, &self.units, &self.mount),
             )
         });
         let vip = self

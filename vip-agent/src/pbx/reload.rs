@@ -89,7 +89,14 @@ fn read_units(started_with: &Config, in_use: &[Unit]) -> Result<Vec<Unit>, Strin
     // A mistyped path would otherwise stop a working unit and cause a failover.
     for unit in found.units.iter().filter(|_| !started_with.never_serves()) {
         let is_new = |program: &&Path| !in_use.iter().flat_map(programs).any(|known| known == *program);
-        let is_local = |program: &&Path| !program.starts_with(&started_with.mount.path);
+        let replicated = || {
+            found
+                .units
+                .iter()
+                .flat_map(|unit| &unit.binds)
+                .chain([&started_with.mount.path])
+        };
+        let is_local = |program: &&Path| !replicated().any(|it| program.starts_with(it));
         for program in programs(unit).filter(is_new).filter(is_local) {
             check_program(program)
                 .map_err(|error| format!("{file}: unit {}: cannot run {}: {error}", unit.name, program.display()))?;

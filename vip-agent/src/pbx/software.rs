@@ -85,6 +85,7 @@ impl Surveyor {
         let surveys = units.members.iter().map(|member| Survey {
             unit: member.config.clone(),
             runner: member.runner.clone(),
+            binds: units.binds.clone(),
             mount: self.mount.clone(),
             paths: Vec::from_iter(
                 member
@@ -210,6 +211,7 @@ fn notice(unit: &str, problem: Problem, earlier: &[Notice]) -> Notice {
 struct Survey {
     unit: Unit,
     runner: Arc<Runner>,
+    binds: Arc<Binds>,
     mount: PathBuf,
     /// Each compared path, with its key.
     paths: Vec<(String, PathBuf, Option<Digest>)>,
@@ -221,7 +223,7 @@ impl Survey {
         let mut found = runner.survey_version().await;
         if let Some(compose) = runner.compose() {
             // A file on the mount can be read only where the unit runs.
-            let is_local = !compose.file().starts_with(&self.mount);
+            let is_local = !self.binds.contains(compose.file());
             if is_local || compose.runs().await.unwrap_or(false) {
                 compose.refresh().await;
             }
@@ -253,6 +255,7 @@ impl Survey {
         }
         for (key, path, known) in &mut self.paths {
             let (root, mount, earlier) = (path.clone(), self.mount.clone(), known.take());
+            let mount = if self.binds.contains(path) { path.clone() } else { mount };
             let digest = spawn_blocking(move || Digest::of(&root, &mount, earlier)).await;
             found.software.push(Software {
                 key: key.clone(),

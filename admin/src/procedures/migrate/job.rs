@@ -34,6 +34,9 @@ const PEERS_WITHIN: Duration = Duration::from_secs(3);
 #[derive(Serialize, Deserialize)]
 pub(in crate::procedures) struct Job {
     pub(super) data: Data,
+    /// Those of its directories that the operator has not named.
+    #[serde(default)]
+    pub(super) discovered: Vec<PathBuf>,
     /// This node's future configuration.
     pub(super) text: String,
     /// The mount path during the import.
@@ -71,6 +74,7 @@ impl Job {
             old: OldPbx::default(),
             accept: false,
             is_conversion: false,
+            discovered: Vec::new(),
             volumes: BTreeMap::new(),
             is_confirmed,
             files: request.files,

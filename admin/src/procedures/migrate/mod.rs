@@ -51,7 +51,8 @@ impl Migration<'_> {
             if let live::Job::Migrate(job) = &earlier.job
                 && !job.is_conversion
             {
-                ensure_same(data, job.data.directories(), !cx.is_dry_run)?;
+                let named = job.data.directories().iter().filter(|it| !job.discovered.contains(it));
+                ensure_same(data, &Vec::from_iter(named), !cx.is_dry_run)?;
             }
             cx.say("Continuing the unfinished migration. Options do not change it.");
             return session.resume(earlier);
@@ -80,6 +81,12 @@ impl Migration<'_> {
         };
         let mut job = Job::new(data.clone(), &config, request, cx.is_confirmed || cx.is_dry_run);
         (job.accept, job.with_classes) = (self.accept, self.with_classes.clone());
+        job.discovered = Vec::from_iter(
+            data.directories()
+                .iter()
+                .filter(|it| !self.data.directories().contains(it))
+                .cloned(),
+        );
         let mut found = Vec::new();
         if stage == Stage::Import {
             cx.say(&format!("The cluster takes in {}.", data.names(Path::to_owned)));
@@ -129,12 +136,7 @@ impl Migration<'_> {
 
 fn ensure_same(data: &Data, begun: &[impl AsRef<Path>], may_continue: bool) -> Result<()> {
     ensure!(
-        // The first run may have discovered further directories.
-        may_continue
-            && data
-                .directories()
-                .iter()
-                .all(|it| begun.iter().any(|other| other.as_ref() == it)),
+        may_continue && begun.iter().map(AsRef::as_ref).eq(data.directories()),
         "the migration of {} is unfinished. Run `holdfast procedure continue`, or repeat the command with the same directories",
         words::list(&Vec::from_iter(begun.iter().map(|it| escape::path(it.as_ref()))))
     );

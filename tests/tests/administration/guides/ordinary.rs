@@ -28,7 +28,7 @@ fn wait_ok(active: &Machine) {
 
 #[test]
 fn links_become_binds_and_then_updates_stops_and_versions_work() {
-    let machines = Machines::boot(ADDRESSES, VIP).unwrap();
+    let machines = Machines::boot_empty(ADDRESSES, VIP).unwrap();
     let [n1, n2, n3] = install(&machines);
     for machine in machines.all() {
         sh(machine, PACKAGE);

@@ -74,7 +74,7 @@ fn starts(node: &Node) -> Vec<String> {
 }
 
 fn write_version(node: &Node, version: &str) {
-    crate::common::write_synced(&node.mnt().join("pbx/VERSION"), version.as_bytes());
+    fs::write(node.mnt().join("pbx/VERSION"), version).unwrap();
 }
 
 fn wait_ok(node: &Node) {
@@ -143,7 +143,7 @@ fn a_cut_at_any_step_of_an_upgrade_starts_no_software_on_other_data() {
             assert!(try_holdfast(&active, "pbx start").is_err() && try_holdfast(&active, "pbx restart").is_err());
             assert!(cluster.engine(&active).running().is_empty());
             wait(&active, "both images", || {
-                let status = crate::common::status(&active);
+                let status = status(&active);
                 status.contains("holdfast pbx accept")
                     && !status.contains("software-differs")
                     && !status.contains("lacks")

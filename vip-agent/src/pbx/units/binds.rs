@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use holdfast_beneath::RootedPath;
-use holdfast_config::binds::{Mounts, detach_dead};
+use holdfast_config::binds::{Mounts, detach, detach_dead};
 use holdfast_config::preflight::files::is_linked;
 use holdfast_config::{Unit, UnitControl, atomic_file, link_target};
 use tracing::{info, warn};
@@ -51,6 +51,14 @@ impl Binds {
 
     pub(super) fn mount(&self) -> &Path {
         &self.mount
+    }
+
+    /// Returns true for a path that only the active node can read.
+    pub(crate) fn contains(&self, path: &Path) -> bool {
+        self.replicated()
+            .iter()
+            .chain([&self.mount])
+            .any(|it| path.starts_with(it))
     }
 
     /// Returns the links and binds of all units.
@@ -119,7 +127,7 @@ impl Binds {
         let mut problems = Vec::new();
         if self.cluster.is_fenced() && !self.of(|_| true).is_empty() {
             let _changing = lock(&self.changing);
-            if let Err(error) = detach_dead().and_then(|()| self.mark()) {
+            if let Err(error) = detach_dead(&self.replicated()).and_then(|()| self.mark()) {
                 warn!(%error, "cannot detach the replicated directories");
             }
         } else if self.cluster.is_writable() {
@@ -142,7 +150,6 @@ impl Binds {
         let _changing = lock(&self.changing);
         let mut failures = Vec::new();
         let missing = self.missing(is_chosen);
-        let detached = if missing.is_empty() { Ok(()) } else { detach_dead() };
         for (position, (unit, path)) in missing.iter().enumerate() {
             if missing[..position].iter().all(|(_, earlier)| earlier != path)
                 && let Err(error) = self.bind(path)
@@ -154,7 +161,7 @@ impl Binds {
                 ));
             }
         }
-        if let Err(error) = detached.and_then(|()| self.mark()) {
+        if let Err(error) = self.mark() {
             warn!(%error, "cannot bring the binds up to date");
         }
         failures
@@ -165,7 +172,9 @@ impl Binds {
         let source = RootedPath::open_root(&self.mount)?
             .join(link_target(Path::new(""), path))
             .open_directory()?;
-        let local = RootedPath::anywhere(path)?;
+        // A restore replaces a directory, and the bind of the previous one would stay underneath.
+        detach(path)?;
+        let local = RootedPath::anywhere(&path.with_file_name(""))?.join(path.file_name().unwrap_or_default());
         local.create_directories(&mut |new| new.set_directory_access((0, 0), 0o755))?;
         let target = local.open_directory()?;
         let name = |file: &fs::File| format!("/proc/self/fd/{}", file.as_raw_fd());
