@@ -177,7 +177,7 @@ pub fn is_healthy(agent: &AgentReport) -> bool {
 }
 
 /// Returns why Holdfast does not start a critical unit, if a stop by hand or an unfinished upgrade keeps it down.
-pub fn kept_down(agent: &AgentReport) -> Option<&str> {
+pub(crate) fn kept_down(agent: &AgentReport) -> Option<&str> {
     let mut down = agent
         .units
         .iter()

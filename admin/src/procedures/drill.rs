@@ -53,6 +53,10 @@ fn fail(cx: &Context<'_>, active: String) -> Result<DrillResult> {
             error => error.to_string(),
         };
     }
+    let status = cx.status().unwrap_or_default();
+    if let Some(why) = kept_down(&Cluster::of(&status)).filter(|_| result.failure.is_empty()) {
+        result.failure = why;
+    }
     cx.console.show_drill(&result);
     Ok(result)
 }
@@ -189,14 +193,13 @@ impl Tour {
     }
 }
 
+fn kept_down(cluster: &Cluster<'_>) -> Option<String> {
+    crate::outcome::kept_down(cluster.active()?.agent()?).map(str::to_owned)
+}
+
 fn is_possible(cluster: &Cluster<'_>) -> State {
     let mut found = Vec::new();
-    let is_kept_down = cluster
-        .active()
-        .and_then(|node| node.agent())
-        .and_then(crate::outcome::kept_down)
-        .is_some();
-    if cluster.order(orders::STOP).is_some() || is_kept_down {
+    if cluster.order(orders::STOP).is_some() || kept_down(cluster).is_some() {
         found.push("a stopped PBX proves nothing, so run `holdfast pbx start` first".to_owned());
     }
     found.extend(cluster::no_maintenance(cluster).obstacle().map(str::to_owned));

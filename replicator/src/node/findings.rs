@@ -101,7 +101,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             // A node that has just started cannot vote yet, so no leader could transfer the role to it.
             .with_if(!self.core.has_settled() && !self.core.is_leader(), Finding::Starting);
         if self.has_role() {
-            findings.while_active()
+            let is_left_alone = findings.contains(Finding::LeftAlone);
+            findings.while_active().with_if(is_left_alone, Finding::LeftAlone)
         } else {
             findings
         }

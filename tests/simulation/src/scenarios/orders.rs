@@ -54,6 +54,9 @@ pub fn only_a_better_node_takes_over(world: &mut World) {
 
 pub fn a_pin_holds_until_the_agent_is_lost(world: &mut World) {
     let (active, one, other) = world.serve_with_register();
+    world.set_findings(active, Findings::NONE.with(Finding::LeftAlone).with(Finding::LinkDown));
+    world.expect_no_move(2 * SECOND);
+    world.set_findings(active, Findings::NONE);
     world.find(one, Finding::OtherSoftware);
     world.find(other, Finding::OtherSoftware);
     world.run_for(SECOND);
