@@ -1,17 +1,19 @@
 //! Gives a node a real directory at each of the units' `binds`, for the time in which it is a standby.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use holdfast_beneath::RootedPath;
 use holdfast_config::preflight::files::is_linked;
 use holdfast_fuse_mount::{Occupant, occupant};
+use holdfast_proto::control::SharedFile;
 use rustix::fs::RenameFlags;
 
 use crate::migration::{aside, is_vacated, move_aside};
-use crate::run;
+use crate::{escape, files, run};
 
 /// The packages' own files are below these directories, and their scripts expect to find them.
 const COPIED: [&str; 2] = ["/etc", "/usr"];
@@ -75,9 +77,61 @@ pub(crate) fn create(directory: &Path, mount: &Path) -> Result<()> {
     Ok(place.sync_parent()?)
 }
 
+/// Returns the directories and what is in them, each file with its size in place of its contents.
+pub fn list(directories: &[PathBuf]) -> Vec<SharedFile> {
+    let (mut pending, mut listed) = (directories.to_vec(), Vec::new());
+    while let Some(path) = pending.pop() {
+        let Ok(found) = path.symlink_metadata() else { continue };
+        if found.is_dir() {
+            pending.extend(files::entries(&path));
+        }
+        listed.push(SharedFile {
+            path: path.to_string_lossy().into_owned(),
+            contents: if found.is_file() {
+                found.len().to_be_bytes().into()
+            } else {
+                Vec::new()
+            },
+            ..SharedFile::default()
+        });
+    }
+    listed
+}
+
+/// Fails if this node has files in the listed directories that `source` lacks. The binds would hide them.
+pub(crate) fn ensure_nothing_is_hidden(listed: &[SharedFile], binds: &BTreeSet<PathBuf>, source: &str) -> Result<()> {
+    let theirs = BTreeSet::from_iter(listed.iter().map(|it| (Path::new(&it.path), &it.contents)));
+    let directories = Vec::from_iter(
+        binds
+            .iter()
+            .filter(|it| theirs.iter().any(|(path, _)| path == it))
+            .cloned(),
+    );
+    let mut hidden = list(&directories);
+    hidden.retain(|it| !it.contents.is_empty() && !theirs.contains(&(Path::new(&it.path), &it.contents)));
+    ensure!(
+        hidden.is_empty(),
+        "it has files that are missing or different on {source}, such as {}. Copy them to {source}, or switch over and \
+         convert there. With --accept, the cluster goes on without them",
+        escape::path(&hidden[0].path)
+    );
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_that_a_bind_would_hide_is_named() {
+        let top = tempfile::tempdir().unwrap();
+        let directories = [top.path().to_owned()];
+        let listed = list(&directories);
+        let check = || ensure_nothing_is_hidden(&listed, &directories.clone().into(), "n1");
+        check().unwrap();
+        fs::write(top.path().join("prompt.wav"), "").unwrap();
+        assert!(check().unwrap_err().to_string().contains("prompt.wav"));
+    }
 
     #[test]
     fn only_the_node_with_the_data_sets_it_aside_and_only_once() {

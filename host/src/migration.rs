@@ -13,6 +13,7 @@ use rustix::mount::{UnmountFlags, mount_bind_recursive, unmount};
 
 use super::{files, likeness, local_directories, mounts, run};
 use crate::escape;
+pub use crate::local_directories::list;
 use crate::preflight::find_program;
 use crate::preflight::network::{interfaces, vip_interface};
 
@@ -66,6 +67,13 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
     let future = holdfast_config::parse_without_keys(file, &request.text)?;
     let (directory, bound) = (&future.mount.path, binds(own_units(running, &future)));
     if request.only_unlink {
+        if request.check_only && future.this != running.this {
+            local_directories::ensure_nothing_is_hidden(
+                &request.files,
+                &bound,
+                &future.cluster.nodes[future.this].name,
+            )?;
+        }
         return unlink(&bound, directory, request.check_only);
     }
     let (edited, _) = edit::with_values(

@@ -142,6 +142,24 @@ fn a_stopped_service_stays_stopped_while_the_others_are_supervised() {
 }
 
 #[test]
+fn a_stop_and_a_start_count_before_any_check_has_seen_them() {
+    let mut world = World::new(1).activated();
+    for (intervention, runs_elsewhere) in [(Intervention::Stop(1), false), (Intervention::Restart, true)] {
+        // What was started has crashed at once.
+        world.running[0] = false;
+        world.step(Event::Intervened {
+            unit: 0,
+            service: None,
+            intervention,
+        });
+        world.hear(Role::Active, TERM, 1500);
+        assert_eq!(world.successor(World::new(1)).running, [runs_elsewhere]);
+    }
+    world.serve(2000);
+    assert_eq!(world.state(0), "healthy");
+}
+
+#[test]
 fn nothing_starts_during_an_unfinished_upgrade() {
     let mut world = World::new(1);
     world.records.insert("upgrade/u0".to_owned(), "why".to_owned());
@@ -193,6 +211,10 @@ fn a_stop_without_a_quorum_holds_in_this_role_only() {
         }
         world.pass_leased(Role::Active, if is_same_role { TERM } else { TERM + 2 }, 5000);
         assert_eq!(world.running, [!is_same_role]);
+        assert_eq!(world.successor(World::new(1)).running, [true]);
+        world.order_start();
+        world.pass_leased(Role::Active, if is_same_role { TERM } else { TERM + 2 }, 1000);
+        assert_eq!(world.running, [true]);
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! 1. A part that somebody is restarting, or that a package update has stopped, is left alone until that ends. Only this
 //!    node knows of it, so a failover starts the part.
-//! 2. Any other stop stays in force until the part runs again, an operator starts it, or the unit's limit has passed.
+//! 2. Any other stop stays in force until somebody starts the part, by whichever tool, or the unit's limit has passed.
 //!    The active node records it, so it outlasts a failover. A stop without a quorum ends with the role.
 //! 3. A stop in force only prevents starts. It never stops anything, so an outdated record does no harm to a running PBX.
 //! 4. Nothing of a unit is started while an upgrade of its data is unfinished.
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::track::Step;
 use super::unit::{Intervention, UnitPolicy};
 use crate::clock::{BootMs, Now, UnixMs};
-use crate::lease::Facts;
+use crate::lease::{Facts, Role};
 
 /// The name of the part that is the unit as a whole.
 pub(super) const WHOLE: &str = "";
@@ -27,11 +27,15 @@ pub(super) const WHOLE: &str = "";
 struct Stop {
     node: String,
     unix_ms: u64,
+    /// It was made without a quorum, and is not recorded.
+    #[serde(skip)]
+    is_local: bool,
 }
 
 #[derive(Default)]
 pub(super) struct Interventions {
     node: String,
+    has_quorum: bool,
     stops: BTreeMap<String, Stop>,
     /// The cluster's copy of `stops`.
     recorded: BTreeMap<String, Stop>,
@@ -51,6 +55,7 @@ impl Interventions {
     /// Takes over what has changed in the cluster's records, and returns the parts whose stop has ended there.
     pub(super) fn hear_records(&mut self, unit: &str, facts: &Facts) -> Vec<String> {
         self.node.clone_from(&facts.node);
+        self.has_quorum = facts.role != Role::Suspended || facts.stalled;
         let upgrade = facts.records.get(&format!("{UPGRADE_RECORD}{unit}"));
         self.upgrade = upgrade.filter(|why| !why.is_empty()).cloned();
         let stop = |(key, value): (&String, &String)| {
@@ -72,10 +77,11 @@ impl Interventions {
 
     pub(super) fn changed_records(&self, unit: &str) -> Vec<(String, String)> {
         let parts = BTreeSet::from_iter(self.stops.keys().chain(self.recorded.keys()));
+        let shared = |part: &String| self.stops.get(part).filter(|stop| !stop.is_local);
         let changed = parts
             .into_iter()
-            .filter(|part| self.stops.get(*part) != self.recorded.get(*part));
-        let value = |part: &String| self.stops.get(part).map(|stop| serde_json::json!(stop).to_string());
+            .filter(|part| shared(part) != self.recorded.get(*part));
+        let value = |part: &String| shared(part).map(|stop| serde_json::json!(stop).to_string());
         changed
             .map(|part| (key(unit, part), value(part).unwrap_or_default()))
             .collect()
@@ -88,7 +94,15 @@ impl Interventions {
             Some(Intervention::Stop(number)) => {
                 if self.numbers.insert(part.to_owned(), number) != Some(number) && counts {
                     let (node, unix_ms) = (self.node.clone(), now.unix.0);
-                    self.stops.insert(part.to_owned(), Stop { node, unix_ms });
+                    let is_local = !self.has_quorum && !self.recorded.contains_key(part);
+                    self.stops.insert(
+                        part.to_owned(),
+                        Stop {
+                            node,
+                            unix_ms,
+                            is_local,
+                        },
+                    );
                 }
                 return;
             }
@@ -128,6 +142,14 @@ impl Interventions {
         })
     }
 
+    pub(super) fn end_local(&mut self) -> Vec<String> {
+        self.end(|_, stop| stop.is_local)
+    }
+
+    pub(super) fn is_stopped(&self, part: &str) -> bool {
+        self.stops.contains_key(part)
+    }
+
     fn end(&mut self, ends: impl Fn(&str, &Stop) -> bool) -> Vec<String> {
         let ended = self.stops.extract_if(.., |part, stop| ends(part, stop));
         ended.map(|(part, _)| part).collect()
@@ -164,10 +186,15 @@ impl Interventions {
     }
 
     fn describe_stops(&self, unit: &str) -> Option<String> {
-        let node = &self.stops.values().next()?.node;
+        let Stop { node, is_local, .. } = self.stops.values().next()?;
         let parts = name_parts(unit, self.stops.keys());
+        let scope = if *is_local {
+            ". There was no quorum, so a failover ends this"
+        } else {
+            ""
+        };
         Some(format!(
-            "somebody has stopped {parts} on {node}, through systemd or Docker"
+            "somebody has stopped {parts} on {node}, through systemd or Docker{scope}"
         ))
     }
 

@@ -134,6 +134,12 @@ pub enum Event {
         job: u64,
         outcome: Outcome,
     },
+    /// Somebody else has stopped a unit or one of its services, or with `Intervention::Restart` has started it.
+    Intervened {
+        unit: usize,
+        service: Option<String>,
+        intervention: Intervention,
+    },
     /// The operator stops this agent.
     Shutdown,
     /// This agent is about to be replaced by another.
@@ -514,6 +520,11 @@ impl Core {
             Event::Gate { works } => self.is_gated = works,
             Event::VipCommand { job, error } => self.commands.hear(now, job, error, &mut self.notices),
             Event::Unit { unit, job, outcome } => self.pbx.hear(now, unit, job, outcome, &mut self.notices),
+            Event::Intervened {
+                unit,
+                service,
+                intervention,
+            } => self.pbx.hear_intervention(now, unit, service.as_deref(), intervention),
             Event::Shutdown => self.hear_exit(now.boot, false),
             Event::Restart => self.hear_exit(now.boot, true),
         }

@@ -70,6 +70,9 @@ impl OrderTracker {
         if is_cleared || is_restarted || is_stopped_or_started || (old.maintenance && !new.maintenance) {
             pbx.forget_failures(now);
         }
+        if is_restarted || is_stopped_or_started || (old.maintenance && !new.maintenance) {
+            pbx.end_local_stops();
+        }
         if is_restarted || is_stopped_or_started {
             pbx.allow_start();
             self.stop_due |= is_restarted || new.stopped;

@@ -14,7 +14,7 @@ use super::Duty;
 use super::findings::Objection;
 use super::notices::Notices;
 use super::track::{Context, Step, Track};
-use super::unit::{Outcome, State, UnitPolicy, UnitReport};
+use super::unit::{Intervention, Outcome, State, UnitPolicy, UnitReport};
 use crate::clock::{BootMs, Now, UnixMs};
 use crate::lease::{Facts, Standing};
 
@@ -329,6 +329,17 @@ impl Pbx {
         {
             unit.hear(now, job, outcome, notices);
         }
+    }
+
+    pub(super) fn hear_intervention(&mut self, now: Now, id: usize, service: Option<&str>, intervention: Intervention) {
+        if let Some(unit) = self.units.iter_mut().find(|unit| unit.id == id) {
+            unit.hear_intervention(now, service, intervention);
+        }
+    }
+
+    /// The daemon ends the recorded stops with the same order.
+    pub(super) fn end_local_stops(&mut self) {
+        self.units.iter_mut().for_each(Track::end_local_stops);
     }
 
     fn step_unit(&mut self, index: usize, step: &mut Step<'_>) {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use holdfast_config::{edit, text};
-use holdfast_host::migration::{binds, links};
+use holdfast_host::migration::{binds, links, list};
 use holdfast_proto::setup::MigrateRequest;
 use holdfast_status::orders;
 use holdfast_status::view::Cluster;
@@ -39,15 +39,13 @@ pub fn convert_links(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool) -
         return Ok(Ended::Unchanged);
     }
     if !added.directories().is_empty() {
-        cx.say(&format!(
-            "The cluster also takes in {}, as this node has them.",
-            added.names(Path::to_owned)
-        ));
+        cx.say(&format!("The cluster also takes in {}.", added.names(Path::to_owned)));
     }
     jobs::warning(all.directories()).iter().for_each(|line| cx.say(line));
     let (text, _) = edit::with_links_as_binds(&config.file, &text::read(&config.file)?)?;
     let request = MigrateRequest {
         text: edit::with_binds(&config.file, &text, added.directories())?.0,
+        files: if accept { Vec::new() } else { list(added.directories()) },
         ..MigrateRequest::default()
     };
     let mut job = Job::new(added, &config, request, true);

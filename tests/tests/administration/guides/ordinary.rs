@@ -101,16 +101,19 @@ fn an_update_or_restart_of_the_active_node_moves_nothing(node: &Machine) {
 fn a_stop_outlasts_a_failover(machines: &Machines, node: &Machine) {
     sh(
         node,
-        &format!("systemctl stop pbx; sleep 2; {UPDATE}; sleep 3; ! systemctl is-active pbx || exit 1"),
+        &format!(
+            "systemctl stop pbx; systemctl restart vip-agent; {UPDATE}; sleep 3; ! systemctl is-active pbx || exit 1"
+        ),
     );
     let status = wait_output(node, "holdfast status || true", "! [unit-stopped]");
     assert!(status.starts_with("CRITICAL") && status.contains("holdfast drill"));
     assert!(sh(node, "holdfast why").contains("because somebody has stopped its PBX"));
     sh(
         node,
-        "systemctl kill --kill-whom main --signal STOP holdfast; systemctl mask --runtime holdfast; systemctl kill --kill-whom main --signal KILL holdfast",
+        "systemctl mask --runtime holdfast; systemctl kill --kill-whom main --signal KILL holdfast",
     );
-    let next = machines.wait_active_other_than(node.name()).unwrap();
+    let is_active = |machine: &&Machine| machine.try_run("holdfast if-active").is_ok();
+    let next = wait_for("a failover", PATIENCE, || Ok(machines.all().iter().find(is_active))).unwrap();
     wait_output(node, IS_LOCAL, "local");
     sh(node, "systemctl unmask --runtime holdfast; systemctl start holdfast");
     wait_output(next, "holdfast status || true", "! [unit-stopped]");
@@ -128,7 +131,10 @@ fn a_held_service_is_not_thawed_for_good(machines: &Machines, node: &Machine) {
             .iter()
             .for_each(|it| machines.set_link(it.name(), is_up).unwrap())
     };
-    let freezer = "/sys/fs/cgroup/system.slice/pbx.service/cgroup.freeze";
+    let freezer = sh(
+        node,
+        "find /sys/fs/cgroup -path '*/pbx.service/cgroup.freeze' | grep -m1 .",
+    );
     set_links(false);
     wait_output(node, &format!("cat {freezer}"), "1");
     sh(node, &format!("echo 0 >{freezer}"));
@@ -163,6 +169,8 @@ fn another_version_serves_only_when_it_is_accepted(active: &Machine, standby: &M
     update.finish(0);
     sh(
         standby,
-        "sleep 3; ! systemctl is-active pbx || exit 1; holdfast pbx accept 3; systemctl is-active pbx",
+        "sleep 3; ! systemctl is-active pbx || exit 1; holdfast pbx accept 3; systemctl is-active pbx
+        echo 4 >/etc/pbx-version; systemctl restart pbx",
     );
+    wait_output(standby, "holdfast status || true", "but its data has 4");
 }

@@ -4,13 +4,30 @@ use super::{Step, Track};
 use crate::clock::Now;
 use crate::core::Goal;
 use crate::core::interventions::WHOLE;
-use crate::core::unit::{Check, Seen, State};
+use crate::core::unit::{Check, Intervention, Seen, State};
 use crate::lease::Facts;
 
 impl Track {
     pub(in crate::core) fn hear_stops(&mut self, facts: &Facts) {
         let ended = self.interventions.hear_records(&self.policy.name, facts);
         self.start_again(&ended);
+    }
+
+    pub(in crate::core) fn end_local_stops(&mut self) {
+        let ended = self.interventions.end_local();
+        self.start_again(&ended);
+    }
+
+    /// A stop is recorded without waiting for a check, because a switchover or a reboot may follow it at once.
+    pub(in crate::core) fn hear_intervention(&mut self, now: Now, service: Option<&str>, intervention: Intervention) {
+        let part = service.unwrap_or(WHOLE);
+        let is_news = matches!(intervention, Intervention::Stop(_)) || self.interventions.is_stopped(part);
+        if is_news {
+            self.interventions
+                .observe(part, Some(intervention), true, self.goal != Goal::Kill, now);
+            // A check that is under way may have seen the earlier state.
+            (self.episode.probe, self.episode.probed) = (None, None);
+        }
     }
 
     pub(super) fn observe_interventions(&mut self, check: &Check, now: Now) {

@@ -135,6 +135,8 @@ struct Slot {
     job: Option<JoinHandle<()>>,
     /// The restarts of services, and the freeze or thaw, that are under way.
     side_jobs: Vec<JoinHandle<()>>,
+    /// Reports the stops and starts that others ask for.
+    watcher: JoinHandle<()>,
 }
 
 impl Units {
@@ -152,7 +154,18 @@ impl Units {
     /// Adds the units that are new.
     pub(crate) fn extend(&mut self, units: &UnitSet) {
         for member in &units.members {
+            let (unit, runner, events) = (member.id, member.runner.clone(), self.events.clone());
+            let report = move |service, intervention| {
+                drop(events.send(Event::Intervened {
+                    unit,
+                    service,
+                    intervention,
+                }))
+            };
             self.slots.entry(member.id).or_insert_with(|| Slot {
+                watcher: self
+                    .runtime
+                    .spawn(async move { runner.watch_interventions(report).await }),
                 runner: member.runner.clone(),
                 job: None,
                 side_jobs: Vec::new(),
@@ -168,7 +181,7 @@ impl Units {
         self.slots = kept;
         for slot in retired.into_values() {
             // A `stop` or `kill` command that is still running must not reach the unit's successor.
-            slot.job.iter().for_each(JoinHandle::abort);
+            slot.job.iter().chain([&slot.watcher]).for_each(JoinHandle::abort);
             // Dropping a runner removes its cgroup, which can wait for the kernel.
             self.runtime.spawn_blocking(move || drop(slot));
         }

@@ -17,7 +17,7 @@ use super::setting::Setting;
 use super::systemd::Systemd;
 use super::version::Version;
 use super::{Binds, Environment, Places, Problem};
-use crate::core::{Check, Outcome, Seen, Verb};
+use crate::core::{Check, Intervention, Outcome, Seen, Verb};
 use crate::error::{Error, Result};
 use crate::pbx::probes;
 use crate::pbx::software::Surveyed;
@@ -330,6 +330,30 @@ impl Runner {
         }
         self.is_adopted.store(true, Ordering::Relaxed);
         Ok(runs)
+    }
+
+    /// Reports each stop that others ask for, and as `Intervention::Restart` each start.
+    pub(super) async fn watch_interventions(&self, report: impl Fn(Option<String>, Intervention)) {
+        match &self.control {
+            Control::Systemd(systemd) => {
+                let mut watch = systemd.watch_requests();
+                loop {
+                    let request = watch.next().await;
+                    report(None, request);
+                    let has_started = request == Intervention::Restart;
+                    self.version
+                        .hear(&self.settings.get(), &self.environment, has_started)
+                        .await;
+                }
+            }
+            Control::Compose(compose) => {
+                let mut requests = compose.news();
+                while let Some((service, request)) = requests.recv().await {
+                    report(Some(service), request);
+                }
+            }
+            Control::Command(_) | Control::Ocf(_) => {}
+        }
     }
 
     /// This comes last, so that it explains whatever the check has seen.

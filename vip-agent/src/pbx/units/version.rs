@@ -1,6 +1,6 @@
 //! Keeps a unit from opening data of another major version than its software's. These rules apply on the active node:
 //!
-//! 1. The version that runs first is recorded as that of the data.
+//! 1. The version that runs first is recorded as that of the data, and so is any with which systemd starts the unit.
 //! 2. If the software changes here and the unit goes down, a package's script may convert the data. The upgrade is then
 //!    unfinished, until somebody starts the unit by hand or accepts a version.
 //!
@@ -41,6 +41,7 @@ fn decide(recorded: &str, installed: &str, before: &str, is_upgrading: bool, run
 pub(super) struct Version {
     cluster: Arc<ClusterView>,
     matched: Mutex<String>,
+    last_read: Mutex<Option<String>>,
 }
 
 impl Version {
@@ -48,6 +49,28 @@ impl Version {
         Self {
             cluster,
             matched: Mutex::default(),
+            last_read: Mutex::default(),
+        }
+    }
+
+    /// The last version stands in for one that cannot be read in time, as under load or during a hold.
+    async fn read(&self, unit: &Unit, environment: &Environment) -> Result<Option<String>> {
+        let (outcome, mut last) = (installed(unit, environment).await, lock(&self.last_read));
+        match outcome {
+            Err(Error::CommandSlow { .. }) if last.is_some() => Ok(last.clone()),
+            outcome => outcome.inspect(|version| last.clone_from(version)),
+        }
+    }
+
+    /// Takes in a stop or a start, which may be over before the next survey.
+    pub(super) async fn hear(&self, unit: &Unit, environment: &Environment, has_started: bool) {
+        match self.read(unit, environment).await {
+            Ok(Some(installed)) if has_started && self.cluster.is_active() => {
+                self.cluster.record(format!("{VERSION_RECORD}{}", unit.name), installed);
+                self.cluster.record_upgrade(&unit.name, String::new());
+            }
+            Ok(Some(installed)) => drop(self.follow(&unit.name, &installed, false)),
+            Ok(None) | Err(_) => {}
         }
     }
 
@@ -80,7 +103,7 @@ impl Version {
 
     /// A version that cannot be read is reported by the survey, and keeps no PBX down.
     pub(super) async fn check_start(&self, unit: &Unit, environment: &Environment) -> Result<()> {
-        let Ok(Some(installed)) = installed(unit, environment).await else {
+        let Ok(Some(installed)) = self.read(unit, environment).await else {
             return Ok(());
         };
         match self.follow(&unit.name, &installed, false) {
@@ -98,7 +121,7 @@ impl Version {
         runs: impl Future<Output = Result<bool>>,
     ) -> Surveyed {
         let (mut found, name) = (Surveyed::default(), &unit.name);
-        let installed = match installed(unit, environment).await {
+        let installed = match self.read(unit, environment).await {
             Ok(Some(installed)) => installed,
             Ok(None) => return found,
             Err(error) => {
@@ -167,7 +190,7 @@ async fn installed(unit: &Unit, environment: &Environment) -> Result<Option<Stri
         .find(|server| is_mysql && Path::new(server).exists())
     {
         Some(server) => {
-            let words = [(*server).to_owned(), "--version".to_owned()];
+            let words = [*server, "--no-defaults", "--version"].map(str::to_owned);
             Ok(mysql_series(
                 &output_of(&words, environment, unit.health_timeout).await?,
             ))

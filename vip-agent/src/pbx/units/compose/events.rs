@@ -1,12 +1,14 @@
 //! Follows Docker's events. They keep the list of containers current, and show what others ask of Docker.
 
 use std::collections::HashMap;
+use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bollard::models::EventMessage;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::container::Container;
@@ -14,7 +16,8 @@ use super::engine::{DEFINITION_LABEL, Engine, labelled};
 use super::requests::Action;
 use super::{Compose, lock};
 use crate::clock;
-use crate::core::ServiceSeen;
+use crate::core::{Intervention, ServiceSeen};
+use crate::pbx::units::systemd::is_shutting_down;
 
 const RECONNECT_AFTER: Duration = Duration::from_millis(500);
 /// The kernel shows the end of a container a moment before Docker reports it.
@@ -31,11 +34,11 @@ pub(super) async fn follow(compose: Weak<Compose>, engine: Arc<Engine>) {
                     event = events.next() => {
                         let (Some(Ok(event)), Some(compose)) = (event, compose.upgrade()) else { break };
                         let (stopped, engine) = (compose.hear(event), &engine);
-                        stops.extend(stopped.map(|stopped| async move { (engine.accepts_connections().await, stopped) }));
+                        stops.extend(stopped.map(|stopped| async move { (is_requested(engine).await, stopped) }));
                     }
                     Some((is_up, (service, id))) = stops.next() => {
                         let Some(compose) = compose.upgrade().filter(|_| is_up) else { break };
-                        lock(&compose.requests).hear(&service, &id, Action::ConfirmedStop, clock::now().boot);
+                        compose.hear_stop(service, &id);
                     }
                 }
             }
@@ -48,7 +51,33 @@ pub(super) async fn follow(compose: Weak<Compose>, engine: Arc<Engine>) {
     }
 }
 
+/// Neither the end of the engine nor that of the machine is a request to keep a container stopped.
+async fn is_requested(engine: &Engine) -> bool {
+    let is_machine_ending = async { Path::new("/run/systemd/system").exists() && is_shutting_down().await };
+    engine.accepts_connections().await && !is_machine_ending.await
+}
+
 impl Compose {
+    pub(in crate::pbx::units) fn news(&self) -> mpsc::UnboundedReceiver<(String, Intervention)> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        *lock(&self.news) = Some(sender);
+        receiver
+    }
+
+    fn tell(&self, service: String, intervention: Intervention) {
+        // The next check reports it too.
+        let _ = lock(&self.news).as_ref().map(|news| news.send((service, intervention)));
+    }
+
+    fn hear_stop(&self, service: String, id: &str) {
+        let (mut requests, now) = (lock(&self.requests), clock::now().boot);
+        if requests.hear(&service, id, Action::ConfirmedStop, now)
+            && let Some(stop) = requests.report(&service, true, now)
+        {
+            self.tell(service, stop);
+        }
+    }
+
     /// Returns the service and the container of a stop that needs its confirmation.
     fn hear(self: &Arc<Self>, event: EventMessage) -> Option<(String, String)> {
         let (action, actor) = (event.action?, event.actor?);
@@ -93,7 +122,11 @@ impl Compose {
         };
         let is_foreign = container
             .service
-            .is_none_or(|name| requests.hear(&name, &id, action, clock::now().boot));
+            .as_ref()
+            .is_none_or(|name| requests.hear(name, &id, action, clock::now().boot));
+        if let Some(service) = container.service.filter(|_| is_foreign && action == Action::Start) {
+            self.tell(service, Intervention::Restart);
+        }
         if is_foreign && matches!(action, Action::Create | Action::Start) && self.cluster.is_active() {
             // The peers must hear of another image before it has changed the data.
             let this = self.clone();

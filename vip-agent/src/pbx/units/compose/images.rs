@@ -3,7 +3,8 @@
 //! 1. The active node records the image that each service runs. Only a start by hand can therefore change it.
 //! 2. A service that does not run follows the running services with the same `image:`, if they all agree.
 //! 3. Another container of the project with another version of a recorded image may convert the data. The upgrade is
-//!    unfinished from then on, until a service runs either version without it, or an operator accepts one.
+//!    unfinished from then on, until an operator accepts a version. It also ends when that container is gone, and somebody
+//!    starts a service of that image or all of them run.
 //! 4. Without a record, the image is the one that has the name on this node. Nothing is ever pulled.
 
 use std::collections::BTreeMap;
@@ -67,12 +68,14 @@ enum Upgrade {
 }
 
 impl Pins {
-    /// `images` has the `image:` of each service, and `visitors` the images of the project's other containers.
+    /// `images` has the `image:` of each service, and `visitors` the images of the project's other containers. Somebody has
+    /// just started the service `started`.
     fn learn(
         &mut self,
         images: &BTreeMap<String, String>,
         running: &BTreeMap<String, Pin>,
         visitors: &[Pin],
+        started: Option<&str>,
         unix_ms: u64,
     ) -> Option<Upgrade> {
         let pin = |(service, name): (&String, &String)| {
@@ -80,7 +83,7 @@ impl Pins {
             let pin = running.get(service).or_else(|| agreed(siblings.map(|(_, pin)| pin)));
             Some((service.clone(), pin.or(self.services.get(service))?.clone()))
         };
-        self.change_to(images.iter().filter_map(pin).collect(), unix_ms);
+        let has_changed = self.change_to(images.iter().filter_map(pin).collect(), unix_ms);
         let is_new = |visitor: &&Pin| self.services.values().all(|pin| pin.content != visitor.content);
         for visitor in visitors.iter().filter(is_new) {
             let replaced = self
@@ -93,20 +96,29 @@ impl Pins {
                 return Some(Upgrade::Begun(visitor.clone()));
             }
         }
-        let runs_either = running.values().any(|pin| self.other.contains_key(&pin.content));
-        runs_either.then_some(Upgrade::Ended)
+        let concerned = Vec::from_iter(
+            self.services
+                .iter()
+                .filter(|(_, pin)| self.other.contains_key(&pin.content)),
+        );
+        let all_run = !concerned.is_empty() && concerned.iter().all(|(service, _)| running.contains_key(*service));
+        let is_started = concerned.iter().any(|(service, _)| Some(service.as_str()) == started);
+        (has_changed || is_started || all_run).then_some(Upgrade::Ended)
     }
 
-    pub(super) fn change_to(&mut self, services: BTreeMap<String, Pin>, unix_ms: u64) {
+    /// Returns true if an image has changed.
+    pub(super) fn change_to(&mut self, services: BTreeMap<String, Pin>, unix_ms: u64) -> bool {
         let before = std::mem::replace(&mut self.services, services);
         let replaced = before.into_iter().filter_map(|(service, old)| {
             let new = self.services.get(&service).filter(|new| new.content != old.content)?;
             Some((new.content.clone(), old))
         });
         let other = BTreeMap::from_iter(replaced);
-        if !other.is_empty() {
+        let has_changed = !other.is_empty();
+        if has_changed {
             (self.other, self.changed_unix_ms) = (other, unix_ms);
         }
+        has_changed
     }
 
     /// A service that has never run follows the others with its `image:`.
@@ -153,7 +165,7 @@ impl Compose {
             .unwrap_or_default()
     }
 
-    /// Records the images of the containers that run, and of the one that has just been created.
+    /// Records the images of the containers that run, and of the one that somebody has just created or started.
     pub(super) async fn learn_images(&self, containers: &[Container], created: Option<&str>) -> Result<()> {
         let (mut running, mut visitors) = (BTreeMap::new(), Vec::new());
         let (started, latest) = (self.supervised()?, self.project());
@@ -176,7 +188,16 @@ impl Compose {
             file: self.config.file.clone(),
             ..self.pins()
         };
-        match pins.learn(&images, &running, &visitors, clock::now().unix.0) {
+        let by_hand = containers
+            .iter()
+            .find(|it| it.state.runs() && Some(it.id.as_str()) == created);
+        match pins.learn(
+            &images,
+            &running,
+            &visitors,
+            by_hand.and_then(|it| it.service.as_deref()),
+            clock::now().unix.0,
+        ) {
             Some(Upgrade::Begun(pin)) => {
                 let why = format!(
                     "a container with another version of the image {} may have converted it",
@@ -286,7 +307,13 @@ mod tests {
             .iter()
             .map(|(name, content)| ((*name).into(), pin(content)))
             .collect();
-        let upgrade = pins.learn(&images, &running, &Vec::from_iter(visitors.iter().map(|it| pin(it))), 7);
+        let upgrade = pins.learn(
+            &images,
+            &running,
+            &Vec::from_iter(visitors.iter().map(|it| pin(it))),
+            None,
+            7,
+        );
         let stale = Project::parse(
             "services: {a: {image: x}, b: {image: x}, added: {image: x}}",
             "pbx",
@@ -314,6 +341,8 @@ mod tests {
         assert_eq!(learn(pins, &[], &["new"]), ("old old old".into(), begun()));
         assert_eq!(learn(pins, &[], &[]).1, None);
         assert_eq!(learn(pins, &[("a", "old")], &["new"]).1, begun());
+        assert_eq!(learn(pins, &[("a", "old")], &[]).1, None);
+        assert_eq!(learn(pins, &[("a", "old"), ("b", "old")], &[]).1, Some(Upgrade::Ended));
         assert_eq!(
             learn(pins, &[("a", "new")], &[]),
             ("new new new".into(), Some(Upgrade::Ended))

@@ -45,7 +45,7 @@ use self::roster::Roster;
 use super::setting::Setting;
 use super::{Binds, ClusterView, Environment, Places, lock};
 use crate::clock::BootMs;
-use crate::core::{Check, Seen, ServiceSeen};
+use crate::core::{Check, Intervention, Seen, ServiceSeen};
 use crate::error::{Error, Result};
 
 pub(crate) struct Compose {
@@ -82,6 +82,8 @@ pub(crate) struct Compose {
     /// Set when a standby has failed to create the containers.
     prepare_after: Mutex<Option<BootMs>>,
     requests: Mutex<Requests>,
+    /// Gets each stop and start that somebody else has asked for, with its service.
+    news: Mutex<Option<tokio::sync::mpsc::UnboundedSender<(String, Intervention)>>>,
     own_checks: health::OwnChecks,
     /// The task that follows Docker's events.
     follower: Mutex<JoinSet<()>>,
@@ -117,6 +119,7 @@ impl Compose {
             creating: tokio::sync::Mutex::default(),
             prepare_after: Mutex::default(),
             requests: Mutex::default(),
+            news: Mutex::default(),
             own_checks: health::OwnChecks::default(),
             follower: Mutex::default(),
         });

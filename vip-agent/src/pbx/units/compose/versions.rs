@@ -22,7 +22,7 @@ impl Compose {
             let Ok(image) = self.find_image(&pin.name, Some(pin)).await else {
                 continue;
             };
-            if let Some((image, false)) = image.as_ref().filter(|_| !is_upgrading && self.cluster.is_standby()) {
+            if let Some((image, false)) = image.as_ref().filter(|_| !is_upgrading) {
                 let _ = self.move_tag(pin, &image.id, &pins).await;
             }
             found.images.push(RecordedImage {
@@ -46,7 +46,10 @@ impl Compose {
 
     /// A start by hand would otherwise take the previous image. A tag that somebody has moved elsewhere stays.
     async fn move_tag(&self, pin: &Pin, id: &str, pins: &Pins) -> Result<()> {
-        let (named, previous) = (self.engine.image(&pin.name).await?, pins.other.get(&pin.content));
+        let (named, previous) = (
+            self.engine.image(&pin.name).await?,
+            pins.other.get(&pin.content).filter(|_| self.cluster.is_standby()),
+        );
         if !pin.name.contains('@') && named.is_none_or(|named| previous.is_some_and(|it| it.content == named.content)) {
             info!(
                 unit = self.unit,

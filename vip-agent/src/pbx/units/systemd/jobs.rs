@@ -35,6 +35,8 @@ pub(super) struct History {
     job: Option<Job>,
     /// The last job that counts as an intervention.
     outcome: Option<(u32, Intervention)>,
+    /// How often the service has begun to start.
+    pub(super) starts: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,6 +75,9 @@ impl History {
         if state != State::Down {
             self.outcome.take_if(|(_, outcome)| *outcome != Intervention::Restart);
         }
+        let is_start = state != State::Down
+            && (self.state == Some(State::Down) || (state == State::Up && self.state == Some(State::Changing)));
+        self.starts += u64::from(is_start);
         self.state = Some(state);
     }
 
@@ -104,6 +109,12 @@ impl History {
 
     pub(super) fn job(&self) -> Option<u32> {
         self.job.map(|job| job.id)
+    }
+
+    /// Returns the job that has stopped the service, whoever has asked for it.
+    pub(super) fn stopped_by(&self) -> Option<u32> {
+        let (id, outcome) = self.outcome.filter(|_| self.job.is_none())?;
+        matches!(outcome, Intervention::Stop(_)).then_some(id)
     }
 
     /// A restart that has ended is reported once.

@@ -40,6 +40,41 @@ async fn bus() -> zbus::Result<(Connection, Listener)> {
     Ok(kept.insert((bus, listener)).clone())
 }
 
+/// A shutdown of the machine stops every service, and whatever those stop in turn.
+pub(super) async fn is_shutting_down() -> bool {
+    let state = Systemd::new("the machine").get(MANAGER, "Manager", "SystemState").await;
+    state.is_ok_and(|state| String::try_from(state).is_ok_and(|state| state == "stopping"))
+}
+
+/// Waits for the stops and starts of one service.
+pub(super) struct Requests<'a> {
+    systemd: &'a Systemd,
+    changes: tokio::sync::watch::Receiver<()>,
+    /// The number of starts, and the job that had stopped the service.
+    seen: (u64, Option<u32>),
+}
+
+impl Requests<'_> {
+    pub(super) async fn next(&mut self) -> Intervention {
+        loop {
+            // The sender is static.
+            let _ = self.changes.changed().await;
+            let path = lock(&self.systemd.known_path).clone();
+            let now = signals::with_history(&path, |it| (it.starts, it.stopped_by())).unwrap_or_default();
+            let (starts, stop) = std::mem::replace(&mut self.seen, now);
+            if now.1.is_none() && now.0 > starts {
+                return Intervention::Restart;
+            }
+            if now.1.is_some()
+                && now.1 != stop
+                && let Some(stop @ Intervention::Stop(_)) = self.systemd.intervention().await
+            {
+                return stop;
+            }
+        }
+    }
+}
+
 /// Makes systemd read the units' files again.
 pub(super) async fn reload() -> Result<()> {
     Systemd::new("all units").manager("Reload", &()).await.map(drop)
@@ -54,6 +89,8 @@ pub(crate) struct Systemd {
     unit: String,
     /// The cgroup in which the service was last seen, for a kill while systemd does not answer.
     known_cgroup: std::sync::Mutex<Option<std::path::PathBuf>>,
+    /// The path of the unit's object, once its signals are followed.
+    known_path: std::sync::Mutex<String>,
 }
 
 impl Systemd {
@@ -61,6 +98,7 @@ impl Systemd {
         Self {
             unit: unit.to_owned(),
             known_cgroup: std::sync::Mutex::default(),
+            known_path: std::sync::Mutex::default(),
         }
     }
 
@@ -120,6 +158,7 @@ impl Systemd {
     /// Makes sure that the unit's signals are followed, and returns its object's path.
     async fn watch(&self) -> Result<String> {
         let path = self.path().await?.to_string();
+        lock(&self.known_path).clone_from(&path);
         if signals::begin_history(&path) {
             let (state, job) = (self.state().await?, self.job().await?);
             let detail = self.text("SubState").await?;
@@ -139,13 +178,15 @@ impl Systemd {
             Intervention::Update => packages::is_updating().await,
             _ => !self.has_lost_companion().await,
         };
-        let state = self
-            .get(MANAGER, "Manager", "SystemState")
-            .await
-            .ok()
-            .and_then(|it| String::try_from(it).ok());
-        // A shutdown of the machine stops every service.
-        (is_requested && state.as_deref() != Some("stopping")).then_some(found)
+        (is_requested && !is_shutting_down().await).then_some(found)
+    }
+
+    pub(super) fn watch_requests(&self) -> Requests<'_> {
+        Requests {
+            systemd: self,
+            changes: signals::CHANGES.subscribe(),
+            seen: (0, None),
+        }
     }
 
     /// systemd stops a service when one that it has in `BindsTo=` has crashed.

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::num::NonZeroUsize;
-use std::sync::Mutex;
+use std::sync::{LazyLock, Mutex};
 
 use futures::StreamExt as _;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use zbus::message::Type;
 use zbus::{Connection, MatchRule, Message, MessageStream, OwnedObjectPath, OwnedVariant};
 
@@ -18,6 +18,9 @@ const QUEUED_MAX: Option<NonZeroUsize> = NonZeroUsize::new(4096);
 
 /// By the path of the unit's object.
 static HISTORIES: Mutex<BTreeMap<String, History>> = Mutex::new(BTreeMap::new());
+
+/// Changes whenever a history has.
+pub(super) static CHANGES: LazyLock<watch::Sender<()>> = LazyLock::new(watch::Sender::default);
 
 /// Returns true if the unit's state has yet to be read.
 pub(super) fn begin_history(path: &str) -> bool {
@@ -46,7 +49,7 @@ impl Listener {
             loop {
                 tokio::select! {
                     biased;
-                    Some(Ok(signal)) = signals.next() => drop(hear(&signal).await),
+                    Some(Ok(signal)) = signals.next() => drop(hear(&signal).await.map(|()| CHANGES.send_replace(()))),
                     next = waiting.recv() => match next {
                         Some(waiter) => drop(waiter.send(())),
                         None => return,
