@@ -125,7 +125,10 @@ impl Data {
         let quoted = |path: &Path| format!("'{}'", escape::path(path).replace('\'', r"'\''"));
         let (name, kept) = (quoted(directory), quoted(&aside(directory)));
         let release = match self {
-            Self::Linked(_) => format!("mv -T {name} {}", quoted(&directory.with_added_extension("unused"))),
+            Self::Linked(_) => format!(
+                "mv -T {name} {}",
+                quoted(Path::new(&format!("{}.unused", directory.display())))
+            ),
             Self::Mounted(_) => format!("chattr -i {name}"),
         };
         match mounts::containing(&aside(directory)) {

@@ -73,7 +73,7 @@ impl SyncFiles {
             for (node, trees) in changes {
                 match nodes.write_files(node, Files { trees }).await {
                     Ok(written) if written.kept_in.is_empty() => {
-                        say(&format!("{} has the files now.", nodes.name(node)))?
+                        say(&format!("{} has the files now.", nodes.name(node)))?;
                     }
                     Ok(written) => say(&format!(
                         "{} has the files now. It keeps the previous ones in {}.",

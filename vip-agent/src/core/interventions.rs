@@ -151,8 +151,11 @@ impl Interventions {
     }
 
     fn end(&mut self, ends: impl Fn(&str, &Stop) -> bool) -> Vec<String> {
-        let ended = self.stops.extract_if(.., |part, stop| ends(part, stop));
-        ended.map(|(part, _)| part).collect()
+        let (ended, kept): (BTreeMap<_, _>, _) = std::mem::take(&mut self.stops)
+            .into_iter()
+            .partition(|(part, stop)| ends(part, stop));
+        self.stops = kept;
+        ended.into_keys().collect()
     }
 
     pub(super) fn concerns(&self, part: &str) -> bool {

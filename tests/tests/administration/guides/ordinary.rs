@@ -129,7 +129,7 @@ fn a_held_service_is_not_thawed_for_good(machines: &Machines, node: &Machine) {
         machines
             .all()
             .iter()
-            .for_each(|it| machines.set_link(it.name(), is_up).unwrap())
+            .for_each(|it| machines.set_link(it.name(), is_up).unwrap());
     };
     let freezer = sh(
         node,

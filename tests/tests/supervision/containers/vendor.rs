@@ -132,8 +132,8 @@ fn a_cut_at_any_step_of_an_upgrade_starts_no_software_on_other_data() {
         if last == "up" {
             cluster.wait_serving(&upgraded, &SERVICES);
             for standby in cluster.lab.others(upgraded.name()) {
-                wait(&standby, "the new image", || {
-                    !cluster.engine(&standby).docker("images --quiet pbx:23").is_empty()
+                wait(standby, "the new image", || {
+                    !cluster.engine(standby).docker("images --quiet pbx:23").is_empty()
                 });
             }
         }
@@ -213,9 +213,9 @@ fn stops_and_restarts_by_hand_are_no_faults_and_pruned_images_return() {
     cluster.assert_active(&first);
 
     for standby in cluster.lab.others(first.name()) {
-        let engine = cluster.engine(&standby);
+        let engine = cluster.engine(standby);
         engine.docker("system prune --all --force");
-        wait(&standby, "the image", || {
+        wait(standby, "the image", || {
             !engine.docker("images --quiet pbx:22").is_empty()
         });
     }

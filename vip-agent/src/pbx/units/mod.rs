@@ -160,7 +160,7 @@ impl Units {
                     unit,
                     service,
                     intervention,
-                }))
+                }));
             };
             self.slots.entry(member.id).or_insert_with(|| Slot {
                 watcher: self

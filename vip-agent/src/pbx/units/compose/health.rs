@@ -34,9 +34,11 @@ enum Verdict {
 /// A container's id, its main process, and whether Docker calls it unhealthy or starting.
 type Subject = (String, Option<Pid>, bool);
 
-/// Dropping a set cancels its one task.
+/// Dropping the set cancels its one task.
+type Running = (watch::Receiver<Verdict>, JoinSet<()>);
+
 #[derive(Default)]
-pub(super) struct OwnChecks(Mutex<HashMap<Subject, (watch::Receiver<Verdict>, JoinSet<()>)>>);
+pub(super) struct OwnChecks(Mutex<HashMap<Subject, Running>>);
 
 /// Returns when the check has passed.
 pub(super) async fn until_passed(engine: &Engine, id: &str, command: &[String]) {
