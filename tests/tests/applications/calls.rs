@@ -5,11 +5,12 @@ use std::path::Path;
 use std::process::Command;
 
 use holdfast_config::{Health, UnitControl};
+use holdfast_tests::clock::wait_for;
 use holdfast_tests::demo::calls::Fault;
 use holdfast_tests::demo::calls::scenario::Scenario;
 use holdfast_tests::demo::calls::site::{self, Site};
 use holdfast_tests::lab::{Lab, take_down::take_down, temporary_folder};
-use holdfast_tests::phones::Account;
+use holdfast_tests::phones::{Account, Side};
 use holdfast_tests::process::{run, run_ok};
 
 use crate::common::{PATIENCE, lab, seconds};
@@ -27,6 +28,31 @@ fn recorded_calls_survive_a_cut_of_the_active_node() {
     let findings = &outcome.findings;
     assert!(findings.iter().all(|finding| finding.holds), "{findings:#?}");
     assert_eq!(outcome.recoveries[0].recovered, 4);
+}
+
+/// Kamailio leaves such a row behind when an ACK overtakes a slow write of its dialog.
+#[test]
+fn a_call_that_was_stored_with_a_past_timeout_survives_a_restart() {
+    let lab = lab(site::lab_options());
+    let site = Site::new(&lab).unwrap();
+    let call = site.start_calls(1).unwrap().remove(0);
+    let active = lab.node(&site.wait_healthy().unwrap());
+    let query = |sql: &str| {
+        let mut command = active.command("setpriv").unwrap();
+        command.args(["--reuid=kamailio", "--regid=kamailio", "--clear-groups"]);
+        command.args(["psql", "-XAt", "--host=@holdfast-kamailio", "kamailio", "-c", sql]);
+        run_ok(command.current_dir("/"), PATIENCE).unwrap().trim().to_owned()
+    };
+    let acknowledged = || Ok((query("SELECT state FROM dialog") == "4").then_some(()));
+    wait_for("the acknowledged dialog", PATIENCE, acknowledged).unwrap();
+    assert_eq!(query("UPDATE dialog SET timeout = start_time - 1000"), "UPDATE 1");
+
+    let mut restart = active.command("holdfast").unwrap();
+    run_ok(restart.args(["pbx", "restart", "kamailio"]), PATIENCE).unwrap();
+    site.wait_healthy().unwrap();
+
+    assert_eq!(query("SELECT timeout > start_time + 3600 FROM dialog"), "t");
+    assert_eq!(call.hang_up(Side::Caller, PATIENCE).unwrap(), 200);
 }
 
 /// Sends one request from the lab's client to its own Kamailio, and returns the first line of the response.
