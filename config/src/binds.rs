@@ -11,8 +11,6 @@ use std::time::Duration;
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 
-use crate::preflight::files::{can_be_directory, is_linked, kind, resolve_parent};
-
 /// A mount whose connection was aborted answers at once. One that takes longer is alive.
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
 
@@ -50,6 +48,11 @@ impl Mounts {
         Self(mounts)
     }
 
+    pub(crate) fn has_one_at(&self, directory: &Path) -> bool {
+        let point = resolve_parent(directory);
+        self.0.iter().any(|it| it.point == point)
+    }
+
     /// Returns true if the directory shows its data from the file system that is mounted at `mount` now.
     pub fn is_bound(&self, directory: &Path, mount: &Path) -> bool {
         let at = |path: &Path| {
@@ -60,6 +63,14 @@ impl Mounts {
             .zip(at(mount))
             .is_some_and(|(bind, whole)| bind.device == whole.device && bind.root == directory)
     }
+}
+
+/// The path as the kernel's mount table has it. Its last name is not touched.
+pub fn resolve_parent(path: &Path) -> PathBuf {
+    let parent = path.parent().and_then(|parent| parent.canonicalize().ok());
+    parent
+        .zip(path.file_name())
+        .map_or_else(|| path.to_owned(), |(parent, name)| parent.join(name))
 }
 
 /// The kernel writes blanks, tabs, newlines and backslashes as three octal digits.
@@ -106,28 +117,6 @@ fn is_dead(point: &Path) -> bool {
         answered.recv_timeout(ANSWER_WITHIN),
         Ok(Err(Errno::NOTCONN | Errno::CONNABORTED))
     )
-}
-
-/// Checks that the path is a directory or can become one. A link to its data works too, until it is converted.
-pub fn can_be_bound(directory: &Path, mount: &Path) -> Result<(), String> {
-    let resolved = resolve_parent(directory);
-    // Looking at a bind would wait during a hold.
-    if Mounts::read().is_ok_and(|mounts| mounts.0.iter().any(|it| it.point == resolved))
-        || is_linked(directory, mount).is_ok()
-    {
-        return Ok(());
-    }
-    match directory.symlink_metadata() {
-        Ok(found) if !found.is_dir() => Err(format!(
-            "expected a directory at {directory:?}; got {}. Rename it, and Holdfast creates the directory",
-            if found.is_symlink() {
-                "a symbolic link"
-            } else {
-                kind(&found)
-            }
-        )),
-        _ => can_be_directory(directory),
-    }
 }
 
 #[cfg(test)]

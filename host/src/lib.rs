@@ -6,6 +6,7 @@ pub mod likeness;
 mod local_directories;
 pub mod migration;
 pub mod mounts;
+mod old_data;
 pub mod paths;
 pub mod preflight;
 pub mod procedures;

@@ -12,7 +12,7 @@ use holdfast_fuse_mount::{Occupant, occupant};
 use holdfast_proto::control::SharedFile;
 use rustix::fs::RenameFlags;
 
-use crate::migration::{aside, is_vacated, move_aside};
+use crate::old_data::{aside, is_vacated, move_aside};
 use crate::{escape, files, run};
 
 /// The packages' own files are below these directories, and their scripts expect to find them.

@@ -6,29 +6,16 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_config::{Config, Unit, UnitControl, edit, link_target, preflight, text};
-use holdfast_fuse_mount::{Occupant, occupant};
+use holdfast_fuse_mount::occupant;
 use holdfast_proto::setup::MigrateRequest;
-use rustix::fs::{CWD, RenameFlags, renameat_with};
-use rustix::mount::{UnmountFlags, mount_bind_recursive, unmount};
 
 use super::{files, likeness, local_directories, mounts, run};
 use crate::escape;
 pub use crate::local_directories::list;
+pub use crate::old_data::{aside, is_occupied};
+use crate::old_data::{is_vacated, move_aside, set_aside};
 use crate::preflight::find_program;
 use crate::preflight::network::{interfaces, vip_interface};
-
-/// Returns where the old contents of a directory are kept.
-pub fn aside(directory: &Path) -> PathBuf {
-    format!("{}.before-holdfast", directory.display()).into()
-}
-
-/// Returns true if something must be set aside before Holdfast can mount there.
-pub fn is_occupied(directory: &Path) -> bool {
-    match occupant(directory) {
-        Some(occupant) => matches!(occupant, Occupant::Other { .. }),
-        None => fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some()),
-    }
-}
 
 /// Returns the links of all units, in the order in which a migration creates them.
 pub fn links(units: &[Unit]) -> BTreeSet<PathBuf> {
@@ -144,7 +131,7 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
 /// Replaces the links that these directories have been with local ones.
 fn unlink(directories: &BTreeSet<PathBuf>, mount: &Path, check_only: bool) -> Result<()> {
     for directory in directories {
-        holdfast_config::binds::can_be_bound(directory, mount).map_err(anyhow::Error::msg)?;
+        preflight::files::can_be_bound(directory, mount).map_err(anyhow::Error::msg)?;
         if !check_only {
             local_directories::create(directory, mount)
                 .with_context(|| format!("creating {}", escape::path(directory)))?;
@@ -293,46 +280,10 @@ fn is_in_fstab(fstab: &str, directory: &Path) -> bool {
         .any(|point| Path::new(&point.replace("\\040", " ")).starts_with(directory))
 }
 
-/// Returns true for the empty mount point that remains when a volume has been set aside.
-pub(crate) fn is_vacated(directory: &Path) -> bool {
-    let kept = aside(directory);
-    occupant(&kept).is_some() && !directory.is_symlink() && directory.is_dir() && !is_occupied(directory)
-}
-
-/// Sets aside whatever is at `path`, which may be a link to a DRBD volume. Each step can be repeated.
-pub(crate) fn move_aside(path: &Path) -> Result<()> {
-    if !path.is_symlink() {
-        set_aside(path)?;
-    }
-    if is_vacated(path) {
-        fs::remove_dir(path)?;
-    } else if path.symlink_metadata().is_ok() {
-        renameat_with(CWD, path, CWD, aside(path), RenameFlags::NOREPLACE)?;
-    }
-    Ok(())
-}
-
 fn replace_with_link(link: &Path, mount: &Path) -> Result<()> {
     move_aside(link)?;
     let parent = link.with_file_name("");
     fs::create_dir_all(&parent)?;
     std::os::unix::fs::symlink(link_target(mount, link), link)?;
     Ok(fs::File::open(parent)?.sync_all()?)
-}
-
-/// A directory is renamed, and a volume is mounted at the other name instead.
-fn set_aside(directory: &Path) -> Result<()> {
-    let mut kept = aside(directory);
-    if matches!(occupant(directory), Some(Occupant::Other { .. })) {
-        fs::create_dir(&kept)?;
-        mount_bind_recursive(directory, &kept)?;
-        unmount(directory, UnmountFlags::DETACH)?;
-        // The volume may have hidden files in its mount point.
-        kept.as_mut_os_string().push("-hidden");
-    }
-    if is_occupied(directory) {
-        renameat_with(CWD, directory, CWD, &kept, RenameFlags::NOREPLACE)?;
-        fs::File::open(kept.with_file_name("."))?.sync_all()?;
-    }
-    Ok(())
 }

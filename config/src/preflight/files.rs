@@ -5,6 +5,9 @@ use std::io::{ErrorKind, Read as _};
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
 
+use crate::binds::Mounts;
+pub use crate::binds::resolve_parent;
+
 /// The kernel's limit on symbolic links in one path.
 const LINKS_MAX: usize = 40;
 
@@ -44,14 +47,6 @@ pub(crate) fn look_up(path: &Path, replicated: &[PathBuf]) -> Lookup {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Lookup::Unknown,
         Err(_) => Lookup::Missing,
     }
-}
-
-/// The path as the kernel's mount table has it. Its last name is not touched.
-pub fn resolve_parent(path: &Path) -> PathBuf {
-    let parent = path.parent().and_then(|parent| parent.canonicalize().ok());
-    parent
-        .zip(path.file_name())
-        .map_or_else(|| path.to_owned(), |(parent, name)| parent.join(name))
 }
 
 /// The path itself if it exists, or else the closest ancestor that does.
@@ -98,6 +93,25 @@ pub fn is_linked(link: &Path, mount: &Path) -> Result<(), String> {
     Err(format!(
         "expected a link to {target:?} at {link:?}; got {found}. See \"Links\" in docs/migrate.md"
     ))
+}
+
+/// Checks that the path is a directory or can become one. A link to its data works too, until it is converted.
+pub fn can_be_bound(directory: &Path, mount: &Path) -> Result<(), String> {
+    // Looking at a bind would wait during a hold.
+    if Mounts::read().is_ok_and(|mounts| mounts.has_one_at(directory)) || is_linked(directory, mount).is_ok() {
+        return Ok(());
+    }
+    match directory.symlink_metadata() {
+        Ok(found) if !found.is_dir() => Err(format!(
+            "expected a directory at {directory:?}; got {}. Rename it, and Holdfast creates the directory",
+            if found.is_symlink() {
+                "a symbolic link"
+            } else {
+                kind(&found)
+            }
+        )),
+        _ => can_be_directory(directory),
+    }
 }
 
 pub fn kind(found: &Metadata) -> &'static str {

@@ -98,7 +98,7 @@ pub fn unit_among(unit: &Unit, all: &[Unit], mount: &Path) -> Checked {
         checked.note("links", files::is_linked(link, mount));
     }
     for directory in &unit.binds {
-        checked.note("binds", crate::binds::can_be_bound(directory, mount));
+        checked.note("binds", files::can_be_bound(directory, mount));
     }
     match &unit.control {
         UnitControl::Command { .. } => {}

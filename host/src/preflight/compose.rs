@@ -4,7 +4,6 @@ use holdfast_config::compose::{Remarks, review};
 use holdfast_config::{Config, Unit, UnitControl};
 
 use crate::likeness::with_engine;
-use crate::migration::{binds, links};
 use crate::output;
 
 /// Returns nothing for a project that cannot be resolved here, which other checks report.
@@ -12,7 +11,13 @@ pub fn remarks(config: &Config, unit: &Unit) -> Option<Remarks> {
     let (UnitControl::Compose(compose), mount) = (&unit.control, &config.mount.path) else {
         return None;
     };
-    let replicated = Vec::from_iter(links(&config.units).into_iter().chain(binds(&config.units)));
+    let replicated = Vec::from_iter(
+        config
+            .units
+            .iter()
+            .flat_map(|it| it.links.iter().chain(&it.binds))
+            .cloned(),
+    );
     if replicated.iter().chain([mount]).any(|it| compose.file.starts_with(it)) {
         return None;
     }
