@@ -334,9 +334,9 @@ kinds! {
         advice: "Check that table with `ip route show table NUMBER`.",
     }
     VipInUse, VIP_IN_USE = "vip-in-use", Vip, Alarm {
-        text: "Another host answers for a [new VIP](vip.md#a-new-vip), or another PBX has the VIP, so the cluster does not add it.",
+        text: "Another host answers for a [new VIP](vip.md#a-new-vip), or another PBX has had the VIP, so the cluster does not add it.",
         advice: "If that host is the PBX in use, shut these nodes down. Otherwise remove the address from it, or correct \
-            the VIP. If the network answers for absent hosts, run \
+            the VIP. If the other PBX is gone for good, or the network answers for absent hosts, run \
             `holdfast vip take`.",
     }
     VipConflict, VIP_CONFLICT = "vip-conflict", Vip, Alarm {

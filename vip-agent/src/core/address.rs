@@ -160,6 +160,8 @@ pub struct Address {
     failed_at: Option<BootMs>,
     /// The cluster has never held this address, so it must not take it from another host.
     is_new: bool,
+    /// Another PBX has had the address, so it is not added even while nobody answers for it.
+    is_ceded: bool,
     /// The MAC address of the host for which a new address waits.
     owner: Option<String>,
     conflict: Conflict,
@@ -190,6 +192,7 @@ impl Address {
             probed_at: None,
             failed_at: None,
             is_new: false,
+            is_ceded: false,
             owner: None,
             conflict: Conflict::default(),
             reachability: Reachability::default(),
@@ -210,13 +213,13 @@ impl Address {
         self.kernel == Kernel::Held && (self.source == Source::Set || self.defers_source)
     }
 
-    pub(super) fn set_new(&mut self, is_new: bool) {
-        self.is_new = is_new;
+    pub(super) fn set_claim(&mut self, is_new: bool, is_ceded: bool) {
+        (self.is_new, self.is_ceded) = (is_new, is_ceded);
     }
 
     /// Returns true while another host keeps a new address from being added. No other node could do better.
     pub(super) fn is_in_use(&self) -> bool {
-        self.owner.is_some()
+        self.owner.is_some() || (self.is_ceded && self.wanted_since.is_some())
     }
 
     /// Returns true if another host still answers for an address that a former active node would have lost by now.
@@ -283,8 +286,12 @@ impl Address {
     /// Keeps the alarms about the VIP raised for as long as their causes last.
     pub(super) fn update_alarms(&mut self, now: Now, notices: &mut Notices) {
         self.conflict.expire(now, notices);
-        let what = self.owner.as_ref().map(|mac| {
-            format!("the VIP is new to this cluster or has another PBX, and the host with the MAC address {mac} answers for it")
+        let what = self.is_in_use().then(|| match &self.owner {
+            Some(mac) if self.is_ceded => format!("another PBX has answered at the VIP, from the MAC address {mac}"),
+            Some(mac) => {
+                format!("the VIP is new to this cluster, and the host with the MAC address {mac} answers for it")
+            }
+            None => "another PBX has answered at the VIP".to_owned(),
         });
         notices.set_alarm(now, (Kind::VipInUse, ""), what);
         self.reachability.update(now, notices);
@@ -483,7 +490,7 @@ impl Address {
     /// As far as the network says, or long enough though it says otherwise.
     fn nobody_else_has_it(&mut self, now: BootMs) -> bool {
         let since = *self.wanted_since.get_or_insert(now);
-        self.unanswered >= QUESTIONS || (!self.is_new && now.since(since) >= CONTESTED_MAX)
+        (self.unanswered >= QUESTIONS && !self.is_ceded) || (!self.is_new && now.since(since) >= CONTESTED_MAX)
     }
 
     fn ask(&mut self, now: BootMs, duties: &mut Vec<Duty>) {

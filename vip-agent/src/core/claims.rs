@@ -3,15 +3,19 @@
 //! 1. The active node records the VIPs that are not new. A VIP that the record lacks is new until a node has added it.
 //! 2. Without a record, the cluster has been upgraded and none is new, unless this node has begun with an empty store and
 //!    has not seen the VIP served.
-//! 3. `holdfast vip take` replaces the record with one that is no list, so none is new.
-//! 4. If a PBX on another host answers at the VIP before this agent has seen the cluster serve it, all VIPs are new again.
-//!    The nodes may have been restored from snapshots. A network that answers for absent hosts does not imitate a PBX.
+//! 3. `holdfast vip take` replaces the record with any other text, so none is new.
+//! 4. If a PBX on another host answers at the VIP before this agent has seen the cluster serve it, the nodes may have
+//!    been restored from snapshots. The record says so, and no VIP is added until rule 3 applies or the VIP is changed,
+//!    even while that host reboots. A network that answers for absent hosts does not imitate a PBX.
 
 use std::net::IpAddr;
 
 use holdfast_status::orders::VIPS_RECORD;
 
 use crate::lease::Facts;
+
+/// The record of rule 4 is this and the VIP.
+const CEDED: &str = "ceded ";
 
 pub(super) struct Claims {
     /// Each VIP, and whether this agent has added it.
@@ -50,7 +54,7 @@ impl Claims {
         self.is_overridden |= facts
             .records
             .get(VIPS_RECORD)
-            .is_some_and(|text| !text.starts_with('['));
+            .is_some_and(|text| !text.starts_with('[') && !text.starts_with(CEDED));
     }
 
     /// Returns true while rule 4 can apply.
@@ -58,10 +62,18 @@ impl Claims {
         self.may_wait && !self.is_served_elsewhere && !self.is_overridden && !self.vips.iter().take(1).any(|it| it.1)
     }
 
+    /// Returns the record of rule 4 while that rule applies.
+    pub(super) fn cession(&self, facts: &Facts) -> Option<String> {
+        let (vip, _) = self.vips.first().filter(|_| self.yields_to_other_pbx())?;
+        let text = format!("{CEDED}{vip}");
+        (self.has_other_pbx || facts.records.get(VIPS_RECORD) == Some(&text)).then_some(text)
+    }
+
     /// Returns whether each VIP is new.
     pub(super) fn are_new(&self, facts: &Facts) -> Vec<bool> {
         let known: Option<Vec<IpAddr>> = match facts.records.get(VIPS_RECORD) {
-            _ if self.has_other_pbx && self.yields_to_other_pbx() => Some(Vec::new()),
+            _ if self.cession(facts).is_some() => Some(Vec::new()),
+            Some(text) if text.starts_with(CEDED) => Some(Vec::new()),
             Some(text) => serde_json::from_str(text).ok(),
             None => (facts.began_empty && !self.is_served_elsewhere).then(Vec::new),
         };
@@ -74,6 +86,7 @@ impl Claims {
     pub(super) fn changed_record(&self, facts: &Facts) -> Option<(String, String)> {
         let known = self.vips.iter().zip(self.are_new(facts)).filter(|(_, is_new)| !is_new);
         let text = serde_json::json!(Vec::from_iter(known.map(|((vip, _), _)| vip))).to_string();
+        let text = self.cession(facts).unwrap_or(text);
         let is_due = facts.writable && !facts.orders.unconfirmed && facts.records.get(VIPS_RECORD) != Some(&text);
         is_due.then(|| (VIPS_RECORD.to_owned(), text))
     }

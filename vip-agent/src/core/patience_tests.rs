@@ -64,12 +64,22 @@ fn a_cluster_that_starts_leaves_the_vip_to_another_pbx_and_a_failover_does_not()
             serve_vip: is_failover,
             get_no_answer: false,
         }));
-        world.other = (world.now, world.now + 600_000);
+        world.other = (world.now, world.now + 30_000);
         world.pass_leased(Role::Active, 7, 2000);
         assert_eq!(world.core.take_reach_jobs().is_empty(), is_failover);
         world.core.hear_reach(BootMs(world.now), reach::Input::OtherPbx);
         world.pass_leased(Role::Active, 7, 60_000);
         assert_eq!(world.core.vip_held(), is_failover);
+        for (host, waits) in [(9, !is_failover), (8, false)] {
+            let mut rebooted = World::new(1);
+            rebooted.core.name_vips(&[[10, 0, 0, host].into()], true);
+            rebooted.records.clone_from(&world.records);
+            rebooted.pass_leased(Role::Active, 7, 20_000);
+            assert_eq!(
+                [!rebooted.core.vip_held(), rebooted.has_alarm("another PBX")],
+                [waits; 2]
+            );
+        }
         world.records.insert("vips".into(), "all".into());
         world.pass_leased(Role::Active, 7, 10_000);
         assert!(world.core.vip_held());

@@ -62,10 +62,10 @@ impl Core {
                 {
                     self.reach.look_for_other_pbx();
                 }
-                let are_new = claims.are_new(facts);
+                let (are_new, is_ceded) = (claims.are_new(facts), claims.cession(facts).is_some());
                 self.addresses_mut()
                     .zip(are_new)
-                    .for_each(|(address, is_new)| address.set_new(is_new));
+                    .for_each(|(address, is_new)| address.set_claim(is_new, is_ceded));
             }
             _ => {}
         }

@@ -40,9 +40,9 @@ pub(super) fn is_on(mount: &Path) -> bool {
         && statvfs(mount).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY))
 }
 
-/// A mount that has ended needs nothing, since the next one is writable.
+/// A mount that has ended needs nothing, since the next active one is writable. A standby's stays read-only.
 pub(super) fn end(mount: &Path) -> Result<()> {
-    if is_on(mount) {
+    if is_on(mount) && !mount.join("NOT-ACTIVE-HERE").exists() {
         remount(mount, MountFlags::empty()).context("making the mount writable again")?;
     }
     Ok(())

@@ -124,6 +124,7 @@ fn a_lost_node_fails_over_while_leaving_and_restored_standbys_leave_the_address_
     sh(n1, "touch /root/go");
     assert!(terminal.finish(1).contains("was undone"));
     assert_eq!(next.main_process("pbx").unwrap(), process);
+    sh(n1, "findmnt --options ro /var/lib/pbx");
     sh(n1, "holdfast wait; holdfast switchover n1; holdfast wait");
 
     for standby in [n2, n3] {
@@ -150,9 +151,10 @@ fn a_lost_node_fails_over_while_leaving_and_restored_standbys_leave_the_address_
         machines.boot_again(name).unwrap();
     }
     wait_output(&machines.all()[1], "holdfast status --json || true", "vip-in-use");
+    machines.set_link("n1", false).unwrap();
     for (standby, address) in machines.all().iter().zip(ADDRESSES).skip(1) {
         assert_eq!(
-            sh(standby, "sleep 5; ! systemctl -q is-active pbx && hostname -I"),
+            sh(standby, "sleep 10; ! systemctl -q is-active pbx && hostname -I"),
             address
         );
     }
