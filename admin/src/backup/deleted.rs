@@ -1,6 +1,7 @@
 //! Takes the recordings that were purged or have expired since a backup out of its download.
 
 use std::collections::HashMap;
+use std::fs::File;
 use std::io::{BufRead as _, BufReader, BufWriter, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
@@ -14,7 +15,7 @@ use holdfast_proto::recordings::retention_client::RetentionClient;
 use holdfast_proto::recordings::{Attributes, DeletionsRequest};
 use holdfast_recordings::RecordingId;
 use holdfast_recordings::deletions::{self, Deletion, digest, identity};
-use rustix::fs::OFlags;
+use rustix::fs::{OFlags, RenameFlags};
 
 use super::site::{self, Site};
 use super::{Backup, Repository};
@@ -43,24 +44,34 @@ fn for_each_file(top: &RootedPath, mut each: impl FnMut(u128, &RootedPath) -> Re
     Ok(())
 }
 
+/// The list gets its name only when it is complete.
+fn write_list(directory: &RootedPath, name: &str, fill: impl FnOnce(&mut BufWriter<File>) -> Result<()>) -> Result<()> {
+    let partial = directory.join(format!("{name}.partial"));
+    let mut list = BufWriter::new(partial.create_new()?);
+    fill(&mut list)?;
+    list.flush()?;
+    Ok(partial.rename(&directory.join(name), RenameFlags::empty())?)
+}
+
 /// Writes the identity of each file in the snapshot, and the cluster's records of deletions, into `directory`.
 pub(super) fn write_lists(directory: &RootedPath, snapshot: &Path, socket: &Path, has_archive: bool) -> Result<()> {
-    let mut list = BufWriter::new(directory.join(RECORDS).create_new()?);
     let limit = if has_archive {
         RECORDS_WITH_ARCHIVE_MAX
     } else {
         usize::MAX
     };
-    of_cluster(socket, limit, |it| Ok(writeln!(list, "{it}")?))?;
-    list.flush()?;
-    let mut list = BufWriter::new(directory.join(IDENTITIES).create_new()?);
-    for_each_file(&RootedPath::open_root(snapshot)?, |digest, path| {
-        if let Some(birth) = path.node()?.attribute("holdfast.birth")? {
-            writeln!(list, "{digest:x} {}", String::from_utf8_lossy(&birth))?;
-        }
-        Ok(())
+    let records = write_list(directory, RECORDS, |list| {
+        of_cluster(socket, limit, |it| Ok(writeln!(list, "{it}")?))
+    });
+    write_list(directory, IDENTITIES, |list| {
+        for_each_file(&RootedPath::open_root(snapshot)?, |digest, path| {
+            if let Some(birth) = path.node()?.attribute("holdfast.birth")? {
+                writeln!(list, "{digest:x} {}", String::from_utf8_lossy(&birth))?;
+            }
+            Ok(())
+        })
     })?;
-    Ok(list.flush()?)
+    records
 }
 
 /// Calls `each` for about `limit` of the oldest records. An older daemon has none.
@@ -90,13 +101,18 @@ fn of_cluster(socket: &Path, limit: usize, mut each: impl FnMut(Deletion) -> Res
     })
 }
 
-/// Replaces the list of this name in `work` with that of the backup, which is empty for an earlier release.
+/// Replaces the list of this name in `work` with that of the backup.
 fn fetch_list(repository: &Repository, backup: &Backup, work: &RootedPath, name: &str) -> Result<()> {
     if work.join(name).find()?.is_some() {
         work.join(name).remove_file()?;
     }
     let file = work.join(name).create_new()?;
-    site::dump(repository, backup, name)?.map_or(Ok(()), |mut dump| repository.finish(dump.stdout(file)))
+    let mut dump = site::dump(repository, backup, name)?.with_context(|| format!("it has no list of {name}"))?;
+    repository.finish(dump.stdout(file.try_clone()?)).or_else(|error| {
+        // A line that was cut short could name another recording.
+        file.set_len(0)?;
+        Err(error)
+    })
 }
 
 fn read_list(work: &RootedPath, name: &str, mut each: impl FnMut(&str)) -> Result<()> {
@@ -126,8 +142,13 @@ impl<'a> Filter<'a> {
         backup: &Backup,
         download: &'a RootedPath,
         work: &'a RootedPath,
+        say: &dyn Fn(&str),
     ) -> Result<Self> {
-        fetch_list(repository, backup, work, IDENTITIES)?;
+        if let Err(error) = fetch_list(repository, backup, work, IDENTITIES) {
+            say(&format!(
+                "WARNING: a recording that was renamed and then deleted since this backup comes back: {error:#}."
+            ));
+        }
         Self::reopen(download, work, backup.unix_ms())
     }
 
@@ -191,34 +212,46 @@ impl<'a> Filter<'a> {
     }
 
     /// Applies the records in the newest readable backup of the same file system. Returns the archives that it and
-    /// `backup` name, since one may have been added between them.
+    /// `backup` name, since one may have been added between them. With `without_archive`, it returns none.
     pub(crate) fn ask_backups(
         &mut self,
         repository: &Repository,
         backup: &Backup,
+        without_archive: bool,
         say: &dyn Fn(&str),
     ) -> Result<Vec<Archive>> {
         let mut later = repository.all(&backup.hostname)?;
         later
             .retain(|it| it.time > backup.time && backup.file_system().is_none_or(|own| it.file_system() == Some(own)));
         later.sort_by_key(|it| it.time);
-        let mut archives = Vec::from_iter(Site::archive(repository, backup)?);
+        let archive_of = |backup: &Backup| {
+            if without_archive {
+                Ok(None)
+            } else {
+                Site::archive(repository, backup)
+            }
+        };
+        let mut archives = Vec::from_iter(archive_of(backup).context(
+            "the backup's settings name its archive, but cannot be read. Add --without-archive to restore without asking \
+             which recordings were deleted since",
+        )?);
         // The operator may have chosen an older backup because the newest is damaged.
         for newer in later.iter().rev() {
-            match fetch_list(repository, newer, self.work, RECORDS).and_then(|()| Site::archive(repository, newer)) {
-                Ok(archive) => {
-                    archives.extend(archive);
-                    read_list(self.work, RECORDS, |line| {
-                        Deletion::parse(line).into_iter().for_each(|it| self.hear(it));
-                    })?;
-                    break;
-                }
+            let settings = archive_of(newer).map(|archive| archives.extend(archive));
+            let records = fetch_list(repository, newer, self.work, RECORDS).and_then(|()| {
+                read_list(self.work, RECORDS, |line| {
+                    Deletion::parse(line).into_iter().for_each(|it| self.hear(it));
+                })
+            });
+            match records.and(settings) {
+                Ok(()) => break,
                 Err(error) => say(&format!(
                     "WARNING: the later backup {:.8} cannot be read, so a recording whose deletion only it knows comes back: {error:#}.",
                     newer.id
                 )),
             }
         }
+        archives.dedup();
         Ok(archives)
     }
 

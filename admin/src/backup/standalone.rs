@@ -215,11 +215,9 @@ impl Standalone<'_> {
                     }
                 })?;
             if has_recordings {
-                let mut filter = Filter::new(repository, backup, &files, work)?;
-                let archives = filter.ask_backups(repository, backup, self.say)?;
-                if !self.without_archive {
-                    filter.ask_archives(&archives)?;
-                }
+                let mut filter = Filter::new(repository, backup, &files, work, self.say)?;
+                let archives = filter.ask_backups(repository, backup, self.without_archive, self.say)?;
+                filter.ask_archives(&archives)?;
                 filter.apply()?.iter().for_each(|line| (self.say)(line));
             }
             anyhow::Ok(files)

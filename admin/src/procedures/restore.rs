@@ -108,7 +108,7 @@ impl Restore<'_> {
             rules: &rules,
             is_copying: resumed.is_some_and(|it| it.copying),
         };
-        let filter = Filter::new(self.repository, &backup, comparison.backup, &work)?;
+        let filter = Filter::new(self.repository, &backup, comparison.backup, &work, &|line| cx.say(line))?;
         self.leave_out_deleted(cx, &backup, filter, node.file_system_created_ns)?;
         let preview = comparison.plan()?;
         cx.say(&preview.describe(self.verbose));
@@ -159,7 +159,8 @@ impl Restore<'_> {
         filter.ask_cluster(&cx.socket)?;
         let is_recent = backup.unix_ms() + KEPT_FOR_MS > crate::clock::Clock::read().now_unix_ms;
         if !(is_recent && backup.file_system() == Some(own)) {
-            let mut archives = filter.ask_backups(self.repository, backup, &|line| cx.say(line))?;
+            let mut archives =
+                filter.ask_backups(self.repository, backup, self.without_archive, &|line| cx.say(line))?;
             archives.extend(cx.config().ok().and_then(|config| config.recordings.archive));
             if !self.without_archive {
                 filter.ask_archives(&archives)?;

@@ -177,6 +177,22 @@ fn a_renamed_and_purged_recording_stays_deleted_without_a_cluster_or_an_archive(
         work,
         &format!("{RESTORE} $(cat older) --to data; test $(ls data/pbx/recordings) = copy.wav"),
     );
+    let without_lists = r#"export RESTIC_REPOSITORY=$PWD/repository RESTIC_PASSWORD_FILE=$PWD/password
+        flags=$(restic snapshots --json | jq -r 'last | "--host \(.hostname) --tag \(.tags | join(","))"')
+        restic restore latest --target copy; (cd copy; rm holdfast-site/deletions holdfast-site/identities
+        echo '{"configuration": "[", "recordings": ["pbx/recordings"]}' >holdfast-site/site.json; restic backup $flags *)"#;
+    let output = on_bare_server(
+        work,
+        &format!(
+            "{without_lists}
+        {RESTORE} $(cat older) --to second; test $(ls second/pbx/recordings) = copy.wav
+        {RESTORE} --without-archive --to third; test $(ls third/pbx/recordings) = copy.wav"
+        ),
+    );
+    assert!(
+        output.contains("no list of deletions") && output.contains("no list of identities"),
+        "{output}"
+    );
     let damage = "rm -r cache $(ls repository/data/*/* | grep -vxFf packs)";
     let output = on_bare_server(work, &format!("{damage}; {RESTORE} $(cat older) --to other"));
     assert!(output.contains("WARNING: the later backup"), "{output}");
