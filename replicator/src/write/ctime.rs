@@ -8,7 +8,17 @@ use holdfast_storage::meta::key;
 use holdfast_storage::meta::record::Inode;
 use holdfast_storage::plan::op::{Op, Reply};
 use holdfast_storage::plan::view::{Seen, View};
-use holdfast_storage::types::LogIndex;
+use holdfast_storage::types::{Ino, LogIndex};
+
+/// The bits that a write by a user other than root clears.
+const SET_ID: u32 = 0o6000;
+
+fn mode_of(view: &impl View, ino: Ino) -> Option<u32> {
+    let Seen::Value(value) = view.get(&key::inode(ino)) else {
+        return None;
+    };
+    Inode::decode(&value).ok().map(|inode| inode.mode)
+}
 
 #[derive(Default)]
 pub(super) struct CtimeChanges {
@@ -46,6 +56,7 @@ impl CtimeChanges {
                 return self.unreceived.is_none();
             }
             Op::Write { clear_setid: false, .. } => {}
+            Op::Write { ino, .. } if mode_of(before, *ino).is_some_and(|mode| mode & SET_ID == 0) => {}
             _ => self.unreceived = Some(index),
         }
         false
@@ -61,7 +72,7 @@ mod tests {
     use super::*;
     use holdfast_storage::plan::op::SetAttr;
     use holdfast_storage::plan::{Planned, plan, root};
-    use holdfast_storage::types::{Ino, Time};
+    use holdfast_storage::types::Time;
 
     struct Log(Vec<Effect>);
 
@@ -72,6 +83,29 @@ mod tests {
                 _ => None,
             };
             self.0.iter().rev().find_map(value).map_or(Seen::Absent, Seen::Value)
+        }
+    }
+
+    #[test]
+    fn a_write_delays_a_chmod_only_if_it_may_clear_a_bit() {
+        for (mode, delays) in [(0o644, false), (0o2755, true)] {
+            let (mut log, mut changes, ino) = (Log(root(Time::default())), CtimeChanges::default(), Ino::ROOT);
+            let set = SetAttr {
+                mode: Some(mode),
+                ..SetAttr::default()
+            };
+            let Planned::Do { effects, .. } = plan(&log, Time::default(), &Op::SetAttr { ino, set }) else {
+                panic!()
+            };
+            log.0.extend(effects);
+            let write = Op::Write {
+                ino,
+                offset: 0,
+                data: "x".into(),
+                clear_setid: true,
+            };
+            assert!(!changes.admit(&log, LogIndex(1), &write, (&[], &Reply::Written(1))));
+            assert_eq!(changes.unreceived.is_some(), delays);
         }
     }
 
