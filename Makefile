@@ -1,4 +1,4 @@
-.PHONY: help setup build demo evening failover-report stalls soak pjdfstest kernel install-test upgrade-test crash power torture many bench test test-all check checks sim mutations fuzz properties catch-up digest archive-bench backup-bench package docs
+.PHONY: help setup build demo evening failover-report stalls year soak pjdfstest kernel install-test upgrade-test crash power torture many bench test test-all check checks sim mutations fuzz properties catch-up digest archive-bench backup-bench package docs
 
 # The scripts use the optimised build unless a recipe says otherwise.
 export HOLDFAST_PROFILE := release
@@ -17,6 +17,7 @@ help:
 	@echo "make test-all    Run every test (root)"
 	@echo "make upgrade-test FROM=COMMIT  Upgrade from that commit under load (root)"
 	@echo "make install-test  Install with Cargo from Git, and run a drill (root)"
+	@echo "make year        Put an Asterisk site through 60 events of ordinary operation (root)"
 	@echo "make soak        Run random faults for an hour, then all tests below (root)"
 	@echo "make evening     Crash a node under 1,000 recorded calls (root)"
 	@echo "make stalls      Check that saturated cores and stalls cause no failover (root)"
@@ -61,6 +62,9 @@ failover-report: setup
 
 stalls: setup
 	@scripts/demo.sh stalls --minutes $(or $(MINUTES),10)
+
+year: setup
+	@$(quick) scripts/year.sh
 
 soak: setup
 	@scripts/soak.sh

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -21,7 +22,7 @@ const SYSTEMD: &str = "etc/systemd/system";
 pub struct Machine {
     name: String,
     dir: PathBuf,
-    container: Option<Child>,
+    container: Mutex<Option<Child>>,
 }
 
 impl Machine {
@@ -49,7 +50,7 @@ impl Machine {
         Ok(Self {
             name: name.to_owned(),
             dir: dir.to_owned(),
-            container: None,
+            container: Mutex::default(),
         })
     }
 
@@ -89,7 +90,7 @@ impl Machine {
         Ok(())
     }
 
-    pub(super) fn boot(&mut self) -> Result<()> {
+    pub(super) fn boot(&self) -> Result<()> {
         let console = fs::File::create(self.dir.join("console"))?;
 
         let mut command = Command::new("sh");
@@ -119,7 +120,7 @@ impl Machine {
             .spawn()
             .context("is the package systemd-container installed (`make setup`)?")?;
         let container = ProcessId::of(child.id().cast_signed()).context("the container has just ended")?;
-        self.container = Some(child);
+        self.replace_container(Some(child));
         // At first, the child is still in our network namespace.
         let own = fs::read_link("/proc/self/ns/net")?;
         let is_apart = |pid: &i32| fs::read_link(format!("/proc/{pid}/ns/net")).is_ok_and(|it| it != own);
@@ -131,6 +132,26 @@ impl Machine {
             ProcessId::of(init).context("the container's init has just ended")?,
         ];
         Ok(fs::write(self.dir.join("processes"), serde_json::to_string(&both)?)?)
+    }
+
+    fn replace_container(&self, new: Option<Child>) -> Option<Child> {
+        std::mem::replace(&mut self.container.lock().unwrap_or_else(PoisonError::into_inner), new)
+    }
+
+    /// Returns the directory with the machine's `store`, its `root` and that overlay's `upper` layer.
+    pub fn directory(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Freezes or thaws all that the machine has started. Its kernel and its clocks go on.
+    pub fn set_paused(&self, is_paused: bool) -> Result<()> {
+        let freezer = cgroups(&self.dir)
+            .map(|it| it.join("cgroup.freeze"))
+            .find(|it| it.exists());
+        Ok(fs::write(
+            freezer.context("the machine has no cgroup v2")?,
+            u8::from(is_paused).to_string(),
+        )?)
     }
 
     pub fn name(&self) -> &str {
@@ -177,9 +198,9 @@ impl Machine {
         self.try_run(&format!("systemctl is-active {unit} || true"))
     }
 
-    pub(super) fn kill(&mut self) {
+    pub(super) fn kill(&self) {
         kill_left_over(&self.dir);
-        if let Some(mut container) = self.container.take() {
+        if let Some(mut container) = self.replace_container(None) {
             let _ = container.wait();
         }
     }

@@ -27,8 +27,11 @@ const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const ADDRESSES: [&str; 3] = ["10.91.0.1", "10.91.0.2", "10.91.0.3"];
 const VIP: &str = "10.91.0.10";
 
-/// Builds the Debian package from the binaries under test.
+/// Builds the Debian package from the binaries under test, unless `HOLDFAST_PACKAGE` names one.
 pub fn build_package(package: &Path) -> Result<()> {
+    if let Some(given) = std::env::var_os("HOLDFAST_PACKAGE").filter(|it| !it.is_empty()) {
+        return fs::copy(given, package).map(drop).context("copying HOLDFAST_PACKAGE");
+    }
     // Tests run in their package's directory.
     let mut command = Command::new("../scripts/package.sh");
     // Compressing unoptimised binaries would take longer than booting the machines.
@@ -50,7 +53,7 @@ impl Machines {
     /// Boots three machines with a cluster on them. `configuration` is added to each node's file; each unit, a name and its
     /// text, is known to systemd and not started by it.
     pub fn boot(configuration: &str, units: &[(&str, &str)]) -> Result<Self> {
-        let mut machines = Self::prepare(ADDRESSES, VIP, [image::prepare; 3])?;
+        let machines = Self::prepare(ADDRESSES, VIP, [image::prepare; 3])?;
         let files = machines.make_configuration()?;
         let package = machines.dir.join("holdfast.deb");
         build_package(&package)?;
@@ -63,21 +66,21 @@ impl Machines {
 
     /// Boots three machines without Holdfast, on a private /24 network.
     pub fn boot_empty(addresses: [&'static str; 3], vip: &'static str) -> Result<Self> {
-        let mut machines = Self::prepare(addresses, vip, [image::prepare; 3])?;
+        let machines = Self::prepare(addresses, vip, [image::prepare; 3])?;
         machines.power_on(0..NODES.len())?;
         Ok(machines)
     }
 
     /// Like `boot_empty`, with the programs that the profiles need.
     pub fn boot_with_pbx(addresses: [&'static str; 3], vip: &'static str) -> Result<Self> {
-        let mut machines = Self::prepare(addresses, vip, [image::prepare_with_pbx; 3])?;
+        let machines = Self::prepare(addresses, vip, [image::prepare_with_pbx; 3])?;
         machines.power_on(0..NODES.len())?;
         Ok(machines)
     }
 
     /// Like `boot_empty`, with Asterisk and MariaDB on the first two machines.
     pub fn boot_with_asterisk(addresses: [&'static str; 3], vip: &'static str) -> Result<Self> {
-        let mut machines = Self::prepare(
+        let machines = Self::prepare(
             addresses,
             vip,
             [
@@ -86,6 +89,18 @@ impl Machines {
                 image::prepare,
             ],
         )?;
+        machines.power_on(0..NODES.len())?;
+        Ok(machines)
+    }
+
+    /// Like `boot_empty`, with Asterisk and MariaDB on all machines. `equip` gets each machine before it boots.
+    pub fn boot_equipped(
+        addresses: [&'static str; 3],
+        vip: &'static str,
+        equip: impl Fn(&Machine) -> Result<()>,
+    ) -> Result<Self> {
+        let machines = Self::prepare(addresses, vip, [image::prepare_with_asterisk; 3])?;
+        machines.machines.iter().try_for_each(equip)?;
         machines.power_on(0..NODES.len())?;
         Ok(machines)
     }
@@ -111,6 +126,17 @@ impl Machines {
 
     /// Boots a machine that has gone down.
     pub fn boot_again(&mut self, name: &str) -> Result<()> {
+        self.power_cycle(name)
+    }
+
+    /// Kills a machine after disconnecting it, so that its peers hear nothing more.
+    pub fn power_off(&self, name: &str) -> Result<()> {
+        self.set_link(name, false)?;
+        self.get(name).map(Machine::kill)
+    }
+
+    /// Kills a machine if it runs, and boots it.
+    pub fn power_cycle(&self, name: &str) -> Result<()> {
         let number = NODES.iter().position(|node| *node == name);
         let number = number.with_context(|| format!("there is no machine {name}"))?;
         self.machines[number].kill();
@@ -146,7 +172,7 @@ impl Machines {
         Ok(machines)
     }
 
-    fn power_on(&mut self, numbers: Range<usize>) -> Result<()> {
+    fn power_on(&self, numbers: Range<usize>) -> Result<()> {
         for number in numbers.clone() {
             self.machines[number].boot()?;
             self.plug(number)?;
@@ -264,7 +290,7 @@ impl Drop for Machines {
                 );
             }
         }
-        for machine in &mut self.machines {
+        for machine in &self.machines {
             machine.kill();
         }
         remove(&self.dir, &self.switch);

@@ -17,12 +17,18 @@ const LIMIT: Duration = Duration::from_secs(30);
 pub struct PbxCall<'a> {
     phone: &'a Phone,
     bye: Message,
+    limit: Duration,
     stream: Arc<Stream>,
 }
 
 impl<'a> PbxCall<'a> {
     /// Calls a number, and returns when the PBX has answered.
     pub fn dial(network: &Network, phone: &'a Phone, number: &str) -> Result<Self> {
+        Self::dial_within(network, phone, number, LIMIT)
+    }
+
+    /// Like `dial`. The limit also applies to hanging up.
+    pub fn dial_within(network: &Network, phone: &'a Phone, number: &str, limit: Duration) -> Result<Self> {
         let (socket, uri) = (network.socket()?, format!("sip:{number}@{}", network.server.ip()));
         let (audio, call_id, from) = (
             socket.local_addr()?,
@@ -41,13 +47,14 @@ impl<'a> PbxCall<'a> {
                 .with("Contact", phone.contact())
                 .with_audio(audio)
         };
-        let answer = phone.authenticate(invite, None, Deadline::after(LIMIT))?;
+        let answer = phone.authenticate(invite, None, Deadline::after(limit))?;
         ensure_names_server(network, &answer)?;
         let (target, to) = (answer.contact()?, answer.header("To")?);
         phone.send(&request("ACK", target, to, 2))?;
         Ok(Self {
             phone,
             bye: request("BYE", target, to, 3),
+            limit,
             stream: network.audio.add(socket, answer.audio()?),
         })
     }
@@ -78,12 +85,13 @@ impl<'a> PbxCall<'a> {
         Ok(Self {
             phone,
             bye,
+            limit: LIMIT,
             stream: network.audio.add(socket, invite.audio()?),
         })
     }
 
     pub fn hang_up(self) -> Result<()> {
-        let response = self.phone.transact(&self.bye, None, Deadline::after(LIMIT))?;
+        let response = self.phone.transact(&self.bye, None, Deadline::after(self.limit))?;
         ensure!(
             response.status() == Some(200),
             "the PBX answered {:?}",

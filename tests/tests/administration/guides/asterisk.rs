@@ -4,7 +4,7 @@ use holdfast_tests::phones::{Account, Network, PbxCall, Phone};
 
 use super::*;
 
-const ODBC: &str = "[cdr]\nDriver=MariaDB Unicode\nSocket=/run/mysqld/mysqld.sock\nDatabase=pbx\n";
+pub(super) const ODBC: &str = "[cdr]\nDriver=MariaDB Unicode\nSocket=/run/mysqld/mysqld.sock\nDatabase=pbx\n";
 const RECORDING: &str = "/srv/holdfast/var/spool/asterisk/monitor/to-102.wav";
 const MAILBOX: &str = "/var/spool/asterisk/voicemail/default/102";
 const CALL_RECORDS: &str = "mysql -Ne 'SELECT group_concat(src, \">\", dst ORDER BY id) FROM pbx.cdr'";

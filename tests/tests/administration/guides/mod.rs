@@ -9,6 +9,7 @@ mod ordinary;
 mod pacemaker;
 mod portsip;
 mod profiles;
+mod year;
 
 use std::fs;
 use std::time::Duration;
