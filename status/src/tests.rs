@@ -265,6 +265,37 @@ fn a_standby_that_is_not_ready_is_never_ok() {
 }
 
 #[test]
+fn a_node_that_is_no_standby_is_reported_by_its_role() {
+    for (role, id) in [
+        (Role::Starting, NODE_STARTING),
+        (Role::Candidate, NO_LEADER),
+        (Role::Lost, ROLE_LOST),
+        (Role::Halted, NODE_HALTED),
+    ] {
+        let mut scene = Scene::asked_on("n1");
+        scene.node("n2").set_role(role);
+        assert_eq!(scene.gives(Health::Degraded, &[id]).node.as_deref(), Some("n2"));
+    }
+}
+
+#[test]
+fn the_only_node_with_data_is_named() {
+    let mut scene = Scene::asked_on("n1");
+    scene.0.active.clear();
+    let standby = scene.agent("n2").clone();
+    for name in NAMES {
+        let node = scene.node(name);
+        node.set_role(Role::Candidate);
+        (node.leader, node.writable, node.agent) = (String::new(), false, Some(standby.clone()));
+    }
+    scene.node("n1").applied = 0;
+    scene.gives(Health::Critical, &[NO_ACTIVE_NODE]);
+    scene.node("n2").applied = 0;
+    let problem = scene.gives(Health::Critical, &[SINGLE_REPLICA]);
+    assert!(problem.summary.starts_with("only n3 has the data"), "{problem:?}");
+}
+
+#[test]
 fn a_unit_that_fails_everywhere_is_one_critical_problem() {
     let mut scene = Scene::asked_on("n1");
     let agent = scene.agent("n1");

@@ -113,3 +113,42 @@ pub(super) fn notices(facts: Facts, is_cleared: impl Fn(u64) -> bool) -> Vec<Not
     }
     notices
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ids(report: Report) -> Vec<String> {
+        let facts = Facts {
+            now_unix_ms: OUTAGE_MS + 1,
+            archive: None,
+            report,
+            waiting_files: 2,
+            upload_failure: None,
+            missing: None,
+        };
+        notices(facts, |_| false).into_iter().map(|notice| notice.id).collect()
+    }
+
+    #[test]
+    fn an_old_backlog_is_reported_unless_an_outage_explains_it() {
+        let report = |backlog_age_ms, outage| Report {
+            backlog_age_ms,
+            outage,
+            ..Report::default()
+        };
+        assert!(ids(report(BACKLOG_AGE_MS_MAX, None)).is_empty());
+        assert_eq!(ids(report(BACKLOG_AGE_MS_MAX + 1, None)), ["archive-backlog"]);
+        let outage = Some(("connection refused".to_owned(), 0));
+        assert_eq!(ids(report(BACKLOG_AGE_MS_MAX + 1, outage)), ["archive-failing"]);
+    }
+
+    #[test]
+    fn a_failed_reindex_is_reported() {
+        let report = Report {
+            reindex_failure: Some("access denied".to_owned()),
+            ..Report::default()
+        };
+        assert_eq!(ids(report), ["archive-not-indexed"]);
+    }
+}

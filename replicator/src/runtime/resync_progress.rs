@@ -357,6 +357,7 @@ mod tests {
         assert!(shown.get().notice().what.contains("the connection was cut"));
         shown.update(|progress| progress.keys = 50);
         let notice = shown.get().notice();
+        assert_eq!(notice.id, "resync-running");
         assert!(
             !notice.serious && notice.what.contains("50 % compared"),
             "{}",
@@ -384,5 +385,6 @@ mod tests {
         shown.trouble("no node is active".into());
         let notice = shown.get().notice();
         assert!(notice.serious && notice.what.contains("no node is active"));
+        assert_eq!(notice.id, "resync-blocked");
     }
 }

@@ -67,7 +67,9 @@ fn slow_restarts_spend_no_budget_and_become_an_alarm_when_they_are_overdue() {
         world.intervene(0, true, Some(Intervention::Restart));
         assert_eq!(world.serve(3000), []);
         assert!(world.has(Finding::LeftAlone) && !world.has_alarm("somebody"));
+        assert!(world.reports("unit-restarting"));
         assert_eq!(world.serve(3000), []);
+        assert!(world.reports("unit-restart-overdue") && !world.reports("unit-restarting"));
         assert!(world.has_alarm("has taken more than"));
         world.sick[0] = false;
         world.intervene(0, true, None);

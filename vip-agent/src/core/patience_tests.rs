@@ -14,7 +14,7 @@ fn a_pbx_with_calls_is_restarted_only_when_they_end_or_at_the_limit() {
         let mut world = World::of(vec![policy]).activated();
         (world.sick[0], world.has_calls) = (true, true);
         world.pass_leased(Role::Active, 7, 700);
-        assert!(world.has_alarm("has calls but fails a probe"));
+        assert!(world.has_alarm("has calls but fails a probe") && world.reports("unit-overloaded"));
         world.pass_leased(Role::Active, 7, 20_000);
         assert_eq!(world.verbs(), []);
         world.has_calls = has_calls;

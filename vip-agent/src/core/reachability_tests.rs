@@ -107,6 +107,41 @@ fn a_routing_fault_causes_one_failover_and_is_remembered_until_the_routes_change
 }
 
 #[test]
+fn routes_that_cannot_be_changed_are_a_fault_until_they_can() {
+    let mut world = World::new(0).activated();
+    for fails in [true, false] {
+        world.source_error = fails.then(|| "permission denied".to_owned());
+        world.tell(AddressEvent::Changed { routing: true });
+        world.pass_leased(Role::Active, 7, 1500);
+        assert_eq!([world.reports("vip-source-error"), world.gives_up()], [fails; 2]);
+    }
+}
+
+#[test]
+fn a_routing_table_with_another_source_is_reported_without_a_failover() {
+    let mut world = World::new(0).activated();
+    for differs in [true, false] {
+        let problem = differs.then(|| "table 100 has another source".to_owned());
+        world.tell(AddressEvent::TablesChecked { problem });
+        world.pass_leased(Role::Active, 7, 1500);
+        assert_eq!(
+            [world.reports("vip-source-differs"), world.gives_up()],
+            [differs, false]
+        );
+    }
+}
+
+#[test]
+fn a_vip_that_somebody_removes_is_reported_and_added_again() {
+    let mut world = World::new(0).activated();
+    assert!(!world.reports("vip-vanished"));
+    world.address_until = None;
+    world.tell(AddressEvent::Changed { routing: false });
+    world.pass_leased(Role::Active, 7, 1000);
+    assert!(world.reports("vip-vanished") && world.address_until.is_some());
+}
+
+#[test]
 fn only_a_default_route_that_disappears_is_a_fault_and_clear_accepts_it() {
     let mut world = World::new(0).activated();
     assert!(!world.has_default_route && !world.gives_up());
@@ -154,6 +189,7 @@ fn an_active_node_that_the_standbys_cannot_reach_gives_up_until_the_vip_has_work
     assert!(!world.gives_up(), "the report may be about the former active node");
     world.pass_leased(Role::Active, 7, 3000);
     assert!(world.gives_up() && world.has_alarm("no longer answers"));
+    assert!(world.reports("vip-unreachable"));
     world.hand_over();
     world.peers(true, false);
     world.watch(5, true, true);

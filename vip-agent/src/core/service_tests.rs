@@ -88,6 +88,16 @@ fn a_crash_looping_non_critical_service_backs_off_and_never_fails_the_unit() {
 }
 
 #[test]
+fn a_slow_health_check_is_reported_while_it_lasts_and_restarts_nothing() {
+    let mut world = pbx(None).activated();
+    for is_slow in [true, false] {
+        world.services[1].seen.is_slow = is_slow;
+        assert_eq!(world.run(3000), []);
+        assert_eq!(world.reports("unit-check-slow"), is_slow);
+    }
+}
+
+#[test]
 fn the_probe_of_the_unit_counts_while_a_critical_service_keeps_failing() {
     let mut world = pbx(None).activated();
     world.crash(2);

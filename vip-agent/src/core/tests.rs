@@ -235,9 +235,11 @@ fn a_unit_that_does_not_stop_in_time_is_killed() {
     world.take();
     world.hear(Role::Handover, 7, 10_000);
     world.pass(1900);
+    assert!(!world.reports("unit-stop-timeout"));
     assert_eq!(world.verbs(), [(0, Verb::Stop)]);
     world.unit_takes = 30;
     world.pass(500);
+    assert!(world.reports("unit-stop-timeout"));
     assert_eq!(world.verbs(), [(0, Verb::Kill)]);
     assert_eq!(world.core.released_term(), 7);
 }
@@ -325,6 +327,7 @@ fn a_unit_started_by_somebody_on_a_standby_is_killed_and_reported() {
     world.pass(6000);
     assert_eq!(world.running, [false]);
     assert_eq!(world.core.notices().iter().filter(|notice| notice.serious).count(), 2);
+    assert!(world.reports("vip-stray") && world.reports("unit-stray"));
 }
 
 /// The cable of the network that the PBX serves, where the nodes speak to each other over another one.
@@ -340,7 +343,7 @@ fn an_interface_without_link_is_reported_and_asks_for_a_switchover() {
     assert!(!said(&world));
     world.has_link = false;
     world.pass_leased(Role::Active, 7, 1000);
-    assert!(said(&world));
+    assert!(said(&world) && world.reports("vip-link-down"));
     assert!(world.core.gives_up(at(world.now)) && world.core.vip_held());
     assert_eq!(world.core.not_eligible_because(at(world.now)), [""; 0]);
     world.has_link = true;
@@ -360,6 +363,7 @@ fn a_unit_that_outlives_its_kill_is_given_up() {
     assert!(world.core.gives_up(at(world.now)));
     let reasons = world.core.not_eligible_because(at(world.now));
     assert!(reasons[0].contains("although it was killed"), "{reasons:?}");
+    assert!(world.reports("unit-kill-failed"));
 }
 
 /// Docker is started anew, or is gone for good.
@@ -378,6 +382,7 @@ fn a_unit_of_which_nobody_can_say_how_it_is_is_left_alone_for_a_minute() {
     assert!(!said(&world) && world.state(0) == "healthy");
     world.pass_leased(Role::Active, 7, 10_000);
     assert!(said(&world) && world.state(0) == "unhealthy");
+    assert!(world.reports("unit-state-unknown"));
     assert!(!world.core.gives_up(at(world.now)));
     world.pass_leased(Role::Active, 7, 50_000);
     assert!(world.core.gives_up(at(world.now)));

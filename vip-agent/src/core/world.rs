@@ -71,6 +71,8 @@ pub(super) struct World {
     is_resuming: bool,
     pub(super) has_link: bool,
     pub(super) route_problem: Option<String>,
+    /// Why the kernel refuses to make the VIP the source of its routes.
+    pub(super) source_error: Option<String>,
     pub(super) has_default_route: bool,
     /// Everything done since last taken, in order.
     pub(super) done: Vec<Duty>,
@@ -148,6 +150,7 @@ impl World {
             is_resuming: false,
             has_link: true,
             route_problem: None,
+            source_error: None,
             has_default_route: false,
             done: Vec::new(),
             needs_vip,
@@ -232,6 +235,10 @@ impl World {
             .any(|notice| notice.serious && notice.what.contains(words))
     }
 
+    pub(super) fn reports(&self, id: &str) -> bool {
+        self.core.identified_notices().any(|((raised, _), _)| raised == id)
+    }
+
     pub(super) fn take(&mut self) -> Vec<Duty> {
         std::mem::take(&mut self.done)
     }
@@ -305,6 +312,9 @@ impl World {
                 other: self.another_has_it().then(|| "02:00:00:00:00:08".to_owned()),
             },
             Duty::SetSource => {
+                if let Some(what) = self.source_error.clone() {
+                    return vec![Event::Address(AddressEvent::SourceFailed { what })];
+                }
                 let checked = AddressEvent::RoutesChecked {
                     problem: self.route_problem.clone(),
                     has_default_route: self.has_default_route,

@@ -471,10 +471,7 @@ fn a_watchdog_that_is_not_there_is_said() {
         config.watchdog = Some(holdfast_config::Watchdog::new("/dev/no-such-watchdog"));
         let stage = Stage::set_with(folder, &config).await;
         let said = |report: &AgentReport| {
-            report
-                .notices
-                .iter()
-                .any(|notice| notice.what.contains("/dev/no-such-watchdog failed"))
+            alarm(report, "watchdog-unavailable").is_some_and(|what| what.contains("/dev/no-such-watchdog failed"))
         };
         stage.until("a notice", 3000, said).await;
     });

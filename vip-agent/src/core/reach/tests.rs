@@ -180,6 +180,12 @@ impl Model {
         reach.objections().chain(reach.route_differences()).next().is_none()
     }
 
+    fn reporters(&self, id: &str) -> [bool; 3] {
+        self.nodes
+            .each_ref()
+            .map(|node| node.notices.iter().any(|((raised, _), _)| raised == id))
+    }
+
     fn alarms(&self, index: usize) -> Vec<&str> {
         let serious = self.nodes[index].notices.iter().filter(|(_, notice)| notice.serious);
         serious.map(|((id, _), _)| id).collect()
@@ -371,4 +377,29 @@ fn a_restart_of_the_agent_does_not_cancel_a_failover() {
     model.nodes[0].reach.forget();
     model.pass(12);
     assert_eq!(model.moves, 1);
+}
+
+#[test]
+fn the_standbys_report_a_target_until_it_answers_them_too() {
+    let mut model = Model::new(1, &[TrunkKnowsOnlyVip]);
+    model.pass(15);
+    assert_eq!(model.reporters("vip-target-unverified"), [false, true, true]);
+    model.everywhere(&[]);
+    model.pass(30);
+    assert_eq!(model.reporters("vip-target-unverified"), [false; 3]);
+}
+
+#[test]
+fn only_the_active_node_reports_containers_that_do_not_send_from_the_vip() {
+    let mut model = Model::new(1, &[]);
+    for fails in [true, false] {
+        for node in &mut model.nodes {
+            let error = fails.then(|| "nft is not installed".to_owned());
+            node.reach
+                .hear(BootMs(model.now + node.clock_offset), Input::ContainerSource(error));
+        }
+        model.pass(10);
+        assert_eq!(model.reporters("vip-container-source"), [fails, false, false]);
+    }
+    assert_eq!(model.moves, 0);
 }
