@@ -12,7 +12,8 @@ use rustix::process::Signal;
 use super::recover::{confirm_empty, put_aside, recover};
 use super::survivor::{serve_alone, wait_quorum};
 use crate::common::{
-    PATIENCE, content, holds_vip, lab, pbx, ready, seconds, status, wait_other, wait_problem, write_synced,
+    PATIENCE, assert_same, content, holds_vip, lab, pbx, ready, seconds, status, wait_logged, wait_other, wait_problem,
+    write_synced,
 };
 use crate::failover::holds::wait_unit;
 use crate::failover::takeover::{settled, wait_gone};
@@ -102,6 +103,27 @@ fn a_copy_from_the_time_alone_never_serves_and_overwrites_nothing() {
     assert_eq!(content(&active.mnt().join("together")), b"together");
     record(&active, "later");
     assert_exports(&survivor, "alone");
+}
+
+#[test]
+fn a_recovery_from_a_replaced_store_is_a_conflict_until_the_quorum_serves_again() {
+    let lab = lab(LabOptions::default());
+    let active = ready(&lab);
+    let [mistaken, third] = [0, 1].map(|at| lab.others(active.name())[at]);
+    record(&active, "before");
+    assert_same(&lab);
+    let replaced = put_aside(&lab, mistaken);
+    record(&active, "after");
+    mistaken.start().unwrap();
+    wait_logged(mistaken, "holdfast", &["the resync is complete"]);
+    assert_same(&lab);
+    kill_all(&lab);
+    restore(mistaken, &replaced);
+    serve_alone(mistaken);
+    active.start().unwrap();
+    wait_problem(mistaken, "recovery-conflict", &["!", mistaken.name()]);
+    third.start().unwrap();
+    wait_problem(mistaken, "store-obsolete", &[mistaken.name()]);
 }
 
 #[test]

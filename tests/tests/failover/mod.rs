@@ -692,6 +692,7 @@ fn what_is_said_after_all_have_crashed(started: usize, wait_ms: i64, sentence: &
         status.contains("/pbx/call.wav") && status.contains("names each"),
         "{status}"
     );
+    assert!(status.contains("unsynced-writes-lost"), "{status}");
     // Status names a few of them, the log output all.
     let is_whole = |line: &str| (0..30).all(|number| line.contains(&format!("/pbx/short-{number}.wav")));
     let logged = wait_for("all names in a log", PATIENCE, || {

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use crate::common::sampler::Sampler;
 use crate::common::{
-    Appender, PATIENCE, assert_records, assert_same, lab, ready, seconds, status, wait_logged, wait_other, write,
+    Appender, PATIENCE, assert_records, assert_same, lab, ready, seconds, status, wait_logged, wait_other,
+    wait_problem, write,
 };
 use holdfast_tests::clock::pause;
 use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status};
@@ -142,6 +143,8 @@ fn a_certificate_that_runs_out_soon_is_warned_of() {
     let said = said_before_the_end(30);
     assert!(said.contains("expires on") && said.contains("in 30 days"), "{said}");
     wait_logged(&node, "holdfast", &["the certificate", "in 30 days"]);
+    wait_problem(&node, "certificate-expiring", &["in 30 days"]);
+    wait_problem(&node, "clock-skew", &["ahead of"]);
 }
 
 /// Earlier releases gave certificates a start date. One in the future is the same as a clock that is behind.

@@ -15,7 +15,8 @@ use crate::common::delays::assert_nobody_waits;
 use crate::common::disks::{Disk, Disks};
 use crate::common::limits;
 use crate::common::{
-    Appender, PATIENCE, SLACK, assert_records, assert_same, content, lab, pbx, ready, seconds, wait_other,
+    Appender, PATIENCE, SLACK, assert_records, assert_same, content, lab, pbx, ready, seconds, stop, wait_other,
+    wait_problem,
 };
 use crate::common::{write, write_synced};
 use anyhow::Context as _;
@@ -77,6 +78,7 @@ fn an_active_node_gives_the_role_away_when_its_disk_stops_answering() {
     drop(frozen);
     assert_same(&lab);
     wait_said(&lab, &old, "has only just recovered from a fault");
+    wait_problem(&old, "disk-slow", &[old.name()]);
 }
 
 #[test]
@@ -170,6 +172,36 @@ fn an_active_node_that_cannot_read_its_disk_gives_the_role_away() {
     let next = wait_other(&lab, &second);
     assert_eq!(content(&next.mnt().join("file")), vec![9; 3_000_000]);
     wait_said(&lab, &second, "its disk cannot be read");
+    wait_problem(&second, "disk-error", &[second.name()]);
+}
+
+#[test]
+fn a_scrub_that_cannot_read_the_metadata_fails_and_is_reported() {
+    let lab = lab(LabOptions::default());
+    let active = ready(&lab);
+    let standby = lab.others(active.name())[0];
+    for number in 0..300 {
+        write(active.mnt().join(format!("file{number}")), "x")
+            .within(PATIENCE)
+            .unwrap()
+            .unwrap();
+    }
+    assert_same(&lab);
+    // After a restart the metadata is in table files, and little of it is in memory.
+    stop(standby);
+    standby.start().unwrap();
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    for entry in fs::read_dir(standby.files().store().join("meta")).unwrap() {
+        let path = entry.unwrap().path();
+        if path.extension().is_some_and(|it| it == "sst") {
+            let table = File::options().write(true).open(path).unwrap();
+            let zeros = vec![0; table.metadata().unwrap().len() as usize];
+            table.write_all_at(&zeros, 0).unwrap();
+        }
+    }
+    let scrub = standby.exec_within(&["holdfast", "scrub"], PATIENCE).unwrap();
+    assert!(!scrub.status.success(), "{scrub:?}");
+    wait_problem(standby, "scrub-failed", &["!", "reading the store failed"]);
 }
 
 /// A PBX that waits for its disk when it is told to: nobody can stop it then, nor kill it. (A read through the page cache could be killed.)

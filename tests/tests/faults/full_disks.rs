@@ -10,7 +10,8 @@ use crate::applications::crashes::{Crash, Server, initialise};
 use crate::common::delays::assert_nobody_waits;
 use crate::common::disks::{Disk, Disks};
 use crate::common::{
-    PATIENCE, SLACK, assert_all_run, assert_same, lab, ready, seconds, wait_logged, wait_other, write, write_synced,
+    PATIENCE, SLACK, assert_all_run, assert_same, lab, ready, seconds, wait_logged, wait_other, wait_problem, write,
+    write_synced,
 };
 use crate::faults::disk_faults::{said_of, switch, wait_said};
 use crate::replication::copies::outrun_the_log;
@@ -276,6 +277,7 @@ fn a_full_store_lets_what_is_there_be_written_over() {
         leave_free(disks.of(node.name()), "ballast", 460);
     }
     wait_said(&lab, &active, "below the reserve");
+    wait_problem(&active, "disk-full", &["!", active.name()]);
     assert_eq!(over(1_000_000, 100_000), Ok(()));
     assert_eq!(over(3_999_999, 2), Err(Some(libc::ENOSPC)), "it would be longer");
     for node in lab.nodes() {

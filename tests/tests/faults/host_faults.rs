@@ -63,11 +63,8 @@ fn a_file_system_mounted_inside_is_an_alarm_and_one_mounted_on_top_moves_the_rol
     wait_status(&second, &[&format!("{}: yes", first.name())]);
 }
 
-#[test]
-fn a_node_whose_log_is_not_read_takes_over_keeps_the_role_and_gives_it_away() {
-    let lab = lab(LabOptions::default());
-    let first = ready(&lab);
-    let node = lab.others(first.name())[0];
+/// Restarts the node with full pipes as its logs, and returns the pipes.
+fn restart_with_unread_logs(node: &Node) -> [File; 2] {
     node.kill().unwrap();
     let logs = ["holdfast", "vip-agent"].map(|daemon| node.files().log(daemon));
     let pipes = logs.clone().map(|log| {
@@ -86,6 +83,24 @@ fn a_node_whose_log_is_not_read_takes_over_keeps_the_role_and_gives_it_away() {
     node.start().unwrap();
     // The daemons keep the full pipes. The lab would hang in reading them for a report.
     logs.iter().for_each(|log| fs::remove_file(log).unwrap());
+    pipes
+}
+
+#[test]
+fn log_lines_that_overflow_the_queue_are_reported() {
+    let lab = lab(LabOptions::default().env("RUST_LOG", "trace"));
+    let active = ready(&lab);
+    let node = lab.others(active.name())[0];
+    let _pipes = restart_with_unread_logs(node);
+    wait_problem(node, "log-lines-dropped", &[node.name()]);
+}
+
+#[test]
+fn a_node_whose_log_is_not_read_takes_over_keeps_the_role_and_gives_it_away() {
+    let lab = lab(LabOptions::default());
+    let first = ready(&lab);
+    let node = lab.others(first.name())[0];
+    let pipes = restart_with_unread_logs(node);
     ready(&lab);
     if lab.wait_active(PATIENCE).unwrap() != node.name() {
         switch(&lab, node);

@@ -502,7 +502,11 @@ fn status_names_write_behind_for_a_recorder_that_only_waits() {
         .current_dir(&dir)
         .spawn()
         .unwrap();
-    crate::common::wait_status(&active, &["waits for the mount", "write_behind", "100 ms"]);
+    wait_problem(
+        &active,
+        "recorder-waiting",
+        &["waits for the mount", "write_behind", "100 ms"],
+    );
     fs::write(dir.join("stop"), "").unwrap();
     assert!(recorder.wait().unwrap().success());
 }

@@ -210,6 +210,7 @@ fn rot_without_a_peer_is_an_error_and_is_mended_when_one_is_back() {
     assert_eq!(read.unwrap_err().raw_os_error(), Some(libc::EIO));
     let said = notices(&active);
     assert!(said.contains("1 corrupt block could not be repaired yet"), "{said}");
+    assert!(said.contains("[corrupt-blocks]"), "{said}");
     // Somebody has it after all.
     let odd = lab.others(active.name())[0];
     let file = OpenOptions::new().write(true).open(stored(odd, ino)).unwrap();

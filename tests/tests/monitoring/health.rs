@@ -7,7 +7,8 @@ use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status};
 use serde_json::Value;
 
-use crate::common::{Appender, PATIENCE, lab, pbx, ready, seconds, status, wait_other, write_synced};
+use crate::common::{Appender, PATIENCE, lab, pbx, ready, seconds, status, wait_other, wait_problem, write_synced};
+use crate::replication::copies::outrun_the_log;
 
 /// Returns the exit code and all output.
 fn run(node: &Node, words: &[&str]) -> (i32, String) {
@@ -198,4 +199,43 @@ fn an_edit_that_is_not_in_effect_is_shown_until_it_is_undone() {
     steady_problem(&active, "config-pending", "[store] and [[unit]]");
     fs::write(&file, original).unwrap();
     wait_health(&active, 0);
+}
+
+#[test]
+fn addresses_and_a_log_size_that_one_node_does_not_share_are_reported() {
+    let (_lab, active, standby) = healthy_lab(LabOptions::default());
+    let edit = |node: &Node, from: &str, to: &str| {
+        let text = fs::read_to_string(node.files().config()).unwrap();
+        assert!(text.contains(from), "{text}");
+        fs::write(node.files().config(), text.replace(from, to)).unwrap();
+    };
+    // The first node in the file is never this standby.
+    let port = |port: u16| format!("name = \"n1\"\nreplication_port = {port}");
+    edit(&standby, &port(7400), &port(7500));
+    wait_problem(&active, "membership-differs", &[standby.name()]);
+    edit(&standby, &port(7500), &port(7400));
+    wait_health(&active, 0);
+
+    edit(&standby, "[store]", "[stroe]");
+    edit(&active, "revision = 0", "revision = 1");
+    wait_problem(&active, "membership-not-adopted", &[standby.name()]);
+    edit(&standby, "[stroe]", "[store]");
+    wait_health(&active, 0);
+
+    // A log grows only after a graceful stop.
+    standby.kill().unwrap();
+    edit(&standby, "log_mib = 64", "log_mib = 128");
+    standby.start().unwrap();
+    wait_problem(&active, "log-size-differs", &[standby.name(), "64 MiB"]);
+}
+
+#[test]
+fn a_standby_behind_the_log_is_reported_until_its_resync_can_start() {
+    let (lab, active, standby) = healthy_lab(LabOptions::default());
+    standby.kill().unwrap();
+    outrun_the_log(active.mnt());
+    drop_input(&standby, "tcp sport 7401");
+    standby.start().unwrap();
+    wait_problem(&active, "resync-needed", &[standby.name()]);
+    repair(&lab, &standby);
 }

@@ -347,6 +347,7 @@ fn an_older_store_that_is_put_back_is_told_of() {
     fs::rename(&old, &store).unwrap();
     node.start().unwrap();
     wait_logged(&active, "holdfast", &[&told, "that it had confirmed to be on its disk"]);
+    wait_problem(&active, "disk-lost-writes", &[&told]);
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     assert_same(&lab);
 }
@@ -368,6 +369,8 @@ fn nobody_serves_without_the_only_disk_that_has_all() {
     wait_logged(&behind, "holdfast", &["INFO connected peer", active.name()]);
     let elected = lab.wait_active(seconds(15));
     assert!(elected.is_err(), "{elected:?} lacks what was acknowledged");
+    wait_logged(&behind, "holdfast", &["unclean-shutdown"]);
+    wait_problem(&behind, "store-changed", &[active.name()]);
     last.start().unwrap();
     let next = lab.wait_ready(PATIENCE).unwrap();
     assert_eq!(content(&lab.node(&next).mnt().join("late")), b"acknowledged");

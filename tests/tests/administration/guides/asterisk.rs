@@ -125,6 +125,9 @@ fn registrations_voicemail_call_records_and_recordings_survive_a_cut() {
         n1,
         "holdfast node prepare; holdfast wait; fail2ban-client status asterisk",
     );
+    sh(n1, "systemctl stop fail2ban");
+    wait_output(n2, "holdfast status || true", "[fail2ban-not-guarding] n1");
+    sh(n1, "systemctl start fail2ban; holdfast wait");
     for (server, rotated) in [(n1, "!"), (n2, "")] {
         sh(server, "logrotate --force /etc/logrotate.d/asterisk");
         sh(n2, &format!("test {rotated} -e /var/log/asterisk/queue_log.1"));

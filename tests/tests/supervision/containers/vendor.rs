@@ -1,6 +1,7 @@
 //! A vendor's scripts, which know nothing of Holdfast, on a project whose services note their software and data.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 
 use holdfast_tests::clock::pause;
 use holdfast_tests::containers::{self, engine};
@@ -309,4 +310,32 @@ fn a_pruned_one_shot_stays_completed_and_standbys_follow_a_moved_volume() {
     pause(seconds(5));
     assert_eq!(content(&active.mnt().join("moved/once")), b"\n");
     assert!(status(&active).starts_with("OK"));
+}
+
+#[test]
+fn a_failed_image_copy_local_data_and_a_difference_from_compose_are_reported() {
+    let Some((cluster, active)) = up() else {
+        return skip(containers::NO_COMPOSE);
+    };
+    wait_ok(&active);
+    // This is n1 or n2, which have a directory in `files`.
+    let standby = cluster.lab.others(active.name())[0];
+    let docker = cluster.files.path().join(standby.name()).join("docker");
+    let script = format!(
+        "#!/bin/sh\n[ \"$2\" = load ] && exit 1\nPATH='{}'\nexec docker \"$@\"\n",
+        engine::path()
+    );
+    fs::write(&docker, script).unwrap();
+    fs::set_permissions(&docker, fs::Permissions::from_mode(0o755)).unwrap();
+    for step in STEPS {
+        upgrade(&cluster, &active, step, "pbx:23", "new");
+    }
+    wait_problem(&active, "image-copy-failed", &[standby.name(), "`docker load` failed"]);
+    fs::remove_file(docker).unwrap();
+    wait(&active, "the copy", || !status(&active).contains("[image-copy-failed]"));
+
+    let text = file("pbx:23", &SERVICES, SERVICE).replace("/data']", "/data', '/cache'], stop_grace_period: 1h");
+    fs::write(active.dir().join("pbx/compose.yml"), text).unwrap();
+    wait_problem(&active, "unit-local-data", &["!", "calls:/cache"]);
+    wait_problem(&active, "compose-differs", &["stop_grace_period"]);
 }
