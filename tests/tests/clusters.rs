@@ -11,6 +11,7 @@ mod integrity;
 mod lab;
 mod layers;
 mod monitoring;
+mod problem_ids;
 mod recordings;
 mod replication;
 mod snapshots;

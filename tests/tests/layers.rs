@@ -167,12 +167,18 @@ fn compat_names(krate: &str) -> Vec<String> {
     items.filter_map(last_word).collect()
 }
 
-#[test]
-fn our_own_code_uses_no_compat_path() {
+/// Returns the Rust files of all crates except the one that records the released interfaces.
+pub(crate) fn workspace_sources() -> Vec<PathBuf> {
     let manifest: toml::Table = std::fs::read_to_string("../Cargo.toml").unwrap().parse().unwrap();
     let members = manifest["workspace"]["members"].as_array().unwrap().iter();
     let mut files = Vec::from_iter(members.flat_map(|it| sources(&Path::new("..").join(it.as_str().unwrap()))));
     files.retain(|file| file.extension().is_some_and(|it| it == "rs") && !file.starts_with("../tests/compatibility"));
+    files
+}
+
+#[test]
+fn our_own_code_uses_no_compat_path() {
+    let files = workspace_sources();
     let mut found = BTreeSet::new();
     for krate in ["storage", "replicator"] {
         let names = compat_names(krate);
