@@ -23,6 +23,8 @@ pub(super) struct Audience {
     answered: Option<BootMs>,
     /// When a served host first asked after the last answer.
     asked: Option<BootMs>,
+    /// When any host first asked.
+    first_asked: Option<BootMs>,
 }
 
 impl Audience {
@@ -44,6 +46,7 @@ impl Audience {
     }
 
     pub(super) fn hear(&mut self, now: BootMs, host: IpAddr, is_answer: bool) {
+        self.first_asked = self.first_asked.or((!is_answer).then_some(now));
         if is_answer {
             self.served.extend((self.served.len() < HOSTS_MAX).then_some(host));
             (self.answered, self.asked) = (Some(now), None);
@@ -52,6 +55,11 @@ impl Audience {
         {
             self.asked.get_or_insert(now);
         }
+    }
+
+    /// Returns true if a request has had its time to be answered.
+    pub(super) fn was_asked(&self, now: BootMs) -> bool {
+        self.first_asked.is_some_and(|at| now.since(at) >= ANSWER_WITHIN)
     }
 
     pub(super) fn is_served(&self, now: BootMs) -> bool {

@@ -329,6 +329,24 @@ fn a_probe_moves_the_role_only_if_it_is_critical_and_both_standbys_tested_this_t
 }
 
 #[test]
+fn a_phone_that_asks_in_vain_stands_in_for_a_standby_that_is_away() {
+    for (packets, gives_up) in [(&[][..], false), (&[false, true], false), (&[false], true)] {
+        let mut model = Model::new(1, &[]);
+        (model.nodes[0].faults, model.nodes[2].faults) = (vec![Firewall], vec![Frozen]);
+        model.pass(20);
+        for &is_answer in packets {
+            let (probe, host, node) = ("SIP".into(), [10, 0, 0, 100].into(), &mut model.nodes[0]);
+            node.reach.hear(
+                BootMs(model.now + node.clock_offset),
+                Input::Traffic { probe, host, is_answer },
+            );
+        }
+        model.pass(4);
+        assert_eq!(model.nodes[0].reach.gives_up(), gives_up, "{packets:?}");
+    }
+}
+
+#[test]
 fn a_standby_without_a_route_objects_even_after_the_active_node_has_died() {
     let mut model = Model::new(1, &[]);
     model.nodes[0]
