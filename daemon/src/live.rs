@@ -3,7 +3,7 @@
 
 use anyhow::{Context as _, bail};
 use holdfast_config::tls_files::{End, first_end};
-use holdfast_config::{Cluster, Config, Node, edit, text};
+use holdfast_config::{Cluster, Config, Node, edit, settings, text};
 use holdfast_proto::control::{Member, Members};
 use holdfast_replicator::NodeId;
 use holdfast_replicator::membership::{self, Adoption, MembershipError};
@@ -41,6 +41,25 @@ pub(crate) struct Current {
     pub(crate) certificate_end: Option<End>,
     /// The whole file, if it has changed since the start.
     pub(crate) edited: Option<Config>,
+    /// The shared tables that take effect without a restart, for comparing them with those of the peers.
+    pub(crate) fingerprints: Vec<(String, String)>,
+}
+
+/// Each name includes the version, because another release may have other keys and defaults.
+fn fingerprints(config: &Config) -> Vec<(String, String)> {
+    let Ok(monitoring) = holdfast_config::monitoring::load(config) else {
+        return Vec::new();
+    };
+    let all = settings::of(config, &monitoring);
+    let of = |table| {
+        let keys = all.iter().filter(|(key, _)| settings::section(key) == table);
+        let text = String::from_iter(keys.flat_map(|(key, value)| [key.as_str(), "=", value, "\n"]));
+        (
+            format!("{table} of {}", env!("CARGO_PKG_VERSION")),
+            format!("variant {:.8}", blake3::hash(text.as_bytes()).to_hex()),
+        )
+    };
+    ["alerts", "recordings", "archive"].map(of).into()
 }
 
 /// Inode, change time and length of each file; another one for every change.
@@ -62,6 +81,7 @@ impl Current {
             tls: Tls::load(&files.ca, &files.cert, &files.key)?,
             certificate_end: first_end(files),
             edited: None,
+            fingerprints: fingerprints(&config),
             config,
             cluster,
         })

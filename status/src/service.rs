@@ -140,7 +140,9 @@ impl Review<'_> {
         };
         self.escalate(Severity::Critical, |problem| problem.id == Kind::VipLinkDown);
         // An agent that gives up although no unit has failed finds its address useless.
-        let is_useless = !agent.vip_held || (agent.gives_up && !agent.pbx_failed);
+        // During maintenance it does not give up, and only its findings tell.
+        let is_cut_off = has_found(agent, Finding::VipFailed) || has_found(agent, Finding::GatewayUnreachable);
+        let is_useless = !agent.vip_held || is_cut_off || (agent.gives_up && !agent.pbx_failed);
         if vip.is_empty() || !is_useless || self.has_outage() || self.escalate(Severity::Critical, names_cause) {
             return;
         }
@@ -302,9 +304,19 @@ impl Review<'_> {
             return;
         }
         let summary = format!("{name} may not become active: {}", reasons(agent));
-        let advice = "It still replicates and votes. It becomes eligible again when the cause is fixed.";
+        let advice = if has_found(agent, Finding::FailedBefore) {
+            "It still replicates and votes. Fix the cause, then run `holdfast clear`."
+        } else {
+            "It still replicates and votes. It becomes eligible again when the cause is fixed."
+        };
         self.add(Problem::new(Kind::NodeNotReady, summary).advice(advice));
     }
+}
+
+fn has_found(agent: &AgentReport, finding: Finding) -> bool {
+    agent
+        .findings
+        .is_some_and(|bits| Findings::from_bits(bits).contains(finding))
 }
 
 fn is_agent_alarm(problem: &Problem) -> bool {

@@ -316,6 +316,26 @@ fn a_unit_that_fails_everywhere_is_one_critical_problem() {
 }
 
 #[test]
+fn a_blocked_pbx_is_critical_although_it_may_not_move_and_a_past_failure_names_its_end() {
+    use holdfast_placement::{Finding, Findings};
+    let mut scene = Scene::asked_on("n1");
+    scene.agent("n1").notices = vec![alarm(VIP_SERVICE_BLOCKED, "SIP")];
+    scene.gives(Health::Degraded, &[VIP_SERVICE_BLOCKED]);
+    scene.agent("n1").findings = Some(Findings::NONE.with(Finding::VipFailed).bits());
+    scene.gives(Health::Critical, &[VIP_SERVICE_BLOCKED]);
+
+    let mut scene = Scene::asked_on("n1");
+    let agent = scene.agent("n2");
+    (agent.eligible, agent.findings) = (false, Some(Findings::NONE.with(Finding::FailedBefore).bits()));
+    assert!(
+        scene
+            .gives(Health::Degraded, &[NODE_NOT_READY])
+            .advice
+            .contains("`holdfast clear`")
+    );
+}
+
+#[test]
 fn a_unit_that_is_not_critical_only_degrades() {
     let mut scene = Scene::asked_on("n1");
     let unit = &mut scene.agent("n1").units[1];

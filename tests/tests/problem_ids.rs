@@ -6,9 +6,6 @@ use std::path::Path;
 
 use crate::layers::workspace_sources;
 
-/// Only a bug in the daemon raises this id.
-const WITHOUT_A_CAUSE: [&str; 1] = ["internal-error"];
-
 /// Returns the test code of a file, without comment lines.
 fn test_code(file: &Path) -> String {
     let text = fs::read_to_string(file).unwrap();
@@ -39,7 +36,7 @@ fn every_problem_id_is_named_by_a_test() {
     assert_eq!(ids.len(), catalog.matches(" advice: ").count());
     ids.retain(|id| !words.contains(*id) && !words.contains(id.to_uppercase().replace('-', "_").as_str()));
     assert_eq!(
-        ids, WITHOUT_A_CAUSE,
+        ids, [""; 0],
         "provoke each cause in a test, and assert the id or its constant"
     );
 }

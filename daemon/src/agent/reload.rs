@@ -65,6 +65,7 @@ impl super::AgentLink {
             keep_for.map_or("none".to_owned(), |it| format!("{} s", it.as_secs())),
         );
         settings.insert("cluster".to_owned(), summary::priorities(&self.local.live.now().config));
+        settings.extend(self.local.live.now().fingerprints.clone());
         settings.extend(self.units_config().map(|units| ("unit".to_owned(), units.summary)));
         settings
     }

@@ -22,6 +22,12 @@ pub(crate) use readiness::{cannot_take_over, findings};
 /// A past event is reported for a day, or until `holdfast clear`.
 const KEPT_MS: u64 = 24 * 60 * 60 * 1000;
 
+fn last_panic() -> Option<(Notice, u64)> {
+    let (place, at_ms) = holdfast_monitoring::panics::last()?;
+    let what = format!("a part of the daemon crashed at {place} and is restarted");
+    Some((Kind::InternalError.notice(what), at_ms))
+}
+
 /// Collects the notices of one status query.
 struct Notices<'a> {
     sources: &'a Sources,
@@ -158,14 +164,13 @@ impl Notices<'_> {
     }
 
     fn panics(&mut self) {
-        if let Some((place, at_ms)) = holdfast_monitoring::panics::last()
-            && let Some(at) = self.recent(at_ms)
+        if let Some((notice, at_ms)) = last_panic()
+            && let Some(since_unix_ms) = self.recent(at_ms)
         {
-            self.raise(
-                Kind::InternalError,
-                format!("a part of the daemon crashed at {place} and is restarted"),
-            )
-            .since_unix_ms = at;
+            self.found.push(Notice {
+                since_unix_ms,
+                ..notice
+            });
         }
     }
 
@@ -242,4 +247,25 @@ pub(crate) fn of(
         .found
         .extend(sources.recordings.notices(|at| sources.register.is_cleared(at)));
     notices.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The hook belongs to the whole process, so the test runs in a copy of itself.
+    #[test]
+    fn a_survived_panic_is_reported_without_its_message() {
+        if std::env::var_os("IS_COPY").is_none() {
+            let mut copy = std::process::Command::new(std::env::current_exe().unwrap());
+            let output = copy.arg("a_survived_panic").env("IS_COPY", "1").output().unwrap();
+            return assert!(output.status.success(), "{output:?}");
+        }
+        holdfast_monitoring::panics::install_hook();
+        assert!(last_panic().is_none());
+        let thread = std::thread::Builder::new().name("hf-side-test".into());
+        assert!(thread.spawn(|| panic!("secret")).unwrap().join().is_err());
+        let (notice, _) = last_panic().unwrap();
+        assert!(notice.id == "internal-error" && !notice.what.contains("secret"));
+    }
 }

@@ -503,9 +503,9 @@ kinds! {
             suit all nodes.",
     }
     ConfigDiffers, CONFIG_DIFFERS = "config-differs", Host, Alarm {
-        text: "A node uses other settings. The VIP or the PBX may be missing after a failover.",
-        advice: "The VIP or the PBX may be missing after a failover. Make the settings equal, as [Change the \
-            configuration](operations.md#change-the-configuration) describes.",
+        text: "A node uses other settings. The VIP, the PBX, the archive or the alerts may be missing after a failover.",
+        advice: "A failover would change the settings. Compare them with `holdfast config diff`, and run `holdfast config \
+            apply` on the node whose file is right.",
     }
     MembershipDiffers, MEMBERSHIP_DIFFERS = "membership-differs", Host, Alarm {
         text: "A node lists other node addresses.",

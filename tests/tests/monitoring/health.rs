@@ -222,6 +222,11 @@ fn addresses_and_a_log_size_that_one_node_does_not_share_are_reported() {
     edit(&standby, "[stroe]", "[store]");
     wait_health(&active, 0);
 
+    edit(&standby, "[store]", "[alerts]\nattempts = 2\n[store]");
+    wait_problem(&active, "config-differs", &[standby.name(), "alerts"]);
+    edit(&standby, "[alerts]\nattempts = 2\n", "");
+    wait_health(&active, 0);
+
     // A log grows only after a graceful stop.
     standby.kill().unwrap();
     edit(&standby, "log_mib = 64", "log_mib = 128");
