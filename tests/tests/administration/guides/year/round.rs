@@ -16,6 +16,8 @@ use crate::common::seconds;
 
 /// One event may wait for the end of the other, so the round goes on after this time.
 const OVERLAP_MAX: Duration = Duration::from_secs(40);
+/// An outage of this length shows a wrong verdict.
+const VERDICT_DUE: Duration = Duration::from_secs(22);
 const RECOVERY_MAX: Duration = Duration::from_secs(180);
 /// The administrator acts when status has shown the same problems for this long.
 const REACTION: Duration = Duration::from_secs(8);
@@ -64,10 +66,15 @@ pub(super) fn play(site: &Site, observer: &Observer<'_>, round: &[Draw<'_>], bro
             });
             broken.extend(outcome.err().map(|error| format!("rule 3: {error:#}")));
         }
-        if !allowed.lasts {
-            // The faults stay until calls work despite them. If they do not, the outage exceeds its bound.
-            let _ = wait_for("a call", patience, || Ok(observer.recent_call()));
-        }
+        // The faults stay until calls work despite them. Otherwise they outlast the bound, or the time that status has.
+        let patience = if allowed.lasts {
+            VERDICT_DUE.saturating_sub(Duration::from_secs_f64(
+                observer.timeline().downtime(began, site.time()),
+            ))
+        } else {
+            patience
+        };
+        let _ = wait_for("a call", patience, || Ok(observer.recent_call()));
         drop(held);
         threads.into_iter().try_for_each(|it| it.join().unwrap())
     })?;
