@@ -18,7 +18,7 @@ use holdfast_recordings::deletions::{self, Deletion, digest, identity};
 use rustix::fs::{OFlags, RenameFlags};
 
 use super::site::{self, Site};
-use super::{Backup, Repository};
+use super::{Backup, Failed, Repository};
 use crate::client::{Daemon, block_on};
 use crate::{escape, words};
 
@@ -113,6 +113,13 @@ fn fetch_list(repository: &Repository, backup: &Backup, work: &RootedPath, name:
         file.set_len(0)?;
         Err(error)
     })
+}
+
+/// Returns the last element, and those 1, 3, 7 and so on before it. restic needs a minute to give up on a damaged backup.
+fn newest_then_sparser<T>(all: &[T]) -> impl Iterator<Item = &T> {
+    (1_usize..)
+        .zip(all.iter().rev())
+        .filter_map(|(number, it)| number.is_power_of_two().then_some(it))
 }
 
 fn read_list(work: &RootedPath, name: &str, mut each: impl FnMut(&str)) -> Result<()> {
@@ -236,17 +243,20 @@ impl<'a> Filter<'a> {
              which recordings were deleted since",
         )?);
         // The operator may have chosen an older backup because the newest is damaged.
-        for newer in later.iter().rev() {
-            let settings = archive_of(newer).map(|archive| archives.extend(archive));
+        for (attempt, newer) in newest_then_sparser(&later).enumerate() {
             let records = fetch_list(repository, newer, self.work, RECORDS).and_then(|()| {
                 read_list(self.work, RECORDS, |line| {
                     Deletion::parse(line).into_iter().for_each(|it| self.hear(it));
                 })
             });
-            match records.and(settings) {
+            // Without the list, the settings may still name an archive that has the records.
+            let is_damaged = records.as_ref().is_err_and(|error| error.is::<Failed>());
+            let settings = if is_damaged { Ok(None) } else { archive_of(newer) };
+            match records.and(settings.map(|archive| archives.extend(archive))) {
                 Ok(()) => break,
+                Err(_) if attempt > 0 => {}
                 Err(error) => say(&format!(
-                    "WARNING: the later backup {:.8} cannot be read, so a recording whose deletion only it knows comes back: {error:#}.",
+                    "WARNING: the later backup {:.8} does not tell which recordings were deleted, so some may come back: {error:#}.",
                     newer.id
                 )),
             }

@@ -186,7 +186,7 @@ fn a_renamed_and_purged_recording_stays_deleted_without_a_cluster_or_an_archive(
         &format!(
             "{without_lists}
         {RESTORE} $(cat older) --to second; test $(ls second/pbx/recordings) = copy.wav
-        {RESTORE} --without-archive --to third; test $(ls third/pbx/recordings) = copy.wav"
+        {RESTORE} --without-archive --to third; test $(ls third/pbx/recordings) = copy.wav; restic forget latest"
         ),
     );
     assert!(

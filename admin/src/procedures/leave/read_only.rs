@@ -42,7 +42,8 @@ pub(super) fn is_on(mount: &Path) -> bool {
 
 /// A mount that has ended needs nothing, since the next active one is writable. A standby's stays read-only.
 pub(super) fn end(mount: &Path) -> Result<()> {
-    if is_on(mount) && !mount.join("NOT-ACTIVE-HERE").exists() {
+    let is_standby = || mount.join("NOT-ACTIVE-HERE").exists() && mount.read_dir().is_ok_and(|it| it.count() == 1);
+    if is_on(mount) && !is_standby() {
         remount(mount, MountFlags::empty()).context("making the mount writable again")?;
     }
     Ok(())
