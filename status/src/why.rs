@@ -182,20 +182,27 @@ impl Explanation {
 
     fn next(&self, decision: &Decision) -> String {
         let delay = |ms: u64| words::duration(ms.div_ceil(1000));
+        // Of two equal standbys, the one that is more up to date at that moment takes over.
+        let taker = |to: Node| match decision.reason {
+            Reason::Fault(_) | Reason::Drained if decision.successors.contains(&to) => {
+                Vec::from_iter(decision.successors.iter().map(|node| self.name(*node))).join(" or ")
+            }
+            _ => self.name(to).to_owned(),
+        };
         let action = match (decision.action, &self.waiting) {
             (Action::Wait { to, for_ms }, _)
                 if decision.reason == Reason::Fault(Finding::BelowFloor) && self.facts.calls > Some(0) =>
             {
                 format!(
                     "{} takes over when there are no calls, or in {}",
-                    self.name(to),
+                    taker(to),
                     delay(for_ms)
                 )
             }
             (Action::Wait { to, for_ms }, _) => {
                 format!(
                     "{} takes over in {}, unless something changes",
-                    self.name(to),
+                    taker(to),
                     delay(for_ms)
                 )
             }
@@ -209,7 +216,7 @@ impl Explanation {
             {
                 format!("the winner of the election passes the role to {}", self.name(on))
             }
-            (Action::Move { to } | Action::Start { on: to }, _) => format!("{} takes over", self.name(to)),
+            (Action::Move { to } | Action::Start { on: to }, _) => format!("{} takes over", taker(to)),
             (Action::Hold, _) => {
                 return "the PBX goes on if this ends within `timers.grace_ms` and `timers.hold_ms`, and is killed otherwise.".to_owned();
             }
@@ -291,6 +298,15 @@ If n1 is lost, n3 takes over.
 Calls in progress: 3.
 ";
         assert_eq!(explanation(&[]).text(), expected);
+    }
+
+    #[test]
+    fn both_of_two_equal_standbys_are_named() {
+        for fault in ["n1=down", "n1=drained", "n1=pbx-failed"] {
+            let mut explanation = explanation(&["maintenance=off", fault]);
+            explanation.facts.nodes[1].findings.clear();
+            assert!(explanation.text().contains("Next: n2 or n3 takes over"), "{fault}");
+        }
     }
 
     #[test]
