@@ -122,6 +122,10 @@ impl Core {
         self.reach.hear(now, input);
     }
 
+    pub(crate) fn hear_calls(&mut self, has_calls: bool) {
+        self.reach.has_calls = has_calls;
+    }
+
     pub(crate) fn take_reach_jobs(&mut self) -> Vec<Job> {
         std::mem::take(&mut self.reach.jobs)
     }

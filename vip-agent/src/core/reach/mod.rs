@@ -118,6 +118,7 @@ pub(super) struct Reach {
     /// `None` after new input.
     judged_in: Option<u64>,
     last_job: u64,
+    pub has_calls: bool,
     pub jobs: Vec<Job>,
     pub report: ReachReport,
 }

@@ -343,6 +343,9 @@ fn a_phone_that_asks_in_vain_stands_in_for_a_standby_that_is_away() {
         }
         model.pass(4);
         assert_eq!(model.nodes[0].reach.gives_up(), gives_up, "{packets:?}");
+        model.nodes[0].reach.has_calls = true;
+        model.pass(2);
+        assert!(!model.nodes[0].reach.gives_up());
     }
 }
 
