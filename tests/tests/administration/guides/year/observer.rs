@@ -179,26 +179,26 @@ impl<'a> Observer<'a> {
         let calls = self.timeline().calls.clone();
         let rows = active.try_run("mysql -Ne 'SELECT number, run, recorded FROM pbx.ledger'")?;
         let rows = BTreeMap::from_iter(rows.lines().filter_map(|line| line.split_once('\t')));
-        let (mut runs, mut recordings, root) = (BTreeSet::new(), 0, active.root()?);
+        let (mut runs, mut is_recorded, root) = (BTreeSet::new(), false, active.root()?);
         for (time, number) in calls {
             let number = number.to_string();
             let row = rows.get(number.as_str()).and_then(|it| it.split_once('\t'));
             let (run, recorded) = row.with_context(|| format!("the row of call {number} at {time:.0} s is lost"))?;
             runs.extend((time >= since).then_some(run));
             // A full disk may refuse the recording, and the row says so.
-            if recorded == "1" {
+            is_recorded = recorded == "1";
+            if is_recorded {
                 let found =
                     std::fs::read_to_string(format!("{root}/srv/holdfast/var/spool/asterisk/monitor/{number}.ulaw"));
                 ensure!(
                     found.as_ref().is_ok_and(|it| *it == number),
                     "the recording of call {number} is {found:?}"
                 );
-                recordings += 1;
             }
         }
         ensure!(
-            recordings > 0 && !runs.contains(""),
-            "the dialplan does not fill the ledger"
+            is_recorded && !runs.contains(""),
+            "the last call has no recording, or the dialplan names no run"
         );
         Ok(runs.len())
     }

@@ -20,10 +20,12 @@ pub(super) struct Event {
     takes: Takes,
     outage: u32,
     lasts: bool,
+    by_hand: bool,
     pins: bool,
     pub(super) hold: u32,
     pub(super) suppose: Option<String>,
     pub(super) begin: Vec<String>,
+    pub(super) check: Option<String>,
     pub(super) end: Vec<String>,
 }
 
@@ -42,6 +44,7 @@ enum Target {
 enum Takes {
     #[default]
     Nothing,
+    Turns,
     Node,
     Redundancy,
     Site,
@@ -70,6 +73,7 @@ impl Draw<'_> {
             (Takes::Site, _) | (_, Takes::Site) => false,
             (Takes::Nothing, _) | (_, Takes::Nothing) => self.name != other.name,
             (Takes::Node, Takes::Node) => self.role != other.role,
+            (Takes::Turns, Takes::Node | Takes::Turns) | (Takes::Node, Takes::Turns) => true,
             _ => false,
         }
     }
@@ -165,7 +169,7 @@ pub(super) struct Allowance {
 
 pub(super) fn allowance(round: &[Draw<'_>]) -> Allowance {
     let events = || round.iter().map(|it| it.event);
-    let loses_quorum = events().filter(|it| it.takes != Takes::Nothing).count() > 1;
+    let loses_quorum = events().filter(|it| it.takes == Takes::Node).count() > 1;
     let interrupts = |it: &Draw<'_>| it.event.outage > 0 && (it.role == 0 || it.event.on == Target::Cluster);
     if !loses_quorum && !round.iter().any(interrupts) {
         return Allowance {
@@ -179,7 +183,9 @@ pub(super) fn allowance(round: &[Draw<'_>]) -> Allowance {
             .map(|it| it.outage)
             .sum::<u32>()
             .max(if loses_quorum { AFTER_QUORUM_LOSS } else { 0 }),
-        lasts: loses_quorum || events().any(|it| it.lasts || it.pins),
+        lasts: loses_quorum
+            || events().any(|it| it.lasts)
+            || (events().any(|it| it.pins) && !events().any(|it| it.by_hand)),
     }
 }
 

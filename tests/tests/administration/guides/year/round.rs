@@ -33,17 +33,20 @@ pub(super) fn play(site: &Site, observer: &Observer<'_>, round: &[Draw<'_>], bro
         None
     });
     let (release, (sender, receiver)) = (RwLock::new(()), mpsc::channel());
-    std::thread::scope(|scope| {
+    let checks = std::thread::scope(|scope| {
         let held = release.write().unwrap();
         let threads = Vec::from_iter(round.iter().map(|draw| {
             let (node, sender, release) = (nodes[draw.role], sender.clone(), &release);
             scope.spawn(move || {
-                sender.send(begin(site, draw, node, other)).unwrap();
+                let outcome = begin(site, draw, node, other);
+                let check = draw.event.check.as_ref().filter(|_| outcome.is_ok());
+                sender.send(outcome).unwrap();
                 drop(release.read());
                 draw.event
                     .end
                     .iter()
                     .try_for_each(|step| insist(site, step, node, other))
+                    .map(|()| check)
             })
         }));
         let deadline = Deadline::after(if round.len() == 1 { seconds(900) } else { OVERLAP_MAX });
@@ -76,7 +79,10 @@ pub(super) fn play(site: &Site, observer: &Observer<'_>, round: &[Draw<'_>], bro
         };
         let _ = wait_for("a call", patience, || Ok(observer.recent_call()));
         drop(held);
-        threads.into_iter().try_for_each(|it| it.join().unwrap())
+        threads
+            .into_iter()
+            .map(|it| it.join().unwrap())
+            .collect::<Result<Vec<_>>>()
     })?;
     let (ended, recovered) = (site.time(), follow_advice(site, observer));
     {
@@ -94,6 +100,9 @@ pub(super) fn play(site: &Site, observer: &Observer<'_>, round: &[Draw<'_>], bro
                 allowed.seconds
             ));
         }
+        if timeline.verdicts.last().is_none_or(|it| it.0 < began) {
+            broken.push("rule 3: `holdfast health` gave no verdict".to_owned());
+        }
         if let Some((time, serves)) = timeline.disagreement(began, now) {
             let what = if serves {
                 "service, but calls failed"
@@ -104,6 +113,13 @@ pub(super) fn play(site: &Site, observer: &Observer<'_>, round: &[Draw<'_>], bro
         }
     }
     recovered.context("rule 4")?;
+    for check in checks.into_iter().flatten() {
+        broken.extend(
+            site.run(site.active()?, check)
+                .err()
+                .map(|error| format!("a command's success was false: {error:#}")),
+        );
+    }
     broken.extend(
         observer
             .call_in()
@@ -165,14 +181,13 @@ fn predict(
     Ok(Some(match why["action"].as_str() {
         Some("stay") if flags.contains("pbx-failed") && why["pbx"] == "untouched" => vec![None, name(&why["active"])],
         Some("stay") => vec![name(&why["active"])],
-        Some("start") => why["successors"]
+        Some("start" | "move" | "wait") => why["successors"]
             .as_array()
             .into_iter()
             .flatten()
             .chain([&why["target"]])
             .map(name)
             .collect(),
-        Some("move" | "wait") => vec![name(&why["target"])],
         Some("hold" | "nowhere") => vec![None],
         action => bail!("`holdfast why` has the unknown action {action:?}"),
     }))
