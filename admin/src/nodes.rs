@@ -97,6 +97,10 @@ impl Nodes<'_> {
             .context("no node is active; see `holdfast status`")
     }
 
+    pub(crate) async fn ask_active<T>(&self, request: impl AsyncFnOnce(Channel) -> Result<T, Status>) -> Result<T> {
+        self.change(self.active().await?, CHANGE_WITHIN, request).await
+    }
+
     pub async fn review_retention(&self, confirmed: Option<ExpiryPolicy>) -> Result<Reviewed> {
         let request = async |to| {
             let mut answers = RetentionClient::new(to)

@@ -10,16 +10,19 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use holdfast_beneath::RootedPath;
+use holdfast_config::Config;
 use holdfast_config::recordings::Archive;
 use holdfast_proto::recordings::retention_client::RetentionClient;
 use holdfast_proto::recordings::{Attributes, DeletionsRequest};
 use holdfast_recordings::RecordingId;
 use holdfast_recordings::deletions::{self, Deletion, digest, identity};
 use rustix::fs::{OFlags, RenameFlags};
+use tonic::transport::Channel;
 
 use super::site::{self, Site};
 use super::{Backup, Failed, Repository};
 use crate::client::{Daemon, block_on};
+use crate::nodes::Nodes;
 use crate::{escape, words};
 
 /// These two lists lie in a backup next to the server's settings.
@@ -54,14 +57,16 @@ fn write_list(directory: &RootedPath, name: &str, fill: impl FnOnce(&mut BufWrit
 }
 
 /// Writes the identity of each file in the snapshot, and the cluster's records of deletions, into `directory`.
-pub(super) fn write_lists(directory: &RootedPath, snapshot: &Path, socket: &Path, has_archive: bool) -> Result<()> {
-    let limit = if has_archive {
+pub(super) fn write_lists(directory: &RootedPath, snapshot: &Path, config: &Config) -> Result<()> {
+    let limit = if config.recordings.archive.is_some() {
         RECORDS_WITH_ARCHIVE_MAX
     } else {
         usize::MAX
     };
     let records = write_list(directory, RECORDS, |list| {
-        of_cluster(socket, limit, |it| Ok(writeln!(list, "{it}")?))
+        // A backup usually runs on a standby, and only the active node reads the records.
+        let request = async |to| read_records(to, limit, |it| Ok(writeln!(list, "{it}")?)).await;
+        block_on(Nodes(config).ask_active(request))?
     });
     write_list(directory, IDENTITIES, |list| {
         for_each_file(&RootedPath::open_root(snapshot)?, |digest, path| {
@@ -75,30 +80,25 @@ pub(super) fn write_lists(directory: &RootedPath, snapshot: &Path, socket: &Path
 }
 
 /// Calls `each` for about `limit` of the oldest records. An older daemon has none.
-fn of_cluster(socket: &Path, limit: usize, mut each: impl FnMut(Deletion) -> Result<()>) -> Result<()> {
-    block_on(async {
-        let daemon = Daemon::connect(socket.to_owned()).await?;
-        let read = async {
-            let mut pieces = match RetentionClient::new(daemon.channel())
-                .deletions(DeletionsRequest {})
-                .await
-            {
-                Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(tonic::Response::new(Ok(()))),
-                answer => answer?.into_inner(),
-            };
-            let (mut count, mut outcome) = (0, Ok(()));
-            while count < limit
-                && outcome.is_ok()
-                && let Some(piece) = pieces.message().await?
-            {
-                let text = String::from_utf8_lossy(&piece.data);
-                count += text.lines().count();
-                outcome = text.lines().filter_map(Deletion::parse).try_for_each(&mut each);
-            }
-            Ok(tonic::Response::new(outcome))
-        };
-        daemon.answer(Duration::MAX, read).await?
-    })
+async fn read_records(
+    daemon: Channel,
+    limit: usize,
+    mut each: impl FnMut(Deletion) -> Result<()>,
+) -> Result<Result<()>, tonic::Status> {
+    let mut pieces = match RetentionClient::new(daemon).deletions(DeletionsRequest {}).await {
+        Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(Ok(())),
+        answer => answer?.into_inner(),
+    };
+    let (mut count, mut outcome) = (0, Ok(()));
+    while count < limit
+        && outcome.is_ok()
+        && let Some(piece) = pieces.message().await?
+    {
+        let text = String::from_utf8_lossy(&piece.data);
+        count += text.lines().count();
+        outcome = text.lines().filter_map(Deletion::parse).try_for_each(&mut each);
+    }
+    Ok(outcome)
 }
 
 /// Replaces the list of this name in `work` with that of the backup.
@@ -212,9 +212,15 @@ impl<'a> Filter<'a> {
     }
 
     pub(crate) fn ask_cluster(&mut self, socket: &Path) -> Result<()> {
-        of_cluster(socket, usize::MAX, |it| {
-            self.hear(it);
-            Ok(())
+        block_on(async {
+            let daemon = Daemon::connect(socket.to_owned()).await?;
+            let read = read_records(daemon.channel(), usize::MAX, |it| {
+                self.hear(it);
+                Ok(())
+            });
+            daemon
+                .answer(Duration::MAX, async { read.await.map(tonic::Response::new) })
+                .await?
         })
     }
 

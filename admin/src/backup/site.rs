@@ -190,7 +190,7 @@ impl SiteFiles {
         write(FACTS.as_ref(), &serde_json::to_vec(&site)?)?;
         write(&site.config_file, site.configuration.as_bytes())?;
         let config = holdfast_config::load(&site.config_file)?;
-        let lists = super::deleted::write_lists(&self.0, snapshot, socket, config.recordings.archive.is_some());
+        let lists = super::deleted::write_lists(&self.0, snapshot, &config);
         let nodes = Nodes(&config);
         let mut seen = std::collections::BTreeSet::new();
         for tree in block_on(async { nodes.equipment(nodes.active().await?).await })?.trees {

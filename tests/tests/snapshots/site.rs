@@ -169,9 +169,16 @@ fn a_renamed_and_purged_recording_stays_deleted_without_a_cluster_or_an_archive(
         mkdir -p $calls; echo audio >$calls/first.wav; cp -p $calls/first.wav $calls/copy.wav
         holdfast backup setup $PWD/repository; cp ${{config%/*}}/backup.password password; ls repository/snapshots >older
         mv $calls/first.wav $calls/last.wav; holdfast recordings purge --yes $calls/last.wav
-        ls repository/data/*/* >packs; holdfast backup run --config $config --keep later"
+        ls repository/data/*/* >packs"
     );
     sh(&active, work, &script);
+    let standby = lab.others(active.name())[0];
+    let config = standby.files().config();
+    sh(
+        standby,
+        work,
+        &format!("RESTIC_CACHE_DIR=$PWD/cache holdfast backup run --config {config:?} --keep later"),
+    );
     drop(lab);
     on_bare_server(
         work,
