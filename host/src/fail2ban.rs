@@ -6,7 +6,7 @@ use std::fs;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_config::{Config, Vip, atomic_file};
@@ -185,10 +185,22 @@ impl Fail2ban {
         Ok(Jails::parse(&self.client(&["-d"])?))
     }
 
+    /// Waits for a server that has just started, which may still exit because a jail has no log.
+    fn stays_up(&self) -> bool {
+        let is_alive = || self.process.as_ref().is_some_and(|it| it.exists());
+        for _ in 0..5 {
+            if !is_alive() || self.client(&["--timeout", "2", "ping"]).is_ok() {
+                break;
+            }
+            std::thread::park_timeout(Duration::from_secs(1));
+        }
+        is_alive()
+    }
+
     /// Makes these jails open their logs again. A fail2ban that an operator has stopped stays so.
     pub fn reopen(&self, jails: &[String]) -> Result<()> {
         for jail in jails {
-            if !self.runs() {
+            if !self.stays_up() {
                 return start_if_failed();
             }
             self.client(&["reload", "--restart", "--if-exists", jail])?;
@@ -235,7 +247,7 @@ impl Fail2ban {
             fault.unwrap_or_default(),
             escape::path(&last)
         );
-        if self.runs() {
+        if self.stays_up() {
             self.client(&["reload"])?;
             let banned = Vec::from_iter(["unban"].into_iter().chain(exempt.split_whitespace()));
             self.client(&banned)?;
