@@ -445,8 +445,7 @@ impl Agent {
             .report(&self.core, self.vips.as_ref().and_then(Vips::gate_problem), now);
         let is_running = self.core.is_serving(now.boot) && self.core.units_healthy_since().is_some();
         let mut calls = self.units.count_calls(now.boot, is_running);
-        self.core
-            .hear_calls(calls.as_ref().is_some_and(|it| it.count > Some(0)));
+        self.core.hear_calls(calls.as_ref().and_then(|it| it.count));
         if self.core.is_stopped_by_operator() {
             calls = calls.map(|_| Calls {
                 count: Some(0),

@@ -122,8 +122,8 @@ impl Core {
         self.reach.hear(now, input);
     }
 
-    pub(crate) fn hear_calls(&mut self, has_calls: bool) {
-        self.reach.has_calls = has_calls;
+    pub(crate) fn hear_calls(&mut self, count: Option<u64>) {
+        self.reach.calls = count;
     }
 
     pub(crate) fn take_reach_jobs(&mut self) -> Vec<Job> {

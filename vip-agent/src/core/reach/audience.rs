@@ -23,8 +23,8 @@ pub(super) struct Audience {
     answered: Option<BootMs>,
     /// When a served host first asked after the last answer.
     asked: Option<BootMs>,
-    /// When any host first asked.
-    first_asked: Option<BootMs>,
+    /// The first and the last of any host's requests, since a whole period passed without one.
+    requests: Option<(BootMs, BootMs)>,
 }
 
 impl Audience {
@@ -46,7 +46,9 @@ impl Audience {
     }
 
     pub(super) fn hear(&mut self, now: BootMs, host: IpAddr, is_answer: bool) {
-        self.first_asked = self.first_asked.or((!is_answer).then_some(now));
+        if !is_answer {
+            self.requests = Some((self.asked_since(now).unwrap_or(now), now));
+        }
         if is_answer {
             self.served.extend((self.served.len() < HOSTS_MAX).then_some(host));
             (self.answered, self.asked) = (Some(now), None);
@@ -57,9 +59,14 @@ impl Audience {
         }
     }
 
-    /// Returns true if a request has had its time to be answered.
+    fn asked_since(&self, now: BootMs) -> Option<BootMs> {
+        let (first, last) = self.requests?;
+        (now.since(last) < PERIOD).then_some(first)
+    }
+
+    /// Returns true if a recent request has had its time to be answered.
     pub(super) fn was_asked(&self, now: BootMs) -> bool {
-        self.first_asked.is_some_and(|at| now.since(at) >= ANSWER_WITHIN)
+        self.asked_since(now).is_some_and(|at| now.since(at) >= ANSWER_WITHIN)
     }
 
     pub(super) fn is_served(&self, now: BootMs) -> bool {

@@ -118,7 +118,8 @@ pub(super) struct Reach {
     /// `None` after new input.
     judged_in: Option<u64>,
     last_job: u64,
-    pub has_calls: bool,
+    /// The number of calls, if the PBX reports it.
+    pub calls: Option<u64>,
     pub jobs: Vec<Job>,
     pub report: ReachReport,
 }

@@ -3,7 +3,7 @@
 //! 1. Only fresh evidence counts. A standby's probe must also belong to this term and to the current run of local passes.
 //! 2. The active node has a fault if a critical probe passes locally, fails from both standbys, has passed from a
 //!    standby before, and its port answers no other host. While one standby is away, a host that asks in vain stands in
-//!    for it, unless there are calls, because that host may be a scanner. Anything less is only an alarm.
+//!    for it, but only at zero calls, because that host may be a scanner. Anything less is only an alarm.
 //! 3. It also has one if it fails to reach a gateway or target that a standby reaches steadily.
 //! 4. A standby has a fault if another node reaches steadily what it does not.
 //! 5. A standby needs the routes of the active node, and above all its default route.
@@ -198,7 +198,7 @@ impl Reach {
         let what = format!("{name} answers on this node, but no longer answers {from}");
         verdict.add(Kind::VipServiceBlocked, name, what);
         let has_stand_in = self.standbys().count() == 1 && self.audiences.get(name).is_some_and(|it| it.was_asked(now));
-        probe.is_critical && (witnesses.len() == 2 || (has_stand_in && !self.has_calls))
+        probe.is_critical && (witnesses.len() == 2 || (has_stand_in && self.calls == Some(0)))
     }
 
     /// Applies rules 3, 4 and 6 to a gateway or target. Returns true if a standby is steadily better.

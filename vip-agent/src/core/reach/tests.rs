@@ -341,11 +341,14 @@ fn a_phone_that_asks_in_vain_stands_in_for_a_standby_that_is_away() {
                 Input::Traffic { probe, host, is_answer },
             );
         }
+        for calls in [None, Some(1), Some(0)] {
+            model.nodes[0].reach.calls = calls;
+            model.pass(if calls.is_none() { 4 } else { 2 });
+            let expected = gives_up && calls == Some(0);
+            assert_eq!(model.nodes[0].reach.gives_up(), expected, "{packets:?}, {calls:?}");
+        }
         model.pass(4);
-        assert_eq!(model.nodes[0].reach.gives_up(), gives_up, "{packets:?}");
-        model.nodes[0].reach.has_calls = true;
-        model.pass(2);
-        assert!(!model.nodes[0].reach.gives_up());
+        assert!(!model.nodes[0].reach.gives_up(), "an old request still counts");
     }
 }
 
