@@ -47,10 +47,9 @@ pub(crate) struct Current {
 
 /// Each name includes the version, because another release may have other keys and defaults.
 fn fingerprints(config: &Config) -> Vec<(String, String)> {
-    let Ok(monitoring) = holdfast_config::monitoring::load(config) else {
-        return Vec::new();
-    };
-    let all = settings::of(config, &monitoring);
+    let monitoring = holdfast_config::monitoring::load(config).ok();
+    let alerts = monitoring.is_some().then_some("alerts");
+    let all = settings::of(config, &monitoring.unwrap_or_default());
     let of = |table| {
         let keys = all.iter().filter(|(key, _)| settings::section(key) == table);
         let text = String::from_iter(keys.flat_map(|(key, value)| [key.as_str(), "=", value, "\n"]));
@@ -59,7 +58,7 @@ fn fingerprints(config: &Config) -> Vec<(String, String)> {
             format!("variant {:.8}", blake3::hash(text.as_bytes()).to_hex()),
         )
     };
-    ["alerts", "recordings", "archive"].map(of).into()
+    alerts.into_iter().chain(["recordings", "archive"]).map(of).collect()
 }
 
 /// Inode, change time and length of each file; another one for every change.
