@@ -110,9 +110,7 @@ impl Nodes<'_> {
             let answer = answers.message().await?;
             answers.message().await.map(|_| answer)
         };
-        self.change(self.active().await?, CHANGE_WITHIN, request)
-            .await?
-            .context("the answer is empty")
+        self.ask_active(request).await?.context("the answer is empty")
     }
 
     pub async fn read_files(&self, node: usize) -> Result<Files> {

@@ -1,6 +1,7 @@
 //! The version of the running program. Only its `main` knows the commit, and passes it to [`init`].
 
 use std::env::current_exe;
+use std::io;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
@@ -31,8 +32,40 @@ pub fn full() -> &'static str {
     PROGRAM.get().map_or(NUMBER, |program| &program.full)
 }
 
+/// Returns the path at which the program is installed, also if a package update has replaced the running file.
+pub fn installed_path() -> io::Result<PathBuf> {
+    let running = current_exe()?;
+    let replaced = running.to_str().and_then(|path| path.strip_suffix(" (deleted)"));
+    Ok(replaced.map(PathBuf::from).unwrap_or(running))
+}
+
 /// Returns true if the program's file was replaced after the start. The kernel then gives the running file another
 /// name, so no disk is read.
 pub fn is_replaced() -> bool {
     PROGRAM.get().is_some_and(|program| program.file != current_exe().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+    use std::{env, fs};
+
+    #[test]
+    fn the_installed_path_outlasts_the_running_file() {
+        const PATH: &str = "HOLDFAST_TEST_INSTALLED_PATH";
+        if let Some(path) = env::var_os(PATH) {
+            fs::remove_file(&path).unwrap();
+            assert_eq!(super::installed_path().unwrap().as_os_str(), path);
+            return;
+        }
+        let original = env::current_exe().unwrap();
+        let link = original.with_extension(std::process::id().to_string());
+        fs::hard_link(original, &link).unwrap();
+        let output = Command::new(&link)
+            .env(PATH, &link)
+            .arg("the_installed_path")
+            .output()
+            .unwrap();
+        assert!(output.status.success() && !link.exists(), "{output:?}");
+    }
 }

@@ -163,10 +163,7 @@ impl Worker {
 }
 
 fn start(files: &Files, config_file: &Path) -> io::Result<Child> {
-    // The kernel adds this suffix when an upgrade has replaced the program.
-    let program = std::env::current_exe()?;
-    let replaced = program.to_str().and_then(|path| path.strip_suffix(" (deleted)"));
-    Command::new(replaced.map_or(program.as_path(), Path::new))
+    Command::new(holdfast_config::version::installed_path()?)
         .args(["procedure", "continue", &files.name, "--unattended", "--config"])
         .arg(config_file)
         .env_remove("NOTIFY_SOCKET")

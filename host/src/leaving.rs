@@ -48,10 +48,7 @@ pub fn ensure_possible(config: &Config) -> Result<()> {
 
 /// Has systemd run `holdfast` with these arguments until that succeeds.
 pub fn start_service(arguments: &str) -> Result<()> {
-    let program = std::env::current_exe()?
-        .to_string_lossy()
-        .trim_end_matches(" (deleted)")
-        .to_owned();
+    let program = holdfast_config::version::installed_path()?.display().to_string();
     let text = format!(
         "[Unit]\nDescription=Complete `holdfast leave`\nWants=network-online.target\nAfter=network-online.target docker.service\n\
          ConditionFileIsExecutable={program}\nStartLimitIntervalSec=0\n\

@@ -150,7 +150,7 @@ impl Contents {
     }
 
     async fn cluster(&mut self, node: &Node) {
-        let Ok(holdfast) = std::env::current_exe() else {
+        let Ok(holdfast) = holdfast_config::version::installed_path() else {
             return self
                 .missing
                 .push("status and events: the path of this program is not known".to_owned());

@@ -232,7 +232,7 @@ fn members(config: &Config) -> impl Iterator<Item = usize> {
 
 /// Runs `holdfast backup` with the installed settings, whatever the operator's environment has.
 fn backup(cx: &Context<'_>, arguments: &[&str]) -> Result<()> {
-    let mut command = Command::new(std::env::current_exe()?);
+    let mut command = Command::new(holdfast_config::version::installed_path()?);
     command
         .arg("backup")
         .args(arguments)

@@ -117,7 +117,11 @@ impl Run {
 impl Save {
     /// Returns the command line that repeats these arguments in another directory.
     fn command(&self) -> Result<Vec<OsString>> {
-        let mut words = vec![env::current_exe()?.into(), "backup".into(), "save".into()];
+        let mut words = vec![
+            holdfast_config::version::installed_path()?.into(),
+            "backup".into(),
+            "save".into(),
+        ];
         if let Some(name) = &self.keep {
             words.push(format!("--keep={name}").into());
         }
