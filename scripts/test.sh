@@ -149,6 +149,10 @@ else
     names_in tests/gate.txt
 fi >"$work/selected"
 names_in tests/exclusive.txt >"$work/exclusive"
+if unknown=$(grep --line-regexp --fixed-strings --invert-match --file <(tests_in "$clusters") "$work/exclusive"); then
+    need "tests/exclusive.txt names tests that do not exist: $unknown"
+    finish
+fi
 grep --line-regexp --fixed-strings --invert-match --file "$work/exclusive" "$work/selected" | cluster_jobs_for >"$work/shared"
 grep --line-regexp --fixed-strings --file "$work/exclusive" "$work/selected" | cluster_jobs_for >"$work/alone"
 
