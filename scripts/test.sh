@@ -11,7 +11,7 @@ scope=${1:-gate}
 pattern=${2:-}
 case $scope in
 gate) steps=6 HOLDFAST_PROFILE=dev ;;
-all) steps=7 HOLDFAST_PROFILE=release ;;
+all) steps=8 HOLDFAST_PROFILE=release ;;
 only) steps=2 HOLDFAST_PROFILE=dev ;;
 *) echo "usage: test.sh [all | only PATTERN]" >&2; exit 2 ;;
 esac
@@ -159,6 +159,9 @@ grep --line-regexp --fixed-strings --file "$work/exclusive" "$work/selected" | c
 step "unit and property tests, simulations, the fuzz corpus" scripts/run-tests.sh 1 "$work/unit"
 step "examples in the API documentation" cargo test --profile "$HOLDFAST_PROFILE" --locked --workspace --doc
 if [[ $scope == all ]]; then
+    # Otherwise each test on booted machines builds its own.
+    export HOLDFAST_PACKAGE=$work/holdfast.deb
+    step "the package" env DPKG_DEB_COMPRESSOR_TYPE=none scripts/package.sh "$programs" "$HOLDFAST_PACKAGE" || finish
     echo "test: the fuzzers are built and run at low priority during the cluster tests; their results follow those"
     (
         status=0
