@@ -26,6 +26,11 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     );
     assert!(!sh(n1, "holdfast events").contains("unit-restarted"));
 
+    // A kill of the service may hit its `ExecStopPost=`, so fencing must work without it.
+    sh(
+        n1,
+        "sed --in-place /^ExecStopPost/d /etc/systemd/system/freepbx.service.d/holdfast-freepbx.conf; systemctl daemon-reload",
+    );
     machines.set_link("n1", false).unwrap();
     wait_output(n3, PAGE, "installed");
     wait_phone(&machines);

@@ -9,6 +9,7 @@ mod cluster_view;
 mod command;
 mod compose;
 mod environment;
+mod freepbx;
 mod freezer;
 mod ocf;
 mod output;

@@ -16,7 +16,7 @@ use super::ownership::Ownership;
 use super::setting::Setting;
 use super::systemd::Systemd;
 use super::version::{Phase, Version};
-use super::{Binds, Environment, Places, Problem};
+use super::{Binds, Environment, Places, Problem, freepbx};
 use crate::core::{Check, Intervention, Outcome, Seen, Verb};
 use crate::error::{Error, Result};
 use crate::pbx::probes;
@@ -299,7 +299,11 @@ impl Runner {
         let frozen = self.freezer.kill();
         let killed = match &self.control {
             Control::Command(command) => command.kill().await,
-            Control::Systemd(systemd) => systemd.kill().await,
+            Control::Systemd(systemd) => {
+                let unit = self.settings.get();
+                let (inside, outside) = tokio::join!(systemd.kill(), freepbx::kill_asterisk(&unit, &self.environment));
+                inside.and(outside)
+            }
             Control::Compose(compose) => compose.kill().await,
             Control::Ocf(ocf) => ocf.kill().await,
         };
