@@ -436,6 +436,9 @@ fn relocate(lab: &Lab, node: &Node, asked: &Node) {
     // In this order: with the first address of a network the kernel takes those away that came after it.
     take_address(node, &from);
     give_address(node, &to);
+    // The kernel has removed the default route together with the old address.
+    let gateway = lab.id().address("switch").to_string();
+    done(called(node, &["ip", "route", "add", "default", "via", &gateway]));
     node.start().unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
 }

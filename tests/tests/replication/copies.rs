@@ -401,7 +401,15 @@ fn a_tail_that_is_given_up_for_a_copy_is_told_of() {
 fn before_the_third_node() -> (Lab, [Node; 3]) {
     let lab = lab(LabOptions::default());
     ready(&lab);
-    lab.nodes().iter().for_each(lose_store);
+    for node in lab.nodes() {
+        let member = node.dir().join("member");
+        wait_for("the member file", PATIENCE, || Ok(member.exists().then_some(()))).unwrap();
+    }
+    for node in lab.nodes() {
+        lose_store(node);
+        // With this file, the node would not be a new one, and would wait for `holdfast recover --empty`.
+        fs::remove_file(node.dir().join("member")).unwrap();
+    }
     let [one, other, late] = [0, 1, 2].map(|at| lab.nodes()[at].clone());
     one.start().unwrap();
     other.start().unwrap();
