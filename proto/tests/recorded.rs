@@ -447,6 +447,7 @@ fn kinds() -> Vec<Kind> {
                 joined: 3,
                 term: 4,
                 leader: 2,
+                tip: None,
             },
         ),
         kind(

@@ -149,6 +149,7 @@ fn try_copy<'a>(
             joined: alive.life.node.logged(),
             term: TERM,
             leader: LEADER,
+            source_tip: alive.life.node.store.ancestry_tip(),
         };
         return target.finish(&identity(), [8; 16], joint);
     }
@@ -183,6 +184,7 @@ fn catch_up(copy: &mut Node<SimDisk>, life: &mut Life<SimDisk>, seed: u64) {
     let shown = shown.unwrap_or_else(|error| panic!("the copy can't be read: {error}"));
     assert_eq!(shown, model.tree());
     assert_eq!(copy.store.take_rotten(), []);
+    assert_eq!(copy.store.awaited_entries(), None);
     // What is stored is the same key for key, the checksums among them.
     let all = |node: &Node<SimDisk>| Source::new(node.store.clone()).piece(b"").expect("reads");
     assert_eq!(all(copy), all(&life.node), "the keys");

@@ -69,8 +69,9 @@ pub struct Handshake {
     pub history: u64,
     /// The histories that its own replaced in forced recoveries.
     pub succeeds: Vec<u64>,
-    /// Its newest applied entries. An older release does not report them.
+    /// The newest entries whose changes it has. An older release does not report them.
     pub tip: Option<holdfast_proto::history::Span>,
+    pub stage: holdfast_proto::history::Stage,
     pub timing: Timing,
     /// The feature level of its release.
     pub features: u64,

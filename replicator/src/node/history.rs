@@ -1,10 +1,11 @@
 //! Keeps this node within one history: it reports its standing, stands down when it is obsolete, and ignores peers that
 //! have other data.
 
-use super::Node;
 use super::role::Role;
 use super::span;
+use super::{Handshake, Node};
 use crate::id::NodeId;
+use crate::raft::wire::PeerMessage;
 use holdfast_proto::history::{Span, Stage, Standing};
 use holdfast_proto::stream::NodeState;
 use holdfast_storage::disk::Disk;
@@ -84,6 +85,33 @@ impl<D: Disk, M: Meta> Node<D, M> {
                  troubleshooting.md#two-sides-have-different-data"
             );
         }
+    }
+
+    /// Returns true if the message has other entries than those whose changes a resync has brought. Such a message can
+    /// arrive before the state that reveals the fork.
+    pub(super) fn contradicts_resync(&self, message: &PeerMessage) -> bool {
+        let (PeerMessage::Raft(raft), Some(awaited)) = (message, self.shared.store.awaited_entries()) else {
+            return false;
+        };
+        raft.message.entries.iter().any(|entry| {
+            awaited.contradicts(&span::decode(&Span {
+                term: entry.term,
+                first: entry.index,
+                last: entry.index,
+                fingerprint: 0,
+            }))
+        })
+    }
+
+    /// Returns true if this node's data comes from the peer's recovered store, and has seen no quorum since. Any other
+    /// store by which it knows that peer belongs to another history.
+    pub(super) fn descends_from(&self, peer: NodeId, handshake: &Handshake) -> bool {
+        handshake.history == self.shared.lineage.history()
+            && match handshake.stage {
+                Stage::Alone => self.core.survivor() == Some(peer.0),
+                Stage::Waiting => self.core.last() <= handshake.joined.0,
+                Stage::Unknown | Stage::Quorum | Stage::Joining => false,
+            }
     }
 
     /// Detects that two clusters were created from one configuration. The handshake does that too, but it may have

@@ -29,7 +29,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
     }
 
     fn on_handshake(&mut self, peer: NodeId, handshake: Handshake) {
-        let (store_id, joined) = (handshake.store_id, handshake.joined.0);
+        let (store_id, joined) = (handshake.store_id.as_str(), handshake.joined.0);
         if handshake.history != 0 {
             self.core.data_elsewhere = true;
             self.shared.lineage.is_at(&self.name(peer));
@@ -41,7 +41,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
         if self.core.is_leader() && self.store_ids.joined().any(is_ahead) {
             self.store_ids.discount(peer.0);
         }
-        let is_known = self.store_ids.accepts(peer.0, &store_id, joined);
+        if self.descends_from(peer, &handshake) {
+            self.store_ids.forget(peer.0);
+        }
+        let is_known = self.store_ids.accepts(peer.0, store_id, joined);
         if !is_known {
             tracing::error!(
                 peer = self.name(peer),
@@ -83,6 +86,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             || self.drill_drops(from.0, &message)
             || state.is_some_and(|state| self.hear_history(from, state))
             || self.peers.get(&from.0).is_some_and(|peer| peer.is_obsolete_survivor)
+            || self.contradicts_resync(&message)
             || !self.store_ids.is_heard(from.0)
         {
             return;

@@ -97,6 +97,7 @@ impl Basis {
             joined: LogIndex(joined),
             term: Term(term),
             leader,
+            source_tip: None,
         })
     }
 

@@ -211,6 +211,11 @@ impl StoreIds {
         self.write_down(peer);
     }
 
+    /// Makes the next call of `accepts` a first contact.
+    pub(super) fn forget(&mut self, peer: u64) {
+        self.known.remove(&peer);
+    }
+
     pub fn is_strange(&self, peer: u64) -> bool {
         let shown = self.shown.get(&peer).zip(self.known.get(&peer));
         self.apart.contains(&peer) || shown.is_some_and(|(shown, known)| shown.store != known.store)

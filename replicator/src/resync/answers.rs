@@ -51,6 +51,7 @@ pub fn ended(joint: Option<Joint>) -> Ended {
         joined: joint.joined.0,
         term: joint.term.0,
         leader: joint.leader,
+        tip: joint.source_tip.map(span::encode),
     })
 }
 

@@ -4,6 +4,7 @@
 use super::{Failure, ResyncError, ancestry, begin_request};
 use crate::NodeId;
 use crate::integrity::Trust;
+use crate::node::span;
 use bytes::Bytes;
 use holdfast_proto::copy::{
     self as proto, BeginRequest, Begun, BlocksAnswer, BlocksRequest, EndRequest, Ended, KeysAnswer, KeysRequest,
@@ -365,6 +366,7 @@ impl<D: Disk> Receiver<D> {
             joined: LogIndex(ended.joined),
             term: Term(ended.term),
             leader: ended.leader,
+            source_tip: ended.tip.as_ref().map(span::decode),
         }))
     }
 

@@ -258,7 +258,11 @@ impl Ending {
     pub fn step<D: Disk, M: Meta>(&mut self, source: &Source<'_, D, M>) -> Result<EndStep, ResyncError> {
         let Session { receiver, basis, .. } = self.session;
         let (view, now_ms) = (source.view, source.now_ms);
-        let done = |joined, term, leader| Ok(EndStep::Done(basis.joint(source.log, joined, term, leader)));
+        let done = |joined, term, leader| {
+            let source_tip = source.store.ancestry_tip();
+            let joint = basis.joint(source.log, joined, term, leader);
+            Ok(EndStep::Done(joint.map(|joint| Joint { source_tip, ..joint })))
+        };
         match self.state.clone() {
             EndState::New if !source.kept.has_read(receiver.0, &basis, now_ms) => Ok(EndStep::Done(None)),
             EndState::New => match source.must_lead() {

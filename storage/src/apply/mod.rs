@@ -77,7 +77,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
 
     pub fn new(store: Arc<Store<D, M>>, redo: Redo) -> Result<Self, StoreError> {
         let digest = Digest::load(&store.meta)?;
-        *store.lock_ancestry() = Ancestry::load(&store.meta)?;
+        store.load_ancestry()?;
         Ok(Self {
             store,
             sums: Working::default(),

@@ -7,7 +7,7 @@ use crate::error::StoreError;
 use crate::log::{HardState, Log};
 use crate::meta::key;
 use crate::meta::{Change, Meta};
-use crate::store::ancestry::Ancestry;
+use crate::store::ancestry::{Ancestry, Span};
 use crate::store::checkpoint;
 use crate::store::clean_stop;
 use crate::store::identity::Identity;
@@ -27,6 +27,8 @@ pub struct Joint {
     /// checkpoint's entry, and 0.
     pub term: Term,
     pub leader: u64,
+    /// The source's newest entries when all had been read. An older release does not report them.
+    pub source_tip: Option<Span>,
 }
 
 impl Joint {
@@ -59,6 +61,7 @@ impl<D: Disk, M: Meta> Target<D, M> {
             Change::Put(Bytes::from_static(key::APPLIED), applied),
             self.source_ancestry.clone().until(joint.checkpoint).change(),
             Ancestry::maintained_at(joint.checkpoint),
+            Ancestry::source_tip(joint.source_tip.or(self.source_ancestry.tip()), joint.joined),
         ])?;
         // All of it, not only what this process knows to have changed: the one before may have been killed after writing, and
         // what it wrote was taken for there.

@@ -16,6 +16,8 @@ use std::sync::{MutexGuard, PoisonError};
 const SPANS: &[u8] = b"z ancestry";
 /// Holds the applied index of the last batch that maintained `SPANS`. Older releases apply entries without doing that.
 const MAINTAINED_AT: &[u8] = b"z ancestry-at";
+/// Holds the newest span of the last resync's source.
+const SOURCE_TIP: &[u8] = b"z ancestry-source";
 const VERSION: u8 = 1;
 const SPAN_BYTES: usize = 32;
 /// Older terms are forgotten.
@@ -34,7 +36,7 @@ pub struct Span {
 
 impl Span {
     /// Returns true if no single log can have both spans.
-    fn contradicts(&self, other: &Self) -> bool {
+    pub fn contradicts(&self, other: &Self) -> bool {
         match self.term.cmp(&other.term) {
             std::cmp::Ordering::Less => self.last >= other.first,
             std::cmp::Ordering::Greater => other.last >= self.first,
@@ -166,15 +168,25 @@ impl Ancestry {
         is_whole.then(|| Self(spans.chunks_exact(SPAN_BYTES).map(decode).collect()))
     }
 
-    /// Stores the spans. The batch must also have `maintained_at`.
-    pub(crate) fn change(&self) -> Change {
+    fn encode(&self) -> Bytes {
         let mut bytes = vec![VERSION];
         for span in &self.0 {
             for number in [span.term.0, span.first.0, span.last.0, span.fingerprint] {
                 bytes.put_u64_le(number);
             }
         }
-        Change::Put(Bytes::from_static(SPANS), bytes.into())
+        bytes.into()
+    }
+
+    /// Stores the spans. The batch must also have `maintained_at`.
+    pub(crate) fn change(&self) -> Change {
+        Change::Put(Bytes::from_static(SPANS), self.encode())
+    }
+
+    /// Stores the tip of a resync's source. The resync has brought no change from beyond `joined`.
+    pub(crate) fn source_tip(tip: Option<Span>, joined: LogIndex) -> Change {
+        let spans = Self(Vec::from_iter(tip)).until(joined);
+        Change::Put(Bytes::from_static(SOURCE_TIP), spans.encode())
     }
 
     /// Belongs into every batch that sets the applied index.
@@ -191,13 +203,32 @@ impl<D: Disk, M: Meta> Store<D, M> {
         self.ancestry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(crate) fn load_ancestry(&self) -> Result<(), StoreError> {
+        *self.lock_ancestry() = Ancestry::load(&self.meta)?;
+        let stored = self.meta.get(SOURCE_TIP)?;
+        if let Some(tip) = stored.and_then(|bytes| Ancestry::decode(&bytes)?.tip()) {
+            self.source_tip.get_or_init(|| tip);
+        }
+        Ok(())
+    }
+
+    /// Returns the newest entries whose changes a resync has brought, until they are applied from the log too.
+    ///
+    /// The source keeps changing during a resync, so the store becomes consistent only with exactly these entries. They
+    /// are no part of the ancestry, because another resync may overwrite their changes without losing anything.
+    pub fn awaited_entries(&self) -> Option<Span> {
+        self.source_tip.get().copied().filter(|tip| tip.last > self.applied())
+    }
+
     /// Returns the ancestry of the entries that were applied.
     pub fn ancestry(&self) -> Ancestry {
         self.lock_ancestry().clone()
     }
 
+    /// Returns the newest entries whose changes this store has.
     pub fn ancestry_tip(&self) -> Option<Span> {
-        self.lock_ancestry().tip()
+        let tips = [self.awaited_entries(), self.lock_ancestry().tip()];
+        tips.into_iter().flatten().max_by_key(|tip| tip.last)
     }
 
     /// Returns the first applied entry whose term is at least this one.
@@ -211,7 +242,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
     }
 
     pub fn ancestry_contradicts(&self, theirs: &Span) -> bool {
-        self.lock_ancestry().contradicts(theirs)
+        self.awaited_entries().is_some_and(|own| own.contradicts(theirs)) || self.lock_ancestry().contradicts(theirs)
     }
 }
 

@@ -24,7 +24,7 @@ use crate::types::{BLOCK, Ino, LogIndex};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 /// Why a read has no answer.
@@ -57,6 +57,8 @@ pub struct Store<D: Disk, M: Meta> {
     pub unverified: Unverified,
     /// The applier loads and extends it.
     ancestry: Mutex<ancestry::Ancestry>,
+    /// The newest span of the last resync's source. It is loaded with the ancestry.
+    source_tip: OnceLock<ancestry::Span>,
     /// Wakes readers that met a block which was just being applied.
     turn: Mutex<()>,
     batch_written: Condvar,
@@ -107,6 +109,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
             rotten: Mutex::default(),
             unverified: Unverified::default(),
             ancestry: Mutex::default(),
+            source_tip: OnceLock::new(),
             turn: Mutex::new(()),
             batch_written: Condvar::new(),
             is_batch_awaited: AtomicBool::new(false),

@@ -82,6 +82,8 @@ impl World {
             let is_obsolete = machine
                 .replica()
                 .is_some_and(|it| it.shared.lineage.outlived().is_some());
+            let awaited = machine.replica().and_then(|it| it.store.awaited_entries());
+            let newest = machine.committed.max(awaited.map_or(0, |span| span.last.0));
             if machine.timeline == self.machines[active as usize - 1].timeline {
                 if is_obsolete {
                     self.judge
@@ -93,7 +95,7 @@ impl World {
                 if view.is_some_and(|view| view.peers.get(&active).is_some_and(|peer| peer.strange)) {
                     self.empty_store(id);
                 }
-            } else if is_obsolete || !self.has_entries_of(active, id, machine.committed) {
+            } else if is_obsolete || !self.has_entries_of(active, id, newest) {
                 self.empty_store(id);
             }
         }

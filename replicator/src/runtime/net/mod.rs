@@ -67,12 +67,14 @@ pub struct Remote {
 pub(crate) type ToLoop = tokio::sync::mpsc::Sender<(NodeId, PeerEvent)>;
 
 fn handshake(hello: Hello) -> PeerEvent {
+    let standing = hello.standing.unwrap_or_default();
     PeerEvent::Handshake(Handshake {
         store_id: hello.store_id,
         joined: LogIndex(hello.joined),
         history: hello.history,
         succeeds: hello.succeeds,
-        tip: hello.standing.and_then(|standing| standing.tip),
+        tip: standing.tip,
+        stage: standing.stage(),
         features: hello.features,
         timing: Timing {
             lease_ms: hello.lease_ms,

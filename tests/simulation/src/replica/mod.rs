@@ -119,6 +119,7 @@ impl Replica {
             history: own.history,
             succeeds: own.succeeds,
             tip: own.standing.tip,
+            stage: own.standing.stage(),
             timing: self.timing,
         }
     }
