@@ -429,6 +429,8 @@ impl<O: OldEntries> Core<O> {
         match message {
             PeerMessage::Raft(raft) if raft.message.from == from => self.raft_message(raft),
             PeerMessage::Raft(_) => {}
+            // The peer has another side's entries. They must not count once this log has grown as long.
+            PeerMessage::Received(received) if received.index > self.last() => {}
             PeerMessage::Received(received) => {
                 if let Some(peer) = self.peers.get_mut(&from) {
                     peer.received = peer.received.max((received.term, received.index));
@@ -461,6 +463,7 @@ impl<O: OldEntries> Core<O> {
             PeerMessage::SyncNow(sync) => self.synced_only = sync.synced_only,
             PeerMessage::CheckPart(_) => {}
         }
+        self.step_down_if_reverted(from);
     }
 
     /// Sets whether followers are told of each commit at once. That is needed while a caller waits for them to apply.

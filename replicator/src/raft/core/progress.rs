@@ -8,15 +8,21 @@ use raft::INVALID_ID;
 use raft::eraftpb::Message;
 
 impl<O: OldEntries> Core<O> {
+    /// Steps down if the peer has entries of this leader's term that the leader lacks. Only a leader creates entries of
+    /// its term, so it was reverted together with its memory, or was restored and uses the term a second time.
+    pub(super) fn step_down_if_reverted(&mut self, peer: u64) {
+        let state = self.peers.get(&peer).and_then(|peer| peer.state.as_ref());
+        let term = self.term();
+        if self.is_leader() && state.is_some_and(|state| state.last_term == term && state.last_index > self.last()) {
+            self.node.raft.become_follower(term, INVALID_ID);
+            self.after_step();
+        }
+    }
+
     /// Forgets what a peer has confirmed, unless the end of its log proves that it still has it. Call this with the first
     /// state of each connection and of each start.
     pub(super) fn verify_progress(&mut self, id: u64, state: &NodeState) {
-        let (last, own_last, is_leader) = (state.last_index, self.last(), self.is_leader());
-        if is_leader && state.last_term == self.term() && last > own_last {
-            // Only this leader creates entries of its term, so it was reverted together with its memory.
-            self.node.raft.become_follower(state.last_term, INVALID_ID);
-            return self.after_step();
-        }
+        let last = state.last_index;
         let is_prefix = self.term_at(last) == Some(state.last_term);
         let proven = if is_prefix { last } else { 0 };
         let matched = self.confirmed_by(id).1;
