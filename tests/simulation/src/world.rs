@@ -248,6 +248,8 @@ impl World {
             What::FinishMove => self.finish_move(),
             What::Operate => self.operate(),
             What::UnblockResync => self.unblock_resync(),
+            // The end of the faults has already repaired this disk and restarted its daemon.
+            What::DiskIsMended(id, true) if self.calm && !self.machines[id as usize - 1].has_faulty_reads => {}
             What::DiskIsMended(id, restart) => self.disk_is_mended(id, restart),
             What::Stop(id, pause) if !self.calm => self.stop(id, pause),
             What::StopOnceGiven(id, latest_us, pause) if !self.calm => self.stop_once_given(id, latest_us, pause),

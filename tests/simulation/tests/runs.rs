@@ -7,7 +7,7 @@ const SAMPLE: u64 = 220;
 
 /// Found more in memory than a short log holds, nodes that nobody could copy a store from, and faults of the simulation itself. Seeds from before faults were drawn as they are now show
 /// nothing of what they found, and are gone.
-const KNOWN: [u64; 24] = [
+const KNOWN: [u64; 25] = [
     219,
     316,
     393,
@@ -22,6 +22,7 @@ const KNOWN: [u64; 24] = [
     7_910_640,
     7_910_763,
     7_911_041,
+    7_911_204,
     40_004_883,
     70_000_492,
     90_002_914,
