@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use holdfast_placement::{Finding, Findings, Node, Reason, Switchover, place};
 use holdfast_proto::control::{NodeStatus, SwitchoverEvent, SwitchoverRequest};
+use holdfast_replicator::node::SwitchoverError;
 use holdfast_replicator::runtime::clock::boottime_ms;
 use holdfast_status::software;
 use tokio::sync::mpsc;
@@ -20,9 +21,13 @@ const SERVING_MS_MAX: u64 = 30_000;
 /// How long a switchover waits for a package update on its target, and how often it says so.
 const UPDATE_WITHIN_MS: u64 = 30 * 60_000;
 const REPEAT_WAIT_MS: u64 = 20_000;
+/// A node that has stopped publishes no further view.
+const VIEW_WITHIN_MS: u64 = 2_000;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 type Events = mpsc::Sender<Result<SwitchoverEvent, Status>>;
+/// The name of the node that has taken the role.
+type Outcome = Result<String, SwitchoverError>;
 
 /// The switchover continues if the client has gone.
 async fn report_step(events: &Events, step: String) {
@@ -45,14 +50,39 @@ pub(crate) async fn run(
         return;
     }
     peers.refresh().await;
-    let last = match worse_target(&local, &request.to)
-        .and_then(|(name, is_forcible)| Some((peers.heard(&name)?, is_forcible)))
-    {
-        None => switch_over(&local, &peers, request.to, false, &events).await,
-        Some((target, true)) if request.force => force(&local, &peers, &register, target, &events).await,
-        Some((target, _)) => Err(refusal(&target)),
-    };
-    let _ = events.send(last).await;
+    let _ = events
+        .send(carry_out(&local, &peers, &register, request, &events).await)
+        .await;
+}
+
+/// The node decides, because its view may be older than its facts. The view only explains a refusal.
+async fn carry_out(
+    local: &LocalNode,
+    peers: &Peers,
+    register: &Register,
+    request: SwitchoverRequest,
+    events: &Events,
+) -> Result<SwitchoverEvent, Status> {
+    let outcome = switch_over(local, request.to.clone(), false, events).await;
+    if matches!(outcome, Err(SwitchoverError::NoStandby | SwitchoverError::Unfit { .. })) {
+        await_next_view(local).await;
+        if let Some((name, is_forcible)) = worse_target(local, &request.to)
+            && let Some(target) = peers.fresh(&name).await.or_else(|| peers.heard(&name))
+        {
+            return match is_forcible && request.force {
+                true => force(local, peers, register, target, events).await,
+                false => Err(refusal(&target)),
+            };
+        }
+    }
+    serving(local, peers, outcome).await
+}
+
+async fn await_next_view(local: &LocalNode) {
+    let since_ms = boottime_ms();
+    while local.view().at_ms <= since_ms && boottime_ms() < since_ms + VIEW_WITHIN_MS {
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
 }
 
 /// A package's scripts would stop the PBX that has just moved there. Returns false if the operator has given up waiting.
@@ -142,25 +172,19 @@ async fn force(
 ) -> Result<SwitchoverEvent, Status> {
     report_step(events, format!("Warning: {}", drawbacks(&target))).await;
     if target.findings.is_some() {
-        return switch_over(local, peers, target.name, true, events).await;
+        return serving(local, peers, switch_over(local, target.name, true, events).await).await;
     }
     // A target of an older release would pass the role on, unless it has heard of this.
     let key = orders::force(&target.name);
     register.announce(&key, local.view().term.to_string()).await;
     let timers = &local.config.timers;
     tokio::time::sleep(timers.tick * timers.heartbeat_ticks * 3).await;
-    let last = switch_over(local, peers, target.name, true, events).await;
+    let last = serving(local, peers, switch_over(local, target.name, true, events).await).await;
     register.set_value(&key, String::new());
     last
 }
 
-async fn switch_over(
-    local: &LocalNode,
-    peers: &Peers,
-    to: String,
-    is_forced: bool,
-    events: &Events,
-) -> Result<SwitchoverEvent, Status> {
+async fn switch_over(local: &LocalNode, to: String, is_forced: bool, events: &Events) -> Outcome {
     let from = local.node().name.clone();
     let to = Some(to).filter(|to| !to.is_empty());
     let mut handing_over = std::pin::pin!(async {
@@ -187,14 +211,15 @@ async fn switch_over(
         Some(outcome) => outcome,
         None => handing_over.await,
     };
-    let active = outcome.map_err(|why| Status::failed_precondition(why.to_string()))?;
+    let active = outcome?;
     report_step(events, format!("{active} has taken the active role")).await;
-    serving(local, peers, active).await
+    Ok(active)
 }
 
 /// Says so when the new active node serves the files and has the address: who asked for it would go there now. The PBX's units
 /// may take longer.
-async fn serving(local: &LocalNode, peers: &Peers, active: String) -> Result<SwitchoverEvent, Status> {
+async fn serving(local: &LocalNode, peers: &Peers, outcome: Outcome) -> Result<SwitchoverEvent, Status> {
+    let active = outcome.map_err(|why| Status::failed_precondition(why.to_string()))?;
     let until_ms = boottime_ms() + SERVING_MS_MAX;
     let is_serving = |status: &NodeStatus| {
         status.writable && (local.config.vip.is_none() || status.agent.as_ref().is_some_and(|report| report.vip_held))
