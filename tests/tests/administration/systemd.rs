@@ -186,6 +186,31 @@ fn systemd_runs_the_daemons_and_the_agent_runs_the_pbx() {
 }
 
 #[test]
+fn a_service_that_misses_the_signal_while_it_starts_is_stopped_without_a_kill() {
+    let machines = Machines::boot(CONFIGURATION, &[("pbx.service", PBX)]).unwrap();
+    let active = machines.wait_active_other_than("nobody").unwrap();
+    let start = r#"set -e
+holdfast pbx stop
+mkdir -p /run/systemd/system/pbx.service.d
+cat >/run/systemd/system/pbx.service.d/deaf.conf <<'END'
+[Service]
+Type=notify
+TimeoutSec=infinity
+ExecStart=
+ExecStart=/bin/sh -c 'trap "trap - TERM" TERM; touch /run/starting; while true; do sleep 1; done'
+END
+systemctl daemon-reload
+systemd-run holdfast pbx start"#;
+    active.try_run(start).unwrap();
+    wait_for("the start", PATIENCE, || {
+        active.try_run("test -e /run/starting").map(Some)
+    })
+    .unwrap();
+    active.try_run("systemd-run holdfast pbx stop").unwrap();
+    wait_state(active, "pbx", "inactive");
+}
+
+#[test]
 fn a_backup_job_that_cannot_start_or_is_killed_degrades_health() {
     const SCRIPT: &str = "/usr/libexec/holdfast/holdfast-backup";
     let unit = include_str!("../../../deploy/systemd/holdfast-backup.service");

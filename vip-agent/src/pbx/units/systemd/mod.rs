@@ -4,6 +4,7 @@ mod jobs;
 mod signals;
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Mutex;
@@ -98,6 +99,8 @@ pub(crate) struct Systemd {
     known_cgroup: std::sync::Mutex<Option<std::path::PathBuf>>,
     /// The path of the unit's object, once its signals are followed.
     known_path: std::sync::Mutex<String>,
+    /// True if the service was still starting when its last stop began.
+    was_starting: AtomicBool,
 }
 
 impl Systemd {
@@ -106,6 +109,7 @@ impl Systemd {
             unit: unit.to_owned(),
             known_cgroup: std::sync::Mutex::default(),
             known_path: std::sync::Mutex::default(),
+            was_starting: AtomicBool::new(false),
         }
     }
 
@@ -133,9 +137,27 @@ impl Systemd {
         }
     }
 
-    /// Asks; whether it has stopped is seen by looking.
+    /// Requests a stop without waiting for it. The caller repeats this until the unit has stopped.
+    ///
+    /// systemd signals a service only once, and a program that is starting can miss that, as Asterisk does. It would then
+    /// take calls until it is killed, so each repetition signals it again.
     pub(crate) async fn stop(&self) -> Result<()> {
+        match self.text("SubState").await?.as_str() {
+            "stop-sigterm" if self.was_starting.load(Ordering::Relaxed) => {
+                // This fails if the main process has exited.
+                let _ = self.signal_main_process().await;
+            }
+            state => self
+                .was_starting
+                .store(matches!(state, "start" | "start-post"), Ordering::Relaxed),
+        }
         self.request("stop").await
+    }
+
+    async fn signal_main_process(&self) -> Result<()> {
+        let signal = self.property("Service", "KillSignal").await?;
+        let signal = i32::try_from(signal).map_err(|source| self.error("KillSignal", source))?;
+        self.manager("KillUnit", &(&self.unit, "main", signal)).await.map(drop)
     }
 
     /// Asks for a job, and notes it together with those that it causes for other units.
@@ -215,7 +237,7 @@ impl Systemd {
     pub(crate) async fn kill(&self) -> Result<()> {
         lock(&self.known_cgroup).iter().for_each(|it| cgroup::kill_all(it));
         let killed = self.manager("KillUnit", &(&self.unit, "all", libc::SIGKILL)).await;
-        self.stop().await?;
+        self.request("stop").await?;
         match killed {
             // A unit that isn't loaded or has no processes has nothing to kill.
             Err(_) if !self.runs().await? => Ok(()),
