@@ -69,6 +69,8 @@ fn each_fault_costs_the_smallest_action_that_restores_calls() {
         !status(&next).contains("unit-engine-down")
     });
     cluster.engine_mut(&next).kill_containerd();
+    // The new agent has never seen containerd alive.
+    next.restart_agent().unwrap();
     wait_problem(&next, "unit-engine-down", &[]);
 }
 

@@ -55,7 +55,7 @@ pub(super) struct Engine {
     starts: Arc<()>,
     /// Why the latest attempt to list the containers failed.
     outage: Mutex<Option<String>>,
-    /// How often in a row containerd has not answered. `None` for an engine that has never reported one.
+    /// How often in a row containerd has not answered. `None` for an engine that is not known to need one.
     runtime_misses: Mutex<Option<u32>>,
     /// By id.
     images: Mutex<HashMap<String, Image>>,
@@ -379,13 +379,16 @@ impl Engine {
     pub(super) async fn check_runtime(&self) {
         let Ok(docker) = self.client().await else { return };
         let version = ask("asking for the version", ANSWER_WITHIN, docker.version()).await;
-        let has_containerd =
-            version.is_ok_and(|it| it.components.iter().flatten().any(|part| part.name == "containerd"));
+        let components = version.ok().and_then(|it| it.components).unwrap_or_default();
+        let has = |name: &str| components.iter().any(|part| part.name == name);
         let mut misses = lock(&self.runtime_misses);
-        *misses = if has_containerd {
+        *misses = if has("containerd") {
             Some(0)
         } else {
-            misses.map(|count| count.saturating_add(1))
+            // Docker calls itself "Engine" and always needs containerd, which may have died before this agent started.
+            misses
+                .or(has("Engine").then_some(0))
+                .map(|count| count.saturating_add(1))
         };
     }
 
