@@ -2,12 +2,15 @@
 //!
 //! Either the open comes first and the deletion is refused, or the open waits for the outcome and then gets `ESTALE`.
 //! The kernel answers that by looking the path up again, so the program sees what it would have seen a moment later.
+//!
+//! The kernel does not cache the name during the deletion, or `stat` would find a file that listings no longer show.
 
 use crate::protocol::errno;
 use fuser::ReplyOpen;
 use holdfast_storage::types::Ino;
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
 enum Deletion {
     Running(Vec<ReplyOpen>),
@@ -35,6 +38,14 @@ impl Deletions {
             Some(Deletion::Done) => reply.error(errno::LOOK_UP_AGAIN),
         }
         None
+    }
+
+    /// Returns how long the kernel may cache a name of this inode.
+    pub(crate) fn name_ttl(&self, ino: Ino, usual: Duration) -> Duration {
+        match self.all().contains_key(&ino) {
+            true => Duration::ZERO,
+            false => usual,
+        }
     }
 
     /// Returns false if the file must stay.

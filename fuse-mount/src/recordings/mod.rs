@@ -285,6 +285,8 @@ impl Recordings {
             known_as,
             is_deleted: false,
         };
+        let invalidate_name = |kernel: &Kernel| kernel.invalidate_name(parent, OsStr::from_bytes(&place.name));
+        self.tell_kernel(invalidate_name);
         let outcome = self.commit(steps, Wait::Committed);
         deletion.is_deleted = self
             .backend
@@ -292,7 +294,7 @@ impl Recordings {
             .map_or(outcome.is_ok(), |inode| inode.nlink == 0);
         drop(deletion);
         // This waits for lookups in the directory, so the kernel cannot learn of the inode again after it is reaped.
-        self.tell_kernel(|kernel| kernel.invalidate_name(parent, OsStr::from_bytes(&place.name)));
+        self.tell_kernel(invalidate_name);
         self.reap_when_closed(ino);
         outcome.map(drop)
     }

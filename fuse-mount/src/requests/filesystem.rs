@@ -115,10 +115,14 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
             Err(Failure::Refused(Refusal::NotFound)) => Ok(None),
             Err(failure) => Err(failure),
         };
-        self.dispatcher.query(reply, find, |_, found, reply| match found {
-            Some(attr) => reply.entry_with_ttls(&queried_ttl(&attr), &TTL, &attr, GENERATION),
-            None => reply.entry(&TTL, &attr::absent(), GENERATION),
-        });
+        self.dispatcher
+            .query(reply, find, |dispatcher, found, reply| match found {
+                Some(attr) => {
+                    let name_ttl = dispatcher.open_files.deletions.name_ttl(ino(attr.ino), TTL);
+                    reply.entry_with_ttls(&queried_ttl(&attr), &name_ttl, &attr, GENERATION);
+                }
+                None => reply.entry(&TTL, &attr::absent(), GENERATION),
+            });
     }
 
     fn forget(&self, _req: &Request, number: INodeNo, _nlookup: u64) {
@@ -555,13 +559,14 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
             })?;
             Ok(found)
         };
-        self.dispatcher.query(reply, find, move |_, found, mut reply| {
+        self.dispatcher.query(reply, find, move |dispatcher, found, mut reply| {
             if offset > 0 && !found.is_empty() {
                 traffic::count_scan();
             }
             for (attr, entry) in found {
                 let name = OsStr::from_bytes(&entry.name);
-                if reply.add(attr.ino, entry.offset, name, &listed_ttl(&attr), &attr, GENERATION) {
+                let ttl = dispatcher.open_files.deletions.name_ttl(entry.ino, listed_ttl(&attr));
+                if reply.add(attr.ino, entry.offset, name, &ttl, &attr, GENERATION) {
                     break;
                 }
             }

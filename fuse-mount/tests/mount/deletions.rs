@@ -33,3 +33,24 @@ fn no_appended_byte_goes_to_a_file_that_the_daemon_deletes() {
     });
     assert_eq!(fs::read(&path).unwrap(), b"late");
 }
+
+#[test]
+fn stat_does_not_find_a_file_whose_deletion_awaits_its_commit() {
+    let fixture = Fixture::new();
+    let recordings = fixture.mounted.as_ref().unwrap().recordings().unwrap();
+    let (backend, path) = (&fixture.backend, fixture.path("call"));
+    File::create(&path).unwrap();
+    let ino = Ino(path.metadata().unwrap().ino());
+    let place = recordings.place_of(ino).unwrap().unwrap();
+    eventually("the close", || !recordings.is_written(ino));
+
+    backend.suspend();
+    std::thread::scope(|scope| {
+        scope.spawn(|| recordings.commit_unlink(ino, &place, Vec::new()).unwrap());
+        eventually("the deletion", || backend.held() == 1);
+        let exists = scope.spawn(|| path.try_exists().unwrap());
+        eventually("the stat", || exists.is_finished() || backend.held() == 2);
+        backend.resume();
+        assert!(!exists.join().unwrap());
+    });
+}
