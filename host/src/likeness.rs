@@ -66,14 +66,14 @@ pub fn owners(directories: &[PathBuf]) -> Result<Vec<Account>> {
     Ok(named)
 }
 
-/// Returns what is wrong with this machine's account of the same name. One that does not exist runs nothing here.
+/// Returns what is wrong with this machine's account of the same name, by the rule that status applies afterwards.
 pub(crate) fn compare_account(account: &Account, source: &str) -> Option<String> {
     let here = match account.group {
         true => if_known(Group::from_name(&account.name)).map(|found| found.map(|it| it.gid.as_raw())),
         false => if_known(User::from_name(&account.name)).map(|found| found.map(|it| it.uid.as_raw())),
     };
     match here {
-        Ok(here) => differing_account(account, Some(here?), source)
+        Ok(here) => differing_account(account, here, source)
             .map(|notice| format!("{}. {}", notice.what, notice.advice.trim_end_matches('.'))),
         Err(error) => Some(format!("cannot look up the account {}: {error}", account.name)),
     }

@@ -95,9 +95,10 @@ fn a_migration_is_refused_undone_or_completed_and_says_how_to_go_back() {
     sh(n3, "useradd --system --uid 902 phones");
     let output = refused(n2, &format!("{migrate} --dry-run"), "of other.service");
     assert!(output.contains("usermod --uid 901 phones") && output.contains("maintenance off"));
-    assert!(output.contains("would stop panel.service"));
+    assert!(output.contains("useradd --uid 901 phones") && output.contains("would stop panel.service"));
     sh(n2, "systemctl stop other panel; holdfast maintenance off");
     sh(n3, "usermod --uid 901 phones");
+    sh(n1, "useradd --uid 901 phones");
     assert!(sh(n2, &format!("{migrate} --dry-run")).contains("Stopping the PBX. This interrupts calls."));
     refused(n2, &format!("{migrate} --stop true"), "still in use by sh");
     assert_eq!(n2.main_process("pbx").unwrap(), pbx);
