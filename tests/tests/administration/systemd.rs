@@ -187,10 +187,20 @@ fn systemd_runs_the_daemons_and_the_agent_runs_the_pbx() {
 
 #[test]
 fn a_service_that_misses_the_signal_while_it_starts_is_stopped_without_a_kill() {
+    stop_during("holdfast pbx stop; systemd-run holdfast pbx start");
+}
+
+#[test]
+fn a_service_that_misses_the_signal_during_a_manual_restart_is_stopped_without_a_kill() {
+    stop_during("systemctl restart --no-block pbx");
+}
+
+/// Stops a PBX that the command is starting and that ignores the first signal.
+fn stop_during(start: &str) {
     let machines = Machines::boot(CONFIGURATION, &[("pbx.service", PBX)]).unwrap();
     let active = machines.wait_active_other_than("nobody").unwrap();
-    let start = r#"set -e
-holdfast pbx stop
+    let prepare = r#"set -e
+holdfast wait
 mkdir -p /run/systemd/system/pbx.service.d
 cat >/run/systemd/system/pbx.service.d/deaf.conf <<'END'
 [Service]
@@ -199,8 +209,8 @@ TimeoutSec=infinity
 ExecStart=
 ExecStart=/bin/sh -c 'trap "trap - TERM" TERM; touch /run/starting; while true; do sleep 1; done'
 END
-systemctl daemon-reload
-systemd-run holdfast pbx start"#;
+systemctl daemon-reload"#;
+    active.try_run(prepare).unwrap();
     active.try_run(start).unwrap();
     wait_for("the start", PATIENCE, || {
         active.try_run("test -e /run/starting").map(Some)

@@ -358,7 +358,7 @@ impl Runner {
                             "refusing its start, because the data may be newer than the software"
                         );
                         // The error is logged, and the alarm about the version stays.
-                        let _ = self.logged("stopping", systemd.stop().await);
+                        let _ = self.logged("stopping", systemd.request_stop().await);
                     }
                 }
             }

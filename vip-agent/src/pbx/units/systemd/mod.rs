@@ -4,7 +4,6 @@ mod jobs;
 mod signals;
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Mutex;
@@ -19,6 +18,7 @@ use crate::error::{Error, Result};
 const SYSTEMD: &str = "org.freedesktop.systemd1";
 const MANAGER: &str = "/org/freedesktop/systemd1";
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const SIGNAL_AGAIN: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(100);
 
 /// One connection for all units, made when first needed (a machine without systemd has no use for it), and anew when it has
@@ -99,8 +99,6 @@ pub(crate) struct Systemd {
     known_cgroup: std::sync::Mutex<Option<std::path::PathBuf>>,
     /// The path of the unit's object, once its signals are followed.
     known_path: std::sync::Mutex<String>,
-    /// True if the service was still starting when its last stop began.
-    was_starting: AtomicBool,
 }
 
 impl Systemd {
@@ -109,7 +107,6 @@ impl Systemd {
             unit: unit.to_owned(),
             known_cgroup: std::sync::Mutex::default(),
             known_path: std::sync::Mutex::default(),
-            was_starting: AtomicBool::new(false),
         }
     }
 
@@ -137,20 +134,31 @@ impl Systemd {
         }
     }
 
-    /// Requests a stop without waiting for it. The caller repeats this until the unit has stopped.
+    /// Requests a stop. If the service is starting, this also signals it repeatedly until its processes have exited.
     ///
     /// systemd signals a service only once, and a program that is starting can miss that, as Asterisk does. It would then
-    /// take calls until it is killed, so each repetition signals it again.
+    /// take calls until it is killed.
     pub(crate) async fn stop(&self) -> Result<()> {
-        match self.text("SubState").await?.as_str() {
-            "stop-sigterm" if self.was_starting.load(Ordering::Relaxed) => {
+        let is_starting = matches!(self.text("SubState").await?.as_str(), "start" | "start-post");
+        self.request_stop().await?;
+        if !is_starting {
+            return Ok(());
+        }
+        let mut waited = Duration::ZERO;
+        while self.has_job().await? {
+            tokio::time::sleep(POLL).await;
+            waited += POLL;
+            if waited >= SIGNAL_AGAIN && self.text("SubState").await? == "stop-sigterm" {
+                waited = Duration::ZERO;
                 // This fails if the main process has exited.
                 let _ = self.signal_main_process().await;
             }
-            state => self
-                .was_starting
-                .store(matches!(state, "start" | "start-post"), Ordering::Relaxed),
         }
+        Ok(())
+    }
+
+    /// Requests a stop without waiting for it.
+    pub(crate) async fn request_stop(&self) -> Result<()> {
         self.request("stop").await
     }
 
