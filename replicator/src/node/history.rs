@@ -76,8 +76,14 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
     /// Ignores a peer with this node's history if the two have committed different entries.
     pub(super) fn compare_ancestry(&mut self, from: NodeId, tip: Option<Span>) {
-        let is_fork = tip.is_some_and(|tip| self.shared.store.ancestry_contradicts(&span::decode(&tip)));
-        if is_fork && !std::mem::replace(&mut self.peer_view(from).has_forked, true) {
+        if tip.is_some_and(|tip| self.shared.store.ancestry_contradicts(&span::decode(&tip))) {
+            self.note_fork(from);
+        }
+    }
+
+    /// Ignores the peer from now on, and reports that.
+    pub(super) fn note_fork(&mut self, from: NodeId) {
+        if !std::mem::replace(&mut self.peer_view(from).has_forked, true) {
             self.set_apart(from);
             tracing::error!(
                 peer = self.name(from),

@@ -96,6 +96,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
         match message {
             PeerMessage::CheckPart(part) => self.checks.on_peer_result(from, part),
+            PeerMessage::Raft(raft) if self.core.fingerprints.contradict(&raft.message) => self.note_fork(from),
             message => {
                 self.is_sync_requested |= matches!(message, PeerMessage::SyncNow(_));
                 self.core.message(from.0, message, self.now.boot_ms);

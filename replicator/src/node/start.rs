@@ -13,6 +13,7 @@ use super::worker::{ApplyWorker, CheckpointWorker, LogWorker, Reader};
 use super::{AgentFacts, Config, Node, Shared, election_timeout};
 use crate::error::ReplicaError;
 use crate::raft::core::{Core, CoreConfig, CoreStart, Sizes};
+use crate::raft::fingerprints::Fingerprints;
 use crate::write::apply_buffer::ApplyBuffer;
 use crate::write::epoch::RoleEpoch;
 use crate::write::group_commit::GroupCommit;
@@ -65,6 +66,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             clean: opened.clean,
         };
         let mut core = Core::new(core_config, core_start, opened.log.reader(), now.boot_ms)?;
+        core.fingerprints = Fingerprints(opened.store.ancestry().with_log(&opened.log.reader()));
         core.set_vip_after_lease(config.vip_wait_ms);
         core.data_elsewhere = config.was_member || shared.lineage.elsewhere().is_some();
         core.grace_ms = config.grace_ms;

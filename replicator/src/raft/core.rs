@@ -25,6 +25,7 @@ pub use leader_exit::Leadership;
 pub use room::Sizes;
 pub use standby::Unfit;
 
+use crate::raft::fingerprints::Fingerprints;
 use crate::raft::lease::{Lease, Timing};
 use crate::raft::memory_log::{MemoryLog, OldEntries, Wanted};
 use crate::raft::unclean_start::{Forgetful, Permission};
@@ -168,6 +169,7 @@ pub struct Core<O: OldEntries> {
     synced_only: bool,
     /// A term, and the index up to which appends have shown this log to match that term's leader.
     matches_leader: (u64, u64),
+    pub(crate) fingerprints: Fingerprints,
     unsaved: Option<HardState>,
     persisted_term: u64,
     saving_terms: VecDeque<(u64, u64)>,
@@ -313,6 +315,7 @@ impl<O: OldEntries> Core<O> {
             held: VecDeque::new(),
             synced_only: false,
             matches_leader: (0, 0),
+            fingerprints: Fingerprints::default(),
             unsaved: None,
             persisted_term: hard_state.term.0,
             saving_terms: VecDeque::new(),

@@ -3,6 +3,7 @@
 //! Nothing here reads a clock or writes to a disk or a socket.
 
 pub mod core;
+pub(crate) mod fingerprints;
 pub mod lease;
 pub mod memory_log;
 pub mod released;

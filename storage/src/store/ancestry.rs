@@ -6,7 +6,7 @@
 use crate::disk::Disk;
 use crate::error::StoreError;
 use crate::log::LogReader;
-use crate::log::effects::Effect;
+use crate::log::effects::{Effect, Entry};
 use crate::meta::{Change, Meta, stored_index};
 use crate::store::Store;
 use crate::types::{LogIndex, Term};
@@ -95,16 +95,53 @@ impl Ancestry {
             return false;
         }
         let is_new = self.extend(index, term);
+        let Some(tip) = self.tip_without_change() else {
+            return is_new;
+        };
+        tip.fingerprint = fingerprint(effects);
+        is_new || tip.fingerprint != 0
+    }
+
+    /// Adds an entry of the log, which replaces all from its index on. The result is only for comparisons.
+    ///
+    /// `data` is called only while the term has no fingerprint. After a gap or an unreadable entry the record starts again,
+    /// so that no later change is taken for the term's first.
+    pub fn append(&mut self, index: LogIndex, term: Term, data: impl FnOnce() -> Option<Bytes>) {
+        if self.tip().is_some_and(|tip| index <= tip.last) {
+            *self = std::mem::take(self).until(LogIndex(index.0.saturating_sub(1)));
+        }
+        if self.tip().is_some_and(|tip| index != tip.last.next()) {
+            self.0.clear();
+        }
+        self.extend(index, term);
+        let Some(tip) = self.tip_without_change() else { return };
+        match data() {
+            // Raft's own entry at the start of a term is empty, and does not decode.
+            Some(data) => tip.fingerprint = Entry::decode(index, &data).map_or(0, |it| fingerprint(&it.effects)),
+            None => self.0.clear(),
+        }
+    }
+
+    /// Appends the log's remaining entries. It reads each term up to its first change.
+    #[must_use]
+    pub fn with_log<D: Disk>(mut self, log: &LogReader<D>) -> Self {
+        let first = self.tip().map_or(log.first_index(), |tip| tip.last.next());
+        for index in (first.0..=log.last_index().0).map(LogIndex) {
+            let data = || Some(log.read_outlines(index, index.next(), 0).ok()?.pop()?.data);
+            if let Some(term) = log.term(index) {
+                self.append(index, term, data);
+            }
+        }
+        self
+    }
+
+    /// Returns the tip if its term is known from the start, and has had no change.
+    fn tip_without_change(&mut self) -> Option<&mut Span> {
         let knows_start = match self.0[..] {
             [.., before, tip] => before.last.next() == tip.first,
-            _ => self.0[0].first == LogIndex(1),
+            _ => self.0.first()?.first == LogIndex(1),
         };
-        let tip = self.0.last_mut().expect("it was just extended");
-        if knows_start && tip.fingerprint == 0 {
-            tip.fingerprint = fingerprint(effects);
-            return is_new || tip.fingerprint != 0;
-        }
-        is_new
+        self.0.last_mut().filter(|tip| knows_start && tip.fingerprint == 0)
     }
 
     /// Returns true if this begins a span.
@@ -129,7 +166,11 @@ impl Ancestry {
         if committed > self.tip().map_or(LogIndex::ZERO, |tip| tip.last)
             && let Some(term) = log.term(committed).filter(|term| term.0 > 0)
         {
+            let logged = self.clone().with_log(log).until(committed).tip();
             self.extend(committed, term);
+            if let (Some(tip @ Span { fingerprint: 0, .. }), Some(logged)) = (self.0.last_mut(), logged) {
+                tip.fingerprint = logged.fingerprint;
+            }
         }
         self
     }

@@ -82,6 +82,10 @@ impl World {
             let is_obsolete = machine
                 .replica()
                 .is_some_and(|it| it.shared.lineage.outlived().is_some());
+            // A node also reports `history-conflict` for entries of a reused term that it does not know to be committed.
+            let view = machine.replica().map(|it| it.node.view());
+            let active_as_seen = view.as_ref().and_then(|view| view.peers.get(&active));
+            let reports_conflict = active_as_seen.is_some_and(|peer| peer.has_forked);
             let awaited = machine.replica().and_then(|it| it.store.awaited_entries());
             let newest = machine.committed.max(awaited.map_or(0, |span| span.last.0));
             if machine.timeline == self.machines[active as usize - 1].timeline {
@@ -91,11 +95,10 @@ impl World {
                 }
             } else if machine.is_blank {
                 // It has met stores of the other side, and reports `store-changed`.
-                let view = machine.replica().map(|it| it.node.view());
-                if view.is_some_and(|view| view.peers.get(&active).is_some_and(|peer| peer.strange)) {
+                if active_as_seen.is_some_and(|peer| peer.strange) {
                     self.empty_store(id);
                 }
-            } else if is_obsolete || !self.has_entries_of(active, id, newest) {
+            } else if is_obsolete || reports_conflict || !self.has_entries_of(active, id, newest) {
                 self.empty_store(id);
             }
         }

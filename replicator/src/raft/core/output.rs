@@ -51,6 +51,7 @@ impl<O: OldEntries> Core<O> {
 
     fn ready(&mut self, mut ready: Ready, out: &mut Output) {
         let number = ready.number();
+        self.fingerprints.append(ready.entries());
         for message in ready.take_messages() {
             if let Some(message) = join(&mut out.send, message) {
                 out.send.push(self.outgoing(message));
@@ -150,7 +151,10 @@ impl<O: OldEntries> Core<O> {
         kept
     }
 
-    pub(super) fn outgoing(&self, message: Message) -> (u64, PeerMessage) {
+    pub(super) fn outgoing(&self, mut message: Message) -> (u64, PeerMessage) {
+        if message.msg_type == MessageType::MsgAppend {
+            message.context = self.fingerprints.encode_since(message.log_term);
+        }
         let to = message.to;
         let sent_at_ms = match message.msg_type {
             MessageType::MsgHeartbeat => self.now_ms,

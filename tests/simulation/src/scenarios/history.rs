@@ -39,17 +39,28 @@ impl World {
     }
 
     /// Takes snapshots of two idle nodes at one moment. Returns the last entry that they have.
-    fn back_up(&mut self, pair: [u64; 2]) -> u64 {
+    fn back_up_at_rest(&mut self, pair: [u64; 2]) -> u64 {
         self.clients.rest_until_us = self.now_us + 3 * SECOND;
         self.run_for(3 * SECOND - 1);
         pair.into_iter().for_each(|id| self.revert(id, Step::Snapshot));
-        let last = self.timeline(pair[0]).order.last();
+        self.timeline(pair[0]).order.last()
+    }
+
+    /// Like `back_up_at_rest`, but the clients then write again.
+    fn back_up(&mut self, pair: [u64; 2]) -> u64 {
+        let last = self.back_up_at_rest(pair);
         self.run_for(SECOND);
         last
     }
 
     /// Restores two nodes while the third is off, and lets them serve until their log has turned over.
     fn restore_and_outrun(&mut self, pair: [u64; 2], last: u64) {
+        let lost_until = self.restore_pair(pair, last);
+        self.outrun(lost_until);
+    }
+
+    /// Restores two nodes while the third is off, and waits until they serve. Returns the last entry that they have lost.
+    fn restore_pair(&mut self, pair: [u64; 2], last: u64) -> u64 {
         NODES.into_iter().for_each(|id| self.cut_power(id));
         let lost_until = self.timeline(pair[0]).order.last();
         pair.into_iter().for_each(|id| self.restore_image(id));
@@ -57,7 +68,7 @@ impl World {
         self.timeline_mut(pair[0]).order.forget_proposals();
         pair.into_iter().for_each(|id| self.boot(id));
         self.expect_service(FAILOVER_US + UNCLEAN_WAIT_US);
-        self.outrun(lost_until);
+        lost_until
     }
 
     /// Runs until the active node's log no longer has this entry.
@@ -128,6 +139,36 @@ pub fn two_restored_nodes_do_not_overwrite_the_third(world: &mut World) {
     world.run_for(10 * SECOND);
     assert_eq!(world.figures.copies, 0, "the third node was overwritten");
     assert!(world.any_replica(|replica| replica.node.view().peers.values().any(|peer| peer.has_forked)));
+}
+
+/// The backup is from the end of a term, so the restored nodes usually begin the next term at the same index again. The
+/// third node has changes of that term in its log, and has not applied them when it meets the others.
+pub fn two_uses_of_one_term_are_never_mixed(world: &mut World) {
+    world.expect_recovery();
+    let third = world.random.one_of(&NODES);
+    let pair: [u64; 2] = world.others(third).into();
+    let last = world.back_up_at_rest(pair);
+    NODES.into_iter().for_each(|id| world.cut_power(id));
+    world.restore_everything();
+    world.expect_recovery();
+
+    let lost_until = world.restore_pair(pair, last);
+    world.expect_within(FAILOVER_US, "the pair has the longer log", |world| {
+        pair.iter()
+            .all(|id| world.replica(*id).core().committed() > lost_until + 5)
+    });
+    world.boot(third);
+    let kept = world.replica(third).core().last();
+    let term_on = |id| world.replica(id).core().term_at(kept);
+    let is_reused = term_on(third) == term_on(pair[0]);
+    let slow_us = world.random.between(0, SECOND);
+    world.hang_disk(third, slow_us);
+    world.run_for(5 * SECOND);
+    if is_reused {
+        assert_eq!(world.replica(third).core().last(), kept, "it took the pair's entries");
+        assert!(world.any_replica(|replica| replica.node.view().peers.values().any(|peer| peer.has_forked)));
+    }
+    world.expect_service(FAILOVER_US);
 }
 
 /// A node that has stopped for a resync has no replication stream, on which it would notice the fork.

@@ -96,6 +96,7 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     priorities::a_winner_does_not_hand_over_to_the_node_that_has_died,
     history::a_restored_survivor_is_obsolete,
     history::two_restored_nodes_do_not_overwrite_the_third,
+    history::two_uses_of_one_term_are_never_mixed,
     history::a_resync_takes_no_source_that_lacks_its_entries,
     history::an_unbroken_quorum_outranks_a_recovery,
     history::a_recovery_outranks_a_quorum_that_boots_later,
