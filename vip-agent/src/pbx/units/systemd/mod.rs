@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::sync::Mutex;
+use tokio::time::Instant;
 use zbus::zvariant::DynamicType;
 use zbus::{Connection, Message, OwnedObjectPath, OwnedVariant};
 
@@ -144,17 +145,22 @@ impl Systemd {
         if !is_starting {
             return Ok(());
         }
-        let mut waited = Duration::ZERO;
-        while self.has_job().await? {
+        let (mut signalled, mut answered) = (Instant::now(), Instant::now());
+        loop {
+            match self.has_job().await {
+                Ok(false) => return Ok(()),
+                Ok(true) => answered = Instant::now(),
+                // Another call would no longer see that the service was starting.
+                Err(_) if answered.elapsed() < 3 * ANSWER_WITHIN => {}
+                Err(error) => return Err(error),
+            }
             tokio::time::sleep(POLL).await;
-            waited += POLL;
-            if waited >= SIGNAL_AGAIN && self.text("SubState").await? == "stop-sigterm" {
-                waited = Duration::ZERO;
+            if signalled.elapsed() >= SIGNAL_AGAIN && self.text("SubState").await.is_ok_and(|it| it == "stop-sigterm") {
+                signalled = Instant::now();
                 // This fails if the main process has exited.
                 let _ = self.signal_main_process().await;
             }
         }
-        Ok(())
     }
 
     /// Requests a stop without waiting for it.
