@@ -55,8 +55,8 @@ pub(super) struct Engine {
     starts: Arc<()>,
     /// Why the latest attempt to list the containers failed.
     outage: Mutex<Option<String>>,
-    /// How often in a row containerd has not answered. `None` for an engine that is not known to need one.
-    runtime_misses: Mutex<Option<u32>>,
+    /// How often in a row containerd has not answered.
+    runtime_misses: Mutex<u32>,
     /// By id.
     images: Mutex<HashMap<String, Image>>,
     has_events: AtomicBool,
@@ -118,7 +118,7 @@ impl Engine {
     }
 
     pub(super) fn outage(&self) -> Option<String> {
-        let lacks_runtime = *lock(&self.runtime_misses) >= Some(2);
+        let lacks_runtime = *lock(&self.runtime_misses) >= 2;
         lock(&self.outage)
             .clone()
             .or_else(|| lacks_runtime.then(|| "Docker gets no answer from containerd".to_owned()))
@@ -379,17 +379,13 @@ impl Engine {
     pub(super) async fn check_runtime(&self) {
         let Ok(docker) = self.client().await else { return };
         let version = ask("asking for the version", ANSWER_WITHIN, docker.version()).await;
-        let components = version.ok().and_then(|it| it.components).unwrap_or_default();
-        let has = |name: &str| components.iter().any(|part| part.name == name);
+        let has_answered = version.is_ok_and(|version| {
+            let has = |name: &str| version.components.iter().flatten().any(|part| part.name == name);
+            // Only Docker calls itself "Engine". Other engines need no containerd.
+            has("containerd") || !has("Engine")
+        });
         let mut misses = lock(&self.runtime_misses);
-        *misses = if has("containerd") {
-            Some(0)
-        } else {
-            // Docker calls itself "Engine" and always needs containerd, which may have died before this agent started.
-            misses
-                .or(has("Engine").then_some(0))
-                .map(|count| count.saturating_add(1))
-        };
+        *misses = if has_answered { 0 } else { misses.saturating_add(1) };
     }
 
     /// Runs a command in a container, and returns whether it exited with 0. The caller sets the deadline.
