@@ -66,13 +66,16 @@ pub fn owners(directories: &[PathBuf]) -> Result<Vec<Account>> {
     Ok(named)
 }
 
-/// Returns what is wrong with this machine's account of the same name, by the rule that status applies afterwards.
-pub(crate) fn compare_account(account: &Account, source: &str) -> Option<String> {
+/// Returns what is wrong with this machine's account of the same name. It may be missing unless a critical unit runs
+/// on the host, in which case status would report it.
+pub(crate) fn compare_account(account: &Account, units: &[Unit], source: &str) -> Option<String> {
+    let is_needed = |unit: &Unit| unit.critical && !matches!(unit.control, UnitControl::Compose(_));
     let here = match account.group {
         true => if_known(Group::from_name(&account.name)).map(|found| found.map(|it| it.gid.as_raw())),
         false => if_known(User::from_name(&account.name)).map(|found| found.map(|it| it.uid.as_raw())),
     };
     match here {
+        Ok(None) if !units.iter().any(is_needed) => None,
         Ok(here) => differing_account(account, here, source)
             .map(|notice| format!("{}. {}", notice.what, notice.advice.trim_end_matches('.'))),
         Err(error) => Some(format!("cannot look up the account {}: {error}", account.name)),
@@ -112,4 +115,19 @@ pub(crate) fn compare_image(image: &Image, units: &[Unit], source: &str) -> Opti
     Some(format!(
         "{problem}. Copy it with `docker save {name}` on {source} and `docker load` here"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_a_critical_unit_an_account_may_be_missing_but_may_not_differ() {
+        let compare = |name: &str| {
+            let (group, id, name) = (false, 901, name.to_owned());
+            compare_account(&Account { group, id, name }, &[], "n1")
+        };
+        assert_eq!(compare("no-such-account"), None);
+        assert!(compare("root").is_some_and(|problem| problem.contains("has uid 0 here")));
+    }
 }

@@ -127,7 +127,7 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
             request.accounts.iter(),
             request.images.iter().filter(|_| !request.awaits_equipment),
         );
-        obstacles.extend(accounts.filter_map(|it| likeness::compare_account(it, source)));
+        obstacles.extend(accounts.filter_map(|it| likeness::compare_account(it, &future.units, source)));
         obstacles.extend(images.filter_map(|it| likeness::compare_image(it, &future.units, source)));
     }
     if !(request.check_only && request.unconfirmed) {

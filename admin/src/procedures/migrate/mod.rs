@@ -124,7 +124,7 @@ impl Migration<'_> {
         // The ids in a container have nothing to do with the names on its host.
         if units
             .iter()
-            .any(|unit| unit.critical && !matches!(unit.control, UnitControl::Compose(_)))
+            .any(|unit| !matches!(unit.control, UnitControl::Compose(_)))
         {
             match likeness::owners(directories) {
                 Ok(accounts) => job.accounts = accounts,
