@@ -287,6 +287,13 @@ impl Recordings {
         };
         let invalidate_name = |kernel: &Kernel| kernel.invalidate_name(parent, OsStr::from_bytes(&place.name));
         self.tell_kernel(invalidate_name);
+        // That has waited for the directory's lock, and the caller's decision holds only for the path that it saw.
+        let current = self.names.place_at(&*self.backend, parent, place.name.clone())?;
+        let is_slash = |byte: &u8| *byte == b'/';
+        let expected = place.path.split(is_slash).filter(|part| !part.is_empty());
+        if current.is_none_or(|current| current.path.split(is_slash).ne(expected)) {
+            return Err(Refusal::Invalid.into());
+        }
         let outcome = self.commit(steps, Wait::Committed);
         deletion.is_deleted = self
             .backend

@@ -54,3 +54,20 @@ fn stat_does_not_find_a_file_whose_deletion_awaits_its_commit() {
         assert!(!exists.join().unwrap());
     });
 }
+
+#[test]
+fn the_daemon_deletes_no_file_whose_directory_has_moved() {
+    let fixture = Fixture::new();
+    let recordings = fixture.mounted.as_ref().unwrap().recordings().unwrap();
+    fs::create_dir(fixture.path("calls")).unwrap();
+    let path = fixture.path("calls/one");
+    File::create(&path).unwrap();
+    let ino = Ino(path.metadata().unwrap().ino());
+    let place = recordings.place_of(ino).unwrap().unwrap();
+    eventually("the close", || !recordings.is_written(ino));
+
+    fs::rename(fixture.path("calls"), fixture.path("evidence")).unwrap();
+    assert!(recordings.commit_unlink(ino, &place, Vec::new()).is_err());
+    fs::write(fixture.path("evidence/one"), "more").unwrap();
+    assert_eq!(fixture.path("evidence/one").metadata().unwrap().ino(), ino.0);
+}
