@@ -75,6 +75,8 @@ impl Fanout {
                 if let Some(PeerMessage::Raft(before)) = lane.appends.last_mut()
                     && is_new
                     && before.message.index >= lane.awaited
+                    // The later append may know the fingerprint of a term, which the standby must see.
+                    && before.message.context == raft.message.context
                     && join::extend(&mut before.message, &mut raft.message)
                 {
                     before.last_index = raft.last_index;
@@ -160,6 +162,7 @@ mod tests {
         fanout: Fanout,
         last: u64,
         received: [u64; 4],
+        context: bytes::Bytes,
     }
 
     impl Leader {
@@ -171,6 +174,7 @@ mod tests {
                 (message.msg_type, message.to, message.term) = (MessageType::MsgAppend, to, 1);
                 (message.log_term, message.index, message.commit) = (1, self.last - 1, self.last - 1);
                 message.entries = vec![entry].into();
+                message.context = self.context.clone();
                 let raft = RaftMessage {
                     message,
                     sent_at_ms: 0,
@@ -236,6 +240,16 @@ mod tests {
         );
         assert_eq!(leader.fanout.left_ms(1002), Some(INTERVAL_MS - 2));
         assert_eq!(leader.sent(1000 + INTERVAL_MS), [(3, vec![2, 3, 4]), (3, vec![])]);
+    }
+
+    #[test]
+    fn an_append_with_a_new_fingerprint_is_not_merged_into_an_older_one() {
+        let mut leader = Leader::default();
+        leader.write(10);
+        leader.context = vec![1; 16].into();
+        leader.write(10);
+        leader.write(10);
+        assert_eq!(leader.sent(1000)[..2], [(2, vec![1]), (2, vec![2, 3])]);
     }
 
     #[test]
