@@ -270,6 +270,8 @@ impl Recordings {
     /// Carries out the steps and deletes the file, without keeping a version of it. It refuses while `is_written`.
     pub fn commit_unlink(&self, ino: Ino, place: &Place, mut steps: Vec<Step>) -> Result<(), Failure> {
         let (parent, name, caller) = (place.parent, place.name.clone(), ROOT);
+        // The caller's decision holds only for the path that it saw.
+        steps.extend(self.require_directories(place)?);
         steps.push(Step::Named {
             parent,
             name: name.clone(),
@@ -287,13 +289,6 @@ impl Recordings {
         };
         let invalidate_name = |kernel: &Kernel| kernel.invalidate_name(parent, OsStr::from_bytes(&place.name));
         self.tell_kernel(invalidate_name);
-        // That has waited for the directory's lock, and the caller's decision holds only for the path that it saw.
-        let current = self.names.place_at(&*self.backend, parent, place.name.clone())?;
-        let is_slash = |byte: &u8| *byte == b'/';
-        let expected = place.path.split(is_slash).filter(|part| !part.is_empty());
-        if current.is_none_or(|current| current.path.split(is_slash).ne(expected)) {
-            return Err(Refusal::Invalid.into());
-        }
         let outcome = self.commit(steps, Wait::Committed);
         deletion.is_deleted = self
             .backend
@@ -304,6 +299,22 @@ impl Recordings {
         self.tell_kernel(invalidate_name);
         self.reap_when_closed(ino);
         outcome.map(drop)
+    }
+
+    /// Returns the steps that require the path to lead to the place's directory.
+    fn require_directories(&self, place: &Place) -> Result<Vec<Step>, Failure> {
+        let mut names = place.path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
+        names.next_back();
+        let (mut steps, mut parent) = (Vec::new(), Ino::ROOT);
+        for name in names.map(Bytes::copy_from_slice) {
+            let ino = match self.backend.lookup(parent, &name) {
+                Err(Failure::Refused(_)) => return Err(Refusal::Invalid.into()),
+                found => found?.0,
+            };
+            steps.push(Step::Named { parent, name, ino });
+            parent = ino;
+        }
+        (parent == place.parent).then_some(steps).ok_or(Refusal::Invalid.into())
     }
 
     /// Carries out the steps and deletes a kept version.
