@@ -241,9 +241,9 @@ fn what_is_written_today_is_what_was_recorded() {
 
 #[test]
 fn the_ancestry_keeps_its_encoding() {
-    let spans = [3, 1, 1, 8_727_372_511_881_231_610].map(u64::to_le_bytes).concat();
+    let spans = [3, 1, 1, 8_727_372_511_881_231_610, 1].map(u64::to_le_bytes).concat();
     let stored = live().meta.get(b"z ancestry").unwrap().unwrap();
-    assert_eq!(stored, [&[1], &spans[..]].concat());
+    assert_eq!(stored, [&[2], &spans[..]].concat());
 }
 
 /// Format 1 had inodes without a class and flags, and no digest.

@@ -158,6 +158,7 @@ mod tests {
             first,
             last,
             fingerprint: 0,
+            section: 0,
         }
     }
 

@@ -5,12 +5,14 @@ use super::role::Role;
 use super::span;
 use super::{Handshake, Node};
 use crate::id::NodeId;
+use crate::raft::fingerprints;
 use crate::raft::wire::PeerMessage;
 use holdfast_proto::history::{Span, Stage, Standing};
 use holdfast_proto::stream::NodeState;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;
-use holdfast_storage::types::Term;
+use holdfast_storage::store::ancestry;
+use holdfast_storage::types::{LogIndex, Term};
 use std::sync::atomic::Ordering;
 
 /// A lone node first gives its peers this long to answer, which covers one handshake that times out and the next.
@@ -74,9 +76,12 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.has_other_file_system(from, state) || self.peer_view(from).has_forked
     }
 
-    /// Ignores a peer with this node's history if the two have committed different entries.
+    /// Ignores a peer with this node's history if the two have committed different entries, or used one term differently.
     pub(super) fn compare_ancestry(&mut self, from: NodeId, tip: Option<Span>) {
-        if tip.is_some_and(|tip| self.shared.store.ancestry_contradicts(&span::decode(&tip))) {
+        let Some(tip) = tip.as_ref().map(span::decode) else {
+            return;
+        };
+        if self.shared.store.ancestry_contradicts(&tip) || self.core.fingerprints.0.has_other_use_of_term(&tip) {
             self.note_fork(from);
         }
     }
@@ -87,7 +92,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             self.set_apart(from);
             tracing::error!(
                 peer = self.name(from),
-                "this peer and this node have committed different changes, so it is ignored; see \
+                "this peer and this node each have changes that the other lacks, so it is ignored; see \
                  troubleshooting.md#two-sides-have-different-data"
             );
         }
@@ -99,14 +104,11 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let (PeerMessage::Raft(raft), Some(awaited)) = (message, self.shared.store.awaited_entries()) else {
             return false;
         };
-        raft.message.entries.iter().any(|entry| {
-            awaited.contradicts(&span::decode(&Span {
-                term: entry.term,
-                first: entry.index,
-                last: entry.index,
-                fingerprint: 0,
-            }))
-        })
+        let mut entries = raft.message.entries.iter();
+        entries.any(|entry| awaited.contradicts(&ancestry::Span::of_entry(LogIndex(entry.index), Term(entry.term))))
+            || fingerprints::of_append(&raft.message)
+                .iter()
+                .any(|span| span.term == awaited.term && awaited.contradicts(span))
     }
 
     /// Returns true if this node's data comes from the peer's recovered store, and has seen no quorum since. Any other

@@ -10,6 +10,7 @@ pub(crate) fn encode(span: Span) -> proto::Span {
         first: span.first.0,
         last: span.last.0,
         fingerprint: span.fingerprint,
+        section: span.section,
     }
 }
 
@@ -19,5 +20,6 @@ pub(crate) fn decode(span: &proto::Span) -> Span {
         first: LogIndex(span.first),
         last: LogIndex(span.last),
         fingerprint: span.fingerprint,
+        section: span.section,
     }
 }

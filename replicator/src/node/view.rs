@@ -142,7 +142,7 @@ pub struct PeerView {
     pub strange: bool,
     /// True if the peer has a different file system than this node, or `has_forked` is set.
     pub other_history: bool,
-    /// True if the peer and this node have committed different entries at one index.
+    /// True if the peer and this node have committed different entries at one index, or used one term differently.
     pub has_forked: bool,
     /// True while the peer reports that it is alone, although this node has recorded the return of the quorum.
     pub is_obsolete_survivor: bool,

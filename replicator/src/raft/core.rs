@@ -14,6 +14,7 @@ mod output;
 mod progress;
 mod relay;
 mod room;
+mod sections;
 mod sound;
 pub(crate) mod standby;
 mod step;
@@ -170,6 +171,7 @@ pub struct Core<O: OldEntries> {
     /// A term, and the index up to which appends have shown this log to match that term's leader.
     matches_leader: (u64, u64),
     pub(crate) fingerprints: Fingerprints,
+    section: sections::Section,
     unsaved: Option<HardState>,
     persisted_term: u64,
     saving_terms: VecDeque<(u64, u64)>,
@@ -316,6 +318,7 @@ impl<O: OldEntries> Core<O> {
             synced_only: false,
             matches_leader: (0, 0),
             fingerprints: Fingerprints::default(),
+            section: sections::Section::Empty,
             unsaved: None,
             persisted_term: hard_state.term.0,
             saving_terms: VecDeque::new(),
@@ -394,6 +397,9 @@ impl<O: OldEntries> Core<O> {
         self.note_quorum();
         if self.is_leader() {
             self.leader_heard_ms = now_ms;
+            if self.lease.until_ms() <= now_ms {
+                self.end_section();
+            }
             self.node.tick();
             self.renew_own_lease();
             self.observe_delivery();
@@ -497,7 +503,9 @@ impl<O: OldEntries> Core<O> {
     pub fn lost(&mut self, peer: u64) {
         if let Some(known) = self.peers.get_mut(&peer) {
             known.state = None;
-            known.reached = false;
+            if std::mem::take(&mut known.reached) {
+                self.end_section();
+            }
         }
         if self.is_leader() {
             self.node.report_unreachable(peer);
@@ -580,6 +588,15 @@ impl<O: OldEntries> Core<O> {
     /// Appends an entry to the log if this node leads and has room, and returns the index that Raft assigned. A
     /// proposal is never forwarded to another node.
     pub fn propose(&mut self, data: Bytes) -> Option<LogIndex> {
+        if !self.begin_section_if_ended() {
+            return None;
+        }
+        let index = self.append_entry(data)?;
+        self.section = sections::Section::Open;
+        Some(index)
+    }
+
+    fn append_entry(&mut self, data: Bytes) -> Option<LogIndex> {
         if !self.is_leader() || !self.may_propose(data.len()) {
             return None;
         }

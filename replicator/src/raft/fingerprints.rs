@@ -1,16 +1,16 @@
 //! Tells two uses of one term apart before a follower accepts entries.
 //!
 //! Raft takes two entries with the same index and term for equal, but nodes that were restored from backups can use a
-//! term again. Each append therefore carries the fingerprints of its terms in its context, which raft-rs does not use.
-//! They come from the log, because neither side may have applied the term's first change yet.
+//! term again. Each append therefore carries the end of the sender's ancestry in its context, which raft-rs does not use.
+//! It comes from the log, because neither side may have applied the entries that differ.
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
 use holdfast_storage::store::ancestry::{Ancestry, Span};
 use holdfast_storage::types::{LogIndex, Term};
 use raft::eraftpb::{Entry, Message, MessageType};
 
-/// The size of a term and its fingerprint.
-const RECORD_BYTES: usize = 16;
+/// A context begins with its version, and the term and first index of its first span.
+const START_BYTES: usize = 17;
 
 /// The ancestry of all entries, including those that are not committed.
 #[derive(Default)]
@@ -20,48 +20,42 @@ impl Fingerprints {
     /// Records entries that were added to the log, or have replaced others.
     pub(crate) fn append<'a>(&mut self, entries: impl IntoIterator<Item = &'a Entry>) {
         for entry in entries {
-            let data = || Some(entry.data.clone());
-            self.0.append(LogIndex(entry.index), Term(entry.term), data);
+            self.0.append(LogIndex(entry.index), Term(entry.term), &entry.data);
         }
     }
 
-    /// Returns the context of an append whose entries follow one of this term.
-    pub(crate) fn encode_since(&self, term: u64) -> Bytes {
-        let mut context = Vec::new();
-        for span in self.since(term).iter().filter(|span| span.fingerprint != 0) {
-            context.put_u64_le(span.term.0);
-            context.put_u64_le(span.fingerprint);
-        }
-        context.into()
-    }
-
-    /// Returns true if the message is an append from a log in which some term began with another change.
-    pub(crate) fn contradict(&self, message: &Message) -> bool {
-        let (MessageType::MsgAppend, Some(tip)) = (message.msg_type, self.0.tip()) else {
-            return false;
-        };
-        let differs = |known: &Self| {
-            message.context.chunks_exact(RECORD_BYTES).any(|mut record| {
-                let (term, theirs) = (record.get_u64_le(), record.get_u64_le());
-                let own = known.since(term).first();
-                own.is_some_and(|own| own.term.0 == term && ![0, theirs].contains(&own.fingerprint))
-            })
-        };
-        if tip.fingerprint != 0 || message.context.is_empty() {
-            return differs(self);
-        }
-        // This log may have entries that change nothing where the sender's log has its first change.
+    /// Returns the context of an append whose entries follow this index.
+    pub(crate) fn encode_since(&self, index: u64) -> Bytes {
         let Ancestry(spans) = &self.0;
-        let mut extended = Self(Ancestry(spans[spans.len().saturating_sub(2)..].to_vec()));
+        Ancestry::encode(&spans[spans.partition_point(|span| span.last.0 < index)..])
+    }
+
+    /// Returns true if the message is an append from a log in which some term was used differently.
+    pub(crate) fn contradict(&self, message: &Message) -> bool {
+        let theirs = of_append(message);
+        let differs = |known: &Self| theirs.iter().any(|span| known.0.has_other_use_of_term(span));
+        let Some(tip) = self.0.tip().filter(|tip| tip.section != 0 && tip.fingerprint == 0) else {
+            return differs(self);
+        };
+        // This log may have entries that change nothing where the sender's log has the section's first change.
+        let mut extended = Self(Ancestry(vec![tip]));
         let is_new = |entry: &&Entry| entry.term == tip.term.0 && entry.index > tip.last.0;
         extended.append(message.entries.iter().filter(is_new));
         differs(self) || differs(&extended)
     }
+}
 
-    fn since(&self, term: u64) -> &[Span] {
-        let Ancestry(spans) = &self.0;
-        &spans[spans.partition_point(|span| span.term.0 < term)..]
+/// Returns the spans that an append carries. Other messages and older releases have none.
+pub(crate) fn of_append(message: &Message) -> Vec<Span> {
+    match message.msg_type {
+        MessageType::MsgAppend => Ancestry::decode(&message.context).unwrap_or_default().0,
+        _ => Vec::new(),
     }
+}
+
+/// Returns true if the context of a leader's later append has all that an earlier one has.
+pub(crate) fn covers(later: &Message, earlier: &Message) -> bool {
+    later.context.get(..START_BYTES) == earlier.context.get(..START_BYTES)
 }
 
 #[cfg(test)]
@@ -94,7 +88,7 @@ mod tests {
     fn append_after(log: &[(u64, u8)], index: usize) -> Message {
         let mut message = Message::default();
         message.msg_type = MessageType::MsgAppend;
-        message.context = of(log).encode_since(log[index - 1].0);
+        message.context = of(log).encode_since(index as u64);
         message.entries = entries(log).split_off(index).into();
         message
     }
@@ -110,8 +104,18 @@ mod tests {
 
     #[test]
     fn the_context_keeps_its_encoding() {
-        let expected = [&2_u64.to_le_bytes()[..], &blake3::hash(b"k\x07").as_bytes()[..8]].concat();
-        assert_eq!(of(&[(1, 1), (2, 0), (2, 7), (2, 8), (3, 0)]).encode_since(2), expected);
+        let hash = u64::from_le_bytes(*blake3::hash(b"k\x07").as_bytes().first_chunk().unwrap());
+        let spans = [2, 2, 4, hash, 1, 2, 5, 5, 0, 2].map(u64::to_le_bytes).concat();
+        let log = [(1, 1), (2, 0), (2, 7), (2, 8), (2, 0)];
+        assert_eq!(of(&log).encode_since(3), [&[2], &spans[..]].concat());
+    }
+
+    #[test]
+    fn a_later_context_covers_an_earlier_one_of_the_same_section() {
+        let log = [(1, 0), (1, 1), (1, 0), (1, 2)];
+        let earlier = append_after(&log[..2], 1);
+        assert!(covers(&append_after(&log, 2), &earlier));
+        assert!(!covers(&append_after(&log, 3), &earlier));
     }
 
     proptest! {

@@ -29,11 +29,11 @@ impl PeerMessage {
 
     /// Returns the approximate size on the wire, in bytes.
     pub fn size(&self) -> usize {
-        let entries = match self {
-            Self::Raft(raft) => raft.message.entries.as_slice(),
-            _ => &[],
+        let (context, entries) = match self {
+            Self::Raft(raft) => (raft.message.context.len(), raft.message.entries.as_slice()),
+            _ => (0, &[][..]),
         };
-        128 + entries.iter().map(|entry| entry.data.len() + 64).sum::<usize>()
+        128 + context + entries.iter().map(|entry| entry.data.len() + 64).sum::<usize>()
     }
 }
 

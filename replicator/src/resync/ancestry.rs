@@ -26,6 +26,16 @@ pub(super) fn check(history: u64, own: &Ancestry, begun: &Begun, is_trusted: boo
     }
 }
 
+/// Checks the entries of a replica's log, which may be committed without its knowledge. Raft guarantees that a leader has
+/// all committed entries only if no term was used twice.
+pub(super) fn check_log(history: u64, logged: &Ancestry, begun: &Begun) -> Result<(), ResyncError> {
+    let mut spans = begun.ancestry.iter().map(decode);
+    if history == begun.history && spans.any(|span| logged.has_other_use_of_term(&span)) {
+        return Err(ResyncError::SourceLacksEntries);
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -38,6 +48,7 @@ mod tests {
             first,
             last,
             fingerprint: 0,
+            section: 0,
         };
         let own = Ancestry(vec![decode(&span(2, 50, 50))]);
         let from = |spans: &[proto::Span], has_quorum| Begun {

@@ -1,6 +1,7 @@
 //! Why a resync does not begin or continue. Each of these is temporary from the receiver's point of view.
 
 use crate::NodeId;
+use holdfast_storage::error::{LogError, chain};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ResyncError {
@@ -45,12 +46,20 @@ pub enum ResyncError {
     Reported(String),
     #[error("it serves alone, which the release on the new node does not support. Upgrade the new node")]
     OlderReceiver,
-    #[error("it lacks changes that this node has committed. This node's data is not overwritten")]
+    #[error(
+        "it lacks changes that this node has, and that may have been acknowledged. This node's data is not overwritten"
+    )]
     SourceLacksEntries,
     #[error(
         "it leads no quorum, and cannot show that it has all changes that this node has committed. This node's data is not overwritten"
     )]
     UnknownAncestry,
+}
+
+impl From<LogError> for ResyncError {
+    fn from(error: LogError) -> Self {
+        Self::Reported(chain(&error))
+    }
 }
 
 /// An error and the node that it concerns.

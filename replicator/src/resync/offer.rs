@@ -54,7 +54,9 @@ pub fn begin_request(given_up: &GivenUp, has_begun: bool) -> BeginRequest {
 pub fn agrees<D: Disk, M: Meta>(own: &Source<'_, D, M>, offer: &NodeStatus, begun: &Begun) -> Result<(), ResyncError> {
     let history = history(&own.store.meta).map_err(|error| ResyncError::Reported(chain(&error)))?;
     accepts(history, begun)?;
-    ancestry::check(history, &own.ancestry(), begun, !offer.alone && !offer.recovering)
+    let committed = own.ancestry()?;
+    ancestry::check(history, &committed, begun, !offer.alone && !offer.recovering)?;
+    ancestry::check_log(history, &committed.with_log(own.log)?, begun)
 }
 
 /// Checks that a replica with this history is empty, or has the same file system as the source.

@@ -151,6 +151,7 @@ impl<D: Disk, M: Meta> Source<'_, D, M> {
         if !request.begun && !self.needs_resync(receiver) {
             return Err(ResyncError::NotNeeded);
         }
+        let ancestry = Arc::new(self.ancestry()?);
         let basis = self.kept.begin(receiver.0, checkpoint, self.log, self.now_ms);
         let basis = basis.ok_or(ResyncError::LogTrimmed)?;
         Ok(Session {
@@ -158,15 +159,15 @@ impl<D: Disk, M: Meta> Source<'_, D, M> {
             basis,
             given_up,
             torn: Arc::new(self.torn(&basis)),
-            ancestry: Arc::new(self.ancestry()),
+            ancestry,
             has_quorum: self.has_lease() && self.view.survivor.is_none(),
         })
     }
 
     /// Returns the ancestry of this replica's committed entries.
-    pub(super) fn ancestry(&self) -> Ancestry {
+    pub(super) fn ancestry(&self) -> Result<Ancestry, ResyncError> {
         let committed = LogIndex(self.view.committed.min(self.view.durable));
-        self.store.ancestry().with_committed(self.log, committed)
+        Ok(self.store.ancestry().with_committed(self.log, committed)?)
     }
 
     pub(crate) fn torn(&self, basis: &Basis) -> Since {

@@ -8,6 +8,7 @@
 
 use crate::id::NodeId;
 use crate::raft::core::join;
+use crate::raft::fingerprints;
 use crate::raft::wire::PeerMessage;
 use holdfast_proto::stream::SyncNow;
 use raft::eraftpb::MessageType;
@@ -75,11 +76,10 @@ impl Fanout {
                 if let Some(PeerMessage::Raft(before)) = lane.appends.last_mut()
                     && is_new
                     && before.message.index >= lane.awaited
-                    // The later append may know the fingerprint of a term, which the standby must see.
-                    && before.message.context == raft.message.context
+                    && fingerprints::covers(&raft.message, &before.message)
                     && join::extend(&mut before.message, &mut raft.message)
                 {
-                    before.last_index = raft.last_index;
+                    (before.last_index, before.message.context) = (raft.last_index, raft.message.context);
                 } else {
                     lane.appends.push(PeerMessage::Raft(raft));
                 }
@@ -243,10 +243,10 @@ mod tests {
     }
 
     #[test]
-    fn an_append_with_a_new_fingerprint_is_not_merged_into_an_older_one() {
+    fn an_append_of_another_section_is_not_merged_into_an_older_one() {
         let mut leader = Leader::default();
         leader.write(10);
-        leader.context = vec![1; 16].into();
+        leader.context = vec![1; 41].into();
         leader.write(10);
         leader.write(10);
         assert_eq!(leader.sent(1000)[..2], [(2, vec![1]), (2, vec![2, 3])]);

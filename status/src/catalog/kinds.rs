@@ -193,7 +193,7 @@ kinds! {
             nodes are lost](#two-nodes-are-lost). If none has, run `holdfast recover --empty`.",
     }
     HistoryConflict, HISTORY_CONFLICT = "history-conflict", Data, Alarm {
-        text: "A node has committed changes that another lacks, for example after machines were restored from backups.",
+        text: "A node has changes that another lacks and that may have been acknowledged, for example after machines were restored from backups.",
         advice: "Nothing is overwritten. Save the data of the node that is left out with `holdfast export`, and decide \
             which side is correct. See [Two sides have different data](#two-sides-have-different-data).",
     }

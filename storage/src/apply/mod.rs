@@ -147,12 +147,12 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             if entry.index == self.redo.until.next() {
                 self.write_runs(pause)?;
             }
-            // Raft's own entry at the start of a term carries nothing.
+            // The entry at the start of a term or a section carries nothing.
             let effects = match entry.data.is_empty() {
                 true => Vec::new(),
                 false => self.decode(entry)?,
             };
-            self.has_new_ancestry |= self.store.lock_ancestry().record(entry.index, entry.term, &effects);
+            self.has_new_ancestry |= self.store.lock_ancestry().record(entry, &effects);
             for effect in effects {
                 let index = entry.index;
                 if !matches!(effect, Effect::Check { .. }) {

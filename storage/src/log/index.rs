@@ -36,6 +36,8 @@ pub(super) struct Index {
     before: (LogIndex, Option<Term>),
     /// From this index on entries have this term, up to the next run.
     runs: VecDeque<(LogIndex, Term)>,
+    /// The entries that have no data, in ascending order.
+    empty_entries: Vec<LogIndex>,
 }
 
 impl Index {
@@ -45,6 +47,7 @@ impl Index {
             batches: VecDeque::new(),
             before: (before, known(before, term)),
             runs: VecDeque::new(),
+            empty_entries: Vec::new(),
         }
     }
 
@@ -81,6 +84,7 @@ impl Index {
         while self.runs.back().is_some_and(|(first, _)| *first >= from) {
             self.runs.pop_back();
         }
+        self.empty_entries.retain(|index| *index < from);
         let keep = LogIndex(from.0 - 1);
         if let Some(batch) = self.batches.back_mut() {
             batch.last = batch.last.min(keep);
@@ -102,6 +106,15 @@ impl Index {
         }
     }
 
+    /// Records that the entry whose term was pushed last has no data.
+    pub(super) fn push_empty(&mut self, index: LogIndex) {
+        self.empty_entries.push(index);
+    }
+
+    pub(super) fn is_empty_entry(&self, index: LogIndex) -> bool {
+        self.empty_entries.binary_search(&index).is_ok()
+    }
+
     /// The last live entry in a segment, none if nothing in it is needed.
     pub(super) fn last_in(&self, segment: u64) -> Option<LogIndex> {
         let after = self.batches.partition_point(|batch| batch.segment <= segment);
@@ -117,6 +130,7 @@ impl Index {
             self.batches.pop_front();
         }
         self.before = (last, term);
+        self.empty_entries.retain(|index| *index > last);
         // The run that holds the oldest entry stays, also where it begins earlier.
         while self.runs.get(1).is_some_and(|(first, _)| *first <= last.next()) {
             self.runs.pop_front();
@@ -134,6 +148,7 @@ impl Index {
         }
         older.batches.append(&mut self.batches);
         older.runs.append(&mut self.runs);
+        older.empty_entries.append(&mut self.empty_entries);
         *self = older;
     }
 

@@ -78,6 +78,17 @@ impl<D: Disk> LogReader<D> {
         self.shared.read().index.term(index)
     }
 
+    /// Returns the term of an entry and whether it has no data, without reading the disk.
+    pub(crate) fn describe(&self, index: LogIndex) -> Result<(Term, bool), LogError> {
+        let held = self.shared.read();
+        let (first, last) = (held.index.first(), held.index.last());
+        if index < first {
+            return Err(LogError::Trimmed { index, first });
+        }
+        let term = held.index.term(index).ok_or(LogError::Beyond { index, last })?;
+        Ok((term, held.index.is_empty_entry(index)))
+    }
+
     /// Entries `low..high` from the front: as many as fit into `max_bytes` of data, but at least one. Checksums are
     /// verified. The data shares the memory of its batch.
     pub fn read(&self, low: LogIndex, high: LogIndex, max_bytes: usize) -> Result<Vec<LogEntry>, LogError> {

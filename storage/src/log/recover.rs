@@ -499,6 +499,7 @@ impl Replay {
                     if index != next || header.entries == 0 {
                         return Err(format!("expected entry {next}, got entry {index}"));
                     }
+                    let is_empty = data.is_empty();
                     if is_placed {
                         let record = record::Record::decode(&records[data]);
                         let placement = record.ok_or_else(|| format!("entry {index} is unreadable"))?.placement;
@@ -508,6 +509,9 @@ impl Replay {
                         }
                     }
                     self.index.push_term(index, term);
+                    if is_empty {
+                        self.index.push_empty(index);
+                    }
                     next = index.next();
                 }
             }

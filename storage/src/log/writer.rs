@@ -380,6 +380,9 @@ impl<D: Disk> Log<D> {
         }
         for entry in entries {
             held.index.push_term(entry.index, entry.term);
+            if entry.data.is_empty() {
+                held.index.push_empty(entry.index);
+            }
         }
         let small = |number: u64| u32::try_from(number).expect("segments are at most 2 GiB");
         let (offset, len) = (small(self.cursor.offset), small(len));

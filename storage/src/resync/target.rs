@@ -84,11 +84,13 @@ impl<D: Disk, M: Meta> Target<D, M> {
                 },
                 reached: LogIndex::ZERO,
             };
-            mark::write(&disk, &voted)?;
             // The log is given up, so the ancestry must tell from now on what was committed here.
             let applied = stored_index(&meta)?;
             let committed = recovered.hard_state.commit.min(recovered.last).max(applied);
-            let ancestry = Ancestry::load(&meta)?.with_committed(&log.reader(), committed);
+            let mut ancestry = Ancestry::load(&meta)?;
+            ancestry.begin_if_empty(&log.reader(), applied);
+            let ancestry = ancestry.with_committed(&log.reader(), committed)?;
+            mark::write(&disk, &voted)?;
             meta.write(vec![ancestry.change(), Ancestry::maintained_at(applied)])?;
             meta.flush()?;
             voted

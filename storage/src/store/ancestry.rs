@@ -2,15 +2,19 @@
 //!
 //! Two replicas of one file system normally hold prefixes of one log. Machines that are restored from backups can break
 //! that: they continue from an earlier point, and may use the same terms again. Comparing the ancestry shows it.
+//!
+//! A term consists of sections. Its first entry begins the first one, and each later empty entry begins the next.
 
+use crate::apply::Committed;
 use crate::disk::Disk;
-use crate::error::StoreError;
+use crate::error::{LogError, StoreError};
 use crate::log::LogReader;
 use crate::log::effects::{Effect, Entry};
 use crate::meta::{Change, Meta, stored_index};
 use crate::store::Store;
 use crate::types::{LogIndex, Term};
 use bytes::{Buf, BufMut, Bytes};
+use std::cmp::Ordering;
 use std::sync::{MutexGuard, PoisonError};
 
 const SPANS: &[u8] = b"z ancestry";
@@ -18,32 +22,53 @@ const SPANS: &[u8] = b"z ancestry";
 const MAINTAINED_AT: &[u8] = b"z ancestry-at";
 /// Holds the newest span of the last resync's source.
 const SOURCE_TIP: &[u8] = b"z ancestry-source";
-const VERSION: u8 = 1;
-const SPAN_BYTES: usize = 32;
-/// Older terms are forgotten.
+const VERSION: u8 = 2;
+const SPAN_BYTES: usize = 40;
+/// Version 1 does not know the section.
+const VERSION_1_SPAN_BYTES: usize = 32;
+/// Older spans are forgotten.
 const SPANS_MAX: usize = 1024;
 
-/// Committed entries that all have one term. The term may have further entries on both sides.
+/// Entries of one section of a term. The section may have later entries too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     pub term: Term,
     pub first: LogIndex,
     pub last: LogIndex,
-    /// A hash of the term's first change to the metadata, or 0 if that is unknown. Changes carry the time in
+    /// A hash of the section's first change to the metadata, or 0 if that is unknown. Changes carry the time in
     /// nanoseconds, so this tells two uses of one term apart.
     pub fingerprint: u64,
+    /// Counts from 1 in each term. It is 0 if the start of the term is unknown; the span may then cover several sections.
+    pub section: u64,
 }
 
 impl Span {
+    /// Returns the span of one entry, of which only the term is known.
+    pub fn of_entry(index: LogIndex, term: Term) -> Self {
+        Self {
+            term,
+            first: index,
+            last: index,
+            fingerprint: 0,
+            section: 0,
+        }
+    }
+
     /// Returns true if no single log can have both spans.
     pub fn contradicts(&self, other: &Self) -> bool {
-        match self.term.cmp(&other.term) {
-            std::cmp::Ordering::Less => self.last >= other.first,
-            std::cmp::Ordering::Greater => other.last >= self.first,
-            std::cmp::Ordering::Equal => {
-                self.fingerprint != 0 && other.fingerprint != 0 && self.fingerprint != other.fingerprint
+        match self.rank().cmp(&other.rank()) {
+            _ if self.term == other.term && (self.section == 0 || other.section == 0) => false,
+            Ordering::Less => self.last >= other.first,
+            Ordering::Greater => other.last >= self.first,
+            Ordering::Equal => {
+                let are_known = self.fingerprint != 0 && other.fingerprint != 0;
+                self.first != other.first || (are_known && self.fingerprint != other.fingerprint)
             }
         }
+    }
+
+    fn rank(&self) -> (Term, u64) {
+        (self.term, self.section)
     }
 }
 
@@ -71,18 +96,24 @@ impl Ancestry {
         self.0.iter().any(|own| own.contradicts(theirs))
     }
 
+    /// Returns true if the span comes from another use of one of these terms. Unlike `contradicts`, this proves a fork
+    /// even for entries that are not committed, because Raft replaces entries only with those of another term.
+    pub fn has_other_use_of_term(&self, theirs: &Span) -> bool {
+        let at = self.0.partition_point(|own| own.rank() < theirs.rank());
+        let mut neighbours = self.0.iter().skip(at.saturating_sub(1)).take(3);
+        neighbours.any(|own| own.term == theirs.term && own.contradicts(theirs))
+    }
+
     /// Tells whether this replica has every committed entry of `other`.
     pub fn contains(&self, other: &Self) -> Containment {
         let (Some(own), Some(theirs)) = (self.tip(), other.tip()) else {
             return Containment::Unknown;
         };
+        // The inner sections of a term may have been forgotten.
+        let of_term = || self.0.iter().filter(|span| span.term == theirs.term);
         if theirs.last > own.last || other.0.iter().any(|span| self.contradicts(span)) {
             Containment::LacksSome
-        } else if self
-            .0
-            .iter()
-            .any(|span| (span.first..=span.last).contains(&theirs.last))
-        {
+        } else if of_term().any(|span| span.first <= theirs.last) && of_term().any(|span| span.last >= theirs.last) {
             Containment::All
         } else {
             Containment::Unknown
@@ -90,11 +121,11 @@ impl Ancestry {
     }
 
     /// Adds an entry that is being applied, and returns true if the spans must be stored. Redo changes nothing.
-    pub(crate) fn record(&mut self, index: LogIndex, term: Term, effects: &[Effect]) -> bool {
-        if self.tip().is_some_and(|tip| index <= tip.last) {
+    pub(crate) fn record(&mut self, entry: &Committed, effects: &[Effect]) -> bool {
+        if self.tip().is_some_and(|tip| entry.index <= tip.last) {
             return false;
         }
-        let is_new = self.extend(index, term);
+        let is_new = self.extend(entry.index, entry.term, entry.data.is_empty());
         let Some(tip) = self.tip_without_change() else {
             return is_new;
         };
@@ -103,76 +134,80 @@ impl Ancestry {
     }
 
     /// Adds an entry of the log, which replaces all from its index on. The result is only for comparisons.
-    ///
-    /// `data` is called only while the term has no fingerprint. After a gap or an unreadable entry the record starts again,
-    /// so that no later change is taken for the term's first.
-    pub fn append(&mut self, index: LogIndex, term: Term, data: impl FnOnce() -> Option<Bytes>) {
+    pub fn append(&mut self, index: LogIndex, term: Term, data: &Bytes) {
         if self.tip().is_some_and(|tip| index <= tip.last) {
             *self = std::mem::take(self).until(LogIndex(index.0.saturating_sub(1)));
         }
-        if self.tip().is_some_and(|tip| index != tip.last.next()) {
-            self.0.clear();
-        }
-        self.extend(index, term);
-        let Some(tip) = self.tip_without_change() else { return };
-        match data() {
-            // Raft's own entry at the start of a term is empty, and does not decode.
-            Some(data) => tip.fingerprint = Entry::decode(index, &data).map_or(0, |it| fingerprint(&it.effects)),
-            None => self.0.clear(),
+        self.extend(index, term, data.is_empty());
+        if let Some(tip) = self.tip_without_change() {
+            tip.fingerprint = fingerprint_of_encoded(index, data);
         }
     }
 
-    /// Appends the log's remaining entries. It reads each term up to its first change.
-    #[must_use]
-    pub fn with_log<D: Disk>(mut self, log: &LogReader<D>) -> Self {
-        let first = self.tip().map_or(log.first_index(), |tip| tip.last.next());
-        for index in (first.0..=log.last_index().0).map(LogIndex) {
-            let data = || Some(log.read_outlines(index, index.next(), 0).ok()?.pop()?.data);
-            if let Some(term) = log.term(index) {
-                self.append(index, term, data);
+    /// Begins an empty record, such as an older release leaves, with the last applied entry. The start of the next term is
+    /// then known.
+    pub(crate) fn begin_if_empty<D: Disk>(&mut self, log: &LogReader<D>, applied: LogIndex) {
+        if let Some(term) = log.term(applied).filter(|term| term.0 > 0 && self.0.is_empty()) {
+            self.push(Span::of_entry(applied, term));
+        }
+    }
+
+    /// Appends the log's remaining entries, whether or not they are committed.
+    pub fn with_log<D: Disk>(self, log: &LogReader<D>) -> Result<Self, LogError> {
+        self.with_committed(log, log.last_index())
+    }
+
+    /// Appends the log's entries up to this one. It reads each section up to its first change.
+    pub fn with_committed<D: Disk>(mut self, log: &LogReader<D>, committed: LogIndex) -> Result<Self, LogError> {
+        let (known, trimmed) = (self.tip().map_or(0, |tip| tip.last.0), log.first_index().0 - 1);
+        for index in (known.max(trimmed) + 1..=committed.min(log.last_index()).0).map(LogIndex) {
+            let (term, is_empty) = log.describe(index)?;
+            self.extend(index, term, is_empty);
+            if let Some(tip) = self.tip_without_change().filter(|_| !is_empty) {
+                let entry = log.read_outlines(index, index.next(), 0)?.pop();
+                // Another leader's entries may have replaced the rest meanwhile.
+                let Some(entry) = entry.filter(|entry| entry.term == term) else {
+                    break;
+                };
+                tip.fingerprint = fingerprint_of_encoded(index, &entry.data);
             }
         }
-        self
+        Ok(self)
     }
 
-    /// Returns the tip if its term is known from the start, and has had no change.
+    /// Returns the tip if its section is known from the start, and has had no change.
     fn tip_without_change(&mut self) -> Option<&mut Span> {
-        let knows_start = match self.0[..] {
-            [.., before, tip] => before.last.next() == tip.first,
-            _ => self.0.first()?.first == LogIndex(1),
-        };
-        self.0.last_mut().filter(|tip| knows_start && tip.fingerprint == 0)
+        self.0.last_mut().filter(|tip| tip.section != 0 && tip.fingerprint == 0)
     }
 
     /// Returns true if this begins a span.
-    fn extend(&mut self, index: LogIndex, term: Term) -> bool {
-        if let Some(tip) = self.0.last_mut().filter(|tip| tip.term == term) {
-            tip.last = index;
-            return false;
-        }
-        self.0.drain(..self.0.len().saturating_sub(SPANS_MAX - 1));
-        self.0.push(Span {
-            term,
-            first: index,
-            last: index,
-            fingerprint: 0,
+    fn extend(&mut self, index: LogIndex, term: Term, is_empty: bool) -> bool {
+        let section = match self.0.last_mut().filter(|tip| tip.last.next() == index) {
+            None => u64::from(index == LogIndex(1)),
+            Some(tip) if tip.term != term => 1,
+            Some(tip) if is_empty && tip.section != 0 => tip.section.saturating_add(1),
+            Some(tip) => {
+                tip.last = index;
+                return false;
+            }
+        };
+        self.push(Span {
+            section,
+            ..Span::of_entry(index, term)
         });
         true
     }
 
-    /// Adds the last committed entry, which may not be applied yet. The result is only for comparisons.
-    #[must_use]
-    pub fn with_committed<D: Disk>(mut self, log: &LogReader<D>, committed: LogIndex) -> Self {
-        if committed > self.tip().map_or(LogIndex::ZERO, |tip| tip.last)
-            && let Some(term) = log.term(committed).filter(|term| term.0 > 0)
-        {
-            let logged = self.clone().with_log(log).until(committed).tip();
-            self.extend(committed, term);
-            if let (Some(tip @ Span { fingerprint: 0, .. }), Some(logged)) = (self.0.last_mut(), logged) {
-                tip.fingerprint = logged.fingerprint;
-            }
+    /// Keeps the spans sorted by rank, and within `SPANS_MAX`.
+    fn push(&mut self, span: Span) {
+        self.0.retain(|earlier| earlier.rank() < span.rank());
+        while self.0.len() >= SPANS_MAX {
+            // The inner sections of a term go first, so that a flapping link does not displace all earlier terms.
+            let mut older = self.0[..SPANS_MAX / 2].windows(3);
+            let inner = older.position(|spans| spans[0].term == spans[2].term);
+            self.0.remove(inner.map_or(0, |before| before + 1));
         }
-        self
+        self.0.push(span);
     }
 
     /// Forgets the entries after `last`.
@@ -197,22 +232,31 @@ impl Ancestry {
         Ok(ancestry)
     }
 
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let spans = bytes.strip_prefix(&[VERSION])?;
-        let decode = |mut bytes: &[u8]| Span {
-            term: Term(bytes.get_u64_le()),
-            first: LogIndex(bytes.get_u64_le()),
-            last: LogIndex(bytes.get_u64_le()),
-            fingerprint: bytes.get_u64_le(),
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let (size, spans) = match bytes {
+            [1, spans @ ..] => (VERSION_1_SPAN_BYTES, spans),
+            [VERSION, spans @ ..] => (SPAN_BYTES, spans),
+            _ => return None,
         };
-        let is_whole = spans.len().is_multiple_of(SPAN_BYTES);
-        is_whole.then(|| Self(spans.chunks_exact(SPAN_BYTES).map(decode).collect()))
+        let decode = |mut bytes: &[u8]| {
+            let [term, first, last, fingerprint] = std::array::from_fn(|_| bytes.get_u64_le());
+            Span {
+                term: Term(term),
+                first: LogIndex(first),
+                last: LogIndex(last),
+                fingerprint,
+                section: bytes.try_get_u64_le().unwrap_or(0),
+            }
+        };
+        let is_whole = spans.len().is_multiple_of(size);
+        is_whole.then(|| Self(spans.chunks_exact(size).map(decode).collect()))
     }
 
-    fn encode(&self) -> Bytes {
-        let mut bytes = vec![VERSION];
-        for span in &self.0 {
-            for number in [span.term.0, span.first.0, span.last.0, span.fingerprint] {
+    pub fn encode(spans: &[Span]) -> Bytes {
+        let mut bytes = Vec::with_capacity(1 + spans.len() * SPAN_BYTES);
+        bytes.push(VERSION);
+        for span in spans {
+            for number in [span.term.0, span.first.0, span.last.0, span.fingerprint, span.section] {
                 bytes.put_u64_le(number);
             }
         }
@@ -221,13 +265,13 @@ impl Ancestry {
 
     /// Stores the spans. The batch must also have `maintained_at`.
     pub(crate) fn change(&self) -> Change {
-        Change::Put(Bytes::from_static(SPANS), self.encode())
+        Change::Put(Bytes::from_static(SPANS), Self::encode(&self.0))
     }
 
     /// Stores the tip of a resync's source. The resync has brought no change from beyond `joined`.
     pub(crate) fn source_tip(tip: Option<Span>, joined: LogIndex) -> Change {
         let spans = Self(Vec::from_iter(tip)).until(joined);
-        Change::Put(Bytes::from_static(SOURCE_TIP), spans.encode())
+        Change::Put(Bytes::from_static(SOURCE_TIP), Self::encode(&spans.0))
     }
 
     /// Belongs into every batch that sets the applied index.
@@ -251,6 +295,11 @@ impl<D: Disk, M: Meta> Store<D, M> {
             self.source_tip.get_or_init(|| tip);
         }
         Ok(())
+    }
+
+    /// Gives a store without an ancestry one that begins at its last applied entry.
+    pub fn begin_ancestry(&self, log: &LogReader<D>) {
+        self.lock_ancestry().begin_if_empty(log, self.applied());
     }
 
     /// Returns the newest entries whose changes a resync has brought, until they are applied from the log too.
@@ -287,6 +336,11 @@ impl<D: Disk, M: Meta> Store<D, M> {
     }
 }
 
+/// An empty entry does not decode, and changes nothing.
+fn fingerprint_of_encoded(index: LogIndex, data: &Bytes) -> u64 {
+    Entry::decode(index, data).map_or(0, |entry| fingerprint(&entry.effects))
+}
+
 /// Returns 0 for an entry that puts no key. File data is left out, because redo does not have placed blocks.
 fn fingerprint(effects: &[Effect]) -> u64 {
     let mut hash = blake3::Hasher::new();
@@ -304,18 +358,123 @@ fn fingerprint(effects: &[Effect]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::disk::sim::SimDisk;
+    use crate::disk::{DiskFile, OpenHow};
+    use crate::log::{Geometry, Log, LogEntry};
     use crate::meta::key::APPLIED;
     use crate::meta::sim::SimMeta;
     use proptest::prelude::*;
 
-    /// Each entry is a term and the value that it puts.
-    fn of(entries: &[(u64, u8)], from: u64) -> Ancestry {
+    /// Each entry is a term and the value that it puts. One with the value 0 is empty.
+    fn entries_of(values: &[(u64, u8)]) -> Vec<LogEntry> {
+        let entry = |(&(term, value), index): (&(u64, u8), u64)| {
+            let (term, index, key) = (Term(term), LogIndex(index), Bytes::from_static(b"k"));
+            let effects = vec![Effect::Put {
+                key,
+                value: vec![value].into(),
+            }];
+            let data = if value == 0 {
+                Bytes::new()
+            } else {
+                Entry { term, effects }.encode()
+            };
+            LogEntry {
+                index,
+                term,
+                kind: 0,
+                data,
+            }
+        };
+        values.iter().zip(1..).map(entry).collect()
+    }
+
+    fn of(values: &[(u64, u8)], from: u64) -> Ancestry {
         let mut ancestry = Ancestry::default();
-        for ((term, value), index) in entries.iter().zip(1..).filter(|(_, index)| *index >= from) {
-            let (key, value) = (Bytes::from_static(b"k"), Bytes::from(vec![*value]));
-            ancestry.record(LogIndex(index), Term(*term), &[Effect::Put { key, value }]);
+        for LogEntry { index, term, data, .. } in entries_of(values).into_iter().skip(from as usize - 1) {
+            let effects = Entry::decode(index, &data)
+                .map(|entry| entry.effects)
+                .unwrap_or_default();
+            ancestry.record(&Committed { index, term, data }, &effects);
         }
         ancestry
+    }
+
+    fn log_of(disk: &SimDisk, values: &[(u64, u8)]) -> Log<SimDisk> {
+        Log::format_as(
+            disk.clone(),
+            Geometry {
+                segment_bytes: 512 << 10,
+                segments: 4,
+            },
+            [7; 16],
+        )
+        .unwrap();
+        let (mut log, _) = Log::open(disk.clone(), [7; 16], LogIndex::ZERO).unwrap();
+        log.append(None, &entries_of(values)).unwrap();
+        log
+    }
+
+    #[test]
+    fn the_log_gives_the_same_ancestry_as_applying_it() {
+        let disk = SimDisk::default();
+        let mut log = log_of(&disk, &[(1, 0), (1, 1), (1, 0), (1, 2), (1, 0), (1, 0)]);
+        let values = [(1, 0), (1, 1), (1, 0), (1, 2), (2, 0), (2, 3), (2, 0), (2, 4), (2, 5)];
+        log.append(None, &entries_of(&values)[4..]).unwrap();
+        let (reopened, _) = Log::open(disk, [7; 16], LogIndex::ZERO).unwrap();
+        for reader in [log.reader(), reopened.reader()] {
+            for (applied, committed) in (0..=9).flat_map(|end| (0..=end).map(move |start| (start, end))) {
+                let read = of(&values[..applied], 1).with_committed(&reader, LogIndex(committed as u64));
+                assert_eq!(read.unwrap(), of(&values[..committed], 1));
+            }
+        }
+    }
+
+    #[test]
+    fn the_first_term_after_an_upgrade_has_sections() {
+        let values = [(1, 0), (1, 1), (2, 0), (2, 2), (2, 0)];
+        let (log, mut ancestry) = (log_of(&SimDisk::default(), &values).reader(), Ancestry::default());
+        ancestry.begin_if_empty(&log, LogIndex(2));
+        let ancestry = ancestry.with_log(&log).unwrap();
+        assert_eq!(Vec::from_iter(ancestry.0.iter().map(|span| span.section)), [0, 1, 2]);
+    }
+
+    #[test]
+    fn an_unreadable_change_is_an_error() {
+        let disk = SimDisk::default();
+        let log = log_of(&disk, &[(1, 0), (1, 1)]);
+        for name in disk.list("log").unwrap() {
+            let file = disk.open(&format!("log/{name}"), OpenHow::default()).unwrap();
+            file.write_at(&vec![0xff; 64 << 10], 0).unwrap();
+        }
+        let read = Ancestry::default().with_log(&log.reader());
+        assert!(matches!(read, Err(LogError::Damaged { .. })), "{read:?}");
+    }
+
+    #[test]
+    fn a_section_that_only_one_log_has_is_a_fork() {
+        let original = of(&[(1, 0), (1, 1), (1, 2), (1, 3)], 1);
+        let reverted = of(&[(1, 0), (1, 1), (1, 7), (1, 0), (1, 8)], 1);
+        assert_eq!(reverted.contains(&original), Containment::LacksSome);
+        assert!(original.has_other_use_of_term(&reverted.tip().unwrap()));
+        assert!(reverted.has_other_use_of_term(&original.tip().unwrap()));
+        let successor = of(&[(1, 0), (1, 1), (2, 0), (2, 9)], 1);
+        assert!(!successor.0.iter().any(|span| original.has_other_use_of_term(span)));
+    }
+
+    #[test]
+    fn many_sections_do_not_displace_earlier_terms() {
+        let values = [vec![(1, 1), (2, 2)], vec![(3, 0); 3 * SPANS_MAX]].concat();
+        let ancestry = of(&values, 1);
+        assert_eq!(ancestry.0.len(), SPANS_MAX);
+        assert_eq!(ancestry.contains(&of(&values[..1], 1)), Containment::All);
+        assert_eq!(ancestry.contains(&of(&values[..100], 1)), Containment::All);
+    }
+
+    #[test]
+    fn version_1_is_read_without_sections() {
+        let expected = of(&[(1, 1), (1, 2), (1, 0), (1, 4)], 2);
+        let spans = [1, 2, 4, 0].map(u64::to_le_bytes).concat();
+        assert_eq!(Ancestry::decode(&[&[1], &spans[..]].concat()), Some(expected));
     }
 
     #[test]
@@ -353,7 +512,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_prefix_is_never_a_conflict(
-            steps in prop::collection::vec((0_u64..2, any::<u8>()), 1..30),
+            steps in prop::collection::vec((0_u64..2, 0_u8..4), 1..30),
             (end, own_from, their_from) in (1_usize..30, 1_u64..30, 1_u64..30),
         ) {
             let mut term = 1;

@@ -15,7 +15,7 @@ use holdfast_proto::control::{Members, NodeStatus};
 use holdfast_replicator::NodeId;
 use holdfast_replicator::error::ReplicaError;
 use holdfast_replicator::integrity::{Damage, DigestWatch, Trust};
-use holdfast_replicator::resync::OfferWatch;
+use holdfast_replicator::resync::{OfferWatch, ResyncError};
 use holdfast_storage::error::StoreError;
 use holdfast_storage::log::Geometry;
 use holdfast_storage::meta::sim::SimMeta;
@@ -45,6 +45,8 @@ impl Daemon {
 #[derive(Default)]
 pub struct Memory {
     pub offers: OfferWatch,
+    /// Why it refused the last resync that it was offered.
+    pub(super) refusal: Option<ResyncError>,
     pub damage: Rc<RefCell<Damage>>,
     pub digests: DigestWatch,
     pub is_verifying: bool,

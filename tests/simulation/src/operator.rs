@@ -6,6 +6,7 @@ use super::promises::ONE_HISTORY;
 use super::random::Random;
 use super::world::{What, Whom, World};
 use holdfast_replicator::node::Command;
+use holdfast_replicator::resync::ResyncError;
 use holdfast_status::orders;
 
 /// The operator gives the nodes this long to choose a side, and to overwrite nothing, before a store is emptied.
@@ -85,7 +86,7 @@ impl World {
             // A node also reports `history-conflict` for entries of a reused term that it does not know to be committed.
             let view = machine.replica().map(|it| it.node.view());
             let active_as_seen = view.as_ref().and_then(|view| view.peers.get(&active));
-            let reports_conflict = active_as_seen.is_some_and(|peer| peer.has_forked);
+            let reports_conflict = self.reports_conflict(id);
             let awaited = machine.replica().and_then(|it| it.store.awaited_entries());
             let newest = machine.committed.max(awaited.map_or(0, |span| span.last.0));
             if machine.timeline == self.machines[active as usize - 1].timeline {
@@ -102,6 +103,15 @@ impl World {
                 self.empty_store(id);
             }
         }
+    }
+
+    /// Returns true if the node's status has `history-conflict` about the active node.
+    pub(super) fn reports_conflict(&self, id: u64) -> bool {
+        let machine = &self.machines[id as usize - 1];
+        let active = machine
+            .replica()
+            .and_then(|it| it.node.view().peers.get(&self.active()?));
+        active.is_some_and(|peer| peer.has_forked) || machine.memory.refusal == Some(ResyncError::SourceLacksEntries)
     }
 
     fn empty_store(&mut self, id: u64) {

@@ -103,6 +103,7 @@ impl World {
         let request = resync::begin_request(&shared.given_up(&view), false);
         let now_ms = machine.clock.at_ms(self.now_us);
         let asked = machine.memory.offers.look(&view, &shared.lineage, offers);
+        let mut refusal = None;
         let agrees = |peer: NodeId| {
             let known = self.machines[id as usize - 1].membership();
             if known.is_some_and(|known| known.must_adopt_before_resync(peer)) {
@@ -113,11 +114,13 @@ impl World {
                 .status
                 .as_ref();
             let (own, offer) = (shared.as_source(&view, now_ms), offer.expect("it has made an offer"));
-            begun.is_ok_and(|(_, begun)| resync::agrees(&own, offer, &begun).is_ok())
+            refusal = begun.and_then(|(_, begun)| resync::agrees(&own, offer, &begun)).err();
+            refusal.is_none()
         };
         if asked.into_iter().any(agrees) {
             self.begin_receiving(id);
         }
+        self.machines[id as usize - 1].memory.refusal = refusal;
     }
 
     fn connect_to_source(

@@ -48,6 +48,12 @@ pub fn run(options: &Options) -> Outcome {
 
 /// Plays a scenario instead of random faults. A failed assertion in it counts as a broken promise.
 pub fn run_scenario(options: &Options, scenario: &Scenario) -> Outcome {
+    let mut world = world_without_faults(options);
+    world.tell(scenario.name);
+    judge(options, world, scenario.play)
+}
+
+pub(super) fn world_without_faults(options: &Options) -> World {
     let no_faults = Plan {
         faults: Vec::new(),
         ends_us: 0,
@@ -56,8 +62,7 @@ pub fn run_scenario(options: &Options, scenario: &Scenario) -> Outcome {
     world.calm = true;
     world.set_hold(0);
     world.vip_mix.has_flaky_gates = false;
-    world.tell(scenario.name);
-    judge(options, world, scenario.play)
+    world
 }
 
 /// Runs the faults, and then requires a full recovery.

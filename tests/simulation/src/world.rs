@@ -97,6 +97,7 @@ pub struct Options {
 }
 
 pub struct World {
+    pub(super) options: Options,
     pub now_us: u64,
     /// How long things take, and what clients do.
     pub random: Random,
@@ -141,6 +142,7 @@ impl World {
         };
         let machines = (1..=3).map(|id| Machine::new(id, Clock::drawn(timers::DRIFT_PERMILLE, &mut random), geometry));
         let mut world = Self {
+            options: options.clone(),
             now_us: 0,
             machines: machines.collect(),
             net: Net::new(Random::of(seed, 3)),

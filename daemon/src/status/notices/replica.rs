@@ -223,8 +223,7 @@ impl Notices<'_> {
         for (id, peer) in &view.peers {
             let name = sources.local.name_of(*id);
             if peer.has_forked {
-                let what =
-                    format!("it and {name} have each committed changes that the other lacks, so it ignores {name}");
+                let what = format!("it and {name} each have changes that the other lacks, so it ignores {name}");
                 self.raise(Kind::HistoryConflict, what).subject = name.clone();
             } else if peer.strange {
                 let what = format!(

@@ -78,6 +78,7 @@ impl<O: OldEntries> Core<O> {
 
     /// Uses a new connection at once, instead of waiting for the next heartbeat or campaign.
     pub(super) fn on_new_connection(&mut self) {
+        self.end_section();
         self.node.ping();
         self.campaign_early();
     }

@@ -153,7 +153,7 @@ impl<O: OldEntries> Core<O> {
 
     pub(super) fn outgoing(&self, mut message: Message) -> (u64, PeerMessage) {
         if message.msg_type == MessageType::MsgAppend {
-            message.context = self.fingerprints.encode_since(message.log_term);
+            message.context = self.fingerprints.encode_since(message.index);
         }
         let to = message.to;
         let sent_at_ms = match message.msg_type {

@@ -1,6 +1,7 @@
 //! Steps raft-rs: filters the messages that it gets, and updates the core from the result.
 
 use super::Core;
+use super::sections::Section;
 use crate::raft::memory_log::OldEntries;
 use crate::raft::wire::RaftMessage;
 use raft::eraftpb::MessageType;
@@ -85,6 +86,7 @@ impl<O: OldEntries> Core<O> {
                 // The lease starts with the first heartbeat, which raft-rs would send only one interval later.
                 self.node.ping();
                 self.own_first = Some(self.last());
+                self.section = Section::Empty;
                 self.left_at = 0;
                 // The election followed the rules for an unclean shutdown, so this log is now authoritative.
                 self.forgetful = None;

@@ -3,7 +3,9 @@
 use super::register::give_and_wait;
 use super::script::{FAILOVER_US, FOR_GOOD, NODES, UNCLEAN_WAIT_US};
 use crate::clock::SECOND;
+use crate::replica::Replica;
 use crate::revert::Step;
+use crate::run::world_without_faults;
 use crate::world::World;
 use holdfast_replicator::node::Command;
 use holdfast_replicator::register;
@@ -69,6 +71,57 @@ impl World {
         pair.into_iter().for_each(|id| self.boot(id));
         self.expect_service(FAILOVER_US + UNCLEAN_WAIT_US);
         lost_until
+    }
+
+    /// Reverts all machines of a new world together with their memory, except those that `choose` returns.
+    ///
+    /// A process cannot be copied, but a second world with the same seed reaches the same state. That world runs on for
+    /// `lost_us` after the snapshot, and the chosen machines get their disks from it. They boot after `meanwhile`, which is
+    /// given the leader and the last entry that it has lost.
+    fn revert_with_memory<const N: usize>(
+        &mut self,
+        lost_us: u64,
+        choose: fn(&mut Self, u64) -> [u64; N],
+        meanwhile: fn(&mut Self, u64, u64),
+    ) -> [u64; N] {
+        let mut original = world_without_faults(&self.options);
+        let active = self.expect_recovery();
+        assert_eq!((original.expect_recovery(), original.now_us), (active, self.now_us));
+        original.run_for(lost_us);
+        let current = choose(self, active);
+        for id in current {
+            self.cut_power(id);
+            original.take_image(id);
+            self.machines[id as usize - 1].image = original.machines[id as usize - 1].image.take();
+            self.restore_image(id);
+        }
+        self.fork(&current, 0, false);
+        meanwhile(self, active, original.timeline(active).order.last());
+        self.timeline_mut(current[0]).order = std::mem::take(&mut original.timeline_mut(active).order);
+        current.into_iter().for_each(|id| self.boot(id));
+        current
+    }
+
+    /// Expects that a node takes no entries, and no resync either after the log has turned over and it has restarted.
+    fn expect_left_out(&mut self, id: u64) {
+        let ignores_it = |replica: &Replica| replica.node.view().peers.get(&id).is_some_and(|peer| peer.has_forked);
+        let is_reported = |world: &Self| world.reports_conflict(id) || world.any_replica(ignores_it);
+        let kept = self.replica(id).core().last();
+        self.expect_service(FAILOVER_US + UNCLEAN_WAIT_US);
+        self.run_for(5 * SECOND);
+        // A leader may have ended its section meanwhile.
+        assert!(
+            self.replica(id).core().last() <= kept + 1,
+            "it took the other side's entries"
+        );
+        assert!(is_reported(self));
+
+        self.cut_power(id);
+        self.outrun(kept + 1);
+        self.boot(id);
+        self.run_for(10 * SECOND);
+        assert_eq!(self.figures.copies, 0, "it was overwritten");
+        assert!(is_reported(self));
     }
 
     /// Runs until the active node's log no longer has this entry.
@@ -163,12 +216,35 @@ pub fn two_uses_of_one_term_are_never_mixed(world: &mut World) {
     let is_reused = term_on(third) == term_on(pair[0]);
     let slow_us = world.random.between(0, SECOND);
     world.hang_disk(third, slow_us);
-    world.run_for(5 * SECOND);
     if is_reused {
-        assert_eq!(world.replica(third).core().last(), kept, "it took the pair's entries");
-        assert!(world.any_replica(|replica| replica.node.view().peers.values().any(|peer| peer.has_forked)));
+        world.expect_left_out(third);
     }
     world.expect_service(FAILOVER_US);
+}
+
+/// The leader has created entries under indexes that its peers have committed. It cannot know which ones count.
+pub fn a_leader_that_is_reverted_with_its_memory_is_left_out(world: &mut World) {
+    let write_until_suspended = |world: &mut World, leader, _| {
+        world.storm(leader, 10);
+        world.expect_within(FAILOVER_US, "its lease expires", |world| {
+            world.replica(leader).core().suspended
+        });
+    };
+    let standbys = |world: &mut World, leader| world.others(leader).into();
+    let pair: [u64; 2] = world.revert_with_memory(2 * SECOND, standbys, write_until_suspended);
+    let reverted = NODES.into_iter().find(|id| !pair.contains(id));
+    world.expect_left_out(reverted.expect("there are three nodes"));
+}
+
+/// The two keep their connection and their term, and write past the third node's last entry.
+pub fn two_nodes_that_are_reverted_with_their_memory_leave_the_third_alone(world: &mut World) {
+    let write_past = |world: &mut World, leader, lost_until: u64| {
+        world.expect_within(60 * SECOND, "the pair has the longer log", |world| {
+            world.replica(leader).core().committed() > lost_until + 20
+        });
+    };
+    let [third] = world.revert_with_memory(8 * SECOND, |world, leader| [world.others(leader).0], write_past);
+    world.expect_left_out(third);
 }
 
 /// A node that has stopped for a resync has no replication stream, on which it would notice the fork.

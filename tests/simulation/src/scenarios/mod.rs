@@ -114,4 +114,6 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     orders::the_named_successor_takes_over,
     holds::nodes_that_cannot_serve_leave_a_hold_alone,
     orders::a_fault_that_follows_the_role_moves_it_once,
+    history::a_leader_that_is_reverted_with_its_memory_is_left_out,
+    history::two_nodes_that_are_reverted_with_their_memory_leave_the_third_alone,
 ];

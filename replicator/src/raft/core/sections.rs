@@ -1,0 +1,41 @@
+//! Divides a leader's term into sections, so that a copy of the leader cannot continue the term unnoticed.
+//!
+//! A machine that is reverted together with its memory creates other entries under indexes that it has used before. It
+//! cannot know that, but it has lost its connections to the nodes that have the original entries. The leader therefore
+//! appends an empty entry whenever a connection opens or closes, or its lease expires. The original log has no such entry
+//! at that index, which the ancestry shows.
+
+use super::Core;
+use crate::raft::memory_log::OldEntries;
+use bytes::Bytes;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Section {
+    /// The log ends with the section's empty entry.
+    Empty,
+    Open,
+    /// The next entry must begin another section.
+    Ended,
+}
+
+impl<O: OldEntries> Core<O> {
+    /// Ends the current section. An idle leader adds nothing to its log until its next proposal.
+    pub(super) fn end_section(&mut self) {
+        if !self.is_leader() || self.section == Section::Empty {
+            return;
+        }
+        self.section = Section::Ended;
+        // The uncommitted entries may be a copy's already, and this leadership may end before another proposal.
+        if self.last() > self.committed() && self.transfer.is_none() {
+            self.begin_section_if_ended();
+        }
+    }
+
+    /// Returns false if the section has ended and the log does not take the empty entry now.
+    pub(super) fn begin_section_if_ended(&mut self) -> bool {
+        if self.section == Section::Ended && self.append_entry(Bytes::new()).is_some() {
+            self.section = Section::Empty;
+        }
+        self.section != Section::Ended
+    }
+}
