@@ -93,6 +93,7 @@ pub fn timers_change_node_by_node(world: &mut World) {
 }
 
 /// A role may end while its node stays the leader. The next role waits until what the last one sequenced is applied.
+/// A standby gets that role if the leader's agent reports first that its PBX has not stopped yet.
 pub fn a_role_begins_again_in_its_term(world: &mut World) {
     let id = world.expect_recovery();
     let has_unapplied = |world: &World| world.replica(id).core().last() > world.replica(id).core().applied;
@@ -100,10 +101,17 @@ pub fn a_role_begins_again_in_its_term(world: &mut World) {
     let (term, last) = (world.replica(id).role().term(), world.replica(id).core().last());
     world.hang_disk(id, SECOND);
     world.daemon(id, Command::MountEnded { term }.into());
-    let is_promoted = |world: &World| world.replica(id).role() == Role::Promoting { term };
-    world.expect_within(5 * SECOND, "the role begins again", is_promoted);
+    let promoted = |world: &World| (1..=3).find(|id| matches!(world.replica(*id).role(), Role::Promoting { .. }));
+    world.expect_within(5 * SECOND, "the role begins again", |world| promoted(world).is_some());
+    let next = promoted(world).expect("seen just now");
+    let has_yielded = world
+        .replica(next)
+        .core()
+        .given_by()
+        .is_some_and(|(from, _)| from == id);
+    assert!(has_yielded || world.replica(id).role() == Role::Promoting { term });
     assert!(
-        world.replica(id).store.applied().0 >= last,
+        world.replica(next).store.applied().0 >= last,
         "it would plan without entry {last}"
     );
 }
