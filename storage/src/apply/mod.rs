@@ -152,7 +152,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
                 true => Vec::new(),
                 false => self.decode(entry)?,
             };
-            self.has_new_ancestry |= self.store.lock_ancestry().record(entry, &effects);
+            let (term, data) = (entry.term, &entry.data);
+            self.has_new_ancestry |= self.store.lock_ancestry().record(entry.index, term, data, &effects);
             for effect in effects {
                 let index = entry.index;
                 if !matches!(effect, Effect::Check { .. }) {

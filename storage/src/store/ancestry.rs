@@ -5,7 +5,6 @@
 //!
 //! A term consists of sections. Its first entry begins the first one, and each later empty entry begins the next.
 
-use crate::apply::Committed;
 use crate::disk::Disk;
 use crate::error::{LogError, StoreError};
 use crate::log::LogReader;
@@ -121,11 +120,11 @@ impl Ancestry {
     }
 
     /// Adds an entry that is being applied, and returns true if the spans must be stored. Redo changes nothing.
-    pub(crate) fn record(&mut self, entry: &Committed, effects: &[Effect]) -> bool {
-        if self.tip().is_some_and(|tip| entry.index <= tip.last) {
+    pub(crate) fn record(&mut self, index: LogIndex, term: Term, data: &[u8], effects: &[Effect]) -> bool {
+        if self.tip().is_some_and(|tip| index <= tip.last) {
             return false;
         }
-        let is_new = self.extend(entry.index, entry.term, entry.data.is_empty());
+        let is_new = self.extend(index, term, data.is_empty());
         let Some(tip) = self.tip_without_change() else {
             return is_new;
         };
@@ -394,7 +393,7 @@ mod tests {
             let effects = Entry::decode(index, &data)
                 .map(|entry| entry.effects)
                 .unwrap_or_default();
-            ancestry.record(&Committed { index, term, data }, &effects);
+            ancestry.record(index, term, &data, &effects);
         }
         ancestry
     }
