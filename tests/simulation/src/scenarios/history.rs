@@ -107,11 +107,12 @@ impl World {
         let ignores_it = |replica: &Replica| replica.node.view().peers.get(&id).is_some_and(|peer| peer.has_forked);
         let is_reported = |world: &Self| world.reports_conflict(id) || world.any_replica(ignores_it);
         let kept = self.replica(id).core().last();
+        // A leader may still end its section with an entry of its own.
+        let expected = kept..=kept + u64::from(self.replica(id).core().is_leader());
         self.expect_service(FAILOVER_US + UNCLEAN_WAIT_US);
         self.run_for(5 * SECOND);
-        // A leader may have ended its section meanwhile.
         assert!(
-            self.replica(id).core().last() <= kept + 1,
+            expected.contains(&self.replica(id).core().last()),
             "it took the other side's entries"
         );
         assert!(is_reported(self));
@@ -218,6 +219,8 @@ pub fn two_uses_of_one_term_are_never_mixed(world: &mut World) {
     world.hang_disk(third, slow_us);
     if is_reused {
         world.expect_left_out(third);
+    } else {
+        world.run_for(5 * SECOND);
     }
     world.expect_service(FAILOVER_US);
 }
