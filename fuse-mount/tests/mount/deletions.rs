@@ -26,9 +26,9 @@ fn no_appended_byte_goes_to_a_file_that_the_daemon_deletes() {
     backend.suspend();
     std::thread::scope(|scope| {
         scope.spawn(|| open().write_all(b"late").unwrap());
-        eventually("the open", || backend.held() == 1);
+        eventually("the open", || backend.held() > 0);
         scope.spawn(|| delete().unwrap());
-        eventually("the deletion", || backend.held() == 2);
+        eventually("the deletion", || backend.wait_of_removal().is_some());
         backend.resume();
     });
     assert_eq!(fs::read(&path).unwrap(), b"late");
@@ -47,9 +47,13 @@ fn stat_does_not_find_a_file_whose_deletion_awaits_its_commit() {
     backend.suspend();
     std::thread::scope(|scope| {
         scope.spawn(|| recordings.commit_unlink(ino, &place, Vec::new()).unwrap());
-        eventually("the deletion", || backend.held() == 1);
+        eventually("the deletion", || {
+            backend.wait_of_removal().is_some() && backend.held() > 0
+        });
+        // The mount's own threads may have requests waiting too.
+        let held = backend.held();
         let exists = scope.spawn(|| path.try_exists().unwrap());
-        eventually("the stat", || exists.is_finished() || backend.held() == 2);
+        eventually("the stat", || exists.is_finished() || backend.held() > held);
         backend.resume();
         assert!(!exists.join().unwrap());
     });
