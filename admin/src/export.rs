@@ -195,6 +195,8 @@ pub(crate) fn redo(opened: &Opened<RealDisk, Rocks>) -> anyhow::Result<LogIndex>
     };
     let known = committed.max(open::stored(store)?).max(*checkpoint);
     let mut applier = Applier::new(store.clone(), *redo)?;
+    // Applying may publish a checkpoint, which stores the hashes.
+    store.begin_ancestry(&log.reader())?;
     while store.applied() < known {
         let read = log
             .reader()

@@ -375,6 +375,7 @@ fn kinds() -> Vec<Kind> {
                 store: String::new(),
                 log_term: 0,
                 log_end: 0,
+                span_ends: Vec::new(),
             },
         ),
         kind(
@@ -448,6 +449,7 @@ fn kinds() -> Vec<Kind> {
                 term: 4,
                 leader: 2,
                 tip: None,
+                before_tip: None,
             },
         ),
         kind(

@@ -207,6 +207,7 @@ fn raft(from: u64, input: &mut Input<'_>) -> RaftMessage {
         message,
         sent_at_ms: input.number(),
         vip_gated: from.is_multiple_of(2),
+        hash: None,
         last_index: input.number(),
     }
 }
@@ -237,6 +238,7 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
             message,
             sent_at_ms: 5,
             vip_gated: false,
+            hash: None,
             last_index: 8,
         })
     };

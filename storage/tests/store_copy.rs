@@ -150,6 +150,7 @@ fn try_copy<'a>(
             term: TERM,
             leader: LEADER,
             source_tip: alive.life.node.store.ancestry_tip(),
+            before_tip: None,
         };
         return target.finish(&identity(), [8; 16], joint);
     }

@@ -5,7 +5,7 @@ use crate::local::LocalNode;
 use crate::peers::Peers;
 use crate::sync::lock;
 use holdfast_replicator::NodeId;
-use holdfast_replicator::resync::{Failure, OfferWatch, ResyncError, agrees, begin_request, is_offer};
+use holdfast_replicator::resync::{Failure, OfferWatch, ResyncError, agrees, is_offer, offer_request};
 use std::sync::Arc;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -70,7 +70,8 @@ impl Offers {
         if self.peers.membership().must_adopt_before_resync(peer) {
             return Err(ResyncError::OtherMembership);
         }
-        let request = begin_request(&self.local.handle.given_up(), false);
+        let given_up = self.local.handle.given_up();
+        let request = self.local.handle.as_source(|own| offer_request(own, &given_up))?;
         let (_, begun) = begin(
             &self.peers.client,
             &self.local.config,

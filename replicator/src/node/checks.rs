@@ -116,6 +116,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
         if !(self.role.accepts() || (part == end_mark() && self.leads_without_role())) {
             return Err(CheckError::NotActive);
         }
+        if part == end_mark() {
+            // The receiver can compute hashes only from the start of a section on.
+            self.core.end_section();
+        }
         self.checks.count += 1;
         // The time keeps ids from repeating after a restart.
         let id =

@@ -17,6 +17,8 @@ use std::sync::atomic::Ordering;
 
 /// A lone node first gives its peers this long to answer, which covers one handshake that times out and the next.
 const GREETING_MS: u64 = 2_500;
+/// A change to a file takes at least this much of the log.
+const CHANGE_BYTES_MIN: u64 = 128;
 
 impl<D: Disk, M: Meta> Node<D, M> {
     /// The node calls this at its start and at each tick.
@@ -54,6 +56,16 @@ impl<D: Disk, M: Meta> Node<D, M> {
         core.has_rival = lineage.has_rival(now_ms) || now_ms < self.started_ms + GREETING_MS;
     }
 
+    /// Forgets the hashes of entries at which no peer's log can end. An absent peer cannot have received more than one log
+    /// of entries without reaching a new section.
+    pub(super) fn trim_hashes(&self) {
+        let (log, count) = (&self.shared.log, self.shared.log_bytes / CHANGE_BYTES_MIN);
+        if log.is_whole() {
+            let (log_start, stored) = (LogIndex(log.first_index().0 - 1), self.core.stored_by_peers());
+            self.shared.store.hashes.trim(log_start, stored, count);
+        }
+    }
+
     pub(super) fn stand_down_if_obsolete(&mut self) {
         if let Some(peer) = self.shared.lineage.outlived() {
             self.withdraw(format!("{peer} has continued without this node's data"));
@@ -73,6 +85,12 @@ impl<D: Disk, M: Meta> Node<D, M> {
         if is_same {
             self.compare_ancestry(from, state.tip);
         }
+        // A store without a checkpoint knows no history until redo.
+        let hash = state.hash.filter(|_| is_same || own == 0 || state.history == 0);
+        if let Some(theirs) = hash.filter(|theirs| self.core.fingerprints.differ_at(theirs)) {
+            self.peer_view(from).fork_proof = self.core.fingerprints.hash_at(theirs.index);
+            self.note_fork(from);
+        }
         self.has_other_file_system(from, state) || self.peer_view(from).has_forked
     }
 
@@ -81,7 +99,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let Some(tip) = tip.as_ref().map(span::decode) else {
             return;
         };
-        if self.shared.store.ancestry_contradicts(&tip) || self.core.fingerprints.0.has_other_use_of_term(&tip) {
+        if self.shared.store.ancestry_contradicts(&tip) || self.core.fingerprints.ancestry.has_other_use_of_term(&tip) {
             self.note_fork(from);
         }
     }
@@ -101,14 +119,16 @@ impl<D: Disk, M: Meta> Node<D, M> {
     /// Returns true if the message has other entries than those whose changes a resync has brought. Such a message can
     /// arrive before the state that reveals the fork.
     pub(super) fn contradicts_resync(&self, message: &PeerMessage) -> bool {
-        let (PeerMessage::Raft(raft), Some(awaited)) = (message, self.shared.store.awaited_entries()) else {
+        let PeerMessage::Raft(raft) = message else {
             return false;
         };
-        let mut entries = raft.message.entries.iter();
-        entries.any(|entry| awaited.contradicts(&ancestry::Span::of_entry(LogIndex(entry.index), Term(entry.term))))
-            || fingerprints::of_append(&raft.message)
-                .iter()
-                .any(|span| span.term == awaited.term && awaited.contradicts(span))
+        self.shared.store.awaited_spans().iter().any(|awaited| {
+            let mut entries = raft.message.entries.iter();
+            entries.any(|entry| awaited.contradicts(&ancestry::Span::of_entry(LogIndex(entry.index), Term(entry.term))))
+                || fingerprints::of_append(&raft.message)
+                    .iter()
+                    .any(|span| span.term == awaited.term && awaited.contradicts(span))
+        })
     }
 
     /// Returns true if this node's data comes from the peer's recovered store, and has seen no quorum since. Any other

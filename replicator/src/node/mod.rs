@@ -224,7 +224,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
             let mut is_wanted = !self.store_ids.is_strange(to);
             if let PeerMessage::State(state) = &mut message {
                 state.third_store = self.store_ids.vouches(to);
-                is_wanted |= self.peers.get(&to).is_some_and(|peer| peer.has_forked);
+                if let Some(peer) = self.peers.get(&to).filter(|peer| peer.has_forked) {
+                    // A peer with a shorter log cannot compare this node's last entry.
+                    (is_wanted, state.hash) = (true, peer.fork_proof.or(state.hash));
+                }
             }
             if is_wanted
                 && !self.is_isolated()

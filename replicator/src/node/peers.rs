@@ -55,6 +55,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let view = self.peer_view(peer);
         // The peer may have been emptied since it showed another history. Its next state tells.
         (view.other_history, view.has_forked, view.is_obsolete_survivor) = (false, false, false);
+        view.fork_proof = None;
         view.succeeds = handshake.succeeds.into();
         view.has_data = handshake.history != 0 || handshake.tip.is_some();
         view.strange = !is_known;
@@ -96,7 +97,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
         match message {
             PeerMessage::CheckPart(part) => self.checks.on_peer_result(from, part),
-            PeerMessage::Raft(raft) if self.core.fingerprints.contradict(&raft.message) => self.note_fork(from),
+            PeerMessage::Raft(raft) if self.core.fingerprints.contradict(&raft) => self.note_fork(from),
             message => {
                 self.is_sync_requested |= matches!(message, PeerMessage::SyncNow(_));
                 self.core.message(from.0, message, self.now.boot_ms);

@@ -98,6 +98,7 @@ impl Basis {
             term: Term(term),
             leader,
             source_tip: None,
+            before_tip: None,
         })
     }
 

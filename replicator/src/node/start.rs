@@ -55,7 +55,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let survivor = recover::survivor(&opened.store.meta)?;
         // This loads the store's ancestry, which `share` needs.
         let applier = Applier::new(opened.store.clone(), opened.redo)?;
-        opened.store.begin_ancestry(&opened.log.reader());
+        opened.store.begin_ancestry(&opened.log.reader())?;
         let shared = Arc::new(share(&opened, survivor.is_some())?);
         let core_config = core_config(&config, &shared, slew_ppm)?;
         let recovered = &opened.recovered;
@@ -68,7 +68,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
         };
         let mut core = Core::new(core_config, core_start, opened.log.reader(), now.boot_ms)?;
         let logged = opened.store.ancestry().with_log(&opened.log.reader());
-        core.fingerprints = Fingerprints(logged.map_err(StoreError::from)?);
+        core.fingerprints = Fingerprints {
+            ancestry: logged.map_err(StoreError::from)?,
+            hashes: opened.store.hashes.clone(),
+        };
         core.set_vip_after_lease(config.vip_wait_ms);
         core.data_elsewhere = config.was_member || shared.lineage.elsewhere().is_some();
         core.grace_ms = config.grace_ms;

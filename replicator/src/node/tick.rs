@@ -38,6 +38,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.update_stall();
         self.update_disk_trouble();
         self.observe_nodes();
+        self.trim_hashes();
         self.checks.forget_abandoned();
         self.core.tell_commits(self.checks.are_running());
         // A campaign scans the entries that are not applied yet, and memory no longer has those that are.

@@ -144,6 +144,8 @@ pub struct PeerView {
     pub other_history: bool,
     /// True if the peer and this node have committed different entries at one index, or used one term differently.
     pub has_forked: bool,
+    /// This node's hash of an entry for which the peer has reported another.
+    pub fork_proof: Option<holdfast_proto::history::EntryHash>,
     /// True while the peer reports that it is alone, although this node has recorded the return of the quorum.
     pub is_obsolete_survivor: bool,
     /// True if its last handshake showed a file system.

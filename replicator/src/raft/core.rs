@@ -170,6 +170,8 @@ pub struct Core<O: OldEntries> {
     synced_only: bool,
     /// A term, and the index up to which appends have shown this log to match that term's leader.
     matches_leader: (u64, u64),
+    /// The last entry that the appends since the previous `Ready` have covered.
+    compared_until: u64,
     pub(crate) fingerprints: Fingerprints,
     section: sections::Section,
     unsaved: Option<HardState>,
@@ -317,6 +319,7 @@ impl<O: OldEntries> Core<O> {
             held: VecDeque::new(),
             synced_only: false,
             matches_leader: (0, 0),
+            compared_until: 0,
             fingerprints: Fingerprints::default(),
             section: sections::Section::Empty,
             unsaved: None,

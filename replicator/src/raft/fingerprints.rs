@@ -1,47 +1,78 @@
-//! Tells two uses of one term apart before a follower accepts entries.
+//! Tells two uses of one term apart before a node accepts a Raft message.
 //!
 //! Raft takes two entries with the same index and term for equal, but nodes that were restored from backups can use a
 //! term again. Each append therefore carries the end of the sender's ancestry in its context, which raft-rs does not use.
-//! It comes from the log, because neither side may have applied the entries that differ.
+//! It comes from the log, because neither side may have applied the entries that differ. Every message also carries
+//! the hash of one entry.
 
+use crate::raft::wire::RaftMessage;
 use bytes::Bytes;
+use holdfast_proto::history::EntryHash;
 use holdfast_storage::store::ancestry::{Ancestry, Span};
+use holdfast_storage::store::entry_hashes::{ChainHash, EntryHashes};
 use holdfast_storage::types::{LogIndex, Term};
 use raft::eraftpb::{Entry, Message, MessageType};
 
 /// A context begins with its version, and the term and first index of its first span.
 const START_BYTES: usize = 17;
 
-/// The ancestry of all entries, including those that are not committed.
+/// Identifies the entries of one log, as far as `ancestry` reaches.
 #[derive(Default)]
-pub(crate) struct Fingerprints(pub(crate) Ancestry);
+pub(crate) struct Fingerprints {
+    pub(crate) ancestry: Ancestry,
+    pub(crate) hashes: EntryHashes,
+}
 
 impl Fingerprints {
     /// Records entries that were added to the log, or have replaced others.
-    pub(crate) fn append<'a>(&mut self, entries: impl IntoIterator<Item = &'a Entry>) {
+    pub(crate) fn append(&mut self, entries: &[Entry]) {
         for entry in entries {
-            self.0.append(LogIndex(entry.index), Term(entry.term), &entry.data);
+            self.ancestry
+                .append(LogIndex(entry.index), Term(entry.term), &entry.data);
+            self.hashes.append(LogIndex(entry.index), &entry.data);
         }
     }
 
     /// Returns the context of an append whose entries follow this index.
     pub(crate) fn encode_since(&self, index: u64) -> Bytes {
-        let Ancestry(spans) = &self.0;
+        let Ancestry(spans) = &self.ancestry;
         Ancestry::encode(&spans[spans.partition_point(|span| span.last.0 < index)..])
     }
 
-    /// Returns true if the message is an append from a log in which some term was used differently.
-    pub(crate) fn contradict(&self, message: &Message) -> bool {
-        let theirs = of_append(message);
-        let differs = |known: &Self| theirs.iter().any(|span| known.0.has_other_use_of_term(span));
-        let Some(tip) = self.0.tip().filter(|tip| tip.section != 0 && tip.fingerprint == 0) else {
-            return differs(self);
-        };
-        // This log may have entries that change nothing where the sender's log has the section's first change.
-        let mut extended = Self(Ancestry(vec![tip]));
-        let is_new = |entry: &&Entry| entry.term == tip.term.0 && entry.index > tip.last.0;
-        extended.append(message.entries.iter().filter(is_new));
-        differs(self) || differs(&extended)
+    pub(crate) fn last(&self) -> u64 {
+        self.ancestry.tip().map_or(0, |tip| tip.last.0)
+    }
+
+    pub(crate) fn hash_at(&self, index: u64) -> Option<EntryHash> {
+        let Term(term) = self.ancestry.term_at(LogIndex(index))?;
+        let ChainHash(hash) = Some(self.hashes.get(LogIndex(index))).filter(|hash| hash.is_known())?;
+        Some(EntryHash { index, term, hash })
+    }
+
+    /// Returns true if this log has an entry with that index and term, but differs up to there.
+    pub(crate) fn differ_at(&self, theirs: &EntryHash) -> bool {
+        let differs = |own: EntryHash| own.term == theirs.term && own.hash != theirs.hash;
+        ChainHash(theirs.hash).is_known() && self.hash_at(theirs.index).is_some_and(differs)
+    }
+
+    /// Returns true if the message comes from a log in which some term was used differently.
+    pub(crate) fn contradict(&self, raft: &RaftMessage) -> bool {
+        let message = &raft.message;
+        let previous = raft.hash.filter(|previous| previous.term == message.log_term);
+        let mut chain = ChainHash(previous.map_or(0, |previous| previous.hash));
+        // Raft skips the entries that this log seems to have already.
+        let last = self.last();
+        let overlap = message.entries.iter().take_while(|entry| entry.index <= last);
+        let overlap = overlap.map(|entry| {
+            chain = chain.then(&entry.data);
+            let (index, term, hash) = (entry.index, entry.term, chain.0);
+            EntryHash { index, term, hash }
+        });
+        raft.hash
+            .into_iter()
+            .chain(overlap)
+            .any(|theirs| self.differ_at(&theirs))
+            || (of_append(message).iter()).any(|span| self.ancestry.has_other_use_of_term(span))
     }
 }
 
@@ -85,12 +116,33 @@ mod tests {
         known
     }
 
-    fn append_after(log: &[(u64, u8)], index: usize) -> Message {
+    fn append_after(log: &[(u64, u8)], index: usize) -> RaftMessage {
         let mut message = Message::default();
         message.msg_type = MessageType::MsgAppend;
         message.context = of(log).encode_since(index as u64);
         message.entries = entries(log).split_off(index).into();
-        message
+        (message.index, message.log_term) = (index as u64, log[index - 1].0);
+        RaftMessage {
+            message,
+            sent_at_ms: 0,
+            last_index: log.len() as u64,
+            vip_gated: false,
+            hash: of(log).hash_at(index as u64),
+        }
+    }
+
+    #[test]
+    fn a_fork_inside_a_section_is_recognised_wherever_the_append_starts() {
+        let reverted = [(1, 0), (1, 1), (1, 7), (1, 3), (1, 8), (2, 0)];
+        let own = of(&[(1, 0), (1, 1), (1, 2), (1, 3)]);
+        assert!((2..=4).all(|index| own.contradict(&append_after(&reverted, index))));
+    }
+
+    #[test]
+    fn entries_that_another_term_replaces_are_no_fork() {
+        let successor = [(1, 0), (1, 1), (2, 0), (2, 7), (2, 8)];
+        let own = of(&[(1, 0), (1, 1), (1, 2), (1, 3)]);
+        assert!(!(1..=5).any(|index| own.contradict(&append_after(&successor, index))));
     }
 
     #[test]
@@ -113,9 +165,9 @@ mod tests {
     #[test]
     fn a_later_context_covers_an_earlier_one_of_the_same_section() {
         let log = [(1, 0), (1, 1), (1, 0), (1, 2)];
-        let earlier = append_after(&log[..2], 1);
-        assert!(covers(&append_after(&log, 2), &earlier));
-        assert!(!covers(&append_after(&log, 3), &earlier));
+        let earlier = append_after(&log[..2], 1).message;
+        assert!(covers(&append_after(&log, 2).message, &earlier));
+        assert!(!covers(&append_after(&log, 3).message, &earlier));
     }
 
     proptest! {
@@ -130,7 +182,7 @@ mod tests {
             let log = Vec::from_iter(steps.iter().map(|(step, value)| { term += step; (term, *value) }));
             let mut own = Fingerprints::default();
             for (start, count) in ranges {
-                own.append(entries(&log).iter().skip(start).take(count));
+                own.append(&entries(&log)[start..log.len().min(start + count)]);
                 prop_assert!(!own.contradict(&append_after(&log, after)));
             }
         }

@@ -2,6 +2,7 @@
 //! network.
 
 use bytes::{Bytes, BytesMut};
+use holdfast_proto::history::EntryHash;
 use holdfast_proto::stream::{self, EntryHeader};
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
@@ -46,6 +47,8 @@ pub struct RaftMessage {
     pub last_index: u64,
     /// The flag of heartbeats and votes that `core::vip_gate` describes.
     pub vip_gated: bool,
+    /// Identifies the sender's log up to the index of an append or its response, and otherwise up to its end.
+    pub hash: Option<EntryHash>,
 }
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -129,6 +132,7 @@ fn encode_raft(raft: &RaftMessage) -> (stream::Raft, Vec<Bytes>) {
         sent_at_ms: raft.sent_at_ms,
         last_index: raft.last_index,
         vip_gated: raft.vip_gated,
+        hash: raft.hash,
     };
     let payload = message
         .entries
@@ -195,6 +199,7 @@ fn decode_raft(header: stream::Raft, mut payload: Bytes) -> Result<RaftMessage, 
         sent_at_ms: header.sent_at_ms,
         last_index: header.last_index,
         vip_gated: header.vip_gated,
+        hash: header.hash,
     })
 }
 

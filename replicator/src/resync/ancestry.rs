@@ -2,8 +2,14 @@
 
 use super::ResyncError;
 use crate::node::span::decode;
+use crate::raft::fingerprints::Fingerprints;
 use holdfast_proto::copy::Begun;
 use holdfast_storage::store::ancestry::{Ancestry, Containment};
+
+/// The last entry that two logs share by index and term ends a span of one of them, so their hashes are compared there.
+pub(super) fn span_ends(ancestry: &Ancestry) -> Vec<u64> {
+    ancestry.0.iter().map(|span| span.last.0).collect()
+}
 
 pub(super) fn of_source(begun: &Begun) -> Ancestry {
     Ancestry(begun.ancestry.iter().map(decode).collect())
@@ -28,9 +34,11 @@ pub(super) fn check(history: u64, own: &Ancestry, begun: &Begun, is_trusted: boo
 
 /// Checks the entries of a replica's log, which may be committed without its knowledge. Raft guarantees that a leader has
 /// all committed entries only if no term was used twice.
-pub(super) fn check_log(history: u64, logged: &Ancestry, begun: &Begun) -> Result<(), ResyncError> {
+pub(super) fn check_log(history: u64, logged: &Fingerprints, begun: &Begun) -> Result<(), ResyncError> {
     let mut spans = begun.ancestry.iter().map(decode);
-    if history == begun.history && spans.any(|span| logged.has_other_use_of_term(&span)) {
+    let has_forked = spans.any(|span| logged.ancestry.has_other_use_of_term(&span))
+        || begun.hashes.iter().any(|theirs| logged.differ_at(theirs));
+    if history == begun.history && has_forked {
         return Err(ResyncError::SourceLacksEntries);
     }
     Ok(())
@@ -39,7 +47,39 @@ pub(super) fn check_log(history: u64, logged: &Ancestry, begun: &Begun) -> Resul
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
     use holdfast_proto::history as proto;
+    use holdfast_storage::log::effects::{Effect, Entry};
+    use holdfast_storage::types::{LogIndex, Term};
+
+    #[test]
+    fn a_source_that_differs_inside_a_section_is_refused() {
+        let log_with = |value: &'static [u8]| {
+            let (term, key, value) = (Term(1), Bytes::from_static(b"k"), Bytes::from_static(value));
+            let effects = vec![Effect::Put { key, value }];
+            let mut log = Fingerprints::default();
+            for (index, data) in [(1, Bytes::new()), (2, Entry { term, effects }.encode())] {
+                log.ancestry.append(LogIndex(index), term, &data);
+                log.hashes.append(LogIndex(index), &data);
+            }
+            log
+        };
+        let own = log_with(b"own");
+        let from = |source: Fingerprints| Begun {
+            history: 7,
+            hashes: Vec::from_iter(
+                span_ends(&own.ancestry)
+                    .into_iter()
+                    .filter_map(|index| source.hash_at(index)),
+            ),
+            ..Begun::default()
+        };
+        assert_eq!(check_log(7, &own, &from(log_with(b"own"))), Ok(()));
+        assert_eq!(
+            check_log(7, &own, &from(log_with(b"other"))),
+            Err(ResyncError::SourceLacksEntries)
+        );
+    }
 
     #[test]
     fn only_a_quorum_is_trusted_where_the_ancestry_is_unknown() {

@@ -25,6 +25,7 @@ pub fn begun<D: Disk, M: Meta>(reader: &Reader<D, M>, session: &Session) -> Resu
         inodes: reader.inodes()?,
         succeeds: reader.succeeds()?,
         ancestry: session.ancestry.0.iter().copied().map(span::encode).collect(),
+        hashes: session.hashes.to_vec(),
         has_quorum: Some(session.has_quorum),
         ..Begun::default()
     })
@@ -52,6 +53,7 @@ pub fn ended(joint: Option<Joint>) -> Ended {
         term: joint.term.0,
         leader: joint.leader,
         tip: joint.source_tip.map(span::encode),
+        before_tip: joint.before_tip.map(span::encode),
     })
 }
 

@@ -20,6 +20,6 @@ pub use crate::node::checks::end_mark;
 pub use crate::node::retention::{Basis, Kept};
 pub use answers::{BlockAnswers, BlockStep, Pace, PieceAnswers, begun, ended, keys};
 pub use error::{Failure, ResyncError};
-pub use offer::{OfferWatch, accepts, agrees, begin_request, is_offer};
+pub use offer::{OfferWatch, accepts, agrees, begin_request, is_offer, offer_request};
 pub use receiver::{Action, Event, Missing, Progress, Receiver};
 pub use source::{COMMITTED_WITHIN, EndStep, Ending, Session, Source, Unleased, given_up};

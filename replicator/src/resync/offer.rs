@@ -50,13 +50,24 @@ pub fn begin_request(given_up: &GivenUp, has_begun: bool) -> BeginRequest {
     }
 }
 
+/// Returns the request with which the running replica `own` answers an offer.
+pub fn offer_request<D: Disk, M: Meta>(
+    own: &Source<'_, D, M>,
+    given_up: &GivenUp,
+) -> Result<BeginRequest, ResyncError> {
+    Ok(BeginRequest {
+        span_ends: ancestry::span_ends(&own.store.ancestry().with_log(own.log)?),
+        ..begin_request(given_up, false)
+    })
+}
+
 /// Decides whether the replica `own` stops for the source that has this status and has answered with `begun`.
 pub fn agrees<D: Disk, M: Meta>(own: &Source<'_, D, M>, offer: &NodeStatus, begun: &Begun) -> Result<(), ResyncError> {
     let history = history(&own.store.meta).map_err(|error| ResyncError::Reported(chain(&error)))?;
     accepts(history, begun)?;
     let committed = own.ancestry()?;
     ancestry::check(history, &committed, begun, !offer.alone && !offer.recovering)?;
-    ancestry::check_log(history, &committed.with_log(own.log)?, begun)
+    ancestry::check_log(history, &own.fingerprints(committed.with_log(own.log)?), begun)
 }
 
 /// Checks that a replica with this history is empty, or has the same file system as the source.

@@ -5,6 +5,7 @@ use super::{Failure, ResyncError, ancestry, begin_request};
 use crate::NodeId;
 use crate::integrity::Trust;
 use crate::node::span;
+use crate::raft::fingerprints::Fingerprints;
 use bytes::Bytes;
 use holdfast_proto::copy::{
     self as proto, BeginRequest, Begun, BlocksAnswer, BlocksRequest, EndRequest, Ended, KeysAnswer, KeysRequest,
@@ -151,15 +152,15 @@ impl<D: Disk> Receiver<D> {
     /// An error is a failure of the local disk, after which the process must end.
     pub fn step(&mut self, target: &mut Target<D, impl Meta>, event: Event) -> Result<Action, StoreError> {
         match std::mem::replace(&mut self.state, State::Idle) {
-            State::Idle => Ok(self.ask_next(target, None, Vec::new())),
-            State::WaitingForRoom { left_ms } => Ok(self.look_for_room(target, left_ms)),
+            State::Idle => self.ask_next(target, None, Vec::new()),
+            State::WaitingForRoom { left_ms } => self.look_for_room(target, left_ms),
             State::Asking { peer, mut refusals } => match Self::begin(target, event) {
                 Ok(begun) => Ok(self.begin_pass(peer, &begun)),
                 Err(Stop::Fatal(error)) => Err(error),
                 // A peer from which nothing may be taken does not keep the other from being asked.
                 Err(Stop::Retry(error)) => {
                     refusals.push(Failure { node: peer, error });
-                    Ok(self.ask_next(target, Some(peer), refusals))
+                    self.ask_next(target, Some(peer), refusals)
                 }
             },
             State::Passing(mut pass) => match self.continue_pass(target, &mut pass, event) {
@@ -167,7 +168,7 @@ impl<D: Disk> Receiver<D> {
                     self.state = State::Passing(pass);
                     Ok(action)
                 }
-                Ok(None) => Ok(self.ask_next(target, None, Vec::new())),
+                Ok(None) => self.ask_next(target, None, Vec::new()),
                 Err(Stop::Fatal(error)) => Err(error),
                 Err(Stop::Retry(error)) => {
                     target.settled();
@@ -177,13 +178,22 @@ impl<D: Disk> Receiver<D> {
         }
     }
 
-    fn ask_next(&mut self, target: &Target<D, impl Meta>, after: Option<NodeId>, refusals: Vec<Failure>) -> Action {
+    fn ask_next(
+        &mut self,
+        target: &Target<D, impl Meta>,
+        after: Option<NodeId>,
+        refusals: Vec<Failure>,
+    ) -> Result<Action, StoreError> {
         let Some(peer) = self.peers.iter().copied().filter(|peer| Some(*peer) > after).min() else {
             self.progress.push(Progress::Interrupted(refusals));
-            return Action::Wait(RETRY_MS);
+            return Ok(Action::Wait(RETRY_MS));
         };
         self.state = State::Asking { peer, refusals };
-        Action::Begin(peer, begin_request(target.given_up(), true))
+        let request = BeginRequest {
+            span_ends: ancestry::span_ends(&target.ancestry()?),
+            ..begin_request(target.given_up(), true)
+        };
+        Ok(Action::Begin(peer, request))
     }
 
     /// From here on, data of that source may be on the disk.
@@ -199,7 +209,9 @@ impl<D: Disk> Receiver<D> {
             checkpoint: LogIndex(begun.checkpoint),
         };
         // The offer was checked too, but the source may have changed since.
-        ancestry::check(target.history()?, &target.ancestry()?, &begun, true).map_err(Stop::Retry)?;
+        let (history, ancestry, hashes) = (target.history()?, target.ancestry()?, target.hashes()?);
+        ancestry::check(history, &ancestry, &begun, true).map_err(Stop::Retry)?;
+        ancestry::check_log(history, &Fingerprints { ancestry, hashes }, &begun).map_err(Stop::Retry)?;
         if !target.begin_from(origin)? {
             return Err(Stop::Retry(ResyncError::OtherHistory));
         }
@@ -238,14 +250,14 @@ impl<D: Disk> Receiver<D> {
         Action::Wait(ROOM_EVERY_MS)
     }
 
-    fn look_for_room(&mut self, target: &Target<D, impl Meta>, left_ms: u64) -> Action {
+    fn look_for_room(&mut self, target: &Target<D, impl Meta>, left_ms: u64) -> Result<Action, StoreError> {
         let left_ms = left_ms.saturating_sub(ROOM_EVERY_MS);
         // If the free space is unknown, the next pass reports why.
         if has_room(target, self.reserve).unwrap_or(true) {
             self.room_pause_ms = ROOM_EVERY_MS;
         } else if left_ms > 0 {
             self.state = State::WaitingForRoom { left_ms };
-            return Action::Wait(ROOM_EVERY_MS);
+            return Ok(Action::Wait(ROOM_EVERY_MS));
         }
         self.ask_next(target, None, Vec::new())
     }
@@ -367,6 +379,7 @@ impl<D: Disk> Receiver<D> {
             term: Term(ended.term),
             leader: ended.leader,
             source_tip: ended.tip.as_ref().map(span::decode),
+            before_tip: ended.before_tip.as_ref().map(span::decode),
         }))
     }
 

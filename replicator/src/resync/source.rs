@@ -1,14 +1,17 @@
 //! The source's decisions: whether it may serve a resync, where a pass begins, and where it ends.
 
+use super::ancestry::span_ends;
 use super::{Basis, Kept, ResyncError};
 use crate::node::Shared;
 use crate::node::lineage::Lineage;
 use crate::node::store_ids;
 use crate::node::view::{PeerView, View};
 use crate::raft::core::HERE_MS;
+use crate::raft::fingerprints::Fingerprints;
 use crate::{Gate, NodeId};
 
 use holdfast_proto::copy::BeginRequest;
+use holdfast_proto::history::EntryHash;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::integrity::repair::Since;
 use holdfast_storage::log::LogReader;
@@ -110,6 +113,8 @@ pub struct Session {
     pub torn: Arc<Since>,
     /// The source's committed entries when the pass began.
     pub ancestry: Arc<Ancestry>,
+    /// The hashes that the receiver compares with its own.
+    pub hashes: Arc<[EntryHash]>,
     /// True if the source led a quorum of three voters then.
     pub has_quorum: bool,
 }
@@ -151,7 +156,10 @@ impl<D: Disk, M: Meta> Source<'_, D, M> {
         if !request.begun && !self.needs_resync(receiver) {
             return Err(ResyncError::NotNeeded);
         }
-        let ancestry = Arc::new(self.ancestry()?);
+        let committed = self.fingerprints(self.ancestry()?);
+        let compared = span_ends(&committed.ancestry)
+            .into_iter()
+            .chain(request.span_ends.iter().copied());
         let basis = self.kept.begin(receiver.0, checkpoint, self.log, self.now_ms);
         let basis = basis.ok_or(ResyncError::LogTrimmed)?;
         Ok(Session {
@@ -159,7 +167,8 @@ impl<D: Disk, M: Meta> Source<'_, D, M> {
             basis,
             given_up,
             torn: Arc::new(self.torn(&basis)),
-            ancestry,
+            hashes: compared.filter_map(|index| committed.hash_at(index)).collect(),
+            ancestry: Arc::new(committed.ancestry),
             has_quorum: self.has_lease() && self.view.survivor.is_none(),
         })
     }
@@ -168,6 +177,11 @@ impl<D: Disk, M: Meta> Source<'_, D, M> {
     pub(super) fn ancestry(&self) -> Result<Ancestry, ResyncError> {
         let committed = LogIndex(self.view.committed.min(self.view.durable));
         Ok(self.store.ancestry().with_committed(self.log, committed)?)
+    }
+
+    pub(super) fn fingerprints(&self, ancestry: Ancestry) -> Fingerprints {
+        let hashes = self.store.hashes.clone();
+        Fingerprints { ancestry, hashes }
     }
 
     pub(crate) fn torn(&self, basis: &Basis) -> Since {
@@ -260,9 +274,17 @@ impl Ending {
         let Session { receiver, basis, .. } = self.session;
         let (view, now_ms) = (source.view, source.now_ms);
         let done = |joined, term, leader| {
-            let source_tip = source.store.ancestry_tip();
+            let Ancestry(mut spans) = source.ancestry()?;
+            spans.extend(source.store.awaited_spans());
+            spans.retain(|span| span.first.0 <= joined);
+            spans.sort_by_key(|span| span.last);
+            let (source_tip, before_tip) = (spans.pop(), spans.pop());
             let joint = basis.joint(source.log, joined, term, leader);
-            Ok(EndStep::Done(joint.map(|joint| Joint { source_tip, ..joint })))
+            Ok(EndStep::Done(joint.map(|joint| Joint {
+                source_tip,
+                before_tip,
+                ..joint
+            })))
         };
         match self.state.clone() {
             EndState::New if !source.kept.has_read(receiver.0, &basis, now_ms) => Ok(EndStep::Done(None)),

@@ -105,6 +105,7 @@ impl Handle {
             given_up: given_up.clone(),
             torn: Arc::default(),
             ancestry: Arc::default(),
+            hashes: Arc::default(),
             has_quorum: false,
         };
         self.end_resync(NodeId(id), session)

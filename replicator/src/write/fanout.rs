@@ -179,6 +179,7 @@ mod tests {
                     message,
                     sent_at_ms: 0,
                     vip_gated: false,
+                    hash: None,
                     last_index: self.last,
                 };
                 assert_eq!(self.fanout.push(NodeId(to), PeerMessage::Raft(raft)), None);

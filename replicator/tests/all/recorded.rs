@@ -21,6 +21,7 @@ fn raft(kind: MessageType, change: impl FnOnce(&mut Message)) -> PeerMessage {
         message,
         sent_at_ms: 123_456,
         vip_gated: false,
+        hash: None,
         last_index: 4711,
     })
 }
@@ -73,6 +74,7 @@ fn messages() -> Vec<(&'static str, PeerMessage)> {
         stage: 0,
         tip: None,
         founding_confirmed: false,
+        hash: None,
     };
     let part = stream::CheckPart {
         index: 44,

@@ -93,6 +93,7 @@ fn entries_that_are_not_applied_do_not_stay_in_memory() {
             message,
             sent_at_ms: 0,
             vip_gated: false,
+            hash: None,
             last_index: index,
         };
         core.message(2, PeerMessage::Raft(raft), index);

@@ -61,7 +61,9 @@ prop_compose! {
         (message.reject, message.request_snapshot, message.priority) = (reject, request_snapshot, priority);
         message.context = context;
         message.entries = entries.into();
-        RaftMessage { message, sent_at_ms, last_index, vip_gated }
+        let (index, term, hash) = (message.index, message.log_term, sent_at_ms as u32);
+        let hash = vip_gated.then_some(holdfast_proto::history::EntryHash { index, term, hash });
+        RaftMessage { message, sent_at_ms, last_index, vip_gated, hash }
     }
 }
 

@@ -100,22 +100,37 @@ pub struct DataChange<'a> {
     pub data: &'a [u8],
 }
 
-/// Lists an entry's changes to file data without allocating. The list ends early if the entry is invalid; applying it
-/// reports why.
-pub fn data_changes(entry: &[u8]) -> impl Iterator<Item = DataChange<'_>> {
+/// A put or a delete.
+pub(crate) struct KeyChange<'a> {
+    pub(crate) is_put: bool,
+    pub(crate) encoded: &'a [u8],
+}
+
+/// An effect that was read without allocating.
+enum Skimmed<'a> {
+    Key(KeyChange<'a>),
+    Data(DataChange<'a>),
+}
+
+/// The list ends at a check, and early if the entry is invalid; applying it reports why.
+fn skim(entry: &[u8]) -> impl Iterator<Item = Skimmed<'_>> {
     fn bytes<'a>(from: &mut &'a [u8]) -> Option<&'a [u8]> {
         let len = from.try_get_u32_le().ok()? as usize;
         from.split_off(..len)
     }
     let mut from = entry.get(HEAD..).unwrap_or_default();
     let next = move || {
-        let tag = loop {
-            match from.try_get_u8().ok()? {
-                1 => bytes(&mut from).and_then(|_| bytes(&mut from))?,
-                2 => bytes(&mut from)?,
-                tag => break tag,
-            };
-        };
+        let effect = from;
+        let tag = from.try_get_u8().ok()?;
+        if let 1 | 2 = tag {
+            let is_put = tag == 1;
+            bytes(&mut from)?;
+            if is_put {
+                bytes(&mut from)?;
+            }
+            let encoded = &effect[..effect.len() - from.len()];
+            return Some(Skimmed::Key(KeyChange { is_put, encoded }));
+        }
         let ino = Ino(from.try_get_u64_le().ok()?);
         let start = if tag == 6 { 0 } else { from.try_get_u64_le().ok()? };
         let (kind, len, data) = match tag {
@@ -126,9 +141,26 @@ pub fn data_changes(entry: &[u8]) -> impl Iterator<Item = DataChange<'_>> {
             _ => return None,
         };
         let range = start..start.saturating_add(len);
-        Some(DataChange { kind, ino, range, data })
+        Some(Skimmed::Data(DataChange { kind, ino, range, data }))
     };
     std::iter::from_fn(next).fuse()
+}
+
+/// Lists an entry's changes to file data without allocating. The list ends early if the entry is invalid; applying it
+/// reports why.
+pub fn data_changes(entry: &[u8]) -> impl Iterator<Item = DataChange<'_>> {
+    skim(entry).filter_map(|effect| match effect {
+        Skimmed::Data(change) => Some(change),
+        Skimmed::Key(_) => None,
+    })
+}
+
+/// Lists an entry's changes to the metadata. They are the same in its outline.
+pub(crate) fn key_changes(entry: &[u8]) -> impl Iterator<Item = KeyChange<'_>> {
+    skim(entry).filter_map(|effect| match effect {
+        Skimmed::Key(change) => Some(change),
+        Skimmed::Data(_) => None,
+    })
 }
 
 /// Whether only the number of these bytes is carried. Fewer aren't worth a second form.

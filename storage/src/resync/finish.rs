@@ -10,6 +10,7 @@ use crate::meta::{Change, Meta};
 use crate::store::ancestry::{Ancestry, Span};
 use crate::store::checkpoint;
 use crate::store::clean_stop;
+use crate::store::entry_hashes::EntryHashes;
 use crate::store::identity::Identity;
 use crate::types::{LogIndex, Term};
 use bytes::Bytes;
@@ -29,6 +30,8 @@ pub struct Joint {
     pub leader: u64,
     /// The source's newest entries when all had been read. An older release does not report them.
     pub source_tip: Option<Span>,
+    /// The span before `source_tip`, which has the latest changes if that one has only the end of the resync.
+    pub before_tip: Option<Span>,
 }
 
 impl Joint {
@@ -56,12 +59,16 @@ impl<D: Disk, M: Meta> Target<D, M> {
                 self.data.remove(*ino)?;
             }
         }
+        EntryHashes::delete_stored(&self.meta)?;
         let applied = Bytes::copy_from_slice(&joint.checkpoint.0.to_le_bytes());
         self.meta.write(vec![
             Change::Put(Bytes::from_static(key::APPLIED), applied),
             self.source_ancestry.clone().until(joint.checkpoint).change(),
             Ancestry::maintained_at(joint.checkpoint),
-            Ancestry::source_tip(joint.source_tip.or(self.source_ancestry.tip()), joint.joined),
+            Ancestry::source_tip(
+                [joint.before_tip, joint.source_tip.or(self.source_ancestry.tip())],
+                joint.joined,
+            ),
         ])?;
         // All of it, not only what this process knows to have changed: the one before may have been killed after writing, and
         // what it wrote was taken for there.

@@ -15,6 +15,7 @@ use crate::meta::key;
 use crate::meta::{Change, Meta, stored_index};
 use crate::store::ancestry::Ancestry;
 use crate::store::checkpoint;
+use crate::store::entry_hashes::EntryHashes;
 use crate::store::identity::{Identity, hex};
 use crate::types::{BLOCK, Ino, LogIndex};
 use bytes::Bytes;
@@ -87,10 +88,13 @@ impl<D: Disk, M: Meta> Target<D, M> {
             // The log is given up, so the ancestry must tell from now on what was committed here.
             let applied = stored_index(&meta)?;
             let committed = recovered.hard_state.commit.min(recovered.last).max(applied);
-            let mut ancestry = Ancestry::load(&meta)?;
+            let mut ancestry = Ancestry::resume(&meta)?;
             ancestry.begin_if_empty(&log.reader(), applied);
             let ancestry = ancestry.with_committed(&log.reader(), committed)?;
+            let hashes = EntryHashes::default();
+            hashes.load(&meta, &log.reader(), published)?;
             mark::write(&disk, &voted)?;
+            hashes.save(&meta, published, committed)?;
             meta.write(vec![ancestry.change(), Ancestry::maintained_at(applied)])?;
             meta.flush()?;
             voted
@@ -123,6 +127,12 @@ impl<D: Disk, M: Meta> Target<D, M> {
     /// Returns the ancestry of what was here before the resync.
     pub fn ancestry(&self) -> Result<Ancestry, StoreError> {
         Ancestry::load(&self.meta)
+    }
+
+    /// Returns the hashes of the entries that were committed here before the resync.
+    pub fn hashes(&self) -> Result<EntryHashes, StoreError> {
+        let hashes = EntryHashes::default();
+        hashes.load_stored(&self.meta).map(|()| hashes)
     }
 
     /// Empty if an older release has begun this copy.

@@ -11,6 +11,7 @@ use crate::log::LogReader;
 use crate::log::effects::{Effect, Entry};
 use crate::meta::{Change, Meta, stored_index};
 use crate::store::Store;
+use crate::store::entry_hashes::EntryHashes;
 use crate::types::{LogIndex, Term};
 use bytes::{Buf, BufMut, Bytes};
 use std::cmp::Ordering;
@@ -19,7 +20,7 @@ use std::sync::{MutexGuard, PoisonError};
 const SPANS: &[u8] = b"z ancestry";
 /// Holds the applied index of the last batch that maintained `SPANS`. Older releases apply entries without doing that.
 const MAINTAINED_AT: &[u8] = b"z ancestry-at";
-/// Holds the newest span of the last resync's source.
+/// Holds the newest spans of the last resync's source.
 const SOURCE_TIP: &[u8] = b"z ancestry-source";
 const VERSION: u8 = 2;
 const SPAN_BYTES: usize = 40;
@@ -88,6 +89,14 @@ impl Ancestry {
     /// Returns the span that ends with the newest known entry.
     pub fn tip(&self) -> Option<Span> {
         self.0.last().copied()
+    }
+
+    /// Returns the term of an entry, even if its section was forgotten.
+    pub fn term_at(&self, index: LogIndex) -> Option<Term> {
+        let (before, from) = self.0.split_at(self.0.partition_point(|span| span.last < index));
+        let span = from.first()?;
+        let is_inner = before.last().is_some_and(|before| before.term == span.term);
+        (span.first <= index || is_inner).then_some(span.term)
     }
 
     /// Returns true if the replica with that span has committed other entries than this one at the same place.
@@ -231,6 +240,16 @@ impl Ancestry {
         Ok(ancestry)
     }
 
+    /// Loads the ancestry in order to extend it. Without one the stored hashes are deleted, because an older release may
+    /// have resynced the store.
+    pub(crate) fn resume(meta: &impl Meta) -> Result<Self, StoreError> {
+        let ancestry = Self::load(meta)?;
+        if ancestry.0.is_empty() {
+            EntryHashes::delete_stored(meta)?;
+        }
+        Ok(ancestry)
+    }
+
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (size, spans) = match bytes {
             [1, spans @ ..] => (VERSION_1_SPAN_BYTES, spans),
@@ -268,8 +287,8 @@ impl Ancestry {
     }
 
     /// Stores the tip of a resync's source. The resync has brought no change from beyond `joined`.
-    pub(crate) fn source_tip(tip: Option<Span>, joined: LogIndex) -> Change {
-        let spans = Self(Vec::from_iter(tip)).until(joined);
+    pub(crate) fn source_tip(newest: [Option<Span>; 2], joined: LogIndex) -> Change {
+        let spans = Self(newest.into_iter().flatten().collect()).until(joined);
         Change::Put(Bytes::from_static(SOURCE_TIP), Self::encode(&spans.0))
     }
 
@@ -288,17 +307,19 @@ impl<D: Disk, M: Meta> Store<D, M> {
     }
 
     pub(crate) fn load_ancestry(&self) -> Result<(), StoreError> {
-        *self.lock_ancestry() = Ancestry::load(&self.meta)?;
+        *self.lock_ancestry() = Ancestry::resume(&self.meta)?;
         let stored = self.meta.get(SOURCE_TIP)?;
-        if let Some(tip) = stored.and_then(|bytes| Ancestry::decode(&bytes)?.tip()) {
+        if let Some(tip) = stored.and_then(|bytes| Ancestry::decode(&bytes)) {
             self.source_tip.get_or_init(|| tip);
         }
         Ok(())
     }
 
-    /// Gives a store without an ancestry one that begins at its last applied entry.
-    pub fn begin_ancestry(&self, log: &LogReader<D>) {
+    /// Loads the entries' hashes, and gives a store without an ancestry one that begins at its last applied entry. Call it
+    /// after `Applier::new` and before redo.
+    pub fn begin_ancestry(&self, log: &LogReader<D>) -> Result<(), StoreError> {
         self.lock_ancestry().begin_if_empty(log, self.applied());
+        self.hashes.load(&self.meta, log, self.checkpointed())
     }
 
     /// Returns the newest entries whose changes a resync has brought, until they are applied from the log too.
@@ -306,7 +327,13 @@ impl<D: Disk, M: Meta> Store<D, M> {
     /// The source keeps changing during a resync, so the store becomes consistent only with exactly these entries. They
     /// are no part of the ancestry, because another resync may overwrite their changes without losing anything.
     pub fn awaited_entries(&self) -> Option<Span> {
-        self.source_tip.get().copied().filter(|tip| tip.last > self.applied())
+        self.awaited_spans().last().copied()
+    }
+
+    /// Returns `awaited_entries` and the span before it.
+    pub fn awaited_spans(&self) -> &[Span] {
+        let is_awaited = |spans: &&Ancestry| spans.tip().is_some_and(|tip| tip.last > self.applied());
+        self.source_tip.get().filter(is_awaited).map_or(&[], |spans| &spans.0)
     }
 
     /// Returns the ancestry of the entries that were applied.
@@ -331,7 +358,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
     }
 
     pub fn ancestry_contradicts(&self, theirs: &Span) -> bool {
-        self.awaited_entries().is_some_and(|own| own.contradicts(theirs)) || self.lock_ancestry().contradicts(theirs)
+        self.awaited_spans().iter().any(|own| own.contradicts(theirs)) || self.lock_ancestry().contradicts(theirs)
     }
 }
 
@@ -429,6 +456,27 @@ mod tests {
     }
 
     #[test]
+    fn the_hashes_are_the_same_after_a_restart_from_any_checkpoint() {
+        let values = [(1, 0), (1, 1), (1, 2), (1, 0), (1, 3), (2, 0), (2, 4)];
+        let (log, running) = (log_of(&SimDisk::default(), &values).reader(), EntryHashes::default());
+        for entry in entries_of(&values) {
+            running.append(entry.index, &entry.data);
+        }
+        let all = |hashes: &EntryHashes| Vec::from_iter((1..=8).map(|index| hashes.get(LogIndex(index))));
+        for checkpoint in (0..=7).map(LogIndex) {
+            let (meta, restarted) = (SimMeta::new(), EntryHashes::default());
+            running.save(&meta, LogIndex::ZERO, checkpoint).unwrap();
+            restarted.load(&meta, &log, checkpoint).unwrap();
+            assert_eq!(all(&restarted), all(&running));
+
+            // This store has no ancestry, as if an older release had written it last.
+            Ancestry::resume(&meta).unwrap();
+            restarted.load_stored(&meta).unwrap();
+            assert_eq!(all(&restarted), all(&EntryHashes::default()));
+        }
+    }
+
+    #[test]
     fn the_first_term_after_an_upgrade_has_sections() {
         let values = [(1, 0), (1, 1), (2, 0), (2, 2), (2, 0)];
         let (log, mut ancestry) = (log_of(&SimDisk::default(), &values).reader(), Ancestry::default());
@@ -465,6 +513,7 @@ mod tests {
         let values = [vec![(1, 1), (2, 2)], vec![(3, 0); 3 * SPANS_MAX]].concat();
         let ancestry = of(&values, 1);
         assert_eq!(ancestry.0.len(), SPANS_MAX);
+        assert_eq!(ancestry.term_at(LogIndex(100)), Some(Term(3)));
         assert_eq!(ancestry.contains(&of(&values[..1], 1)), Containment::All);
         assert_eq!(ancestry.contains(&of(&values[..100], 1)), Containment::All);
     }

@@ -167,6 +167,7 @@ fn run_alone<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreErr
     let has_advanced = index != store.checkpointed();
     if has_advanced {
         store.data.sync()?;
+        store.hashes.save(&store.meta, store.checkpointed(), index)?;
         store.meta.flush()?;
         if store.placements.has_failed_sync() {
             return Err(StoreError::disk("syncing", "data")(data::earlier_sync_failed()));

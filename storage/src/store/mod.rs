@@ -4,6 +4,7 @@
 pub mod ancestry;
 pub mod checkpoint;
 pub(crate) mod clean_stop;
+pub mod entry_hashes;
 pub mod identity;
 mod own_values;
 pub mod unverified;
@@ -57,8 +58,10 @@ pub struct Store<D: Disk, M: Meta> {
     pub unverified: Unverified,
     /// The applier loads and extends it.
     ancestry: Mutex<ancestry::Ancestry>,
-    /// The newest span of the last resync's source. It is loaded with the ancestry.
-    source_tip: OnceLock<ancestry::Span>,
+    /// The newest spans of the last resync's source. They are loaded with the ancestry.
+    source_tip: OnceLock<ancestry::Ancestry>,
+    /// `begin_ancestry` loads them, the node adds those of new entries, and each checkpoint stores them.
+    pub hashes: entry_hashes::EntryHashes,
     /// Wakes readers that met a block which was just being applied.
     turn: Mutex<()>,
     batch_written: Condvar,
@@ -109,6 +112,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
             rotten: Mutex::default(),
             unverified: Unverified::default(),
             ancestry: Mutex::default(),
+            hashes: entry_hashes::EntryHashes::default(),
             source_tip: OnceLock::new(),
             turn: Mutex::new(()),
             batch_written: Condvar::new(),

@@ -100,7 +100,6 @@ impl World {
             return;
         };
         let (view, shared) = (own.node.view().clone(), own.shared.clone());
-        let request = resync::begin_request(&shared.given_up(&view), false);
         let now_ms = machine.clock.at_ms(self.now_us);
         let asked = machine.memory.offers.look(&view, &shared.lineage, offers);
         let mut refusal = None;
@@ -109,11 +108,13 @@ impl World {
             if known.is_some_and(|known| known.must_adopt_before_resync(peer)) {
                 return false;
             }
-            let begun = self.connect_to_source(id, peer.0, &request);
+            let own = shared.as_source(&view, now_ms);
+            let request = resync::offer_request(&own, &shared.given_up(&view));
+            let begun = request.and_then(|request| self.connect_to_source(id, peer.0, &request));
             let offer = self.machines[id as usize - 1].memory.heard[peer.0 as usize - 1]
                 .status
                 .as_ref();
-            let (own, offer) = (shared.as_source(&view, now_ms), offer.expect("it has made an offer"));
+            let offer = offer.expect("it has made an offer");
             refusal = begun.and_then(|(_, begun)| resync::agrees(&own, offer, &begun)).err();
             refusal.is_none()
         };

@@ -134,15 +134,19 @@ impl<O: OldEntries> Core<O> {
         Some(LogIndex(self.peers.get(&id).filter(is_here)?.state?.last_index))
     }
 
+    /// Returns the last entry that both peers have reported as stored since this node started.
+    pub(crate) fn stored_by_peers(&self) -> LogIndex {
+        LogIndex(self.peers.values().map(|peer| peer.stored).min().unwrap_or(0))
+    }
+
     /// Returns the index after which a peer, present or not, may still ask this node for entries.
     pub(crate) fn needed_after(&self) -> LogIndex {
-        let stored = self.peers.values().map(|peer| peer.stored).min().unwrap_or(0);
         let trimmed = if self.node.store().is_whole() {
             self.first() - 1
         } else {
             0
         };
-        LogIndex(stored.max(trimmed))
+        self.stored_by_peers().max(LogIndex(trimmed))
     }
 
     /// Returns the approximate size of the entries after `index`.

@@ -71,6 +71,7 @@ mod tests {
                     message,
                     sent_at_ms: 0,
                     vip_gated: false,
+                    hash: None,
                     last_index: 0,
                 };
                 send.push((to, PeerMessage::Raft(raft)));

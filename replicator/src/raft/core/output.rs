@@ -88,7 +88,7 @@ impl<O: OldEntries> Core<O> {
             });
         }
         self.node.mut_store().append(&entries);
-        self.stepped_bytes = 0;
+        (self.stepped_bytes, self.compared_until) = (0, 0);
         self.held.push_back(Held {
             number,
             needs_sync,
@@ -104,6 +104,10 @@ impl<O: OldEntries> Core<O> {
     /// leader.
     fn acknowledge_early(&mut self, message: &Message, out: &mut Output, wait: &mut Vec<Message>) {
         match message.msg_type {
+            // raft-rs answers an old append with its commit index. The leader must first compare the hash of that entry.
+            MessageType::MsgAppendResponse if message.index > self.compared_until => {
+                wait.push(message.clone());
+            }
             // This response exists only if the prefix check passed and the entries are in the in-memory log. Its term
             // must be durable, so that after a crash a former leader's late messages are not taken for this leader's.
             MessageType::MsgAppendResponse
@@ -155,6 +159,11 @@ impl<O: OldEntries> Core<O> {
         if message.msg_type == MessageType::MsgAppend {
             message.context = self.fingerprints.encode_since(message.index);
         }
+        let hash = self.fingerprints.hash_at(match message.msg_type {
+            MessageType::MsgAppend | MessageType::MsgAppendResponse => message.index,
+            // The node with the longer log then notices a fork before a lease or a vote counts.
+            _ => self.fingerprints.last(),
+        });
         let to = message.to;
         let sent_at_ms = match message.msg_type {
             MessageType::MsgHeartbeat => self.now_ms,
@@ -175,6 +184,7 @@ impl<O: OldEntries> Core<O> {
                 vip_gated: self.vip_gated_flag(&message),
                 message,
                 sent_at_ms,
+                hash,
                 last_index: self.last(),
             }),
         )
@@ -208,6 +218,7 @@ impl<O: OldEntries> Core<O> {
             alone: self.reports_alone(),
             stage: self.stage.into(),
             tip: self.tip,
+            hash: self.fingerprints.hash_at(self.last()),
             founding_confirmed: self.founding_confirmed,
         };
         let (sent, at) = &self.state_sent;

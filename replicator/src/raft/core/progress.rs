@@ -46,9 +46,9 @@ impl<O: OldEntries> Core<O> {
     /// Records how far an append shows this log to match its sender's. raft-rs may not have stored its entries yet.
     pub(super) fn note_match(&mut self, append: &Message) {
         if self.node.raft.raft_log.match_term(append.index, append.log_term) && append.term >= self.term() {
-            self.matches_leader = self
-                .matches_leader
-                .max((append.term, append.index + append.entries.len() as u64));
+            let end = append.index + append.entries.len() as u64;
+            self.matches_leader = self.matches_leader.max((append.term, end));
+            self.compared_until = self.compared_until.max(end);
         }
     }
 

@@ -20,7 +20,7 @@ pub(super) enum Section {
 
 impl<O: OldEntries> Core<O> {
     /// Ends the current section. An idle leader adds nothing to its log until its next proposal.
-    pub(super) fn end_section(&mut self) {
+    pub(crate) fn end_section(&mut self) {
         if !self.is_leader() || self.section == Section::Empty {
             return;
         }

@@ -14,6 +14,7 @@ impl<O: OldEntries> Core<O> {
             sent_at_ms,
             last_index,
             vip_gated,
+            ..
         } = raft;
         let (from, term, kind) = (message.from, message.term, message.msg_type);
         match kind {
@@ -35,6 +36,8 @@ impl<O: OldEntries> Core<O> {
                 self.synced_only = false;
                 self.note_match(&message);
             }
+            // This node has not sent that entry yet, and has no hash to compare.
+            MessageType::MsgAppendResponse if term == self.term() && message.index > self.fingerprints.last() => return,
             MessageType::MsgHeartbeat => self.limit_commit(&mut message),
             _ => {}
         }

@@ -75,20 +75,34 @@ impl World {
 
     /// Reverts all machines of a new world together with their memory, except those that `choose` returns.
     ///
-    /// A process cannot be copied, but a second world with the same seed reaches the same state. That world runs on for
-    /// `lost_us` after the snapshot, and the chosen machines get their disks from it. They boot after `meanwhile`, which is
-    /// given the leader and the last entry that it has lost.
+    /// A process cannot be copied, but a second world with the same seed reaches the same state. That world runs on after
+    /// the snapshot, for anything from one change to many seconds, and the chosen machines get their disks from it. They
+    /// boot after `meanwhile`, which is given the leader and the last entry that it has lost.
     fn revert_with_memory<const N: usize>(
         &mut self,
-        lost_us: u64,
         choose: fn(&mut Self, u64) -> [u64; N],
         meanwhile: fn(&mut Self, u64, u64),
     ) -> [u64; N] {
         let mut original = world_without_faults(&self.options);
-        let active = self.expect_recovery();
-        assert_eq!((original.expect_recovery(), original.now_us), (active, self.now_us));
-        original.run_for(lost_us);
-        let current = choose(self, active);
+        let [(active, current), same] = [&mut *self, &mut original].map(|world| {
+            let active = world.expect_recovery();
+            (active, choose(world, active))
+        });
+        assert_eq!((same, original.now_us), ((active, current), self.now_us));
+        // Real machines do not repeat a change at the same nanosecond either.
+        original.machines[active as usize - 1].clock.jump(1);
+        let snapshot = original.replica(active).core().last();
+        let has_change = |world: &Self, id: u64| {
+            let stored = world.timeline(id).order.truth.iter();
+            let stored = stored.take(world.replica(id).core().durable() as usize);
+            stored.skip(snapshot as usize).any(|entry| entry.change.is_some())
+        };
+        original.run_for(self.random.one_of(&[0, 10_000, 100_000, SECOND, 8 * SECOND]));
+        original.restore_everything();
+        original.expect_within(3 * FAILOVER_US, "they store a later change", |world| {
+            let is_up = |id: u64| world.machines[id as usize - 1].replica().is_some();
+            current.iter().all(|id| is_up(*id) && has_change(world, *id))
+        });
         for id in current {
             self.cut_power(id);
             original.take_image(id);
@@ -110,6 +124,8 @@ impl World {
         // A leader may still end its section with an entry of its own.
         let expected = kept..=kept + u64::from(self.replica(id).core().is_leader());
         self.expect_service(FAILOVER_US + UNCLEAN_WAIT_US);
+        // If the leader's log does not reach back to the node, only the offer of a resync reveals the fork.
+        self.expect_within(10 * SECOND, "the conflict is reported", is_reported);
         self.run_for(5 * SECOND);
         assert!(
             expected.contains(&self.replica(id).core().last()),
@@ -234,19 +250,35 @@ pub fn a_leader_that_is_reverted_with_its_memory_is_left_out(world: &mut World) 
         });
     };
     let standbys = |world: &mut World, leader| world.others(leader).into();
-    let pair: [u64; 2] = world.revert_with_memory(2 * SECOND, standbys, write_until_suspended);
+    let pair: [u64; 2] = world.revert_with_memory(standbys, write_until_suspended);
     let reverted = NODES.into_iter().find(|id| !pair.contains(id));
     world.expect_left_out(reverted.expect("there are three nodes"));
 }
 
-/// The two keep their connection and their term, and write past the third node's last entry.
+/// The two keep their connection and their term, and write past the third node's last entry. That node may have been
+/// away at the snapshot, and may return only after their logs have turned over and they have restarted.
 pub fn two_nodes_that_are_reverted_with_their_memory_leave_the_third_alone(world: &mut World) {
     let write_past = |world: &mut World, leader, lost_until: u64| {
         world.expect_within(60 * SECOND, "the pair has the longer log", |world| {
             world.replica(leader).core().committed() > lost_until + 20
         });
+        if world.random.chance(500) {
+            world.outrun(lost_until + 600);
+            let is_up = |id: &u64| world.machines[*id as usize - 1].replica().is_some();
+            let pair = Vec::from_iter(NODES.into_iter().filter(is_up));
+            pair.into_iter().for_each(|id| world.stop(id, 100_000));
+            world.run_for(5 * SECOND);
+        }
     };
-    let [third] = world.revert_with_memory(8 * SECOND, |world, leader| [world.others(leader).0], write_past);
+    let choose = |world: &mut World, leader| {
+        let (third, _) = world.others(leader);
+        if world.random.chance(300) {
+            world.cut_power(third);
+            world.run_for(3 * SECOND);
+        }
+        [third]
+    };
+    let [third] = world.revert_with_memory(choose, write_past);
     world.expect_left_out(third);
 }
 

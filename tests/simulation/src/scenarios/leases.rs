@@ -136,6 +136,7 @@ pub fn a_vote_outlives_its_process(world: &mut World) {
             message,
             sent_at_ms: 0,
             vip_gated: false,
+            hash: None,
             last_index: 0,
         });
         world.daemon(voter, Event::peer(candidate, PeerEvent::Message(request)));

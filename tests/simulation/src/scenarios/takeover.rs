@@ -202,6 +202,7 @@ pub fn earlier_promises_hold_against_the_leader(world: &mut World) {
     (message.log_term, message.index) = (core.term(), core.last());
     let request = PeerMessage::Raft(RaftMessage {
         vip_gated: false,
+        hash: None,
         message,
         sent_at_ms: 0,
         last_index: 0,
