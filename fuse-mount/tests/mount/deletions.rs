@@ -1,6 +1,7 @@
 //! Files that the daemon deletes while a program opens them.
 
 use crate::fixture::{Fixture, eventually};
+use holdfast_fuse_mount::Backend;
 use holdfast_storage::types::Ino;
 use std::fs::{self, File};
 use std::io::Write;
@@ -28,7 +29,7 @@ fn no_appended_byte_goes_to_a_file_that_the_daemon_deletes() {
         scope.spawn(|| open().write_all(b"late").unwrap());
         eventually("the open", || backend.held() > 0);
         scope.spawn(|| delete().unwrap());
-        eventually("the deletion", || backend.wait_of_removal().is_some());
+        eventually("the deletion", || backend.lookup(Ino::ROOT, b"call").is_err());
         backend.resume();
     });
     assert_eq!(fs::read(&path).unwrap(), b"late");
@@ -48,7 +49,7 @@ fn stat_does_not_find_a_file_whose_deletion_awaits_its_commit() {
     std::thread::scope(|scope| {
         scope.spawn(|| recordings.commit_unlink(ino, &place, Vec::new()).unwrap());
         eventually("the deletion", || {
-            backend.wait_of_removal().is_some() && backend.held() > 0
+            backend.lookup(Ino::ROOT, b"call").is_err() && backend.held() > 0
         });
         // The mount's own threads may have requests waiting too.
         let held = backend.held();
