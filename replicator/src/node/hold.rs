@@ -2,7 +2,8 @@
 //!
 //! 1. The role is suspended, as if the lease had expired, when requests wait and nothing has been committed for a while.
 //!    It is also suspended when requests wait for this node's own disk and no standby could take over.
-//! 2. No automatic switchover begins while nothing can be committed, because it could not finish.
+//! 2. No automatic switchover begins while nothing can be committed, because it could not finish. Idle standbys do not
+//!    notice that they share a stall, so the leader gives them an empty entry to write when its own disk stalls.
 //! 3. A stall that another node shares, or that suspended the role, is not held against the disk afterwards.
 //! 4. A leader whose own disk hangs steps down if nothing is committed although both peers have working disks. A peer
 //!    that lags may need entries from that disk, but can get them from the third node once it leads.
@@ -54,7 +55,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         } else {
             0
         };
-        core.disk_stalled = is_stalled_here;
+        let was_stalled = std::mem::replace(&mut core.disk_stalled, is_stalled_here);
         let is_blocked = is_waiting && is_stalled_here;
         stall.blocked_alone_ms = match is_blocked && core.could_peers_go_on() {
             true => stall.blocked_alone_ms + self.config.tick_ms,
@@ -75,6 +76,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let has_role = matches!(self.role, Role::Active { .. } | Role::Suspended { .. });
         stall.holds_role = has_role && has_lease && core.is_leader() && (lacks_commit || is_incurable_here);
 
+        if has_role && is_stalled_here && !was_stalled && core.are_peers_healthy(self.now.boot_ms) {
+            core.begin_section_now();
+        }
         // The disks of a shared array do not all return at the same moment.
         if stall.waited_ms >= COMMIT_LATE_MS && is_stalled_here {
             self.moves.postpone(self.now.boot_ms + stall_ms);

@@ -603,6 +603,10 @@ impl<O: OldEntries> Core<O> {
         if !self.is_leader() || !self.may_propose(data.len()) {
             return None;
         }
+        self.append_without_admission(data)
+    }
+
+    fn append_without_admission(&mut self, data: Bytes) -> Option<LogIndex> {
         let before = self.node.raft.raft_log.last_index();
         let mut entry = Entry::default();
         entry.data = data;

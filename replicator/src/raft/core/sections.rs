@@ -31,6 +31,13 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
+    /// Appends an empty entry even if the log admits no more, as an election does.
+    pub(crate) fn begin_section_now(&mut self) {
+        if self.is_leader() && self.append_without_admission(Bytes::new()).is_some() {
+            self.section = Section::Empty;
+        }
+    }
+
     /// Returns false if the section has ended and the log does not take the empty entry now.
     pub(super) fn begin_section_if_ended(&mut self) -> bool {
         if self.section == Section::Ended && self.append_entry(Bytes::new()).is_some() {

@@ -12,6 +12,7 @@ use holdfast_storage::integrity::check::Part;
 use holdfast_storage::plan::op::Op;
 use holdfast_storage::types::{LogIndex, Term};
 
+#[expect(clippy::large_enum_variant, reason = "most events are of the large kind")]
 pub enum Event {
     /// This goes to the node as it is.
     Node(node::Event),

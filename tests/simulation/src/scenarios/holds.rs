@@ -86,9 +86,16 @@ pub fn the_pbx_is_held_while_both_standbys_are_down_or_all_nodes_pause(world: &m
     world.expect_thaw(active);
 }
 
-/// The active node's disk is the last to return.
+/// The active node's disk is the last to return. With an odd seed it also stalls first, and the standbys have nothing left
+/// to write when theirs do.
 pub fn a_stall_of_all_disks_is_held_and_forgiven(world: &mut World) {
     let active = world.serve_with_hold();
+    if world.options.seed % 2 == 1 {
+        world.hang_disk(active, 22 * SECOND);
+        world.storm(active, 20);
+        world.clients.rest_until_us = world.now_us + 10 * SECOND;
+        world.run_for(5 * SECOND / 2);
+    }
     NODES
         .into_iter()
         .for_each(|id| world.hang_disk(id, if id == active { 22 } else { 20 } * SECOND));
