@@ -117,7 +117,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             return Err(CheckError::NotActive);
         }
         if part == end_mark() {
-            // The receiver can compute hashes only from the start of a section on.
+            // The receiver awaits this section, which a leader that is reverted to an earlier point lacks.
             self.core.end_section();
         }
         self.checks.count += 1;

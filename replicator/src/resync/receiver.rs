@@ -15,6 +15,7 @@ use holdfast_storage::disk::Disk;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::meta::Meta;
 use holdfast_storage::resync::{Blocks, Joint, Origin, Piece, Target, Wanted, is_copied};
+use holdfast_storage::store::entry_hashes;
 use holdfast_storage::types::{Ino, LogIndex, Term};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -105,10 +106,36 @@ struct Pass {
     piece: Option<Piece>,
     /// Where the next request for keys of that piece begins, or the one in flight began.
     keys_from: Option<Bytes>,
+    /// Where the request for the entries' hashes began. They follow the last piece.
+    hashes_from: Option<Bytes>,
     wanted: VecDeque<Wanted>,
     missing: Missing,
     /// Some blocks were skipped for lack of room, so this pass cannot be the last.
     has_skipped: bool,
+}
+
+impl Pass {
+    fn ask_for_hashes(&mut self, from: Bytes) -> Action {
+        self.hashes_from = Some(from.clone());
+        let (session, to) = (self.session, Bytes::new());
+        Action::Keys(KeysRequest { session, from, to })
+    }
+
+    /// With the source's hashes this node can recognise a fork of the third node's log. An older release sends none.
+    fn take_hashes(&mut self, pages: &mut Vec<(Bytes, Bytes)>, answer: KeysAnswer) -> Result<Action, Stop> {
+        require(
+            answer
+                .pairs
+                .iter()
+                .all(|pair| pair.key.starts_with(entry_hashes::PREFIX)),
+        )?;
+        pages.extend(answer.pairs.into_iter().map(|pair| (pair.key, pair.value)));
+        if !answer.more {
+            return Ok(Action::End(EndRequest { session: self.session }));
+        }
+        require(Some(&answer.next) > self.hashes_from.as_ref())?;
+        Ok(self.ask_for_hashes(answer.next))
+    }
 }
 
 /// Why a pass cannot continue.
@@ -230,6 +257,7 @@ impl<D: Disk> Receiver<D> {
             history: begun.history,
             piece: None,
             keys_from: None,
+            hashes_from: None,
             wanted: VecDeque::new(),
             missing: Missing(VecDeque::new()),
             has_skipped: false,
@@ -280,6 +308,9 @@ impl<D: Disk> Receiver<D> {
                 pass.keys_from = (!target.has(&piece)?).then(|| piece.from.clone());
                 pass.piece = Some(piece);
             }
+            Event::Keys(answer) if pass.hashes_from.is_some() => {
+                return pass.take_hashes(&mut target.source_hashes, answer).map(Some);
+            }
             Event::Keys(answer) => self.take_keys(target, pass, answer)?,
             Event::Blocks(Some(answer)) => {
                 self.take_blocks(target, pass, answer)?;
@@ -293,7 +324,8 @@ impl<D: Disk> Receiver<D> {
                     // What the pass has removed may have made room.
                     return self.require_room(target, self.reserve).map(|()| None);
                 }
-                return Ok(Some(Action::End(EndRequest { session: pass.session })));
+                target.source_hashes.clear();
+                return Ok(Some(pass.ask_for_hashes(Bytes::from_static(entry_hashes::PREFIX))));
             }
             Event::Ended(ended) if ended.again => return Ok(None),
             Event::Ended(ended) => return self.end(pass, &ended).map(Some),

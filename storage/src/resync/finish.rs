@@ -61,7 +61,7 @@ impl<D: Disk, M: Meta> Target<D, M> {
         }
         EntryHashes::delete_stored(&self.meta)?;
         let applied = Bytes::copy_from_slice(&joint.checkpoint.0.to_le_bytes());
-        self.meta.write(vec![
+        let mut changes = vec![
             Change::Put(Bytes::from_static(key::APPLIED), applied),
             self.source_ancestry.clone().until(joint.checkpoint).change(),
             Ancestry::maintained_at(joint.checkpoint),
@@ -69,7 +69,9 @@ impl<D: Disk, M: Meta> Target<D, M> {
                 [joint.before_tip, joint.source_tip.or(self.source_ancestry.tip())],
                 joint.joined,
             ),
-        ])?;
+        ];
+        changes.extend(self.source_hashes.into_iter().map(|(key, page)| Change::Put(key, page)));
+        self.meta.write(changes)?;
         // All of it, not only what this process knows to have changed: the one before may have been killed after writing, and
         // what it wrote was taken for there.
         self.disk

@@ -88,8 +88,15 @@ fn walk(
     mut each: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
 ) -> Result<Option<Bytes>, StoreError> {
     let mut stopped = None;
+    // The entries' hashes belong to no piece, so only a walk that begins among them visits them.
+    let is_hashes = |key: &[u8]| key.starts_with(crate::store::entry_hashes::PREFIX);
     meta.scan(b"", from, &mut |key, value| {
-        if !is_copied(key) || (!to.is_empty() && key >= to) {
+        let is_wanted = if is_hashes(from) {
+            is_hashes(key)
+        } else {
+            is_copied(key)
+        };
+        if !is_wanted || (!to.is_empty() && key >= to) {
             return false;
         }
         if each(key, value).is_break() {

@@ -56,6 +56,8 @@ pub struct Target<D: Disk, M: Meta> {
     pub counts: Counts,
     /// The ancestry of the last source, which `finish` stores.
     pub source_ancestry: Ancestry,
+    /// That source's pages of entry hashes, as keys and values. `finish` stores them too.
+    pub source_hashes: Vec<(Bytes, Bytes)>,
 }
 
 impl<D: Disk, M: Meta> Target<D, M> {
@@ -116,6 +118,7 @@ impl<D: Disk, M: Meta> Target<D, M> {
             emptied: BTreeSet::new(),
             counts: Counts::default(),
             source_ancestry: Ancestry::default(),
+            source_hashes: Vec::new(),
         })
     }
 

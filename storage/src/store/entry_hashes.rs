@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// A key ends with the number of its page.
-const PREFIX: &[u8] = b"z ancestry-hashes ";
+pub const PREFIX: &[u8] = b"z ancestry-hashes ";
 const VERSION: u8 = 1;
 const PAGE_ENTRIES: u64 = 256;
 const READ_BYTES: usize = 1 << 20;

@@ -10,6 +10,7 @@ use crate::world::World;
 use holdfast_replicator::node::Command;
 use holdfast_replicator::register;
 use holdfast_status::orders::{MAINTENANCE, in_force};
+use holdfast_storage::types::LogIndex;
 
 /// The time within which one of two sides must stop.
 const DECIDED_US: u64 = 5 * SECOND;
@@ -120,7 +121,7 @@ impl World {
     fn expect_left_out(&mut self, id: u64) {
         let ignores_it = |replica: &Replica| replica.node.view().peers.get(&id).is_some_and(|peer| peer.has_forked);
         let is_reported = |world: &Self| world.reports_conflict(id) || world.any_replica(ignores_it);
-        let kept = self.replica(id).core().last();
+        let (kept, copies) = (self.replica(id).core().last(), self.figures.copies);
         // A leader may still end its section with an entry of its own.
         let expected = kept..=kept + u64::from(self.replica(id).core().is_leader());
         self.expect_service(FAILOVER_US + UNCLEAN_WAIT_US);
@@ -137,7 +138,7 @@ impl World {
         self.outrun(kept + 1);
         self.boot(id);
         self.run_for(10 * SECOND);
-        assert_eq!(self.figures.copies, 0, "it was overwritten");
+        assert_eq!(self.figures.copies, copies, "it was overwritten");
         assert!(is_reported(self));
     }
 
@@ -256,9 +257,28 @@ pub fn a_leader_that_is_reverted_with_its_memory_is_left_out(world: &mut World) 
 }
 
 /// The two keep their connection and their term, and write past the third node's last entry. That node may have been
-/// away at the snapshot, and may return only after their logs have turned over and they have restarted.
+/// away at the snapshot, and may return only after their logs have turned over and they have restarted. Or the
+/// second node was far behind, is resynced after the revert, and leads when the third returns.
 pub fn two_nodes_that_are_reverted_with_their_memory_leave_the_third_alone(world: &mut World) {
     let write_past = |world: &mut World, leader, lost_until: u64| {
+        let is_behind = |id: &u64| {
+            let machine = &world.machines[*id as usize - 1];
+            machine.timeline == 0 && machine.replica().is_none()
+        };
+        if let Some(second) = NODES.into_iter().find(is_behind) {
+            world.storm(leader, 10);
+            world.boot(second);
+            world.expect_within(60 * SECOND, "the second node is resynced", |world| {
+                world.figures.copies > 0 && world.machines[second as usize - 1].replica().is_some()
+            });
+            let start = LogIndex(world.replica(second).core().first() - 1);
+            let [own, sources] = [second, leader].map(|id| world.replica(id).store.hashes.get(start));
+            assert!(own.is_known() && own == sources, "the resync has brought no hashes");
+            world.expect_service(FAILOVER_US + UNCLEAN_WAIT_US);
+            world.run_for(3 * SECOND);
+            world.switch_over(leader, Some(second));
+            world.expect_successor(leader);
+        }
         world.expect_within(60 * SECOND, "the pair has the longer log", |world| {
             world.replica(leader).core().committed() > lost_until + 20
         });
@@ -271,15 +291,24 @@ pub fn two_nodes_that_are_reverted_with_their_memory_leave_the_third_alone(world
         }
     };
     let choose = |world: &mut World, leader| {
-        let (third, _) = world.others(leader);
+        let (third, second) = world.others(leader);
         if world.random.chance(300) {
             world.cut_power(third);
             world.run_for(3 * SECOND);
+        } else if world.random.chance(400) {
+            world.cut_power(second);
+            world.outrun(world.replica(leader).core().last());
         }
         [third]
     };
     let [third] = world.revert_with_memory(choose, write_past);
-    world.expect_left_out(third);
+    // A change without a time can be the same on both sides. If the third node has no other, there is no fork.
+    let (reverted, last) = (third % 3 + 1, world.replica(third).core().last());
+    if world.has_entries_of(reverted, third, last) {
+        world.expect_recovery();
+    } else {
+        world.expect_left_out(third);
+    }
 }
 
 /// A node that has stopped for a resync has no replication stream, on which it would notice the fork.
