@@ -3,7 +3,7 @@
 //! 1. The role is suspended, as if the lease had expired, when requests wait and nothing has been committed for a while.
 //!    It is also suspended when requests wait for this node's own disk and no standby could take over.
 //! 2. No automatic switchover begins while nothing can be committed, because it could not finish. Idle standbys do not
-//!    notice that they share a stall, so the leader gives them an empty entry to write when its own disk stalls.
+//!    notice that they share a stall, so a leader with a stalled disk gives them an empty entry to write before it moves.
 //! 3. A stall that another node shares, or that suspended the role, is not held against the disk afterwards.
 //! 4. A leader whose own disk hangs steps down if nothing is committed although both peers have working disks. A peer
 //!    that lags may need entries from that disk, but can get them from the third node once it leads.
@@ -33,6 +33,8 @@ pub(super) struct Stall {
     /// True while the stall suspends the role.
     pub(super) holds_role: bool,
     is_shared: bool,
+    /// True while this node has the role and a stalled disk, and both peers seem to have working ones.
+    could_move: bool,
     /// How long this node's disk alone has kept entries from being committed.
     blocked_alone_ms: u64,
 }
@@ -55,7 +57,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         } else {
             0
         };
-        let was_stalled = std::mem::replace(&mut core.disk_stalled, is_stalled_here);
+        core.disk_stalled = is_stalled_here;
         let is_blocked = is_waiting && is_stalled_here;
         stall.blocked_alone_ms = match is_blocked && core.could_peers_go_on() {
             true => stall.blocked_alone_ms + self.config.tick_ms,
@@ -76,8 +78,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let has_role = matches!(self.role, Role::Active { .. } | Role::Suspended { .. });
         stall.holds_role = has_role && has_lease && core.is_leader() && (lacks_commit || is_incurable_here);
 
-        if has_role && is_stalled_here && !was_stalled && core.are_peers_healthy(self.now.boot_ms) {
+        let could_move = has_role && is_stalled_here && core.are_peers_healthy(self.now.boot_ms);
+        if !std::mem::replace(&mut stall.could_move, could_move) && could_move {
             core.begin_section_now();
+            self.moves.postpone(self.now.boot_ms + 2 * COMMIT_LATE_MS);
         }
         // The disks of a shared array do not all return at the same moment.
         if stall.waited_ms >= COMMIT_LATE_MS && is_stalled_here {

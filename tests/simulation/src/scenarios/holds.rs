@@ -1,5 +1,6 @@
 //! Scenarios in which no node can take over, so the active node holds its PBX.
 
+use super::SCENARIOS;
 use super::script::{FAILOVER_US, FOR_GOOD, NODES};
 use crate::choice::make;
 use crate::clock::SECOND;
@@ -86,11 +87,17 @@ pub fn the_pbx_is_held_while_both_standbys_are_down_or_all_nodes_pause(world: &m
     world.expect_thaw(active);
 }
 
-/// The active node's disk is the last to return. With an odd seed it also stalls first, and the standbys have nothing left
-/// to write when theirs do.
+/// The active node's disk is the last to return. In two of three runs it also stalls first, and the standbys have nothing
+/// left to write when theirs do. In one of those, a standby is trusted again after an earlier stall only meanwhile.
 pub fn a_stall_of_all_disks_is_held_and_forgiven(world: &mut World) {
     let active = world.serve_with_hold();
-    if world.options.seed % 2 == 1 {
+    let variant = world.options.seed / SCENARIOS.len() as u64 % 3;
+    if variant == 2 {
+        let (standby, _) = world.others(active);
+        world.hang_disk(standby, 5 * SECOND);
+        world.run_for(28 * SECOND);
+    }
+    if variant > 0 {
         world.hang_disk(active, 22 * SECOND);
         world.storm(active, 20);
         world.clients.rest_until_us = world.now_us + 10 * SECOND;
