@@ -173,7 +173,7 @@ impl Look<'_> {
             let disk = self.opened.store.data.disk();
             disk.sync_all().context("syncing the store's file system")?;
         }
-        self.at = redo(self.opened)?;
+        self.at = redo(self.opened, Err)?;
         let whole = self.opened.identity.joined;
         if self.at < whole {
             bail!(

@@ -19,7 +19,7 @@ use holdfast_storage::RealStore;
 use holdfast_storage::apply::{Applier, Committed};
 use holdfast_storage::disk::lock::StoreLock;
 use holdfast_storage::disk::real::RealDisk;
-use holdfast_storage::error::chain;
+use holdfast_storage::error::{StoreError, chain};
 use holdfast_storage::log::effects::{Effect, Entry};
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::open::{self, Opened};
@@ -143,7 +143,14 @@ fn open_store(store: &Path, cluster: &str, node: &str, observer: &dyn Observer) 
 
 fn settle(opened: &Opened<RealDisk, Rocks>, observer: &dyn Observer) -> Content {
     let mut problems = 0;
-    let at = redo(opened).unwrap_or_else(|error| {
+    let without_hashes = |error: StoreError| {
+        observer.note(&format!(
+            "the hashes of the log entries cannot be read; the export does not need them: {}",
+            chain(&error)
+        ));
+        Ok(())
+    };
+    let at = redo(opened, without_hashes).unwrap_or_else(|error| {
         problems += 1;
         let at = opened.store.applied();
         observer.note(&format!(
@@ -176,7 +183,11 @@ fn settle(opened: &Opened<RealDisk, Rocks>, observer: &dyn Observer) -> Content 
 }
 
 /// Applies what this node knows to be committed; it may have been applied before the stop, in part.
-pub(crate) fn redo(opened: &Opened<RealDisk, Rocks>) -> anyhow::Result<LogIndex> {
+/// `without_hashes` decides whether to go on if the hashes of the entries cannot be loaded.
+pub(crate) fn redo(
+    opened: &Opened<RealDisk, Rocks>,
+    without_hashes: impl FnOnce(StoreError) -> Result<(), StoreError>,
+) -> anyhow::Result<LogIndex> {
     let Opened {
         store,
         log,
@@ -196,7 +207,7 @@ pub(crate) fn redo(opened: &Opened<RealDisk, Rocks>) -> anyhow::Result<LogIndex>
     let known = committed.max(open::stored(store)?).max(*checkpoint);
     let mut applier = Applier::new(store.clone(), *redo)?;
     // Applying may publish a checkpoint, which stores the hashes.
-    store.begin_ancestry(&log.reader())?;
+    store.begin_ancestry(&log.reader()).or_else(without_hashes)?;
     while store.applied() < known {
         let read = log
             .reader()
