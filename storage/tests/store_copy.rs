@@ -9,6 +9,7 @@ use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::disk::{Disk, DiskFile, OpenHow};
 use holdfast_storage::error::StoreError;
 use holdfast_storage::integrity::repair::Since;
+use holdfast_storage::log::HardState;
 use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::plan::op::Op;
 use holdfast_storage::resync::{self, Joint, Source, Target};
@@ -254,6 +255,42 @@ fn copy_of(before: &[Step], during: &[Step], after: &[Step], stale: &[Step], fat
     // What lies where nothing should comes to light when something is written beside it.
     source.run(after).expect("nothing fails on the source");
     catch_up(&mut copy, &mut source, fate.seed);
+}
+
+/// The mark gives up the log, so the ancestry must then tell what was committed but not applied.
+#[test]
+fn a_crash_at_the_start_of_a_resync_keeps_the_record_of_committed_entries() {
+    let begin =
+        |disk: &SimDisk, meta: &SimMeta| Target::begin(disk.clone(), meta.clone(), &identity(), false, &mut |_, _| {});
+    for calls in 0.. {
+        let mut node = Life::begin(SimDisk::new()).node;
+        node.checkpoint().unwrap();
+        node.make_file(crate::model::at(1), 10);
+        node.append().unwrap();
+        let (commit, state) = (node.logged(), node.log.hard_state());
+        node.log.append(Some(HardState { commit, ..state }), &[]).unwrap();
+        assert!(node.store.applied() < commit);
+        let Node { disk, meta, log, .. } = node;
+        drop(log);
+        disk.sync_all().unwrap();
+        disk.fail_after(calls);
+        let has_begun = begin(&disk, &meta).is_ok();
+        for pick in 0..4 {
+            let (disk, meta) = (disk.fork(), meta.fork());
+            disk.crash(pick);
+            meta.crash(pick);
+            if !resync::is_copying(&disk).unwrap() && pick % 2 == 0 {
+                let mut node = Node::open(disk.clone(), meta.clone()).unwrap();
+                node.apply(usize::MAX).unwrap();
+                assert_eq!(node.store.applied(), commit);
+            }
+            let ancestry = begin(&disk, &meta).unwrap().ancestry().unwrap();
+            assert_eq!(ancestry.tip().unwrap().last, commit, "after {calls} calls");
+        }
+        if has_begun {
+            return;
+        }
+    }
 }
 
 /// The kernel says once that it couldn't write, and the page cache goes on to show what isn't on the disk.

@@ -95,10 +95,11 @@ impl<D: Disk, M: Meta> Target<D, M> {
             let ancestry = ancestry.with_committed(&log.reader(), committed)?;
             let hashes = EntryHashes::default();
             hashes.load(&meta, &log.reader(), published)?;
-            mark::write(&disk, &voted)?;
             hashes.save(&meta, published, committed)?;
             meta.write(vec![ancestry.change(), Ancestry::maintained_at(applied)])?;
             meta.flush()?;
+            // After a crash here the store opens as before, and applies the entries that the ancestry already names.
+            mark::write(&disk, &voted)?;
             voted
         };
         let data = DataFiles::new(disk.clone());
