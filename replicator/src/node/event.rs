@@ -71,7 +71,6 @@ pub struct Handshake {
     pub succeeds: Vec<u64>,
     /// The newest entries whose changes it has. An older release does not report them.
     pub tip: Option<holdfast_proto::history::Span>,
-    pub stage: holdfast_proto::history::Stage,
     pub timing: Timing,
     /// The feature level of its release.
     pub features: u64,

@@ -1,9 +1,9 @@
 //! Keeps this node within one history: it reports its standing, stands down when it is obsolete, and ignores peers that
 //! have other data.
 
+use super::Node;
 use super::role::Role;
 use super::span;
-use super::{Handshake, Node};
 use crate::id::NodeId;
 use crate::raft::fingerprints;
 use crate::raft::wire::PeerMessage;
@@ -129,17 +129,6 @@ impl<D: Disk, M: Meta> Node<D, M> {
                     .iter()
                     .any(|span| span.term == awaited.term && awaited.contradicts(span))
         })
-    }
-
-    /// Returns true if this node's data comes from the peer's recovered store, and has seen no quorum since. Any other
-    /// store by which it knows that peer belongs to another history.
-    pub(super) fn descends_from(&self, peer: NodeId, handshake: &Handshake) -> bool {
-        handshake.history == self.shared.lineage.history()
-            && match handshake.stage {
-                Stage::Alone => self.core.survivor() == Some(peer.0),
-                Stage::Waiting => self.core.last() <= handshake.joined.0,
-                Stage::Unknown | Stage::Quorum | Stage::Joining => false,
-            }
     }
 
     /// Detects that two clusters were created from one configuration. The handshake does that too, but it may have

@@ -41,9 +41,6 @@ impl<D: Disk, M: Meta> Node<D, M> {
         if self.core.is_leader() && self.store_ids.joined().any(is_ahead) {
             self.store_ids.discount(peer.0);
         }
-        if self.descends_from(peer, &handshake) {
-            self.store_ids.forget(peer.0);
-        }
         let is_known = self.store_ids.accepts(peer.0, store_id, joined);
         if !is_known {
             tracing::error!(

@@ -211,9 +211,11 @@ impl StoreIds {
         self.write_down(peer);
     }
 
-    /// Makes the next call of `accepts` a first contact.
-    pub(super) fn forget(&mut self, peer: u64) {
-        self.known.remove(&peer);
+    /// Does what `discount` does for both peers.
+    pub(crate) fn discount_all(&mut self) {
+        for peer in Vec::from_iter(self.known.keys().copied()) {
+            self.discount(peer);
+        }
     }
 
     pub fn is_strange(&self, peer: u64) -> bool {
@@ -245,6 +247,16 @@ mod tests {
             assert!(!pins.accepts(2, store, joined), "{store} {joined}");
         }
         assert!(pins.accepts(2, "dd", 71));
+    }
+
+    #[test]
+    fn any_resynced_store_replaces_a_discounted_one_but_a_new_disk_does_not() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("peers"), "2 aa 70\n3 bb 80\n").unwrap();
+        StoreIds::load(directory.path()).unwrap().discount_all();
+        let mut ids = StoreIds::load(directory.path()).unwrap();
+        assert!(!ids.accepts(2, "new", 0) && !ids.accepts(3, "new", 0));
+        assert!(ids.accepts(2, "cc", 9) && ids.accepts(3, "dd", 9));
     }
 
     #[test]

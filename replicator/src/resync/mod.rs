@@ -12,6 +12,7 @@
 mod ancestry;
 mod answers;
 mod error;
+mod finish;
 mod offer;
 mod receiver;
 mod source;
@@ -20,6 +21,7 @@ pub use crate::node::checks::end_mark;
 pub use crate::node::retention::{Basis, Kept};
 pub use answers::{BlockAnswers, BlockStep, Pace, PieceAnswers, begun, ended, keys};
 pub use error::{Failure, ResyncError};
+pub use finish::finish;
 pub use offer::{OfferWatch, accepts, agrees, begin_request, is_offer, offer_request};
 pub use receiver::{Action, Event, Missing, Progress, Receiver};
 pub use source::{COMMITTED_WITHIN, EndStep, Ending, Session, Source, Unleased, given_up};

@@ -45,7 +45,7 @@ pub enum Action {
     End(EndRequest),
     /// Wait for this many milliseconds, then pass `Event::Ready`.
     Wait(u64),
-    /// The store is complete. Call `Target::finish`.
+    /// The store is complete. Call [`super::finish()`].
     Finish(Joint),
 }
 

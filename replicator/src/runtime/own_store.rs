@@ -1,6 +1,7 @@
 //! Opens this node's store, creates it if there is none, or refuses an unsuitable directory.
 
 use crate::error::ReplicaError;
+use crate::node::store_ids::StoreIds;
 use crate::runtime::start::Options;
 use crate::runtime::volume;
 use holdfast_storage::disk::Disk as _;
@@ -26,6 +27,14 @@ pub(crate) fn open_disk(options: &Options) -> Result<RealDisk, ReplicaError> {
     };
     std::fs::create_dir_all(&options.store).map_err(wrap("creating the store directory"))?;
     Ok(RealDisk::open(&options.store).map_err(wrap("opening the store directory"))?)
+}
+
+pub(crate) fn store_ids(options: &Options) -> Result<StoreIds, StoreError> {
+    StoreIds::load(&options.store).map_err(|source| StoreError::Disk {
+        what: "reading",
+        path: "peers".into(),
+        source,
+    })
 }
 
 /// Opens the store. It formats an empty directory, and refuses a store of another node or cluster.

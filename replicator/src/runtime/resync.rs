@@ -3,7 +3,7 @@
 use crate::NodeId;
 use crate::error::ReplicaError;
 use crate::node::view::View;
-use crate::resync::{EndStep, Ending, ResyncError, Session, Source, begin_request};
+use crate::resync::{EndStep, Ending, ResyncError, Session, Source, begin_request, finish};
 use crate::runtime::clock::boottime_ms;
 use crate::runtime::handle::Handle;
 use crate::runtime::own_store;
@@ -119,6 +119,7 @@ pub struct Receiver {
     pub target: Target<RealDisk, Rocks>,
     pub disk: RealDisk,
     identity: Identity,
+    options: Options,
     _lock: StoreLock,
 }
 
@@ -145,6 +146,7 @@ impl Receiver {
             target: Target::begin(disk.clone(), meta, &identity, sound, told)?,
             disk,
             identity,
+            options: options.clone(),
             _lock: lock,
         })
     }
@@ -152,7 +154,8 @@ impl Receiver {
     /// Completes the store, which can then be started.
     pub fn finish(self, joint: Joint) -> Result<(), ReplicaError> {
         let store: [u8; 16] = rand::rng().random();
-        self.target.finish(&self.identity, store, joint)?;
+        let store_ids = own_store::store_ids(&self.options)?;
+        finish(self.target, store_ids, &self.identity, store, joint)?;
         tracing::info!(
             store = hex(&store),
             checkpoint = %joint.checkpoint,

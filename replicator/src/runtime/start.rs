@@ -11,11 +11,9 @@ use super::watch::Watch;
 use super::{RealShared, member_file, own_store, watchdog};
 use crate::error::ReplicaError;
 use crate::id::NodeId;
-use crate::node::store_ids::StoreIds;
 use crate::node::{Config, Limits, Node, Started, Stopped, election_timeout};
 use crate::write::space::Floors;
 use holdfast_storage::disk::lock::StoreLock;
-use holdfast_storage::error::StoreError;
 use holdfast_storage::types::LogIndex;
 use rand::RngExt as _;
 use std::net::SocketAddr;
@@ -156,11 +154,7 @@ impl Replica {
         if let Some(torn) = &opened.recovered.torn {
             tracing::warn!(torn, "the end of the log was truncated");
         }
-        let store_ids = StoreIds::load(&options.store).map_err(|source| StoreError::Disk {
-            what: "reading",
-            path: "peers".into(),
-            source,
-        })?;
+        let store_ids = own_store::store_ids(options)?;
         let joined = opened.identity.joined;
         let Started {
             node,

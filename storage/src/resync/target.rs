@@ -128,6 +128,11 @@ impl<D: Disk, M: Meta> Target<D, M> {
         self.voted.history.map_or_else(|| history(&self.meta), Ok)
     }
 
+    /// Returns true if the store was empty before the resync, or had another history than it has received.
+    pub fn has_new_history(&self) -> Result<bool, StoreError> {
+        Ok(self.history()? != history(&self.meta)?)
+    }
+
     /// Returns the ancestry of what was here before the resync.
     pub fn ancestry(&self) -> Result<Ancestry, StoreError> {
         Ancestry::load(&self.meta)

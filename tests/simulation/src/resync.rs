@@ -323,7 +323,8 @@ impl World {
         ) = Default::default();
         machine.committed = joint.checkpoint.0;
         let is_intact = receiving.target.counts.damaged == 0;
-        let finished = receiving.target.finish(&receiving.identity, store, joint);
+        let store_ids = machine.store_ids.load();
+        let finished = resync::finish(receiving.target, store_ids, &receiving.identity, store, joint);
         if finished.is_ok() && is_intact {
             machine.rot = Rot::default();
         }

@@ -74,7 +74,6 @@ fn handshake(hello: Hello) -> PeerEvent {
         history: hello.history,
         succeeds: hello.succeeds,
         tip: standing.tip,
-        stage: standing.stage(),
         features: hello.features,
         timing: Timing {
             lease_ms: hello.lease_ms,

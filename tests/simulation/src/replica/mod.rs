@@ -119,7 +119,6 @@ impl Replica {
             history: own.history,
             succeeds: own.succeeds,
             tip: own.standing.tip,
-            stage: own.standing.stage(),
             timing: self.timing,
         }
     }

@@ -469,3 +469,27 @@ pub fn a_stop_without_a_quorum_stays_on_its_node(world: &mut World) {
     world.switch_over(successor, Some(isolated));
     world.expect_within(FAILOVER_US, "the PBX runs there again", |world| world.serves(isolated));
 }
+
+/// An empty node meets the survivor's second recovery, and is resynced only after the survivor has gone back to its first.
+/// The quorum may have returned without it by then.
+pub fn a_resynced_node_accepts_the_stores_of_its_new_history(world: &mut World) {
+    let (survivor, [late, other]) = world.serve_alone();
+    [late, other].into_iter().for_each(|id| world.replace_disk(id));
+    world.revert(survivor, Step::Snapshot);
+    world.run_for(SECOND);
+    world.recover_alone(survivor);
+    world.expect_service(FAILOVER_US);
+    world.boot(late);
+    world.expect_within(FAILOVER_US, "the resync begins", |world| {
+        world.machines[late as usize - 1].replica().is_none()
+    });
+    [late, survivor].into_iter().for_each(|id| world.cut_power(id));
+    world.restore_image(survivor);
+    world.boot(survivor);
+    if world.random.chance(750) {
+        world.boot(other);
+        world.expect_within(4 * FAILOVER_US, "the quorum returns", |world| !world.has_survivor());
+    }
+    world.restore_everything();
+    world.expect_recovery();
+}

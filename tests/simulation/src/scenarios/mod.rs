@@ -116,4 +116,5 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     orders::a_fault_that_follows_the_role_moves_it_once,
     history::a_leader_that_is_reverted_with_its_memory_is_left_out,
     history::two_nodes_that_are_reverted_with_their_memory_leave_the_third_alone,
+    history::a_resynced_node_accepts_the_stores_of_its_new_history,
 ];
