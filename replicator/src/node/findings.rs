@@ -177,13 +177,16 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
+    /// Returns true if the peers seem able to commit without this node's disk.
+    pub(super) fn do_peer_disks_suffice(&self) -> bool {
+        let (core, now_ms) = (&self.core, self.now.boot_ms);
+        core.are_peers_healthy(now_ms) || core.go_on_alone(now_ms, self.sequencer.is_full())
+    }
+
     /// Returns this node's findings that would remain after a move, because the new active node needs a second disk.
     fn incurable(&self) -> Findings {
-        let (core, now_ms) = (&self.core, self.now.boot_ms);
         let fault = self.disk_trouble.as_ref().map(|trouble| &trouble.fault);
-        let lacks_disks = matches!(fault, Some(Fault::Stalled | Fault::Slow(_)))
-            && !core.are_peers_healthy(now_ms)
-            && !core.go_on_alone(now_ms, self.sequencer.is_full());
+        let lacks_disks = matches!(fault, Some(Fault::Stalled | Fault::Slow(_))) && !self.do_peer_disks_suffice();
         let lacks_room = !self.is_full_alone();
         Findings::NONE
             .with_if(lacks_disks, Finding::SlowDisk)

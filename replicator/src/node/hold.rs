@@ -47,6 +47,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let is_stalled_here = matches!(fault, Some(Fault::Stalled | Fault::Mute));
         let waits_for_own_disk = health.has_read_older_than(stall_ms) || (is_stalled_here && self.sequencer.is_full());
         let is_incurable_here = waits_for_own_disk && self.successor(Grade::Broken).is_none();
+        let do_peers_suffice = is_stalled_here && self.do_peer_disks_suffice();
 
         let (stall, core) = (&mut self.stall, &mut self.core);
         let has_advanced = std::mem::replace(&mut stall.committed, core.committed()) != core.committed();
@@ -78,7 +79,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let has_role = matches!(self.role, Role::Active { .. } | Role::Suspended { .. });
         stall.holds_role = has_role && has_lease && core.is_leader() && (lacks_commit || is_incurable_here);
 
-        let could_move = has_role && is_stalled_here && core.are_peers_healthy(self.now.boot_ms);
+        let could_move = has_role && do_peers_suffice;
         if !std::mem::replace(&mut stall.could_move, could_move) && could_move {
             core.begin_section_now();
             self.moves.postpone(self.now.boot_ms + 2 * COMMIT_LATE_MS);
