@@ -119,7 +119,8 @@ cluster_jobs_for() {
 # shellcheck disable=SC2016 # The inner shell expands its arguments.
 step "build" bash -c 'scripts/build-tests.sh "${@:2}" >"$1"' - "$work/programs" ${pattern:+"$pattern"} || finish
 clusters=$(awk -F '\t' '$1 == "tests: test clusters" { print $3 }' "$work/programs")
-grep --invert-match '^tests: test clusters' "$work/programs" >"$work/unit"
+grep '^simulation: test ' "$work/programs" >"$work/simulation"
+grep --invert-match --extended-regexp '^(tests: test clusters|simulation: test )' "$work/programs" >"$work/unit"
 
 # Prints the names of a program's tests that contain the pattern, without the ignored ones.
 tests_in() {
@@ -156,7 +157,11 @@ fi
 grep --line-regexp --fixed-strings --invert-match --file "$work/exclusive" "$work/selected" | cluster_jobs_for >"$work/shared"
 grep --line-regexp --fixed-strings --file "$work/exclusive" "$work/selected" | cluster_jobs_for >"$work/alone"
 
-step "unit and property tests, simulations, the fuzz corpus" scripts/run-tests.sh 1 "$work/unit"
+# The simulation has its own clock, so it can use whatever processor time the other tests leave.
+# shellcheck disable=SC2016 # The inner shell expands its arguments.
+step "unit and property tests, simulations, the fuzz corpus" bash -c \
+    'nice -n 19 scripts/run-tests.sh 1 "$1" & scripts/run-tests.sh 1 "$2"; status=$?; wait "$!" && exit "$status"' \
+    - "$work/simulation" "$work/unit"
 step "examples in the API documentation" cargo test --profile "$HOLDFAST_PROFILE" --locked --workspace --doc
 if [[ $scope == all ]]; then
     # Otherwise each test on booted machines builds its own.
