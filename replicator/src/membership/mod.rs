@@ -205,6 +205,20 @@ mod tests {
     }
 
     #[test]
+    fn an_empty_node_can_move_only_itself_and_only_while_the_cluster_serves_without_it() {
+        let moved = NodeStatus {
+            applied: 0,
+            ..status(members(6, "10.0.0.9"))
+        };
+        let mut known = without(healthy(), N3);
+        assert_eq!(known.adoption(N3, &moved), Some(Adoption::Later));
+        assert_eq!(healthy().adoption(N3, &moved), None, "another machine is connected");
+        assert_eq!(without(healthy(), N2).adoption(N2, &moved), None);
+        known.active = None;
+        assert_eq!(known.adoption(N3, &moved), None);
+    }
+
+    #[test]
     fn a_resync_waits_until_the_third_node_has_the_same_addresses() {
         let mut known = healthy();
         assert_eq!(known.permits_resync(N3), Ok(()));

@@ -42,13 +42,14 @@ pub enum Spread {
 
 impl Snapshot {
     /// Whether to adopt the membership in a peer's status. An empty store may be what is left of a node that went its
-    /// own way, so it does not overrule a node with data, and follows those that are in service.
+    /// own way, so it follows those that are in service. It can tell a node with data only of its own move, and only
+    /// while the cluster serves without it.
     pub fn adoption(&self, from: NodeId, status: &NodeStatus) -> Option<Adoption> {
         let theirs = status.members.as_ref()?;
         let later = (theirs.revision > self.members.revision).then_some(Adoption::Later);
         let serving = || later.or_else(|| self.has_others_elsewhere(theirs).then_some(Adoption::Serving));
         match (self.is_empty(), is_empty(status)) {
-            (false, true) => None,
+            (false, true) => later.filter(|_| self.has_only_moved(from, theirs) && self.serves_without(from)),
             // The peer may have been recovered by mistake.
             (true, false) if status.recovering => serving().filter(|_| self.is_undisputed(from, status)),
             (true, false) if !status.leader.is_empty() => serving(),
@@ -63,18 +64,30 @@ impl Snapshot {
         let is_outdated = |theirs: &Members| {
             theirs.revision < self.members.revision && theirs.nodes.get(at) != self.members.nodes.get(at)
         };
-        !self.is_empty() && status.members.as_ref().is_some_and(is_outdated)
+        status.members.as_ref().is_some_and(is_outdated)
     }
 
     /// Returns true if a status that node `from` has sent from this address may count like an answer. The caller is not
     /// at its configured address and could be a retired machine, so it may change nothing but its own address.
     pub fn accepts_announcement(&self, from: NodeId, source: &str, status: &NodeStatus) -> bool {
-        let theirs = status.members.as_ref().map_or(&[][..], |members| &members.nodes);
-        let is_allowed = |((node, ours), theirs): ((NodeId, &Member), &Member)| match node == from {
-            true => !ours.removed && !theirs.removed && theirs.address == source,
+        let is_allowed = |theirs: &Members| {
+            let mut rows = (1..).map(NodeId).zip(&theirs.nodes);
+            self.has_only_moved(from, theirs) && rows.any(|(node, row)| node == from && row.address == source)
+        };
+        from != self.id && status.members.as_ref().is_some_and(is_allowed)
+    }
+
+    /// Returns true if `theirs` differs from this node's membership at most in where `peer` listens.
+    fn has_only_moved(&self, peer: NodeId, theirs: &Members) -> bool {
+        let is_allowed = |((node, ours), theirs): ((NodeId, &Member), &Member)| match node == peer {
+            true => !ours.removed && !theirs.removed,
             false => ours == theirs,
         };
-        from != self.id && theirs.len() == self.members.nodes.len() && self.nodes().zip(theirs).all(is_allowed)
+        theirs.nodes.len() == self.members.nodes.len() && self.nodes().zip(&theirs.nodes).all(is_allowed)
+    }
+
+    fn serves_without(&self, peer: NodeId) -> bool {
+        self.active.is_some_and(|active| active != peer) && !self.is_connected(peer)
     }
 
     /// True if the third node is known to be silent, to be empty, or to have the same file system as `from`.

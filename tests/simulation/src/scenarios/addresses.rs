@@ -69,3 +69,15 @@ pub fn a_move_outlasts_the_disk_of_the_only_peer_that_knew(world: &mut World) {
     world.replace_disk(active);
     world.judge.addresses = Some(members);
 }
+
+/// No peer has heard of the move, so only the empty node's own file has its address.
+pub fn a_node_moves_itself_and_loses_its_store(world: &mut World) {
+    let active = settle(world);
+    let (moved, _) = world.others(active);
+    let members = world.move_node(moved, moved).expect("the cluster is healthy");
+    world.cut_power(moved);
+    world.replace_disk(moved);
+    world.judge.addresses = Some(members);
+    world.boot(moved);
+    settle(world);
+}

@@ -117,4 +117,5 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     history::a_leader_that_is_reverted_with_its_memory_is_left_out,
     history::two_nodes_that_are_reverted_with_their_memory_leave_the_third_alone,
     history::a_resynced_node_accepts_the_stores_of_its_new_history,
+    addresses::a_node_moves_itself_and_loses_its_store,
 ];
