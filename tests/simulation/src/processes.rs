@@ -26,6 +26,7 @@ impl World {
                 machine.disk.forget_harm();
                 if machine.replica().is_some() {
                     self.fork_if_forgotten(id);
+                    self.fork_if_only_backups_remain(id);
                 }
                 let machine = &mut self.machines[id as usize - 1];
                 let order = &self.judge.timelines[machine.timeline].order;

@@ -4,11 +4,13 @@ use super::clock::SECOND;
 use super::disk::FaultyDisk;
 use super::machine::Machine;
 use super::plan::Kind;
+use super::promises::on;
 use super::random::Random;
 use super::store_id_file::StoreIdFile;
 use super::world::{What, Whom, World};
 use holdfast_proto::control::Orders;
 use holdfast_storage::meta::sim::SimMeta;
+use holdfast_storage::types::Term;
 
 /// The machine is off for this long before it is reverted, so that its last messages have arrived.
 const OFF_US: u64 = 2 * SECOND;
@@ -95,8 +97,27 @@ impl World {
         (machine.applied_before, machine.given_up, machine.may_have_forgotten) = (0, 0, true);
         machine.stored.clear();
         self.enter(id, image.timeline);
+        let has_store = on(image.timeline, &self.machines).any(|other| other.id != id && !other.is_blank);
+        self.timeline_mut(id).is_lost |= !has_store;
         self.process_or_disk_is_gone();
         self.struck(Kind::Revert);
         self.tell(&format!("n{id} is reverted to its snapshot"));
+    }
+
+    /// Call this when a replica has started. Two backups of a lost timeline continue from the newer of their logs.
+    pub(super) fn fork_if_only_backups_remain(&mut self, id: u64) {
+        let running = on(self.machines[id as usize - 1].timeline, &self.machines);
+        let running = running.filter(|machine| !machine.is_blank && machine.replica().is_some());
+        let ids = Vec::from_iter(running.map(|machine| machine.id));
+        if !self.timeline(id).is_lost || ids.len() < 2 {
+            return;
+        }
+        let cores = ids.iter().map(|id| self.replica(*id).core());
+        let newest = cores.max_by_key(|core| (core.term_at(core.last()), core.last()));
+        let newest = newest.expect("two are running");
+        let last = newest.last();
+        let kept = self.shared_with_log(id, last, |index| newest.term_at(index).map(Term));
+        self.fork(&ids, kept, false);
+        self.timeline_mut(id).order.forget_proposals_after(last);
     }
 }

@@ -141,7 +141,7 @@ impl World {
     }
 
     /// Returns the last entry of a machine's timeline that its log, which ends at `last`, has too.
-    fn shared_with_log(&self, id: u64, last: u64, term_at: impl Fn(u64) -> Option<Term>) -> u64 {
+    pub(super) fn shared_with_log(&self, id: u64, last: u64, term_at: impl Fn(u64) -> Option<Term>) -> u64 {
         let order = &self.timeline(id).order;
         let is_shared = |index: &u64| term_at(*index).is_none_or(|term| Some(term.0) == order.term(*index));
         (1..=last.min(order.last())).rev().find(is_shared).unwrap_or(0)

@@ -7,7 +7,7 @@ const SAMPLE: u64 = 220;
 
 /// Found more in memory than a short log holds, nodes that nobody could copy a store from, and faults of the simulation itself. Seeds from before faults were drawn as they are now show
 /// nothing of what they found, and are gone.
-const KNOWN: [u64; 25] = [
+const KNOWN: [u64; 27] = [
     219,
     316,
     393,
@@ -23,6 +23,8 @@ const KNOWN: [u64; 25] = [
     7_910_763,
     7_911_041,
     7_911_204,
+    9_200_682,
+    9_201_751,
     40_004_883,
     70_000_492,
     90_002_914,

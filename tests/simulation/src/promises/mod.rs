@@ -31,7 +31,7 @@ pub use one_order::OneOrder;
 pub use received_stays::ReceivedStays;
 pub use replicas_agree::ReplicasAgree;
 pub use rot_is_not_served::Rot;
-pub use timeline::{ONE_HISTORY, Timeline};
+pub use timeline::{ONE_HISTORY, Timeline, on};
 
 use super::world::World;
 use holdfast_proto::control::Members;
@@ -93,9 +93,7 @@ impl World {
         let bounded = memory_is_bounded::check(&self.machines);
         self.judge.judge(now_us, "memory is bounded", bounded);
         for number in 0..self.judge.timelines.len() {
-            let (timeline, machines) = (&mut self.judge.timelines[number], || {
-                timeline::on(number, &self.machines)
-            });
+            let (timeline, machines) = (&mut self.judge.timelines[number], || on(number, &self.machines));
             let verdicts = [
                 (
                     "only the operator suspends the quorum",

@@ -2,7 +2,7 @@
 //!
 //! - An operator recovers a store by force. Only the entries that its log lacks may be lost.
 //! - A machine is restored from a backup of its recovery, or its disk loses writes. Two machines are restored at once.
-//!   Only the entries that their logs lack may be lost.
+//!   Two machines are restored after all stores of their timeline are gone. Only the entries that their logs lack may be lost.
 //! - An operator confirms an empty file system, or two stores are emptied before their nodes have recorded that there is one.
 //!
 //! The machine then starts a timeline of its own. The stores of the previous one must keep what they have committed.
@@ -22,6 +22,8 @@ pub struct Timeline {
     pub family: usize,
     /// The timeline from which it was forked, and when.
     pub parent: Option<(usize, u64)>,
+    /// True once none of its stores was left, so that only backups have its entries.
+    pub is_lost: bool,
     pub consensus: Consensus,
     pub alone: Alone,
     pub order: OneOrder,
