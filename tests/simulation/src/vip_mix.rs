@@ -12,6 +12,8 @@ pub struct VipMix {
     pub ungated_agents: u64,
     /// Whether gates are lost at random times. That removes the VIP for a moment, so scenarios leave it out.
     pub has_flaky_gates: bool,
+    /// Whether some of the agents without a gate are of an older release.
+    pub has_older_agents: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,6 +36,7 @@ impl VipMix {
             older_daemons,
             ungated_agents,
             has_flaky_gates: true,
+            has_older_agents: true,
         }
     }
 
@@ -44,6 +47,7 @@ impl VipMix {
         }
         match random.one_of(&[AgentKind::Ungated, AgentKind::Flaky, AgentKind::Older]) {
             AgentKind::Flaky if !self.has_flaky_gates => AgentKind::Ungated,
+            AgentKind::Older if !self.has_older_agents => AgentKind::Ungated,
             kind => kind,
         }
     }

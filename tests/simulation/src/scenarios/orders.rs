@@ -71,6 +71,8 @@ pub fn a_pin_holds_until_the_agent_is_lost(world: &mut World) {
 }
 
 pub fn a_new_agent_knows_the_failures_and_the_due_orders(world: &mut World) {
+    // A release without gates has no records either, and cannot take over a PBX whose lease relies on a gate.
+    world.vip_mix.has_older_agents = false;
     let (failed, ..) = world.serve_with_register();
     world.break_pbx(failed);
     let active = world.expect_successor(failed);
