@@ -18,6 +18,7 @@ use crate::administration::survivor::{serve_alone, wait_quorum};
 use crate::common::skip::skip;
 use crate::common::watch::{TEST_LIMIT, watch};
 use crate::common::{PATIENCE, assert_all_run, assert_same, content, holds_vip, ready, stop, wait_other, write_synced};
+use crate::replication::copies::lose_store;
 
 /// Starts a lab with that release's own `holdfast-lab`, because its daemons refuse newer configuration keys.
 fn old_lab(binaries: &Path) -> Lab {
@@ -96,6 +97,27 @@ fn a_rolling_upgrade_with_failovers_keeps_everything_that_was_acknowledged() {
     assert_run_from(&nodes, &new);
     let check = nodes[0].exec_within(&["holdfast", "check"], TEST_LIMIT).unwrap();
     assert!(check.status.success(), "{check:?}");
+}
+
+#[test]
+fn each_release_resyncs_an_empty_node_of_the_other() {
+    let Some(old) = std::env::var_os("HOLDFAST_UPGRADE_FROM").map(PathBuf::from) else {
+        return skip("the upgrade needs an earlier release (`make upgrade-test FROM=COMMIT`)");
+    };
+    let lab = old_lab(&old);
+    let workload = Workload::start(&lab);
+    let mut nodes = lab.nodes().to_vec();
+    switch_to(&lab, &nodes[1]);
+    nodes[0] = upgrade(&lab, &nodes[0], &find_binaries(None).unwrap());
+    for (source, receiver) in [(&nodes[1], &nodes[0]), (&nodes[0], &nodes[1])] {
+        switch_to(&lab, source);
+        workload.wait_progress();
+        lose_store(receiver);
+        receiver.start().unwrap();
+        ready(&lab);
+        assert_same(&lab);
+    }
+    workload.verify(&lab);
 }
 
 #[test]
