@@ -11,6 +11,9 @@ pub trait Saver: Send {
 
     /// Returns the newest revision that is on stable storage, or zero.
     fn saved(&self) -> u64;
+
+    /// Waits until the last revision is saved or has failed. Nothing is saved afterwards.
+    fn close(&mut self) {}
 }
 
 /// Without a saver, the ids are kept in memory only.
@@ -211,11 +214,16 @@ impl StoreIds {
         self.write_down(peer);
     }
 
-    /// Does what `discount` does for both peers.
-    pub(crate) fn discount_all(&mut self) {
+    /// Does what `discount` does for both peers, and waits for the disk. Returns false if the result was not saved.
+    #[must_use]
+    pub(crate) fn discount_all(mut self) -> bool {
         for peer in Vec::from_iter(self.known.keys().copied()) {
             self.discount(peer);
         }
+        self.saver.is_none_or(|mut saver| {
+            saver.close();
+            saver.saved() >= self.revision
+        })
     }
 
     pub fn is_strange(&self, peer: u64) -> bool {
@@ -253,7 +261,11 @@ mod tests {
     fn any_resynced_store_replaces_a_discounted_one_but_a_new_disk_does_not() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("peers"), "2 aa 70\n3 bb 80\n").unwrap();
-        StoreIds::load(directory.path()).unwrap().discount_all();
+        let in_the_way = directory.path().join("peers.new");
+        std::fs::create_dir(&in_the_way).unwrap();
+        assert!(!StoreIds::load(directory.path()).unwrap().discount_all());
+        std::fs::remove_dir(&in_the_way).unwrap();
+        assert!(StoreIds::load(directory.path()).unwrap().discount_all());
         let mut ids = StoreIds::load(directory.path()).unwrap();
         assert!(!ids.accepts(2, "new", 0) && !ids.accepts(3, "new", 0));
         assert!(ids.accepts(2, "cc", 9) && ids.accepts(3, "dd", 9));

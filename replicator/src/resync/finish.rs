@@ -13,15 +13,18 @@ use holdfast_storage::store::identity::Identity;
 /// peers in another one, and would otherwise ignore even its source as an outdated store.
 pub fn finish<D: Disk, M: Meta>(
     target: Target<D, M>,
-    mut store_ids: StoreIds,
+    store_ids: StoreIds,
     identity: &Identity,
     store: [u8; 16],
     joint: Joint,
 ) -> Result<Identity, StoreError> {
-    if target.has_new_history()? {
-        store_ids.discount_all();
+    // After a failure or a crash here the store is still marked, so the next start repeats this.
+    if target.has_new_history()? && !store_ids.discount_all() {
+        return Err(StoreError::Disk {
+            what: "writing",
+            path: "peers".into(),
+            source: std::io::Error::other("the previous warning in the log has the cause"),
+        });
     }
-    // This waits for the file. After a crash before that, the resync ends once more.
-    drop(store_ids);
     target.finish(identity, store, joint)
 }

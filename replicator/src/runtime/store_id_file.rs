@@ -58,15 +58,18 @@ impl Saver for FileSaver {
     fn saved(&self) -> u64 {
         self.saved.load(Ordering::Acquire)
     }
-}
 
-/// Waits until the last revision is written.
-impl Drop for FileSaver {
-    fn drop(&mut self) {
+    fn close(&mut self) {
         self.revisions = None;
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
+    }
+}
+
+impl Drop for FileSaver {
+    fn drop(&mut self) {
+        self.close();
     }
 }
 
