@@ -42,8 +42,8 @@ pub enum Spread {
 
 impl Snapshot {
     /// Whether to adopt the membership in a peer's status. An empty store may be what is left of a node that went its
-    /// own way, so it follows those that are in service. It can tell a node with data only of its own move, and only
-    /// while the cluster serves without it.
+    /// own way, so it follows those that are in service. A node with data adopts only an empty node's own move, and
+    /// only while the cluster serves without that node.
     pub fn adoption(&self, from: NodeId, status: &NodeStatus) -> Option<Adoption> {
         let theirs = status.members.as_ref()?;
         let later = (theirs.revision > self.members.revision).then_some(Adoption::Later);

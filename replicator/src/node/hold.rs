@@ -82,6 +82,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let could_move = has_role && do_peers_suffice;
         if !std::mem::replace(&mut stall.could_move, could_move) && could_move {
             core.begin_section_now();
+            // That is long enough for the entry to be committed, or to count as late below.
             self.moves.postpone(self.now.boot_ms + 2 * COMMIT_LATE_MS);
         }
         // The disks of a shared array do not all return at the same moment.

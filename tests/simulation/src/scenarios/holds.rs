@@ -88,7 +88,7 @@ pub fn the_pbx_is_held_while_both_standbys_are_down_or_all_nodes_pause(world: &m
 }
 
 /// The active node's disk is the last to return. In two of three runs it also stalls first, and the standbys have nothing
-/// left to write when theirs do. In one of those, a standby is trusted again after an earlier stall only meanwhile.
+/// left to write when theirs do. In one of those, a standby is still recovering from an earlier stall then.
 pub fn a_stall_of_all_disks_is_held_and_forgiven(world: &mut World) {
     let active = world.serve_with_hold();
     let variant = world.options.seed / SCENARIOS.len() as u64 % 3;
