@@ -11,7 +11,7 @@ scripts_of() {
         if [[ $file == *."$suffix" ]] || head --lines=1 "$file" | grep --quiet --text --extended-regexp "^#!.*[/ ]($interpreter)\$"; then
             echo "$file"
         fi
-    done < <(find . \( -name .git -o -name target -o -path ./fuzz/corpus -o -path ./lab \) -prune \
+    done < <(find . \( -name .git -o -name target -o -path ./tests/fuzz/corpus -o -path ./lab \) -prune \
         -o -type f ! -name '*.rs' -printf '%P\n' | grep --invert-match --line-regexp --fixed-strings --file scripts/lint-exempt.txt)
 }
 
@@ -26,12 +26,12 @@ if_installed() {
 
 echo "check: rustfmt"
 cargo fmt --check
-cargo fmt --check --manifest-path fuzz/Cargo.toml
+cargo fmt --check --manifest-path tests/fuzz/Cargo.toml
 echo "check: clippy"
 scripts/rocksdb.sh
 cargo clippy --locked --workspace --all-targets -- -D warnings
 echo "check: the fuzz targets compile"
-RUSTFLAGS="--cfg fuzzing" cargo check --locked --manifest-path fuzz/Cargo.toml --target-dir "$CARGO_TARGET_DIR/fuzz"
+RUSTFLAGS="--cfg fuzzing" cargo check --locked --manifest-path tests/fuzz/Cargo.toml --target-dir "$CARGO_TARGET_DIR/fuzz"
 
 # `make kernel` and the builds of other commits run programs outside the tree that they were compiled in.
 echo "check: no program has the checkout's path compiled in"

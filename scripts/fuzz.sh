@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Fuzzes every decoder of bytes from a disk or a peer: each target of fuzz/fuzz_targets for SECONDS_EACH seconds, as many side by side
+# Fuzzes every decoder of bytes from a disk or a peer: each target of tests/fuzz/fuzz_targets for SECONDS_EACH seconds, as many side by side
 # as there are processors. Ends with a table; fails if anything was found. Any stable toolchain does, no root.
 #   TARGET=name       that one alone
 #   INPUT=file        with TARGET: that input once, to see again what was found
 #   SEED=n            begins with the corpus alone, and tries the same inputs each time, as far as the time reaches
 #   BUILD=1           builds the targets and runs none
 #   TIMEOUT=seconds   that one input may take: 10, more on a machine that does other things meanwhile
-#   KEEP=1            afterwards: what reached new code goes into fuzz/corpus, as few inputs as do it
-# A found input is kept in fuzz/artifacts/TARGET. Once mended it belongs into fuzz/corpus/TARGET, where each crate's tests try it.
+#   KEEP=1            afterwards: what reached new code goes into tests/fuzz/corpus, as few inputs as do it
+# A found input is kept in tests/fuzz/artifacts/TARGET. Once mended it belongs into tests/fuzz/corpus/TARGET, where each crate's tests try it.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/env.sh
@@ -24,9 +24,9 @@ trap 'rm -rf "$logs"' EXIT
 
 if [[ -n ${TARGET:-} ]]; then
     names=("$TARGET")
-    [[ -e fuzz/fuzz_targets/$TARGET.rs ]] || { echo "fuzz: there is no target $TARGET in fuzz/fuzz_targets" >&2; exit 1; }
+    [[ -e tests/fuzz/fuzz_targets/$TARGET.rs ]] || { echo "fuzz: there is no target $TARGET in tests/fuzz/fuzz_targets" >&2; exit 1; }
 else
-    names=($(basename --suffix=.rs --multiple fuzz/fuzz_targets/*.rs))
+    names=($(basename --suffix=.rs --multiple tests/fuzz/fuzz_targets/*.rs))
 fi
 
 # As `cargo fuzz build` does it, but for the sanitizer, which needs a nightly toolchain: nothing here is unsafe code. With --target,
@@ -34,7 +34,7 @@ fi
 RUSTFLAGS="--cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
 -Cllvm-args=-sanitizer-coverage-trace-compares" \
-    cargo build --manifest-path fuzz/Cargo.toml --release --locked --target "$host" ${TARGET:+--bin "$TARGET"}
+    cargo build --manifest-path tests/fuzz/Cargo.toml --release --locked --target "$host" ${TARGET:+--bin "$TARGET"}
 
 [[ -z ${BUILD:-} ]] || exit 0
 
@@ -43,7 +43,7 @@ run() {
     local name=$1
     shift
     "$binaries/$name" -timeout="${TIMEOUT:-10}" -rss_limit_mb=1024 -malloc_limit_mb=256 -print_final_stats=1 \
-        -artifact_prefix="fuzz/artifacts/$name/" "$@"
+        -artifact_prefix="tests/fuzz/artifacts/$name/" "$@"
 }
 
 if [[ -n ${INPUT:-} ]]; then
@@ -53,9 +53,9 @@ fi
 
 fuzz() {
     local name=$1
-    mkdir --parents "$work/$name" "fuzz/artifacts/$name"
+    mkdir --parents "$work/$name" "tests/fuzz/artifacts/$name"
     local status=0
-    run "$name" -max_total_time="$each" -seed="${SEED:-0}" "$work/$name" "fuzz/corpus/$name" >"$logs/$name" 2>&1 || status=$?
+    run "$name" -max_total_time="$each" -seed="${SEED:-0}" "$work/$name" "tests/fuzz/corpus/$name" >"$logs/$name" 2>&1 || status=$?
     echo "$status" >"$logs/$name.status"
 }
 
@@ -94,7 +94,7 @@ for name in "${names[@]}"; do
 done
 if [[ -n ${KEEP:-} ]]; then
     for name in "${names[@]}"; do
-        run "$name" -set_cover_merge=1 -use_counters=0 "fuzz/corpus/$name" "$work/$name" >"$logs/$name" 2>&1 || tail -n 5 "$logs/$name"
+        run "$name" -set_cover_merge=1 -use_counters=0 "tests/fuzz/corpus/$name" "$work/$name" >"$logs/$name" 2>&1 || tail -n 5 "$logs/$name"
     done
 fi
 echo "$((${#names[@]} - found)) of ${#names[@]} targets found nothing in $each s each"

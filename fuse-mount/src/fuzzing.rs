@@ -1,11 +1,11 @@
-//! The kernel's table of mounts, for `fuzz/`: other programs choose what stands in it. Not there in any other build.
+//! The kernel's table of mounts, for `tests/fuzz/`: other programs choose what stands in it. Not there in any other build.
 
 use crate::lifecycle::mount_table::{self, Entry};
 
 /// What one input is given to.
 pub type Target = fn(&[u8]);
 
-/// With the names that they have in `fuzz/`.
+/// With the names that they have in `tests/fuzz/`.
 pub const TARGETS: [(&str, Target); 1] = [("mounts", mounts)];
 
 pub fn mounts(data: &[u8]) {
@@ -26,7 +26,7 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 #[cfg(test)]
-#[path = "../../fuzz/src/kept.rs"]
+#[path = "../../tests/fuzz/src/kept.rs"]
 mod kept;
 
 #[cfg(test)]
@@ -37,7 +37,7 @@ fn every_kept_input_is_read_or_left() {
 
 #[cfg(test)]
 #[test]
-#[ignore = "writes fuzz/corpus: for a format that has changed"]
+#[ignore = "writes tests/fuzz/corpus: for a format that has changed"]
 fn real_encodings_are_written() {
     kept::write(&seeds());
 }

@@ -1,4 +1,4 @@
-//! The targets in `fuzz/` for input from a peer. No input may cause a panic. It is either refused or decoded
+//! The targets in `tests/fuzz/` for input from a peer. No input may cause a panic. It is either refused or decoded
 //! faithfully, and a decoded value survives encoding and decoding again. Only test and fuzz builds include this module.
 
 use crate::node::decode_result;
@@ -19,7 +19,7 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 /// A function that takes one fuzz input.
 pub type Target = fn(&[u8]);
 
-/// The targets, with their names in `fuzz/`.
+/// The targets, with their names in `tests/fuzz/`.
 pub const TARGETS: [(&str, Target); 5] = [
     ("consensus", consensus),
     ("greeting", greeting),
@@ -292,12 +292,12 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
             0, 0, 5, 0, 3, 0, 0, 0, 0, 0, 0, 1, 3, 4, 0, 1, 1, 0, 5, 4, 3, 0, 0, 1, 0, 0, 0, 0, 5, 5, 0, 0, 3,
         ],
     ));
-    all.push(("subject", include_bytes!("../../fuzz/seeds/subject.der").to_vec()));
+    all.push(("subject", include_bytes!("../../tests/fuzz/seeds/subject.der").to_vec()));
     all
 }
 
 #[cfg(test)]
-#[path = "../../fuzz/src/kept.rs"]
+#[path = "../../tests/fuzz/src/kept.rs"]
 mod kept;
 
 #[cfg(test)]
@@ -308,7 +308,7 @@ fn every_kept_input_is_decoded_or_refused() {
 
 #[cfg(test)]
 #[test]
-#[ignore = "writes fuzz/corpus: for a format that has changed"]
+#[ignore = "writes tests/fuzz/corpus: for a format that has changed"]
 fn real_encodings_are_written() {
     kept::write(&seeds());
 }

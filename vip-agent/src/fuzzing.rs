@@ -1,4 +1,4 @@
-//! Frames that anybody on the network can send, for `fuzz/`. Not there in any other build.
+//! Frames that anybody on the network can send, for `tests/fuzz/`. Not there in any other build.
 
 use crate::address::frames::{self, Mac};
 use crate::address::neighbours::claimant;
@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv6Addr};
 /// What one input is given to.
 pub type Target = fn(&[u8]);
 
-/// With the names that they have in `fuzz/`.
+/// With the names that they have in `tests/fuzz/`.
 pub const TARGETS: [(&str, Target); 1] = [("neighbour", neighbour)];
 
 const VIP: [u8; 4] = [10, 0, 0, 9];
@@ -37,7 +37,7 @@ pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 #[cfg(test)]
-#[path = "../../fuzz/src/kept.rs"]
+#[path = "../../tests/fuzz/src/kept.rs"]
 mod kept;
 
 #[cfg(test)]
@@ -48,7 +48,7 @@ fn every_kept_frame_is_understood_or_not() {
 
 #[cfg(test)]
 #[test]
-#[ignore = "writes fuzz/corpus: for a format that has changed"]
+#[ignore = "writes tests/fuzz/corpus: for a format that has changed"]
 fn real_encodings_are_written() {
     kept::write(&seeds());
 }

@@ -1,4 +1,4 @@
-//! Every decoder of this crate that reads bytes from a disk or from a peer, for `fuzz/`: no panic, and what was decoded and is
+//! Every decoder of this crate that reads bytes from a disk or from a peer, for `tests/fuzz/`: no panic, and what was decoded and is
 //! encoded again gives the same value. Not there in any other build.
 
 mod apply;
@@ -21,7 +21,7 @@ pub use text::{checkpoint, identity, marks};
 /// What one input is given to.
 pub type Target = fn(&[u8]);
 
-/// With the names that they have in `fuzz/`.
+/// With the names that they have in `tests/fuzz/`.
 pub const TARGETS: [(&str, Target); 9] = [
     ("apply", apply),
     ("checkpoint", checkpoint),
@@ -107,7 +107,7 @@ impl<'a> Input<'a> {
 }
 
 #[cfg(test)]
-#[path = "../../../fuzz/src/kept.rs"]
+#[path = "../../../tests/fuzz/src/kept.rs"]
 mod kept;
 
 #[cfg(test)]
@@ -118,7 +118,7 @@ fn every_kept_input_is_decoded_or_refused() {
 
 #[cfg(test)]
 #[test]
-#[ignore = "writes fuzz/corpus: for a format that has changed"]
+#[ignore = "writes tests/fuzz/corpus: for a format that has changed"]
 fn real_encodings_are_written() {
     kept::write(&seeds());
 }

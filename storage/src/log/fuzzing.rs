@@ -1,4 +1,4 @@
-//! The log's own decoders, for `fuzz/`: a batch, and a whole log made of anything.
+//! The log's own decoders, for `tests/fuzz/`: a batch, and a whole log made of anything.
 
 use super::format::{self, DESCRIPTION, HEADER, Header, NoHeader, Record};
 use super::segments::segment_path;

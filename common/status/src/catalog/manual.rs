@@ -1,0 +1,71 @@
+//! Renders the kinds of problems for the manual, and the manual's links for a terminal.
+
+use super::{Kind, Topic};
+
+const PAGE: &str = "troubleshooting.md";
+const HEADING: &str = "\n## Problem ids\n";
+const SECTIONS: [(Topic, &str); 6] = [
+    (Topic::Roles, "Quorum and roles"),
+    (Topic::Network, "Network and replication"),
+    (Topic::Data, "Mount, disks and data"),
+    (Topic::Vip, "VIP"),
+    (Topic::Pbx, "PBX"),
+    (Topic::Host, "Configuration and host"),
+];
+
+/// Returns the troubleshooting page with a current list of problems, or `None` if it lacks that section.
+pub fn with_problem_list(page: &str) -> Option<String> {
+    let (before, rest) = page.split_once(HEADING)?;
+    let mut page = format!(
+        "{before}{HEADING}\n<!-- `make docs` generates this section from common/status/src/catalog/kinds.rs. -->\n"
+    );
+    for (topic, title) in SECTIONS {
+        page += &format!("\n### {title}\n\n| Id | Meaning | Action |\n|---|---|---|\n");
+        for row in Kind::ALL
+            .iter()
+            .map(|kind| kind.description())
+            .filter(|row| row.topic == topic)
+        {
+            let [text, advice] = [row.text, row.advice].map(|cell| cell.replace('|', "\\|"));
+            page += &format!("| `{}` | {text} | {advice} |\n", row.id);
+        }
+    }
+    Some(page + &rest[rest.find("\n## ")?..])
+}
+
+/// Turns each `[text](page.md#section)` into `text (docs/page.md#section)`.
+pub(super) fn without_links(mut markdown: &str) -> String {
+    let mut plain = String::new();
+    while let Some((before, target)) = markdown.split_once("](") {
+        // The link's text may be the name of a section, such as `[web]` in backticks.
+        let start = before.rmatch_indices('[').find(|(at, _)| !before[..*at].ends_with('`'));
+        let Some((start, _)) = start else { break };
+        plain.extend([
+            &before[..start],
+            &before[start + 1..],
+            " (docs/",
+            if target.starts_with('#') { PAGE } else { "" },
+        ]);
+        markdown = target;
+    }
+    plain + markdown
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_has_the_current_list() {
+        let page = std::fs::read_to_string(format!("../../docs/{PAGE}")).unwrap();
+        assert!(with_problem_list(&page).unwrap() == page, "run `make docs`");
+    }
+
+    #[test]
+    fn links_become_paths() {
+        assert_eq!(
+            without_links("Set `[a]`, see [`[web]`](c.md#web) or [this](#that)."),
+            "Set `[a]`, see `[web]` (docs/c.md#web) or this (docs/troubleshooting.md#that)."
+        );
+    }
+}

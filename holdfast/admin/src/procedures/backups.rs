@@ -1,0 +1,301 @@
+//! `holdfast backup setup`: gives all nodes the settings of the backup job, and makes the first backup. It interrupts nothing.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use holdfast_beneath::RootedPath;
+use holdfast_config::{Config, text};
+use holdfast_host::SETTINGS_FILE;
+use holdfast_host::backups::{PASSWORD_FILE, assignment, keep_password, restic};
+use holdfast_host::migration::binds;
+use holdfast_proto::setup::BackupSettings;
+use holdfast_proto::setup::backup_settings::Stage;
+use serde::{Deserialize, Serialize};
+
+use super::session::Session;
+use super::{Context, Ended, live};
+use crate::backup::Repository;
+use crate::client::block_on;
+use crate::escape;
+use crate::nodes::Nodes;
+use crate::outcome::State;
+use crate::runner::{Action, Check, Procedure, Step};
+
+pub const NAME: &str = "backup";
+const TEMPLATE: &str = include_str!("../../../../deploy/backup/backup.env");
+/// The variables of restic's back ends, which are taken from the operator's environment.
+const INHERITED: [&str; 9] = [
+    "AWS_",
+    "AZURE_",
+    "B2_",
+    "GOOGLE_",
+    "OS_",
+    "RCLONE_",
+    "RESTIC_CA",
+    "RESTIC_REST_",
+    "ST_",
+];
+const HOUR_S: u64 = 3600;
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Job {
+    text: String,
+    password: String,
+    every_s: u64,
+}
+
+/// All nodes must start the job at the same moments, so the interval divides the hour or the day.
+pub fn calendar(every_s: u64) -> Option<String> {
+    match every_s {
+        600 | 720 | 900 | 1200 | 1800 => Some(format!("*-*-* *:00/{}:00 UTC", every_s / 60)),
+        86_400 => Some("*-*-* 02:30:00 UTC".to_owned()),
+        _ => [1, 2, 3, 4, 6, 8, 12]
+            .iter()
+            .find(|hours| *hours * HOUR_S == every_s)
+            .map(|hours| format!("*-*-* 00/{hours}:30:00 UTC")),
+    }
+}
+
+fn is_replaced(name: &str) -> bool {
+    name.starts_with("RESTIC_REPOSITORY") || name.starts_with("RESTIC_PASSWORD")
+}
+
+/// The timer's job gets the settings from systemd, and a command gets them from the shell. Returns true if both read the line alike.
+fn is_portable(line: &str) -> bool {
+    let Some((name, value)) = line.split_once('=').filter(|_| !line.starts_with('#')) else {
+        return line.is_empty() || line.starts_with('#');
+    };
+    let within = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
+    let is_literal = match (within('\''), within('"')) {
+        (Some(text), _) => !text.contains('\''),
+        (_, Some(text)) => {
+            let rest = [r"\\", r"\$", r"\`", r#"\""#]
+                .iter()
+                .fold(text.to_owned(), |rest, it| rest.replace(it, ""));
+            !rest.contains(['$', '`', '"'])
+        }
+        _ => value
+            .chars()
+            .all(|it| it.is_alphanumeric() || "%+,-./:=@_".contains(it)),
+    };
+    is_literal && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_')
+}
+
+impl Job {
+    /// The other lines of this node's settings stay. Without any password, a new one is made.
+    pub fn new(config: &Config, repository: &str, password_file: Option<&Path>, every_s: u64) -> Result<Self> {
+        let path = Path::new(repository.trim_start_matches("local:"));
+        ensure!(
+            path.is_absolute() || (repository.contains(':') && !repository.starts_with("local:")),
+            "expected an absolute path or an address of restic, such as sftp:backup@host:/srv/pbx; got {repository:?}"
+        );
+        ensure!(
+            !binds(&config.units)
+                .iter()
+                .chain([&config.mount.path, &config.store.path])
+                .any(|it| path.starts_with(it)),
+            "the repository must be outside the replicated data and the store"
+        );
+        let read = |file: &Path| text::read(file).with_context(|| format!("reading {}", escape::path(file)));
+        let [settings, own] = [SETTINGS_FILE, PASSWORD_FILE].map(|name| config.file.with_file_name(name));
+        let earlier = if settings.exists() {
+            read(&settings)?
+        } else {
+            TEMPLATE.to_owned()
+        };
+        let present =
+            Repository::with_settings(&earlier).with_context(|| format!("reading {}", escape::path(&settings)))?;
+        let named = present.setting("RESTIC_PASSWORD_FILE").filter(|_| settings.exists());
+        let own = named.map_or(own, Into::into);
+        let password = match (
+            password_file
+                .map(Path::to_owned)
+                .or(std::env::var_os("RESTIC_PASSWORD_FILE").map(Into::into)),
+            std::env::var("RESTIC_PASSWORD"),
+        ) {
+            (Some(file), _) => read(&file)?,
+            (None, Ok(password)) => password,
+            (None, _) if own.exists() => read(&own)?,
+            (None, _) => present
+                .setting("RESTIC_PASSWORD")
+                .unwrap_or_else(|| format!("{:032x}", rand::random::<u128>())),
+        };
+        ensure!(!password.trim().is_empty(), "the password is empty");
+        let all = std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+        let mut variables = Vec::from_iter(all.filter(|(name, _)| INHERITED.iter().any(|it| name.starts_with(it))));
+        variables.push(("RESTIC_REPOSITORY".to_owned(), repository.to_owned()));
+        let stays = |line: &&str| {
+            let name = line.split('=').next().unwrap_or_default();
+            !is_replaced(name) && variables.iter().all(|(other, _)| other != name)
+        };
+        let mut text = String::new();
+        let lines = earlier
+            .lines()
+            .map(|line| line.trim().trim_start_matches("export ").trim_start());
+        for (number, line) in (1..).zip(lines).filter(|(_, line)| stays(line)) {
+            ensure!(
+                is_portable(line),
+                "{}, line {number}: expected NAME='value', because systemd and the shell would read this line differently",
+                escape::path(&settings)
+            );
+            text.extend([line, "\n"]);
+        }
+        for (name, value) in &variables {
+            text += &assignment(name, value)?;
+        }
+        Ok(Self {
+            text,
+            password: password.trim().to_owned(),
+            every_s,
+        })
+    }
+
+    fn settings(&self, stage: Stage) -> BackupSettings {
+        BackupSettings {
+            stage: stage.into(),
+            text: self.text.clone(),
+            password: self.password.clone(),
+            calendar: calendar(self.every_s).unwrap_or_default(),
+        }
+    }
+
+    /// Returns the repository if it exists and the password opens it.
+    pub fn existing(&self) -> Result<Repository> {
+        restic(&self.settings(Stage::Test), &["cat", "config", "--no-lock"])?;
+        Repository::with_settings(&format!(
+            "unset RESTIC_REPOSITORY_FILE RESTIC_PASSWORD_FILE RESTIC_PASSWORD_COMMAND\n{}{}",
+            self.text,
+            assignment("RESTIC_PASSWORD", &self.password)?
+        ))
+    }
+
+    /// This takes the place of an unfinished setup, whose settings may have been wrong.
+    pub fn run(self, cx: &Context<'_>) -> Result<Ended> {
+        let config = cx.config()?;
+        let nodes = Vec::from_iter(members(&config).map(|node| (node, config.cluster.nodes[node].name.as_str())));
+        Session::open(cx, NAME)?.begin(procedure(&nodes), live::Job::Backups(self), Duration::ZERO, Vec::new())
+    }
+
+    pub(super) fn act(&self, cx: &Context<'_>, action: &Action) -> Result<()> {
+        let config = &cx.config()?;
+        let ask = |node, stage| {
+            let answer = block_on(Nodes(config).set_up_backups(node, self.settings(stage)))?;
+            if !answer.note.is_empty() {
+                cx.say(&format!("  {}: {}", Nodes(config).name(node), answer.note.trim_end()));
+            }
+            anyhow::Ok(answer.repository_id)
+        };
+        match action {
+            Action::TestRepository => {
+                if let Err(unopened) = self.existing() {
+                    let new = Some(config.file.with_file_name(PASSWORD_FILE)).filter(|it| !it.exists());
+                    keep_password(&config.file, &self.password)?;
+                    // restic refuses this for a repository that exists.
+                    restic(&self.settings(Stage::Test), &["init"]).map_err(|error| {
+                        // Nobody should keep a password that opens nothing.
+                        let _ = new.map(|file| RootedPath::anywhere(&file)?.remove_file());
+                        anyhow!("the repository can be neither opened nor created. If it exists, give its password with --password-file.\n{unopened:#}\n{error:#}")
+                    })?;
+                }
+                let ids = members(config)
+                    .map(|node| ask(node, Stage::Test))
+                    .collect::<Result<Vec<_>>>();
+                let ids = ids.context("root must reach the repository from every node, without a question")?;
+                ensure!(
+                    ids.iter().all(|id| *id == ids[0]),
+                    "the nodes find different repositories at that address. Mount the same share on each"
+                );
+                Ok(())
+            }
+            Action::InstallBackups(node) => ask(*node, Stage::Install).map(drop),
+            Action::ScheduleBackups(node) => ask(*node, Stage::Schedule).map(drop),
+            Action::BackUp => {
+                backup(cx, &["run"])?;
+                backup(
+                    cx,
+                    &["expect", &format!("{}s", (4 * self.every_s).clamp(HOUR_S, 36 * HOUR_S))],
+                )
+            }
+            _ => bail!("the setup of backups has no action {action:?}"),
+        }
+    }
+}
+
+/// Returns the nodes that have not been removed, this one first.
+fn members(config: &Config) -> impl Iterator<Item = usize> {
+    (0..3)
+        .map(|step| (config.this + step) % 3)
+        .filter(|node| !config.cluster.nodes[*node].removed)
+}
+
+/// Runs `holdfast backup` with the installed settings, whatever the operator's environment has.
+fn backup(cx: &Context<'_>, arguments: &[&str]) -> Result<()> {
+    let mut command = Command::new(holdfast_config::version::installed_path()?);
+    command
+        .arg("backup")
+        .args(arguments)
+        .arg("--config")
+        .arg(&cx.config_file)
+        .env_clear();
+    command.env("RESTIC_CACHE_DIR", "/var/cache/holdfast-backup");
+    let status = command
+        .envs(std::env::vars_os().filter(|(name, _)| !is_replaced(&name.to_string_lossy())))
+        .status()?;
+    ensure!(status.success(), "`holdfast backup {}` failed ({status})", arguments[0]);
+    Ok(())
+}
+
+pub(super) fn check(cx: &Context<'_>, check: &Check) -> Result<State> {
+    let Check::HasRestic(node) = check else {
+        bail!("the setup of backups has no check {check:?}")
+    };
+    block_on(Nodes(&cx.config()?).set_up_backups(*node, BackupSettings::default())).map(|_| State::MET)
+}
+
+pub(super) fn procedure(nodes: &[(usize, &str)]) -> Procedure {
+    let mut steps = vec![Step {
+        guards: nodes.iter().map(|(node, _)| Check::HasRestic(*node)).collect(),
+        ..Step::new("Testing the repository from each node", [Action::TestRepository])
+    }];
+    for (position, (node, name)) in nodes.iter().enumerate() {
+        steps.push(Step {
+            commits: (position == 0).then_some(Check::Always),
+            node: (position > 0).then_some(*node),
+            ..Step::new(
+                format!("Installing the settings and the timer on {name}"),
+                [Action::InstallBackups(*node), Action::ScheduleBackups(*node)],
+            )
+        });
+    }
+    steps.push(Step::new("Making the first backup", [Action::BackUp]));
+    Procedure::new("backup setup", &[Check::NoOtherProcedure], steps)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_lines_that_systemd_and_the_shell_read_alike_are_portable() {
+        let written = assignment("A", r#"\$ "`\"#).unwrap();
+        assert!(
+            TEMPLATE
+                .lines()
+                .chain(["A='$B c'", "A=", written.trim()])
+                .all(is_portable)
+        );
+        for line in [
+            "A=$B",
+            r#"A="\\$B""#,
+            "A=b c",
+            "A=b # c",
+            "A=~/b",
+            "export A=b",
+            ". /etc/keys",
+        ] {
+            assert!(!is_portable(line), "{line}");
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Entry points for `tests/fuzz/`: what peers send during checks, resyncs, repairs and membership changes, and the scrub's
+//! state file.
+
+use crate::check::fuzzing::compare;
+use crate::live::fuzzing::members;
+use crate::repair::fuzzing::{record, requests};
+use crate::resync::fuzzing::blocks;
+use holdfast_proto::{control, copy, repair};
+use prost::Message as _;
+
+/// Each is refused or made sense of, whichever question it is the answer to.
+pub fn answers(data: &[u8]) {
+    let Some((kind, data)) = data.split_first() else { return };
+    match kind {
+        0 => compare(data),
+        1 => blocks(data),
+        3 => members(data),
+        _ => requests(data),
+    }
+}
+
+pub fn scrub_record(data: &[u8]) {
+    record(data);
+}
+
+pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
+    let of = |kind: u8, bytes: &[u8]| ("answers", [&[kind], bytes].concat());
+    let blocks = copy::BlocksAnswer {
+        ino: 2,
+        first: 0,
+        sums: vec![0; 32].into(),
+        data: bytes::Bytes::new(),
+    };
+    let mend = repair::MendRequest {
+        as_of: 9,
+        blocks: vec![repair::BlockChange {
+            ino: 2,
+            number: 1,
+            damaged: true,
+            is: vec![1; 16].into(),
+            from: vec!["n2".into()],
+        }],
+        term: 5,
+        ..repair::MendRequest::default()
+    };
+    let member = |name: &str, address: &str| control::Member {
+        name: name.into(),
+        address: address.into(),
+        replication_port: 7400,
+        control_port: 7401,
+        removed: false,
+    };
+    let members = control::Members {
+        revision: 7,
+        nodes: vec![
+            member("n1", "10.0.0.1"),
+            member("n2", "fd00::2"),
+            member("n3", "10.0.0.3"),
+        ],
+    };
+    let record = br#"{"began_unix_ms":5,"ended_unix_ms":3,"next":"6200","keys":7,"bytes":4096,"found":1,"mended":1}"#;
+    let mut all = vec![
+        of(1, &blocks.encode_to_vec()),
+        of(2, &mend.encode_to_vec()),
+        of(3, &members.encode_to_vec()),
+        ("notes", record.to_vec()),
+        (
+            "notes",
+            br#"{"leader":"n2","unix_ms":1700000000000,"lacked":4096}"#.to_vec(),
+        ),
+    ];
+    all.extend(super::check::fuzzing::seeds().iter().map(|seed| of(0, seed)));
+    all
+}
+
+#[cfg(test)]
+#[path = "../../../tests/fuzz/src/kept.rs"]
+mod kept;
+
+#[cfg(test)]
+#[test]
+fn every_input_of_the_corpus_is_accepted_or_refused() {
+    kept::run(&[("answers", answers), ("notes", scrub_record)], &seeds());
+}
+
+#[cfg(test)]
+#[test]
+#[ignore = "writes tests/fuzz/corpus: for a format that has changed"]
+fn real_encodings_are_written() {
+    kept::write(&seeds());
+}

@@ -1,0 +1,308 @@
+//! Declares the effect of every gRPC request, and turns those of the operator back into commands.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+
+use holdfast_logging::escape;
+use holdfast_proto::configure::ApplyRequest;
+use holdfast_proto::control::change_request::Change;
+use holdfast_proto::control::{ChangeRequest, CheckRequest, OrderRequest, SwitchoverRequest, WaitingOrder};
+use holdfast_proto::failover::DrillRequest;
+use holdfast_proto::recordings::{
+    FetchRequest, HoldRequest, PurgeRequest, ReindexRequest, RepairRequest, ReviewRequest,
+};
+use holdfast_proto::recovery::ConfirmRequest;
+use holdfast_proto::setup::{BackupSettings, DismissRequest, MigrateRequest, RestartRequest, backup_settings::Stage};
+use holdfast_proto::snapshot::{CreateRequest, DeleteRequest, RecordRequest, record_request::Fact};
+use holdfast_proto::software::AcceptRequest;
+use holdfast_status::orders;
+use prost::Message as _;
+
+/// An event names this many paths, and counts the others.
+const PATHS_SHOWN: usize = 8;
+
+pub(super) struct Described {
+    pub(super) verb: &'static str,
+    pub(super) command: String,
+    /// The failure of a command that has run without the daemon.
+    pub(super) error: Option<String>,
+}
+
+/// Returns `None` if this request changes nothing, as in a dry run.
+type Describe = fn(&[u8]) -> Option<Described>;
+
+pub(super) enum Effect {
+    /// It is recorded on the node where the operator gave it, and not again where it is forwarded to.
+    Command(Describe),
+    /// The command sends it straight to each node, so each records it.
+    CommandOfAnyNode(Describe),
+    ReadOnly,
+    /// Only daemons and vip-agent send it, for their own work or as a step of a recorded command.
+    Internal,
+}
+
+pub(super) fn effect(path: &str) -> Option<Effect> {
+    use Effect::{Command, CommandOfAnyNode, Internal, ReadOnly};
+    Some(match path.strip_prefix("/holdfast.")? {
+        "configure.Coordinator/Apply" => Command(|bytes| {
+            let request = ApplyRequest::decode(bytes)
+                .ok()
+                .filter(|it| !it.dry_run && !it.of_procedure)?;
+            command(format!("config apply{}", flag(request.force, "force")))
+        }),
+        "control.Control/Check" => Command(|bytes| {
+            CheckRequest::decode(bytes).ok().filter(|it| it.repair)?;
+            command("check --repair")
+        }),
+        "control.Control/Scrub" => Command(|_| command("scrub")),
+        "control.Control/Switchover" => Command(|bytes| {
+            let SwitchoverRequest { to, force } = SwitchoverRequest::decode(bytes).ok()?;
+            let option = if to.is_empty() { "" } else { " --to " };
+            command(format!("switchover{option}{to}{}", flag(force, "force")))
+        }),
+        "control.Operator/Give" => {
+            Command(|bytes| command(order(&OrderRequest::decode(bytes).ok().filter(|it| !it.of_procedure)?)))
+        }
+        "control.WaitingOrders/Announce" => {
+            Command(|bytes| command(format!("{} --when-idle", WaitingOrder::decode(bytes).ok()?.command)))
+        }
+        "control.Places/Change" => Command(|bytes| command(node_change(&ChangeRequest::decode(bytes).ok()?)?)),
+        "events.Alerts/Test" => Command(|_| command("alerts test")),
+        "failover.Drill/Run" => Command(|bytes| {
+            DrillRequest::decode(bytes).ok().filter(|it| !it.dry_run)?;
+            command("drill")
+        }),
+        "recordings.Recordings/Purge" => Command(purge),
+        "recordings.Recordings/Reindex" => Command(|bytes| {
+            let is_new = ReindexRequest::decode(bytes).ok()?.new_archive;
+            command(format!("recordings reindex{}", flag(is_new, "new-archive")))
+        }),
+        "recordings.Recordings/Repair" => Command(|bytes| {
+            let request = RepairRequest::decode(bytes).ok().filter(|it| !it.dry_run)?;
+            command(format!(
+                "recordings repair{}{}",
+                flag(request.undo, "undo"),
+                paths(&request.paths)
+            ))
+        }),
+        "recordings.Recordings/Restored" => Command(|bytes| {
+            let request = FetchRequest::decode(bytes).ok().filter(|it| !it.path.is_empty())?;
+            let restored = [vec![request.path], request.further_paths].concat();
+            command(format!("recordings restore{}", paths(&restored)))
+        }),
+        "recordings.Retention/Hold" => CommandOfAnyNode(|bytes| {
+            let request = HoldRequest::decode(bytes).ok()?;
+            let verb = if request.release { "release" } else { "hold" };
+            command(format!(
+                "recordings {verb} --reason {:?}{}",
+                request.reason,
+                paths(&request.paths)
+            ))
+        }),
+        "recordings.Retention/Review" => CommandOfAnyNode(|bytes| {
+            ReviewRequest::decode(bytes).ok()?.confirmed?;
+            command("recordings retention")
+        }),
+        "setup.Machine/SetUpBackups" => CommandOfAnyNode(|bytes| {
+            BackupSettings::decode(bytes)
+                .ok()
+                .filter(|it| it.stage() == Stage::Install)?;
+            command("backup setup")
+        }),
+        "recovery.Founding/Confirm" => Command(|bytes| {
+            ConfirmRequest::decode(bytes).ok().filter(|it| !it.dry_run)?;
+            command("recover --empty")
+        }),
+        "setup.Host/Migrate" => CommandOfAnyNode(|bytes| {
+            MigrateRequest::decode(bytes).ok().filter(|it| !it.check_only)?;
+            command("migrate")
+        }),
+        "setup.Machine/Dismiss" => CommandOfAnyNode(|bytes| {
+            DismissRequest::decode(bytes).ok().filter(|it| !it.check_only)?;
+            command("leave")
+        }),
+        "setup.Machine/Equip" => CommandOfAnyNode(|_| command("migrate")),
+        "setup.Host/Restart" => CommandOfAnyNode(|bytes| {
+            RestartRequest::decode(bytes).ok().filter(|it| !it.in_place)?;
+            command("cluster restart")
+        }),
+        "software.Software/Accept" => Command(|bytes| {
+            let AcceptRequest { name, force } = AcceptRequest::decode(bytes).ok()?;
+            command(format!("pbx accept {name}{}", flag(force, "force")))
+        }),
+        "software.Software/WriteFiles" => CommandOfAnyNode(|_| command("pbx sync")),
+        "snapshot.Backups/Record" => Command(backup_record),
+        "snapshot.Snapshots/Create" => Command(|bytes| {
+            // Scheduled jobs would push all other events out of the history.
+            let request = CreateRequest::decode(bytes)
+                .ok()
+                .filter(|it| !it.once_per_cluster || it.even_if_done)?;
+            command(match (request.temporary, request.name.as_str()) {
+                (true, "") => "snapshot run".into(),
+                (true, name) => format!("snapshot run --name {name}"),
+                (false, name) => format!("snapshot create {name}").trim_end().to_owned(),
+            })
+        }),
+        "snapshot.Snapshots/Delete" => Command(|bytes| {
+            let request = DeleteRequest::decode(bytes).ok().filter(|it| it.id == 0)?;
+            command(format!("snapshot delete {}", request.name))
+        }),
+
+        "configure.Coordinator/Diff"
+        | "configure.Participant/Describe"
+        | "connections.Connections/Inherit"
+        | "connections.Connections/Watch"
+        | "control.Control/GetClusterStatus"
+        | "control.Control/GetConfiguration"
+        | "control.Control/GetNodeStatus"
+        | "control.Control/ListClasses"
+        | "diagnostics.Diagnostics/ConnectBack"
+        | "diagnostics.Diagnostics/Locate"
+        | "events.Events/Read"
+        | "recordings.Recordings/Fetch"
+        | "recordings.Recordings/List"
+        | "recordings.Retention/Deletions"
+        | "repair.Repair/Block"
+        | "repair.Repair/Examine"
+        | "repair.Repair/Value"
+        | "setup.Machine/GetEquipment"
+        | "snapshot.Snapshots/List"
+        | "software.Software/ReadFiles"
+        | "software.Software/SaveImage" => ReadOnly,
+
+        "configure.Participant/Abort"
+        | "configure.Participant/Activate"
+        | "configure.Participant/Commit"
+        | "configure.Participant/Prepare"
+        | "connections.Connections/Publish"
+        | "control.Agent/Follow"
+        | "control.Operator/Merge"
+        | "copy.Copy/Begin"
+        | "copy.Copy/Blocks"
+        | "copy.Copy/End"
+        | "copy.Copy/Keys"
+        | "copy.Copy/Pieces"
+        | "failover.Drill/TakeMarker"
+        | "failover.Exits/Report"
+        | "recovery.Moves/Announce"
+        | "repair.Repair/Mend"
+        | "snapshot.Barrier/Place"
+        | "software.Software/Restored" => Internal,
+        _ => return None,
+    })
+}
+
+fn command(command: impl Into<String>) -> Option<Described> {
+    let command = command.into();
+    Some(Described {
+        verb: "ran",
+        command,
+        error: None,
+    })
+}
+
+fn flag(is_set: bool, name: &str) -> String {
+    if is_set { format!(" --{name}") } else { String::new() }
+}
+
+/// The paths are relative to the mount.
+fn paths(paths: &[impl AsRef<[u8]>]) -> String {
+    let show = |path: &[u8]| format!(" ./{}", escape::path(OsStr::from_bytes(path)));
+    let mut text = String::from_iter(paths.iter().take(PATHS_SHOWN).map(|path| show(path.as_ref())));
+    if paths.len() > PATHS_SHOWN {
+        text += &format!(" and {} more", paths.len() - PATHS_SHOWN);
+    }
+    text
+}
+
+fn purge(bytes: &[u8]) -> Option<Described> {
+    let request = PurgeRequest::decode(bytes).ok().filter(|it| !it.dry_run)?;
+    let options = [
+        request.id.map(|id| format!(" --id {id}")).unwrap_or_default(),
+        flag(request.all, "all"),
+        flag(request.forget_unreachable, "forget-unreachable"),
+    ];
+    command(format!(
+        "recordings purge --yes{}{}",
+        options.concat(),
+        paths(&request.paths)
+    ))
+}
+
+fn backup_record(bytes: &[u8]) -> Option<Described> {
+    match RecordRequest::decode(bytes).ok()?.fact? {
+        Fact::MaxAgeS(0) => command("backup expect never"),
+        Fact::MaxAgeS(seconds) => command(format!("backup expect {seconds}s")),
+        Fact::Finished(finished) => Some(Described {
+            verb: if finished.has_only_begun { "began" } else { "ran" },
+            command: finished.command,
+            error: Some(finished.error).filter(|error| !error.is_empty()),
+        }),
+        // The job's snapshot is recorded, and its failures are problems.
+        Fact::Started(_) | Fact::CannotStart(_) | Fact::Failed(_) => None,
+    }
+}
+
+fn order(request: &OrderRequest) -> String {
+    if request.set.contains_key(orders::RESTART) {
+        return "pbx restart".into();
+    }
+    let describe = |(key, on): (&String, &bool)| match (key.as_str(), key.strip_prefix(orders::DRAIN_PREFIX), on) {
+        (_, Some(node), true) => format!("node drain {node}"),
+        (_, Some(node), false) => format!("node undrain {node}"),
+        (orders::TAKE_VIP, ..) => "vip take".into(),
+        (orders::STOP, _, true) => "pbx stop".into(),
+        (orders::STOP, _, false) => "pbx start".into(),
+        _ if key.starts_with(&orders::local_stop("")) => {
+            format!("pbx {} on this node", if *on { "stop" } else { "start" })
+        }
+        (orders::MAINTENANCE, _, true) => "maintenance on".into(),
+        (orders::MAINTENANCE, _, false) => "maintenance off".into(),
+        _ => key
+            .strip_prefix(orders::RESTART_PREFIX)
+            .map_or_else(|| key.clone(), |part| format!("pbx restart {part}")),
+    };
+    request.set.iter().map(describe).collect::<Vec<_>>().join(", ")
+}
+
+fn node_change(request: &ChangeRequest) -> Option<String> {
+    let verb = match request.change() {
+        Change::Move => "move",
+        Change::Replace => "replace",
+        Change::Remove => "remove",
+        Change::Unspecified => return None,
+    };
+    let member = request.member.as_ref()?;
+    Some(match member.address.as_str() {
+        "" => format!("node {verb} {}", member.name),
+        address => format!("node {verb} {} --addr {address}", member.name),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::effect;
+
+    #[test]
+    fn every_request_is_recorded_or_declared() {
+        let mut requests = Vec::new();
+        for file in fs::read_dir("../../proto/proto").unwrap() {
+            let (mut package, mut service) = ("", "");
+            let text = fs::read_to_string(file.unwrap().path()).unwrap();
+            for line in text.lines() {
+                let mut words = line.split([' ', ';', '(']).filter(|word| !word.is_empty());
+                match (words.next(), words.next()) {
+                    (Some("package"), Some(name)) => package = name,
+                    (Some("service"), Some(name)) => service = name,
+                    (Some("rpc"), Some(name)) => requests.push(format!("/{package}.{service}/{name}")),
+                    _ => {}
+                }
+            }
+        }
+        assert!(requests.contains(&"/holdfast.recordings.Recordings/Purge".to_owned()));
+        requests.retain(|request| effect(request).is_none());
+        assert!(requests.is_empty(), "declare the effect of {requests:?}");
+    }
+}
