@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use vip_agent_core::internal::reach::Input;
+
 use crate::handoff;
 use holdfast_config::{Config, Vip};
 use holdfast_proto::control::{AgentReport, Calls};
@@ -23,7 +25,6 @@ use crate::address::connections;
 use crate::address::reach::Checker;
 use crate::address::vips::Vips;
 use crate::clock::{self, BootMs};
-use crate::core::reach::Input;
 use crate::core::{AddressEvent, Core, Duty, Event, Policy, ReloadedUnit};
 use crate::daemon::exit::ExitReporter;
 use crate::daemon::follow::Follower;

@@ -7,8 +7,8 @@ use super::vip_mix::AgentKind;
 use holdfast_proto::control::AgentReport;
 use std::collections::VecDeque;
 use std::time::Duration;
-use vip_agent::core::{AddressEvent, Core, Duty, Event, Outcome, Policy, Seen, UnitPolicy, Verb, VipPolicy};
-use vip_agent::{BootMs, Facts, Now, UnixMs};
+use vip_agent_core::{AddressEvent, Core, Duty, Event, Outcome, Policy, Seen, UnitPolicy, Verb, VipPolicy};
+use vip_agent_core::{BootMs, Facts, Now, UnixMs};
 
 /// The machine's kernel, as far as the address goes: it drops it when its lifetime runs out, a little late.
 #[derive(Default)]
@@ -217,7 +217,7 @@ impl Agent {
 
     /// What the daemon is to hear, if it has changed.
     pub fn report(&mut self, now_ms: u64) -> Option<AgentReport> {
-        let report = vip_agent::role_report(&self.core, at(now_ms));
+        let report = vip_agent_core::role_report(&self.core, at(now_ms));
         if self.report.as_ref() == Some(&report) {
             return None;
         }
@@ -225,7 +225,7 @@ impl Agent {
         Some(report)
     }
 
-    pub fn take_exit_notice(&mut self, now_ms: u64) -> Option<vip_agent::core::ExitNotice> {
+    pub fn take_exit_notice(&mut self, now_ms: u64) -> Option<vip_agent_core::ExitNotice> {
         self.core.take_exit_notice(BootMs(now_ms))
     }
 

@@ -62,10 +62,10 @@ impl World {
         };
         let ticks = matches!(what, What::AgentTick);
         match what {
-            What::AgentTick => agent.happen(vip_agent::core::Event::Tick, &mut around),
+            What::AgentTick => agent.happen(vip_agent_core::Event::Tick, &mut around),
             What::AgentHears(facts) => agent.hear(facts, &mut around),
-            What::AgentCutOff => agent.happen(vip_agent::core::Event::Disconnected, &mut around),
-            What::AgentSeesExit(boot) => agent.happen(vip_agent::core::Event::DaemonExited { boot }, &mut around),
+            What::AgentCutOff => agent.happen(vip_agent_core::Event::Disconnected, &mut around),
+            What::AgentSeesExit(boot) => agent.happen(vip_agent_core::Event::DaemonExited { boot }, &mut around),
             What::AgentUnit(unit, job, verb) => agent.unit_done(unit, job, verb, &mut around),
             _ => {}
         }
@@ -127,7 +127,8 @@ impl World {
             return;
         };
         let view = replica.node.view();
-        let mut facts = vip_agent::Facts::new(&self.with_orders(id, view.lease_facts()), vip_agent::BootMs(0));
+        let mut facts =
+            vip_agent_core::Facts::new(&self.with_orders(id, view.lease_facts()), vip_agent_core::BootMs(0));
         if self.has_older_daemon(id) {
             facts.gate_needed_after = None;
         }

@@ -6,7 +6,7 @@ use super::world::{What, Whom, World};
 use holdfast_replicator::NodeId;
 use holdfast_replicator::node::Command;
 use holdfast_replicator::raft::core::Leadership;
-use vip_agent::core::ExitNotice;
+use vip_agent_core::ExitNotice;
 
 impl World {
     /// Lets the agent see the exit of the daemon that it heard last. It comes after everything that the daemon had said.

@@ -20,7 +20,7 @@ use holdfast_storage::log::Geometry;
 use holdfast_storage::types::Ino;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
-use vip_agent::core::Verb;
+use vip_agent_core::Verb;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Whom {
@@ -33,7 +33,7 @@ pub enum Whom {
 pub enum What {
     Daemon(Event),
     AgentTick,
-    AgentHears(vip_agent::Facts),
+    AgentHears(vip_agent_core::Facts),
     AgentCutOff,
     /// The daemon with this boot number has exited.
     AgentSeesExit(u64),

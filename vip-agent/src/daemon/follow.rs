@@ -12,12 +12,12 @@ use tokio::sync::{mpsc, watch};
 use tonic::Status;
 use tonic::transport::{Endpoint, Uri};
 use tracing::{info, warn};
+use vip_agent_core::Facts;
+use vip_agent_core::internal::reach::Input;
 
 use crate::clock;
-use crate::core::reach::Input;
 use crate::core::{AddressEvent, Event};
 use crate::daemon::exit::{Daemon, PeerProcess, exited};
-use crate::lease::Facts;
 
 const FIRST_WAIT: Duration = Duration::from_millis(50);
 const LONGEST_WAIT: Duration = Duration::from_millis(500);

@@ -6,9 +6,11 @@ use holdfast_config::{Config, Vip, units_fingerprint, units_summary};
 use holdfast_placement::Finding;
 use holdfast_proto::control::{AgentReport, Notice, UnitStatus, UnitsConfig};
 use tokio::sync::watch;
+use vip_agent_core::internal::COMMAND_PAUSE;
+use vip_agent_core::role_report;
 
-use crate::clock::{Now, UnixMs};
-use crate::core::{COMMAND_PAUSE, Core};
+use crate::clock::Now;
+use crate::core::Core;
 use crate::pbx::software::Inventory;
 use crate::pbx::units::UnitSet;
 
@@ -71,7 +73,7 @@ impl Reporter {
             restarts_parts: true,
             failed_unit: core.unit_that_failed_here().unwrap_or_default().to_owned(),
             phase: core.phase(now.boot),
-            vip_since_unix_ms: millis(core.vip_since()),
+            vip_since_unix_ms: core.vip_since().map_or(0, |time| time.0),
             vip: self.vips.first().cloned().unwrap_or_default(),
             vips_held: self
                 .vips
@@ -107,29 +109,6 @@ impl Reporter {
     }
 }
 
-/// Returns the parts of a report on which the active role depends.
-pub fn role_report(core: &Core, now: Now) -> AgentReport {
-    let reasons = core.not_eligible_because(now);
-    AgentReport {
-        vip_held: core.vip_held(),
-        vip_in_use: core.is_vip_in_use(),
-        vip_gated: core.is_gated(),
-        released_term: core.released_term(),
-        eligible: reasons.is_empty(),
-        not_eligible_because: reasons,
-        gives_up: core.gives_up(now),
-        last_resort: core.is_last_resort(now),
-        units_healthy_unix_ms: millis(core.units_healthy_since()),
-        pbx_failed: core.pbx_failed(now),
-        stopping: core.shutting_down(),
-        no_carrier: core.lacks_carrier(),
-        ends_hold: core.ends_hold(now.boot),
-        findings: Some(core.findings(now).bits()),
-        records: core.changed_records(),
-        ..AgentReport::default()
-    }
-}
-
 fn units_config(units: &UnitSet) -> UnitsConfig {
     let configs = units.configs();
     UnitsConfig {
@@ -162,8 +141,4 @@ fn notices(core: &Core) -> Vec<Notice> {
         serious: notice.serious,
     };
     core.identified_notices().map(notice).collect()
-}
-
-fn millis(time: Option<UnixMs>) -> u64 {
-    time.map_or(0, |time| time.0)
 }

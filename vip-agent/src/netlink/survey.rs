@@ -5,13 +5,13 @@ use std::net::IpAddr;
 
 use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage};
 use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol, RouteType};
+use vip_agent_core::internal::reach::{Gateway, Route, Routes};
 
 use super::address::{address_of, host_prefix};
 use super::interface::{controller_of, interface_of, place_of, same_network};
 use super::lookup::bounds;
 use super::route::{ip_of, is_link_local, is_ours, leaves_by, metric, output_interface, place};
 use super::{Interface, Netlink, Place};
-use crate::core::reach::{Gateway, Route, Routes};
 use crate::error::Result;
 
 #[derive(Default)]

@@ -9,7 +9,7 @@ use holdfast::generate;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
-const PRODUCT: [&str; 13] = [
+const PRODUCT: [&str; 14] = [
     "common/config",
     "common/logging",
     "common/placement",
@@ -23,6 +23,7 @@ const PRODUCT: [&str; 13] = [
     "replicator",
     "storage",
     "vip-agent",
+    "vip-agent/core",
 ];
 
 /// Words that have a more usual synonym in every sense, each with that synonym.

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures::future::select_ok;
 use tokio::time::sleep;
+use vip_agent_core::internal::reach::Gateway;
 
 use super::ping::REPEAT_EVERY;
 use crate::address::neighbours::Neighbours;
-use crate::core::reach::Gateway;
 use crate::error::{Error, Result};
 use crate::netlink::Survey;
 use crate::pbx::probes::limited;

@@ -1,4 +1,4 @@
-//! Runs the checks that `core::reach` asks for, and tells it about the routes. The work is done on the ordinary runtime.
+//! Runs the checks that the core asks for, and tells it about the routes. The work is done on the ordinary runtime.
 
 mod container_source;
 mod gateway;
@@ -16,8 +16,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
+use vip_agent_core::internal::reach::{Gateway, Input, Job, Subject, UnitProbe};
 
-use crate::core::reach::{Gateway, Input, Job, Subject, UnitProbe};
 use crate::error::{Result, program_of};
 use crate::netlink::{self, Netlink};
 use crate::pbx::probes::{limited, probe};

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use holdfast_config::{Health, SipTransport};
 use socket2::{Domain, SockFilter, Socket, Type};
+use vip_agent_core::internal::reach::UnitProbe;
 
 use crate::clock;
-use crate::core::reach::UnitProbe;
 use crate::netlink::bytes_at;
 use crate::sockets::list::address_of;
 

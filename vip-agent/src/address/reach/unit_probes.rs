@@ -4,8 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use holdfast_config::{Health, SipTarget, Unit, UnitControl};
 use hyper::Uri;
-
-use crate::core::reach::UnitProbe;
+use vip_agent_core::internal::reach::UnitProbe;
 
 /// The critical probes come first, because only the first of two equal probes is used.
 pub(super) fn of(units: &[Unit], vips: &[IpAddr], static_address: IpAddr) -> Vec<UnitProbe> {

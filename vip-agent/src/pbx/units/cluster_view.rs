@@ -5,10 +5,10 @@ use std::sync::Mutex;
 
 use holdfast_status::orders::{IMAGES_RECORD, STOPPED_RECORD, UPGRADE_RECORD, VERSION_RECORD};
 use tokio::sync::watch;
+use vip_agent_core::{Facts, Role};
 
 use super::lock;
 use crate::clock::{self, Now, UnixMs};
-use crate::lease::{Facts, Role};
 
 #[derive(Default)]
 pub(crate) struct ClusterView {

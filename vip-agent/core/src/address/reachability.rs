@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use super::witness::Witness;
 use crate::clock::{BootMs, Now};
-use crate::core::findings::Objection;
-use crate::core::notices::Notices;
+use crate::findings::Objection;
+use crate::notices::Notices;
 
 /// Routes are briefly incomplete while a network manager applies its configuration.
 const FAULT_AFTER: Duration = Duration::from_secs(1);

@@ -3,11 +3,11 @@
 use holdfast_status::Kind;
 
 use super::{Step, Track, UNCLEAR_REPORTED_AFTER};
-use crate::core::Goal;
+use crate::Goal;
 
 impl Track {
     /// Keeps the alarms about this unit raised for as long as their cause lasts.
-    pub(in crate::core) fn update_alarms(&self, maintenance: bool, step: &mut Step<'_>) {
+    pub(crate) fn update_alarms(&self, maintenance: bool, step: &mut Step<'_>) {
         let name = &self.policy.name;
         let is_supervised = matches!(self.goal, Goal::Run | Goal::Leave) && !maintenance;
         self.services.update_alarms(&self.policy, step);

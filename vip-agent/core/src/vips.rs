@@ -43,7 +43,8 @@ impl Core {
     }
 
     /// Lets the core tell which VIPs are new. They are in the order of `Vip::addresses`.
-    pub(crate) fn name_vips(&mut self, vips: &[IpAddr], may_wait: bool) {
+    #[doc(hidden)]
+    pub fn name_vips(&mut self, vips: &[IpAddr], may_wait: bool) {
         self.claims = Some(Claims::new(vips, may_wait));
     }
 
@@ -76,7 +77,8 @@ impl Core {
     }
 
     /// Returns true if the VIPs have gone to another node, so that no connection from them can continue here.
-    pub(crate) fn is_succeeded(&self, now: BootMs) -> bool {
+    #[doc(hidden)]
+    pub fn is_succeeded(&self, now: BootMs) -> bool {
         let has_successor = self
             .facts
             .as_ref()
@@ -115,26 +117,31 @@ impl Core {
     }
 
     /// The input takes effect with the next step.
-    pub(crate) fn hear_reach(&mut self, now: BootMs, input: Input) {
+    #[doc(hidden)]
+    pub fn hear_reach(&mut self, now: BootMs, input: Input) {
         if let (Input::OtherPbx, Some(claims)) = (&input, &mut self.claims) {
             claims.hear_other_pbx();
         }
         self.reach.hear(now, input);
     }
 
-    pub(crate) fn hear_calls(&mut self, count: Option<u64>) {
+    #[doc(hidden)]
+    pub fn hear_calls(&mut self, count: Option<u64>) {
         self.reach.calls = count;
     }
 
-    pub(crate) fn take_reach_jobs(&mut self) -> Vec<Job> {
+    #[doc(hidden)]
+    pub fn take_reach_jobs(&mut self) -> Vec<Job> {
         std::mem::take(&mut self.reach.jobs)
     }
 
-    pub(crate) fn route_differences(&self) -> Vec<String> {
+    #[doc(hidden)]
+    pub fn route_differences(&self) -> Vec<String> {
         self.reach.route_differences().map(|(_, why)| why).collect()
     }
 
-    pub(crate) fn reach_report(&self) -> Option<ReachReport> {
+    #[doc(hidden)]
+    pub fn reach_report(&self) -> Option<ReachReport> {
         self.address.is_some().then(|| self.reach.report.clone())
     }
 

@@ -10,13 +10,13 @@ use holdfast_proto::control::ReachRoute;
 const ROUTES_MAX: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Gateway {
+pub struct Gateway {
     pub address: IpAddr,
     pub interface: u32,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Route {
+pub struct Route {
     pub network: IpAddr,
     pub prefix: u8,
     /// Sorted. A directly connected network has none.
@@ -51,7 +51,7 @@ impl Route {
 }
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Routes {
+pub struct Routes {
     /// The best route to each destination, without those that this agent adds.
     pub table: Vec<Route>,
     /// Each VIP with its prefix.

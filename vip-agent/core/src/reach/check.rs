@@ -22,7 +22,7 @@ const LOCAL_TIMEOUT: Duration = Duration::from_millis(500);
 const LOCAL_BACKOFF: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Subject {
+pub enum Subject {
     /// One of these gateways must answer ARP or neighbour discovery.
     Gateway(Vec<Gateway>),
     GatewayPing(Gateway),
@@ -44,7 +44,7 @@ pub(crate) enum Subject {
 
 /// A check to run once. Its result must come back as `Input::Result`.
 #[derive(Debug)]
-pub(crate) struct Job {
+pub struct Job {
     pub id: u64,
     pub subject: Subject,
     pub within: Duration,

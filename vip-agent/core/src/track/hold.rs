@@ -12,7 +12,7 @@ use holdfast_status::Kind;
 
 use super::{POLL, Step, Track, issue};
 use crate::clock::Now;
-use crate::core::{Check, Goal, Seen, State, Verb};
+use crate::{Check, Goal, Seen, State, Verb};
 
 /// How often a held unit is looked at.
 const PATROL: Duration = Duration::from_millis(250);
@@ -30,7 +30,7 @@ pub(super) enum Freezer {
 
 impl Track {
     /// Freezes or thaws the unit as its goal requires. Returns true if nothing else may be done with it in this step.
-    pub(in crate::core) fn step_freezer(&mut self, step: &mut Step<'_>) -> bool {
+    pub(crate) fn step_freezer(&mut self, step: &mut Step<'_>) -> bool {
         match (&self.freezer, self.goal) {
             (_, Goal::Kill) | (Freezer::Thawed, Goal::Run | Goal::Stop | Goal::Leave) => return false,
             (Freezer::Thawed, Goal::Hold) => self.freeze(step),

@@ -22,8 +22,8 @@ use holdfast_status::Kind;
 use super::check::{Check, Subject};
 use super::{Position, Reach, Routes, UnitProbe, find, state};
 use crate::clock::{BootMs, Now};
-use crate::core::findings::Objection;
-use crate::core::notices::Notices;
+use crate::findings::Objection;
+use crate::notices::Notices;
 
 /// By then the peers have reported a failure that began on all nodes at once.
 const COMPARE_AFTER: Duration = Duration::from_secs(4);

@@ -11,7 +11,7 @@ use super::{Duty, Want};
 use crate::clock::{BootMs, Now};
 
 /// The pause between two attempts.
-pub(crate) const COMMAND_PAUSE: Duration = Duration::from_secs(1);
+pub const COMMAND_PAUSE: Duration = Duration::from_secs(1);
 /// A node that has used up its attempts but stays active keeps trying to acquire the address at this interval.
 const KEEP_TRYING_EVERY: Duration = Duration::from_secs(10);
 

@@ -10,7 +10,8 @@ use crate::lease::{Role, Standing};
 pub(super) type Objection = (Finding, String);
 
 impl Core {
-    pub(crate) fn findings(&self, now: Now) -> Findings {
+    #[doc(hidden)]
+    pub fn findings(&self, now: Now) -> Findings {
         let mut findings = Findings::from_iter(self.objections(now).into_iter().map(|(finding, _)| finding));
         if self.is_standby(now) {
             findings = findings.union(self.reach.route_differences().map(|(finding, _)| finding).collect());

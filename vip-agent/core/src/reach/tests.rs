@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::core::world::at;
+use crate::world::at;
 
 const TICK: u64 = 200;
 /// The daemon hands over when the agent has given up for this long.

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use super::{PATROL_ACTIVE, POLL, Step, Track, UNKILLABLE_AFTER, issue};
 use crate::clock::{BootMs, Now};
-use crate::core::probes::Remedy;
-use crate::core::services::Action;
-use crate::core::unit::{Seen, State, Verb};
+use crate::probes::Remedy;
+use crate::services::Action;
+use crate::unit::{Seen, State, Verb};
 
 /// How often `revive` is tried within the restart window before the whole unit is restarted.
 pub(super) const REVIVALS: u32 = 3;
@@ -29,7 +29,7 @@ const ENGINE_PATIENCE: Duration = Duration::from_secs(5);
 
 /// What surrounds a unit that should run.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::core) struct Context {
+pub(crate) struct Context {
     /// Every unit that this one comes after has become healthy.
     pub dependencies_up: bool,
     /// The latest check of one of those units failed, which may be why this unit's probes fail.
@@ -40,7 +40,7 @@ pub(in crate::core) struct Context {
 }
 
 impl Track {
-    pub(in crate::core) fn run(&mut self, context: Context, step: &mut Step<'_>) {
+    pub(crate) fn run(&mut self, context: Context, step: &mut Step<'_>) {
         self.follow_interventions(step.now);
         let may_start = context.may_start && (self.start_due || !context.maintenance) && !self.is_kept_down();
         let is_restart_ordered = std::mem::take(&mut self.is_restart_ordered);
@@ -242,7 +242,7 @@ impl Track {
     }
 
     /// The latest check failed.
-    pub(in crate::core) fn is_suspect(&self) -> bool {
+    pub(crate) fn is_suspect(&self) -> bool {
         self.episode.seen.as_ref().is_some_and(|seen| *seen != Seen::Healthy)
     }
 
@@ -251,17 +251,17 @@ impl Track {
     }
 
     /// The unit has come up, and none of its critical services has failed.
-    pub(in crate::core) fn is_healthy(&self) -> bool {
+    pub(crate) fn is_healthy(&self) -> bool {
         self.state == State::Healthy && self.services.exhausted().is_none()
     }
 
     /// The unit has been healthy for its whole restart window.
-    pub(in crate::core) fn is_stable(&self, now: BootMs) -> bool {
+    pub(crate) fn is_stable(&self, now: BootMs) -> bool {
         self.is_healthy() && now.since(self.since.boot) >= self.policy.restart_window
     }
 
     /// Why restarting the unit on this node does not help.
-    pub(in crate::core) fn failure(&self, now: BootMs) -> Option<String> {
+    pub(crate) fn failure(&self, now: BootMs) -> Option<String> {
         if self.state == State::Killing && now.since(self.since.boot) >= UNKILLABLE_AFTER {
             return Some("it still runs although it was killed".to_owned());
         }
@@ -284,7 +284,7 @@ impl Track {
             .or(unclear)
     }
 
-    pub(in crate::core) fn reset_budget(&mut self) {
+    pub(crate) fn reset_budget(&mut self) {
         self.restarts.reset();
         self.revivals.reset();
         self.services.reset_budgets();
@@ -292,7 +292,7 @@ impl Track {
     }
 
     /// Gives the unit its full restart budget and a new grace period. A failed unit is retried at once.
-    pub(in crate::core) fn forget_failures(&mut self, now: Now) {
+    pub(crate) fn forget_failures(&mut self, now: Now) {
         self.reset_budget();
         self.services.excuse(now.boot);
         (self.judged_from, self.episode.failures) = (now.boot, 0);

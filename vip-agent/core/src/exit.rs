@@ -26,12 +26,14 @@ impl Core {
     }
 
     /// Returns true if the agent exits without touching the PBX or the VIP.
-    pub(crate) fn leaves_pbx(&self) -> bool {
+    #[doc(hidden)]
+    pub fn leaves_pbx(&self) -> bool {
         self.exit_since.is_some() && !self.shutdown
     }
 
     /// Returns true while the daemon has yet to hear that the VIP is released. Without that, the next node would wait.
-    pub(crate) fn awaits_switchover(&self, now: BootMs) -> bool {
+    #[doc(hidden)]
+    pub fn awaits_switchover(&self, now: BootMs) -> bool {
         self.continuous
             && match self.standing(now) {
                 Standing::Holding => self

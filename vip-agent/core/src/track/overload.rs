@@ -4,8 +4,8 @@
 use holdfast_status::Kind;
 
 use super::{Step, Track};
+use crate::Goal;
 use crate::clock::BootMs;
-use crate::core::Goal;
 
 impl Track {
     /// Takes back the failure that a check has just counted.

@@ -6,9 +6,9 @@
 
 use super::{Goal, Pbx, dependencies};
 use crate::clock::Now;
-use crate::core::notices::Notices;
-use crate::core::track::{Step, Track};
-use crate::core::unit::{State, UnitPolicy};
+use crate::notices::Notices;
+use crate::track::{Step, Track};
+use crate::unit::{State, UnitPolicy};
 
 /// One unit of the new configuration.
 #[derive(Debug, Clone)]
@@ -21,7 +21,7 @@ pub struct ReloadedUnit {
 }
 
 impl Pbx {
-    pub(in crate::core) fn reload(&mut self, now: Now, units: Vec<ReloadedUnit>, notices: &mut Notices) {
+    pub(crate) fn reload(&mut self, now: Now, units: Vec<ReloadedUnit>, notices: &mut Notices) {
         let policies: Vec<UnitPolicy> = units.iter().map(|unit| unit.policy.clone()).collect();
         self.dependencies = dependencies(&policies);
         // The new settings may be what the failed unit needed.
@@ -54,7 +54,7 @@ impl Pbx {
         self.retiring.extend(old);
     }
 
-    pub(in crate::core) fn is_reloading(&self) -> bool {
+    pub(crate) fn is_reloading(&self) -> bool {
         !self.retiring.is_empty()
     }
 

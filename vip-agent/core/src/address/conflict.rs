@@ -7,7 +7,7 @@ use holdfast_status::Kind;
 use std::time::Duration;
 
 use crate::clock::{BootMs, Now};
-use crate::core::notices::Notices;
+use crate::notices::Notices;
 
 /// The pause between defensive announcements doubles from here, so that a single claim is corrected at once.
 const DEFEND_INTERVAL_FIRST: Duration = Duration::from_secs(1);

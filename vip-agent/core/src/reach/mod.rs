@@ -21,8 +21,8 @@ use holdfast_proto::control::reach_check::State;
 use holdfast_proto::control::{ReachCheck, ReachReport};
 use holdfast_status::Kind;
 
-pub(crate) use check::{Job, Subject};
-pub(crate) use routes::{Gateway, Route, Routes};
+pub use check::{Job, Subject};
+pub use routes::{Gateway, Route, Routes};
 
 use super::findings::Objection;
 use super::notices::Notices;
@@ -36,7 +36,7 @@ const JUDGE_EVERY: Duration = Duration::from_secs(1);
 
 /// A unit's network probe that a standby can send to a VIP.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct UnitProbe {
+pub struct UnitProbe {
     pub name: String,
     pub vip: IpAddr,
     pub as_configured: Health,
@@ -45,7 +45,7 @@ pub(crate) struct UnitProbe {
 }
 
 #[derive(Debug)]
-pub(crate) enum Input {
+pub enum Input {
     /// The entries of `vip.reach` with their names.
     Targets(Vec<(String, ReachTarget)>),
     Probes(Vec<UnitProbe>),

@@ -1,25 +1,25 @@
 //! Leaves a unit alone where `Interventions` says so.
 
 use super::{Step, Track};
+use crate::Goal;
 use crate::clock::Now;
-use crate::core::Goal;
-use crate::core::interventions::WHOLE;
-use crate::core::unit::{Check, Intervention, Seen, State};
+use crate::interventions::WHOLE;
 use crate::lease::Facts;
+use crate::unit::{Check, Intervention, Seen, State};
 
 impl Track {
-    pub(in crate::core) fn hear_stops(&mut self, facts: &Facts) {
+    pub(crate) fn hear_stops(&mut self, facts: &Facts) {
         let ended = self.interventions.hear_records(&self.policy.name, facts);
         self.start_again(&ended);
     }
 
-    pub(in crate::core) fn end_local_stops(&mut self) {
+    pub(crate) fn end_local_stops(&mut self) {
         let ended = self.interventions.end_local();
         self.start_again(&ended);
     }
 
     /// A stop is recorded without waiting for a check, because a switchover or a reboot may follow it at once.
-    pub(in crate::core) fn hear_intervention(&mut self, now: Now, service: Option<&str>, intervention: Intervention) {
+    pub(crate) fn hear_intervention(&mut self, now: Now, service: Option<&str>, intervention: Intervention) {
         let part = service.unwrap_or(WHOLE);
         let intervention = match intervention {
             Intervention::StopWhileDown(number) if self.state == State::Failed => Intervention::Stop(number),
@@ -69,7 +69,7 @@ impl Track {
     }
 
     /// Returns true if the role must stay where it is.
-    pub(in crate::core) fn is_left_alone(&self) -> bool {
+    pub(crate) fn is_left_alone(&self) -> bool {
         self.policy.critical && (self.is_down_on_purpose() || self.interventions.is_upgrading())
     }
 

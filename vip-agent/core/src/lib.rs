@@ -1,4 +1,4 @@
-//! The decisions: (facts, lease, now, what was seen) → duties. Pure: no I/O, no clock, no randomness.
+//! The decisions of `vip-agent`: (facts, lease, now, what was seen) → duties. Pure: no I/O, no clock, no randomness.
 //!
 //! `Core::step` is told one event at a time, with the time, and answers with what is to be done now.
 //! It judges anew at every step from what is known (it is driven by levels, not by edges), so a lost or a late event delays
@@ -8,22 +8,28 @@
 //! * the PBX follows the role and the operator's orders (`pbx`, `orders`): it runs on an active node, is left alone while
 //!   the node is suspended, is frozen in a hold, is stopped gracefully in a switchover, and is killed when there is no
 //!   file system.
+//!
+//! This is a crate of its own so that the quick build can optimise it for the simulation without optimising the whole
+//! agent. `vip_agent` re-exports its public items.
 
 mod additional;
 mod address;
 mod claims;
+mod clock;
 mod commands;
 mod daemon_exit;
 mod exit;
 mod findings;
 mod interventions;
+mod lease;
 mod notices;
 mod orders;
 mod pbx;
 mod probes;
 mod progress;
-pub(crate) mod reach;
+mod reach;
 mod record;
+mod report;
 mod restarts;
 mod services;
 mod track;
@@ -62,21 +68,32 @@ use holdfast_config::Config;
 use holdfast_status::Kind;
 
 pub use address::{Address, AddressEvent, Want};
-pub(crate) use commands::COMMAND_PAUSE;
+pub use clock::{BootMs, Now, UnixMs};
 pub use commands::VipCommand;
 pub use daemon_exit::ExitNotice;
+pub use lease::{Facts, Orders, Role, Standing};
 pub use notices::Notice;
 pub use pbx::{Goal, Pbx, ReloadedUnit};
+pub use report::role_report;
 pub use unit::{Check, Intervention, Outcome, ProbePolicy, Seen, ServiceSeen, State, UnitPolicy, UnitReport, Verb};
 
-use crate::clock::{BootMs, Now, UnixMs};
-use crate::lease::{Facts, Role, Standing};
 use additional::Additional;
 use commands::Commands;
 use notices::Notices;
 use orders::OrderTracker;
 use pbx::Limits;
 use reach::Reach;
+
+/// Items that only `vip-agent` needs. The compatibility promise excludes them.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::commands::COMMAND_PAUSE;
+
+    /// The inputs and jobs of the network checks.
+    pub mod reach {
+        pub use crate::reach::{Gateway, Input, Job, Route, Routes, Subject, UnitProbe};
+    }
+}
 
 /// What is to be done now, by verbs that decide nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -408,7 +425,8 @@ impl Core {
         self.pbx.all_healthy_since()
     }
 
-    pub(crate) fn unit_that_failed_here(&self) -> Option<&str> {
+    #[doc(hidden)]
+    pub fn unit_that_failed_here(&self) -> Option<&str> {
         self.pbx.unit_that_failed_here()
     }
 
@@ -418,12 +436,14 @@ impl Core {
     }
 
     /// Returns true if this node has no role, and nothing of the PBX runs here.
-    pub(crate) fn is_fenced(&self, now: BootMs) -> bool {
+    #[doc(hidden)]
+    pub fn is_fenced(&self, now: BootMs) -> bool {
         matches!(self.standing(now), Standing::Idle | Standing::Lost) && self.pbx.all_stopped()
     }
 
     /// Returns true once `holdfast pbx stop` has been carried out.
-    pub(crate) fn is_stopped_by_operator(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_stopped_by_operator(&self) -> bool {
         self.orders.current().stopped && self.pbx.all_stopped()
     }
 
@@ -433,7 +453,8 @@ impl Core {
     }
 
     /// The revision of each `holdfast pbx restart NAME` that has been taken up.
-    pub(crate) fn part_restarts(&self) -> HashMap<String, u64> {
+    #[doc(hidden)]
+    pub fn part_restarts(&self) -> HashMap<String, u64> {
         self.orders.parts.clone().into_iter().collect()
     }
 
