@@ -62,9 +62,9 @@ fn review_compose(review: &mut Review) -> Vec<String> {
     };
     for (index, unit) in config.own_units().iter().enumerate() {
         let remarks = preflight::compose::remarks(&config, unit).unwrap_or_default();
-        for place in &remarks.local_data {
+        for location in &remarks.local_data {
             let message = format!(
-                "a container writes to {place:?}, which is not replicated. Move it below the mount, or add it to local_data"
+                "a container writes to {location:?}, which is not replicated. Move it below the mount, or add it to local_data"
             );
             review.warn(&format!("unit[{index}].compose"), &message);
         }

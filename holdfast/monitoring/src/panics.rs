@@ -28,8 +28,8 @@ pub fn install_hook() {
             abort();
         }
         // The message stays in the journal, because it may quote a secret.
-        let place = panic.location().map(ToString::to_string).unwrap_or_default();
-        *LAST.lock().unwrap_or_else(PoisonError::into_inner) = Some((place, boottime_ms()));
+        let location = panic.location().map(ToString::to_string).unwrap_or_default();
+        *LAST.lock().unwrap_or_else(PoisonError::into_inner) = Some((location, boottime_ms()));
     }));
 }
 
@@ -38,7 +38,7 @@ fn abort() -> ! {
     std::process::abort()
 }
 
-/// Returns the place in the source and the `CLOCK_BOOTTIME` of the last panic that was survived.
+/// Returns the source location and the `CLOCK_BOOTTIME` of the last panic that was survived.
 pub fn last() -> Option<(String, u64)> {
     LAST.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }

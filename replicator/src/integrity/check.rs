@@ -3,7 +3,7 @@
 //! A log entry names a part, and each replica hashes its own when it applies that entry.
 
 use super::compare::{self, Answers, Difference};
-use super::order::{Place, deliver, order_repairs};
+use super::order::{Repairable, deliver, order_repairs};
 use super::poll::{Poll, Question};
 use super::walk::{Range, Walk};
 use super::window::Window;
@@ -304,7 +304,7 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
     }
 
     /// Orders the repair if one is wanted, and asks for the same part again. Returns the obstacles and the new answers.
-    async fn repair<P: Place>(
+    async fn repair<P: Repairable>(
         &mut self,
         differences: &[Difference<P>],
         part: CheckPart,

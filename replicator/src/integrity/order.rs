@@ -41,11 +41,11 @@ pub struct KeyFix {
 }
 
 /// A block or a key.
-pub(super) trait Place: Sync {
+pub(super) trait Repairable: Sync {
     fn add_to(&self, order: &mut RepairOrder, is_corrupt: bool, verdict: &Verdict);
 }
 
-impl Place for BlockId {
+impl Repairable for BlockId {
     fn add_to(&self, order: &mut RepairOrder, is_corrupt: bool, verdict: &Verdict) {
         order.blocks.push(BlockFix {
             block: *self,
@@ -56,7 +56,7 @@ impl Place for BlockId {
     }
 }
 
-impl Place for Bytes {
+impl Repairable for Bytes {
     fn add_to(&self, order: &mut RepairOrder, _: bool, verdict: &Verdict) {
         order.keys.push(KeyFix {
             key: self.clone(),
@@ -67,7 +67,7 @@ impl Place for Bytes {
 }
 
 /// Orders the repair of these differences and returns each obstacle once. Only another comparison shows the result.
-pub(super) async fn order_repairs<P: Place>(
+pub(super) async fn order_repairs<P: Repairable>(
     env: &impl Environment,
     as_of: LogIndex,
     differences: &[Difference<P>],
@@ -84,7 +84,7 @@ pub(super) async fn order_repairs<P: Place>(
     obstacles
 }
 
-fn plan<P: Place>(
+fn plan<P: Repairable>(
     env: &impl Environment,
     as_of: LogIndex,
     differences: &[Difference<P>],

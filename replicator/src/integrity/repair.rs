@@ -89,11 +89,11 @@ async fn repair_by_checksum(env: &impl Environment, blocks: &[BlockId], repaired
     }
     let peers = env.members();
     let fetched = join_all(known.iter().map(|(block, sum)| fetch_block(env, &peers, *block, *sum))).await;
-    let (mut places, mut supplied) = (Vec::new(), Vec::new());
+    let (mut requested, mut supplied) = (Vec::new(), Vec::new());
     for ((block, _), data) in known.into_iter().zip(fetched) {
         match data {
             Some(data) => {
-                places.push(block);
+                requested.push(block);
                 supplied.push(data);
             }
             // The other replicas may hold something else there, which is then correct.
@@ -103,11 +103,11 @@ async fn repair_by_checksum(env: &impl Environment, blocks: &[BlockId], repaired
     if !supplied.is_empty() {
         match env.write(Write::Corrupt(None, supplied)).await {
             Some(outcomes) => {
-                for (block, outcome) in places.into_iter().zip(outcomes) {
+                for (block, outcome) in requested.into_iter().zip(outcomes) {
                     repaired.note(block, outcome);
                 }
             }
-            None => repaired.fail(&places, &IntegrityError::Halted),
+            None => repaired.fail(&requested, &IntegrityError::Halted),
         }
     }
     unknown

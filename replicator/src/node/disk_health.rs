@@ -178,15 +178,14 @@ impl DiskHealth {
     }
 
     fn reading_from<T>(&self, began: u64, read: impl FnOnce() -> T) -> T {
-        let free = |place: &&AtomicU64| {
-            place
-                .compare_exchange(0, began, Ordering::Relaxed, Ordering::Relaxed)
+        let free = |slot: &&AtomicU64| {
+            slot.compare_exchange(0, began, Ordering::Relaxed, Ordering::Relaxed)
                 .is_ok()
         };
-        let place = self.reads_began.iter().find(free);
+        let slot = self.reads_began.iter().find(free);
         let result = read();
-        if let Some(place) = place {
-            place.store(0, Ordering::Relaxed);
+        if let Some(slot) = slot {
+            slot.store(0, Ordering::Relaxed);
         }
         result
     }
@@ -249,7 +248,7 @@ impl DiskHealth {
     /// Returns the start time of the oldest overdue read. A program that waits for it cannot be stopped.
     pub(crate) fn mute_since(&self, stall_ms: u64) -> Option<u64> {
         let now = self.running_ms();
-        let began = self.reads_began.iter().map(|place| place.load(Ordering::Relaxed));
+        let began = self.reads_began.iter().map(|slot| slot.load(Ordering::Relaxed));
         began
             .filter(|began| *began > 0 && now >= began + stall_ms * APPLY_TIMES)
             .min()

@@ -76,7 +76,7 @@ pub struct Handshake {
     pub features: u64,
 }
 
-/// The feature level of this release. Level 2 reads store format 3, whose log has placed blocks.
+/// The feature level of this release. Level 2 reads store format 3, whose log has bypass entries.
 pub const FEATURES: u64 = 2;
 
 /// A request from the rest of the daemon. Those with an epoch fail if that role has ended.

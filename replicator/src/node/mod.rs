@@ -28,8 +28,8 @@ mod hold;
 pub mod lag;
 pub mod last_changed;
 pub mod lineage;
+mod log_bypass;
 mod peers;
-mod placement;
 mod promotion;
 mod publish;
 mod recipient;
@@ -138,7 +138,7 @@ pub struct Node<D: Disk, M: Meta> {
     withdrawn: bool,
 
     peers: BTreeMap<u64, PeerView>,
-    /// The peers whose release reads logs with placed blocks.
+    /// The peers whose release reads logs with bypass entries.
     upgraded: BTreeSet<NodeId>,
     /// The peers that had an empty log at some time since this node started.
     seen_empty: BTreeSet<NodeId>,

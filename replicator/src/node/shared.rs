@@ -52,7 +52,7 @@ pub struct Shared<D: Disk, M: Meta> {
     /// True while the node wants a report after each applied batch.
     pub(super) apply_awaited: AtomicBool,
     /// True while the log may write large appends directly to their files.
-    pub(super) may_place: AtomicBool,
+    pub(super) may_bypass_log: AtomicBool,
 }
 
 impl<D: Disk, M: Meta> Shared<D, M> {

@@ -189,7 +189,7 @@ fn share<D: Disk, M: Meta>(opened: &Opened<D, M>, names_survivor: bool) -> Resul
         log_used: AtomicU64::new(opened.log.used()),
         apply_queued: AtomicU64::new(0),
         apply_awaited: AtomicBool::new(false),
-        may_place: AtomicBool::new(false),
+        may_bypass_log: AtomicBool::new(false),
     })
 }
 

@@ -34,7 +34,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.return_to_quorum();
         self.update_founding();
         self.update_room();
-        self.update_placement();
+        self.update_log_bypass();
         self.update_stall();
         self.update_disk_trouble();
         self.observe_nodes();

@@ -21,7 +21,7 @@ pub struct Progress {
     pub keys: u64,
     pub keys_total: u64,
     /// How far it is in the key space, of `ALL`, after the first piece; and what all numbers of inodes are below (0: a source of an earlier version doesn't say that).
-    place: Option<u64>,
+    position: Option<u64>,
     inodes: u64,
     /// Of the pass, from 0 to 1.
     passed: f64,
@@ -79,7 +79,7 @@ impl Shown {
         let now_ms = boottime_ms();
         source.clone_into(&mut inner.source);
         (inner.keys, inner.keys_total) = (0, keys);
-        (inner.place, inner.inodes, inner.passed) = (None, inodes, 0.0);
+        (inner.position, inner.inodes, inner.passed) = (None, inodes, 0.0);
         inner.marks = [(now_ms, 0); 2];
         inner.preparing = None;
         if inner.trouble.is_none() {
@@ -105,7 +105,7 @@ const DATA: u64 = 900_000;
 
 /// How far `key` is in the key space, of `ALL`. By the inodes' numbers, for the keys say nothing of how much data there is: one file has a key for half
 /// a MiB, another one for a few bytes.
-fn place(key: &[u8], inodes: u64) -> u64 {
+fn position(key: &[u8], inodes: u64) -> u64 {
     let Some(prefix) = key.first() else { return ALL };
     let kinds = key::KINDS.len() as u64 - 1;
     let at = key::KINDS.partition_point(|kind| kind < prefix) as u64;
@@ -120,10 +120,10 @@ fn place(key: &[u8], inodes: u64) -> u64 {
 impl Progress {
     /// So many keys more are as the source has them; it goes on at `to`.
     pub fn has(&mut self, keys: u64, to: &[u8]) {
-        let place = place(to, self.inodes);
-        let of_the_rest = match self.place.replace(place) {
+        let position = position(to, self.inodes);
+        let of_the_rest = match self.position.replace(position) {
             _ if to.is_empty() => 1.0,
-            Some(before) if place > before => (place - before) as f64 / (ALL.max(place) - before) as f64,
+            Some(before) if position > before => (position - before) as f64 / (ALL.max(position) - before) as f64,
             // Within one long file its keys alone tell. So they do at the beginning: the files with lower numbers are gone.
             _ => match self.keys_total.saturating_sub(self.keys) {
                 left if left > keys => keys as f64 / left as f64,
@@ -281,8 +281,8 @@ mod tests {
 
     #[test]
     fn how_far_it_is_goes_by_the_files_whose_data_have_come() {
-        let place = |key: &[u8]| place(key, 1000);
-        assert_eq!(place(&key::sums(Ino(500), 9)), DATA / 2);
+        let position = |key: &[u8]| position(key, 1000);
+        assert_eq!(position(&key::sums(Ino(500), 9)), DATA / 2);
         let order = [
             key::sums(Ino(1), 0),
             key::sums(Ino(999), 3),
@@ -297,9 +297,9 @@ mod tests {
         assert!(
             order
                 .windows(2)
-                .all(|two| two[0] < two[1] && place(&two[0]) < place(&two[1]))
+                .all(|two| two[0] < two[1] && position(&two[0]) < position(&two[1]))
         );
-        assert_eq!(place(b""), ALL);
+        assert_eq!(position(b""), ALL);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use socket2::Socket;
 
 use crate::address::frames::{self, ADVERTISEMENT, ARP, BROADCAST, ICMPV6, IPV6, Mac, SOLICITATION};
 use crate::error::{Error, Result};
-use crate::netlink::Place;
+use crate::netlink::Attachment;
 
 /// At most this many frames are read at once, so that a flood cannot delay a renewal.
 const FRAMES_MAX: usize = 256;
@@ -35,8 +35,8 @@ pub(crate) struct Neighbours {
 
 impl Neighbours {
     /// Starts to listen on the interface.
-    pub(crate) fn open(address: IpAddr, place: &Place) -> Result<Self> {
-        let interface = &place.interface;
+    pub(crate) fn open(address: IpAddr, attachment: &Attachment) -> Result<Self> {
+        let interface = &attachment.interface;
         let own = interface.mac.ok_or_else(|| Error::NotEthernet {
             name: interface.name.clone(),
         })?;
@@ -49,8 +49,8 @@ impl Neighbours {
         })
     }
 
-    pub(crate) fn is_on(&self, place: &Place) -> bool {
-        (self.index, Some(self.own)) == (place.interface.index, place.interface.mac)
+    pub(crate) fn is_on(&self, attachment: &Attachment) -> bool {
+        (self.index, Some(self.own)) == (attachment.interface.index, attachment.interface.mac)
     }
 
     /// Reads what has arrived, without waiting. Frames from `own_macs` do not count.

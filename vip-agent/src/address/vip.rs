@@ -64,9 +64,9 @@ impl VipDriver {
 
     /// Returns the index of the interface to which the VIP would be added now.
     pub(crate) async fn locate(&mut self) -> Option<u32> {
-        if self.netlink.known_place().is_none() {
+        if self.netlink.known_attachment().is_none() {
             // The next read reports a missing interface.
-            let _ = self.netlink.refresh_place().await;
+            let _ = self.netlink.refresh_attachment().await;
         }
         self.as_sibling().interface
     }
@@ -75,7 +75,10 @@ impl VipDriver {
         Sibling {
             address: self.netlink.address(),
             prefix: self.prefix,
-            interface: self.netlink.known_place().map(|place| place.interface.index),
+            interface: self
+                .netlink
+                .known_attachment()
+                .map(|attachment| attachment.interface.index),
         }
     }
 
@@ -108,10 +111,10 @@ impl VipDriver {
 
     /// Returns what the other hosts have said about the VIP since the last call.
     pub(crate) fn listen(&mut self) -> Vec<AddressEvent> {
-        let (Some(neighbours), Some(place)) = (&self.neighbours, self.netlink.known_place()) else {
+        let (Some(neighbours), Some(attachment)) = (&self.neighbours, self.netlink.known_attachment()) else {
             return Vec::new();
         };
-        let heard = neighbours.listen(&place.own_macs);
+        let heard = neighbours.listen(&attachment.own_macs);
         self.claimant = heard.claimant.or(self.claimant);
         let claim = heard.claimant.map(|mac| AddressEvent::Claimed {
             mac: mac_text(mac),
@@ -125,7 +128,7 @@ impl VipDriver {
 
     async fn put(&mut self, duty: Duty) -> Result<Vec<AddressEvent>> {
         let asked = clock::now().boot;
-        if self.netlink.known_place().is_none() {
+        if self.netlink.known_attachment().is_none() {
             // An interface that has appeared only now is not behind the gate yet.
             return self.read().await;
         }
@@ -146,12 +149,12 @@ impl VipDriver {
     /// Finds the VIP's interface again, and follows it if it is another one or has another MAC address.
     async fn inspect(&mut self, present: bool) -> Vec<AddressEvent> {
         let interface = self.interface_name().await;
-        let place = self.netlink.known_place();
-        let has_link = place.is_some_and(|place| place.interface.has_link);
+        let attachment = self.netlink.known_attachment();
+        let has_link = attachment.is_some_and(|attachment| attachment.interface.has_link);
         self.neighbours
-            .take_if(|open| !place.is_some_and(|place| open.is_on(place)));
-        if let (None, Some(place)) = (&self.neighbours, place.filter(|_| self.may_probe)) {
-            let opened = Neighbours::open(self.netlink.address(), place);
+            .take_if(|open| !attachment.is_some_and(|attachment| open.is_on(attachment)));
+        if let (None, Some(attachment)) = (&self.neighbours, attachment.filter(|_| self.may_probe)) {
+            let opened = Neighbours::open(self.netlink.address(), attachment);
             self.neighbours = self.warn_once(opened);
         }
         let read = AddressEvent::Read {
@@ -161,7 +164,7 @@ impl VipDriver {
         };
         let identity = self
             .netlink
-            .known_place()
+            .known_attachment()
             .map(|it| (it.interface.index, it.interface.mac));
         let before = std::mem::replace(&mut self.identity, identity);
         let has_moved = before.is_some() && before != identity;
@@ -177,10 +180,10 @@ impl VipDriver {
         if let Some((name, _)) = &self.found {
             return Ok(name.clone());
         }
-        match (self.netlink.refresh_place().await, self.netlink.known_place()) {
+        match (self.netlink.refresh_attachment().await, self.netlink.known_attachment()) {
             (Ok(name), _) => Ok(self.found.insert((name, now)).0.clone()),
             // A busy kernel says nothing about the interface.
-            (Err(error), Some(place)) if !error.is_missing_interface() => Ok(place.interface.name.clone()),
+            (Err(error), Some(attachment)) if !error.is_missing_interface() => Ok(attachment.interface.name.clone()),
             (Err(error), _) => Err(error.sentence()),
         }
     }
@@ -202,8 +205,8 @@ impl VipDriver {
     }
 
     fn announce(&mut self) -> Vec<AddressEvent> {
-        if let Some(place) = self.netlink.known_place().filter(|_| self.has_link()) {
-            let sent = announce(self.netlink.address(), &place.interface);
+        if let Some(attachment) = self.netlink.known_attachment().filter(|_| self.has_link()) {
+            let sent = announce(self.netlink.address(), &attachment.interface);
             self.warn_once(sent);
         }
         Vec::new()
@@ -232,7 +235,9 @@ impl VipDriver {
     }
 
     fn has_link(&self) -> bool {
-        self.netlink.known_place().is_some_and(|place| place.interface.has_link)
+        self.netlink
+            .known_attachment()
+            .is_some_and(|attachment| attachment.interface.has_link)
     }
 
     fn warn_once<T>(&mut self, result: Result<T>) -> Option<T> {

@@ -15,10 +15,10 @@ use crate::error::{Error, Result};
 impl Netlink {
     /// Adds the address, or gives the one that is there its full lifetime again.
     pub async fn put_address(&mut self) -> Result<()> {
-        let index = self.place().await?.interface.index;
+        let index = self.attachment().await?.interface.index;
         if let Err(error) = self.put_instance(index, None).await {
             // The interface may have been replaced. The next attempt reports it if there is none.
-            let _ = self.refresh_place().await;
+            let _ = self.refresh_attachment().await;
             return Err(error);
         }
         self.is_held = true;
@@ -57,7 +57,7 @@ impl Netlink {
     /// Removes every instance of the VIP but this agent's own. One that somebody added without a lifetime would stay
     /// when this node hangs, and one on a former interface would answer there.
     pub(crate) async fn drop_duplicates(&mut self) -> Result<()> {
-        let (vip, index) = (self.vip, self.place().await?.interface.index);
+        let (vip, index) = (self.vip, self.attachment().await?.interface.index);
         // An interface has an IPv6 address only once, whatever the prefix.
         let is_own = |message: &AddressMessage| {
             message.header.index == index && (vip.is_ipv6() || message.header.prefix_len == host_prefix(vip))

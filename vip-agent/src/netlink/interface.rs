@@ -25,7 +25,7 @@ pub struct Interface {
 
 /// The interface on which the VIP belongs, with what the routes and the probes need to know about it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct Attachment {
     pub interface: Interface,
     /// The ports through which it was found.
     pub ports: Vec<u32>,
@@ -68,18 +68,20 @@ impl Netlink {
     /// Looks up the interface that the configuration describes now.
     pub async fn find_interface(&self) -> Result<Interface> {
         let links = self.links().await?;
-        self.configured_place(&links).await.map(|place| place.interface)
+        self.configured_attachment(&links)
+            .await
+            .map(|attachment| attachment.interface)
     }
 
     /// Finds the VIP's interface again, and returns its name. If none matches the configuration any more, as after a
     /// rename, a VIP that this agent holds stays on its interface for as long as that exists.
-    pub(crate) async fn refresh_place(&mut self) -> Result<String> {
+    pub(crate) async fn refresh_attachment(&mut self) -> Result<String> {
         let links = self.links().await?;
-        match self.configured_place(&links).await {
-            Ok(place) => Ok(self.place.insert(place).interface.name.clone()),
+        match self.configured_attachment(&links).await {
+            Ok(attachment) => Ok(self.attachment.insert(attachment).interface.name.clone()),
             Err(error) if error.is_missing_interface() => {
-                let held_on = self.place.take().filter(|_| self.is_held);
-                self.place = held_on.and_then(|place| place_of(&links, place.interface.index));
+                let held_on = self.attachment.take().filter(|_| self.is_held);
+                self.attachment = held_on.and_then(|attachment| attachment_of(&links, attachment.interface.index));
                 Err(error)
             }
             Err(error) => Err(error),
@@ -90,19 +92,19 @@ impl Netlink {
         list("listing the interfaces", self.handle.link().get().execute()).await
     }
 
-    pub(super) async fn configured_place(&self, links: &[LinkMessage]) -> Result<Place> {
+    pub(super) async fn configured_attachment(&self, links: &[LinkMessage]) -> Result<Attachment> {
         if let Some(name) = &self.wanted_interface {
             let named = links.iter().find(|link| is_named(link, name));
-            let place = named.and_then(|link| place_of(links, link.header.index));
-            return place.ok_or_else(|| Error::NoSuchInterface { name: name.clone() });
+            let attachment = named.and_then(|link| attachment_of(links, link.header.index));
+            return attachment.ok_or_else(|| Error::NoSuchInterface { name: name.clone() });
         }
         let addresses = self.addresses().await?;
-        let places = addresses
+        let attachments = addresses
             .iter()
             .filter(|message| address_of(message).is_some_and(|address| self.is_neighbour(address)))
-            .filter_map(|message| place_of(links, message.header.index));
-        places
-            .min_by_key(|place| !place.interface.has_link)
+            .filter_map(|message| attachment_of(links, message.header.index));
+        attachments
+            .min_by_key(|attachment| !attachment.interface.has_link)
             .ok_or(Error::NoInterfaceInNetwork {
                 address: self.vip,
                 prefix: self.prefix,
@@ -114,7 +116,7 @@ impl Netlink {
     }
 }
 
-pub(super) fn place_of(links: &[LinkMessage], index: u32) -> Option<Place> {
+pub(super) fn attachment_of(links: &[LinkMessage], index: u32) -> Option<Attachment> {
     let find = |index| links.iter().find(|link| link.header.index == index);
     let (mut link, mut ports) = (find(index)?, Vec::new());
     // A bridge keeps its carrier as long as any port has one, such as that of a container.
@@ -128,7 +130,7 @@ pub(super) fn place_of(links: &[LinkMessage], index: u32) -> Option<Place> {
     }
     let (mut interface, flags) = (interface_of(link), link.header.flags);
     interface.has_link &= port_has_link;
-    Some(Place {
+    Some(Attachment {
         interface,
         ports,
         manages_routes: flags.contains(LinkFlags::Up)

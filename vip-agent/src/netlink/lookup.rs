@@ -29,7 +29,7 @@ impl Netlink {
     }
 
     async fn route_problem(&mut self) -> Result<Option<String>> {
-        let (vip, link) = (self.vip, self.place().await?);
+        let (vip, link) = (self.vip, self.attachment().await?);
         if !link.manages_routes {
             return Ok(None);
         }

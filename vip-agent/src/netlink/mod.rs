@@ -19,7 +19,7 @@ use holdfast_config::Vip;
 
 pub(crate) use dump::{bytes_at, command, dump};
 pub use interface::Interface;
-pub(crate) use interface::{Links, Place};
+pub(crate) use interface::{Attachment, Links};
 pub(crate) use monitor::{Change, monitor};
 pub use route::PROTOCOL;
 pub(crate) use source::{Sibling, realm};
@@ -36,8 +36,8 @@ pub struct Netlink {
     prefix: u8,
     wanted_interface: Option<String>,
     valid_s: u32,
-    /// Where the VIP belongs. `refresh_place` updates it after each change that the kernel reports.
-    place: Option<Place>,
+    /// Where the VIP belongs. `refresh_attachment` updates it after each change that the kernel reports.
+    attachment: Option<Attachment>,
     /// The VIP was added by this agent and has not been dropped since.
     is_held: bool,
     /// The next hops in other tables than the main one. The VIP has a further instance for each, with it as the peer.
@@ -59,7 +59,7 @@ impl Netlink {
             prefix: vip.prefix,
             wanted_interface: vip.interface.clone(),
             valid_s: u32::try_from(vip.valid.as_secs()).unwrap_or(1).max(1),
-            place: None,
+            attachment: None,
             is_held: false,
             peers: BTreeSet::new(),
             table_error: None,
@@ -71,15 +71,15 @@ impl Netlink {
         self.vip
     }
 
-    pub(crate) fn known_place(&self) -> Option<&Place> {
-        self.place.as_ref()
+    pub(crate) fn known_attachment(&self) -> Option<&Attachment> {
+        self.attachment.as_ref()
     }
 
-    async fn place(&mut self) -> Result<Place> {
+    async fn attachment(&mut self) -> Result<Attachment> {
         loop {
-            match &self.place {
-                Some(place) => return Ok(place.clone()),
-                None => self.refresh_place().await?,
+            match &self.attachment {
+                Some(attachment) => return Ok(attachment.clone()),
+                None => self.refresh_attachment().await?,
             };
         }
     }

@@ -6,7 +6,7 @@ use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteNextHopFlags, RouteProtocol, RouteType,
 };
 
-use super::Place;
+use super::Attachment;
 
 pub(super) const MAIN: u32 = 254;
 pub(super) const LOCAL: u32 = 255;
@@ -40,7 +40,7 @@ pub(super) fn gateways(attributes: &[RouteAttribute]) -> Vec<IpAddr> {
 
 /// Of the routes with the same key, the kernel uses the first.
 pub(super) fn key(route: &RouteMessage) -> (u32, u8, Option<IpAddr>, u8) {
-    let (prefix, destination, tos, _) = place(route);
+    let (prefix, destination, tos, _) = selector(route);
     (table(route), prefix, destination.and_then(ip_of), tos)
 }
 
@@ -58,7 +58,7 @@ pub(super) fn is_ours(route: &RouteMessage) -> bool {
 
 /// Whether the route leads straight to a network through the VIP's interface, or through another working interface with
 /// an address in it. The latter may carry replication, which must not be drawn to the VIP's interface.
-pub(super) fn is_direct(route: &RouteMessage, link: &Place) -> bool {
+pub(super) fn is_direct(route: &RouteMessage, link: &Attachment) -> bool {
     let is_usable = |index: u32| {
         let is_connected = route.header.protocol == RouteProtocol::Kernel;
         let has_link = !route.header.flags.contains(RouteFlags::Linkdown);
@@ -87,7 +87,8 @@ pub(super) fn ip_of(address: &RouteAddress) -> Option<IpAddr> {
     }
 }
 
-pub(super) fn place(route: &RouteMessage) -> (u8, Option<&RouteAddress>, u8, u32) {
+/// Returns the route's prefix length, destination, type of service and metric.
+pub(super) fn selector(route: &RouteMessage) -> (u8, Option<&RouteAddress>, u8, u32) {
     let destination = route.attributes.iter().find_map(|attribute| match attribute {
         RouteAttribute::Destination(address) => Some(address),
         _ => None,

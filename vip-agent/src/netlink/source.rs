@@ -27,9 +27,9 @@ use super::interface::same_network;
 use super::lookup::bounds;
 use super::route::{
     LOCAL, MAIN, PROTOCOL, gateways, has_gateway, ip_of, is_direct, is_kept, is_link_local, is_ours, is_same,
-    is_tunnelled, key, leaves_by, metric, place, set, source, table, usable,
+    is_tunnelled, key, leaves_by, metric, selector, set, source, table, usable,
 };
-use super::{Netlink, Place, ask, list};
+use super::{Attachment, Netlink, ask, list};
 use crate::error::{Error, Result};
 
 /// A route of the node's own with the prefix of a half comes first.
@@ -56,7 +56,7 @@ type Tables = BTreeMap<u32, Vec<u32>>;
 impl Netlink {
     /// Brings the copies up to date. The VIP must be on this node, because the kernel takes no other source.
     pub async fn set_source(&mut self) -> Result<()> {
-        let (link, routes, tables) = (self.place().await?, self.routes().await?, self.tables().await?);
+        let (link, routes, tables) = (self.attachment().await?, self.routes().await?, self.tables().await?);
         let mut missing = self.plan(&routes, &tables, &link);
         let mut passed = BTreeSet::new();
         for route in &routes {
@@ -121,7 +121,7 @@ impl Netlink {
     }
 
     /// Returns the copies that should exist, and notes the peers that they need.
-    fn plan(&mut self, routes: &[RouteMessage], tables: &Tables, link: &Place) -> Vec<RouteMessage> {
+    fn plan(&mut self, routes: &[RouteMessage], tables: &Tables, link: &Attachment) -> Vec<RouteMessage> {
         let (network, mut seen) = (self.network_route(routes, link), BTreeSet::new());
         let own = routes.iter().filter(|it| {
             !is_ours(it) && !it.header.flags.contains(RouteFlags::Dead) && it.header.source_prefix_length == 0
@@ -133,7 +133,7 @@ impl Netlink {
             };
             let mut next_hops = gateways(&route.attributes);
             if next_hops.is_empty() {
-                next_hops.extend(place(route).1.and_then(ip_of));
+                next_hops.extend(selector(route).1.and_then(ip_of));
             }
             let chosen = self.source_towards(next_hops.first().copied(), link);
             let (is_source, names_source) = (chosen == self.vip, source(&copy).is_some());
@@ -152,7 +152,7 @@ impl Netlink {
     }
 
     /// Applies rule 3. Returns `None` where the VIP has nothing to do with the traffic.
-    fn copy(&self, route: &RouteMessage, link: &Place) -> Option<RouteMessage> {
+    fn copy(&self, route: &RouteMessage, link: &Attachment) -> Option<RouteMessage> {
         if route.header.kind != RouteType::Unicast
             || !leaves_by(route, link.interface.index)
             || is_link_local(route)
@@ -245,7 +245,7 @@ impl Netlink {
                 .is_none_or(|vip| vip.address == self.vip)
     }
 
-    fn source_towards(&self, next_hop: Option<IpAddr>, link: &Place) -> IpAddr {
+    fn source_towards(&self, next_hop: Option<IpAddr>, link: &Attachment) -> IpAddr {
         let competes =
             |vip: &&Sibling| vip.interface == Some(link.interface.index) && vip.address.is_ipv4() == self.vip.is_ipv4();
         let is_near = |vip: &&Sibling| next_hop.is_some_and(|hop| same_network(hop, vip.address, vip.prefix));
@@ -255,7 +255,7 @@ impl Netlink {
     }
 
     /// The route to the VIP's network that has to be added, unless the node's own routes lead there directly.
-    fn network_route(&self, routes: &[RouteMessage], link: &Place) -> Option<RouteMessage> {
+    fn network_route(&self, routes: &[RouteMessage], link: &Attachment) -> Option<RouteMessage> {
         if !link.manages_routes
             || self.prefix == host_prefix(self.vip)
             || self.source_towards(Some(self.vip), link) != self.vip
@@ -263,7 +263,7 @@ impl Netlink {
             return None;
         }
         let covers = |route: &&RouteMessage| {
-            let (length, destination, ..) = place(route);
+            let (length, destination, ..) = selector(route);
             let matches = |address| same_network(address, self.vip, length);
             !is_ours(route)
                 && table(route) == MAIN

@@ -8,17 +8,17 @@ use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol
 use vip_agent_core::internal::reach::{Gateway, Route, Routes};
 
 use super::address::{address_of, host_prefix};
-use super::interface::{controller_of, interface_of, place_of, same_network};
+use super::interface::{attachment_of, controller_of, interface_of, same_network};
 use super::lookup::bounds;
-use super::route::{ip_of, is_link_local, is_ours, leaves_by, metric, output_interface, place};
-use super::{Interface, Netlink, Place};
+use super::route::{ip_of, is_link_local, is_ours, leaves_by, metric, output_interface, selector};
+use super::{Attachment, Interface, Netlink};
 use crate::error::Result;
 
 #[derive(Default)]
 pub(crate) struct Survey {
     pub routes: Routes,
     /// The interface of each gateway, and this node's static address in its network.
-    pub gateways: BTreeMap<Gateway, (Place, Option<IpAddr>)>,
+    pub gateways: BTreeMap<Gateway, (Attachment, Option<IpAddr>)>,
     pub vip_interfaces: Vec<u32>,
     /// The other bridges and veth interfaces, behind which there may be containers.
     pub container_interfaces: Vec<Interface>,
@@ -30,8 +30,8 @@ pub(crate) async fn survey(vips: &[Netlink]) -> Result<Survey> {
     let mut survey = Survey::default();
     for vip in vips {
         survey.routes.vips.push((vip.vip, vip.prefix));
-        match vip.configured_place(&links).await {
-            Ok(place) => survey.vip_interfaces.push(place.interface.index),
+        match vip.configured_attachment(&links).await {
+            Ok(attachment) => survey.vip_interfaces.push(attachment.interface.index),
             Err(error) if error.is_missing_interface() => {}
             Err(error) => return Err(error),
         }
@@ -55,7 +55,7 @@ pub(crate) async fn survey(vips: &[Netlink]) -> Result<Survey> {
             .find_map(|it| address_of(it).filter(|own| same_network(*own, gateway.address, it.header.prefix_len)));
         survey
             .gateways
-            .extend(place_of(&links, gateway.interface).map(|place| (*gateway, (place, source))));
+            .extend(attachment_of(&links, gateway.interface).map(|attachment| (*gateway, (attachment, source))));
     }
     let others = links
         .iter()
@@ -84,7 +84,7 @@ fn route_of(route: &RouteMessage, vip: IpAddr, vip_interfaces: &[u32]) -> Route 
         }
     }
     gateways.sort_unstable();
-    let (prefix, destination, ..) = place(route);
+    let (prefix, destination, ..) = selector(route);
     let is_own_address = route.header.protocol == RouteProtocol::Kernel && prefix == host_prefix(vip);
     Route {
         network: destination.and_then(ip_of).unwrap_or(bounds(vip, 0).0),

@@ -282,7 +282,7 @@ impl<'a> Filter<'a> {
 
     /// A server that lacks the file with the credentials takes them from the environment.
     fn ask_archive(&mut self, archive: &Archive) -> Result<()> {
-        let place = archive
+        let origin = archive
             .credentials_file
             .as_ref()
             .map_or("the environment".to_owned(), escape::path);
@@ -296,7 +296,7 @@ impl<'a> Filter<'a> {
         read.with_context(|| {
             format!(
                 "the archive {} knows which recordings were deleted since the backup, but cannot be read. Mount it or give its \
-                 credentials in {place}, or add --without-archive to restore those too",
+                 credentials in {origin}, or add --without-archive to restore those too",
                 archive.location.url()
             )
         })

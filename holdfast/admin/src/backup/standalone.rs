@@ -54,7 +54,7 @@ impl Standalone<'_> {
     /// `choose` gets the id of the backup that an earlier run has begun.
     pub fn run(&self, choose: impl FnOnce(Option<&str>) -> Result<Backup>) -> Result<()> {
         let name = escape::path(self.to);
-        let (target, work) = self.places().with_context(|| format!("--to {name}"))?;
+        let (target, work) = self.directories().with_context(|| format!("--to {name}"))?;
         let is_used = |entry: std::io::Result<(std::ffi::OsString, _)>| {
             !entry.is_ok_and(|(name, _)| name == WORK || name == "lost+found")
         };
@@ -109,7 +109,7 @@ impl Standalone<'_> {
     }
 
     /// The download lies beside the directory, or in it if that is a volume of its own.
-    fn places(&self) -> Result<(RootedPath, RootedPath)> {
+    fn directories(&self) -> Result<(RootedPath, RootedPath)> {
         let path = holdfast_beneath::resolve(self.to)?;
         let parent = RootedPath::open_root(path.parent().context("expected a directory other than /")?)
             .context("opening its parent")?;
@@ -308,9 +308,9 @@ impl Standalone<'_> {
             target.path().components().as_path().display(),
             backup.id
         );
-        let place = RootedPath::anywhere(path.as_ref())?;
-        place.create_directory()?;
-        let found = place.metadata()?;
+        let directory = RootedPath::anywhere(path.as_ref())?;
+        directory.create_directory()?;
+        let found = directory.metadata()?;
         ensure!(
             found.uid() == 0 && found.mode() & 0o077 == 0,
             "other users have access to {}; remove it",
@@ -327,7 +327,7 @@ impl Standalone<'_> {
             .finish(
                 restore
                     .arg("--target")
-                    .arg(place.path_for_child())
+                    .arg(directory.path_for_child())
                     .stdout(Stdio::null()),
             )
             .context(DAMAGED)?;

@@ -253,19 +253,19 @@ impl<'a> Tree<'a> {
 
     fn tell_bad(&mut self, path: &RootedPath, what: &str, blocks: &[u64], is: &str) {
         const TOLD: usize = 8;
-        let mut places = blocks
+        let mut offsets = blocks
             .iter()
             .take(TOLD)
             .map(u64::to_string)
             .collect::<Vec<_>>()
             .join(", ");
         if blocks.len() > TOLD {
-            places.push_str(", ...");
+            offsets.push_str(", ...");
         }
         let blocks = blocks.len();
         self.problem(
             path,
-            &format!("{what}{blocks} of its {BLOCK}-byte blocks, at {places}: {is}"),
+            &format!("{what}{blocks} of its {BLOCK}-byte blocks, at {offsets}: {is}"),
         );
     }
 

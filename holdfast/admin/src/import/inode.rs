@@ -64,8 +64,8 @@ impl Pass<'_> {
         };
         let is_here = [self.plan.source, self.plan.into]
             .iter()
-            .any(|place| leads.starts_with(place.path()));
-        if !is_here && !EVERYWHERE.iter().any(|place| leads.starts_with(place)) {
+            .any(|tree| leads.starts_with(tree.path()));
+        if !is_here && !EVERYWHERE.iter().any(|tree| leads.starts_with(tree)) {
             let what = format!(
                 "points to {}, which is outside the import and must exist on the other nodes too",
                 escape::path(target)

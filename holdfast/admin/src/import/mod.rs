@@ -99,7 +99,7 @@ impl Import<'_> {
     ) -> anyhow::Result<Imported> {
         let source = open_source(self.source)?;
         let mount = RootedPath::open_root(self.mount).map_err(|error| failed("opening", self.mount, error))?;
-        let into = mount.join(place(self.mount, self.into)?);
+        let into = mount.join(relative_target(self.mount, self.into)?);
         apart(&source.path(), &mount.path())?;
         // First, so that nothing is found out that can't be told.
         let file = self.report.map(create_report).transpose()?;
@@ -237,9 +237,9 @@ fn mark(path: &RootedPath) -> Result<Option<Vec<u8>>> {
     mark.map_err(|error| failed("reading the attributes of", &path.path(), error))
 }
 
-/// Marks the place as this source's; a place that holds anything else is refused. Returns it as a root, and its lock.
-fn begin(source: &RootedPath, place: &RootedPath) -> Result<(RootedPath, File)> {
-    let into = &place.path();
+/// Marks the target as this source's, unless it holds anything else. Returns it as a root, and its lock.
+fn begin(source: &RootedPath, target: &RootedPath) -> Result<(RootedPath, File)> {
+    let into = &target.path();
     let refuse = |problem| Error::Path {
         path: into.to_owned(),
         problem,
@@ -247,13 +247,13 @@ fn begin(source: &RootedPath, place: &RootedPath) -> Result<(RootedPath, File)> 
     let top = source.metadata();
     let top = top.map_err(|error| failed("reading the attributes of", &source.path(), error))?;
     // The PBX's users must be able to pass through new parents. They may list them only if they may list the source.
-    let mut open_parent = |new: &RootedPath| match new.relative() == place.relative() {
+    let mut open_parent = |new: &RootedPath| match new.relative() == target.relative() {
         true => Ok(()),
         false => new.node()?.set_mode(0o711 | top.mode() & 0o044),
     };
-    let root = place
+    let root = target
         .create_directories(&mut open_parent)
-        .and_then(|()| place.to_root());
+        .and_then(|()| target.to_root());
     let root = root.map_err(|error| failed("creating", into, error))?;
     if !matches!(
         root.node().and_then(|node| node.attribute("holdfast.class")),
@@ -263,7 +263,7 @@ fn begin(source: &RootedPath, place: &RootedPath) -> Result<(RootedPath, File)> 
             "is not on the Holdfast mount; check the mount with `holdfast status`",
         ));
     }
-    for above in std::iter::successors(place.parent(), RootedPath::parent) {
+    for above in std::iter::successors(target.parent(), RootedPath::parent) {
         if mark(&above)?.is_some() {
             return Err(refuse(
                 "an import into a parent directory is unfinished and would delete these files; finish that import \
@@ -356,7 +356,7 @@ fn open_source(path: &Path) -> Result<RootedPath> {
 }
 
 /// Returns the target relative to the mount.
-fn place<'a>(mount: &Path, into: &'a Path) -> Result<&'a Path> {
+fn relative_target<'a>(mount: &Path, into: &'a Path) -> Result<&'a Path> {
     let inside = into.strip_prefix(mount).unwrap_or(into);
     let plain = inside
         .components()

@@ -58,8 +58,8 @@ impl Data {
         }
     }
 
-    /// Returns the place of a directory's copy, relative to the mount.
-    pub(crate) fn place<'a>(&self, directory: &'a Path) -> &'a Path {
+    /// Returns the path of a directory's copy, relative to the mount.
+    pub(crate) fn path_in_mount<'a>(&self, directory: &'a Path) -> &'a Path {
         match self {
             Self::Mounted(_) => Path::new(""),
             Self::Linked(_) => directory.strip_prefix("/").unwrap_or(directory),

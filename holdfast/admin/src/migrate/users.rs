@@ -49,11 +49,11 @@ impl fmt::Display for User {
     }
 }
 
-/// A place in a file system, wherever that is mounted: the device, and the path from its root.
+/// A location in a file system, wherever that is mounted: the device, and the path from its root.
 #[derive(Debug, PartialEq)]
-struct Place<'a>(&'a str, PathBuf);
+struct Location<'a>(&'a str, PathBuf);
 
-impl<'a> Place<'a> {
+impl<'a> Location<'a> {
     fn of(path: &Path, table: &'a [Mount]) -> Option<Self> {
         let above = table.iter().filter(|mount| path.starts_with(&mount.point));
         let mount = above.max_by_key(|mount| mount.point.as_os_str().len())?;
@@ -70,38 +70,38 @@ impl<'a> Place<'a> {
 
 struct Tree<'a> {
     /// The directory, and the volumes that are mounted in it.
-    tops: Vec<Place<'a>>,
-    parents: Vec<Place<'a>>,
+    tops: Vec<Location<'a>>,
+    parents: Vec<Location<'a>>,
 }
 
 impl<'a> Tree<'a> {
     fn new(directory: &Path, host: &'a [Mount]) -> Self {
         let volumes = host.iter().filter(|mount| mount.point.starts_with(directory));
         Self {
-            tops: Place::of(directory, host)
+            tops: Location::of(directory, host)
                 .into_iter()
-                .chain(volumes.map(Place::shown_by))
+                .chain(volumes.map(Location::shown_by))
                 .collect(),
             parents: directory
                 .ancestors()
                 .skip(1)
-                .filter_map(|it| Place::of(it, host))
+                .filter_map(|it| Location::of(it, host))
                 .collect(),
         }
     }
 
-    fn contains(&self, place: &Place<'_>) -> bool {
+    fn contains(&self, location: &Location<'_>) -> bool {
         self.tops
             .iter()
-            .any(|top| top.0 == place.0 && place.1.starts_with(&top.1))
+            .any(|top| top.0 == location.0 && location.1.starts_with(&top.1))
     }
 
     fn is_mounted_in(&self, table: &[Mount]) -> bool {
-        let views = Vec::from_iter(table.iter().filter(|it| self.parents.contains(&Place::shown_by(it))));
+        let views = Vec::from_iter(table.iter().filter(|it| self.parents.contains(&Location::shown_by(it))));
         let is_only_seen = |mount: &Mount| views.iter().any(|view| mount.point.starts_with(&view.point));
         table
             .iter()
-            .any(|it| self.contains(&Place::shown_by(it)) && !is_only_seen(it))
+            .any(|it| self.contains(&Location::shown_by(it)) && !is_only_seen(it))
     }
 }
 
@@ -116,9 +116,9 @@ fn examine(process: &Path, tree: &Tree<'_>, host: &[Mount]) -> io::Result<Option
     let mut is_user = !shares_mounts && tree.is_mounted_in(&table);
     for descriptor in fs::read_dir(process.join("fd"))? {
         let writes = |link: PathBuf| -> io::Result<bool> {
-            let place = Place::of(&fs::read_link(&link)?, if shares_mounts { host } else { &table });
+            let location = Location::of(&fs::read_link(&link)?, if shares_mounts { host } else { &table });
             // The link's own mode tells how the file was opened.
-            Ok(place.is_some_and(|it| tree.contains(&it)) && link.symlink_metadata()?.mode() & 0o200 != 0)
+            Ok(location.is_some_and(|it| tree.contains(&it)) && link.symlink_metadata()?.mode() & 0o200 != 0)
         };
         is_user |= writes(descriptor?.path()).or_else(|error| if has_gone(&error) { Ok(false) } else { Err(error) })?;
     }
@@ -177,9 +177,9 @@ mod tests {
         ] {
             assert_eq!(tree.is_mounted_in(&table(&rows)), is_use, "{rows:?}");
         }
-        // A container's own directory of the same name is another place.
+        // A container's own directory of the same name is another location.
         let own = table(&[image]);
-        assert!(!tree.contains(&Place::of(Path::new("/var/lib/pbx/file"), &own).unwrap()));
+        assert!(!tree.contains(&Location::of(Path::new("/var/lib/pbx/file"), &own).unwrap()));
     }
 
     #[test]

@@ -90,8 +90,8 @@ impl Restore<'_> {
         } else {
             "Restoring"
         };
-        let (place, options) = (escape::path(&node.mount_path), selection.options());
-        cx.say(&format!("{verb} backup {backup} into {place}{options}."));
+        let (mount_path, options) = (escape::path(&node.mount_path), selection.options());
+        cx.say(&format!("{verb} backup {backup} into {mount_path}{options}."));
 
         let delete_newer_recordings =
             self.delete_newer_recordings || resumed.is_some_and(|it| it.delete_newer_recordings);

@@ -8,8 +8,8 @@ use holdfast_proto::control::Classes;
 
 use crate::{escape, words};
 
-/// The summary names this many places for each action, and this many directories with newer files.
-const PLACES_SHOWN: usize = 8;
+/// The summary names this many subtrees for each action, and this many directories with newer files.
+const SUBTREES_SHOWN: usize = 8;
 const DIRECTORIES_SHOWN: usize = 20;
 
 /// `Replace` and `Delete` set the present file aside.
@@ -68,12 +68,12 @@ impl Plan {
         let limit = |most| if verbose { usize::MAX } else { most };
         let mut counts: BTreeMap<Action, BTreeMap<PathBuf, u64>> = BTreeMap::new();
         for (action, path) in &self.steps {
-            let place = path.iter().take(limit(2)).collect();
-            *counts.entry(*action).or_default().entry(place).or_default() += 1;
+            let subtree = path.iter().take(limit(2)).collect();
+            *counts.entry(*action).or_default().entry(subtree).or_default() += 1;
         }
         let mut lines = Vec::new();
-        for (action, places) in counts {
-            let files = words::count(places.values().sum(), "file");
+        for (action, subtrees) in counts {
+            let files = words::count(subtrees.values().sum(), "file");
             lines.push(match action {
                 Action::Add => format!("Bring back {files}:"),
                 Action::Replace => format!("Replace {files}, and set the present content aside:"),
@@ -83,10 +83,10 @@ impl Plan {
                     format!("Replace {files}, and keep the newer recording as NAME.before-restore-N.EXT:")
                 }
             });
-            let rows = places
+            let rows = subtrees
                 .iter()
                 .map(|(path, count)| format!("{count:>8}  {}", escape::path(path)));
-            push_some(&mut lines, rows, limit(PLACES_SHOWN));
+            push_some(&mut lines, rows, limit(SUBTREES_SHOWN));
         }
         if !self.newer.is_empty() {
             lines.push("Files that are newer than the backup, by directory:".into());

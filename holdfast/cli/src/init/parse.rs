@@ -43,8 +43,8 @@ fn node_of_family(text: &str, prefers_ipv6: bool) -> Result<Node> {
             &format!("{text:?}"),
         )
     };
-    let (name, place) = text.split_once('=').ok_or_else(wrong)?;
-    let (address, port) = address_and_port("--node", place, prefers_ipv6)?.ok_or_else(wrong)?;
+    let (name, endpoint) = text.split_once('=').ok_or_else(wrong)?;
+    let (address, port) = address_and_port("--node", endpoint, prefers_ipv6)?.ok_or_else(wrong)?;
     let node = Node::new(name.trim(), address);
     Ok(port.map_or(node.clone(), |port| Node {
         replication_port: port,

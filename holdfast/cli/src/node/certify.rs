@@ -50,7 +50,7 @@ impl Certify {
             );
         }
         let Some(out) = &self.out else {
-            in_place(&config.tls.cert, &config.tls.key, &pair)?;
+            install(&config.tls.cert, &config.tls.key, &pair)?;
             print(&format!(
                 "{node} has a new certificate in {}. A running daemon uses it within a second, without a restart or an interruption.\n",
                 config.tls.cert.display()
@@ -70,7 +70,7 @@ impl Certify {
 }
 
 /// Both are written before either takes its place. Between the two the daemon finds that they don't fit, and looks again.
-fn in_place(cert: &Path, key: &Path, pair: &Pair) -> anyhow::Result<()> {
+fn install(cert: &Path, key: &Path, pair: &Pair) -> anyhow::Result<()> {
     atomic_file::write_all(&[
         (key, pair.key.as_bytes(), 0o600),
         (cert, pair.certificate.as_bytes(), 0o644),

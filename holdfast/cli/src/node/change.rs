@@ -1,4 +1,4 @@
-//! Asks the daemon for a change of places, and says who goes by it. `move` and `remove` are no more than that.
+//! `node move` and `node remove`: asks the daemon to change the membership, and reports which nodes have adopted it.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -54,7 +54,7 @@ impl Here {
 impl Move {
     pub fn run(self) -> anyhow::Result<()> {
         let config = self.here.config()?;
-        let answer = change(&config, place(&config, &self.node, Some(&self.addr))?, Change::Move)?;
+        let answer = change(&config, member_at(&config, &self.node, Some(&self.addr))?, Change::Move)?;
         let there = find(&answer, &self.node)?;
         let (node, address) = (&self.node, &there.address);
         let next = if answer.took.contains(node) {
@@ -76,7 +76,7 @@ impl Move {
 impl Remove {
     pub fn run(self) -> anyhow::Result<()> {
         let config = self.here.config()?;
-        let answer = change(&config, place(&config, &self.node, None)?, Change::Remove)?;
+        let answer = change(&config, member_at(&config, &self.node, None)?, Change::Remove)?;
         print(&format!(
             "{} was removed.\n{}\nBoth remaining nodes are needed for quorum. To add a third node again, run `holdfast node replace {} --ca DIR`.\n",
             self.node,
@@ -87,8 +87,8 @@ impl Remove {
     }
 }
 
-/// As it is written on the command line; without an address, as it was.
-pub(super) fn place(config: &Config, node: &str, addr: Option<&str>) -> Result<Member, Error> {
+/// Returns the member with the address from the command line, or with its present address if none is given.
+pub(super) fn member_at(config: &Config, node: &str, addr: Option<&str>) -> Result<Member, Error> {
     let Some(addr) = addr else {
         return Ok(Member {
             name: node.to_owned(),
@@ -116,12 +116,12 @@ pub(super) fn place(config: &Config, node: &str, addr: Option<&str>) -> Result<M
 pub(super) fn change(config: &Config, member: Member, change: Change) -> anyhow::Result<ChangeAnswer> {
     let asked = async {
         let daemon = Daemon::connect(config.socket.clone()).await?;
-        let mut places = PlacesClient::new(daemon.channel());
+        let mut client = PlacesClient::new(daemon.channel());
         let request = ChangeRequest {
             member: Some(member),
             change: change.into(),
         };
-        daemon.answer(WITHIN, places.change(request)).await
+        daemon.answer(WITHIN, client.change(request)).await
     };
     Ok(block_on(asked)?)
 }

@@ -8,7 +8,7 @@ use holdfast_config::tls_files;
 use holdfast_proto::control::JoinToken;
 use holdfast_proto::control::change_request::Change;
 
-use super::change::{Here, change, find, place, who};
+use super::change::{Here, change, find, member_at, who};
 use super::{pem, token};
 use crate::authority::{Authority, addresses_of};
 use crate::clock::Clock;
@@ -42,7 +42,7 @@ impl Replace {
         let mut config = self.here.config()?;
         let now = Clock::read().now_unix_ms;
         let authority = Authority::load(&self.ca, now)?;
-        let member = place(&config, &self.node, self.addr.as_deref())?;
+        let member = member_at(&config, &self.node, self.addr.as_deref())?;
         for node in config.cluster.nodes.iter_mut().filter(|node| node.name == self.node) {
             node.address = member.address.parse().unwrap_or(node.address);
         }

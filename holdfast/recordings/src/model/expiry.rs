@@ -170,7 +170,7 @@ impl Site {
         let (cluster, mut records) = (&self.cluster, Vec::new());
         cluster.calmly(|archive| now(deletions::archived(&*archive.store, |it| records.push(it))).unwrap());
         let mut world = cluster.world();
-        world.nodes.iter_mut().for_each(|node| node.place = None);
+        world.nodes.iter_mut().for_each(|node| node.entry = None);
         (world.records, world.versions, world.clock_ahead_ms) = Default::default();
         self.confirmed_ms = None;
         for (file, node) in &self.backup.1 {
@@ -193,7 +193,7 @@ impl Site {
                 );
             }
             if !is_omitted {
-                world.create(node.place.unwrap(), node.clone());
+                world.create(node.entry.unwrap(), node.clone());
             }
         }
         drop(world);
@@ -226,8 +226,8 @@ impl Site {
         };
         // `judge` takes the place of the checks in `seams`.
         (world.named, world.is_unmounted) = (Some((0..world.nodes.len()).collect()), false);
-        let (place, is_clock_right) = (world.any_place(), world.clock_ahead_ms == 0);
-        let path = world.path_of(place);
+        let (entry, is_clock_right) = (world.any_entry(), world.clock_ahead_ms == 0);
+        let path = world.path_of(entry);
         drop(world);
         let archive = &self.cluster.attach()?;
         match choice {

@@ -163,7 +163,7 @@ impl Cluster {
                 },
             );
             if file.ino % 2 == 0 {
-                (node.place, node.entrusted) = (None, Some((file.path, 1)));
+                (node.entry, node.entrusted) = (None, Some((file.path, 1)));
             }
         }
         if !self.copies().is_empty() {
@@ -178,13 +178,13 @@ impl Cluster {
 
     fn restore(&self) {
         let world = &mut *self.world();
-        let place = world.any_place();
-        let path = world.path_of(place);
+        let entry = world.any_entry();
+        let path = world.path_of(entry);
         let is_there = |node: &&mut Node| node.entrusted.as_ref().is_some_and(|(at, _)| *at == path);
         if let Some(node) = world.nodes.iter_mut().find(is_there) {
             node.entrusted = None;
             let like = node.clone();
-            world.create(place, like);
+            world.create(entry, like);
         }
     }
 
@@ -229,9 +229,9 @@ impl Cluster {
             world.nodes[ino]
                 .entrusted
                 .take_if(|(_, other)| *other != disk || is_ambiguous);
-            if let Some(place) = world.nodes[ino].place {
+            if let Some(entry) = world.nodes[ino].entry {
                 let like = world.nodes[ino].clone();
-                world.create(place, like);
+                world.create(entry, like);
             }
         }
         world.records.clear();
@@ -377,23 +377,23 @@ fn the_rules_hold_in_random_histories() {
 #[test]
 fn a_prompt_that_leaves_a_mixed_directory_stays_for_a_whole_period() {
     let cluster = Cluster(Rc::new(RefCell::new(World::new(0))), Mutex::default());
-    let place_in = |is_wanted: fn(&[u8]) -> bool| loop {
+    let entry_in = |is_wanted: fn(&[u8]) -> bool| loop {
         let mut world = cluster.world();
-        let place = (world.any_place().0, "prompt.wav");
-        if is_wanted(&world.path_of(place)) {
-            break place;
+        let entry = (world.any_entry().0, "prompt.wav");
+        if is_wanted(&world.path_of(entry)) {
+            break entry;
         }
     };
-    let mixed = place_in(|path| path.starts_with(b"mixed"));
-    let aside = place_in(|path| !path.starts_with(b"mixed") && !path.starts_with(b"tmp"));
+    let mixed = entry_in(|path| path.starts_with(b"mixed"));
+    let aside = entry_in(|path| !path.starts_with(b"mixed") && !path.starts_with(b"tmp"));
     cluster.world().create(mixed, Node::default());
     let ino = cluster.world().nodes.len() - 1;
     cluster.calmly(|archive| {
         cluster.settle(archive);
-        cluster.world().nodes[ino].place = Some(aside);
+        cluster.world().nodes[ino].entry = Some(aside);
         for expected in [Some(aside), None] {
             cluster.expire(archive, ino).unwrap();
-            assert_eq!(cluster.world().nodes[ino].place, expected);
+            assert_eq!(cluster.world().nodes[ino].entry, expected);
             cluster.world().now_ms += PERIOD_MS;
         }
     });
@@ -404,11 +404,11 @@ fn a_purge_keeps_an_object_that_an_upload_has_adopted_since_the_plan() {
     for (mutation, is_kept) in [(None, true), (Some(Mutation::TrustThePlan), false)] {
         MUTATION.set(mutation);
         let cluster = Cluster(Rc::new(RefCell::new(World::new(0))), Mutex::default());
-        let place = (0, "call.wav");
+        let entry = (0, "call.wav");
         let record = |modified_ms| {
             let content = Bytes::from("mute");
             cluster.world().create(
-                place,
+                entry,
                 Node {
                     content,
                     modified_ms,
@@ -420,7 +420,7 @@ fn a_purge_keeps_an_object_that_an_upload_has_adopted_since_the_plan() {
         cluster.calmly(|archive| {
             let first = record(1);
             cluster.upload(archive, first).unwrap();
-            cluster.world().nodes[first].place = None;
+            cluster.world().nodes[first].entry = None;
             let mut purge =
                 crate::purge::Purge::select(&cluster, &["calls".into()], crate::purge::Choice::All).unwrap();
             let second = record(2);

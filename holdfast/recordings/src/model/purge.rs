@@ -15,14 +15,14 @@ use crate::{Error, Result, catalog, is_within};
 impl Cluster {
     pub(super) fn purge(&self) -> Result<()> {
         let mut world = self.world();
-        let place = world.any_place();
+        let entry = world.any_entry();
         let path = if world.below(4) == 0 {
-            world.directory_path(if world.rearranges { place.0 } else { place.0 % 3 })
+            world.directory_path(if world.rearranges { entry.0 } else { entry.0 % 3 })
         } else {
-            world.path_of(place)
+            world.path_of(entry)
         };
         // `is_certain` leaves out the files that users have deleted, whose last rename the daemon may have missed.
-        let is_certain = |node: &Node| node.place.is_some() || node.entrusted.is_some();
+        let is_certain = |node: &Node| node.entry.is_some() || node.entrusted.is_some();
         let named = Vec::from_iter((0..world.nodes.len()).filter(|ino| match world.path(*ino) {
             Some(at) => is_within(&at, &path) && world.is_recording(*ino),
             None => world.nodes[*ino].all_paths.iter().any(|at| is_within(at, &path)),

@@ -88,7 +88,7 @@ impl Volume for Cluster {
     fn file(&self, ino: u64) -> Result<Option<File>> {
         let world = self.0.borrow();
         let node = &world.nodes[ino as usize];
-        let Some(place) = node.place else { return Ok(None) };
+        let Some(entry) = node.entry else { return Ok(None) };
         let look_up = |directory: usize| -> Result<_> {
             Ok(world.parents[directory].map_or(
                 Directory::Classified {
@@ -100,7 +100,7 @@ impl Volume for Cluster {
         Ok(Some(File {
             ino,
             id: RecordingId(ino),
-            path: world.path_of(place),
+            path: world.path_of(entry),
             changed_ns: node.changed_ms,
             seal: (!node.is_written).then(|| blake3::hash(&node.content).into()),
             attributes: Attributes {
@@ -109,7 +109,7 @@ impl Volume for Cluster {
                 ..Attributes::default()
             },
             links: 1 + u32::from(node.is_linked),
-            is_recording: holds_recordings(place.0, look_up)?
+            is_recording: holds_recordings(entry.0, look_up)?
                 && (node.was_created_as_recording || !Mutation::IgnoreRenamedIn.is_on()),
             is_written: node.is_written,
             is_in_use: node.is_written || node.is_use_unrecorded,
@@ -164,7 +164,7 @@ impl Volume for Cluster {
             );
             world.nodes[ino].entrusted = Some((file.path.clone(), world.disk()));
         }
-        world.nodes[ino].place = None;
+        world.nodes[ino].entry = None;
         world.durable = world.records.clone();
         Ok(())
     }

@@ -20,7 +20,7 @@ pub(super) const SYSTEM_DISK: usize = 0;
 /// A file that exists or has existed. Its position is its inode number.
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Node {
-    pub(super) place: Option<(usize, &'static str)>,
+    pub(super) entry: Option<(usize, &'static str)>,
     pub(super) content: Bytes,
     pub(super) modified_ms: u64,
     pub(super) changed_ms: u64,
@@ -121,7 +121,7 @@ impl World {
         self.addresses[self.address]
     }
 
-    pub(super) fn any_place(&mut self) -> (usize, &'static str) {
+    pub(super) fn any_entry(&mut self) -> (usize, &'static str) {
         (self.below(DIRECTORIES.len()), NAMES[self.below(NAMES.len())])
     }
 
@@ -151,8 +151,8 @@ impl World {
         let has_files = self
             .nodes
             .iter()
-            .filter_map(|node| node.place)
-            .any(|place| place.0 == directory);
+            .filter_map(|node| node.entry)
+            .any(|entry| entry.0 == directory);
         if may_remove && other.is_none() && !has_files && !self.parents.contains(&Some(directory)) {
             return;
         }
@@ -180,12 +180,12 @@ impl World {
     }
 
     pub(super) fn path(&self, ino: usize) -> Option<Bytes> {
-        self.nodes[ino].place.map(|place| self.path_of(place))
+        self.nodes[ino].entry.map(|entry| self.path_of(entry))
     }
 
     pub(super) fn files(&self) -> Vec<usize> {
         (0..self.nodes.len())
-            .filter(|ino| self.nodes[*ino].place.is_some())
+            .filter(|ino| self.nodes[*ino].entry.is_some())
             .collect()
     }
 
@@ -209,19 +209,19 @@ impl World {
         self.disks[disk].values().any(|object| object.content == content)
     }
 
-    fn vacate(&mut self, place: (usize, &str)) {
+    fn vacate(&mut self, entry: (usize, &str)) {
         self.nodes
             .iter_mut()
-            .filter(|node| node.place == Some(place))
-            .for_each(|node| node.place = None);
+            .filter(|node| node.entry == Some(entry))
+            .for_each(|node| node.entry = None);
     }
 
     /// Creates a file, which replaces any other of that name.
-    pub(super) fn create(&mut self, place: (usize, &'static str), like: Node) {
-        self.vacate(place);
-        let was_created_as_recording = !self.path_of(place).starts_with(b"tmp");
+    pub(super) fn create(&mut self, entry: (usize, &'static str), like: Node) {
+        self.vacate(entry);
+        let was_created_as_recording = !self.path_of(entry).starts_with(b"tmp");
         self.nodes.push(Node {
-            place: Some(place),
+            entry: Some(entry),
             was_created_as_recording,
             used_ms: self.now_ms,
             is_use_unrecorded: true,
@@ -235,10 +235,10 @@ impl World {
         self.now_ms += 1;
         while self.rearranges && self.below(4) == 0 {
             let (directory, may_remove) = (3 + self.below(2), self.below(2) == 0);
-            let place = (self.below(DIRECTORIES.len()), DIRECTORIES[3 + self.below(2)]);
-            self.move_directory(directory, place, may_remove);
+            let entry = (self.below(DIRECTORIES.len()), DIRECTORIES[3 + self.below(2)]);
+            self.move_directory(directory, entry, may_remove);
         }
-        let (place, now_ms, choice) = (self.any_place(), self.now_ms, self.below(15));
+        let (entry, now_ms, choice) = (self.any_entry(), self.now_ms, self.below(15));
         let content = Bytes::from(if self.below(4) == 0 {
             "mute".into()
         } else {
@@ -246,7 +246,7 @@ impl World {
         });
         let Some(ino) = self.any_file().filter(|_| choice < 10) else {
             return self.create(
-                place,
+                entry,
                 Node {
                     content,
                     modified_ms: now_ms,
@@ -278,10 +278,10 @@ impl World {
             // The file is played and closed.
             2 | 3 => {}
             4 => node.is_linked ^= true,
-            5 => node.place = None,
+            5 => node.entry = None,
             6..9 => {
-                self.vacate(place);
-                self.nodes[ino].place = Some(place);
+                self.vacate(entry);
+                self.nodes[ino].entry = Some(entry);
             }
             _ => {
                 let (directory, parent) = (3 + ino % 2, self.below(3));

@@ -249,7 +249,7 @@ impl Purge {
             let here = self.recordings.values().filter(|parts| parts.path == path);
             let contents = BTreeMap::from_iter(here.filter_map(Parts::last_content));
             if contents.len() > 1 {
-                let ids = Vec::from_iter(contents.iter().map(|(id, place)| format!("{id} ({place})")));
+                let ids = Vec::from_iter(contents.iter().map(|(id, location)| format!("{id} ({location})")));
                 self.refusals
                     .push(Outcome::Failed(path.clone(), Error::Ambiguous(ids.join(", "))));
             }

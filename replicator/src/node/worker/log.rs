@@ -41,7 +41,7 @@ pub struct LogWorker<D: Disk, M: Meta> {
     shared: Arc<Shared<D, M>>,
     log: Log<D>,
     thresholds: Thresholds,
-    /// True once the store is marked with the format that has placed blocks.
+    /// True once the store is marked with the format that has bypass entries.
     is_upgraded: bool,
     waiting: VecDeque<Persist>,
     batch: Option<Batch>,
@@ -117,7 +117,7 @@ impl<D: Disk, M: Meta> LogWorker<D, M> {
     /// Writes and syncs the batch that `begin` has prepared.
     pub fn write(&mut self) -> LogOutcome {
         let batch = self.batch.take().expect("`begin` has prepared a batch");
-        let thresholds = self.may_place().then_some(self.thresholds);
+        let thresholds = self.may_bypass_log().then_some(self.thresholds);
         let health = &self.shared.health;
         match self.log.append_placing(batch.hard_state, &batch.entries, thresholds) {
             Ok(synced) => {
@@ -140,8 +140,8 @@ impl<D: Disk, M: Meta> LogWorker<D, M> {
         }
     }
 
-    fn may_place(&mut self) -> bool {
-        let is_allowed = self.shared.may_place.load(Ordering::Relaxed);
+    fn may_bypass_log(&mut self) -> bool {
+        let is_allowed = self.shared.may_bypass_log.load(Ordering::Relaxed);
         if is_allowed && !self.is_upgraded {
             // After a failure all data goes through the log, whose own writes report a failing disk.
             self.is_upgraded = Identity::upgrade_to(self.shared.store.data.disk(), FORMAT).is_ok();

@@ -102,7 +102,7 @@ fn fault(local: &Local, hello: &Hello, certified: Option<&str>) -> Option<String
         .peers
         .iter()
         .any(|peer| peer.name == hello.node && peer.id == hello.id);
-    if known && local.reach.place(hello.id).is_none() {
+    if known && local.reach.address(hello.id).is_none() {
         return Some(format!(
             "{} was removed from the cluster; to add a node of that name again, run `holdfast node replace {} --ca DIR` on another node",
             hello.node, hello.node
@@ -153,10 +153,10 @@ async fn send(stream: &mut (impl AsyncWrite + Unpin), frame: &Frame) -> io::Resu
 /// Returns the reason to refuse a peer at the wrong address. A replaced or moved machine may still run elsewhere with
 /// that name's certificate.
 fn elsewhere(local: &Local, hello: &Hello, from: IpAddr) -> Option<String> {
-    let place = local.reach.place(hello.id)?.ip();
-    (place != from.to_canonical()).then(|| {
+    let configured = local.reach.address(hello.id)?.ip();
+    (configured != from.to_canonical()).then(|| {
         format!(
-            "{} is at {place} in this node's configuration, but the connection comes from {from}; if the node has moved, run `holdfast node move {} --addr {from}`",
+            "{} is at {configured} in this node's configuration, but the connection comes from {from}; if the node has moved, run `holdfast node move {} --addr {from}`",
             hello.node, hello.node
         )
     })

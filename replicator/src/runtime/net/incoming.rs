@@ -54,8 +54,8 @@ type Callers = HashMap<u64, Rc<Notify>>;
 
 /// Accepts connections for as long as the loop runs.
 pub(crate) async fn listen(listener: TcpListener, local: Arc<Local>, callers: Callers, to_loop: ToLoop) {
-    let places = |count| Arc::new(tokio::sync::Semaphore::new(count));
-    let (greeting, strangers) = (places(GREETING_MAX), places(STRANGERS_MAX));
+    let permits = |count| Arc::new(tokio::sync::Semaphore::new(count));
+    let (greeting, strangers) = (permits(GREETING_MAX), permits(STRANGERS_MAX));
     let told = Rc::new(RefCell::new(Told::default()));
     loop {
         let (stream, address) = tokio::select! {
@@ -70,9 +70,9 @@ pub(crate) async fn listen(listener: TcpListener, local: Arc<Local>, callers: Ca
             },
             () = to_loop.closed() => return,
         };
-        let is_peers = local.reach.now().is_place(address.ip().to_canonical());
-        let places = if is_peers { &greeting } else { &strangers };
-        let Ok(place) = places.clone().try_acquire_owned() else {
+        let is_peers = local.reach.now().is_peer_address(address.ip().to_canonical());
+        let permits = if is_peers { &greeting } else { &strangers };
+        let Ok(permit) = permits.clone().try_acquire_owned() else {
             continue;
         };
         let (acceptor, local, to_loop) = (
@@ -82,7 +82,7 @@ pub(crate) async fn listen(listener: TcpListener, local: Arc<Local>, callers: Ca
         );
         let (told, callers) = (told.clone(), callers.clone());
         tokio::task::spawn_local(async move {
-            if let Err(error) = serve(stream, acceptor, &local, &callers, to_loop, place).await
+            if let Err(error) = serve(stream, acceptor, &local, &callers, to_loop, permit).await
                 && told.borrow_mut().is_new(address.ip(), &in_words(&error), boottime_ms())
             {
                 tracing::warn!(%address, error = in_words(&error), "a connection on the replication port was closed");
@@ -97,10 +97,10 @@ async fn serve(
     local: &Local,
     callers: &Callers,
     to_loop: ToLoop,
-    place: tokio::sync::OwnedSemaphorePermit,
+    permit: tokio::sync::OwnedSemaphorePermit,
 ) -> io::Result<()> {
     super::outgoing::tune(&stream)?;
-    let place_of_peer = stream.peer_addr()?.ip().to_canonical();
+    let peer_address = stream.peer_addr()?.ip().to_canonical();
     let greet = async {
         let mut stream = acceptor.accept(BufReader::with_capacity(READ_BYTES, stream)).await?;
         let certificates = stream.get_ref().1.peer_certificates();
@@ -109,13 +109,13 @@ async fn serve(
             &mut stream,
             local,
             Some(name.as_deref().unwrap_or("nobody")),
-            place_of_peer,
+            peer_address,
         )
         .await?;
         io::Result::Ok((stream, hello))
     };
     let (stream, hello) = tokio::time::timeout(greeting::LONGEST, greet).await??;
-    drop(place);
+    drop(permit);
     let from = hello.id;
     if to_loop.send((NodeId(from), super::handshake(hello))).await.is_err() {
         return Ok(());
@@ -126,7 +126,7 @@ async fn serve(
     let mut reach = local.reach.clone();
     tokio::select! {
         ended = read_all(stream, from, &local.lineage, to_loop) => ended,
-        () = reach.gone(from, place_of_peer) => Ok(()),
+        () = reach.gone(from, peer_address) => Ok(()),
     }
 }
 

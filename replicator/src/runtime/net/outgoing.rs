@@ -167,12 +167,12 @@ impl Dialer {
         self.to_loop.send((NodeId(self.remote.id), event)).await.is_ok()
     }
 
-    async fn connect(&self, place: Option<SocketAddr>, is_eager: bool) -> io::Result<Stream> {
-        let place = place.ok_or_else(|| io::Error::other("it was removed from the cluster"))?;
+    async fn connect(&self, destination: Option<SocketAddr>, is_eager: bool) -> io::Result<Stream> {
+        let destination = destination.ok_or_else(|| io::Error::other("it was removed from the cluster"))?;
         let stream = if is_eager {
-            dial::eagerly(self.local.bind, place).await
+            dial::eagerly(self.local.bind, destination).await
         } else {
-            dial::once(self.local.bind, place).await
+            dial::once(self.local.bind, destination).await
         };
         self.greet(stream?).await
     }
@@ -189,7 +189,7 @@ impl Dialer {
     }
 
     /// Returns a new connection once `old` has stalled and the network works again.
-    async fn replacement(&self, old: BorrowedFd<'_>, place: SocketAddr) -> Stream {
+    async fn replacement(&self, old: BorrowedFd<'_>, destination: SocketAddr) -> Stream {
         let opened_ms = boottime_ms();
         let is_stalled = || dial::unacknowledged_for(old) >= Some(Duration::from_millis(STALLED_MS));
         let mut looks = 0;
@@ -204,7 +204,7 @@ impl Dialer {
             }
             let began_ms = boottime_ms();
             let dialed = tokio::select! {
-                dialed = dial::eagerly(self.local.bind, place) => dialed,
+                dialed = dial::eagerly(self.local.bind, destination) => dialed,
                 () = until(|| !is_stalled()) => continue,
             };
             // A new connection that stalls although the peer answers at once is no outage. The path may drop large
@@ -248,13 +248,13 @@ impl Link {
         let (dialer, peer) = (self.dialer.clone(), self.dialer.remote.id);
         let (mut pause, mut eager_until_ms) = (RETRY_FIRST, 0);
         loop {
-            let place = self.reach.place(peer);
+            let destination = self.reach.address(peer);
             let is_eager = boottime_ms() < eager_until_ms;
-            let why = match tokio::time::timeout(greeting::LONGEST, dialer.connect(place, is_eager)).await {
+            let why = match tokio::time::timeout(greeting::LONGEST, dialer.connect(destination, is_eager)).await {
                 Ok(Ok(stream)) => {
                     pause = RETRY_FIRST;
                     self.up.set(true);
-                    let ended = self.serve_and_replace(stream, place).await;
+                    let ended = self.serve_and_replace(stream, destination).await;
                     self.up.set(false);
                     eager_until_ms = boottime_ms() + EAGER_MS;
                     match ended {
@@ -277,7 +277,7 @@ impl Link {
             }
             pause = tokio::select! {
                 // A peer that has moved is tried at its new address at once.
-                () = self.reach.moved(peer, place) => RETRY_FIRST,
+                () = self.reach.moved(peer, destination) => RETRY_FIRST,
                 () = rest(pause, &dialer.called) => (pause * 2).min(RETRY_MAX),
             };
         }
@@ -291,14 +291,14 @@ impl Link {
     }
 
     /// Like `serve`, but continues on a new connection if this one has stalled in an outage.
-    async fn serve_and_replace(&mut self, mut stream: Stream, place: Option<SocketAddr>) -> io::Result<()> {
+    async fn serve_and_replace(&mut self, mut stream: Stream, destination: Option<SocketAddr>) -> io::Result<()> {
         let dialer = self.dialer.clone();
         while dialer.tell(PeerEvent::Connected).await {
             let old = stream.get_ref().0.as_fd().try_clone_to_owned()?;
             let address = stream.get_ref().0.peer_addr()?;
             stream = tokio::select! {
                 biased;
-                ended = self.serve(stream, place) => return ended,
+                ended = self.serve(stream, destination) => return ended,
                 new = dialer.replacement(old.as_fd(), address) => new,
             };
             // The kernel must not deliver the stale messages later.
@@ -309,14 +309,14 @@ impl Link {
     }
 
     /// Sends messages until the connection breaks, which is an error, or the loop closes the queue.
-    async fn serve(&mut self, stream: Stream, place: Option<SocketAddr>) -> io::Result<()> {
+    async fn serve(&mut self, stream: Stream, destination: Option<SocketAddr>) -> io::Result<()> {
         let (mut read, mut write) = tokio::io::split(stream);
         let mut nothing = [0; 1];
         let mut reach = self.reach.clone();
         loop {
             tokio::select! {
                 biased;
-                () = reach.moved(self.dialer.remote.id, place) => {
+                () = reach.moved(self.dialer.remote.id, destination) => {
                     return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "its address was changed"));
                 }
                 // The peer never writes to this connection, so the read completes when the peer is gone.

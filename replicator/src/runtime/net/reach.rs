@@ -16,8 +16,8 @@ pub struct Reach {
 
 impl Reach {
     /// Returns true if a peer has this address.
-    pub(crate) fn is_place(&self, address: IpAddr) -> bool {
-        self.places.values().any(|place| place.ip() == address)
+    pub(crate) fn is_peer_address(&self, address: IpAddr) -> bool {
+        self.places.values().any(|known| known.ip() == address)
     }
 }
 
@@ -30,19 +30,19 @@ impl Reachable {
         self.0.borrow().clone()
     }
 
-    pub(crate) fn place(&self, peer: u64) -> Option<SocketAddr> {
+    pub(crate) fn address(&self, peer: u64) -> Option<SocketAddr> {
         self.0.borrow().places.get(&peer).copied()
     }
 
-    /// Waits until the peer's address differs from `place`. It never completes once the sender is gone.
-    pub(crate) async fn moved(&mut self, peer: u64, place: Option<SocketAddr>) {
-        let elsewhere = |reach: &Arc<Reach>| reach.places.get(&peer).copied() != place;
+    /// Waits until the peer's address differs from `address`. It never completes once the sender is gone.
+    pub(crate) async fn moved(&mut self, peer: u64, address: Option<SocketAddr>) {
+        let elsewhere = |reach: &Arc<Reach>| reach.places.get(&peer).copied() != address;
         self.until(elsewhere).await;
     }
 
     /// Waits until the peer is removed or its address is no longer `from`.
     pub(crate) async fn gone(&mut self, peer: u64, from: IpAddr) {
-        let is_elsewhere = |reach: &Arc<Reach>| reach.places.get(&peer).is_none_or(|place| place.ip() != from);
+        let is_elsewhere = |reach: &Arc<Reach>| reach.places.get(&peer).is_none_or(|known| known.ip() != from);
         self.until(is_elsewhere).await;
     }
 

@@ -30,10 +30,10 @@ impl Gateways {
     pub(super) fn follow(&self, survey: &Survey) {
         let mut links = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let known = std::mem::take(&mut *links);
-        for (gateway, (place, source)) in &survey.gateways {
+        for (gateway, (attachment, source)) in &survey.gateways {
             let open = || {
                 // `ask` reports a gateway without a socket, such as one behind a tunnel.
-                let neighbours = Neighbours::open(gateway.address, place).ok()?;
+                let neighbours = Neighbours::open(gateway.address, attachment).ok()?;
                 Some(Arc::new(Link {
                     answers: Mutex::new(0),
                     neighbours,
@@ -42,7 +42,7 @@ impl Gateways {
             };
             let link = known
                 .get(gateway)
-                .filter(|it| it.neighbours.is_on(place) && it.source == *source);
+                .filter(|it| it.neighbours.is_on(attachment) && it.source == *source);
             links.extend(link.cloned().or_else(open).map(|link| (*gateway, link)));
         }
     }

@@ -77,8 +77,8 @@ impl Problem {
     }
 }
 
-/// Where things of this node's units lie that aren't on the mount.
-pub(crate) struct Places {
+/// What this node's units share outside the mount.
+pub(crate) struct UnitContext {
     /// For the pipes that carry the units' output.
     pub run: PathBuf,
     /// Names this node's cgroup; no other agent on this machine has the same.
@@ -88,7 +88,7 @@ pub(crate) struct Places {
     sandboxes: Mutex<BTreeMap<String, Weak<Sandbox>>>,
 }
 
-impl Places {
+impl UnitContext {
     /// Both follow from the daemon's socket, which is this node's own.
     pub(crate) fn beside(socket: &Path) -> Self {
         let escaped = socket.to_string_lossy().replace('-', "--").replace('/', "-");
@@ -118,7 +118,7 @@ impl Places {
 /// The cgroup (v2) that all processes started by the units of this node's agent are in, for an agent that shares the
 /// caller's own cgroup: what has to be killed with a node, and removed with it. The agent removes it when it is stopped.
 pub fn units_cgroup(socket: &Path) -> Option<PathBuf> {
-    Some(cgroup::own_cgroup()?.join(Places::beside(socket).cgroup))
+    Some(cgroup::own_cgroup()?.join(UnitContext::beside(socket).cgroup))
 }
 
 /// Runs the verbs and sends their outcomes back as events.

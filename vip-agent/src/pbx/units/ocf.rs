@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 
 use super::sandbox::Sandbox;
 use super::setting::Setting;
-use super::{Environment, Places};
+use super::{Environment, UnitContext};
 use crate::core::Seen;
 use crate::error::{Error, Result};
 use crate::pbx::probes::run;
@@ -43,7 +43,12 @@ enum Monitor {
 }
 
 impl Ocf {
-    pub(crate) fn new(unit: &Unit, ocf: &holdfast_config::Ocf, environment: Environment, places: &Places) -> Self {
+    pub(crate) fn new(
+        unit: &Unit,
+        ocf: &holdfast_config::Ocf,
+        environment: Environment,
+        context: &UnitContext,
+    ) -> Self {
         let root = std::env::var_os("OCF_ROOT").filter(|root| !root.is_empty());
         let root = root.map_or_else(|| DEFAULT_ROOT.into(), PathBuf::from);
         let mut environment = environment
@@ -60,7 +65,7 @@ impl Ocf {
             program: root.join("resource.d").join(&ocf.provider).join(&ocf.agent),
             environment,
             settings: Setting::new(unit.clone()),
-            sandbox: places.sandbox(&unit.name),
+            sandbox: context.sandbox(&unit.name),
             starting: Mutex::default(),
             may_run: AtomicBool::new(false),
             not_installed: Setting::new(None),
@@ -181,8 +186,8 @@ mod tests {
             parameters: [("state".to_owned(), directory.path().display().to_string())].into(),
         };
         let unit = Unit::new("pbx", UnitControl::Ocf(config.clone()));
-        let places = Places::beside(&directory.path().join("holdfast.sock"));
-        let mut ocf = Ocf::new(&unit, &config, Environment::default(), &places);
+        let context = UnitContext::beside(&directory.path().join("holdfast.sock"));
+        let mut ocf = Ocf::new(&unit, &config, Environment::default(), &context);
         ocf.program = directory.path().join("agent");
         let script = "#!/bin/sh\ncd $OCF_RESKEY_state\n\
                       echo $OCF_RESOURCE_INSTANCE $1 $OCF_RESKEY_CRM_meta_timeout >> log\nexit $(cat $1 || echo 0)\n";

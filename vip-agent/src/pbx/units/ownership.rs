@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::reclaim::Reclaimer;
 use super::sandbox::Sandbox;
-use super::{ClusterView, Places, Problem, pid_files};
+use super::{ClusterView, Problem, UnitContext, pid_files};
 
 /// Reading /proc or the mount may hang. The caller then goes on without the result.
 const PROCESSES_WITHIN: Duration = Duration::from_millis(500);
@@ -27,13 +27,13 @@ pub(super) struct Ownership {
 }
 
 impl Ownership {
-    pub(super) fn new(unit: &str, has_sandbox: bool, mount: Option<&str>, places: &Places) -> Self {
+    pub(super) fn new(unit: &str, has_sandbox: bool, mount: Option<&str>, context: &UnitContext) -> Self {
         Self {
-            cluster: places.cluster.clone(),
+            cluster: context.cluster.clone(),
             mount: mount.map(PathBuf::from),
-            sandbox: has_sandbox.then(|| places.sandbox(unit)),
+            sandbox: has_sandbox.then(|| context.sandbox(unit)),
             reclaimer: Arc::new(Mutex::new(Reclaimer::open(
-                places.run.join(format!("{unit}.processes")),
+                context.run.join(format!("{unit}.processes")),
             ))),
             runs_outside: AtomicBool::new(false),
         }

@@ -16,7 +16,7 @@ use super::ownership::Ownership;
 use super::setting::Setting;
 use super::systemd::Systemd;
 use super::version::{Phase, Version};
-use super::{Binds, Environment, Places, Problem, freepbx};
+use super::{Binds, Environment, Problem, UnitContext, freepbx};
 use crate::core::{Check, Intervention, Outcome, Seen, Verb};
 use crate::error::{Error, Result};
 use crate::pbx::probes;
@@ -51,7 +51,7 @@ pub(crate) struct Runner {
 }
 
 impl Runner {
-    pub(super) fn new(unit: &Unit, environment: &Environment, places: &Places) -> Self {
+    pub(super) fn new(unit: &Unit, environment: &Environment, context: &UnitContext) -> Self {
         let environment = environment.clone().with("HOLDFAST_UNIT", &unit.name);
         let control = match &unit.control {
             UnitControl::Systemd { unit } => Control::Systemd(Systemd::new(unit)),
@@ -62,7 +62,7 @@ impl Runner {
                 kill,
                 revive,
             } => {
-                let sandbox = places.sandbox(&unit.name);
+                let sandbox = context.sandbox(&unit.name);
                 Control::Command(Command::new(
                     start,
                     [stop, status, kill, revive],
@@ -70,20 +70,22 @@ impl Runner {
                     sandbox,
                 ))
             }
-            UnitControl::Compose(compose) => Control::Compose(Compose::new(unit, compose, environment.clone(), places)),
-            UnitControl::Ocf(ocf) => Control::Ocf(Ocf::new(unit, ocf, environment.clone(), places)),
+            UnitControl::Compose(compose) => {
+                Control::Compose(Compose::new(unit, compose, environment.clone(), context))
+            }
+            UnitControl::Ocf(ocf) => Control::Ocf(Ocf::new(unit, ocf, environment.clone(), context)),
         };
         let has_sandbox = matches!(control, Control::Command(_) | Control::Ocf(_));
         Self {
             name: unit.name.clone(),
-            ownership: Ownership::new(&unit.name, has_sandbox, environment.mount(), places),
+            ownership: Ownership::new(&unit.name, has_sandbox, environment.mount(), context),
             has_failed_to_start: AtomicBool::new(false),
             control,
             environment,
             settings: Setting::new(unit.clone()),
             freezer: Freezer::default(),
-            binds: places.binds.clone(),
-            version: Version::new(places.cluster.clone()),
+            binds: context.binds.clone(),
+            version: Version::new(context.cluster.clone()),
             is_adopted: AtomicBool::new(false),
         }
     }
@@ -564,7 +566,7 @@ mod tests {
         Runner::new(
             &unit,
             &environment,
-            &Places::beside(&folder.path().join("holdfast.sock")),
+            &UnitContext::beside(&folder.path().join("holdfast.sock")),
         )
     }
 

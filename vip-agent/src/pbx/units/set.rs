@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_config::{Config, Unit, UnitControl};
 use tracing::{info, warn};
 
-use super::{Binds, ClusterView, Environment, Places, Runner};
+use super::{Binds, ClusterView, Environment, Runner, UnitContext};
 
 #[derive(Clone)]
 pub(crate) struct Member {
@@ -45,7 +45,7 @@ impl UnitSet {
 
 /// It creates files and cgroups, so it must not run on the thread that renews the VIP.
 pub(crate) struct UnitBuilder {
-    places: Places,
+    context: UnitContext,
     environment: Environment,
     current: UnitSet,
     next_id: usize,
@@ -54,14 +54,14 @@ pub(crate) struct UnitBuilder {
 impl UnitBuilder {
     /// The ids of the first units are their positions. Must be called inside a runtime.
     pub(crate) fn new(config: &Config, cluster: Arc<ClusterView>) -> Self {
-        let places = Places::beside(&config.socket);
-        let binds = Arc::new(Binds::new(&config.mount.path, &places.run, cluster.clone()));
+        let context = UnitContext::beside(&config.socket);
+        let binds = Arc::new(Binds::new(&config.mount.path, &context.run, cluster.clone()));
         binds.follow(config.own_units());
         let mut builder = Self {
-            places: Places {
+            context: UnitContext {
                 cluster: cluster.clone(),
                 binds: binds.clone(),
-                ..places
+                ..context
             },
             environment: Environment::of_node(config),
             current: UnitSet {
@@ -71,7 +71,7 @@ impl UnitBuilder {
             },
             next_id: 0,
         };
-        let file = builder.places.run.join("environment");
+        let file = builder.context.run.join("environment");
         if let Err(error) = builder.environment.write_file(&file) {
             warn!(%error, "cannot write the units' environment to {}", file.display());
         }
@@ -127,7 +127,7 @@ impl UnitBuilder {
         self.next_id += 1;
         Member {
             id: self.next_id - 1,
-            runner: Arc::new(Runner::new(&config, &self.environment, &self.places)),
+            runner: Arc::new(Runner::new(&config, &self.environment, &self.context)),
             config,
             is_changed: true,
         }

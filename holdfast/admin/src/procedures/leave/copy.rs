@@ -184,7 +184,7 @@ impl LocalCopy {
         Ok(())
     }
 
-    pub(super) fn place(&self) -> Result<()> {
+    pub(super) fn install(&self) -> Result<()> {
         let mut all = self.all().filter(|it| !(self.is_rest_empty && **it == self.mount));
         all.try_for_each(|it| leaving::place(&self.target(it), it, self.to.is_some()))
     }

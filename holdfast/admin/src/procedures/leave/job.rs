@@ -132,7 +132,7 @@ impl Job {
                 Ok(())
             }
             Action::StopHoldfast => leaving::stop_holdfast(config),
-            Action::PlaceCopy => self.copy.place().and_then(|()| services::remove_drop_ins()),
+            Action::PlaceCopy => self.copy.install().and_then(|()| services::remove_drop_ins()),
             Action::StartAlone => self.start_alone(cx, config),
             _ => bail!("leaving has no action {action:?}"),
         }

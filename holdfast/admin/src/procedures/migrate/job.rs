@@ -283,7 +283,7 @@ impl Job {
         Import {
             source,
             mount: &self.mount,
-            into: self.data.place(source),
+            into: self.data.path_in_mount(source),
             last,
             accept: self.accept && last,
             thorough: false,
@@ -365,7 +365,7 @@ impl Job {
             .filter(|node| node.status.writable)
             .context("no node is active")?;
         for directory in self.data.directories().iter().filter(|_| active.name == status.asked) {
-            let copy = Path::new(&active.status.mount_path).join(self.data.place(directory));
+            let copy = Path::new(&active.status.mount_path).join(self.data.path_in_mount(directory));
             import::unmark_with_volumes(&copy, self.volumes.get(directory).map_or(&[], Vec::as_slice))?;
         }
         Ok(())

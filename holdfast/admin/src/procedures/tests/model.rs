@@ -86,7 +86,7 @@ pub(super) struct Model {
     pub copied_out: Option<u64>,
     pub is_read_only: bool,
     pub has_left: bool,
-    pub is_placed: bool,
+    pub is_copy_installed: bool,
     pub runs_alone: bool,
 
     /// The fault, with the number of the action at which it strikes.
@@ -135,7 +135,7 @@ impl Model {
         let is_unprepared = self.active.is_some_and(|node| !self.nodes[node].is_prepared);
         let broken = match self.cluster_serves() {
             _ if self.runs_alone && self.active.is_some() => Some("two servers have the address"),
-            _ if self.runs_alone && (!self.is_placed || self.copied_out != Some(self.calls)) => {
+            _ if self.runs_alone && (!self.is_copy_installed || self.copied_out != Some(self.calls)) => {
                 Some("calls are missing after leaving")
             }
             true if self.old_runs => Some("two PBXs run"),
@@ -307,7 +307,7 @@ impl Model {
             }
             Action::Dismiss(node) => self.nodes[*node].is_out |= !self.nodes[*node].is_down,
             Action::StopHoldfast => self.nodes[0].is_out = true,
-            Action::PlaceCopy => self.is_placed = self.nodes[0].is_out,
+            Action::PlaceCopy => self.is_copy_installed = self.nodes[0].is_out,
             Action::StartAlone => self.runs_alone = true,
             Action::ApplyClasses => self.nodes.iter_mut().for_each(|node| node.is_outdated = true),
             Action::Confirm

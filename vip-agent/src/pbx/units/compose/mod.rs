@@ -46,7 +46,7 @@ use self::project::{Condition, Project};
 use self::requests::Requests;
 use self::roster::Roster;
 use super::setting::Setting;
-use super::{Binds, ClusterView, Environment, Places, lock};
+use super::{Binds, ClusterView, Environment, UnitContext, lock};
 use crate::clock::BootMs;
 use crate::core::{Check, Intervention, Seen, ServiceSeen};
 use crate::error::{Error, Result};
@@ -104,7 +104,7 @@ impl Compose {
         unit: &Unit,
         config: &holdfast_config::Compose,
         environment: Environment,
-        places: &Places,
+        context: &UnitContext,
     ) -> Arc<Self> {
         let engine = Arc::new(Engine::new(config.docker_socket.as_deref()));
         let this = Arc::new(Self {
@@ -114,16 +114,16 @@ impl Compose {
             cli: Cli::new(config, environment, engine.socket()),
             engine,
             project: Mutex::default(),
-            started: saved::open(places.run.join(format!("{}.project", unit.name))),
+            started: saved::open(context.run.join(format!("{}.project", unit.name))),
             file_error: Mutex::default(),
             details: Mutex::default(),
-            completed: saved::open(places.run.join(format!("{}.completed", unit.name))),
+            completed: saved::open(context.run.join(format!("{}.completed", unit.name))),
             wrong_volumes: Mutex::default(),
             launches: Launches::default(),
-            roster: Mutex::new(Roster::open(places.run.join(format!("{}.containers", unit.name)))),
-            cluster: places.cluster.clone(),
-            run: places.run.clone(),
-            binds: places.binds.clone(),
+            roster: Mutex::new(Roster::open(context.run.join(format!("{}.containers", unit.name)))),
+            cluster: context.cluster.clone(),
+            run: context.run.clone(),
+            binds: context.binds.clone(),
             resolved_text: Mutex::default(),
             service_ids: Mutex::default(),
             resolved: Mutex::default(),

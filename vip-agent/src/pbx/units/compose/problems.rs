@@ -70,16 +70,16 @@ format!("the service {unit}/{name} runs, but Holdfast would not start it after a
         );
         for (service, id) in &running {
             let paths = lock(&self.details).get(id).map(|it| it.anonymous_volumes.clone());
-            let places = paths.into_iter().flatten().map(|path| format!("{service}:{path}"));
+            let locations = paths.into_iter().flatten().map(|path| format!("{service}:{path}"));
             remarks
                 .local_data
-                .extend(places.filter(|it| !self.settings.get().local_data.contains(it)));
+                .extend(locations.filter(|it| !self.settings.get().local_data.contains(it)));
         }
         if !remarks.local_data.is_empty() {
-            let places = words::list(&Vec::from_iter(remarks.local_data));
+            let locations = words::list(&Vec::from_iter(remarks.local_data));
             problems.push(Problem::new(
                 Kind::UnitLocalData,
-                format!("unit {unit} keeps data outside the mount, in {places}"),
+                format!("unit {unit} keeps data outside the mount, in {locations}"),
             ));
         }
         if !remarks.differences.is_empty() {

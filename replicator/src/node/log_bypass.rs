@@ -7,33 +7,33 @@ use holdfast_storage::meta::Meta;
 use holdfast_storage::types::LogIndex;
 use std::sync::atomic::Ordering;
 
-/// The feature level from which a release reads a log with placed blocks.
-const PLACEMENT_LEVEL: u64 = 2;
+/// The feature level from which a release reads a log with bypass entries.
+const LOG_BYPASS_LEVEL: u64 = 2;
 /// A peer that lacks more of this node's log than this is catching up. This bounds the copies retained for it.
 const BEHIND_MAX: u64 = 64 << 20;
 
 impl<D: Disk, M: Meta> Node<D, M> {
     pub(super) fn note_features(&mut self, peer: NodeId, features: u64) {
-        if features >= PLACEMENT_LEVEL {
+        if features >= LOG_BYPASS_LEVEL {
             self.upgraded.insert(peer);
         } else {
             self.upgraded.remove(&peer);
         }
     }
 
-    /// Placed blocks must be copied for a peer that lacks them at a checkpoint, so the log keeps everything while
-    /// a peer is away or catching up. It does so too until all nodes are upgraded, which leaves a way back, and on a
-    /// nearly full disk, where uncommitted data must not take the space that applying needs.
-    pub(super) fn update_placement(&mut self) {
+    /// Bypassed blocks must be copied for a peer that lacks them at a checkpoint, so the log keeps everything
+    /// while a peer is away or catching up. It does so too until all nodes are upgraded, which leaves a way back, and
+    /// on a nearly full disk, where uncommitted data must not take the space that applying needs.
+    pub(super) fn update_log_bypass(&mut self) {
         let is_near =
             |last: LogIndex| last.next() >= self.shared.log.first_index() && self.core.bytes_after(last) <= BEHIND_MAX;
         let is_ready =
             |peer: NodeId| self.upgraded.contains(&peer) && self.core.reported_end(peer.0).is_some_and(is_near);
-        let may_place = self.config.peers().all(is_ready)
+        let may_bypass_log = self.config.peers().all(is_ready)
             && self.core.left_behind().is_empty()
             && self.room >= self.shared.log_bytes
             && self.halted.is_none();
-        self.shared.may_place.store(may_place, Ordering::Relaxed);
+        self.shared.may_bypass_log.store(may_bypass_log, Ordering::Relaxed);
         // On a full disk the copies give way to applying.
         let after = if self.has_room() {
             self.core.needed_after()
