@@ -1,4 +1,4 @@
-//! What keeps a mount from beginning.
+//! The errors that prevent mounting.
 
 use std::io;
 use std::path::PathBuf;

@@ -1,11 +1,12 @@
-//! The kernel's table of mounts, for `tests/fuzz/`: other programs choose what stands in it. Not there in any other build.
+//! The fuzz target for the parser of the kernel's mount table, whose contents other programs control. `tests/fuzz/`
+//! runs it. This module is compiled only for tests and fuzzing.
 
 use crate::lifecycle::mount_table::{self, Entry};
 
-/// What one input is given to.
+/// A fuzz target: a function that processes one input.
 pub type Target = fn(&[u8]);
 
-/// With the names that they have in `tests/fuzz/`.
+/// The fuzz targets, under the names that they have in `tests/fuzz/`.
 pub const TARGETS: [(&str, Target); 1] = [("mounts", mounts)];
 
 pub fn mounts(data: &[u8]) {
@@ -18,7 +19,7 @@ pub fn mounts(data: &[u8]) {
     }
 }
 
-/// Real encodings to begin with, each with the target that it is for.
+/// Returns valid inputs that seed the fuzzer, each with the name of its target.
 pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     let table = "23 28 0:21 / /sys rw,nosuid shared:7 - sysfs sysfs rw\n\
                  412 29 0:58 / /srv/my\\040data rw,nosuid shared:216 master:3 - fuse.holdfast holdfast rw,user_id=0\n";

@@ -1,10 +1,10 @@
-//! The thin FUSE edge: translates the kernel's requests, hands them on, and gives the answers back.
+//! The FUSE layer. It translates the kernel's requests, passes them to the backend and sends the replies.
 //!
-//! Nothing is decided here: what an operation changes is the planner's, when it is acknowledged is the replicator's.
-//! No FUSE thread waits for replication. `docs/semantics.md` says what each system call promises.
+//! Nothing is decided here. The planner decides what an operation changes, and the replicator decides when it is
+//! acknowledged. No FUSE thread waits for replication. `docs/semantics.md` lists the guarantees of each system call.
 //!
-//! Imports point one way: `snapshot`, `lifecycle`, `requests`, `recordings`, `cache`, `read_pool`, `protocol`,
-//! `options`, `backend`.
+//! Each module imports only from those after it in this list: `snapshot`, `lifecycle`, `requests`, `recordings`,
+//! `cache`, `read_pool`, `protocol`, `options`, `backend`.
 
 pub mod backend;
 mod cache;

@@ -1,6 +1,6 @@
-//! Which Linux this is, for what FUSE's protocol doesn't tell.
+//! Finds the version of the running kernel, for behavior that the FUSE protocol does not announce.
 
-/// Major, minor and patch level; what the release's name lacks is 0.
+/// The major, minor and patch numbers. A number that the release string lacks is 0.
 pub(crate) type Version = [u32; 3];
 
 pub(crate) fn running() -> Version {

@@ -36,13 +36,14 @@ pub struct ClassRule {
     pub class: Class,
 }
 
-/// What the mount does about recordings. The default does nothing.
+/// The settings for kept versions (the previous contents of recordings) and for reporting renames. By default, both are
+/// off.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordingRules {
     pub keep_truncated: bool,
     pub keep_replaced: bool,
     pub keep_deleted: bool,
-    /// A larger file is not kept.
+    /// The size limit for a kept version. The content of a larger file is not kept.
     pub keep_bytes: u64,
     /// Whether renames are reported as changes.
     pub report_renames: bool,

@@ -35,7 +35,7 @@ impl<R: Refuse> Expire for PendingReply<R> {
     }
 }
 
-/// Takes the place of the reply in a read that no request waits for.
+/// Stands in for the reply in a read that no request waits for.
 pub(crate) struct NoReply;
 
 impl Expire for NoReply {

@@ -66,9 +66,11 @@ pub trait Backend: Send + Sync + 'static {
         Ok(Vec::new())
     }
 
-    /// Returns the counter of closed files that wait for their seal. A switchover waits until they are sealed.
+    /// Returns the counter of closed files that wait for their seal (the hash of a recording). A switchover waits until
+    /// they are sealed.
     fn unsealed(&self) -> Arc<AtomicUsize>;
 
-    /// Returns the time on the clock of all deadlines, in milliseconds. That clock stops during a hold.
+    /// Returns the time in milliseconds on the clock that all deadlines use. That clock stops during a hold, the part
+    /// of a suspension in which the PBX is frozen.
     fn now_ms(&self) -> u64;
 }

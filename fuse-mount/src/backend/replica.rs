@@ -23,8 +23,8 @@ fn read<T>(replica: &Handle, read: impl FnOnce(&RealStore) -> Result<T, ReadErro
 fn failure(replica: &Handle, error: ReadError) -> Failure {
     match error {
         ReadError::Refused(refusal) => Failure::Refused(refusal),
-        // The repair reports the corruption, once. A block that only looks corrupt because it is being written is also
-        // read again.
+        // Nothing is logged here, because the repair reports the corruption once. A block that only looks corrupt
+        // because it is being written (`InFlux`) takes the same path and is read again.
         ReadError::Store(StoreError::Rot { .. } | StoreError::InFlux { .. }) => Failure::Rotten,
         ReadError::Store(error) => unreadable(replica, &error),
     }
@@ -103,7 +103,7 @@ impl Backend for Handle {
     }
 
     fn seek_hole(&self, ino: Ino, offset: u64) -> Result<u64, Failure> {
-        // This examines every block before the hole.
+        // This call examines every block before the hole, so it gets more time before the disk counts as stalled.
         self.scanning(|| self.store().seek_hole(ino, offset))
             .map_err(|error| failure(self, error))
     }

@@ -14,7 +14,8 @@ use std::time::Duration;
 
 enum Deletion {
     Running(Vec<ReplyOpen>),
-    /// An open may have looked the name up before, so this stays until the kernel has forgotten the inode.
+    /// The file is deleted. An open may have looked the name up before the deletion, so this entry stays until the
+    /// kernel has forgotten the inode.
     Done,
 }
 
@@ -27,7 +28,8 @@ impl Deletions {
         self.0.lock().expect("no panic under the lock")
     }
 
-    /// Calls `count` and returns the reply if the file may be opened. No deletion begins meanwhile.
+    /// If the file may be opened, calls `count` and returns the reply. No deletion can begin during that call.
+    /// Otherwise the open fails with `ESTALE`, at once or when the running deletion ends.
     pub(crate) fn admit(&self, ino: Ino, reply: ReplyOpen, count: impl FnOnce()) -> Option<ReplyOpen> {
         match self.all().get_mut(&ino) {
             None => {
@@ -48,7 +50,7 @@ impl Deletions {
         }
     }
 
-    /// Returns false if the file must stay.
+    /// Begins a deletion. Returns false if the file is open for writing or already has a deletion.
     pub(crate) fn begin(&self, ino: Ino, is_written: impl FnOnce() -> bool) -> bool {
         let mut all = self.all();
         let may_begin = !all.contains_key(&ino) && !is_written();

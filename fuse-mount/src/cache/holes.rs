@@ -81,8 +81,9 @@ impl Drop for PunchGuard {
     }
 }
 
-/// The reply to a punch whose hole has been stored once. From then on, no error may claim that nothing was done. The
-/// tracking ends before the reply, because the caller may then write to the range again.
+/// The reply to a punch whose first pass has stored the hole. From then on, no error may claim that nothing was done,
+/// so every error becomes `EIO`. The tracking ends before the reply, because the caller may then write to the range
+/// again.
 pub(crate) struct PunchReply<R>(pub(crate) R, pub(crate) PunchGuard);
 
 impl<R: Refuse> Refuse for PunchReply<R> {

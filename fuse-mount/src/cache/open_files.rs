@@ -12,7 +12,8 @@ use std::sync::{Mutex, MutexGuard};
 #[derive(Default)]
 pub(crate) struct OpenFiles {
     entries: Mutex<HashMap<Ino, Entry>>,
-    /// The files that were opened or closed since the daemon last asked. It is `None` while the daemon does not ask.
+    /// The files that were opened or closed since the last call of `Recordings::take_used`. `None` means that they are
+    /// not being collected.
     used: Mutex<Option<HashSet<Ino>>>,
     pub(crate) deletions: Deletions,
 }

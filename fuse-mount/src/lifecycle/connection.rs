@@ -1,4 +1,5 @@
-//! The kernel's end of a FUSE mount: aborting it frees everyone who waits in it, at once; unmounting alone does not.
+//! Controls the kernel's FUSE connection of a mount. Aborting the connection immediately releases all processes that
+//! are blocked on the mount. Unmounting alone does not.
 
 use crate::lifecycle::mount_table::Entry;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -11,7 +12,8 @@ use tracing::{debug, warn};
 
 const CONTROL: &str = "/sys/fs/fuse/connections";
 
-/// Makes sure that connections can be aborted by number. systemd mounts it; small systems and containers may not.
+/// Mounts the FUSE control file system if it is missing, so that connections can be aborted by number. systemd mounts
+/// it, but small systems and containers may not.
 pub(crate) fn ensure_control(number: u32) {
     let ours = Path::new(CONTROL).join(number.to_string());
     if ours.exists() {
@@ -22,11 +24,11 @@ pub(crate) fn ensure_control(number: u32) {
     }
 }
 
-/// The kernel reads ahead 128 KiB by default; at that size the FUSE round trip dominates. With several requests of 1 MiB
-/// in flight, one thread verifies checksums while others wait for the disk.
+/// The kernel reads ahead 128 KiB by default; at that size the FUSE round trip dominates. With several requests of 1
+/// MiB in flight, one thread verifies checksums while others wait for the disk.
 const READ_AHEAD_KIB: u32 = 4096;
 
-/// In a container this may not be to be written: then reading is slower.
+/// Raises the mount's read-ahead size. In a container the setting may be read-only, which only makes reads slower.
 pub(crate) fn read_ahead(Entry { major, minor, .. }: &Entry) {
     let suffix = if *major == 0 { "" } else { "-fuseblk" };
     let path = format!("/sys/class/bdi/{major}:{minor}{suffix}/read_ahead_kb");
@@ -35,28 +37,31 @@ pub(crate) fn read_ahead(Entry { major, minor, .. }: &Entry) {
     }
 }
 
-/// False once it was aborted, or the mount is gone for good: the device says so whoever still reads from it.
+/// Returns false once the connection has been aborted or the mount is completely gone. Polling the device shows this
+/// even while a thread is still reading from it.
 pub(crate) fn is_up(device: &OwnedFd) -> bool {
     let mut polled = [PollFd::new(device, PollFlags::empty())];
     let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
     match poll(&mut polled, Some(&at_once)) {
         Ok(_) => !polled[0].revents().contains(PollFlags::ERR),
-        // Only a signal: the next look tells.
+        // Only a signal makes this call fail. The next check gives the answer.
         Err(_) => true,
     }
 }
 
-/// Everyone who waits in the connection gets an error now, and so does everyone who comes later.
+/// Aborts the connection. All pending requests fail immediately, and so do all later ones.
 pub(crate) fn abort(number: u32) -> io::Result<()> {
     abort_file(number)?.write_all(b"1")
 }
 
-/// Any write to it aborts this connection, and never a later one of the same number.
+/// Opens the connection's `abort` file. A write to it aborts this connection, and never a later one that reuses the
+/// number.
 pub(crate) fn abort_file(number: u32) -> io::Result<File> {
     File::options().write(true).open(format!("{CONTROL}/{number}/abort"))
 }
 
-/// Takes the mount off its path. MNT_FORCE aborts the connection once more, for where there is no control file system.
+/// Detaches the mount from its path. `MNT_FORCE` also aborts the connection, in case the FUSE control file system is
+/// missing.
 pub(crate) fn detach(path: &Path) -> io::Result<()> {
     Ok(unmount(
         path,

@@ -1,7 +1,8 @@
-//! A process beside the daemon that aborts the mount's connection when the daemon is killed.
+//! Runs `holdfast-guard`, a separate process that aborts the mount's FUSE connection when the daemon is killed.
 //!
-//! The kernel does that by itself when the last thread has gone. But one that tells it to forget something (`cache::kernel`) may be waiting for
-//! a page or a directory that an unanswered request holds, and no signal ends that wait: the daemon would never end, nor that request.
+//! The kernel normally aborts the connection when the daemon's last thread exits. However, a thread that invalidates
+//! the kernel's cache (`cache::kernel`) may be waiting for a page or a directory that an unanswered request has locked.
+//! No signal interrupts that wait, so without the guard neither the daemon nor that request would ever end.
 
 use crate::lifecycle::connection;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
@@ -13,18 +14,21 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use tracing::warn;
 
-/// Writes when its input ends. What is sent to all of a service's processes is meant for the daemon.
+/// The guard's shell script. When its standard input closes, it writes to its standard output, which is the
+/// connection's `abort` file. It ignores signals, because those sent to all processes of the service are meant for the
+/// daemon.
 const SCRIPT: &str = "trap '' HUP INT QUIT ABRT TERM; read -r nothing; echo 1";
 
-/// The process ends with this value, and aborts nothing then.
+/// The handle of the guard process. Dropping it ends the process without aborting the connection.
 pub(crate) struct Guard {
     _lives: Sender<Infallible>,
 }
 
 impl Guard {
     pub(crate) fn of(connection: u32) -> io::Result<Self> {
-        // For a core dump (a panic, systemd's watchdog) the kernel waits until all threads stand still, with their descriptors open,
-        // even where the limit allows none: the one that waits for a page would never come, and the guard never hear of the end.
+        // Disable core dumps. Before a dump (after a panic, or from systemd's watchdog), the kernel waits for all
+        // threads to stop and keeps their descriptors open, even if the core size limit is zero. A thread that waits
+        // for a page would never stop, so the guard would never see its pipe close.
         set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
         let (lives, ended) = channel();
         thread::Builder::new().name("fuse-guard".into()).spawn(move || {
@@ -38,7 +42,7 @@ impl Guard {
 }
 
 fn keep(connection: u32, ended: &Receiver<Infallible>) -> io::Result<()> {
-    // So the pipe is closed when this thread dies, whatever becomes of the others.
+    // With a private descriptor table, the pipe closes when this thread dies, even if other threads are stuck.
     own_descriptors()?;
     let mut guard = Command::new("/bin/sh")
         .args(["-c", SCRIPT, "holdfast-guard"])
@@ -51,10 +55,12 @@ fn keep(connection: u32, ended: &Receiver<Infallible>) -> io::Result<()> {
     guard.wait().map(drop)
 }
 
-/// Gives this thread a table of its own with the standard streams alone. It takes no signals then: their handlers use the shared one.
+/// Gives this thread a private descriptor table that holds only the standard streams. It also blocks all signals on
+/// this thread, because their handlers use descriptors of the shared table.
 fn own_descriptors() -> io::Result<()> {
     let mut all = MaybeUninit::uninit();
-    // SAFETY: the set is filled before it is read. This thread holds no descriptor, and hands none to another.
+    // SAFETY: The signal set is filled before it is read. This thread owns no descriptor and passes none to another
+    // thread.
     let done = unsafe {
         libc::sigfillset(all.as_mut_ptr());
         libc::pthread_sigmask(libc::SIG_BLOCK, all.as_ptr(), std::ptr::null_mut());

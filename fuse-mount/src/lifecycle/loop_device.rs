@@ -1,5 +1,6 @@
-//! An empty block device for the active mount to stand on: the kernel passes `sync` and `syncfs` on only to a FUSE
-//! file system that has one (docs/adr/0019-sync.md). Nothing is ever read from it or written to it.
+//! Creates the empty loop device on which the active node's file system is mounted. The kernel passes `sync` and
+//! `syncfs` only to a FUSE file system that has a block device (`docs/adr/0019-sync.md`). The device is never read or
+//! written.
 
 use linux_raw_sys::loop_device::{LO_FLAGS_AUTOCLEAR, LOOP_CONFIGURE, LOOP_CTL_GET_FREE, loop_config};
 use rustix::fs::{MemfdFlags, memfd_create, symlinkat};
@@ -11,10 +12,11 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::thread;
 
-/// Another program may take or remove a free device between the question and its use.
+/// The number of attempts to get a loop device. Another program may take or remove a free device after the kernel has
+/// named it and before it is configured here.
 const ATTEMPTS: usize = 16;
 
-/// A loop device of no length. The kernel frees it when this value and the mount on it are gone, after a crash too.
+/// A loop device of length zero. The kernel frees it once this value and the mount on it are gone, even after a crash.
 pub(crate) struct EmptyDevice {
     path: String,
     _open: File,
@@ -25,7 +27,7 @@ impl EmptyDevice {
         let control = open("/dev/loop-control")?;
         let backing = memfd_create("holdfast", MemfdFlags::CLOEXEC)?;
         let attempt = || {
-            // SAFETY: the request takes no argument.
+            // SAFETY: This ioctl takes no argument.
             let number = checked(unsafe { libc::ioctl(control.as_raw_fd(), LOOP_CTL_GET_FREE as libc::Ioctl) })?;
             let path = format!("/dev/loop{number}");
             let device = open(&path)?;
@@ -35,16 +37,16 @@ impl EmptyDevice {
         (1..ATTEMPTS).fold(attempt(), |made, _| made.or_else(|_| attempt()))
     }
 
-    /// Calls `mount` in a working directory where `name` leads to this device. The table of mounts shows that name then
-    /// and no path in /dev, by which systemd would tie the mount's life to the device's.
+    /// Calls `mount` in a working directory in which `name` is a symbolic link to this device. The mount table then
+    /// shows `name` as the source. With a path in /dev, systemd would tie the mount's lifetime to that of the device.
     pub(crate) fn named(&self, name: &str, mount: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
         let tmpfs = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
         fsconfig_create(&tmpfs)?;
-        // Mounted nowhere: it goes with its descriptor.
+        // This tmpfs is not attached to any path, so it disappears when its descriptor is closed.
         let folder = fsmount(&tmpfs, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?;
         symlinkat(&self.path, &folder, name)?;
         let in_folder = || {
-            // SAFETY: the working directory becomes this thread's own; descriptors stay shared.
+            // SAFETY: `CLONE_FS` gives this thread its own working directory. The descriptor table stays shared.
             unsafe { unshare_unsafe(UnshareFlags::FS) }?;
             fchdir(&folder)?;
             mount()
@@ -62,11 +64,11 @@ fn open(path: &str) -> io::Result<File> {
 }
 
 fn configure(device: &File, backing: &OwnedFd) -> io::Result<()> {
-    // SAFETY: it consists of integers, and zero is the kernel's default for each.
+    // SAFETY: `loop_config` consists of integers, and zero is the kernel's default for each.
     let mut config: loop_config = unsafe { std::mem::zeroed() };
     config.fd = backing.as_raw_fd().cast_unsigned();
     config.info.lo_flags = LO_FLAGS_AUTOCLEAR as u32;
-    // SAFETY: the request reads one `loop_config`, which lives as long as the call.
+    // SAFETY: This ioctl reads one `loop_config`, which outlives the call.
     checked(unsafe { libc::ioctl(device.as_raw_fd(), LOOP_CONFIGURE as libc::Ioctl, &raw const config) }).map(drop)
 }
 

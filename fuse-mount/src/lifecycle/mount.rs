@@ -1,5 +1,5 @@
-//! A mount from its beginning to its end. mount(2) is called here and not by fuser, which up to 0.18 could unmount a newer
-//! mount of the same path when an old daemon died late.
+//! Creates and ends a mount. This module calls mount(2) itself, because fuser up to 0.18 could unmount a newer mount on
+//! the same path when an old daemon exited late.
 
 use crate::backend::Backend;
 use crate::cache::invalidation::Invalidator;
@@ -38,25 +38,26 @@ use tracing::{info, warn};
 
 const SOURCE: &str = "holdfast";
 
-/// From this Linux on a mount on a block device hears of `sync` and `syncfs`. Before, no FUSE mount does.
+/// The first Linux version that passes `sync` and `syncfs` to a FUSE mount on a block device. Older versions pass them
+/// to no FUSE mount.
 const PASSES_SYNC: Version = [6, 18, 0];
 
-/// How long threads may take to go once the connection is aborted; one may be reading from a slow disk.
+/// How long the FUSE threads may take to exit after the connection is aborted. One may be reading from a slow disk.
 const LEAVE: Duration = Duration::from_secs(5);
 
-/// Threads that are free for changes while all the others read.
+/// The number of FUSE threads that stay free for changes while all the others read from the store.
 const NEVER_READING: usize = 2;
 
-/// A standby's mount says one sentence.
+/// One thread is enough for a standby's mount, which serves only a short notice file.
 const STANDBY_THREADS: usize = 1;
 
-/// Dropping it aborts and detaches the mount; `end` waits for its threads, too.
+/// A running mount. Dropping it aborts and detaches the mount. `end` also waits for its threads.
 pub struct Mounted {
     path: PathBuf,
     connection: u32,
     device: OwnedFd,
     ended: Arc<Ended>,
-    /// The active node's.
+    /// Only the active node's mount has a read pool.
     read_pool: Option<Arc<ReadPool>>,
     recordings: Option<Arc<Recordings>>,
     guard: Option<Guard>,
@@ -64,7 +65,7 @@ pub struct Mounted {
 }
 
 impl Mounted {
-    /// The active node's mount.
+    /// Mounts the replicated file system on the active node.
     pub fn active<B: Backend>(path: &Path, backend: Arc<B>, options: Options) -> Result<Self, MountError> {
         let (invalidator, queues) = Invalidator::new();
         let (forgetting, forgotten) = mpsc::channel();
@@ -74,7 +75,8 @@ impl Mounted {
             source,
         };
         let readers = options.readers;
-        // The last of several scans sees the outcome of a request that was still unknown before the first.
+        // Scans for orphans are one request deadline apart, so a later scan sees the outcome of a request that was
+        // still unknown at the first one.
         let scan_interval = options.deadline;
         let open_files = Arc::new(OpenFiles::default());
         let read_pool = Arc::new(ReadPool::new(readers));
@@ -106,7 +108,7 @@ impl Mounted {
             read_pool: Arc::clone(&read_pool),
             _alive: alive,
         });
-        // The data are a PBX's: no program here needs set-id bits to take effect, no device node to be opened.
+        // The mount holds a PBX's data, which needs neither set-id programs nor device nodes.
         let flags = MountFlags::NOSUID | MountFlags::NODEV;
         let (mut mounted, kernel) = begin(
             path,
@@ -133,13 +135,14 @@ impl Mounted {
         Ok(mounted)
     }
 
-    /// The mount of a node that isn't active: read-only, with one file that holds what `notice` says.
+    /// Mounts the file system of a node that is not active. It is read-only and has one file, which holds the text that
+    /// `notice` returns.
     pub fn standby(path: &Path, notice: Arc<dyn Fn() -> String + Send + Sync>) -> Result<Self, MountError> {
         let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
         Ok(begin(path, Standby::new(notice), flags, STANDBY_THREADS)?.0)
     }
 
-    /// Frees everyone who waits in it, takes it off its path, and waits some seconds for its threads.
+    /// Releases all processes that are blocked on the mount, detaches it, and waits a few seconds for its threads.
     pub fn end(mut self) {
         self.stop();
         if !self.ended.wait(LEAVE) {
@@ -147,33 +150,35 @@ impl Mounted {
         }
     }
 
-    /// The recordings on the active node's mount.
+    /// Returns the interface to the recordings. Only the active node's mount has one.
     pub fn recordings(&self) -> Option<&Arc<Recordings>> {
         self.recordings.as_ref()
     }
 
-    /// Number under /sys/fs/fuse/connections.
+    /// Returns the connection's number in /sys/fs/fuse/connections.
     pub fn connection(&self) -> u32 {
         self.connection
     }
 
-    /// False once the mount was unmounted or aborted by whomever, even if a thread of it is still busy.
+    /// Returns false once any process has unmounted or aborted the mount, even if one of its threads is still busy.
     pub fn is_alive(&self) -> bool {
         !self.ended.get() && connection::is_up(&self.device)
     }
 
-    /// Whether the path still leads here. A mount that was detached or covered stays alive while a file in it is open.
+    /// Checks whether the mount path still leads to this mount. `is_alive` cannot tell, because a mount that was
+    /// detached or covered by another stays alive while a file in it is open.
     pub fn reach(&self) -> Result<Reach, MountError> {
         let look = || Ok(reach::of(&mount_table::read()?, self.connection, &self.path));
         match look()? {
-            // The table is not read atomically, and a wrong verdict would end the role.
+            // Check twice, because the table is not read atomically and a wrong result would end the active role.
             Reach::Lost => look(),
             reached @ Reach::Reached { .. } => Ok(reached),
         }
     }
 
-    /// The connection first: clients in an uninterruptible wait are free at once, which detaching doesn't do.
-    /// Once only, and only while the session lives: afterwards the number may be another mount's.
+    /// Aborts the connection and then detaches the mount. The abort comes first because it immediately releases
+    /// processes in uninterruptible sleep, which detaching does not. It happens only once and only while the session is
+    /// alive, because afterward the connection number may belong to another mount.
     fn stop(&mut self) {
         if std::mem::replace(&mut self.stopped, true) {
             return;
@@ -186,7 +191,7 @@ impl Mounted {
         if let Some(read_pool) = &self.read_pool {
             read_pool.end();
         }
-        // Another mount may have come to lie on the path since: that one stays.
+        // Another file system may have been mounted on the path in the meantime. That mount must stay.
         match mount_table::on(&self.path) {
             Ok(Some(entry)) if entry.connection() == self.connection => {
                 if let Err(error) = connection::detach(&self.path) {
@@ -216,7 +221,7 @@ fn begin(
     begin_on(mount_point::prepare(path)?, files, flags, threads)
 }
 
-/// `path` is an existing directory, named without symbolic links.
+/// Mounts `files` on `path`, which must be an existing directory and contain no symbolic links.
 pub(crate) fn begin_on(
     path: PathBuf,
     files: impl Filesystem,
@@ -253,7 +258,7 @@ pub(crate) fn begin_on(
             ))
         }
         Err(source) => {
-            // Nobody serves it: it must not stay.
+            // No thread serves the mount, so it must be removed.
             let _ = connection::detach(&path);
             Err(MountError::Session { path, source })
         }
@@ -269,12 +274,12 @@ fn mount_device(device: &OwnedFd, path: &Path, flags: MountFlags) -> Result<(), 
         let data = CString::new(data).expect("no NUL in numbers and words");
         Ok(mount(SOURCE, path, kind, flags, data.as_c_str())?)
     };
-    // What can't be written has nothing to sync.
+    // A read-only mount has nothing to sync, so it needs no loop device.
     if !flags.contains(MountFlags::RDONLY) && linux::running() >= PASSES_SYNC {
         let on_device = || mount_as(ON_DEVICE, &format!("{data},blksize={BLOCK}"));
         match EmptyDevice::new().and_then(|empty| empty.named(SOURCE, on_device)) {
             Ok(()) => return Ok(()),
-            // No reason to leave the PBX without its files.
+            // Mount without the device, because this failure is no reason to leave the PBX without its files.
             Err(error) => warn!(
                 %error,
                 "mounting without a loop device, so `sync` and `syncfs` do not wait for the disks (`fsync` does); \
@@ -293,7 +298,7 @@ mod tests {
     use super::*;
     use holdfast_storage::types::Ino;
 
-    /// On that rests when the data of a removed file may go.
+    /// The reaper relies on this to decide when the data of a removed file may be freed.
     #[test]
     fn the_kernel_says_which_inodes_it_holds() {
         let path = std::env::temp_dir().join(format!("holdfast-holds-{}", std::process::id()));

@@ -1,5 +1,5 @@
-//! The mount point: the directory underneath is empty, closed and unchangeable, so that nothing can write there while
-//! nothing is mounted.
+//! Prepares and protects the mount point. The underlying directory is kept empty, with mode 0 and the immutable flag,
+//! so that nothing can write to it while nothing is mounted.
 
 use crate::error::MountError;
 use crate::lifecycle::connection;
@@ -15,10 +15,10 @@ use std::thread;
 use std::time::Duration;
 use tracing::{info, warn};
 
-/// How long a mount that is there already may take to show that it lives.
+/// How long an existing mount may take to answer a probe.
 const PROBE: Duration = Duration::from_secs(2);
 
-/// Makes the directory ready to be mounted on; returns its path without symbolic links, as the kernel's table has it.
+/// Prepares the directory for mounting. Returns its path without symbolic links, as the kernel's mount table shows it.
 pub(crate) fn prepare(path: &Path) -> Result<PathBuf, MountError> {
     let path = resolve(path)?;
     remove_dead(&path)?;
@@ -27,13 +27,14 @@ pub(crate) fn prepare(path: &Path) -> Result<PathBuf, MountError> {
     Ok(path)
 }
 
-/// What is mounted on a directory.
+/// The file system that is mounted on a directory.
 pub enum Occupant {
     Holdfast,
     Other { source: String, kind: String },
 }
 
-/// Reads the kernel's mount table, and so works even if the mount hangs. `path` must have no symbolic links.
+/// Returns the file system that is mounted on `path`, which must have no symbolic links. This reads only the kernel's
+/// mount table, so it works even if the mount hangs.
 pub fn occupant(path: &Path) -> Option<Occupant> {
     let entry = mount_table::on(path).ok()??;
     Some(if is_ours(&entry) {
@@ -46,7 +47,8 @@ pub fn occupant(path: &Path) -> Option<Occupant> {
     })
 }
 
-/// Opens a directory that a mount had sealed, so that it can be used or removed. Nothing may be mounted on it.
+/// Removes the immutable flag from a former mount point and sets its mode to 755, so that it can be used or removed.
+/// Nothing may be mounted on it.
 pub fn unseal(path: &Path) -> io::Result<()> {
     let dir = open_dir(path)?;
     if let Ok(flags) = ioctl_getflags(&dir)
@@ -57,7 +59,8 @@ pub fn unseal(path: &Path) -> io::Result<()> {
     Ok(fchmod(&dir, Mode::from_raw_mode(0o755))?)
 }
 
-/// The directory itself isn't touched: a dead mount on it would fail every attempt.
+/// Makes the path absolute, and creates and resolves its parent directory. The mount point itself is not accessed,
+/// because a stale mount on it would make every access fail.
 fn resolve(path: &Path) -> Result<PathBuf, MountError> {
     let failed = |attempt| {
         move |source| MountError::Point {
@@ -75,7 +78,8 @@ fn resolve(path: &Path) -> Result<PathBuf, MountError> {
     Ok(parent.join(name))
 }
 
-/// A crash leaves its mount behind, which answers everything with an error.
+/// Removes the stale mounts that crashed daemons left on `path`. Such a mount fails every request. Any other mount on
+/// the path is an error.
 pub(crate) fn remove_dead(path: &Path) -> Result<(), MountError> {
     while let Some(entry) = mount_table::on(path)? {
         let used = |by: String| MountError::InUse {
@@ -95,7 +99,7 @@ pub(crate) fn remove_dead(path: &Path) -> Result<(), MountError> {
             }
         }
         info!(path = %path.display(), "removing the stale mount of an earlier daemon");
-        // Best effort: it may be aborted already, and detaching is what counts.
+        // Ignore a failure. The connection may already be aborted, and only the detach must succeed.
         let _ = connection::abort(entry.connection());
         connection::detach(path).map_err(|source| MountError::Dead {
             path: path.to_owned(),
@@ -105,7 +109,8 @@ pub(crate) fn remove_dead(path: &Path) -> Result<(), MountError> {
     Ok(())
 }
 
-/// On a thread of its own, for a mount whose daemon hangs lets it wait for ever.
+/// Calls `statfs` on the path, and returns `None` after a timeout. The call runs on its own thread, because it blocks
+/// forever if the mount's daemon hangs.
 fn probe(path: &Path) -> Option<Result<(), Errno>> {
     let (answer, answered) = mpsc::channel();
     let path = path.to_owned();
@@ -145,7 +150,7 @@ fn open_dir(path: &Path) -> rustix::io::Result<OwnedFd> {
     )
 }
 
-/// Mode 0 keeps users out, the immutable flag root as well.
+/// Protects the mount point. Mode 0 keeps users out, and the immutable flag keeps root from writing too.
 fn seal(path: &Path) -> Result<(), MountError> {
     let failed = |source: Errno| MountError::Point {
         attempt: "closing",
@@ -156,7 +161,7 @@ fn seal(path: &Path) -> Result<(), MountError> {
     let flags = ioctl_getflags(&dir);
     let open = fstat(&dir).map_err(failed)?.st_mode & 0o7777 != 0;
     if open {
-        // Made immutable by hand, perhaps: the mode can't be changed before that is taken away.
+        // An operator may have made the directory immutable. The mode cannot be changed until that flag is cleared.
         if let Ok(flags) = flags
             && flags.contains(IFlags::IMMUTABLE)
         {

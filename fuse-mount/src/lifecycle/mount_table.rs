@@ -1,4 +1,4 @@
-//! The kernel's table of mounts, as this process sees it. Reading it asks no file system anything.
+//! Reads the kernel's mount table as this process sees it. Reading it sends no request to any file system.
 
 use crate::error::MountError;
 use std::ffi::OsString;
@@ -6,18 +6,18 @@ use std::fs;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-/// Types of our mounts, as the kernel's table shows them: without a block device, and with one.
+/// The file system types of Holdfast's mounts in the mount table, without and with a block device.
 pub(crate) const PLAIN: &str = "fuse.holdfast";
 pub(crate) const ON_DEVICE: &str = "fuseblk.holdfast";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
-    /// The mount's id, and that of the mount on which it lies.
+    /// The ids of the mount and of its parent mount.
     pub(crate) id: u64,
     pub(crate) parent: u64,
     /// False for a bind mount of a subdirectory.
     pub(crate) is_whole: bool,
-    /// Of the device.
+    /// The major and minor numbers of the device.
     pub(crate) major: u32,
     pub(crate) minor: u32,
     pub(crate) point: PathBuf,
@@ -30,13 +30,14 @@ pub(crate) fn is_ours(entry: &Entry) -> bool {
 }
 
 impl Entry {
-    /// Of a FUSE mount, its number under /sys/fs/fuse/connections: the device as the kernel counts within.
+    /// Returns a FUSE mount's number in /sys/fs/fuse/connections, which is its device number in the kernel's internal
+    /// encoding.
     pub(crate) fn connection(&self) -> u32 {
         self.major << 20 | self.minor
     }
 }
 
-/// The mount that a path leads to if it is a mount point: of several on top of each other the uppermost.
+/// Returns the mount whose mount point is `path`. If several are stacked there, it returns the topmost.
 pub(crate) fn on(path: &Path) -> Result<Option<Entry>, MountError> {
     Ok(read()?.into_iter().rfind(|entry| entry.point == path))
 }
@@ -47,7 +48,7 @@ pub(crate) fn read() -> Result<Vec<Entry>, MountError> {
     Ok(String::from_utf8_lossy(&table).lines().filter_map(parse).collect())
 }
 
-/// `36 35 98:0 /root /point options [tags...] - type source options`
+/// Parses a line of the form `36 35 98:0 /root /point options [tags...] - type source options`.
 pub(crate) fn parse(line: &str) -> Option<Entry> {
     let (place, what) = line.split_once(" - ")?;
     let mut place = place.split(' ');
@@ -68,7 +69,7 @@ pub(crate) fn parse(line: &str) -> Option<Entry> {
     })
 }
 
-/// Blanks, tabs, newlines and backslashes are written as three octal digits after a backslash.
+/// Decodes a path. The kernel writes spaces, tabs, newlines and backslashes as a backslash and three octal digits.
 fn unescape(field: &str) -> PathBuf {
     let mut out = Vec::with_capacity(field.len());
     let mut rest = field.as_bytes();

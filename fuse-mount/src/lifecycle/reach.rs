@@ -1,5 +1,5 @@
-//! Whether the mount path still leads to our file system, judged from the kernel's mount table alone. Looking at the path
-//! itself could hang in whatever has been mounted there.
+//! Checks whether the mount path still leads to Holdfast's file system. The check uses only the kernel's mount table,
+//! because an access to the path could hang in whatever is mounted there.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! Threads that serve one mount until it ends.
+//! Runs the threads that serve one mount until it ends.
 
 use fuser::{Config, Filesystem, Notifier, Session, SessionACL};
 use std::io;
@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 use tracing::error;
 
-/// Set when the last thread of a session has gone.
+/// A flag that is set when the last thread of a FUSE session has exited.
 #[derive(Default)]
 pub(crate) struct Ended {
     flag: Mutex<bool>,
@@ -25,7 +25,7 @@ impl Ended {
         *self.flag.lock().expect("no panic under the lock")
     }
 
-    /// Whether it was set within `limit`.
+    /// Waits for the flag. Returns false if it was not set within `limit`.
     pub(crate) fn wait(&self, limit: Duration) -> bool {
         let flag = self.flag.lock().expect("no panic under the lock");
         *self
@@ -36,7 +36,7 @@ impl Ended {
     }
 }
 
-/// Says so however the thread ends.
+/// Sets the flag when the thread ends, even after a panic.
 struct SetOnDrop(Arc<Ended>);
 
 impl Drop for SetOnDrop {
@@ -45,11 +45,12 @@ impl Drop for SetOnDrop {
     }
 }
 
-/// Greets the kernel on a device that is mounted already, and serves until the connection ends.
+/// Performs the FUSE handshake on a device that is already mounted, and starts the threads that serve it until the
+/// connection ends.
 pub(crate) fn serve(files: impl Filesystem, device: OwnedFd, threads: usize) -> io::Result<(Arc<Ended>, Notifier)> {
     let mut config = Config::default();
     config.n_threads = Some(threads.max(1));
-    // A queue of replies for each thread.
+    // Each thread gets its own descriptor of the device, and so its own queue for replies.
     config.clone_fd = true;
     let session = Session::from_fd(files, device, SessionACL::All, config)?;
     let notifier = session.notifier();

@@ -1,5 +1,6 @@
-//! What a node that isn't active shows in place of the data: one file that says where they are. Every other name says
-//! "not active here", and the kernel refuses all writing, so that nothing can be written underneath.
+//! The file system that a node mounts while it is not active. Its only file says which node has the data. Looking up
+//! any other name fails with `EAGAIN`, and the mount is read-only, so nothing can be written to the underlying
+//! directory.
 
 use crate::protocol::errno;
 use fuser::{
@@ -14,7 +15,7 @@ pub(crate) const NOTICE: &str = "NOT-ACTIVE-HERE";
 
 const NOTICE_INO: INodeNo = INodeNo(2);
 
-/// The notice changes with the cluster.
+/// The kernel must cache nothing, because the notice changes with the state of the cluster.
 const TTL: Duration = Duration::ZERO;
 
 pub(crate) struct Standby {
@@ -79,7 +80,7 @@ impl Filesystem for Standby {
     }
 
     fn open(&self, _req: &Request, _ino: INodeNo, _flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
-        // Its length is known only when it is read.
+        // Bypass the page cache, because the length of the notice is known only when it is read.
         reply.opened(FileHandle(0), FopenFlags::FOPEN_DIRECT_IO);
     }
 

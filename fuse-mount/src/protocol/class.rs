@@ -1,7 +1,8 @@
-//! Finds the class of a new directory, and implements the extended attributes that show a file's class, seal and birth.
+//! Finds the class of a new directory, and implements the extended attributes that show a file's class, seal and
+//! creation time.
 //!
-//! The attributes can be read by name but are never listed. Otherwise programs that copy attributes (`cp -a`, `rsync
-//! -X`, `tar`) would carry them to other files, for which they are wrong.
+//! The attributes can be read by name but are never listed. Otherwise programs that copy attributes (`cp -a`,
+//! `rsync -X`, `tar`) would carry them to other files, for which they are wrong.
 
 use crate::backend::Backend;
 use crate::options::ClassRule;

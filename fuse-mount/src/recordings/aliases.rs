@@ -1,28 +1,29 @@
-//! The files that the kernel knows by another inode number than the store does.
+//! Tracks aliases: files whose inode number in the kernel differs from their number in the store.
 //!
-//! A large recording is truncated without copying it: its inode becomes the kept version, and a new inode takes over its
-//! name. The kernel cannot be told that an open file has a new number, so it goes on using the old one until the mount
-//! ends, and each request is translated.
+//! A large recording is truncated without copying it. Its inode becomes the kept version, and a new inode (the
+//! successor) takes over its name. The kernel cannot be told that an open file has a new number, so it goes on using
+//! the old one until the mount ends, and each request is translated.
 
 use holdfast_storage::types::Ino;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-/// This many aliases take about 9 MiB. Beyond it, truncated recordings are copied.
+/// The limit on aliases, at which they take about 9 MiB. Beyond it, truncated recordings are copied.
 const ALIASES_MAX: usize = 200_000;
 
 #[derive(Default)]
 struct Maps {
-    /// By the kernel's number.
+    /// Maps the kernel's inode number to the store's.
     in_store: HashMap<Ino, Ino>,
-    /// By the store's number. A file that was truncated repeatedly has an entry for each of its inodes.
+    /// Maps the store's inode number to the kernel's. A file that was truncated repeatedly has an entry for each of its
+    /// inodes.
     in_kernel: HashMap<Ino, Ino>,
 }
 
 #[derive(Default)]
 pub(super) struct Aliases {
-    /// Spares requests the lock on a mount that has never had an alias.
+    /// False until the mount has its first alias. Until then, requests do not need to take the lock.
     is_used: AtomicBool,
     maps: RwLock<Maps>,
 }

@@ -1,4 +1,5 @@
-//! The backend as the rest of the mount sees it: with the kernel's inode numbers, and with versions being kept.
+//! Wraps the backend for the rest of the mount. The wrapper translates between the kernel's and the store's inode
+//! numbers, and keeps the previous versions of recordings.
 //!
 //! Every method that takes or returns an inode number of a file must translate it.
 
@@ -83,7 +84,8 @@ impl<B: Backend> Keeping<B> {
         request
     }
 
-    /// Reports what the daemon must know of the operation. Returns the reason to keep a version, if there may be one.
+    /// Reports the changes to recordings that the operation makes. If the operation may destroy content that must be
+    /// kept as a version, this returns the reason.
     fn observe(&self, op: &Op) -> Option<Reason> {
         let recordings = &self.recordings;
         let rules = || *lock(&recordings.rules);
@@ -106,7 +108,8 @@ impl<B: Backend> Keeping<B> {
     }
 }
 
-/// The existing inode that the operation names by number, other than a directory.
+/// Returns the inode number of the existing file on which the operation acts. The numbers of parent directories are not
+/// returned.
 fn subject(op: &mut Op) -> Option<&mut Ino> {
     match op {
         Op::Link { ino, .. }

@@ -60,7 +60,8 @@ pub(super) fn submit(recordings: &Arc<Recordings>, read_pool: &Arc<ReadPool>, re
                 how: How::Link,
             }) => {
                 let steps = vec![Step::Keep { ino, reason, path }, Step::Op(op)];
-                // If this is refused, the request itself is, because keeping the file has no conditions of its own.
+                // Keeping the file has no conditions of its own. These steps are therefore refused only if the request
+                // alone would be, and no fallback is needed.
                 recordings.backend.submit(Request {
                     op: Op::Steps(steps),
                     ..request
@@ -72,7 +73,7 @@ pub(super) fn submit(recordings: &Arc<Recordings>, read_pool: &Arc<ReadPool>, re
 }
 
 impl Recordings {
-    /// The file that would lose its content, if it is to be kept.
+    /// Returns the file that would lose its content in this operation, if that content must be kept.
     fn target(&self, op: &Op) -> Option<Target> {
         let unread = |what: &[u8], failure| {
             if !matches!(failure, Failure::Refused(_)) {
@@ -129,7 +130,7 @@ impl Recordings {
             };
             Ok(Some(Target { ino, path, how }))
         };
-        // A file without a place is a kept version already, which a program still has open.
+        // A file without a path is already a kept version, which a program still has open.
         let found = place.and_then(|place| place.map_or(Ok(None), target));
         found.unwrap_or_else(|failure| {
             self.report_not_kept(format!("inode {ino}").as_bytes(), failure);
@@ -142,7 +143,7 @@ impl Recordings {
         if inode.size <= COPIED_MAX {
             match self.backend.read(ino, 0, inode.size as usize) {
                 Ok(content) => return Ok(How::Inline(content)),
-                // The other two ways allow for the repair of a corrupt block.
+                // Use one of the other two methods, which allow the corrupt block to be repaired.
                 Err(Failure::Rotten) => {}
                 Err(failure) => return Err(failure),
             }
@@ -154,7 +155,7 @@ impl Recordings {
         })
     }
 
-    /// Creates the new inode, and goes on in the thread that reports it.
+    /// Creates the new inode for a truncation. The remaining steps run in the callback of that creation.
     fn truncate(self: Arc<Self>, request: Request, target: Target, read_pool: Arc<ReadPool>) {
         let (backend, deadline_ms) = (Arc::clone(&self.backend), request.deadline_ms);
         // This keeps the new inode from being reaped as an orphan.
@@ -200,7 +201,7 @@ impl Recordings {
         (new, size): (Ino, u64),
         read_pool: &ReadPool,
     ) {
-        // The rest of the time is for the truncation itself.
+        // Leave the last quarter of the request's time for the truncation itself.
         let until_ms = request.deadline_ms.saturating_sub(self.deadline_ms / 4);
         let (deadline_ms, path) = (request.deadline_ms, target.path.clone());
         let pending = Arc::new(PendingReply::new(request));

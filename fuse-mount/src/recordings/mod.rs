@@ -1,4 +1,5 @@
-//! Recordings at the mount: keeps their previous content, and lets the daemon change them behind the kernel's back.
+//! Handles recordings in the mount. It keeps their previous content, and lets the daemon change them without going
+//! through the kernel.
 //!
 //! All inode numbers here are the store's. `aliases` explains why the kernel may know a file by another one.
 
@@ -38,7 +39,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use tracing::{debug, warn};
 
-/// The most changes that wait for the daemon. Beyond it, the daemon scans all inodes instead.
+/// The limit on changes that wait for `take_changes`. Beyond it, the daemon scans all inodes instead.
 const CHANGES_MAX: usize = 64 << 10;
 
 const ROOT: Caller = Caller {
@@ -54,11 +55,11 @@ pub enum Changed {
     Name(Ino, Bytes),
 }
 
-/// The changes since the daemon last asked.
+/// The changes since the last call of `take_changes`.
 #[derive(Default)]
 pub struct Changes {
     pub files: HashSet<Changed>,
-    /// There were more changes than `files` holds.
+    /// True if there were more changes than `files` may hold.
     pub overflowed: bool,
     /// The last recording whose content could not be kept, and why.
     pub not_kept: Option<String>,
@@ -72,12 +73,13 @@ pub struct Recordings {
     kernel: OnceLock<Weak<Kernel>>,
     deadline_ms: u64,
     rules: Mutex<RecordingRules>,
-    /// The entries of `[classes]` for recordings, and those below them.
+    /// The `[classes]` rules that set the class `recordings`, and the rules for paths below those directories.
     classes: Vec<ClassRule>,
     aliases: Aliases,
     names: Names,
     changes: Mutex<Changes>,
-    /// The number of the next move of a directory, once it has been read. It is locked during such a rename.
+    /// The number for the next record of a directory rename, or `None` until it has been read from the store. The lock
+    /// is held during such a rename.
     next_move: Mutex<Option<u64>>,
 }
 
@@ -86,7 +88,8 @@ pub fn is_recording(inode: &Inode) -> bool {
     inode.is_file() && inode.class == Class::Recordings && inode.nlink > 0
 }
 
-/// Answers the opens that wait for a deletion when it is dropped, so that they do not hang after a panic.
+/// A running deletion. Dropping it answers the opens that wait for the deletion, so that they do not hang after a
+/// panic.
 struct Deletion<'a> {
     open_files: &'a OpenFiles,
     known_as: Ino,
@@ -151,7 +154,7 @@ impl Recordings {
         lock(&self.changes).not_kept = Some(format!("{path}: {why}"));
     }
 
-    /// True while a program has the file open for writing, or has it mapped so.
+    /// True while a program has the file open or mapped for writing.
     pub fn is_written(&self, ino: Ino) -> bool {
         self.open_files.writers_of(self.aliases.in_kernel(ino)) > 0
     }
@@ -162,7 +165,8 @@ impl Recordings {
         self.open_files.is_open(ino) || self.open_files.used().as_ref().is_some_and(|used| used.contains(&ino))
     }
 
-    /// Returns the files that were opened or closed since the last call, and sets whether to go on collecting them.
+    /// Returns the files that were opened or closed since the last call. `goes_on` sets whether to keep collecting
+    /// them.
     pub fn take_used(&self, goes_on: bool) -> Vec<Ino> {
         let used = std::mem::replace(&mut *self.open_files.used(), goes_on.then(HashSet::new));
         used.into_iter()
@@ -171,13 +175,13 @@ impl Recordings {
             .collect()
     }
 
-    /// Hands back files whose use could not be recorded.
+    /// Puts back files from `take_used` whose use could not be recorded, so that the next call returns them again.
     pub fn return_used(&self, inos: &[Ino]) {
         let known_as = Vec::from_iter(inos.iter().map(|ino| self.aliases.in_kernel(*ino)));
         self.open_files.used().get_or_insert_default().extend(known_as);
     }
 
-    /// What is now at the paths in `[classes]` that concern recordings, with the configured class.
+    /// Returns the inodes that are now at the `[classes]` paths for recordings, each with its configured class.
     pub fn configured(&self) -> Result<HashMap<Ino, Class>, Failure> {
         let mut found = HashMap::new();
         for rule in &self.classes {
@@ -202,7 +206,7 @@ impl Recordings {
         })
     }
 
-    /// The place of a name in a directory. Returns `None` if no path leads to the directory.
+    /// Returns the full path of a name in a directory, or `None` if no path leads to the directory.
     pub fn place_at(&self, parent: Ino, name: Bytes) -> Result<Option<Place>, Failure> {
         self.names.place_at(&*self.backend, parent, name)
     }
@@ -259,7 +263,7 @@ impl Recordings {
         }
     }
 
-    /// Like `commit`, for steps that write to this file.
+    /// Commits steps that write to this file, and then invalidates the file in the kernel's cache.
     pub fn commit_write(&self, ino: Ino, steps: Vec<Step>) -> Result<(), Failure> {
         let outcome = self.commit(steps, Wait::Committed);
         self.tell_kernel(|kernel| kernel.invalidate_pages(self.aliases.in_kernel(ino), &WHOLE_FILE));
@@ -267,10 +271,11 @@ impl Recordings {
         outcome.map(drop)
     }
 
-    /// Carries out the steps and deletes the file, without keeping a version of it. It refuses while `is_written`.
+    /// Carries out the steps and deletes the file, without keeping a version of it. Fails if the file is open for
+    /// writing.
     pub fn commit_unlink(&self, ino: Ino, place: &Place, mut steps: Vec<Step>) -> Result<(), Failure> {
         let (parent, name, caller) = (place.parent, place.name.clone(), ROOT);
-        // The caller's decision holds only for the path that it saw.
+        // The caller decided on the deletion for this path, so the deletion must fail if a directory on it has moved.
         steps.extend(self.require_directories(place)?);
         steps.push(Step::Named {
             parent,
@@ -301,7 +306,8 @@ impl Recordings {
         outcome.map(drop)
     }
 
-    /// Returns the steps that require the path to lead to the place's directory.
+    /// Returns the steps that make a log entry fail unless `place.path` still leads through the same directories to
+    /// `place.parent`.
     fn require_directories(&self, place: &Place) -> Result<Vec<Step>, Failure> {
         let mut names = place.path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
         names.next_back();

@@ -13,7 +13,8 @@ use holdfast_storage::plan::op::{Op, Refusal, Rename, Step};
 use holdfast_storage::types::Ino;
 use std::sync::Arc;
 
-/// The most moves that are read to find the highest number. So many would not fit into memory.
+/// A limit that is high enough to read all move records, in order to find the highest number. This many would not fit
+/// into memory.
 const ALL: usize = u32::MAX as usize;
 
 /// Submits a rename. `reason` is set if a file that it replaces is to be kept.
@@ -59,7 +60,8 @@ impl Recordings {
         Ok(moves_directory && (has(COPIES)? || has(VERSIONS)?))
     }
 
-    /// These renames take turns, because one may change the paths of another. No thread of the mount may wait for that.
+    /// Renames a directory on a new thread. These renames run one at a time, because one may change the paths of
+    /// another, and no FUSE thread may block while it waits for its turn.
     fn rename_in_thread(self: Arc<Self>, request: Request, read_pool: &ReadPool) {
         let (op, deadline_ms) = (request.op.clone(), request.deadline_ms);
         let pending = Arc::new(PendingReply::new(request));

@@ -1,4 +1,5 @@
-//! Finds the path of an inode. The store knows only its directory, so that directory is searched, newest names first.
+//! Finds the path of an inode. An inode records only its parent directory, so that directory is searched, newest names
+//! first.
 
 use super::lock;
 use crate::backend::Backend;
@@ -9,18 +10,18 @@ use holdfast_storage::types::Ino;
 use std::collections::HashMap;
 use std::sync::Mutex;
 
-/// The entries that are read at once.
+/// The number of directory entries to read at a time.
 const PAGE: usize = 256;
 const REMEMBERED_MAX: usize = 8192;
 /// A longer chain of parents is a loop in a corrupt store.
 const DEPTH_MAX: usize = 4096;
 
-/// A name of a file.
+/// One name of a file, with its directory and its full path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
     pub parent: Ino,
     pub name: Bytes,
-    /// Relative to the root.
+    /// The path, relative to the mount's root.
     pub path: Bytes,
 }
 
@@ -37,7 +38,7 @@ impl Names {
         known.insert(ino, (parent, Bytes::copy_from_slice(name)));
     }
 
-    /// Returns `None` if no path leads to the directory.
+    /// Builds the full path of a name in a directory. Returns `None` if no path leads to the directory.
     pub(super) fn place_at(&self, backend: &dyn Backend, parent: Ino, name: Bytes) -> Result<Option<Place>, Failure> {
         let (mut parts, mut directory) = (vec![name.clone()], parent);
         while directory != Ino::ROOT {
@@ -54,7 +55,8 @@ impl Names {
         Ok(Some(Place { parent, name, path }))
     }
 
-    /// Searches the whole tree if the file has lost the name in its recorded directory but has a hard link elsewhere.
+    /// Finds a name of the file. This searches the whole tree if the file has lost the name in its recorded parent
+    /// directory but has a hard link elsewhere.
     pub(super) fn place_anywhere(&self, backend: &dyn Backend, ino: Ino) -> Result<Option<Place>, Failure> {
         let found = match self.name_of(backend, ino)? {
             None if backend.getattr(ino)?.nlink > 0 => self.search_tree(backend, ino)?,
@@ -84,7 +86,7 @@ impl Names {
             loop {
                 let page = backend.readdir(parent, after, PAGE)?;
                 if let Some((_, found)) = page.iter().find(|(_, child)| child.ino == ino) {
-                    // Files that were created together are mostly asked for together.
+                    // Remember the whole page, because files that were created together are usually looked up together.
                     for (_, child) in &page {
                         self.remember(child.ino, parent, &child.name);
                     }

@@ -136,8 +136,8 @@ impl<B: Backend> Dispatcher<B> {
         );
     }
 
-    /// Submits a change, and calls `respond` if it succeeds and `failed` if not. `failed` must reply only when an
-    /// `fsync` that follows the reply would know of the failure.
+    /// Submits a change, and calls `respond` if it succeeds and `failed` if not. `failed` must record the failure
+    /// before it replies, so that an `fsync` after the reply knows of it.
     pub(crate) fn change_or<R: Refuse>(
         self: &Arc<Self>,
         deadline_ms: u64,

@@ -85,7 +85,8 @@ fn reap_unless_held<B: Backend>(ino: Ino, kernel: &Kernel, dispatcher: &Dispatch
             return Ok(());
         }
     }
-    // Load the attributes into memory here. Otherwise the replicator's loop would have to fetch them and plan twice.
+    // Load the extended attributes into memory here. Otherwise the replicator's loop would have to fetch them and plan
+    // the operation twice.
     let _ = dispatcher.backend.xattrs(ino);
     dispatcher.open_files.deletions.forget(ino);
     dispatcher.reap(ino);

@@ -21,7 +21,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 
-/// The directory entries that are read for one request.
+/// The number of directory entries to read for one request.
 const PAGE: usize = 256;
 
 pub(super) struct View {
@@ -32,7 +32,7 @@ pub(super) struct View {
 fn failure(error: ReadError) -> Failure {
     match error {
         ReadError::Refused(refusal) => refusal.into(),
-        // The daemon reports the end once.
+        // Nothing is logged here, because the daemon reports the end of the snapshot once.
         ReadError::Store(StoreError::SnapshotEnded { .. }) => Failure::Lost,
         ReadError::Store(error) => {
             tracing::error!(error = chain(&error), "reading a snapshot failed");
@@ -59,7 +59,7 @@ impl View {
     fn data(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes, Failure> {
         let mut read = self.snapshot.read(ino, offset, len);
         if matches!(read, Err(ReadError::Store(StoreError::Rot { .. }))) {
-            // That helps if the snapshot still shares the corrupt block with the live file.
+            // Repairing the live file helps if the snapshot still shares the corrupt block with it.
             (self.repair)(ino, offset, len);
             read = self.snapshot.read(ino, offset, len);
         }

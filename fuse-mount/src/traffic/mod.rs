@@ -36,8 +36,8 @@ pub fn read_bytes() -> u64 {
     READ_BYTES.load(Relaxed)
 }
 
-/// Returns the number of reads, changes of permissions, writes of database pages and further parts of long listings.
-/// They show that a start makes progress.
+/// Returns the total number of reads, changes of owner or mode, writes of database pages and continuations of long
+/// listings. A rising count shows that a PBX that is starting still makes progress.
 pub fn scans() -> u64 {
     SCANS.load(Relaxed)
 }
@@ -98,7 +98,7 @@ impl Latencies {
 pub(crate) struct TimedWrite {
     reply: ReplyWrite,
     began: Duration,
-    /// The thread that waits, and the file that it continues.
+    /// The id of the writing thread, and the file. This is `None` for a write at offset 0 or without a known thread.
     writer: Option<(u32, Ino)>,
 }
 

@@ -1,4 +1,5 @@
-//! Finds the threads that write to several files by turns, as a recorder does, and mostly wait for those writes.
+//! Finds the threads that alternate their writes between several files, as a call recorder does, and spend most of
+//! their time waiting for those writes.
 
 use std::ops::Range;
 use std::sync::Mutex;
@@ -8,11 +9,12 @@ use holdfast_replicator::runtime::clock::boottime;
 use holdfast_storage::types::Ino;
 
 const PERIOD: Duration = Duration::from_secs(5);
-/// The time in the kernel is not measured, so a thread that does nothing but write has about 80 %.
+/// A thread is reported if it waits for at least this share of its time. Time in the kernel is not measured, so a
+/// thread that does nothing but write reaches about 80 %.
 const WAITING_PERCENT_MIN: u128 = 60;
 const SLOTS: usize = 256;
 
-/// A thread whose slot is taken is not watched.
+/// The watched threads, indexed by thread id modulo `SLOTS`. A thread whose slot is taken by another is not watched.
 static THREADS: [Mutex<Option<Writer>>; SLOTS] = [const { Mutex::new(None) }; SLOTS];
 
 #[derive(Default)]
@@ -21,13 +23,13 @@ struct Writer {
     /// The beginning of the current period.
     since: Duration,
     waited: Duration,
-    /// The highest and the last inode number that it has written, and how often it has switched to a file that may be an
-    /// earlier one. A program that copies files does not return to them.
+    /// The highest and the last inode number that the thread has written, and how often it has switched to a file that
+    /// it may have written before. A program that copies files never switches back.
     newest: u64,
     last: u64,
     returns: u32,
     writes: u32,
-    /// The result of the last period.
+    /// Two of the thread's files and the percentage of time that it waited, if it mostly waited in the last period.
     waiting: Option<([Ino; 2], u128)>,
 }
 
@@ -69,7 +71,8 @@ pub(super) fn count(thread: u32, ino: Ino, wait: Range<Duration>) {
     }
 }
 
-/// Returns two files of each such thread, since one may be its log, and the percentage of its time for which it waits.
+/// Returns, for each thread that mostly waits, two of its files and the percentage of time that it waits. Two files are
+/// returned because one may be the program's log file.
 pub fn waiting_writers() -> impl Iterator<Item = ([Ino; 2], u128)> {
     let now = boottime();
     THREADS

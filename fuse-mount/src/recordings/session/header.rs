@@ -15,13 +15,13 @@ use holdfast_storage::types::Ino;
 use super::records::{put, unchanged};
 use super::{Session, lock};
 
-/// The most bytes of a header that are kept. The changed ranges are always kept.
+/// The limit on the bytes of the original header that are saved. The ranges that the repair changes are always saved.
 const HEADER_MAX: u64 = 16 << 10;
 const IS_OPEN: &str = "it is open for writing";
 
 pub enum Outcome {
     Changed,
-    /// The file needs nothing.
+    /// The file needs no change.
     Unchanged,
     Skipped(&'static str),
 }

@@ -37,7 +37,7 @@ pub fn version_id(version: &Version) -> String {
 /// Walks through a tree, with one page of entries in memory for each level.
 pub struct Walk<'a> {
     session: &'a Session,
-    /// The selected path, if it is a recording.
+    /// The file at the selected path, if that path is a recording and not a directory.
     single: Option<File>,
     levels: Vec<Level>,
 }
@@ -98,7 +98,7 @@ impl Walk<'_> {
 }
 
 impl Session {
-    /// Whatever has this path on the mount. Symbolic links are not followed.
+    /// Returns the file or directory at this path on the mount. Symbolic links are not followed.
     pub fn find(&self, path: &Bytes) -> Result<Option<File>> {
         let store = self.handle.store();
         let (mut ino, mut inode) = (Ino::ROOT, store.inode(Ino::ROOT)?);
@@ -131,7 +131,8 @@ impl Session {
         Ok(walk)
     }
 
-    /// The verified copy of the file's current content. If an archive is configured, only a copy there counts.
+    /// Returns the verified archived copy of the file's current content. If an archive is configured, only a copy in
+    /// that archive counts.
     pub fn archived(&self, file: &holdfast_recordings::File) -> Result<Option<Listed>> {
         let mut copies = catalog::owned(self, file)?;
         copies.retain(|listed| Some(listed.hash) == file.seal && listed.copy.verified_unix_ms > 0);
@@ -143,7 +144,8 @@ impl Session {
         Ok(copies.into_iter().max_by_key(Listed::is_intact))
     }
 
-    /// The version's inode and the path under which it is shown, if it is selected.
+    /// Returns the version's inode and the path under which it is shown, if the version is at or below `path` or
+    /// belongs to a file in `births`.
     pub fn select(&self, version: &Version, path: &[u8], births: &Births) -> Result<Option<(Inode, Bytes)>> {
         let is_selected = is_within(&version.path, path);
         if !is_selected && births.is_empty() {
@@ -155,7 +157,7 @@ impl Session {
         }))
     }
 
-    /// What recordings and kept versions have in common.
+    /// Fills in the fields that recordings and kept versions have in common.
     fn describe_content(&self, ino: Ino, inode: &Inode, verify: bool) -> Result<Item> {
         let record = self.current_record(ino, inode)?;
         let mut item = Item {

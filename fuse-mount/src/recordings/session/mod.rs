@@ -1,8 +1,8 @@
-//! The recordings as the active node works on them: through the store, and never through the kernel, which could
-//! deadlock the daemon. Nothing here runs on a thread of the mount.
+//! The active node's background work on recordings. It goes through the store and never through the kernel, which could
+//! deadlock the daemon. Nothing here runs on a FUSE thread.
 //!
-//! Whatever must survive a failover is in the replicated metadata (`records`). The lists of pending work are in memory,
-//! and a scan of the inodes rebuilds them.
+//! Everything that must survive a failover is in the replicated metadata (`records`). The lists of pending work are in
+//! memory, and a scan of the inodes rebuilds them.
 
 mod header;
 mod inventory;
@@ -37,13 +37,13 @@ pub struct Session {
     files: Arc<Recordings>,
     handle: Handle,
     settings: ReadSettings,
-    /// The change of roles with which this period began.
+    /// The failover or switchover with which this period began.
     takeover: Interruption,
-    /// `CLOCK_BOOTTIME`.
+    /// When this period began, on `CLOCK_BOOTTIME`.
     began_ms: u64,
     /// The first scan has not yet reached the inodes below this number.
     unscanned_below: AtomicU64,
-    /// Held from reading a record until its change is sequenced.
+    /// This lock is held from reading a record until the change to that record is sequenced.
     editing: Mutex<()>,
     /// A directory and a name for each recording that has or had several names.
     links: Mutex<HashMap<Ino, (Ino, Bytes)>>,

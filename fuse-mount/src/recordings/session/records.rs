@@ -17,10 +17,10 @@ use prost::Message;
 use super::{Session, lock};
 use crate::recordings::is_recording;
 
-/// The keys that are read at once.
+/// The number of keys to read at a time.
 pub(super) const PAGE: usize = 256;
 
-/// The least key after this one.
+/// Returns the smallest key that sorts after `key`.
 pub(super) fn after(key: &[u8]) -> Key {
     [key, &[0]].concat().into()
 }
@@ -65,13 +65,13 @@ pub(super) fn applies(record: &FileRecord, inode: &Inode) -> bool {
 pub(super) struct Records<'a> {
     session: &'a Session,
     prefix: Key,
-    /// `None` after the last page.
+    /// The key at which the next page starts, or `None` after the last page.
     from: Option<Key>,
     page: std::vec::IntoIter<(Key, Bytes)>,
 }
 
 impl Records<'_> {
-    /// Leaves out the keys up to this one.
+    /// Skips all keys up to and including `key`.
     pub(super) fn after(self, key: &[u8]) -> Self {
         let from = Some(after(key).max(self.prefix.clone()));
         Self { from, ..self }
@@ -146,14 +146,15 @@ impl Session {
         Ok(catalog::record(self, ino.0)?)
     }
 
-    /// The file's record, without what was true only of an earlier content.
+    /// Returns the file's record, without the fields that apply only to an earlier content of the file.
     pub(super) fn current_record(&self, ino: Ino, inode: &Inode) -> Result<FileRecord> {
         let record = self.record(ino)?;
         if applies(&record, inode) {
             return Ok(record);
         }
         let is_unscanned = ino.0 < self.unscanned_below.load(std::sync::atomic::Ordering::Relaxed);
-        // A file that was created in another class is not sealed when it is closed.
+        // Only a file of the class `recordings` is sealed at its close. For other files, a missing seal does not
+        // indicate an interruption.
         let is_interrupted = is_unscanned && is_recording(inode) && inode.seal.is_none() && !self.files.is_written(ino);
         Ok(FileRecord {
             copies: record.copies,
@@ -191,9 +192,9 @@ impl Session {
         ))
     }
 
-    /// See `Active::prepare_upload`.
+    /// Implements `Active::prepare_upload`: seals a closed recording and returns the details for its upload.
     pub(super) fn seal_for_upload(&self, ino: Ino) -> Result<Option<ArchivedCopy>> {
-        // The mount reports an open file again when it is closed.
+        // Skip a file that is still being written. The mount reports it again when it is closed.
         let is_finished = |inode: &Inode| inode.seal.is_some() || !self.files.is_written(ino);
         let Some(inode) = self.recording(ino)?.filter(is_finished) else {
             return Ok(None);

@@ -18,7 +18,8 @@ use holdfast_storage::types::{Ino, Time};
 use super::Session;
 use super::records::unchanged;
 
-/// The most files that wait. While the others exist, their versions are still found by their birth time.
+/// The limit on renamed files that wait for the next pass. The versions of further files are still found by their birth
+/// time, as long as those files exist.
 const FILES_MAX: usize = 100_000;
 /// A pass over the versions is followed by a pause that is this many times as long.
 const PAUSE_FACTOR: u64 = 20;
@@ -32,7 +33,7 @@ fn relist(session: &Session, mut version: Version, inode: &Inode, path: Bytes) -
     Ok(())
 }
 
-/// See `Volume::move_versions`.
+/// Implements `Volume::move_versions`: gives the versions that were kept before a directory rename their new paths.
 pub(super) fn move_versions(session: &Session, rename: &DirectoryMove) -> Result<()> {
     for version in session.versions() {
         let version = version?;
@@ -50,7 +51,7 @@ pub(super) fn move_versions(session: &Session, rename: &DirectoryMove) -> Result
 
 #[derive(Default)]
 pub(super) struct Renames {
-    /// By the birth time, which a file shares with its versions.
+    /// The renamed files, indexed by birth time, which a file shares with its versions.
     files: HashMap<Time, Ino>,
     next_pass_ms: u64,
 }
@@ -84,7 +85,8 @@ impl Renames {
                 && let Some(place) = session.files.place_of(file)?
                 && place.path != version.path
             {
-                // A pending move would be applied to a path that is newer than it.
+                // Wait until all recorded directory moves are applied. Otherwise one of them would later be applied to
+                // this path, which is newer than the move.
                 if !moves::pending(session)?.is_empty() {
                     return Ok(());
                 }

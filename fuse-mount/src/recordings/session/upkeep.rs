@@ -1,4 +1,4 @@
-//! The active node's routine: finds the recordings that need something, and expires kept versions.
+//! The active node's periodic work: finds the recordings that need a repair or an upload, and expires kept versions.
 //!
 //! The mount reports each change, so the inodes are scanned only after a takeover, after a change of the settings and
 //! once a day.
@@ -29,38 +29,39 @@ use super::renames::Renames;
 use super::{Session, lock};
 use crate::recordings::{Changed, is_recording};
 
-/// Each kind of work stops after this long in one tick.
+/// The time limit for one kind of work in one tick. Some kinds get four times as long.
 const WORK_MS: u64 = 150;
 const SCAN_EVERY_MS: u64 = 24 * 3_600_000;
-/// The inode numbers that a scan reads at once.
+/// The number of inode numbers that a scan covers in one step.
 const SCAN_STEP: u64 = 1024;
 /// How long a closed file may take to get its seal before it counts as having none.
 const SEAL_MS: u64 = 3000;
 const RETRY_MS: u64 = 3000;
 /// The release af2807b queued its deletions under this prefix. A scan removes those keys.
 const DUE: &[u8] = b"mrec/due/";
-/// A PBX that is killed before a failover leaves sealed files with wrong headers. This is how far back they are sought.
+/// A PBX that is killed before a failover leaves sealed files with wrong headers. Files that were modified up to this
+/// many seconds before the takeover are checked for that.
 const BEFORE_TAKEOVER_S: i64 = 300;
-/// The most files that wait in `Upkeep::later`. A later scan finds the others.
+/// The limit on files that wait in `Upkeep::later`. A later scan finds the others.
 const LATER_MAX: usize = 100_000;
 /// The free space is unknown for a moment after a takeover, so the disks count as full only after this long.
 const FULL_FOR_MS: u64 = 3000;
-/// The space that versions give up in one tick while the disks are full.
+/// The bytes of kept versions that one tick deletes while the disks are full.
 const RELEASED_WHEN_FULL: u64 = 32 << 20;
 
-/// Why a file is looked at.
+/// The reason for examining a file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cause {
     Scan,
     Change,
-    /// It has had the time to get its seal.
+    /// The file was closed without a seal, and the time for sealing it has passed.
     Unsealed,
-    /// The PBX has had the time to reopen it after a failover.
+    /// The PBX has had enough time to reopen the file after a failover.
     Settled,
 }
 
 enum Scan {
-    /// The inodes are scanned from the newest down. Those below this number are left.
+    /// The inodes are being scanned from the newest down. The inodes below this number remain to be scanned.
     Inodes(u64),
     /// The records of deleted files are being removed, from this key on.
     Records(Key),
@@ -74,12 +75,12 @@ pub struct Upkeep {
     session: Arc<Session>,
     settings: Settings,
     scan: Scan,
-    /// Some files were dropped from a full list, so another scan must follow.
+    /// True if some files were dropped from a full list or could not be read, so that another scan must follow.
     has_dropped: bool,
     /// When the disks were last seen to have room.
     had_room_ms: u64,
     later: BTreeMap<Ino, (u64, Cause)>,
-    /// The directories whose files are to be looked at, each with the cookie from which to go on.
+    /// The directories whose files must be examined, each with the `readdir` cookie at which to resume.
     directories: Vec<(Ino, u64, Cause)>,
     /// The identity of the archive that was used last. It is empty if there has never been one.
     archive_id: String,
@@ -145,7 +146,8 @@ impl Upkeep {
         outcome
     }
 
-    /// Leaves the work to a later tick while a purge removes a recording.
+    /// Applies the recorded directory renames to the catalog. While a purge removes a recording, this is left to a
+    /// later tick.
     fn follow_directories(&self) -> Result<()> {
         if let Ok(_shared) = self.session.work.catalog.try_read() {
             catalog::follow_directories(&*self.session)?;
@@ -176,7 +178,7 @@ impl Upkeep {
             Changed::File(ino) => self.look(ino, Cause::Change),
             Changed::Name(parent, name) => {
                 let matters = self.settings.archive.is_some() || self.session.kept()?.is_some_and(|it| it.count > 0);
-                // The name may have gone again.
+                // The name may have been removed in the meantime.
                 if matters && let Some(ino) = self.session.named(parent, &name)? {
                     self.look_at_name(ino, parent, &name, Cause::Change)?;
                 }
@@ -214,7 +216,8 @@ impl Upkeep {
             return Ok(());
         };
         if inode.is_dir() {
-            // A scan starts from every directory that was given the class `recordings`.
+            // A scan skips a subdirectory that has its own class, because it already starts from every directory that
+            // was given the class `recordings`.
             self.directories
                 .extend((cause != Cause::Scan || !inode.own_class).then_some((ino, 0, cause)));
             return Ok(());
@@ -246,7 +249,8 @@ impl Upkeep {
         Ok(())
     }
 
-    /// Stops reporting copies that have been repaired or purged. A tick checks one page of them.
+    /// Stops reporting archived copies as missing once they have been repaired or purged. Each tick checks one page of
+    /// the list.
     fn review_missing(&mut self) -> Result<()> {
         let session = &*self.session;
         let keys = Vec::from_iter(
@@ -312,7 +316,7 @@ impl Upkeep {
 
     fn try_look(&mut self, ino: Ino, cause: Cause) -> Result<()> {
         let session = Arc::clone(&self.session);
-        // The mount reports an open file again when it seals it.
+        // Skip a file that is still being written. The mount reports it again when it seals it.
         let is_finished = |inode: &Inode| inode.seal.is_some() || !session.files.is_written(ino);
         let Some(inode) = session.recording(ino)?.filter(is_finished) else {
             return Ok(());
@@ -345,7 +349,8 @@ impl Upkeep {
         }
         let is_archived = !session.record(ino)?.copies.is_empty()
             && match session.file(ino.0)? {
-                // The audit writes the first index entry for a copy of the release af2807b.
+                // A copy that release af2807b uploaded names no archive and has no index entry. It needs no upload,
+                // because the archive's audit writes that entry.
                 Some(file) => session.archived(&file)?.is_some_and(|it| {
                     it.is_intact() && (it.copy.indexed_path == file.path || it.copy.archive.is_empty())
                 }),
@@ -443,7 +448,8 @@ impl Upkeep {
         Ok(Scan::Inodes(ino))
     }
 
-    /// Looks at the recordings among some inode numbers below `end`, and returns the lowest of those numbers.
+    /// Examines the recordings among the `SCAN_STEP` inode numbers below `end`, and returns the lowest of those
+    /// numbers.
     fn scan_inodes(&mut self, end: u64) -> Result<u64> {
         let (start, mut found) = (end.saturating_sub(SCAN_STEP), Vec::new());
         let wants_sealed = self.settings.archive.is_some() || self.settings.repair_after_failover;
@@ -497,7 +503,7 @@ impl Upkeep {
         let oldest_unix_ms = unix_ms().saturating_sub(self.settings.keep_for.as_millis() as u64);
         let mut bytes_max = self.settings.keep_bytes;
         let view = session.handle.view().latest();
-        // The next active node may have room for them.
+        // Versions are not deleted early during a switchover, because the next active node may have room for them.
         if !view.must_release_versions || view.handover.is_some() {
             self.had_room_ms = boottime_ms();
         } else if boottime_ms() > self.had_room_ms + FULL_FOR_MS {

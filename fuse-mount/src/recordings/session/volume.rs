@@ -1,4 +1,4 @@
-//! The store and the mount as the `Volume` on which the crate `holdfast-recordings` works.
+//! Implements the traits `Volume` and `Active` of the crate `holdfast-recordings` on top of the store and the mount.
 
 use std::collections::BTreeSet;
 use std::sync::MutexGuard;
@@ -60,7 +60,8 @@ impl Session {
         Ok(may_be.then_some(inode))
     }
 
-    /// Remembers the name of a recording to which the parent in its inode may not lead.
+    /// Remembers the name of a recording that has or had several hard links, because the parent in its inode may not
+    /// lead to that name.
     pub(super) fn note_name(&self, ino: Ino, inode: &Inode, parent: Ino, name: &[u8]) -> anyhow::Result<()> {
         if (inode.parent != parent || inode.nlink > 1) && self.files.holds_recordings(parent)? {
             lock(&self.links).insert(ino, (parent, Bytes::copy_from_slice(name)));
@@ -88,7 +89,8 @@ impl Session {
         let Some(inode) = self.on_mount(ino)? else {
             return Ok(None);
         };
-        // The path of a copy is usually still right, and spares the search through a large directory.
+        // Try the path of the file's last archived copy first. It is usually still right, and avoids a search through a
+        // large directory.
         if let Some(path) = self.record(ino)?.copies.last().and_then(catalog::path_in)
             && let Some(found) = self.find(&path)?.filter(|found| found.ino == ino)
             && self.files.holds_recordings(found.place.parent)?
@@ -212,7 +214,8 @@ impl Volume for Session {
         }
         let mut each = |key: &[u8], value: &[u8]| {
             let inode = Inode::decode(&Bytes::copy_from_slice(value));
-            // An inode that cannot be decoded may be one of them. Reading it again below returns the error.
+            // An inode that cannot be decoded may be one of the wanted recordings. Reading it again below returns the
+            // error.
             let is_other = inode.is_ok_and(|inode| !among.contains(&identity(&inode)));
             inos.extend(key::owner(key).filter(|_| !is_other));
             true
