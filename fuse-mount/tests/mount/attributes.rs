@@ -10,7 +10,7 @@ fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().mode() & 0o7777
 }
 
-/// Runs a shell command as nobody.
+/// Runs a shell command as the user `nobody`.
 fn as_nobody(script: &str, path: &Path) -> bool {
     let mut command = Command::new("setpriv");
     command
@@ -70,7 +70,7 @@ fn set_id_bits_go_when_others_write_and_on_every_chown() {
 
 type Moment = (i64, i64);
 
-/// Sets the times of access and modification, and returns what is there then.
+/// Sets the access and modification times, and returns the times that `stat` then shows.
 fn set_times(path: &Path, access: Moment, modify: Moment) -> (Moment, Moment) {
     let time = |(tv_sec, tv_nsec)| Timespec { tv_sec, tv_nsec };
     let times = Timestamps {
@@ -82,7 +82,7 @@ fn set_times(path: &Path, access: Moment, modify: Moment) -> (Moment, Moment) {
     ((stat.atime(), stat.atime_nsec()), (stat.mtime(), stat.mtime_nsec()))
 }
 
-/// Any user may set the first of all times, and whoever negates its seconds panics.
+/// Any user may set a time of `i64::MIN` seconds, and code that negates that value panics.
 #[test]
 fn the_ends_of_time_end_no_thread() {
     let fs = Fixture::new();

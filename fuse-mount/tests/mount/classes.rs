@@ -1,4 +1,4 @@
-//! Classes: who gets which, what each waits for, and the seals of recordings.
+//! Tests how files get their class, what each class waits for, and how recordings are sealed.
 
 use crate::fixture::{Fixture, errno, eventually};
 use holdfast_fuse_mount::{ClassRule, Options};
@@ -40,7 +40,7 @@ fn seal(path: &Path) -> Option<String> {
     }
 }
 
-/// The seal follows the last close.
+/// Waits until the file has the seal of these bytes. Sealing happens in the background after the last close.
 fn assert_sealed(path: &Path, bytes: &[u8]) {
     let expected = blake3::hash(bytes).to_hex().to_string();
     eventually("the seal", || seal(path).as_ref() == Some(&expected));
@@ -160,7 +160,7 @@ fn each_class_waits_for_what_it_promises() {
         fs::remove_file(path).unwrap();
         assert_eq!(fs.backend.wait_of_removal(), Some(write), "a removal in {directory}");
     }
-    // Between two directories the one that promises more counts.
+    // A rename between two directories waits as the class with the stronger guarantee requires.
     fs::write(fs.path("db/a"), "x").unwrap();
     fs::rename(fs.path("db/a"), fs.path("safe/a")).unwrap();
     assert_eq!(fs.backend.waits().last(), Some(&Wait::Committed));
@@ -174,7 +174,8 @@ fn closing_waits_where_the_class_says_so() {
         fs::create_dir(fs.path(directory)).unwrap();
         let before = fs.backend.syncs();
         fs::write(fs.path(directory).join("a"), "x").unwrap();
-        // A program that another test starts at this moment closes copies of this test's descriptors, too.
+        // The count is not exact, because a program that another test starts at this moment also closes copies of this
+        // test's descriptors.
         let waited = fs.backend.syncs() - before;
         assert_eq!(waited > 0, syncs > 0, "{directory}");
         fs::read(fs.path(directory).join("a")).unwrap();
@@ -197,12 +198,13 @@ fn a_recording_is_sealed_when_its_last_writer_has_closed_it() {
     for chunk in bytes.chunks(3200) {
         file.write_all(chunk).unwrap();
     }
-    // As a recorder does at the end: the length into the header.
+    // Write the length into the header, as a recorder does at the end of a call.
     bytes[4..8].copy_from_slice(b"SIZE");
     file.write_all_at(b"SIZE", 4).unwrap();
     let second = OpenOptions::new().append(true).open(&path).unwrap();
     drop(file);
-    // Seals are made in the order of closing, and the kernel tells of this file's closing before the other's.
+    // Files are sealed in the order in which they are closed. Once the other file has its seal, the close above has
+    // been processed.
     fs::write(fs.path("pbx/recordings/other"), "o").unwrap();
     assert_sealed(&fs.path("pbx/recordings/other"), b"o");
     assert_eq!(seal(&path), None, "somebody may still write");
@@ -235,7 +237,8 @@ fn what_a_mapping_writes_after_the_file_was_closed_is_sealed_at_its_end() {
     fs::write(&path, [0; 8192]).unwrap();
     assert_sealed(&path, &[0; 8192]);
     let file = OpenOptions::new().read(true).write(true).open(&path).unwrap();
-    // SAFETY: a fresh mapping of 8192 bytes of a file that is so long; it is written inside and unmapped once.
+    // SAFETY: This is a new mapping of 8192 bytes of a file of that length. It is written within its bounds and
+    // unmapped once.
     unsafe {
         let map = mmap(
             std::ptr::null_mut(),
@@ -248,7 +251,8 @@ fn what_a_mapping_writes_after_the_file_was_closed_is_sealed_at_its_end() {
         .unwrap();
         drop(file);
         map.cast::<u8>().add(5000).write(7);
-        // munmap would do it with this process's memory locked, and the server in it may need some to answer.
+        // Write the page back first. `munmap` would do so while it holds this process's memory lock, and the FUSE
+        // server in the same process may need that lock to allocate memory for its answer.
         msync(map, 8192, MsyncFlags::SYNC).unwrap();
         munmap(map, 8192).unwrap();
     }
@@ -267,7 +271,7 @@ fn many_recordings_end_at_once_and_each_has_its_seal() {
                 let bytes = vec![number; 1_000_000 + usize::from(number) * 100_000];
                 fs::write(&path, &bytes).unwrap();
                 assert_sealed(&path, &bytes);
-                // A change of owner or mode breaks no seal, neither before nor after it is there.
+                // A change of owner or mode does not invalidate a seal, whether it comes before or after the sealing.
                 fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
                 assert!(seal(&path).is_some());
             });
@@ -283,7 +287,7 @@ fn a_close_that_cannot_be_known_to_be_durable_says_so() {
     file.write_all(b"x").unwrap();
     fs.backend.fail_syncs(Failure::Deadline);
     let fd = std::os::fd::IntoRawFd::into_raw_fd(file);
-    // SAFETY: the descriptor was given up by its owner just now, and is closed here once.
+    // SAFETY: `into_raw_fd` has just released the descriptor, and it is closed only here.
     let closed = unsafe { libc::close(fd) };
     assert_eq!(
         (closed, io::Error::last_os_error().raw_os_error()),
@@ -297,9 +301,9 @@ fn a_recording_whose_writer_forks_is_not_sealed_before_its_end() {
     let path = fs.path("pbx/recordings/a");
     let mut file = File::create(&path).unwrap();
     file.write_all(b"one").unwrap();
-    // The child closes its copy of the descriptor when it becomes another program.
+    // The child closes its copy of the descriptor when it calls `exec`.
     assert!(std::process::Command::new("true").status().unwrap().success());
-    // What the thread that seals does comes in order: another file's seal says that its turn has passed.
+    // Files are sealed in order. Once `b` has its seal, a wrong seal for `a` would exist too.
     fs::write(fs.path("pbx/recordings/b"), "b").unwrap();
     assert_sealed(&fs.path("pbx/recordings/b"), b"b");
     assert_eq!(seal(&path), None);

@@ -125,7 +125,8 @@ fn a_shared_mapping_is_written_back() {
             .custom_flags(flags)
             .open(&path)
             .unwrap();
-        // SAFETY: a new mapping of 8 KiB at an address of the kernel's choice, used within and ended below.
+        // SAFETY: This is a new mapping of 8 KiB at an address that the kernel chooses. It is used within its bounds
+        // and unmapped below.
         unsafe {
             let at = mmap(
                 std::ptr::null_mut(),
@@ -199,7 +200,7 @@ fn synchronous_writes_wait_until_committed() {
 fn files_are_copied_by_the_kernel() {
     let fs = Fixture::new();
     fs::write(fs.path("a"), [5; 100_000]).unwrap();
-    // std copies by copy_file_range, and falls back.
+    // `fs::copy` uses `copy_file_range`. The mount does not implement that, so the copy falls back to reads and writes.
     fs::copy(fs.path("a"), fs.path("b")).unwrap();
     assert_eq!(fs::read(fs.path("b")).unwrap(), [5; 100_000]);
 }
@@ -213,13 +214,13 @@ fn the_far_end_of_a_file_can_be_written() {
     let mut part = [0; 3];
     file.read_exact_at(&mut part, far).unwrap();
     assert_eq!((&part, file.metadata().unwrap().len()), (b"far", far + 3));
-    // Beyond what each store can take, though the kernel would still address it.
+    // These offsets exceed the store's maximum file size, although the kernel would accept them.
     assert_eq!(errno(file.write_at(b"xy", (1 << 44) - 2 * 4096)), libc::EFBIG);
     assert_eq!(errno(file.set_len(1 << 44)), libc::EFBIG);
     assert_eq!(errno(file.write_at(b"xy", i64::MAX as u64 - 4000)), libc::EFBIG);
 }
 
-/// A page of a shared mapping, ended at its drop.
+/// One page of a shared mapping. Dropping it unmaps the page.
 struct Page(*mut std::ffi::c_void);
 
 impl Page {
@@ -228,7 +229,7 @@ impl Page {
     }
 
     fn at(file: &File, offset: u64) -> Self {
-        // SAFETY: a new mapping at an address of the kernel's choice, used only through this value.
+        // SAFETY: This is a new mapping at an address that the kernel chooses. It is used only through this value.
         let at = unsafe {
             mmap(
                 std::ptr::null_mut(),
@@ -243,21 +244,22 @@ impl Page {
     }
 
     fn store(&self, byte: u8) {
-        // SAFETY: the mapping is there as long as this value.
+        // SAFETY: The mapping exists as long as this value.
         unsafe { self.0.cast::<u8>().write_volatile(byte) }
     }
 
     fn sync(&self) -> rustix::io::Result<()> {
-        // SAFETY: as above.
+        // SAFETY: The mapping exists as long as this value.
         unsafe { msync(self.0, 4096, MsyncFlags::SYNC) }
     }
 }
 
 impl Drop for Page {
     fn drop(&mut self) {
-        // munmap would do it with this process's memory locked, and the server in it may need some to answer.
+        // Write the page back first. `munmap` would do so while it holds this process's memory lock, and the FUSE
+        // server in the same process may need that lock to allocate memory for its answer.
         let _synced = self.sync();
-        // SAFETY: nothing uses the mapping after this.
+        // SAFETY: Nothing uses the mapping after this.
         let _gone = unsafe { munmap(self.0, 4096) };
     }
 }
@@ -310,12 +312,14 @@ fn no_fsync_says_yes_to_what_could_not_be_written_back() {
     fs.backend.fail_next(NO_ROOM);
     page.sync().unwrap_err();
     for _again in 0..3 {
-        // The kernel's own word comes first, once or more often for each open file.
+        // The kernel itself reports the error first, at least once for each open file. Repeating the calls checks that
+        // the mount keeps reporting it.
         file.sync_all().unwrap_err();
         read_write(&path).sync_data().unwrap_err();
         page.sync().unwrap_err();
     }
-    // Everyone has closed it, and was told: whoever comes now starts with what is stored.
+    // The loss has been reported. Once the file is closed everywhere, a new open starts with the stored content and no
+    // error.
     drop((page, file));
     eventually("a file that nobody has open starts afresh", || {
         read_write(&path).sync_all().is_ok()
@@ -334,9 +338,11 @@ fn no_fsync_says_yes_to_what_could_not_be_written_back() {
         &shown[..2],
         &stored[..2]
     );
-    // Nobody has asked: whoever asks first is told, as PostgreSQL's checkpointer does for what others wrote.
+    // If no `fsync` has reported a loss yet, the first one must, even in another process. PostgreSQL's checkpointer
+    // relies on this when it syncs what other processes wrote.
     fs.backend.fail_next(NO_ROOM);
-    // Ending a mapping writes it back under the lock of the process's memory, which this process needs to answer.
+    // The mapping is in another process. Unmapping writes it back under the process's memory lock, which this process
+    // needs in order to answer.
     let store = "import mmap, sys; file = open(sys.argv[1], 'r+b'); mmap.mmap(file.fileno(), 4096)[0] = 3";
     let stored = Command::new("python3").args(["-c", store]).arg(&path).output().unwrap();
     assert_eq!(stored.stderr, b"");
@@ -344,7 +350,7 @@ fn no_fsync_says_yes_to_what_could_not_be_written_back() {
     eventually("it was told", || read_write(&path).sync_all().is_ok());
 }
 
-/// From Linux 7.3 on the kernel keeps such bytes in its cache.
+/// From Linux 7.3 on, the kernel keeps the bytes of a refused write in its page cache.
 #[test]
 fn the_bytes_of_a_refused_write_are_never_read() {
     const OLD: usize = 10_000;
@@ -354,7 +360,7 @@ fn the_bytes_of_a_refused_write_are_never_read() {
         |file| file.write_all_at(&[0], LONGER - 1).unwrap(),
         |file| fallocate(file, FallocateFlags::empty(), 0, LONGER).unwrap(),
     ];
-    // Within the file, over its end, at it and behind it.
+    // The offsets and lengths of writes within the file, across its end, at its end and beyond it.
     let writes = [
         (100, 50),
         (0, 8192),
@@ -408,12 +414,13 @@ fn a_write_that_is_refused_takes_nothing_from_a_mapping() {
 #[test]
 fn what_a_refused_write_may_have_taken_from_a_mapping_is_said() {
     let fs = Fixture::new();
-    // The kernel may be quicker and write the pages back by itself.
+    // Try several times, because the kernel may write the pages back on its own before the write is refused.
     let waited = (0..10).any(|attempt| is_said_of_a_page_that_waits(&fs, attempt));
     assert!(waited, "the kernel was quicker each time");
 }
 
-/// False: it couldn't be brought about.
+/// Checks that `fsync` fails if a refused write may have discarded a mapped page whose write-back was still queued.
+/// Returns false if this attempt did not produce that situation.
 fn is_said_of_a_page_that_waits(fs: &Fixture, attempt: u32) -> bool {
     const NO_ROOM: Failure = Failure::Refused(Refusal::NoSpace);
     let [one, other] = ["one", "other"].map(|name| {
@@ -423,7 +430,8 @@ fn is_said_of_a_page_that_waits(fs: &Fixture, attempt: u32) -> bool {
     });
     let pages = [Page::of(&one), Page::of(&other)];
     pages.iter().for_each(|page| page.store(2));
-    // What the first one's page holds can't be written back now, and the other one's waits behind it.
+    // While the backend is suspended, the write-back of the first file's page blocks, and that of the other file's page
+    // is queued behind it.
     fs.backend.suspend();
     fs.backend.fail_next(NO_ROOM);
     one.write_at(b"more", 100).unwrap_err();
@@ -450,12 +458,13 @@ fn is_said_of_a_page_that_waits(fs: &Fixture, attempt: u32) -> bool {
 #[test]
 fn what_a_refused_write_over_two_pages_may_have_taken_is_said() {
     let fs = Fixture::new();
-    // The kernel may write the pages back by itself before.
+    // Try several times, because the kernel may write the pages back on its own before the write is refused.
     let stalled = (0..10).any(|attempt| is_said_of_the_second_page(&fs, attempt));
     assert!(stalled, "the kernel was quicker each time");
 }
 
-/// False: it couldn't be brought about.
+/// Checks that `fsync` does not succeed if a refused write across two mapped pages has discarded the change in the
+/// second. Returns false if this attempt did not produce that situation.
 fn is_said_of_the_second_page(fs: &Fixture, attempt: u32) -> bool {
     let path = fs.path(&attempt.to_string());
     fs::write(&path, [1; 8192]).unwrap();
@@ -466,8 +475,9 @@ fn is_said_of_the_second_page(fs: &Fixture, attempt: u32) -> bool {
     fs.backend.suspend();
     fs.backend.fail_next(Failure::Refused(Refusal::NoSpace));
     file.write_at(&[3; 200], 4000).unwrap_err();
-    // Who reads the second page while the first one is on its way gets what is stored: the kernel has forgotten that it knew better.
-    // From Linux 7.3 on it hasn't, and answers by itself.
+    // Read the second page while the first one is being written back. The kernel has marked the page as not up to date,
+    // so it fetches the stored bytes and loses the mapped change. From Linux 7.3 on, it keeps the page and answers the
+    // read from its cache.
     let reads = {
         let file = file.try_clone().unwrap();
         thread::spawn(move || file.read_exact_at(&mut [0], 5000).unwrap())
@@ -491,7 +501,7 @@ fn a_hole_that_is_there_is_not_called_undone() {
     let punches =
         thread::spawn(move || fallocate(&file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, 4096));
     eventually("the hole is made, and waits for its answer", || fs.backend.held() == 1);
-    // It is made twice. The second time the role is over.
+    // A punch runs twice. Its second pass fails because the node is no longer active.
     fs.backend.fail_next(Failure::NotActive);
     fs.backend.resume();
     assert_eq!(punches.join().unwrap(), Err(Errno::IO));
@@ -503,7 +513,7 @@ fn what_is_appended_after_an_unknown_outcome_goes_to_the_end() {
     let path = fs.path("a.log");
     let mut log = OpenOptions::new().append(true).create(true).open(&path).unwrap();
     log.write_all(b"one\n").unwrap();
-    // It is carried out, and the kernel doesn't know.
+    // The write is carried out, but the kernel gets an error and so does not learn the new size.
     fs.backend.fail_next(Failure::Deadline);
     log.write_all(b"a longer two\n").unwrap_err();
     log.write_all(b"three\n").unwrap();

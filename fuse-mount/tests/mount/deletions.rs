@@ -1,4 +1,4 @@
-//! Files that the daemon deletes while a program opens them.
+//! Tests the daemon's deletion of files that a program opens at the same time.
 
 use crate::fixture::{Fixture, eventually};
 use holdfast_fuse_mount::Backend;

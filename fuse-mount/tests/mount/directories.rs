@@ -54,7 +54,8 @@ fn listing_with_attributes_shows_what_stat_shows() {
             (entry.ino(), name[1..].to_owned())
         );
     }
-    // What the listing told the kernel of is forgotten again, and then reaped.
+    // The listing made the kernel cache these inodes. It must still forget them after their removal, so that they are
+    // reaped.
     (0..200).for_each(|number| fs::remove_file(fs.path(&format!("f{number}"))).unwrap());
     crate::fixture::eventually("all are reaped", || fs.backend.inodes() == 1);
 }
@@ -106,7 +107,7 @@ fn who_replaces_each_file_while_reading_comes_to_an_end() {
         assert!(seen <= 300, "new entries are shown to who made them, for ever");
     }
     assert_eq!(seen, 300);
-    // Who begins anew sees what has come since, also through the same descriptor.
+    // A listing that restarts sees the entries that were created in the meantime, even through the same descriptor.
     let mut reader = rustix::fs::Dir::new(File::open(fs.path(".")).unwrap()).unwrap();
     assert_eq!(reader.by_ref().count(), 302);
     fs::write(fs.path("late"), "").unwrap();

@@ -1,4 +1,4 @@
-//! A mount in a folder of its own; both go when it is dropped, also when a test fails.
+//! A test mount in its own temporary directory. Both are removed when the fixture is dropped, even if the test fails.
 
 use crate::memory::{Memory, now_ms};
 use holdfast_fuse_mount::{Mounted, Options, unseal};
@@ -52,14 +52,14 @@ pub(crate) fn folder() -> TempDir {
     tempfile::Builder::new().prefix("holdfast-mount-").tempdir().unwrap()
 }
 
-/// An immutable directory can't be removed.
+/// Clears the mount point's immutable flag, which would prevent its removal.
 pub(crate) fn open_folder(path: &Path) {
     if let Err(error) = unseal(path) {
         eprintln!("{} stays behind: {error}", path.display());
     }
 }
 
-/// Waits for what happens on its own, such as the kernel's forgetting.
+/// Waits until a condition holds that comes about in the background, such as the kernel forgetting an inode.
 pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     // User-mode Linux can need more than the five seconds of one attempt.
     assert!((0..6).any(|_| comes_true(&mut holds)), "not within 30 s: {what}");
@@ -77,7 +77,7 @@ pub(crate) fn comes_true(mut holds: impl FnMut() -> bool) -> bool {
     true
 }
 
-/// The number of the error that a call failed with.
+/// Returns the errno of a call that must have failed.
 pub(crate) fn errno<T>(result: std::io::Result<T>) -> i32 {
     match result {
         Ok(_) => panic!("this must fail"),

@@ -1,4 +1,4 @@
-//! A mount whose server is a process of its own, and is killed at the worst moment.
+//! Tests a mount whose FUSE server is a separate process, which is killed while it waits for a locked page.
 
 use crate::fixture::{comes_true, folder, open_folder};
 use crate::memory::Memory;
@@ -15,10 +15,10 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::{env, thread};
 
-/// Set where this program is that server: the mount point.
+/// If this environment variable is set, the test program acts as the FUSE server. The value is the mount point.
 const SERVE: &str = "HOLDFAST_TEST_SERVE";
 
-/// Refuses each change, for half a minute at most.
+/// Serves a mount that refuses changes with `ENOSPC`, for at most 30 seconds.
 fn serve(point: &Path) {
     let backend = Memory::new();
     let _mounted = Mounted::active(point, Arc::new(backend.clone()), Options::default()).unwrap();
@@ -32,7 +32,7 @@ fn serve(point: &Path) {
     }
 }
 
-/// Whether one of its threads has this name and state.
+/// Returns true if a thread of the process has this name and state in its `stat` file.
 fn has_thread(pid: u32, name_and_state: &str) -> bool {
     let mut threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
     threads.any(|thread| fs::read_to_string(thread.path().join("stat")).is_ok_and(|stat| stat.contains(name_and_state)))
@@ -44,7 +44,7 @@ fn a_server_that_is_killed_while_it_waits_for_a_page_ends_and_frees_the_writer()
         return serve(point.as_ref());
     }
     ends_by(Signal::KILL);
-    // A panic, or systemd's watchdog.
+    // A panic and systemd's watchdog both end the daemon with this signal.
     ends_by(Signal::ABORT);
 }
 
@@ -61,7 +61,7 @@ fn ends_by(signal: Signal) {
     let said = BufReader::new(server.stderr.take().unwrap()).lines().next();
     assert_eq!(said.unwrap().unwrap(), "ready");
     let file = File::options().read(true).write(true).open(point.join("a")).unwrap();
-    // Into a page that the kernel doesn't have: it holds that one until the answer.
+    // Write into a page that is not cached. The kernel keeps that page locked until it gets the reply.
     let writer = thread::spawn(move || {
         while file
             .write_at(b"x", 100)

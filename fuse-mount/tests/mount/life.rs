@@ -13,7 +13,8 @@ use std::time::Duration;
 #[test]
 fn without_a_lease_nothing_is_answered_until_it_is_back() {
     let fs = Fixture::new();
-    // In one directory the kernel may let one of them wait for the other's lock.
+    // The reader and the writer use separate directories. In the same one, the kernel could make one wait for the
+    // other's directory lock.
     fs::create_dir(fs.path("a")).unwrap();
     fs::create_dir(fs.path("b")).unwrap();
     fs.backend.suspend();
@@ -45,7 +46,7 @@ fn every_request_ends_by_its_deadline() {
     fs.backend.resume();
 }
 
-/// More readers than the mount has threads.
+/// This test starts more readers than the mount has threads.
 #[test]
 fn a_disk_that_answers_no_reader_holds_up_neither_them_for_ever_nor_who_writes() {
     let fs = Fixture::with(Options {
@@ -118,19 +119,19 @@ fn aborting_frees_a_hanging_reader_at_once() {
 fn after_an_unknown_outcome_the_kernel_asks_again() {
     let fs = Fixture::new();
     let path = fs.path("a");
-    // A name that the kernel takes for missing, and which is there all the same.
+    // The kernel has cached that the name does not exist, but the failed `mkdir` creates it.
     assert_eq!(errno(fs::metadata(&path)), libc::ENOENT);
     fs.backend.fail_next(Failure::Deadline);
     assert_eq!(errno(fs::create_dir(&path)), libc::EIO);
     eventually("the directory shows", || {
         fs::metadata(&path).is_ok_and(|stat| stat.is_dir())
     });
-    // Attributes that it takes for unchanged.
+    // The kernel has cached the old size, but the failed truncation changes it.
     let file = File::create(fs.path("f")).unwrap();
     fs.backend.fail_next(Failure::Deadline);
     assert_eq!(errno(file.set_len(77)), libc::EIO);
     eventually("the size shows", || fs::metadata(fs.path("f")).unwrap().len() == 77);
-    // A name that it takes for present.
+    // The kernel has cached that the name exists, but the failed `rmdir` removes it.
     fs.backend.fail_next(Failure::Deadline);
     assert_eq!(errno(fs::remove_dir(&path)), libc::EIO);
     eventually("the directory has gone", || fs::metadata(&path).is_err());
@@ -172,7 +173,7 @@ fn the_directory_underneath_is_closed_while_nothing_is_mounted() {
     fs.mounted.take().unwrap().end();
     assert_eq!(fs::metadata(&point).unwrap().mode() & 0o7777, 0);
     assert_eq!(errno(fs::write(point.join("underneath"), "x")), libc::EPERM);
-    // And the next mount takes it as it is.
+    // The next mount accepts the protected directory as its mount point.
     fs.mounted = Some(Mounted::active(&point, Arc::new(fs.backend.clone()), Options::default()).unwrap());
     assert_eq!(fs::read_to_string(fs.path("a")).unwrap(), "x");
 }
@@ -210,7 +211,7 @@ fn a_mount_that_a_dead_daemon_left_is_replaced() {
     let mut fs = Fixture::new();
     let mounted = fs.mounted.take().unwrap();
     let number = mounted.connection().to_string();
-    // What the kernel does when the last holder of the device dies.
+    // Abort the connection, as the kernel does when the last process that has the FUSE device open dies.
     fs::write(
         std::path::Path::new("/sys/fs/fuse/connections")
             .join(number)
@@ -238,7 +239,7 @@ fn a_mount_takes_its_loop_device_with_it() {
     }
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap();
     assert!(table.contains(" - fuseblk.holdfast holdfast "), "{table}");
-    // Changes when the device is freed, whoever takes it next.
+    // `diskseq` changes when the device is freed, so the check works even if another program takes the device next.
     let life = || fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/diskseq")).unwrap();
     let in_use = life();
     fs.mounted.take().unwrap().end();

@@ -1,4 +1,5 @@
-//! Real system calls on a real mount, over the real planner in memory. Needs root and /dev/fuse.
+//! Tests real system calls on a real mount, backed by the real planner and an in-memory store. The tests need root and
+//! /dev/fuse.
 
 mod attributes;
 mod classes;

@@ -1,4 +1,5 @@
-//! A backend in memory: the real planner on a map, files as maps of blocks. Its lease can be taken away.
+//! An in-memory backend for the tests. It runs the real planner on a map of metadata, and stores each file as a map of
+//! blocks. A test can suspend its lease.
 
 use bytes::Bytes;
 use holdfast_fuse_mount::Backend;
@@ -83,7 +84,7 @@ struct State {
     reaps: Vec<Ino>,
 }
 
-/// Called with whether the lease ran before the deadline.
+/// A callback that gets `Ok` if the lease was valid before the deadline, and an error otherwise.
 type Answer = Box<dyn FnOnce(Result<(), Failure>) + Send>;
 
 #[derive(Clone)]
@@ -124,28 +125,28 @@ impl Memory {
         self.state.lock().unwrap()
     }
 
-    /// Nothing is answered from now on.
+    /// Simulates an expired lease. Replies are held until `resume` or their deadline.
     pub(crate) fn suspend(&self) {
         self.state().suspended = true;
     }
 
-    /// Whoever reads bytes waits, as on a disk that doesn't answer.
+    /// While `mute` is set, reads of file data block, as on a disk that does not respond.
     pub(crate) fn set_mute(&self, mute: bool) {
         self.state().mute = mute;
         self.speaks.notify_all();
     }
 
-    /// Of bytes, answered or not.
+    /// Returns the number of reads of file data that have begun, whether or not they have finished.
     pub(crate) fn reads_begun(&self) -> usize {
         self.state().reads_begun
     }
 
-    /// All that is stored, and no peer answers who wants it mended.
+    /// Makes all file data corrupt. Requests for a repair never complete, as if no peer answered.
     pub(crate) fn rot(&self) {
         self.state().rotten = true;
     }
 
-    /// Which inodes were asked to go for good.
+    /// Returns the inodes for which a reap operation was submitted.
     pub(crate) fn reaps(&self) -> Vec<Ino> {
         self.state().reaps.clone()
     }
@@ -160,12 +161,13 @@ impl Memory {
         }
     }
 
-    /// The answer to the next change is this failure. Unless it is a refusal the change is carried out. A refusal is answered whatever else is.
+    /// Makes the next change return this failure. The change is still carried out, unless the failure is a refusal. A
+    /// refusal is returned even while the backend is suspended.
     pub(crate) fn fail_next(&self, failure: Failure) {
         self.state().fail_next = Some(failure);
     }
 
-    /// The next reaping isn't carried out.
+    /// Makes the next reap operation fail without being carried out.
     pub(crate) fn refuse_reap(&self) {
         self.state().refuse_reap = true;
     }
@@ -174,17 +176,17 @@ impl Memory {
         self.state().fail_syncs = Some(failure);
     }
 
-    /// What the latest removal of a name was to wait for.
+    /// Returns the durability that the latest unlink had to wait for.
     pub(crate) fn wait_of_removal(&self) -> Option<Wait> {
         self.state().removal
     }
 
-    /// What the latest changes were to wait for.
+    /// Returns the durability that each change so far had to wait for, oldest first.
     pub(crate) fn waits(&self) -> Vec<Wait> {
         self.state().waits.clone()
     }
 
-    /// How often somebody waited until a file was durable.
+    /// Returns the number of requests to sync a single file.
     pub(crate) fn syncs(&self) -> usize {
         self.state().syncs
     }
@@ -212,7 +214,7 @@ impl Memory {
     }
 }
 
-/// The reply thread: answers, and fails what is held beyond its deadline.
+/// Runs the reply thread, which sends the answers and fails the held ones whose deadline has passed.
 fn reply(received: &Receiver<Answer>, state: impl Fn() -> Option<Arc<Mutex<State>>>) {
     loop {
         match received.recv_timeout(Duration::from_millis(10)) {
@@ -244,14 +246,16 @@ fn apply(state: &mut State, effects: Vec<Effect>) {
 }
 
 impl State {
-    /// Notes what it is to wait for, as the replicator decides it: what was asked for, and what the class wants.
+    /// Plans and applies an operation, and records the durability that it waits for. As in the replicator, that is the
+    /// stronger of what the caller asked for and what the class requires.
     fn carry_out(&mut self, op: &Op, asked: Wait) -> Result<Reply, Failure> {
         let time = wall().max(self.newest.next());
         self.newest = time;
         match plan(&self.meta, time, op) {
             Planned::Do { effects, reply, class } => {
                 let wait = class.map_or(asked, |class| asked.max(class.profile().write));
-                // Reaping comes when the kernel lets go, and a seal some time after a close: between whatever else.
+                // Reaps and seals are not recorded, because they arrive at unpredictable times: when the kernel forgets
+                // an inode, and some time after a close.
                 if !matches!(op, Op::Reap { .. } | Op::Seal { .. }) {
                     self.waits.push(wait);
                 }
@@ -308,7 +312,7 @@ impl Backend for Memory {
     }
 
     fn sync(&self, scope: Scope, deadline_ms: u64, done: Done<()>) {
-        // Any program on this machine may call `sync`: that is neither counted nor held.
+        // Any program on this machine may call `sync`, so such a request is neither counted nor held.
         if matches!(scope, Scope::All) {
             return done(Ok(()));
         }

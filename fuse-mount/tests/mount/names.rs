@@ -111,7 +111,7 @@ fn special_files_keep_their_kind() {
     assert!(kind("socket").file_type().is_socket());
     assert!(kind("device").file_type().is_char_device() && kind("device").rdev() == rustix::fs::makedev(1, 3));
     assert!(kind("plain").file_type().is_file());
-    // Devices may lie there, but aren't opened (MS_NODEV).
+    // Device nodes can be created, but `MS_NODEV` prevents opening them.
     assert_eq!(errno(File::open(fs.path("device"))), libc::EACCES);
 }
 
@@ -187,7 +187,7 @@ fn a_file_without_a_name_goes_with_its_descriptor_unless_it_gets_one() {
     eventually("the one without a name goes", || fs.backend.inodes() == before + 1);
     assert_eq!(fs::read(fs.path("kept")).unwrap(), b"content");
     assert!(fs.backend.orphans().unwrap().is_empty());
-    // When the kernel forgets it, it must not go: it is anybody's by now.
+    // The file now has a name and any program may use it, so it must not be reaped when the kernel forgets it.
     let ino = Ino(fs::metadata(fs.path("kept")).unwrap().ino());
     fs::write("/proc/sys/vm/drop_caches", "2").unwrap();
     fs::write(fs.path("last"), "").unwrap();

@@ -32,7 +32,7 @@ fn extended_attributes_are_set_listed_and_removed() {
         libc::ENODATA
     );
 
-    // `ls -l` asks no more after this answer.
+    // After this error, `ls -l` stops asking for the label of each file.
     assert_eq!(
         errno(getxattr(&path, "security.selinux", &mut value).map_err(io::Error::from)),
         libc::EOPNOTSUPP
@@ -56,7 +56,7 @@ fn extended_attributes_are_set_listed_and_removed() {
 /// Asks how large a buffer is needed.
 fn size_of_value(path: &Path, name: &CStr) -> isize {
     let path = CString::new(path.as_os_str().as_bytes()).unwrap();
-    // SAFETY: both are strings with a closing NUL; without a buffer nothing is written.
+    // SAFETY: Both strings are NUL-terminated. With a buffer size of 0, the call writes nothing.
     unsafe { libc::getxattr(path.as_ptr(), name.as_ptr(), std::ptr::null_mut(), 0) }
 }
 
@@ -66,7 +66,8 @@ fn file_capabilities_are_refused_and_acls_kept() {
     let path = fs.path("a");
     fs::write(&path, "x").unwrap();
     let set = |name: &str, value: &[u8]| setxattr(&path, name, value, XattrFlags::empty()).map_err(io::Error::from);
-    // Version 2; owner, group and others may read: no more than a mode.
+    // An ACL in format version 2 that lets the owner, the group and others read. A plain mode can express that, so no
+    // ACL is stored.
     let acl = [
         2, 0, 0, 0, 1, 0, 4, 0, 255, 255, 255, 255, 4, 0, 4, 0, 255, 255, 255, 255, 32, 0, 4, 0, 255, 255, 255, 255,
     ];
