@@ -16,7 +16,7 @@ use crate::{SETTINGS_FILE, escape, run};
 pub const PASSWORD_FILE: &str = "backup.password";
 const TIMER: &str = "holdfast-backup.timer";
 
-/// Returns a line that the shell and systemd read alike.
+/// Returns a variable assignment that the shell and systemd parse in the same way.
 pub fn assignment(name: &str, value: &str) -> Result<String> {
     ensure!(
         !value.contains(char::is_control),
@@ -53,7 +53,8 @@ pub fn restic(settings: &BackupSettings, arguments: &[&str]) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// The previous contents are kept under a numbered name, because they may be the only way into an earlier repository.
+/// Writes the file, and returns the numbered name under which its previous contents are kept, if they differ. They are
+/// kept because they may be the only way to access an earlier repository.
 fn replace(file: &Path, text: &str) -> Result<Option<String>> {
     let mut kept = None;
     if fs::read(file).is_ok_and(|old| old.trim_ascii() != text.trim().as_bytes()) {
@@ -85,7 +86,7 @@ pub fn set_up(config_file: &Path, settings: &BackupSettings) -> Result<BackupsSe
     let mut answer = BackupsSetUp::default();
     match settings.stage() {
         Stage::Check => {}
-        // This takes a lock, and so writes to the repository.
+        // `restic cat` takes a lock, so it also tests that the repository is writable.
         Stage::Test => {
             let config = restic(settings, &["cat", "config"])?;
             config
@@ -115,7 +116,7 @@ pub fn set_up(config_file: &Path, settings: &BackupSettings) -> Result<BackupsSe
                 .clone_into(&mut answer.note);
         }
         Stage::Schedule => {
-            // This name sorts after that of `systemctl edit`.
+            // `setup.conf` sorts after the `override.conf` of `systemctl edit`, so its schedule takes precedence.
             let text = format!(
                 "# Written by `holdfast backup setup`.\n[Timer]\nOnCalendar=\nOnCalendar={}\n",
                 settings.calendar

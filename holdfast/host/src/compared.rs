@@ -16,7 +16,7 @@ use crate::{escape, run};
 
 /// All trees of a node must fit into one gRPC message.
 const BYTES_MAX: usize = 3 << 20;
-/// What lies below these directories belongs to packages.
+/// The files below these directories belong to packages.
 const PACKAGED: [&str; 4] = ["/bin", "/lib", "/sbin", "/usr"];
 /// This directory, next to the configuration, keeps the previous files.
 const REPLACED: &str = "replaced";
@@ -59,12 +59,13 @@ fn kind(entry: &Entry) -> FileType {
     FileType::from_raw_mode(entry.mode)
 }
 
-/// Returns true if the nodes' comparison sees no difference between the two. It ignores owners and modes.
+/// Returns true if the two entries count as equal when the nodes compare their files. Owners and permissions are
+/// ignored.
 pub fn is_equal(one: &Entry, other: &Entry) -> bool {
     (&one.path, kind(one), &one.contents) == (&other.path, kind(other), &other.contents)
 }
 
-/// `room` is the number of bytes that may still be read.
+/// Reads a file or a directory tree. `room` is the number of bytes that may still be read, and is reduced accordingly.
 fn read_tree(path: &Path, room: &mut usize) -> Result<Vec<Entry>> {
     let (root, mut entries) = (RootedPath::anywhere(&resolve(path)?)?, Vec::new());
     let mut pending = vec![PathBuf::new()];
@@ -108,7 +109,7 @@ pub fn read(config_file: &Path) -> Result<Files> {
     })
 }
 
-/// Reads these paths, each of which has a key.
+/// Reads the tree at each path. The key that comes with a path identifies it across the nodes.
 pub(crate) fn read_all(config: &Config, paths: impl Iterator<Item = (String, PathBuf)>) -> Vec<Tree> {
     let mut room = BYTES_MAX;
     let tree = |(key, path): (String, PathBuf)| {
@@ -188,7 +189,7 @@ fn write_tree(path: &Path, wanted: &[Entry], kept: &RootedPath) -> Result<()> {
         if kind(old) != FileType::Directory {
             put(&below(&copies, old), old, 0o700)?;
         }
-        // A file that is replaced by another one is never missing.
+        // A file that another file replaces is not removed first, so that its path exists at all times.
         match wanted.iter().find(|new| new.path == old.path).map(kind) {
             _ if kind(old) == FileType::Directory => below(&root, old).remove_directory()?,
             None | Some(FileType::Directory) => below(&root, old).remove_file()?,
@@ -204,7 +205,7 @@ fn write_tree(path: &Path, wanted: &[Entry], kept: &RootedPath) -> Result<()> {
     Ok(())
 }
 
-/// Missing directories above it get `parent_mode`.
+/// Creates or replaces one file, link or directory. Missing parent directories are created with `parent_mode`.
 fn put(file: &RootedPath, entry: &Entry, parent_mode: u32) -> io::Result<()> {
     if let Some(parent) = file.parent() {
         parent.create_directories(&mut |new| new.node()?.set_mode(parent_mode))?;

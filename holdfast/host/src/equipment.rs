@@ -1,4 +1,5 @@
-//! The files and firewall services that a server needs for the units. `migrate` and `join` bring them from another node.
+//! Reads and installs the files and firewall services that a server needs for the units. `migrate` and `join` copy them
+//! from another node.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -14,12 +15,13 @@ use crate::old_data::aside;
 use crate::{compared, escape, output, run, words};
 
 const SERVICES: &str = "/etc/firewalld/services";
-/// A zone may be what admits the operator or the other nodes, so it is never replaced.
+/// An existing firewalld zone is never replaced, because it may be what lets the operator or the other nodes connect.
 const ZONES: &str = "/etc/firewalld/zones";
 const PORTSIP: &str = "/opt/portsip";
 /// Each installation of FreePBX has its own password for the database in this file.
 pub const FREEPBX_SETTINGS: &str = "/etc/freepbx.conf";
-/// A server needs its own for as long as it has its own database, and again after `holdfast leave`.
+/// The files with FreePBX's database password. A server needs its own versions while it has its own database, and again
+/// after `holdfast leave`.
 pub(crate) const PASSWORD_FILES: [&str; 2] = [FREEPBX_SETTINGS, "/etc/amportal.conf"];
 
 fn named(directory: &Path, first: &'static str, last: &'static str) -> impl Iterator<Item = PathBuf> + use<> {
@@ -27,7 +29,8 @@ fn named(directory: &Path, first: &'static str, last: &'static str) -> impl Iter
     entries(directory).filter(move |path| path.file_name().and_then(|it| it.to_str()).is_some_and(matches))
 }
 
-/// Returns what the unit compares, and what its vendor's installer has left beside that.
+/// Returns the paths that the unit compares between the nodes, and the related files that its vendor's installer
+/// creates.
 fn paths(unit: &Unit) -> Vec<PathBuf> {
     let mut all = Vec::from_iter(unit.compared().into_iter().map(|(_, path)| path));
     if all.contains(&FREEPBX_SETTINGS.into()) {
@@ -66,7 +69,8 @@ fn enabled_services(zone: &str) -> Result<Vec<String>> {
         .collect())
 }
 
-/// Returns what a migration installs while it can still be undone, and what it installs afterwards.
+/// Splits the equipment into two parts. A migration installs the first while it can still be undone. It installs the
+/// second, the password files that would replace existing ones, afterward.
 pub(crate) fn split(all: &Equipment) -> (Equipment, Equipment) {
     let is_late = |tree: &Tree| PASSWORD_FILES.contains(&tree.path.as_str()) && Path::new(&tree.path).exists();
     let (late, early) = all.trees.iter().cloned().partition(is_late);
@@ -82,7 +86,8 @@ pub(crate) fn split(all: &Equipment) -> (Equipment, Equipment) {
     )
 }
 
-/// Returns a sentence about each change. `config` is this node's, and may still lack the units.
+/// Installs the files and firewall services, and returns a sentence about each change. `config` is this node's
+/// configuration, and may still lack the units.
 pub fn install(config: &Config, equipment: &Equipment, may_replace: bool) -> Result<Vec<String>> {
     let mut notes = Vec::new();
     if config.never_serves() {

@@ -16,12 +16,13 @@ use crate::{escape, is_in_servers_network, mounts, output, run, shares_network, 
 
 const DIRECTORY: &str = "/etc/fail2ban";
 const CLIENT: &str = "fail2ban-client";
-/// fail2ban reads the first before the site's files, and the second after them.
+/// Holdfast's configuration files. fail2ban reads the first before the site's files, and the second after them.
 const OWN_FILES: [&str; 2] = ["jail.d/00-holdfast.conf", "jail.d/zz-holdfast.local"];
 const EMPTY_LOG: &str = "holdfast-empty.log";
 const HEADING: &str = "# Written by `holdfast node prepare`, which replaces this file.\n";
 
-/// Two values are equal unless fail2ban has been restarted or its settings have changed.
+/// The state of this server's fail2ban. Two values are equal unless fail2ban was restarted or its settings changed
+/// between them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fail2ban {
     directory: PathBuf,
@@ -81,7 +82,8 @@ impl Jails {
         Self(jails)
     }
 
-    /// Keeps the logs that are no longer listed, because they have gone with the active role.
+    /// Copies the logs from `earlier` for each jail that now lists none. A replicated log disappears from the list when
+    /// the node stops being active.
     pub fn remember(&mut self, earlier: Self) {
         for (name, before) in earlier.0 {
             if let Some(jail) = self.0.get_mut(&name).filter(|it| it.logs.is_empty()) {
@@ -99,7 +101,7 @@ impl Jails {
             .collect()
     }
 
-    /// Returns the first thing that `Fail2ban::prepare` has to change.
+    /// Describes the first problem that `Fail2ban::prepare` has to fix.
     pub fn fault(&self, config: &Config) -> Option<String> {
         self.0.iter().find_map(|(name, jail)| {
             let exposed = Vec::from_iter(
@@ -180,12 +182,13 @@ impl Fail2ban {
         )
     }
 
-    /// A log that does not exist at the moment is not listed.
+    /// Returns the enabled jails. A log that does not exist at the moment is not listed.
     pub fn jails(&self) -> Result<Jails> {
         Ok(Jails::parse(&self.client(&["-d"])?))
     }
 
-    /// Waits for a server that has just started, which may still exit because a jail has no log.
+    /// Waits for a fail2ban server that has just started, and returns true if it is still running. It may exit because
+    /// a jail has no log.
     fn stays_up(&self) -> bool {
         let is_alive = || self.process.as_ref().is_some_and(|it| it.exists());
         for _ in 0..5 {
@@ -197,7 +200,8 @@ impl Fail2ban {
         is_alive()
     }
 
-    /// Makes these jails open their logs again. A fail2ban that an operator has stopped stays so.
+    /// Makes these jails reopen their logs. A fail2ban that has failed is started, but one that an operator has stopped
+    /// stays stopped.
     pub fn reopen(&self, jails: &[String]) -> Result<()> {
         for jail in jails {
             if !self.stays_up() {
@@ -208,7 +212,9 @@ impl Fail2ban {
         Ok(())
     }
 
-    /// Returns true if it has changed something. `pbx_jails` are those that read a replicated log on other nodes.
+    /// Exempts the cluster's addresses from all jails, and adds an empty log to the PBX's jails so that fail2ban starts
+    /// on a standby. Returns true if it changed something. `pbx_jails` are the jails that read a replicated log on
+    /// other nodes.
     pub fn prepare(&self, config: &Config, pbx_jails: &[String]) -> Result<bool> {
         let jails = self.jails()?;
         let lacks_log = |(name, jail): (&String, &Jail)| jail.logs.is_empty() && pbx_jails.contains(name);

@@ -15,7 +15,8 @@ use crate::escape;
 
 /// `init` and `setup` write one token for the whole cluster into this file.
 pub const WEB_TOKEN: &str = "web.token";
-/// All files must fit into one gRPC message, so a large program is left out.
+/// The size limit for one file. All files must fit into one gRPC message, so a larger one, such as a big program, is
+/// left out.
 const FILE_BYTES_MAX: u64 = 512 << 10;
 pub(super) const SYSTEMD: &str = "/etc/systemd/system";
 
@@ -58,7 +59,7 @@ pub fn configuration(file: &Path) -> Result<Configuration> {
     })
 }
 
-/// Returns the units' programs, and what they compare between the nodes.
+/// Returns the paths of the units' programs, and of the files that the units compare between the nodes.
 fn of_units(config: &Config) -> impl Iterator<Item = PathBuf> {
     let commands = config.units.iter().flat_map(|unit| unit.commands());
     let compared = config
@@ -79,7 +80,7 @@ fn named_by_backup(settings: &str) -> impl Iterator<Item = PathBuf> {
         .map(|(_, value)| value.trim_matches(['"', '\'']).into())
 }
 
-/// Returns nothing for a directory that cannot be read.
+/// Returns the paths of a directory's entries, or nothing if it cannot be read.
 pub fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(directory)
         .into_iter()

@@ -31,7 +31,7 @@ fn peers(config: &Config) -> BTreeSet<IpAddr> {
         .collect()
 }
 
-/// Only the server that has the CA enrols others.
+/// Returns the ports that the other nodes connect to. Only the server that has the CA needs the enrolment port.
 fn ports(config: &Config, with_enrolment: bool) -> Vec<u16> {
     let own = &config.cluster.nodes[config.this];
     [own.replication().port(), own.control().port()]
@@ -61,7 +61,7 @@ fn has_port(ranges: &str, port: u16) -> bool {
         })
 }
 
-/// Reads a line of `firewall-cmd --list-all` or of ufw's file of rules.
+/// Returns true if this line of `firewall-cmd --list-all` or of ufw's rules file lets the peer connect to the port.
 fn admits(line: &str, peer: IpAddr, port: u16) -> bool {
     let line = line.replace('"', "");
     match Vec::from_iter(line.split_whitespace())[..] {
@@ -93,7 +93,8 @@ fn admits(line: &str, peer: IpAddr, port: u16) -> bool {
     }
 }
 
-/// Returns the option that names firewalld's zone for what a peer, or any other host, sends to this node.
+/// Returns the `--zone` option for the firewalld zone that handles traffic from `peer` to this node. With `None`, it is
+/// the zone for any other host.
 pub(crate) fn zone(config: &Config, peer: Option<IpAddr>) -> Result<String> {
     let own = config.cluster.nodes[config.this].address;
     let interface = interfaces()?
@@ -120,7 +121,8 @@ pub(crate) fn zone(config: &Config, peer: Option<IpAddr>) -> Result<String> {
     ))
 }
 
-/// Changes the present and the permanent rules, because a reload would drop what others have not made permanent.
+/// Changes both the runtime and the permanent rules. A reload is avoided, because it would drop the rules that others
+/// have not made permanent.
 pub(crate) fn change_firewalld(options: &[String]) -> Result<()> {
     for first in [&["firewall-cmd", "--permanent"][..], &["firewall-cmd"]] {
         run(&Vec::from_iter(
@@ -157,7 +159,7 @@ impl Firewall {
             .all(|port| rules.lines().any(|line| admits(line, peer, *port))))
     }
 
-    /// Adds or removes the rules for a peer. Both can be repeated.
+    /// Adds or removes the rules for a peer. Both operations are idempotent.
     fn set(self, config: &Config, peer: IpAddr, is_open: bool) -> Result<()> {
         let ports = if is_open {
             needed_ports(config)
@@ -197,7 +199,7 @@ impl Firewall {
     }
 }
 
-/// Returns a clause about the rules that this node lacks.
+/// Describes the firewall rules that this node lacks, as part of a sentence. Returns `None` if it lacks none.
 pub fn fault(config: &Config) -> Result<Option<String>> {
     let (Some(firewall), mut closed) = (Firewall::find(), Vec::new()) else {
         return Ok(None);
@@ -251,7 +253,7 @@ pub fn open(config: &Config) -> Result<()> {
     admit_only(config, &peers(config))
 }
 
-/// Returns true if `open` has been called for other addresses than the nodes have now. This starts no program.
+/// Returns true if `open` was called for addresses other than those that the nodes have now. This starts no program.
 pub fn is_outdated(config: &Config) -> bool {
     admitted(config).is_some_and(|it| it != peers(config))
 }

@@ -1,4 +1,4 @@
-//! One server's part in `holdfast leave`. Everything here can be repeated, and nothing deletes data.
+//! One server's part in `holdfast leave`. Every step here is idempotent, and none deletes data.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,10 +15,10 @@ use crate::{escape, firewall, is_in_servers_network, local_directories, run, ser
 
 /// Holdfast's services do not start while this file lies next to the configuration.
 const MARKER: &str = "left";
-/// Goes on with the work once the daemon has gone, also after a reboot.
+/// The service that continues `holdfast leave` after the daemon has stopped, even across a reboot.
 const SERVICE: &str = "holdfast-leave.service";
 const ADDRESS_SCRIPT: &str = "/usr/local/sbin/pbx-address";
-/// A migration leaves this former mount point sealed.
+/// The mount point from before a migration. The migration leaves it behind as an immutable directory.
 const FIRST_MOUNT: &str = "/srv/holdfast";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub fn ensure_possible(config: &Config) -> Result<()> {
     Ok(())
 }
 
-/// Has systemd run `holdfast` with these arguments until that succeeds.
+/// Installs and starts a systemd service that runs `holdfast` with these arguments until it succeeds.
 pub fn start_service(arguments: &str) -> Result<()> {
     let program = holdfast_config::version::installed_path()?.display().to_string();
     let text = format!(
@@ -75,7 +75,7 @@ pub fn mark(config: &Config, left: Left) -> Result<()> {
     )
 }
 
-/// Stops Holdfast for good, and frees the directories that it has covered.
+/// Stops and disables Holdfast's services, detaches its mounts, and removes its empty mount points.
 pub fn stop_holdfast(config: &Config) -> Result<()> {
     for service in ["holdfast-backup.service", "vip-agent.service", "holdfast.service"] {
         services::disable(service)?;
@@ -98,7 +98,8 @@ fn rename(from: &Path, to: &Path) -> Result<()> {
     renamed.with_context(|| format!("renaming {} to {}", escape::path(from), escape::path(to)))
 }
 
-/// Takes a standby out of the cluster. It gets the directories that it had before, and its PBX stays disabled.
+/// Takes a standby out of the cluster. The server gets back the directories that it had before Holdfast, and its PBX
+/// stays disabled.
 pub fn retire_standby(config: &Config) -> Result<()> {
     mark(config, Left::AsStandby)?;
     stop_holdfast(config)?;
@@ -124,7 +125,8 @@ pub fn retire_standby(config: &Config) -> Result<()> {
     remove_service()
 }
 
-/// Makes `copy` the directory, by a rename or by a link. The local directory that it replaces is kept unless it is empty.
+/// Replaces `directory` with `copy`, by a rename or by a symbolic link. The replaced directory is kept under another
+/// name unless it is empty.
 pub fn place(copy: &Path, directory: &Path, as_link: bool) -> Result<()> {
     if !copy.try_exists()? || fs::read_link(directory).is_ok_and(|target| target == copy) {
         ensure!(
@@ -164,7 +166,7 @@ pub fn addresses(config: &Config) -> Result<Vec<String>> {
     Ok(words)
 }
 
-/// Gives this server the `addresses`, now and at every boot.
+/// Installs a service that assigns the `addresses` to this server, now and at every boot.
 pub fn keep_addresses(config: &Config, addresses: &[String]) -> Result<()> {
     let (arguments, before) = (
         addresses.join(" "),

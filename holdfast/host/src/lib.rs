@@ -36,7 +36,8 @@ pub const ENROLMENT_PORT: u16 = 7403;
 
 pub use holdfast_config::defaults::SET_ASIDE;
 
-/// Returns false in a network namespace other than the server's, to which its network files and services do not apply.
+/// Returns true if this process is in the server's main network namespace. The server's network files and services do
+/// not apply in any other namespace.
 pub fn is_in_servers_network() -> bool {
     shares_network(Path::new("/proc/1"))
 }
@@ -64,12 +65,12 @@ pub fn shell_line(words: &[impl AsRef<str>]) -> String {
     Vec::from_iter(words.iter().map(|word| quote(word.as_ref()))).join(" ")
 }
 
-/// Runs a program without a shell. The error quotes the command and its complaint.
+/// Runs a program without a shell. The error quotes the command and its standard error.
 pub fn run(words: &[impl AsRef<str>]) -> anyhow::Result<()> {
     output(words).map(drop)
 }
 
-/// Like `run`, and returns what the program has printed.
+/// Runs a program like `run`, and returns its standard output.
 pub fn output(words: &[impl AsRef<str>]) -> anyhow::Result<String> {
     let words = Vec::from_iter(words.iter().map(AsRef::as_ref));
     let output = Command::new(words[0])

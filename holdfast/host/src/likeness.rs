@@ -1,4 +1,4 @@
-//! Compares the accounts and images of the PBX's server with those of the nodes that will stand in for it.
+//! Compares the accounts and container images on the PBX's server with those on the nodes that may take over from it.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::os::unix::fs::MetadataExt as _;
@@ -15,7 +15,8 @@ use nix::unistd::{Group, User};
 
 use crate::{escape, output};
 
-/// The tree may have millions of files, so only its top is sampled, breadth first.
+/// The limit on entries that are examined. The tree may have millions of files, so only its top is sampled, breadth
+/// first.
 const ENTRIES_MAX: usize = 5000;
 const PER_DIRECTORY: usize = 100;
 /// Accounts from this id on belong to people, whose files the PBX does not own.
@@ -49,7 +50,7 @@ pub fn owners(directories: &[PathBuf]) -> Result<Vec<Account>> {
             Ok(())
         };
         match visit() {
-            // The PBX is running.
+            // The PBX is running, so files may disappear during the walk.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             visited => visited.with_context(|| format!("reading {}", escape::path(&path)))?,
         }
@@ -66,8 +67,8 @@ pub fn owners(directories: &[PathBuf]) -> Result<Vec<Account>> {
     Ok(named)
 }
 
-/// Returns what is wrong with this machine's account of the same name. It may be missing unless a critical unit runs
-/// on the host, in which case status would report it.
+/// Describes what is wrong with this machine's account of the same name, if anything. A missing account is accepted
+/// unless a critical unit runs outside a container, in which case `holdfast status` would report it.
 pub(crate) fn compare_account(account: &Account, units: &[Unit], source: &str) -> Option<String> {
     let is_needed = |unit: &Unit| unit.critical && !matches!(unit.control, UnitControl::Compose(_));
     let here = match account.group {
@@ -82,7 +83,7 @@ pub(crate) fn compare_account(account: &Account, units: &[Unit], source: &str) -
     }
 }
 
-/// Returns the beginning of a command line that reaches the project's engine.
+/// Returns a command line that runs `program` against the Docker engine of this compose project.
 pub fn with_engine(compose: &Compose, program: &[&str]) -> Vec<String> {
     let socket = compose.docker_socket.iter();
     let prefix = socket.flat_map(|socket| ["env".to_owned(), format!("DOCKER_HOST=unix://{}", socket.display())]);

@@ -1,4 +1,4 @@
-//! Gives a node a real directory at each of the units' `binds`, for the time in which it is a standby.
+//! Creates a local directory at each of the units' `binds`, which the node uses while it is a standby.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,10 +15,12 @@ use rustix::fs::RenameFlags;
 use crate::old_data::{aside, is_vacated, move_aside};
 use crate::{escape, files, run};
 
-/// The packages' own files are below these directories, and their scripts expect to find them.
+/// A local directory below these paths starts as a copy of the original. Packages keep their files there, and their
+/// scripts expect to find them.
 const COPIED: [&str; 2] = ["/etc", "/usr"];
 
-/// Returns true if a migration sets the directory aside. Only the node that has the data gives up a plain directory.
+/// Returns true if a migration must set the directory aside. A plain directory is set aside only on the node that has
+/// the PBX's data.
 pub(crate) fn must_move(directory: &Path, mount: &Path, has_data: bool) -> bool {
     match occupant(directory) {
         Some(occupant) => matches!(occupant, Occupant::Other { .. }),
@@ -27,7 +29,8 @@ pub(crate) fn must_move(directory: &Path, mount: &Path, has_data: bool) -> bool 
     }
 }
 
-/// Each step can be repeated. The migration's guard has made sure that nothing else has the name of the old data.
+/// Sets the directory aside if necessary, and creates the local one. Each step is idempotent. The migration's checks
+/// have made sure that nothing else uses the name that the old data gets.
 pub(crate) fn prepare(directory: &Path, mount: &Path, has_data: bool) -> Result<()> {
     let is_moved = aside(directory).symlink_metadata().is_ok() && !is_vacated(directory);
     if must_move(directory, mount, has_data) && !is_moved {
@@ -36,7 +39,8 @@ pub(crate) fn prepare(directory: &Path, mount: &Path, has_data: bool) -> Result<
     create(directory, mount)
 }
 
-/// Creates the directory where there is nothing, or a link to its data. It resembles the one that was set aside.
+/// Creates the local directory if the path is free or is a link into the mount. It gets the owner and mode of the
+/// directory that was set aside.
 pub(crate) fn create(directory: &Path, mount: &Path) -> Result<()> {
     let is_link = is_linked(directory, mount).is_ok();
     if !is_link && (occupant(directory).is_some() || directory.symlink_metadata().is_ok()) {
@@ -77,7 +81,7 @@ pub(crate) fn create(directory: &Path, mount: &Path) -> Result<()> {
     Ok(place.sync_parent()?)
 }
 
-/// Returns the directories and what is in them, each file with its size in place of its contents.
+/// Lists the directories recursively. For each file, `contents` holds its size instead of its data.
 pub fn list(directories: &[PathBuf]) -> Vec<SharedFile> {
     let (mut pending, mut listed) = (directories.to_vec(), Vec::new());
     while let Some(path) = pending.pop() {
@@ -98,7 +102,8 @@ pub fn list(directories: &[PathBuf]) -> Vec<SharedFile> {
     listed
 }
 
-/// Fails if this node has files in the listed directories that `source` lacks. The binds would hide them.
+/// Fails if this node has files in the listed directories that the node `source` lacks or has with another size. The
+/// binds would hide them.
 pub(crate) fn ensure_nothing_is_hidden(listed: &[SharedFile], binds: &BTreeSet<PathBuf>, source: &str) -> Result<()> {
     let theirs = BTreeSet::from_iter(listed.iter().map(|it| (Path::new(&it.path), &it.contents)));
     let directories = Vec::from_iter(

@@ -40,8 +40,8 @@ fn missing_links(running: &Config, future: &Config) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Gives this server the files and settings that the future configuration needs. It returns a sentence about each change,
-/// and the images that have yet to be copied from the node of that name.
+/// Gives this server the files and settings that the future configuration needs. Returns a sentence about each change,
+/// the images that still have to be copied, and the name of the node to copy them from.
 pub fn equip(running: &Config, request: &MigrateRequest) -> Result<(Vec<String>, Vec<ImageRequest>, String)> {
     let future = holdfast_config::parse_without_keys(&running.file, &request.text)?;
     let source = future.cluster.nodes[future.this].name.clone();
@@ -111,12 +111,13 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
     let found = found.and_then(|()| obstacles(running, &future, request.awaits_equipment));
     for path in written.iter().filter(|_| request.dry_run) {
         fs::remove_file(path).with_context(|| format!("removing {}", escape::path(path)))?;
-        // This succeeds for the last file of a directory that was created for them.
+        // Also remove a directory that was created for these files. The call succeeds only after its last file is gone.
         let _ = fs::remove_dir(path.with_file_name(""));
     }
     let mut obstacles = found?;
     let has_data = future.this == running.this;
-    // Later, that name is the migration's own.
+    // Check that the `.before-holdfast` names are free only before the migration. Later, the migration itself uses
+    // them.
     let moved = bound
         .iter()
         .filter(|it| request.check_only && local_directories::must_move(it, directory, has_data));
@@ -163,7 +164,7 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
     edit::replace(file, &edited).with_context(|| format!("writing {}", escape::path(file)))
 }
 
-/// Replaces the links that these directories have been with local ones.
+/// Replaces the symbolic links at these paths with local directories.
 fn unlink(directories: &BTreeSet<PathBuf>, mount: &Path, check_only: bool) -> Result<()> {
     for directory in directories {
         preflight::files::can_be_bound(directory, mount).map_err(anyhow::Error::msg)?;
@@ -248,7 +249,7 @@ fn obstacles(running: &Config, future: &Config, awaits_equipment: bool) -> Resul
             ..unit.clone()
         };
         if let (UnitControl::Compose(compose), true) = (&mut unit.control, awaits_equipment && !runs_pbx) {
-            // Any regular file stands in for the one that will be copied.
+            // The compose file has not been copied yet, so any regular file stands in for it during the check.
             compose.file.clone_from(&running.file);
         }
         let faults = preflight::unit_among(&unit, &future.units, directory).faults;
@@ -261,7 +262,8 @@ fn obstacles(running: &Config, future: &Config, awaits_equipment: bool) -> Resul
     Ok(found)
 }
 
-/// Returns what still starts the old PBX or mounts its data. These must stay until the operator confirms the cut-over.
+/// Describes everything that would still start the old PBX or mount its data. The old PBX needs these until the
+/// operator confirms the cut-over.
 fn old_managers(directories: &[PathBuf]) -> Result<Vec<String>> {
     let mut found = Vec::new();
     if mounts::processes().any(|process| fs::read(process.join("comm")).is_ok_and(|name| name == b"pacemakerd\n")) {
@@ -277,7 +279,7 @@ fn old_managers(directories: &[PathBuf]) -> Result<Vec<String>> {
     Ok(found)
 }
 
-/// Returns what would mount a volume in the directory at the next boot.
+/// Describes the fstab entries and mount units that would mount a volume at or below the directory at the next boot.
 fn boot_mounts(directory: &Path) -> Result<Vec<String>> {
     let (name, kept) = (escape::path(directory), escape::path(aside(directory)));
     // A masked unit is a link to /dev/null.

@@ -24,7 +24,7 @@ pub fn processes() -> impl Iterator<Item = PathBuf> {
         .map(|entry| entry.path())
 }
 
-/// Returns nothing if the process has ended.
+/// Returns the mounts that a process sees, or nothing if the process has ended.
 pub fn of(process: &Path) -> Vec<Mount> {
     read(process).unwrap_or_default()
 }
@@ -42,7 +42,7 @@ pub fn read(process: &Path) -> std::io::Result<Vec<Mount>> {
     Ok(String::from_utf8_lossy(&table).lines().filter_map(parse).collect())
 }
 
-/// Returns the mount that contains a path without symbolic links.
+/// Returns the mount that contains `path`, which must have no symbolic links.
 pub fn containing(path: &Path) -> Option<Mount> {
     let above = of(Path::new("/proc/self"))
         .into_iter()

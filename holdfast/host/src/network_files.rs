@@ -115,7 +115,8 @@ pub fn commands_to_add(present: IpAddr, new: &str) -> Result<Vec<String>> {
                 shell_line(&["nmcli", "device", "reapply", interface]),
             ]
         };
-    // networkd 252 gives the interface up if it finds one of its addresses without a broadcast address.
+    // `brd +` sets the broadcast address. systemd-networkd 252 stops managing the interface if it finds one of its
+    // addresses without one.
     commands.push(
         shell_line(&["ip", "address", "replace", new, "dev", interface])
             + if present.is_ipv4() { " brd +" } else { "" },
@@ -128,7 +129,8 @@ pub fn commands_to_add(present: IpAddr, new: &str) -> Result<Vec<String>> {
     Ok(commands)
 }
 
-/// A route, a rule or a list of name servers may name the address too.
+/// Returns true if a line of the text assigns the address to an interface. A route, a rule or a list of name servers
+/// may also contain the address, and does not count.
 fn assigns(text: &str, address: IpAddr) -> bool {
     let assigns = |line: &str| {
         let line = line.split('#').next().unwrap_or_default().trim().to_ascii_lowercase();

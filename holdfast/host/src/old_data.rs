@@ -1,4 +1,4 @@
-//! Sets aside the directories and volumes that Holdfast takes the place of. Nothing here deletes or overwrites data.
+//! Sets aside the directories and volumes that Holdfast replaces. Nothing here deletes or overwrites data.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -40,14 +40,15 @@ pub(crate) fn move_aside(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A directory is renamed, and a volume is mounted at the other name instead.
+/// Frees a directory for Holdfast's mount. A directory with contents is renamed to its `aside` path. A volume that is
+/// mounted there is moved to that path.
 pub(crate) fn set_aside(directory: &Path) -> Result<()> {
     let mut kept = aside(directory);
     if matches!(occupant(directory), Some(Occupant::Other { .. })) {
         fs::create_dir(&kept)?;
         mount_bind_recursive(directory, &kept)?;
         unmount(directory, UnmountFlags::DETACH)?;
-        // The volume may have hidden files in its mount point.
+        // The mount point may hold files that the volume was hiding. They are kept under a separate name.
         kept.as_mut_os_string().push("-hidden");
     }
     if is_occupied(directory) {

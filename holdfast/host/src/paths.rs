@@ -8,12 +8,13 @@ use holdfast_storage::store::ReadError;
 use holdfast_storage::types::Ino;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Entries of a directory that are looked through at once for a name.
+/// The number of directory entries to read at a time when searching for a name.
 const PAGE: usize = 1024;
-/// Directories in each other; more are a circle, in a damaged store.
+/// The limit on nested directories. A longer chain of parents is a loop in a corrupt store.
 const DEEPEST: usize = 100_000;
 
-/// From the root to a directory, or to a file in the directory of its first name.
+/// Returns the path of an inode, relative to the root. A file is looked up only in the directory in which it got its
+/// first name.
 pub fn path(store: &RealStore, mut ino: Ino) -> Result<String, ReadError> {
     let mut names = Vec::new();
     while ino != Ino::ROOT {
@@ -28,8 +29,8 @@ pub fn path(store: &RealStore, mut ino: Ino) -> Result<String, ReadError> {
     Ok(names.join("/"))
 }
 
-/// Of those among these that are files and have a name, and how many of them weren't found. Each directory is read once; after `most` entries
-/// it is enough.
+/// Returns the paths of the inodes that are files and have a name, and the number of such files whose path was not
+/// found. Each directory is read once, and the search stops after `most` entries in total.
 pub fn of_files(store: &RealStore, files: &[Ino], most: usize) -> (Vec<String>, usize) {
     let mut directories: BTreeMap<Ino, BTreeSet<Ino>> = BTreeMap::new();
     for ino in files {

@@ -1,4 +1,5 @@
-//! The files in which a node keeps the progress of its procedures. Whoever holds a procedure's lock is running it.
+//! The files in which a node keeps the progress of its procedures, such as a migration. The process that holds a
+//! procedure's lock is the one that runs it.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -12,12 +13,12 @@ use rustix::fs::{FlockOperation, flock};
 /// Release 5a04c3b keeps this file next to the configuration during a migration. It lists the directories.
 pub const OLD_MIGRATION_MARKER: &str = "migrating";
 
-/// What is asked of whoever runs a procedure.
+/// A request to the process that runs a procedure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Undo it, if that is still possible.
+    /// Undo the procedure, if that is still possible.
     Undo,
-    /// Undo it, or else give up its remaining steps.
+    /// Undo the procedure if possible, and otherwise give up its remaining steps.
     Abort,
 }
 
@@ -74,7 +75,7 @@ impl Files {
         Ok(self.read()?.as_deref().map(Progress::of_record).transpose()?)
     }
 
-    /// A record may quote the configuration, which can hold secrets.
+    /// Writes the record with mode 600, because it may quote the configuration, which can hold secrets.
     pub fn write(&self, record: &[u8]) -> io::Result<()> {
         atomic_file::write(&self.record(), record, 0o600)
     }
@@ -85,7 +86,8 @@ impl Files {
         self.withdraw_request()
     }
 
-    /// Returns nothing if another process has the lock. It lasts until the file is closed.
+    /// Takes the procedure's lock, which is held until the returned file is closed. Returns `None` if another process
+    /// has it.
     pub fn lock(&self) -> io::Result<Option<File>> {
         fs::DirBuilder::new()
             .recursive(true)

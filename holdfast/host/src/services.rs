@@ -10,7 +10,7 @@ use crate::files::{SYSTEMD, entries};
 use crate::{escape, output, run};
 
 pub const FREEPBX: &str = "freepbx.service";
-/// Keeps the PBX's address on a server that has left its cluster.
+/// The service that keeps the PBX's address on a server that has left its cluster.
 pub const ADDRESS: &str = "pbx-address.service";
 const DROP_INS: [&str; 2] = ["holdfast-binds.conf", "holdfast-freepbx.conf"];
 const END_ASTERISK: &str = "\
@@ -63,7 +63,8 @@ pub(crate) fn install(name: &str, text: &str) -> Result<()> {
     sync()
 }
 
-/// systemctl does not sync the links with which it enables a unit.
+/// Syncs the file system that holds systemd's units, because systemctl does not sync the links with which it enables a
+/// unit.
 pub fn sync() -> Result<()> {
     Ok(rustix::fs::syncfs(fs::File::open(SYSTEMD)?)?)
 }
@@ -108,7 +109,7 @@ pub(crate) fn take_over(units: &[Unit]) -> Result<()> {
     Ok(())
 }
 
-/// Lets the PBX's services start on the local directories.
+/// Removes Holdfast's systemd drop-ins, so that the PBX's services can start on the local directories.
 pub fn remove_drop_ins() -> Result<()> {
     for file in entries(SYSTEMD.as_ref())
         .flat_map(|it| DROP_INS.map(|name| it.join(name)))

@@ -1,4 +1,5 @@
-//! What must change in a server's own settings for it to be a node. Setup, migrate, doctor and status share this.
+//! Finds what must change in a server's own settings before it can be a node. The commands `setup`, `migrate`, `doctor`
+//! and `status` share this code.
 
 use std::net::IpAddr;
 
@@ -51,7 +52,7 @@ pub fn is_only_address(own: IpAddr) -> bool {
     all.any(|it| it.addresses.contains(&own) && it.addresses.iter().filter(is_candidate).count() == 1)
 }
 
-/// Returns true if this is the server's only address, and a program has one of the usual SIP ports.
+/// Returns true if this is the server's only address, and a program has a socket on one of the usual SIP ports.
 pub fn is_used_by_phones(own: IpAddr) -> bool {
     let port = |line: &str| u16::from_str_radix(line.split_whitespace().nth(1)?.rsplit(':').next()?, 16).ok();
     let tables = ["udp", "udp6", "tcp", "tcp6"]
@@ -64,7 +65,7 @@ pub fn is_used_by_phones(own: IpAddr) -> bool {
             .any(|port| matches!(port, 5060..=5080 | 5160 | 5161))
 }
 
-/// Returns the part of `of_server` that status repeats. This starts no program.
+/// Returns the notices of `of_server` that `holdfast status` also shows. This starts no program.
 pub fn with_jails(config: &Config, jails: &Result<Jails>) -> Vec<Notice> {
     let mut found = Vec::new();
     for vip in config
@@ -92,7 +93,7 @@ pub fn with_jails(config: &Config, jails: &Result<Jails>) -> Vec<Notice> {
     found
 }
 
-/// Makes the changes that need no question, and returns a sentence about each.
+/// Makes the changes that need no confirmation from the operator, and returns a sentence about each.
 pub fn prepare(config: &Config, pbx_jails: &[String]) -> Result<Vec<String>> {
     let has_changed = Fail2ban::find().map_or(Ok(false), |it| it.prepare(config, pbx_jails))?;
     Ok(Vec::from_iter(
@@ -100,7 +101,7 @@ pub fn prepare(config: &Config, pbx_jails: &[String]) -> Result<Vec<String>> {
     ))
 }
 
-/// Like `prepare`, for a procedure that goes on without these changes.
+/// Works like `prepare`, but turns a failure into a warning, for a procedure that can continue without these changes.
 pub fn prepare_or_warn(config: &Config) -> Vec<String> {
     prepare(config, &[]).unwrap_or_else(|error| {
         vec![format!(

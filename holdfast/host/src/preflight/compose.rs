@@ -6,7 +6,8 @@ use holdfast_config::{Config, Unit, UnitControl};
 use crate::likeness::with_engine;
 use crate::output;
 
-/// Returns nothing for a project that cannot be resolved here, which other checks report.
+/// Returns the remarks on a compose unit's files. Returns `None` for a project that cannot be resolved on this node,
+/// which other checks report.
 pub fn remarks(config: &Config, unit: &Unit) -> Option<Remarks> {
     let (UnitControl::Compose(compose), mount) = (&unit.control, &config.mount.path) else {
         return None;

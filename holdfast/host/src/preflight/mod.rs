@@ -1,8 +1,8 @@
 //! Finds what would keep the daemon or a unit from starting on this machine. `holdfast config validate`,
 //! `holdfast config apply` and `holdfast doctor` share these checks.
 //!
-//! The checks change nothing and start no program. They never look below the mount point, whose files exist only on the
-//! active node and whose daemon may hang.
+//! The checks change nothing, and only `compose` starts a program. They never look below the mount point, whose files
+//! exist only on the active node and whose daemon may hang.
 
 pub mod compose;
 pub mod network;
@@ -50,7 +50,8 @@ impl Machine<'_> {
 enum Daemon {
     Stopped,
     Running,
-    /// It runs in another network namespace, such as a container, so the network that is visible here is not its own.
+    /// The daemon runs in another network namespace, such as a container, so the network that is visible here is not
+    /// its own.
     InOtherNamespace,
 }
 

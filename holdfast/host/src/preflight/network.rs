@@ -13,14 +13,14 @@ use tokio::net::TcpSocket;
 
 use super::{Daemon, Machine};
 
-/// This allows for one lost SYN packet.
+/// The timeout for a connection. It allows for one lost SYN packet.
 const CONNECT_WITHIN: Duration = Duration::from_millis(2500);
 
 #[derive(Debug, Clone)]
 pub struct Interface {
     pub name: String,
     pub addresses: Vec<IpAddr>,
-    /// It is up and has a carrier.
+    /// True if the interface is up and has a carrier.
     pub has_link: bool,
 }
 
@@ -89,7 +89,8 @@ pub fn is_local(address: IpAddr) -> bool {
     )
 }
 
-/// The socket does not listen, so it cannot keep a daemon that starts at the same moment from binding the port.
+/// Tests whether the address can be bound. The socket does not listen, so it cannot keep a daemon that starts at the
+/// same moment from binding the port.
 fn try_bind(address: SocketAddr) -> Result<(), Errno> {
     let family = if address.is_ipv4() {
         AddressFamily::INET
