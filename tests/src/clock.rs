@@ -1,10 +1,10 @@
-//! The only place of this crate that asks for the time or sleeps: everything that waits here waits with a limit.
+//! The only module of this crate that reads the clock or sleeps. Every wait here has a time limit.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, bail};
 
-/// Between two looks at something that has no event to wait for.
+/// The polling interval for conditions that have no event to wait for.
 pub const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 #[allow(clippy::disallowed_methods, reason = "the edge at which this crate's time enters")]
@@ -26,7 +26,7 @@ pub fn pause(how_long: Duration) {
     std::thread::sleep(how_long);
 }
 
-/// A moment after which nobody waits any more.
+/// The time at which a wait gives up.
 #[derive(Debug, Clone, Copy)]
 pub struct Deadline(Instant);
 
@@ -44,8 +44,8 @@ impl Deadline {
     }
 }
 
-/// Looks until `probe` gives a value. At the limit the error says `what` was awaited and why it wasn't there
-/// at the last look.
+/// Polls `probe` until it returns a value. After `limit`, returns an error that names `what` was awaited and includes
+/// the last probe's error, if there was one.
 pub fn wait_for<T>(what: &str, limit: Duration, mut probe: impl FnMut() -> Result<Option<T>>) -> Result<T> {
     let deadline = Deadline::after(limit);
     loop {

@@ -1,4 +1,4 @@
-//! Random faults of a lab's nodes, links and single daemons, drawn from a seed.
+//! Injects random faults into a lab's nodes, links and individual daemons. A seed determines the choices.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ const SWITCH_LIMIT: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, PartialEq)]
 pub enum Act {
     Kill(String),
-    /// Killed, and its store is gone for good.
+    /// The node is killed and its store is deleted.
     NewDisk(String),
     KillDaemon(String, &'static str),
     PauseDaemon(String, &'static str),
@@ -24,7 +24,8 @@ pub enum Act {
     Cut(String),
     CutBetween(String, String),
     CutAll,
-    /// All nodes lose each other for up to twice the lease and the grace period.
+    /// All nodes lose contact with each other for `ms`, which is at most twice the sum of the lease and the grace
+    /// period.
     Outage {
         active: String,
         is_silent: bool,
@@ -34,7 +35,7 @@ pub enum Act {
 }
 
 impl Act {
-    /// Its kind, for a count of them.
+    /// Returns the name under which faults of this kind are counted.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Kill(_) => "node killed",
@@ -50,12 +51,12 @@ impl Act {
         }
     }
 
-    /// Whether a node forgets by it what it hadn't synced.
+    /// Returns whether this fault makes a node lose the data that it had not synced.
     pub fn loses_memory(&self) -> bool {
         matches!(self, Self::Kill(_) | Self::NewDisk(_) | Self::KillDaemon(..))
     }
 
-    /// In words, with the node that was active then.
+    /// Describes the fault for the user. `active` is the node that was active when the fault began.
     pub fn told(&self, active: &str) -> String {
         let role = |node: &str| if node == active { " (active)" } else { "" };
         match self {
@@ -75,12 +76,12 @@ impl Act {
     }
 }
 
-/// Makes all three nodes lose each other for this long. The standbys' links lose their carrier, or the switch drops the
-/// frames silently. Clients still reach the active node.
+/// Disconnects all three nodes from each other for `length`. With `is_silent`, the switch drops the frames silently;
+/// otherwise the standbys' links lose their carrier. Clients still reach the active node.
 pub fn outage(lab: &Lab, active: &str, is_silent: bool, length: Duration) -> Result<()> {
     let standbys: Vec<String> = lab.others(active).iter().map(|node| node.name().to_owned()).collect();
     if is_silent {
-        // The standbys lose each other first, so that they cannot elect one of them meanwhile.
+        // The standbys are separated first, so that they cannot elect a new leader between the cuts.
         for (one, other) in [
             (&*standbys[0], &standbys[1]),
             (active, &standbys[0]),
@@ -95,7 +96,7 @@ pub fn outage(lab: &Lab, active: &str, is_silent: bool, length: Duration) -> Res
     net::heal(lab.id())
 }
 
-/// Draws faults and carries them out.
+/// Chooses random faults and injects them.
 pub struct Faults<'a> {
     lab: &'a Lab,
     random: StdRng,
@@ -111,7 +112,7 @@ impl<'a> Faults<'a> {
 
     fn draw(&mut self, active: &str) -> Act {
         let names: Vec<String> = self.lab.nodes().iter().map(|node| node.name().to_owned()).collect();
-        // The active node is struck as often as both others together.
+        // The active node is chosen two times out of three, because the second branch can also pick it.
         let node = if self.random.random_bool(0.5) {
             active.to_owned()
         } else {
@@ -155,7 +156,7 @@ impl<'a> Faults<'a> {
             Act::CutBetween(one, other) => self.lab.cut_between(one, other),
             Act::CutAll => self.lab.nodes().iter().try_for_each(|node| self.lab.cut(node.name())),
             Act::Outage { active, is_silent, ms } => outage(self.lab, active, *is_silent, Duration::from_millis(*ms)),
-            // A standby that has just come back may not be able to take over yet, and it says so.
+            // A standby that has just returned may not be ready to take over. The command then fails and is retried.
             Act::Switch(node) => wait_for("a switchover", SWITCH_LIMIT, || {
                 let mut command = self.lab.node(node).command("holdfast")?;
                 run_ok(command.args(["switchover", "--no-wait"]), SWITCH_LIMIT).map(Some)
@@ -164,7 +165,7 @@ impl<'a> Faults<'a> {
         }
     }
 
-    /// Undoes them all; what was killed is started again.
+    /// Undoes all faults, and restarts the daemons that were killed.
     fn mend(&self, acts: &[Act]) -> Result<()> {
         self.lab.heal()?;
         for act in acts {
@@ -173,7 +174,7 @@ impl<'a> Faults<'a> {
                     self.lab.node(node).start().map(drop)?;
                 }
                 Act::PauseDaemon(node, daemon) => {
-                    // It may have ended itself meanwhile, or its watchdog has.
+                    // The daemon may have exited in the meantime, or its watchdog may have killed it.
                     drop(self.lab.node(node).signal_daemon(daemon, Signal::CONT));
                     self.lab.node(node).start()?;
                 }
@@ -184,11 +185,12 @@ impl<'a> Faults<'a> {
         Ok(())
     }
 
-    /// One fault, sometimes a second while it lasts, held for a while and mended. Only one node at a time loses its
-    /// memory: then even what nobody has synced must survive, if all three were up to date before.
+    /// Injects one fault, and sometimes a second one during it, waits for a random time and undoes them. At most one
+    /// node loses its unsynced data in a round. Even unsynced writes must therefore survive, provided that all three
+    /// nodes were up to date before.
     ///
     /// # Errors
-    /// If the lab can't do it, or undo it: its words.
+    /// Returns the lab's error if a fault cannot be injected or undone.
     pub fn round(&mut self, active: &str) -> Result<Vec<Act>> {
         let first = self.draw(active);
         let mut acts = vec![first.clone()];
@@ -201,14 +203,14 @@ impl<'a> Faults<'a> {
                 acts.push(second);
             }
         }
-        // Within the grace, about it, and far beyond.
+        // These limits, in ms, give faults that end within the grace period, around its end, and long after it.
         let longest = [300, 2000, 6000, 15_000][self.random.random_range(0..4)];
         self.pause(100, longest);
         self.mend(&acts)?;
         Ok(acts)
     }
 
-    /// A while between two lengths, in ms.
+    /// Sleeps for a random time between `from_ms` and `to_ms`.
     pub fn pause(&mut self, from_ms: u64, to_ms: u64) {
         pause(Duration::from_millis(self.random.random_range(from_ms..=to_ms)));
     }

@@ -23,7 +23,7 @@ pub fn unpack(packages: &[&str]) -> PathBuf {
     command.args(["-c", script, "sh"]).args(packages).current_dir(&work);
     run_ok(&mut command, std::time::Duration::from_secs(600))
         .unwrap_or_else(|error| panic!("unpacking {packages:?}: {error:#}"));
-    // Another test may have been faster.
+    // The rename may fail because another test has unpacked the same packages first.
     let renamed = fs::rename(work.path().join("root"), &root);
     assert!(root.exists(), "{renamed:?}");
     root

@@ -1,4 +1,4 @@
-//! Processes, named so that a recycled process id never hits the wrong one, and commands that always end.
+//! Identifies processes safely even when the kernel reuses a process id, and runs commands with a time limit.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -13,32 +13,32 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 
-/// A process id together with the moment of its start: the pair is never used twice while a machine is up.
+/// A process id together with the process's start time. The pair is never reused while the machine is up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessId {
     pub pid: i32,
-    /// Clock ticks after the machine's boot, as in `/proc/PID/stat`.
+    /// The start time, in clock ticks since boot, as in `/proc/PID/stat`.
     pub started: u64,
 }
 
-/// What `/proc/PID/stat` says of a process.
+/// Information about a process from `/proc/PID/stat`.
 #[derive(Debug, Clone, Serialize)]
 pub struct ProcessInfo {
     #[serde(flatten)]
     pub id: ProcessId,
     pub parent: i32,
     pub name: String,
-    /// The kernel's letter: R and S run, D waits uninterruptibly, T is stopped; Z: its first thread has ended, others
-    /// haven't.
+    /// The kernel's state letter: R is running, S is sleeping, D is waiting uninterruptibly and T is stopped. Here, Z
+    /// means that the main thread has exited but other threads have not.
     pub state: char,
 }
 
 impl ProcessInfo {
-    /// None if there is no such process, or only its remains. What a process has open (its ports, say) is closed when
-    /// its last thread ends: until then there is more than remains.
+    /// Returns `None` if there is no such process, or if it is a zombie whose threads have all exited. Until its last
+    /// thread exits, a process counts as alive, because its files and ports are still open.
     pub fn read(pid: i32) -> Option<Self> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The name stands in parentheses and may itself contain parentheses and blanks.
+        // The name is enclosed in parentheses and may itself contain parentheses and spaces.
         let (before, after) = (stat.split_once('(')?.1, stat.rfind(')')?);
         let name = before.get(..before.rfind(')')?)?.to_owned();
         let fields: Vec<&str> = stat.get(after + 1..)?.split_whitespace().collect();
@@ -60,13 +60,13 @@ impl ProcessInfo {
     }
 }
 
-/// How long looking at one process may take.
+/// How long inspecting one process may take.
 const LOOK_LIMIT: Duration = Duration::from_millis(500);
 
-/// Looks at every process of the machine; returns what was found and the ids of those that can't be looked at.
+/// Calls `look` for every process on the machine. Returns the results, and the ids for which the call timed out.
 ///
-/// A process in `execve` that waits there for a hanging file system blocks whoever reads its `/proc` entries, whatever
-/// file system it is: that must not hang a lab which has nothing to do with it.
+/// A process that waits in `execve` for any hung file system blocks every reader of its `/proc` entries. The timeout
+/// keeps such a process from hanging an unrelated lab.
 pub fn look_at_all<T: Send + 'static>(look: impl Fn(i32) -> Option<T> + Clone + Send + 'static) -> (Vec<T>, Vec<i32>) {
     let Ok(entries) = fs::read_dir("/proc") else {
         return (Vec::new(), Vec::new());
@@ -79,7 +79,7 @@ pub fn look_at_all<T: Send + 'static>(look: impl Fn(i32) -> Option<T> + Clone + 
     while next < pids.len() {
         let (rest, look) = (pids[next..].to_vec(), look.clone());
         let (sender, results) = std::sync::mpsc::channel();
-        // Abandoned where it hangs; it ends when it can.
+        // If this thread blocks, it is abandoned and a new one continues. It exits once it is unblocked.
         thread::spawn(move || rest.into_iter().try_for_each(|pid| sender.send(look(pid))));
         while next < pids.len() {
             match results.recv_timeout(LOOK_LIMIT) {
@@ -96,17 +96,19 @@ pub fn look_at_all<T: Send + 'static>(look: impl Fn(i32) -> Option<T> + Clone + 
     (found, stuck)
 }
 
-/// Whoever made a folder, in it: what a process leaves that was killed can be told from what another one uses.
+/// The file that records which process created a directory. It distinguishes a directory that a killed process left
+/// behind from one that is still in use.
 const OWNER: &str = "owner";
 
-/// This process has made the folder.
+/// Records this process as the owner of the directory.
 pub fn own(folder: &Path) -> Result<()> {
     let own = ProcessId::own().context("this process has an id")?;
     let file = folder.join(OWNER);
     fs::write(&file, serde_json::to_string(&own)?).with_context(|| format!("writing {}", file.display()))
 }
 
-/// Whether the process that had made the folder has ended. Not of one that says nothing: it may just be made.
+/// Returns true if the directory's owner has exited. Returns false if no owner is recorded, since another process may
+/// have only just created the directory.
 pub fn is_orphaned(folder: &Path) -> bool {
     let owner = fs::read_to_string(folder.join(OWNER)).ok();
     let owner = owner.and_then(|text| serde_json::from_str::<ProcessId>(&text).ok());
@@ -126,7 +128,7 @@ impl ProcessId {
         Self::of(self.pid) == Some(self)
     }
 
-    /// Sends the signal to exactly this process; false if it had ended.
+    /// Sends the signal to exactly this process. Returns false if the process has already exited.
     pub fn signal(self, signal: Signal) -> Result<bool> {
         let Some(pid) = Pid::from_raw(self.pid) else {
             return Ok(false);
@@ -134,7 +136,7 @@ impl ProcessId {
         let Ok(handle) = pidfd_open(pid, PidfdFlags::empty()) else {
             return Ok(false);
         };
-        // The handle pins the process; only now is it certain that the id wasn't given to another one.
+        // The pidfd always refers to the same process. Checking after opening it proves that the id was not reused.
         if !self.alive() {
             return Ok(false);
         }
@@ -146,14 +148,14 @@ impl ProcessId {
     }
 }
 
-/// Collects a child of ours that has ended; does nothing about processes that are someone else's.
+/// Reaps the process if it is a child of this one and has exited. Otherwise, does nothing.
 pub fn collect(pid: i32) {
     if let Some(pid) = Pid::from_raw(pid) {
         let _not_our_child = rustix::process::waitpid(Some(pid), rustix::process::WaitOptions::NOHANG);
     }
 }
 
-/// Waits until the child ends, at most `limit`; false if it still runs.
+/// Waits at most `limit` for the child to exit. Returns false if it is still running.
 pub fn wait_child(child: &mut Child, limit: Duration) -> Result<bool> {
     let pid = Pid::from_child(child);
     let handle = pidfd_open(pid, PidfdFlags::empty()).context("opening a handle on a started process")?;
@@ -165,12 +167,12 @@ pub fn wait_child(child: &mut Child, limit: Duration) -> Result<bool> {
     Ok(poll(&mut fds, Some(&timeout)).context("waiting for a started process")? > 0)
 }
 
-/// Runs a command to its end with nothing on its input; a command that isn't done at the limit is killed.
+/// Runs a command to completion with an empty standard input. After `limit`, it is killed and an error is returned.
 pub fn run(command: &mut Command, limit: Duration) -> Result<Output> {
     run_with_input(command, b"", limit)
 }
 
-/// As `run`, with these bytes on its standard input.
+/// Like `run`, but writes `input` to the command's standard input.
 pub fn run_with_input(command: &mut Command, input: &[u8], limit: Duration) -> Result<Output> {
     let shown = show(command);
     let mut child = command
@@ -181,13 +183,13 @@ pub fn run_with_input(command: &mut Command, input: &[u8], limit: Duration) -> R
         .with_context(|| format!("starting {shown}"))?;
     let mut stdin = child.stdin.take().context("the child has no input")?;
     let input = input.to_owned();
-    // A child that doesn't read its input is no fault.
+    // It is not an error if the child does not read its input.
     let writer = thread::spawn(move || drop(stdin.write_all(&input)));
     let stdout = drain(child.stdout.take().context("the child has no output")?);
     let stderr = drain(child.stderr.take().context("the child has no error output")?);
     if !wait_child(&mut child, limit)? {
         child.kill().with_context(|| format!("killing {shown}"))?;
-        // A process in an uninterruptible wait dies later; it must not hold up its caller.
+        // A process in an uninterruptible wait exits only later, and must not block the caller.
         if wait_child(&mut child, Duration::from_secs(1))? {
             child.wait()?;
         }
@@ -202,7 +204,8 @@ pub fn run_with_input(command: &mut Command, input: &[u8], limit: Duration) -> R
     Ok(Output { status, stdout, stderr })
 }
 
-/// As `run`, but a non-zero exit code is an error with what the command said. Returns its output as text.
+/// Like `run`, but a non-zero exit code is an error that includes the standard error. Returns the standard output as
+/// text.
 pub fn run_ok(command: &mut Command, limit: Duration) -> Result<String> {
     let shown = show(command);
     let output = run(command, limit)?;
@@ -217,14 +220,14 @@ fn drain(mut pipe: impl Read + Send + 'static) -> std::sync::mpsc::Receiver<Vec<
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     thread::spawn(move || {
         let mut all = Vec::new();
-        // What came before an error is still worth having.
+        // After a read error, the output that was read so far is still returned.
         drop(pipe.read_to_end(&mut all));
         drop(sender.send(all));
     });
     receiver
 }
 
-/// The command as a person would type it.
+/// Formats the command line for a message.
 pub fn show(command: &Command) -> String {
     let mut words = vec![command.get_program().to_string_lossy().into_owned()];
     words.extend(command.get_args().map(|arg| arg.to_string_lossy().into_owned()));

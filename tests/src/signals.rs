@@ -1,12 +1,12 @@
-//! Programs that leave nothing behind, also when they are interrupted.
+//! Lets a test program clean up everything that it created, even when a signal interrupts it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
 use anyhow::{Context, Result, ensure};
 
-/// Whether a signal has ended the program, and what must not go on beside its cleaning up: steps that mount or start
-/// something.
+/// Records whether a signal has interrupted the program. It also keeps steps that mount or start something from running
+/// during the cleanup.
 #[derive(Debug, Default)]
 pub struct Interrupt {
     set: AtomicBool,
@@ -21,7 +21,7 @@ impl Interrupt {
         }
     }
 
-    /// Returns when the step that is under way is done; none begins any more.
+    /// Marks the program as interrupted, and waits for the current step to finish. No new step can begin afterwards.
     pub fn set(&self) {
         self.set.store(true, Ordering::SeqCst);
         drop(self.step.lock().unwrap_or_else(PoisonError::into_inner));
@@ -31,10 +31,10 @@ impl Interrupt {
         self.set.load(Ordering::SeqCst)
     }
 
-    /// A step, as long as the guard lives.
+    /// Begins a step, which lasts until the returned guard is dropped.
     ///
     /// # Errors
-    /// If there has been a signal.
+    /// Fails if a signal has interrupted the program.
     pub fn step(&self) -> Result<MutexGuard<'_, ()>> {
         let step = self.step.lock().unwrap_or_else(PoisonError::into_inner);
         ensure!(!self.is_set(), "interrupted");
@@ -43,30 +43,31 @@ impl Interrupt {
 }
 
 static CAUGHT: AtomicBool = AtomicBool::new(false);
-/// Read by all that make something; tests make their labs side by side.
+/// Code that creates resources holds this lock for reading, so tests can create their labs in parallel. The signal
+/// thread takes it for writing before it cleans up.
 static MAKING: RwLock<()> = RwLock::new(());
 
-/// A signal has come, and `clean_up` takes everything down: nobody else is to do so beside it.
+/// Returns true once a signal has arrived. `clean_up` then takes everything down, and no other code should do so too.
 pub fn are_cleaning_up() -> bool {
     CAUGHT.load(Ordering::SeqCst)
 }
 
-/// As long as the guard lives `clean_up` doesn't begin, for it would miss what is made meanwhile.
+/// Delays `clean_up` until the returned guard is dropped. Otherwise, it would miss resources that are being created.
 ///
 /// # Errors
-/// If there has been a signal.
+/// Fails if a signal has already arrived.
 pub fn before_cleaning_up() -> Result<RwLockReadGuard<'static, ()>> {
     let making = MAKING.read().unwrap_or_else(PoisonError::into_inner);
     ensure!(!are_cleaning_up(), "interrupted");
     Ok(making)
 }
 
-/// Ctrl-C and the like run `clean_up` and end the process. To be called before any other thread is started.
+/// Makes SIGINT, SIGTERM and SIGHUP run `clean_up` and exit the process. Call this before starting any other thread.
 pub fn clean_up_at_signals(clean_up: impl FnOnce() + Send + 'static) -> Result<()> {
-    // SAFETY: a zeroed set is filled in by sigemptyset before anyone reads it.
+    // SAFETY: sigemptyset initializes the zeroed set before it is read.
     let mut signals: libc::sigset_t = unsafe { std::mem::zeroed() };
-    // SAFETY: `signals` outlives the calls; the signals are valid. Blocked here, before any thread is started, so that
-    // only the thread below receives them; the lab's daemons start with an empty mask.
+    // SAFETY: `signals` outlives the calls, and the signal numbers are valid. The signals are blocked before any thread
+    // is started, so that only the thread below receives them. The lab's daemons start with an empty mask.
     let blocked = unsafe {
         libc::sigemptyset(&raw mut signals);
         for signal in [libc::SIGINT, libc::SIGTERM, libc::SIGHUP] {
@@ -77,7 +78,7 @@ pub fn clean_up_at_signals(clean_up: impl FnOnce() + Send + 'static) -> Result<(
     anyhow::ensure!(blocked == 0, "blocking signals failed with error {blocked}");
     let wait = move || {
         let mut signal = 0;
-        // SAFETY: both point to values of this frame.
+        // SAFETY: both pointers refer to local variables that outlive the call.
         unsafe { libc::sigwait(&raw const signals, &raw mut signal) };
         CAUGHT.store(true, Ordering::SeqCst);
         drop(MAKING.write().unwrap_or_else(PoisonError::into_inner));

@@ -12,7 +12,8 @@ use crate::process::look_at_all;
 pub struct Cgroups(Vec<PathBuf>);
 
 impl Cgroups {
-    /// Looks while the lab's processes still live: those of the units lie below the agents', wherever these were started.
+    /// Finds the cgroups of the lab's agents. Call this while the lab's processes still run: an agent creates its
+    /// cgroup below the one in which it was started, and that can be anywhere in the hierarchy.
     pub fn of(dir: &Path) -> Self {
         let Some(root) = mount_point() else {
             return Self(Vec::new());
@@ -33,7 +34,7 @@ impl Cgroups {
         )
     }
 
-    /// Only empty ones go; the kernel refuses the others.
+    /// Removes the cgroups that are empty. The kernel refuses to remove the others.
     pub fn remove(&self) {
         for folder in &self.0 {
             remove_tree(folder);
@@ -50,7 +51,7 @@ fn remove_tree(folder: &Path) {
     drop(fs::remove_dir(folder));
 }
 
-/// As vip-agent names it, from the node's socket.
+/// Returns the name that vip-agent derives for its cgroup from the path of the node's socket.
 fn agent_name(socket: &Path) -> String {
     format!(
         "vip-agent{}",
@@ -64,7 +65,7 @@ fn mount_point() -> Option<PathBuf> {
     line.split(' ').nth(4).map(PathBuf::from)
 }
 
-/// Relative to the mount point.
+/// Returns the cgroup of a process, relative to the cgroup2 mount point.
 fn cgroup_of(pid: i32) -> Option<PathBuf> {
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
     groups

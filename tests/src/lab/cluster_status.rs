@@ -14,7 +14,7 @@ const STATUS_LIMIT: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, PartialEq)]
 pub struct CheckOutcome {
     pub verdict: CheckVerdict,
-    /// What it printed, whole.
+    /// The command's complete standard output and standard error.
     pub said: String,
 }
 
@@ -40,14 +40,14 @@ pub fn of_node(node: &Node) -> Result<Value> {
     })
 }
 
-/// A daemon that isn't there, is stopped or is just ending would only cost time.
+/// Returns false if the node's daemon is missing, stopped or exiting. Asking such a daemon would only waste time.
 pub fn is_live(node: &Node) -> bool {
     node.daemon("holdfast")
         .is_some_and(|info| !matches!(info.state, 'T' | 'Z'))
 }
 
-/// The best informed of the live nodes' views: one that names an active node, of the highest term. A node that is cut
-/// off keeps an old view.
+/// Returns the most recent status among the live nodes, with the node that reported it. A status that names an active
+/// node is preferred, and then the highest term. A node that is cut off keeps reporting an old status.
 pub fn best<'a>(nodes: &'a [Node]) -> Result<(&'a Node, Value)> {
     let mut best: Option<((bool, u64), &'a Node, Value)> = None;
     let mut problem = None;
@@ -74,13 +74,13 @@ pub fn active(view: &Value) -> Option<&str> {
     view["active"].as_str().filter(|name| !name.is_empty())
 }
 
-/// The entry of one node.
+/// Returns one node's entry in a status, or JSON null if there is none.
 pub fn entry<'a>(view: &'a Value, node: &str) -> &'a Value {
     let nodes = view["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
     nodes.iter().find(|entry| entry["name"] == node).unwrap_or(&Value::Null)
 }
 
-/// Whether the entry says that the node holds the address.
+/// Returns whether a node's status entry shows that it holds the VIP.
 pub fn has_vip(entry: &Value) -> bool {
     match &entry["vip"] {
         Value::Bool(held) => *held,
@@ -89,7 +89,8 @@ pub fn has_vip(entry: &Value) -> bool {
     }
 }
 
-/// The view with each node's processes in its entry; where nobody answers, at least those.
+/// Returns the status with each node's processes added to its entry. If no node answers, the result shows all nodes as
+/// down and still lists their processes.
 pub fn with_processes(nodes: &[Node]) -> Value {
     let mut view = match best(nodes) {
         Ok((_, view)) => view,
@@ -123,7 +124,7 @@ fn process(info: &ProcessInfo) -> Value {
     json!({"name": info.name, "pid": info.id.pid, "state": state})
 }
 
-/// Compares the three replicas, asked on the best informed node.
+/// Compares the three replicas by running `holdfast check` on the node that `best` selects.
 pub fn check(nodes: &[Node], limit: Duration) -> Result<CheckOutcome> {
     let (node, _) = best(nodes)?;
     let output = node.exec_within(&["holdfast", "check", "--json"], limit)?;
@@ -142,7 +143,7 @@ pub fn check(nodes: &[Node], limit: Duration) -> Result<CheckOutcome> {
     })
 }
 
-/// All three nodes take part and each has applied all up to `index`.
+/// Checks that each of the three nodes is active or a standby, and has applied the log up to `index`.
 pub fn all_applied(view: &Value, index: u64) -> Result<()> {
     let nodes = view["nodes"].as_array().context("the status names no nodes")?;
     ensure!(nodes.len() == 3, "the status names {} nodes", nodes.len());

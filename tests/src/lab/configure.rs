@@ -1,4 +1,5 @@
-//! The nodes' configuration files: made by `holdfast init` as on a real site, then pointed into the lab's folder.
+//! The nodes' configuration files. `holdfast init` creates them as on a real site, and their paths are then changed to
+//! point into the lab's directory.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -16,7 +17,7 @@ use crate::process::run_ok;
 /// Where the units of a profile expect a node's configuration directory.
 const INSTALLED_CONF: &str = "/etc/holdfast/";
 
-/// Where a node's files are.
+/// The paths of a node's files.
 #[derive(Debug, Clone)]
 pub struct NodeFiles {
     pub dir: PathBuf,
@@ -43,12 +44,12 @@ impl NodeFiles {
     }
 }
 
-/// Folder of what `holdfast init` writes.
+/// Returns the directory that `holdfast init` writes to.
 pub fn conf(lab: &Path) -> PathBuf {
     lab.join("conf")
 }
 
-/// Makes the cluster's certificates and configuration, unless they were kept from before.
+/// Creates the cluster's certificates and configuration, unless an earlier lab kept them.
 pub fn init(lab: &Path, id: &LabId, binaries: &Path) -> Result<()> {
     init_with(lab, id, binaries, &[])
 }
@@ -75,7 +76,7 @@ pub fn init_with(lab: &Path, id: &LabId, binaries: &Path, arguments: &[String]) 
         .map(drop)
 }
 
-/// Makes the node's folders and writes the file that its daemons read.
+/// Creates the node's directories and writes the configuration file that its daemons read.
 pub fn write_node(lab: &Path, node: &str, options: &LabOptions, binaries: &Path) -> Result<()> {
     let files = NodeFiles::of(lab, node);
     for folder in [files.dir.clone(), files.mount()] {
@@ -99,11 +100,12 @@ pub fn write_node(lab: &Path, node: &str, options: &LabOptions, binaries: &Path)
     fs::write(&target, toml::to_string(&table)?).with_context(|| format!("writing {}", target.display()))
 }
 
-/// Lets a lab that has no store at all create an empty file system, as a new cluster does.
+/// If no node has a store, removes each node's `member` file, which records that the cluster has had a file system. The
+/// lab may then create an empty file system, as a new cluster does.
 pub(super) fn confirm_founding(nodes: &[super::Node]) -> Result<()> {
     let mut records = Vec::new();
     for file in nodes.iter().map(|node| node.files().config()) {
-        // The daemon reports a configuration that is wrong.
+        // An invalid configuration is left for the daemon to report.
         let Ok(config) = holdfast_config::load_without_keys(&file) else {
             return Ok(());
         };
@@ -118,7 +120,8 @@ pub(super) fn confirm_founding(nodes: &[super::Node]) -> Result<()> {
     Ok(())
 }
 
-/// Paths that `init` chose for a machine of its own become the node's folder in the lab.
+/// Replaces the paths that `init` chose for a dedicated machine with paths in the lab's directory, and sets the log
+/// size.
 fn point_into(table: &mut Table, folder: &Path, files: &NodeFiles, log_mib: u64) -> Result<()> {
     let text = |path: PathBuf| Value::String(path.to_string_lossy().into_owned());
     let mut ours = Table::new();

@@ -23,7 +23,7 @@ const BUFFER_BYTES: i32 = 32 << 20;
 const PROBE_EVERY: Duration = Duration::from_millis(20);
 const CLOSED_PORT: u16 = 9;
 
-/// Runs `work` while each frame between two nodes is held for `delay`. Also returns the mean round trip during it.
+/// Runs `work` while each frame between two nodes is delayed by `delay`. Also returns the mean round-trip time.
 pub(crate) fn during<T: Send>(
     id: &LabId,
     delay: Duration,
@@ -152,7 +152,8 @@ fn round_trip(id: &LabId, is_done: impl Fn() -> bool) -> Result<Duration> {
     Ok(total / count)
 }
 
-/// Keeps busy cores from adding to the delay. Where real-time priority is denied, the measured round trip shows it.
+/// Gives this thread real-time priority, so that busy cores do not add to the delay. If the priority is denied, any
+/// added delay shows in the measured round-trip time.
 fn prefer_this_thread() {
     let parameter = libc::sched_param { sched_priority: 1 };
     // SAFETY: the structure outlives the call.

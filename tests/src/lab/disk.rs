@@ -1,12 +1,13 @@
-//! A disk of a node's own, whose power can be cut: with all that its kernel had not yet written, and with what the
-//! disk itself had accepted but not been told to flush.
+//! A simulated disk for one node, whose power can be cut. A cut loses the data that the kernel had not yet written. It
+//! can also lose the data that the disk had accepted but had not been told to flush.
 //!
-//! The node's store lies on a file system on a loop device over an image file, and that image on another file system.
-//! The lower one plays the disk: what the upper one writes to its device is in the cache of the lower one, and stable
-//! there when the device has been flushed. A cut shuts the lower file system down at once. Then neither layer can write
-//! anything more; both are unmounted and mounted again, and their journals replayed, before the node may start.
+//! The node's store is on an upper file system, which is mounted from an image file through a loop device. That image
+//! is on a lower file system, called `ground` in the code, which simulates the disk. Data that the upper file system
+//! writes to its device goes to the page cache of the lower one, and becomes durable when the device is flushed. A
+//! power cut shuts the lower file system down immediately, so neither layer can write any more. Before the node may
+//! start again, both are unmounted and mounted again, which replays their journals.
 //!
-//! All of it lies in the node's folder, so that taking the lab down removes it.
+//! All of these files are in the node's directory, so taking the lab down removes them.
 
 use std::fs::{self, File, Permissions};
 use std::os::fd::AsRawFd;
@@ -25,11 +26,12 @@ use crate::clock::wait_for;
 use crate::process::run_ok;
 
 const LIMIT: Duration = Duration::from_secs(60);
-/// The image has a little less: the lower file system needs room for itself. Both are sparse.
+/// The size of the lower file system. The upper one, `IMAGE_MIB`, is a little smaller, because the lower one needs
+/// space for its own metadata. Both images are sparse files.
 const GROUND_MIB: u64 = 1280;
 const IMAGE_MIB: u64 = 1100;
 
-/// Of the store.
+/// The type of the file system that holds the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FileSystem {
     Ext4,
@@ -52,13 +54,13 @@ impl FileSystem {
     }
 }
 
-/// What becomes at a power cut of what the disk had accepted and not been told to flush.
+/// What a power cut does to the data that the disk had accepted but had not been told to flush.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cache {
-    /// As on a disk with a capacitor.
+    /// All of the data survives, as on a disk with power-loss protection.
     Kept,
     Lost,
-    /// Some of it was written already, in no order.
+    /// Random parts of the data survive, regardless of the order in which they were written.
     Torn,
 }
 
@@ -74,7 +76,7 @@ impl Cache {
     }
 }
 
-/// A handle; what it names may not exist.
+/// A handle to a node's simulated disk. The disk itself may not exist.
 #[derive(Debug, Clone)]
 pub struct Disk {
     dir: PathBuf,
@@ -98,7 +100,7 @@ impl Disk {
         self.ground().join("disk.img")
     }
 
-    /// Makes both file systems, unless they were kept from before, and mounts them.
+    /// Creates both file systems, unless an earlier lab kept them, and mounts them.
     pub fn make(&self, kind: FileSystem) -> Result<()> {
         for point in [self.point(), self.ground()] {
             fs::create_dir_all(&point).with_context(|| format!("creating {}", point.display()))?;
@@ -114,8 +116,8 @@ impl Disk {
         mount(&self.image(), &self.point())
     }
 
-    /// From this moment nothing more reaches the disk, and what was only in caches never will. Whoever uses it gets
-    /// errors: its processes are to be killed, and `restore` brings back what is stable.
+    /// Cuts the power. Nothing more reaches the disk, and `cache` determines how much of the unflushed data survives.
+    /// Processes that use the disk get errors. The caller must kill them and then call `restore`.
     pub fn cut(&self, cache: Cache, random: &mut StdRng) -> Result<()> {
         if cache == Cache::Torn {
             self.write_back_some(random)?;
@@ -123,13 +125,13 @@ impl Disk {
         shut_down(&self.ground(), cache)
     }
 
-    /// Starts writing parts of what isn't flushed, chosen at random, and waits for them.
+    /// Writes back randomly chosen parts of the unflushed data, and waits for those writes.
     fn write_back_some(&self, random: &mut StdRng) -> Result<()> {
         let piece: i64 = [16 << 10, 128 << 10, 1 << 20][random.random_range(0..3)];
         let image = File::open(self.image()).with_context(|| format!("opening {}", self.image().display()))?;
         let length = i64::try_from(image.metadata().context("reading the image's size")?.len())?;
         let range = |offset: i64, length: i64, flags| {
-            // SAFETY: the descriptor is open for as long as `image`; the call touches no memory of this process.
+            // SAFETY: `image` keeps the descriptor open, and the call touches no memory of this process.
             let done = unsafe { libc::sync_file_range(image.as_raw_fd(), offset, length, flags) };
             ensure!(done == 0, "writing back: {}", std::io::Error::last_os_error());
             Ok(())
@@ -144,8 +146,8 @@ impl Disk {
         range(0, 0, libc::SYNC_FILE_RANGE_WAIT_BEFORE)
     }
 
-    /// Power is back: only what was stable is there. The node's processes must be gone. That both layers could be unmounted
-    /// proves that nothing of them is left in memory.
+    /// Restores the power by mounting both layers again. Only durable data remains. The node's processes must have
+    /// exited. The successful unmounts prove that nothing of either layer is left in memory.
     pub fn restore(&self) -> Result<()> {
         unmount(&self.point())?;
         unmount(&self.ground())?;
@@ -164,17 +166,17 @@ fn make_image(image: &Path, mib: u64, kind: FileSystem) -> Result<()> {
     run_ok(Command::new(program).args(options).arg(image), LIMIT).map(drop)
 }
 
-/// The loop device goes with the mount.
+/// Mounts an image through a loop device. Unmounting releases the loop device automatically.
 fn mount(image: &Path, point: &Path) -> Result<()> {
     run_ok(Command::new("mount").args(["-o", "loop"]).arg(image).arg(point), LIMIT)?;
     fs::set_permissions(point, Permissions::from_mode(0o755))
         .with_context(|| format!("changing the mode of {}", point.display()))
 }
 
-/// Processes that were killed, and the loop device of a layer above, may hold it for a moment longer.
+/// Unmounts `point`, with retries. Killed processes or the upper layer's loop device may keep it busy for a moment.
 fn unmount(point: &Path) -> Result<()> {
     wait_for(&format!("{} to be released", point.display()), LIMIT, || {
-        // Whatever is mounted below it is mounted on another file system.
+        // `below` also lists mounts inside the directory. Only a mount at `point` itself counts here.
         if mounts::below(point)?.iter().any(|below| below == point) {
             run_ok(Command::new("umount").arg(point), LIMIT)?;
         }
@@ -182,7 +184,8 @@ fn unmount(point: &Path) -> Result<()> {
     })
 }
 
-/// XFS_IOC_GOINGDOWN: at once, with the file system's cache written before, or dropped.
+/// Shuts the file system down immediately with XFS_IOC_GOINGDOWN. With `Cache::Kept`, its cache is written first;
+/// otherwise the cache is dropped.
 fn shut_down(point: &Path, cache: Cache) -> Result<()> {
     const GOING_DOWN: libc::Ioctl = 0x8004_587d_u32 as libc::Ioctl;
     const AFTER_A_SYNC: u32 = 0;
@@ -192,7 +195,7 @@ fn shut_down(point: &Path, cache: Cache) -> Result<()> {
         Cache::Lost | Cache::Torn => WITHOUT_ITS_LOG,
     };
     let root = File::open(point).with_context(|| format!("opening {}", point.display()))?;
-    // SAFETY: the request reads one u32 behind the pointer, which lives as long as the call.
+    // SAFETY: the ioctl reads one u32 through the pointer, and `how` outlives the call.
     let done = unsafe { libc::ioctl(root.as_raw_fd(), GOING_DOWN, &raw const how) };
     ensure!(
         done == 0,

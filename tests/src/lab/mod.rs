@@ -1,8 +1,9 @@
-//! A real three-node cluster on one machine: the daemons as they are shipped, each in a network namespace of its own,
-//! on real mounts, with a switch between them that can be cut.
+//! A lab is a real three-node cluster on one machine. Each node runs the shipped daemons in its own network namespace,
+//! with real mounts. A virtual switch connects the nodes, and its links can be cut.
 //!
-//! Every lab has a folder, and everything that it makes outside that folder has a name derived from the folder's path
-//! (see `names`): several labs stand side by side, and each can be taken down even after a crash of its maker.
+//! Every lab has a directory. The names of everything that it creates outside that directory are derived from the
+//! directory's path (see `names`). Several labs can therefore run at once, and each can be taken down even after the
+//! process that created it has crashed.
 
 pub mod cgroups;
 pub mod cluster_status;
@@ -47,7 +48,7 @@ const CHECK_LIMIT: Duration = Duration::from_secs(900);
 const TEMPORARY: &str = "/var/tmp";
 const TEMPORARY_PREFIX: &str = "holdfast-lab-";
 
-/// A running lab. One that `up` made ends with this value; one that was `open`ed stays.
+/// A running lab. Dropping the value takes down a lab that `up` created. A lab from `open` keeps running.
 #[derive(Debug)]
 pub struct Lab {
     state: State,
@@ -56,8 +57,8 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// Makes a lab and waits for its active node. It is taken down when the value is dropped; if the thread panics, the
-    /// ends of the logs are printed first.
+    /// Creates a lab and waits for its active node. The lab is taken down when the value is dropped. If the thread is
+    /// panicking then, the last lines of the daemons' logs are printed first.
     #[allow(
         clippy::needless_pass_by_value,
         reason = "made for this call alone, and reads best so in a test"
@@ -69,19 +70,19 @@ impl Lab {
         Ok(lab)
     }
 
-    /// As `up`, without waiting for an active node.
+    /// Like `up`, but does not wait for an active node.
     pub fn up_without_waiting(options: &LabOptions) -> Result<Self> {
         Self::make(options, ProcessId::own())
     }
 
-    /// Makes a lab that outlives this process: `holdfast-lab up`. On an error it is taken down again.
+    /// Creates a lab that outlives this process, for `holdfast-lab up`. If that fails, the partial lab is taken down.
     pub fn up_to_stay(options: &LabOptions) -> Result<Self> {
         let mut lab = Self::make(options, None)?;
         lab.owned = false;
         Ok(lab)
     }
 
-    /// The lab that stands at `dir`.
+    /// Opens the running lab in `dir`.
     pub fn open(dir: &Path) -> Result<Self> {
         let Ok(dir) = dir.canonicalize() else {
             bail!("{}", state::no_lab(dir))
@@ -132,7 +133,7 @@ impl Lab {
         state.environment.clone_from(&options.environment);
         state.owner = owner;
         state.save()?;
-        // From here on an error takes down what has been made.
+        // From here on, an error drops `lab`, which removes everything that has been created.
         let mut lab = Self::from_state(state, true)?;
         net::make(&lab.state.id).context("creating the lab's network")?;
         configure::init_with(&dir, &lab.state.id, &lab.state.binaries, &options.init_arguments)?;
@@ -168,7 +169,7 @@ impl Lab {
         self.state.agent
     }
 
-    /// A node by name. Panics on a name that no lab has: tests name them in their text.
+    /// Returns the node with this name. Panics if there is none, since tests pass the names as literals.
     pub fn node(&self, name: &str) -> &Node {
         self.find(name).unwrap_or_else(|error| panic!("{error}"))
     }
@@ -178,37 +179,38 @@ impl Lab {
         named.with_context(|| format!("there is no node `{name}`; the nodes are {}", NODES.join(", ")))
     }
 
-    /// All nodes but that one.
+    /// Returns all nodes except the named one.
     pub fn others(&self, name: &str) -> Vec<&Node> {
         self.nodes.iter().filter(|node| node.name() != name).collect()
     }
 
-    /// Takes the node's cable out of the switch.
+    /// Disconnects the node from the switch.
     pub fn cut(&self, node: &str) -> Result<()> {
-        // Noted first: writing that down may take longer than a lease, and whoever cuts has something in mind for the time after.
+        // The cut is recorded first. Saving the state file may take longer than a lease, and the caller needs to act
+        // right after the cut.
         self.note_cut(self.find(node)?.name())?;
         net::cut(&self.state.id, node)
     }
 
-    /// All nodes send at this rate only, for the rest of the lab's life.
+    /// Limits the rate at which each node sends, in Mbit/s, for the rest of the lab's life.
     pub fn slow_down(&self, mbit: u32) -> Result<()> {
         let mut nodes = self.nodes.iter();
         nodes.try_for_each(|node| net::slow_down(&self.state.id, node.name(), mbit))
     }
 
-    /// Takes the cables of several nodes out at the same moment.
+    /// Disconnects several nodes from the switch at the same moment.
     pub fn cut_together(&self, nodes: &[String]) -> Result<()> {
         State::update(self.dir(), |state| state.cuts.extend(nodes.iter().cloned()))?;
         net::cut_together(&self.state.id, nodes)
     }
 
-    /// The network of a node all of whose processes are gone begins anew, with its cable in.
+    /// Recreates a node's network as after a reboot, connected to the switch. The node's processes must have exited.
     pub fn reboot_network(&self, node: &str) -> Result<()> {
         net::reboot(&self.state.id, self.find(node)?.name()).with_context(|| format!("reconnecting {node}"))?;
         State::update(self.dir(), |state| state.cuts.retain(|cut| cut != node)).map(drop)
     }
 
-    /// Loses all that the two nodes send each other; both still reach everyone else.
+    /// Drops all traffic between the two nodes. Both can still reach all other machines.
     pub fn cut_between(&self, one: &str, other: &str) -> Result<()> {
         net::cut_between(&self.state.id, self.find(one)?.name(), self.find(other)?.name())?;
         self.note_cut(&format!("{one}:{other}"))
@@ -224,23 +226,23 @@ impl Lab {
         State::update(self.dir(), |state| state.cuts.clear()).map(drop)
     }
 
-    /// What is cut now.
+    /// Returns the current cuts: a node's name for a disconnected node, and `one:other` for a cut between two nodes.
     pub fn cuts(&self) -> Result<Vec<String>> {
         Ok(State::load(self.dir())?.map(|state| state.cuts).unwrap_or_default())
     }
 
-    /// Runs a command in a node's network, at most a minute.
+    /// Runs a command in a node's network namespace, for at most a minute.
     pub fn exec(&self, node: &str, words: &[impl AsRef<OsStr>]) -> Result<Output> {
         self.find(node)?.exec_within(words, EXEC_LIMIT)
     }
 
-    /// Runs a command where a phone would be: on the same network, on no node.
+    /// Runs a command in the client's network namespace, which is on the nodes' network but belongs to no node.
     pub fn client(&self, words: &[impl AsRef<OsStr>]) -> Result<Output> {
         let (program, arguments) = words.split_first().context("no command given")?;
         run(self.client_command(program)?.args(arguments), EXEC_LIMIT)
     }
 
-    /// For a command that the caller starts itself.
+    /// Returns a command that will run in the client's network namespace. The caller starts it.
     pub fn client_command(&self, program: impl AsRef<OsStr>) -> Result<Command> {
         let mut command = Command::new(program);
         command.env("PATH", node::path_with(&self.state.binaries));
@@ -252,12 +254,12 @@ impl Lab {
         Netns::named(self.state.id.namespace("client"))
     }
 
-    /// The cluster as the best informed live node sees it.
+    /// Returns the cluster status from the live node with the most recent view (see `cluster_status::best`).
     pub fn status(&self) -> Result<Value> {
         cluster_status::best(&self.nodes).map(|(_, view)| view)
     }
 
-    /// Waits for an active node whose file system serves; returns its name.
+    /// Waits until the status shows an active node with a writable file system, and returns that node's name.
     pub fn wait_active(&self, limit: Duration) -> Result<String> {
         wait_for("an active node", limit, || {
             let view = self.status()?;
@@ -270,19 +272,19 @@ impl Lab {
         })
     }
 
-    /// As `wait_active`, for a node other than this one.
+    /// Like `wait_active`, but waits for a node other than `former`.
     pub fn wait_active_other_than(&self, former: &str, limit: Duration) -> Result<String> {
         wait_for(&format!("an active node other than {former}"), limit, || {
             Ok(Some(self.wait_active(Duration::ZERO)?).filter(|name| name != former))
         })
     }
 
-    /// Waits until all three nodes take part and have applied what was committed when the waiting began.
+    /// Waits until each node is active or a standby and has applied everything that was committed when the wait began.
     pub fn wait_all_up_to_date(&self, limit: Duration) -> Result<()> {
         Self::wait_up_to_date_in(limit, || self.status())
     }
 
-    /// The same, asking this node alone.
+    /// Like `wait_all_up_to_date`, but asks only `node` for the status.
     pub fn wait_up_to_date_with(&self, node: &str, limit: Duration) -> Result<()> {
         Self::wait_up_to_date_in(limit, || cluster_status::of_node(self.find(node)?))
     }
@@ -298,7 +300,7 @@ impl Lab {
         })
     }
 
-    /// Waits until the node's mount takes a write, as an application sees it.
+    /// Waits until an application can write to the node's mount.
     pub fn wait_writable(&self, node: &str, limit: Duration) -> Result<()> {
         let node = self.find(node)?;
         let file = node.mnt().join(format!(".lab-probe-{}", std::process::id()));
@@ -319,7 +321,7 @@ impl Lab {
         )
     }
 
-    /// Waits until a node is active and its mount takes a write. Returns its name.
+    /// Waits until a node is active and its mount accepts a write. Returns that node's name.
     pub fn wait_ready(&self, limit: Duration) -> Result<String> {
         let deadline = crate::clock::Deadline::after(limit);
         let active = self.wait_active(limit)?;
@@ -327,17 +329,17 @@ impl Lab {
         Ok(active)
     }
 
-    /// `holdfast check`.
+    /// Runs `holdfast check`, which compares the three replicas.
     pub fn check(&self) -> Result<CheckOutcome> {
         cluster_status::check(&self.nodes, CHECK_LIMIT)
     }
 
-    /// The ends of all nodes' logs.
+    /// Returns the last lines of all nodes' log files.
     pub fn log_tails(&self, lines: usize) -> String {
         self.nodes.iter().map(|node| node.log_tails(lines)).collect()
     }
 
-    /// Takes the lab down; with `keep`, the stored files stay for a next `up`.
+    /// Takes the lab down. With `keep`, its files remain for the next `up`.
     pub fn down(mut self, keep: bool) -> Result<()> {
         self.owned = false;
         take_down::take_down(self.dir(), keep)
@@ -359,7 +361,7 @@ impl Drop for Lab {
     }
 }
 
-/// What a lab needs of the machine, said before anything is made.
+/// Checks that this machine can run a lab, so that a problem is reported before anything is created.
 fn preflight() -> Result<()> {
     ensure!(
         rustix::process::geteuid().is_root(),
@@ -380,19 +382,20 @@ fn preflight() -> Result<()> {
     Ok(())
 }
 
-/// The folder, absolute and without links, and whether it had to be made.
+/// Creates the lab's directory if necessary. Returns its canonical path, and whether this lab or an earlier one created
+/// it.
 fn own_folder(dir: &Path) -> Result<(PathBuf, bool)> {
     let fresh = !dir.exists();
     fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
     let dir = dir
         .canonicalize()
         .with_context(|| format!("resolving {}", dir.display()))?;
-    // Whether an earlier lab made the folder is in its notes.
+    // The state file records whether an earlier lab created the directory.
     let made = fresh || State::load(&dir)?.is_some_and(|state| state.made_dir);
     Ok((dir, made))
 }
 
-/// A fresh folder on a real disk; labs of tests that died are removed on the way.
+/// Creates a temporary directory on a real disk. Labs that dead test processes left behind are removed first.
 pub fn temporary_folder() -> Result<PathBuf> {
     sweep_orphans();
     let dir = tempfile::Builder::new()
@@ -400,13 +403,13 @@ pub fn temporary_folder() -> Result<PathBuf> {
         .tempdir_in(TEMPORARY)
         .with_context(|| format!("creating a directory in {TEMPORARY}"))?
         .keep();
-    // PBX units run as other users and must get through.
+    // PBX units run as other users and must be able to traverse this directory.
     fs::set_permissions(&dir, Permissions::from_mode(0o755)).with_context(|| format!("opening {}", dir.display()))?;
     dir.canonicalize()
         .with_context(|| format!("resolving {}", dir.display()))
 }
 
-/// Takes down the labs of tests that died without doing so.
+/// Takes down the labs that dead test processes left behind.
 fn sweep_orphans() {
     let Ok(entries) = fs::read_dir(TEMPORARY) else { return };
     for dir in entries
@@ -420,7 +423,7 @@ fn sweep_orphans() {
             continue;
         }
         match take_down::take_down(&dir.path(), false) {
-            // Empty by now, unless someone has put files there.
+            // The directory is empty by now, unless somebody else has put files into it.
             Ok(()) => drop(fs::remove_dir(dir.path())),
             Err(error) => eprintln!("taking down the orphaned lab at {}: {error:#}", dir.path().display()),
         }

@@ -1,4 +1,4 @@
-//! Mounts under a lab's folder: finding them, and removing them even when their daemon hangs or is dead.
+//! Finds the mounts under a lab's directory, and removes them even when their daemon hangs or is dead.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -13,7 +13,8 @@ use rustix::mount::{UnmountFlags, unmount};
 
 use crate::clock::{Deadline, pause};
 
-/// Every mount point at or below `dir`, deepest last, one entry a mount (they may be stacked).
+/// Returns every mount point at or below `dir`, in the order of mountinfo, which normally lists parents first. A path
+/// with stacked mounts appears once for each mount.
 pub fn below(dir: &Path) -> Result<Vec<PathBuf>> {
     let table = fs::read_to_string("/proc/self/mountinfo").context("reading /proc/self/mountinfo")?;
     let points = table
@@ -23,7 +24,7 @@ pub fn below(dir: &Path) -> Result<Vec<PathBuf>> {
     Ok(points.filter(|point| point.starts_with(dir)).collect())
 }
 
-/// mountinfo writes blanks and such as three octal digits after a backslash.
+/// Decodes a field of mountinfo, which escapes spaces and some other characters as a backslash and three octal digits.
 fn unescape(field: &str) -> String {
     let bytes = field.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());
@@ -44,8 +45,8 @@ fn unescape(field: &str) -> String {
     String::from_utf8_lossy(&out).into_owned()
 }
 
-/// Removes every mount below `dir`. MNT_FORCE aborts a FUSE connection, which frees clients in an uninterruptible
-/// wait at once; MNT_DETACH alone would leave them there.
+/// Removes every mount below `dir`. MNT_FORCE aborts a FUSE connection, which immediately releases processes that wait
+/// for it uninterruptibly. With MNT_DETACH alone, they would keep waiting.
 pub fn remove_below(dir: &Path, limit: Duration) -> Result<()> {
     let deadline = Deadline::after(limit);
     loop {
@@ -58,7 +59,7 @@ pub fn remove_below(dir: &Path, limit: Duration) -> Result<()> {
                 point,
                 UnmountFlags::FORCE | UnmountFlags::DETACH | UnmountFlags::NOFOLLOW,
             ) {
-                // EINVAL: it went by itself meanwhile.
+                // These errors mean that the mount has already disappeared.
                 Ok(()) | Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOENT) => {}
                 Err(error) => return Err(error).with_context(|| format!("unmounting {}", point.display())),
             }
@@ -75,15 +76,15 @@ pub fn abort_below(dir: &Path) {
     drop(remove_below(dir, Duration::ZERO));
 }
 
-/// The daemon makes the empty directory under its mount immutable and closed, so that nothing can write there while
-/// nothing is mounted. Undoes that, for the directory is to be removed.
+/// Makes a mount point removable again. The daemon makes the empty directory under its mount immutable and
+/// inaccessible, so that nothing can write there while nothing is mounted.
 pub fn open_mount_point(point: &Path) -> Result<()> {
     let directory = match File::open(point) {
         Ok(directory) => directory,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error).with_context(|| format!("opening {}", point.display())),
     };
-    // A file system without such flags can't have an immutable directory either.
+    // An error is ignored: a file system without inode flags cannot have an immutable directory.
     if let Ok(flags) = ioctl_getflags(directory.as_fd())
         && flags.contains(IFlags::IMMUTABLE)
     {

@@ -1,5 +1,5 @@
-//! Everything that a lab makes outside its folder has a name that follows from the folder's path alone, so that
-//! it can be found and removed even if the lab's own notes are gone.
+//! The names and addresses that a lab uses outside its directory. They are derived from the directory's path alone, so
+//! the lab's resources can be found and removed even if its state file is gone.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 /// The three nodes of every lab.
 pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
-/// Length of the network's prefix.
+/// The prefix length of the lab's IPv4 network.
 pub const PREFIX: u8 = 24;
 
-/// The interface inside each namespace: namespaces keep them apart, so they all have the same name.
+/// The name of every machine's network interface. The names do not conflict, since each is in its own namespace.
 pub const INTERFACE: &str = "eth0";
 
 /// Short id of a lab: eight hexadecimal digits.
@@ -20,7 +20,7 @@ pub const INTERFACE: &str = "eth0";
 pub struct LabId(String);
 
 impl LabId {
-    /// `dir` is absolute and has no links in it.
+    /// Derives the id from the lab's directory. `dir` must be absolute and contain no symbolic links.
     pub fn of(dir: &Path) -> Self {
         let hash = blake3::hash(dir.as_os_str().as_encoded_bytes());
         Self(hash.to_hex().chars().take(8).collect())
@@ -34,8 +34,8 @@ impl LabId {
         u8::from_str_radix(self.0.get(..2).unwrap_or("0"), 16).unwrap_or(0)
     }
 
-    /// Namespace of a machine: `n1` to `n3`, `client`, or `switch` for the bridge between them. A lab with a router
-    /// also has `router` and `phones`.
+    /// Returns the name of a machine's network namespace. The machines are `n1` to `n3`, `client`, and `switch` for the
+    /// bridge between them. A lab with a router also has `router` and `phones`.
     pub fn namespace(&self, machine: &str) -> String {
         format!("hf-{}-{machine}", self.0)
     }
@@ -47,7 +47,7 @@ impl LabId {
             .collect()
     }
 
-    /// Address inside the lab's namespaces; nothing of it is seen outside.
+    /// Returns a machine's IP address, which exists only inside the lab's namespaces.
     pub fn address(&self, machine: &str) -> Ipv4Addr {
         self.host(match machine {
             "switch" => 1,
@@ -57,7 +57,7 @@ impl LabId {
         })
     }
 
-    /// Another address for a node, which no machine has.
+    /// Returns an alternative IP address for a node. No machine has it initially.
     pub fn spare(&self, node: &str) -> Ipv4Addr {
         self.host(50 + number(node))
     }
@@ -70,7 +70,8 @@ impl LabId {
         Ipv4Addr::new(10, 77, self.byte(), last)
     }
 
-    /// Hardware address, split as the filter of `cut` compares it: four bytes, then two.
+    /// Returns a machine's MAC address as four bytes and two bytes, the form in which the filter of `cut_between`
+    /// compares it.
     pub fn hardware(&self, machine: &str) -> (u32, u16) {
         let last = match machine {
             "client" => 100,
@@ -91,7 +92,7 @@ impl LabId {
     }
 }
 
-/// All machines that hang on the bridge.
+/// Returns the machines that every lab connects to the bridge.
 pub fn machines() -> impl Iterator<Item = &'static str> {
     NODES.into_iter().chain(["client"])
 }

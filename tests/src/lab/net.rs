@@ -1,7 +1,8 @@
-//! The lab's network: four machines on one switch, each a network namespace; cutting and healing it.
+//! Creates the lab's network, and cuts and restores its links. Three nodes and a client, each a network namespace, are
+//! connected to one switch.
 //!
-//! What is cut is silent: frames vanish, nobody is told. The switch has its own namespace, so that cuts are made on
-//! its side of the cables and no machine can notice them except by silence.
+//! A cut drops frames without notifying the other machines. The switch has its own namespace, so that cuts are made on
+//! its side of the links and peers notice them only because nothing arrives.
 
 use std::process::Command;
 use std::time::Duration;
@@ -19,8 +20,8 @@ pub(super) fn ip(words: &str) -> Result<()> {
     run_ok(Command::new("ip").args(words.split_whitespace()), COMMAND_LIMIT).map(drop)
 }
 
-/// Makes all namespaces, the bridge and the cables. Names follow from the id, so that a crash halfway leaves nothing
-/// that `remove` wouldn't find.
+/// Creates all namespaces, the bridge and the veth links. Their names are derived from the id, so `remove` finds
+/// everything even after a crash halfway through.
 pub fn make(id: &LabId) -> Result<()> {
     let switch = id.namespace("switch");
     ip(&format!("netns add {switch}"))?;
@@ -39,7 +40,7 @@ pub fn make(id: &LabId) -> Result<()> {
 pub(super) fn plug_in(id: &LabId, machine: &str) -> Result<()> {
     let (switch, namespace, port) = (id.namespace("switch"), id.namespace(machine), port(machine));
     ip(&format!("netns add {namespace}"))?;
-    // Both ends are born in their namespaces: the host's own network never sees an interface of a lab.
+    // Both ends are created directly in their namespaces, so a lab's interfaces never appear in the host's network.
     ip(&format!(
         "link add {INTERFACE} netns {namespace} type veth peer name {port} netns {switch}"
     ))?;
@@ -59,7 +60,7 @@ pub(super) fn plug_in(id: &LabId, machine: &str) -> Result<()> {
     ))
 }
 
-/// Deletes the lab's namespaces; bridge and cables go with them.
+/// Deletes the lab's namespaces, which also removes the bridge and the veth links.
 pub fn remove(id: &LabId) -> Result<()> {
     for name in id.namespaces() {
         if Netns::named(&name).exists() {
@@ -69,7 +70,7 @@ pub fn remove(id: &LabId) -> Result<()> {
     Ok(())
 }
 
-/// Takes a machine's cable out of the switch.
+/// Disconnects a machine by setting its switch port down.
 pub fn cut(id: &LabId, machine: &str) -> Result<()> {
     ip(&format!(
         "-n {} link set {} down",
@@ -78,7 +79,7 @@ pub fn cut(id: &LabId, machine: &str) -> Result<()> {
     ))
 }
 
-/// What a machine sends leaves it at this rate from here on, as long as its network lives.
+/// Limits the rate at which a machine sends, in Mbit/s, for as long as its network interface exists.
 pub fn slow_down(id: &LabId, machine: &str, mbit: u32) -> Result<()> {
     let mut shape = Command::new("tc");
     shape.args(["qdisc", "replace", "dev", INTERFACE, "root", "tbf", "rate"]);
@@ -88,7 +89,7 @@ pub fn slow_down(id: &LabId, machine: &str, mbit: u32) -> Result<()> {
     Ok(())
 }
 
-/// Takes several machines' cables out in one step.
+/// Disconnects several machines from the switch in one step.
 pub fn cut_together(id: &LabId, machines: &[String]) -> Result<()> {
     let machines = machines.iter().map(String::as_str);
     set_ports(id, machines, "down").context("disconnecting links")
@@ -106,23 +107,25 @@ fn set_ports<'a>(id: &LabId, machines: impl Iterator<Item = &'a str>, state: &st
     Ok(())
 }
 
-/// A machine boots, as far as the network goes: with nothing of the connections and addresses that it had. A killed process's
-/// connections would else go on for a while, and say to the others what it had not got rid of while the cable was out.
+/// Recreates a machine's network as a reboot does, without its former connections and addresses. Otherwise, the
+/// connections of a killed process would linger, and deliver the data that they could not send while the link was down.
 pub fn reboot(id: &LabId, machine: &str) -> Result<()> {
-    // Both ends of the cable go. The former namespace may live as long as its connections do, connected to nothing.
+    // This deletes both ends of the link. The old namespace may exist as long as its connections do, but is isolated.
     ip(&format!("-n {} link del {}", id.namespace("switch"), port(machine)))?;
     ip(&format!("netns del {}", id.namespace(machine)))?;
     plug_in(id, machine)
 }
 
-/// The switch drops all frames between the two, in both directions, broadcasts included; all others pass.
+/// Makes the switch drop all frames between two machines, in both directions and including broadcasts. Other frames
+/// pass.
 pub fn cut_between(id: &LabId, one: &str, other: &str) -> Result<()> {
     ensure!(one != other, "a node cannot be cut from itself: {one}:{other}");
     drop_frames(id, one, other)?;
     drop_frames(id, other, one)
 }
 
-/// A filter on the port towards `to`. The kernel has to know only classic BPF, no classifier or action module.
+/// Adds a filter that drops the frames from `from` on the switch port of `to`. It is a classic BPF program, so the
+/// kernel needs no other classifier or action module.
 fn drop_frames(id: &LabId, from: &str, to: &str) -> Result<()> {
     const SHOT: u32 = 2;
     const PASS: u32 = u32::MAX;
@@ -132,7 +135,7 @@ fn drop_frames(id: &LabId, from: &str, to: &str) -> Result<()> {
     switch.enter(&mut hook)?;
     run_ok(&mut hook, COMMAND_LIMIT)?;
     let (high, low) = id.hardware(from);
-    // Source address of the frame: four bytes at 6, two at 10.
+    // The program compares the frame's source MAC address: four bytes at offset 6 and two at offset 10.
     let program = format!("6,32 0 0 6,21 0 3 {high},40 0 0 10,21 0 1 {low},6 0 0 {SHOT},6 0 0 {PASS}");
     let mut filter = Command::new("tc");
     filter.args([
@@ -144,7 +147,7 @@ fn drop_frames(id: &LabId, from: &str, to: &str) -> Result<()> {
     Ok(())
 }
 
-/// Puts all cables back and removes all filters.
+/// Reconnects all machines and removes all filters.
 pub fn heal(id: &LabId) -> Result<()> {
     let switch = Netns::named(id.namespace("switch"));
     for machine in machines() {
@@ -159,6 +162,7 @@ pub fn heal(id: &LabId) -> Result<()> {
             run_ok(&mut unhook, COMMAND_LIMIT)?;
         }
     }
-    // In one step: on a busy machine the first two would else have elected one of them before the third is back.
+    // All ports come up in one step. Otherwise, on a busy machine, two nodes could elect a leader before the third is
+    // back.
     set_ports(id, machines(), "up").context("restoring the links")
 }

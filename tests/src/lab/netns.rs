@@ -1,4 +1,4 @@
-//! One network namespace: entering it, and finding and signalling all that runs in it. It stands for one machine.
+//! A network namespace, which represents one machine. This module enters it, and finds and signals its processes.
 
 use std::fs::{self, File};
 use std::os::fd::AsFd;
@@ -37,7 +37,8 @@ impl Netns {
         self.path().exists()
     }
 
-    /// Tells it from a later one of this name; none if there is none now.
+    /// Returns the namespace's inode number, which distinguishes it from a later namespace with the same name. Returns
+    /// `None` if the namespace does not exist.
     pub fn inode(&self) -> Option<u64> {
         fs::metadata(self.path()).ok().map(|found| found.ino())
     }
@@ -46,8 +47,8 @@ impl Netns {
         File::open(self.path()).with_context(|| format!("opening network namespace {}; is the lab up?", self.name))
     }
 
-    /// Makes the command run in this network namespace and in the caller's mount namespace, where the mounts are
-    /// (`ip netns exec` would make a mount namespace of its own, in which they stay pinned).
+    /// Makes the command run in this network namespace, but in the caller's mount namespace, which has the lab's
+    /// mounts. `ip netns exec` would create a new mount namespace, whose copies of the mounts would keep them in use.
     pub fn enter(&self, command: &mut Command) -> Result<()> {
         let namespace = self.open()?;
         // SAFETY: between fork and exec only setns(2) is called; nothing is allocated and no lock is taken.
@@ -60,7 +61,7 @@ impl Netns {
         Ok(())
     }
 
-    /// Moves the calling thread alone into this network namespace.
+    /// Moves only the calling thread into this network namespace.
     pub fn enter_thread(&self) -> Result<()> {
         move_into_link_name_space(self.open()?.as_fd(), Some(LinkNameSpaceType::Network))
             .with_context(|| format!("entering network namespace {}", self.name))
@@ -74,7 +75,8 @@ impl Netns {
         })
     }
 
-    /// All living processes whose network this is, by inode: also what a dead parent left behind.
+    /// Returns all live processes in this namespace. They are matched by the namespace's inode, so the children of a
+    /// dead parent are included.
     pub fn processes(&self) -> Vec<ProcessInfo> {
         let Ok(own) = fs::metadata(self.path()) else {
             return Vec::new();
@@ -89,7 +91,8 @@ impl Netns {
         look_at_all(here).0
     }
 
-    /// Sends a signal to all that runs here, again until nothing new turns up (a process may fork meanwhile).
+    /// Sends a signal to every process in this namespace, and returns their number. A process may fork meanwhile, so
+    /// this repeats until it finds no new process.
     pub fn signal_all(&self, signal: Signal) -> Result<usize> {
         let mut done = Vec::new();
         for _round in 0..20 {
@@ -109,11 +112,11 @@ impl Netns {
         Ok(done.len())
     }
 
-    /// SIGKILL to all that runs here, until nothing does. After some seconds `unblock` is called, again and again, to free
-    /// processes that wait for a file system.
+    /// Sends SIGKILL to every process in this namespace until none is left. After five seconds, `unblock` is called
+    /// repeatedly to release processes that wait for a file system.
     pub fn kill_all(&self, limit: Duration, mut unblock: impl FnMut()) -> Result<()> {
         let (deadline, patience) = (Deadline::after(limit), Deadline::after(Duration::from_secs(5)));
-        // A process that is ending leaves its network before it closes its sockets.
+        // Processes are remembered, because an exiting process leaves its namespace before it closes its sockets.
         let mut met: Vec<ProcessInfo> = Vec::new();
         loop {
             met.retain(|info| info.id.alive());

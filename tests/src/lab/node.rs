@@ -1,4 +1,4 @@
-//! One node of a lab: its files, its daemons, and the ways to mistreat it.
+//! One node of a lab: its files, its daemons, and the faults that can be injected into it.
 
 use std::ffi::OsStr;
 use std::fs::{self, OpenOptions};
@@ -18,10 +18,10 @@ use super::state::{Daemon, State, no_lab};
 use crate::clock::{Deadline, pause};
 use crate::process::{ProcessId, ProcessInfo, collect, run};
 
-/// How long processes may take to die of SIGKILL: one that waits for a sync of a busy disk does so first.
+/// How long processes may take to exit after SIGKILL. A process that is syncing to a busy disk finishes the sync first.
 const DEATH_LIMIT: Duration = Duration::from_secs(60);
 
-/// A handle; it borrows nothing, so that threads can have their own.
+/// A handle to a node. It borrows nothing, so each thread can have its own clone.
 #[derive(Debug, Clone)]
 pub struct Node {
     name: String,
@@ -62,7 +62,8 @@ impl Node {
         &self.netns
     }
 
-    /// A command that will run in this node's network and under its host name, with `holdfast` on its PATH.
+    /// Returns a command that will run in this node's network namespace and under its host name, with `holdfast` on its
+    /// PATH.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Result<Command> {
         let mut command = Command::new(program);
         command
@@ -82,15 +83,15 @@ impl Node {
         Ok(command)
     }
 
-    /// Runs a command in this node's network; after `limit` it is killed, which is an error.
+    /// Runs a command in this node's network namespace. After `limit`, the command is killed and an error is returned.
     pub fn exec_within(&self, words: &[impl AsRef<OsStr>], limit: Duration) -> Result<Output> {
         let (program, arguments) = words.split_first().context("no command given")?;
         run(self.command(program)?.args(arguments), limit)
     }
 
-    /// SIGKILL to all that runs on the node, as at a crash of everything but the kernel.
+    /// Sends SIGKILL to every process on the node. This simulates a crash of everything except the kernel.
     pub fn kill(&self) -> Result<()> {
-        // Stopped first: nobody acts on a neighbour's death, as at a machine's crash.
+        // All processes are stopped first, so that none can react to another's death. A machine crash is the same.
         self.netns.signal_all(Signal::STOP)?;
         self.netns
             .kill_all(DEATH_LIMIT, || mounts::abort_below(&self.files.dir))
@@ -104,7 +105,7 @@ impl Node {
         self.netns.signal_all(Signal::CONT).map(drop)
     }
 
-    /// Starts those of the node's daemons that don't run. Returns their names.
+    /// Starts the node's daemons that are not running, and returns their names.
     pub fn start(&self) -> Result<Vec<&'static str>> {
         let state = State::load(&self.lab)?.with_context(|| no_lab(&self.lab))?;
         let mut started = Vec::new();
@@ -119,21 +120,22 @@ impl Node {
         Ok(started)
     }
 
-    /// Starts the daemon as one of another release, which speaks this version of the replication stream.
+    /// Starts a daemon that imitates another release by using this version of the replication protocol.
     pub fn start_release(&self, protocol: u32) -> Result<()> {
         let state = State::load(&self.lab)?.with_context(|| no_lab(&self.lab))?;
         let words = ["--protocol", &protocol.to_string(), "--config"];
         self.spawn(&state, "holdfast", "holdfast-release", &words)
     }
 
-    /// The running daemon of that name, stopped or not.
+    /// Returns the process of the named daemon if it exists, even if it is stopped by SIGSTOP.
     pub fn daemon(&self, name: &str) -> Option<ProcessInfo> {
         let noted = self.noted_daemons().ok()?;
         let mut alive = noted.iter().filter(|daemon| daemon.name == name && daemon.id.alive());
         alive.next_back().and_then(|daemon| ProcessInfo::read(daemon.id.pid))
     }
 
-    /// Whether that daemon runs; waits for the end of one that is ending, which still has its ports.
+    /// Returns whether the daemon is running. If it is exiting, this waits until it is gone, since it still holds its
+    /// ports.
     fn runs(&self, name: &str) -> Result<bool> {
         let deadline = Deadline::after(DEATH_LIMIT);
         loop {
@@ -157,7 +159,8 @@ impl Node {
             .collect())
     }
 
-    /// SIGKILL to one daemon alone, as when it crashes. Waits for its end, or else `start` could take it for running.
+    /// Sends SIGKILL to one daemon only, to simulate its crash. Waits until it has exited, since `start` could
+    /// otherwise consider it still running.
     pub fn kill_daemon(&self, name: &str) -> Result<()> {
         let daemon = self.running(name)?;
         daemon.id.signal(Signal::KILL)?;
@@ -178,7 +181,7 @@ impl Node {
         self.start().map(drop)
     }
 
-    /// Sends a signal to one daemon alone.
+    /// Sends a signal to one daemon only.
     pub fn signal_daemon(&self, name: &str, signal: Signal) -> Result<()> {
         self.running(name)?.id.signal(signal).map(drop)
     }
@@ -188,7 +191,7 @@ impl Node {
             .with_context(|| format!("{name} is not running on {}", self.name))
     }
 
-    /// The daemon `name`, which may be another program than the one of that name.
+    /// Starts `program` and records it in the state file as the daemon `name`. The two names may differ.
     fn spawn(&self, state: &State, name: &str, program: &str, words: &[&str]) -> Result<()> {
         let log = self.files.log(name);
         let out = OpenOptions::new()
@@ -226,7 +229,7 @@ impl Node {
         .map(drop)
     }
 
-    /// The end of each daemon's log, for an error message.
+    /// Returns the last lines of each daemon's log file, for an error message.
     pub fn log_tails(&self, lines: usize) -> String {
         let tail = |name: &str| {
             let text = fs::read(self.files.log(name)).unwrap_or_default();
@@ -240,8 +243,9 @@ impl Node {
     }
 }
 
-/// What an init system would see to: a session of its own, since Ctrl-C in the lab's terminal is not meant for the
-/// daemons, and no signal blocked or ignored, as a caller may have them (a shell's background jobs ignore SIGINT).
+/// Prepares a daemon's process as an init system would. The daemon gets its own session, so that Ctrl-C in the lab's
+/// terminal does not reach it. Signals that the caller blocks or ignores are reset; for example, a shell's background
+/// jobs ignore SIGINT.
 fn begin_daemon() -> std::io::Result<()> {
     rustix::process::setsid()?;
     // SAFETY: sigemptyset fills in the set before it is read; the signals are valid; all are async-signal-safe.
@@ -256,7 +260,7 @@ fn begin_daemon() -> std::io::Result<()> {
     Ok(())
 }
 
-/// The caller's PATH with the lab's binaries first.
+/// Returns the caller's PATH with the directory of the lab's binaries in front.
 pub fn path_with(binaries: &Path) -> std::ffi::OsString {
     let rest = std::env::var_os("PATH").unwrap_or_else(|| "/usr/sbin:/usr/bin:/sbin:/bin".into());
     let mut path = binaries.as_os_str().to_owned();

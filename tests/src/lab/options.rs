@@ -1,4 +1,4 @@
-//! What a lab can be told when it is made.
+//! The options for creating a lab.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,26 +7,28 @@ use anyhow::{Context, Result, bail};
 
 use super::disk::FileSystem;
 
-/// A lab as tests want it; `LabOptions::default()` is a good one.
+/// The options for a new lab. `LabOptions::default()` suits most tests.
 #[derive(Debug, Clone)]
 pub struct LabOptions {
-    /// None: a fresh folder under /var/tmp, on a real disk, removed with the lab.
+    /// The lab's directory. `None` means a new directory under /var/tmp, on a real disk, which is removed with the lab.
     pub dir: Option<PathBuf>,
-    /// Length of each node's log.
+    /// The size of each node's replicated log, in MiB.
     pub log_mib: u64,
-    /// Whether `vip-agent` runs beside each daemon. Without it there is no address and no PBX.
+    /// Whether each node runs `vip-agent`. Without it, there is no VIP and no PBX.
     pub agent: bool,
-    /// `[[unit]]` tables in TOML for every node, with `{mnt}`, `{dir}`, `{node}`, `{vip}` and `{bin}` to be filled in.
+    /// `[[unit]]` tables in TOML for every node. The lab replaces `{mnt}`, `{dir}`, `{node}`, `{vip}` and `{bin}` in
+    /// them.
     pub units: String,
-    /// Further settings for every node's file, merged over what `holdfast init` wrote; filled in likewise.
+    /// Settings for every node that extend or override what `holdfast init` wrote. They may contain the same
+    /// placeholders as `units`.
     pub settings: toml::Table,
     /// More arguments for `holdfast init`, such as `--profile kamailio`.
     pub init_arguments: Vec<String>,
-    /// For the daemons.
+    /// Environment variables for the daemons.
     pub environment: Vec<(String, String)>,
-    /// A disk of its own for each node, whose power can be cut, with this file system; see `with_disks`.
+    /// Gives each node a simulated disk whose power can be cut, with this type of file system. See `with_disks`.
     pub disks: Option<[FileSystem; 3]>,
-    /// Folder of `holdfast` and `vip-agent`. None: where this program itself lies.
+    /// The directory that contains `holdfast` and `vip-agent`. `None` means the directory of this executable.
     pub binaries: Option<PathBuf>,
     /// How long `up` waits for an active node.
     pub wait: Duration,
@@ -62,7 +64,7 @@ impl LabOptions {
         self
     }
 
-    /// The nodes' stores lie on disks of their own (see `disk`).
+    /// Puts each node's store on its own simulated disk (see the module `disk`).
     pub fn with_disks(mut self, kinds: [FileSystem; 3]) -> Self {
         self.disks = Some(kinds);
         self.set("store.path", "{dir}/disk/store")
@@ -74,7 +76,7 @@ impl LabOptions {
     }
 }
 
-/// Lays one table over another; tables inside are merged, everything else is replaced.
+/// Merges `over` into `under`. Nested tables are merged recursively, and all other values are replaced.
 pub fn merge(under: &mut toml::Table, over: &toml::Table) {
     for (key, value) in over {
         match (under.get_mut(key), value) {
@@ -84,7 +86,8 @@ pub fn merge(under: &mut toml::Table, over: &toml::Table) {
     }
 }
 
-/// The folder in which `holdfast` and `vip-agent` lie: beside this program, or above it if it is a test.
+/// Returns the directory that contains `holdfast` and `vip-agent`. Unless `asked` names one, it is the directory of
+/// this executable, or its parent for a test binary in `deps`.
 pub fn find_binaries(asked: Option<&Path>) -> Result<PathBuf> {
     let dir = match asked {
         Some(dir) => dir.to_owned(),

@@ -1,7 +1,7 @@
 //! A router that maps a public address one-to-one to the VIP, and a network for phones behind it.
 //!
-//! The phones have a route to the public address only. Like a real router, this one learns of a failover through ARP and
-//! nothing else. All addresses exist only inside the lab's namespaces.
+//! The phones have a route to the public address only. Like a real router, this one learns of a failover through ARP
+//! and nothing else. All addresses exist only inside the lab's namespaces.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -46,7 +46,8 @@ pub fn add(id: &LabId) -> Result<Netns> {
     Ok(Netns::named(phones))
 }
 
-/// The translation is stateless, so it never changes a port and never looks into SIP messages.
+/// Sets up NAT between the public address and the VIP. The translation is stateless, so it never changes a port and
+/// never looks into SIP messages.
 fn translate(router: &Netns, vip: Ipv4Addr) -> Result<()> {
     router.run(|| fs::write("/proc/sys/net/ipv4/ip_forward", "1").context("enabling forwarding on the router"))?;
     let rules = format!(

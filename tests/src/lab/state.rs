@@ -1,5 +1,5 @@
-//! What a lab writes down about itself, in `DIR/lab.json`: before it makes anything, so that a lab that died halfway
-//! can still be taken down.
+//! The lab's state file, `DIR/lab.json`. It is written before anything else is created, so that a half-created lab can
+//! still be taken down.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -22,16 +22,16 @@ pub struct State {
     pub id: LabId,
     pub dir: PathBuf,
     pub phase: Phase,
-    /// The lab made DIR itself, and removes it.
+    /// True if the lab created its directory, and therefore removes it when it is taken down.
     pub made_dir: bool,
-    /// Folder of `holdfast` and `vip-agent`.
+    /// The directory that contains `holdfast` and `vip-agent`.
     pub binaries: PathBuf,
     pub agent: bool,
-    /// Given to the daemons.
+    /// Environment variables for the daemons.
     pub environment: Vec<(String, String)>,
-    /// A process in whose lifetime this lab lies (a test); None: it stays until `down`.
+    /// The process, usually a test, that the lab should not outlive. With `None`, the lab runs until `down`.
     pub owner: Option<ProcessId>,
-    /// As given to `cut`, in order.
+    /// The current network cuts, in the order in which they were made.
     pub cuts: Vec<String>,
     pub daemons: Vec<Daemon>,
 }
@@ -39,10 +39,10 @@ pub struct State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {
-    /// Being made, or died while it was.
+    /// The lab is being created, or the process that was creating it died.
     Making,
     Up,
-    /// Taken down with its files kept.
+    /// The lab was taken down, and its files were kept.
     Kept,
 }
 
@@ -70,7 +70,7 @@ impl State {
         }
     }
 
-    /// None if there is no lab at `dir`.
+    /// Reads the state file. Returns `None` if there is no lab at `dir`.
     pub fn load(dir: &Path) -> Result<Option<Self>> {
         let file = dir.join(FILE);
         let text = match fs::read_to_string(&file) {
@@ -97,7 +97,7 @@ impl State {
         Ok(Some(state))
     }
 
-    /// Replaces the file in one step: a crash leaves the old or the new notes.
+    /// Replaces the state file atomically, so a crash leaves either the old or the new state.
     pub fn save(&self) -> Result<()> {
         let write = || -> io::Result<()> {
             let (file, fresh) = (self.dir.join(FILE), self.dir.join("lab.json.new"));
@@ -109,7 +109,7 @@ impl State {
         write().with_context(|| format!("writing the lab's state in {}", self.dir.display()))
     }
 
-    /// Changes the notes while nobody else does.
+    /// Loads, changes and saves the state under an exclusive lock.
     pub fn update(dir: &Path, change: impl FnOnce(&mut Self)) -> Result<Self> {
         let _lock = lock(dir)?;
         let mut state = Self::load(dir)?.with_context(|| no_lab(dir))?;
@@ -119,7 +119,7 @@ impl State {
     }
 }
 
-/// Held while the notes are changed, for an instant only.
+/// Takes the lock that protects changes to the state file. It is held only briefly, until the returned file is dropped.
 fn lock(dir: &Path) -> Result<File> {
     let path = dir.join(LOCK);
     let file = File::create(&path).with_context(|| format!("opening {}", path.display()))?;

@@ -1,4 +1,4 @@
-//! Taking a lab down: all that it made, nothing else, however it ended.
+//! Takes a lab down. This removes everything that the lab created and nothing else, whatever state the lab was left in.
 
 use std::fs;
 use std::io;
@@ -18,20 +18,21 @@ use super::{mounts, net};
 use crate::clock::{Deadline, pause};
 use crate::process::collect;
 
-/// What a lab makes in its folder.
+/// The directories that a lab creates inside its own directory.
 pub const OWN_FOLDERS: [&str; 4] = ["n1", "n2", "n3", "conf"];
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// Removes processes, mounts, namespaces and files, in that order: each holds the next. With `keep` the files stay.
-/// Works from the folder's path alone if the lab's notes are gone. Files are removed only where notes, or the network
-/// of that name, show that a lab made them.
+/// Removes processes, mounts, namespaces and files, in that order, because each keeps the next in use. With `keep`, the
+/// files remain. If the state file is gone, the directory's path is enough to find the rest. Files are removed only if
+/// the state file or the lab's network namespaces show that a lab created them.
 pub fn take_down(dir: &Path, keep: bool) -> Result<()> {
-    // A signal may come while its owner is at it: two at once each undo what the other needs.
+    // The signal handler may call this while the lab's owner is already in it. Two concurrent calls would each remove
+    // things that the other needs.
     static ONE: Mutex<()> = Mutex::new(());
     let _one = ONE.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = match dir.canonicalize() {
         Ok(dir) => dir,
-        // The folder was removed by hand; what the lab made elsewhere may still be there.
+        // The directory was removed manually. The lab's namespaces and processes may still exist.
         Err(_) => std::path::absolute(dir).context("resolving the lab's directory")?,
     };
     let (id, state) = (LabId::of(&dir), State::load(&dir));
@@ -46,8 +47,8 @@ pub fn take_down(dir: &Path, keep: bool) -> Result<()> {
         bail!("there is no lab at {}", dir.display());
     }
     let cgroups = Cgroups::of(&dir);
-    // The daemons first, all at once: nobody takes over from a node that is being taken down, and no process waits for
-    // a mount any more.
+    // Kill all daemons first, so that no node takes over from one that is being taken down, and no process keeps
+    // waiting for a mount.
     for daemon in state.iter().flatten().flat_map(|state| &state.daemons) {
         daemon.id.signal(Signal::KILL)?;
         collect(daemon.id.pid);
@@ -56,17 +57,17 @@ pub fn take_down(dir: &Path, keep: bool) -> Result<()> {
     for namespace in &namespaces {
         namespace.kill_all(LIMIT, || mounts::abort_below(&dir))?;
     }
-    // A daemon that was without notes may have mounted meanwhile.
+    // A daemon that is missing from the state file may have mounted in the meantime.
     mounts::remove_below(&dir, LIMIT)?;
     net::remove(&id).context("removing the lab's network")?;
     cgroups.remove();
-    // Without notes there is nothing that says that DIR itself is the lab's: it stays.
+    // Without a state file, nothing shows that the lab created the directory itself, so the directory is not removed.
     let state = state?.unwrap_or_else(|| State::new(&dir, PathBuf::new()));
     remove_files(&dir, state, keep)
 }
 
 fn remove_files(dir: &Path, mut state: State, keep: bool) -> Result<()> {
-    // Of a node whose place another has taken.
+    // `NODE.old` is the directory of a node that was replaced by a new one.
     let replaced = NODES.map(|node| format!("{node}.old"));
     for node in NODES.into_iter().chain(replaced.iter().map(String::as_str)) {
         mounts::open_mount_point(&NodeFiles::of(dir, node).mount())?;
@@ -77,7 +78,7 @@ fn remove_files(dir: &Path, mut state: State, keep: bool) -> Result<()> {
         state.cuts.clear();
         return state.save();
     }
-    // `holdfast init` makes its folder under another name first, and may have been killed meanwhile.
+    // `holdfast init` first creates its directory under a temporary name, and may have been killed before the rename.
     let entries = fs::read_dir(dir)
         .into_iter()
         .flatten()
@@ -95,19 +96,20 @@ fn remove_files(dir: &Path, mut state: State, keep: bool) -> Result<()> {
         let folder = folder.as_str();
         remove_folder(&dir.join(folder)).with_context(|| format!("removing {}", dir.join(folder).display()))?;
     }
-    // The notes go last: until then `down` can be repeated.
+    // The state file is removed last, so that `down` can be repeated until then.
     for file in [LOCK, "lab.json.new", FILE] {
         ignore_missing(fs::remove_file(dir.join(file)))
             .with_context(|| format!("removing {}", dir.join(file).display()))?;
     }
     if state.made_dir {
-        // Someone may have put files of their own there; then the folder stays with them.
+        // If somebody else has put files into the directory, this fails and the directory remains.
         drop(fs::remove_dir(dir));
     }
     Ok(())
 }
 
-/// Again, if something came into it meanwhile: a lab that was taken down in the midst of a power cut stayed for that.
+/// Removes a directory tree, and retries if files are created in it meanwhile. That can happen when a lab is taken down
+/// in the middle of a simulated power cut.
 fn remove_folder(folder: &Path) -> io::Result<()> {
     let deadline = Deadline::after(LIMIT);
     loop {
