@@ -1,5 +1,5 @@
-//! A client outside, reaching PostgreSQL through the VIP: commits numbered transactions one by one and notes each
-//! acknowledgement with its time.
+//! An external client that reaches PostgreSQL through the VIP. It commits numbered transactions one at a time and
+//! records the time of each acknowledgement.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -16,27 +16,27 @@ use super::postgresql::{PORT, programs};
 use crate::clock::{now, pause};
 use crate::lab::netns::Netns;
 
-/// One commit at a time, so many a second at most.
+/// The minimum time between the starts of two commits.
 const COMMIT_EVERY: Duration = Duration::from_millis(10);
-/// A commit that takes longer counts as unanswered: the client gives the connection up.
+/// A commit that takes longer than this counts as unanswered, and the client closes the connection.
 const COMMIT_LIMIT: Duration = Duration::from_secs(3);
 const RECONNECT_EVERY: Duration = Duration::from_millis(30);
 
-/// A transaction that the server has said is committed.
+/// A transaction that the server has acknowledged as committed.
 #[derive(Debug, Clone, Copy)]
 pub struct Ack {
     pub number: u64,
     pub at: Instant,
 }
 
-/// The client, at work until it is stopped.
+/// The client. Its thread commits transactions until it is stopped.
 pub struct Client {
     acks: Arc<Mutex<Vec<Ack>>>,
     stop: Arc<AtomicBool>,
     thread: JoinHandle<()>,
 }
 
-/// Where to reach the server and from where.
+/// The client's network namespace, and the VIP at which it reaches the server.
 #[derive(Debug, Clone)]
 pub struct Place {
     pub netns: Netns,
@@ -48,7 +48,7 @@ impl Client {
         Self::numbered(place, 0)
     }
 
-    /// Several at once need numbers of their own: this one's begin after `before`.
+    /// Starts a client whose transaction numbers begin after `before`. Concurrent clients need separate ranges.
     pub fn numbered(place: Place, before: u64) -> Self {
         let (acks, stop) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(false)));
         let (into, until) = (Arc::clone(&acks), Arc::clone(&stop));
@@ -68,7 +68,7 @@ impl Client {
         self.acks.lock().unwrap_or_else(PoisonError::into_inner).last().copied()
     }
 
-    /// All acknowledgements, in order.
+    /// Stops the client and returns all acknowledgements, in order.
     pub fn stop(self) -> Vec<Ack> {
         self.stop.store(true, Ordering::Relaxed);
         drop(self.thread.join());
@@ -78,7 +78,7 @@ impl Client {
 
 fn work(place: &Place, before: u64, acks: &Mutex<Vec<Ack>>, stop: &AtomicBool) -> Result<()> {
     place.netns.enter_thread()?;
-    // A number is used once: one whose outcome is unknown is not tried again.
+    // Each number is used only once. A transaction with an unknown outcome is not retried.
     let mut number = before;
     let mut session = None;
     while !stop.load(Ordering::Relaxed) {
@@ -105,7 +105,7 @@ fn work(place: &Place, before: u64, acks: &Mutex<Vec<Ack>>, stop: &AtomicBool) -
     Ok(())
 }
 
-/// A look of our own first: the client library would wait two seconds for an address that isn't there yet.
+/// Probes the server with a short TCP connect. `psql` would wait two seconds for a VIP that no node holds yet.
 fn reachable(place: &Place) -> bool {
     TcpStream::connect_timeout(&SocketAddr::new(place.vip.into(), PORT), Duration::from_millis(250)).is_ok()
 }
@@ -139,7 +139,7 @@ impl Session {
         Ok(Self { child, input, lines })
     }
 
-    /// Returns when the server has said that it is committed. psql ends at the first error, before it echoes.
+    /// Returns once the server has acknowledged the commit. After an error, psql exits without running the echo.
     fn commit(&mut self, number: u64) -> Result<()> {
         writeln!(
             self.input,
@@ -156,13 +156,14 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        // It may be waiting for a server that is gone.
+        // psql is killed, since it may be waiting for a server that is gone.
         drop(self.child.kill());
         drop(self.child.wait());
     }
 }
 
-/// A `psql` in the client's network, without its start-up file, printing bare values.
+/// Returns a `psql` command for the client's network namespace. It reads no start-up file and prints unformatted
+/// values.
 pub fn psql(place: &Place) -> Result<Command> {
     let mut command = Command::new(programs()?.join("psql"));
     let connection = format!(

@@ -1,4 +1,5 @@
-//! Compares how fast a failover starts the call manager of 17 containers with bare Engine API calls on the same node.
+//! Measures how fast the agent starts the call manager, one of a PBX's 17 containers, after a switchover. The baseline
+//! starts it with direct Docker Engine API calls on the same node.
 
 use std::fs;
 use std::net::TcpStream;
@@ -16,7 +17,8 @@ const LIMIT: Duration = Duration::from_secs(120);
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 const SERVICES: usize = 17;
 
-/// Returns the times from the mount to the call manager, and those of the bare calls.
+/// Returns two lists of times until the call manager answers: from the mount when the agent starts the containers, and
+/// from the first call when they are started directly through the Engine API.
 pub(super) fn measure(lab: &Lab, runs: u32, progress: &dyn Fn(&str)) -> Result<(Vec<Duration>, Vec<Duration>)> {
     let engines = containers::install(lab, containers::PORTSIP_FILE, &containers::portsip_unit())?;
     let mut samples = Vec::new();
@@ -24,7 +26,8 @@ pub(super) fn measure(lab: &Lab, runs: u32, progress: &dyn Fn(&str)) -> Result<(
         let old = wait_settled(lab, &engines)?;
         let (node, engine) = (&lab.nodes()[(old + 1) % 3], &engines[(old + 1) % 3]);
         let holdfast = |arguments: &[&str]| run_ok(node.command("holdfast")?.args(arguments), LIMIT).map(drop);
-        // A switchover keeps the old node from killing its containers on the same cores during the measurement.
+        // A switchover is used because, after a failover, the old node would kill its containers on the same cores
+        // during the measurement.
         let agent = thread::scope(|scope| {
             let command = scope.spawn(|| holdfast(&["switchover", "--no-wait", node.name()]));
             let mounted = first(|| Ok(fs::metadata(node.mnt().join("pbx")).is_ok()))?;
@@ -46,7 +49,7 @@ pub(super) fn measure(lab: &Lab, runs: u32, progress: &dyn Fn(&str)) -> Result<(
     Ok(samples.into_iter().unzip())
 }
 
-/// Waits until all services run and both standbys are prepared, and returns the position of the active node.
+/// Waits until all services run and both standbys have created their containers. Returns the active node's index.
 fn wait_settled(lab: &Lab, engines: &[Engine]) -> Result<usize> {
     wait_for("all containers", LIMIT, || {
         pause(Duration::from_secs(1));

@@ -1,6 +1,6 @@
-//! A carrier's evening, the load that matters most: a thousand calls recorded at once, PostgreSQL with four clients, NATS
-//! JetStream and a log, all on one mount, and the active node crashes in the middle. What counts is that nobody waits for
-//! the disk, and the demo's reckoning.
+//! Simulates a carrier's busy evening, the most important load. A thousand call recordings, PostgreSQL with four
+//! clients, NATS JetStream and a log file all use one mount, and the active node crashes halfway through. The run
+//! measures how long writes wait, and verifies all acknowledged data.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
@@ -20,10 +20,10 @@ use super::verify::{self, Finding};
 use crate::clock::{Deadline, now, pause};
 use crate::lab::{Lab, LabOptions, Node, usage};
 
-/// The crashed node comes back to what it missed of this load, not to a whole copy.
+/// The log is large enough for the crashed node to catch up from it under this load, without a resync.
 const LOG_MIB: u64 = 1024;
 const CLIENTS: u64 = 4;
-/// None of them commits so often.
+/// The size of each client's range of transaction numbers. No client commits that many.
 const NUMBERS_EACH: u64 = 1 << 40;
 const MESSAGE_EVERY: Duration = Duration::from_millis(10);
 const TARGET: &str = "The target for p99 with 1,000 calls is a fifth of af2807b's, or a twentieth with write-behind.";
@@ -42,8 +42,8 @@ pub struct Options {
     binaries: Option<PathBuf>,
 }
 
-/// Runs it in `dir`; true if nothing that was acknowledged is missing. Once `interrupted` is set, someone else takes the
-/// lab down.
+/// Runs the load on a lab in `dir`. Returns true if no acknowledged data is missing. Once `interrupted` is set, the
+/// signal handler takes the lab down.
 pub fn run(dir: &Path, length: Duration, calls: u32, interrupted: &AtomicBool) -> Result<bool> {
     run_with(dir, length, calls, &Options::default(), interrupted)
 }
@@ -162,7 +162,7 @@ fn measure(lab: &Lab, work: impl FnOnce()) -> Result<String> {
     Ok(format!("{out}Without faults, {}.", waits(micros)))
 }
 
-/// How long the recorder waited for its writes.
+/// Summarizes the latencies of the recorder's writes, which are given in microseconds.
 fn waits(mut micros: Vec<u32>) -> String {
     micros.sort_unstable();
     let longest = |of: usize| {

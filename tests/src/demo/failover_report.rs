@@ -1,5 +1,5 @@
-//! Measures the failover table of docs/benchmarks.md. A lab without units gives the time until a node holds the VIP and
-//! has accepted a synced write. A lab with the Kamailio profile gives the silence in real calls.
+//! Measures the failover table of docs/benchmarks.md. A lab without units measures the time until a node holds the VIP
+//! and has accepted a synced write. A lab with the Kamailio profile measures the silence in real calls.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -26,9 +26,10 @@ use crate::process::{ProcessId, wait_child};
 
 const OUTAGE: Duration = Duration::from_millis(1300);
 const LOOK_EVERY: Duration = Duration::from_millis(2);
-/// The undisturbed time before a fault. A random part is added, so that faults do not fall in step with the heartbeats.
+/// The undisturbed time before a fault. A random time is added, so that faults are not aligned with the heartbeats.
 const STEADY: Duration = Duration::from_secs(1);
-/// A hang counts only after the grace period that the profile gives a new rtpengine.
+/// The profile ignores failed health checks of a new rtpengine for a grace period, so a hang is injected only after
+/// this time.
 const MEDIA_SERVER_GRACE: Duration = Duration::from_millis(10_500);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -44,7 +45,8 @@ pub enum Row {
 }
 
 impl Row {
-    /// Returns the name, and the targets in seconds for the VIP with a write and for the silence.
+    /// Returns the row's name and two targets in seconds: for the time until a node holds the VIP and accepts a synced
+    /// write, and for the silence in calls.
     fn describe(self) -> (&'static str, Option<f64>, f64) {
         match self {
             Self::Cut => ("Link cut", Some(1.25), 1.6),
@@ -172,7 +174,7 @@ impl Report {
                 pause(STEADY);
                 ensure!(media_server.alive(), "{name}: the PBX was killed");
             } else {
-                // Until then, audio may still come from the old process.
+                // Until the old process is out of service, audio may still come from it.
                 wait_for("the old media server to be out of service", FAILOVER_LIMIT, || {
                     Ok((row == Row::Cut || !media_server.alive()).then_some(()))
                 })?;
@@ -213,7 +215,7 @@ fn media_server(node: &Node) -> Result<ProcessId> {
 struct Fault {
     row: Row,
     began: Instant,
-    /// The beginning of the fault, or the end of an outage.
+    /// The time from which the recovery is measured: the beginning of the fault, or the end of an outage.
     counts_from: Instant,
     switchover: Option<Child>,
 }
@@ -264,7 +266,7 @@ impl Fault {
     }
 }
 
-/// Returns when the first of these nodes held the VIP and had completed a synced write.
+/// Returns the earliest time at which one of these nodes held the VIP and had completed a synced write.
 fn first_service(lab: &Lab, candidates: &[&Node]) -> Result<Instant> {
     let (deadline, is_served, vip) = (Deadline::after(FAILOVER_LIMIT), AtomicBool::new(false), lab.vip());
     let write = |node: &Node| {
@@ -328,14 +330,14 @@ fn stack_table(agent: f64, bare: f64) -> String {
     )
 }
 
-/// Returns seconds. There must be a sample.
+/// Returns the median in seconds. `samples` must not be empty.
 fn median(samples: &[Duration]) -> f64 {
     let mut sorted = samples.to_vec();
     sorted.sort();
     (sorted[(sorted.len() - 1) / 2] + sorted[sorted.len() / 2]).as_secs_f64() / 2.0
 }
 
-/// Returns the median, the worst and the target. The target applies to the median.
+/// Returns the table cells for the median, the worst sample and the target. The target applies to the median.
 fn cells(samples: Option<&Vec<Duration>>, target: Option<f64>) -> String {
     let samples = samples.map_or(&[][..], Vec::as_slice);
     let (Some(worst), Some(target)) = (samples.iter().max().map(Duration::as_secs_f64), target) else {

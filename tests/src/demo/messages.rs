@@ -1,4 +1,5 @@
-//! Numbered messages in a JetStream stream whose server keeps them on the mount: who publishes them, and what is there.
+//! Publishes numbered messages to a NATS JetStream stream that is stored on the mount, and verifies the stored
+//! messages.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use crate::clock::{Deadline, pause, wait_for};
 const RECONNECT_EVERY: Duration = Duration::from_millis(50);
 const START_LIMIT: Duration = Duration::from_secs(60);
 
-/// As in a PBX: a program that keeps its data on the mount and runs where the address is.
+/// The unit for the NATS server. Like a PBX service, it keeps its data on the mount and runs on the node with the VIP.
 pub const UNIT: &str = r#"
 [[unit]]
 name = "nats"
@@ -27,7 +28,7 @@ status = ["/bin/sh", "-c", "kill -0 $(cat {dir}/nats.pid)"]
 const STREAM: &str =
     r#"{"name":"numbers","subjects":["numbers"],"storage":"file","allow_direct":true,"duplicate_window":120000000000}"#;
 
-/// Publishes one by one; a message whose outcome isn't known is sent again under the same id.
+/// Publishes messages one at a time. A message with an unknown outcome is sent again with the same id.
 pub struct Publisher {
     acknowledged: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
@@ -35,7 +36,7 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    /// At most one message `every` so long.
+    /// Starts publishing. `every` is the minimum time between two messages.
     pub fn start(place: Place, every: Duration) -> Self {
         let (acknowledged, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
         let (count, until) = (Arc::clone(&acknowledged), Arc::clone(&stop));
@@ -66,12 +67,12 @@ impl Publisher {
         }
     }
 
-    /// All up to this number are acknowledged.
+    /// Returns the number up to which all messages have been acknowledged.
     pub fn count(&self) -> u64 {
         self.acknowledged.load(Ordering::SeqCst)
     }
 
-    /// Likewise, after the last request has ended.
+    /// Stops publishing, waits for the last request to end and returns the final `count`.
     pub fn stop(self) -> Result<u64> {
         self.stop.store(true, Ordering::SeqCst);
         match self.thread.join() {
@@ -81,7 +82,8 @@ impl Publisher {
     }
 }
 
-/// In the client's network, on a thread of its own, since a namespace is a thread's.
+/// Runs `work` with a NATS connection from the client's network namespace. It uses a new thread, because entering a
+/// namespace affects the calling thread.
 fn ask<T: Send>(place: &Place, work: impl FnOnce(&mut Nats) -> Result<T> + Send) -> Result<T> {
     thread::scope(|scope| {
         let asked = scope.spawn(|| {
@@ -102,7 +104,7 @@ pub fn make_stream(place: &Place) -> Result<()> {
     })
 }
 
-/// How often each number is in the stream.
+/// Returns how many times each message number occurs in the stream.
 fn stored(client: &mut Nats) -> Result<BTreeMap<u64, u64>> {
     let state = client.request("$JS.API.STREAM.INFO.numbers", None, "")?;
     let state: serde_json::Value = serde_json::from_str(&state.payload)?;
@@ -121,7 +123,8 @@ fn stored(client: &mut Nats) -> Result<BTreeMap<u64, u64>> {
     Ok(numbers)
 }
 
-/// Each acknowledged message must be there once, and no other but the one that was under way at the end.
+/// Checks that each acknowledged message is stored exactly once. The only other message allowed is the one that was in
+/// flight at the end.
 pub fn verify(place: &Place, acknowledged: u64) -> Result<String> {
     ensure!(acknowledged > 0, "no message was ever acknowledged");
     let numbers = ask(place, stored)?;

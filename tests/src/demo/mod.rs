@@ -1,5 +1,5 @@
-//! The demonstrations. Each puts a load on a real cluster, causes faults, and verifies all acknowledged data. `calls` runs
-//! a real PBX; `run`, `soak` and `evening` run a stand-in made of PostgreSQL, synthetic recordings and a log.
+//! The demonstrations. Each puts a load on a real cluster, causes faults, and verifies all acknowledged data. `calls`
+//! runs a real PBX. `run`, `soak` and `evening` imitate a PBX with PostgreSQL, synthetic recordings and a log file.
 
 pub mod calls;
 pub mod client;

@@ -1,4 +1,4 @@
-//! A client of NATS JetStream, as far as it is needed here: the protocol is lines of text.
+//! A minimal client for NATS JetStream, whose protocol consists of lines of text.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -11,7 +11,7 @@ const LIMIT: Duration = Duration::from_secs(3);
 
 pub struct Nats {
     stream: BufReader<TcpStream>,
-    /// Where this connection's answers go, and no other's.
+    /// The subject on which replies arrive. It is unique to this connection.
     inbox: String,
 }
 
@@ -21,7 +21,7 @@ pub struct Message {
 }
 
 impl Nats {
-    /// From the network namespace of the calling thread.
+    /// Connects to the server from the network namespace of the calling thread.
     pub fn connect(server: Ipv4Addr) -> Result<Self> {
         let stream = TcpStream::connect_timeout(&SocketAddr::new(server.into(), PORT), LIMIT)?;
         stream.set_read_timeout(Some(LIMIT))?;

@@ -1,7 +1,7 @@
-//! What the demo writes: every byte follows from the file's name and the byte's place, so that whatever is found later
-//! can be judged without having kept a copy.
+//! The data that the demo writes. Every byte is derived from the file's name and the byte's offset, so a file can be
+//! verified later without keeping a copy.
 
-/// Header of a 16-bit mono WAV of 8 kHz whose sizes aren't known yet, as a recorder leaves it in mid-call.
+/// The header of a 16-bit mono WAV file at 8 kHz whose sizes are not known yet, as a recorder leaves it during a call.
 const WAV_HEADER: [u8; 44] =
     *b"RIFF\xff\xff\xff\xffWAVEfmt \x10\0\0\0\x01\0\x01\0\x40\x1f\0\0\x80\x3e\0\0\x02\0\x10\0data\xff\xff\xff\xff";
 
@@ -12,7 +12,7 @@ pub struct Pattern {
 }
 
 impl Pattern {
-    /// Of the file with this name: a `.wav` begins with a header.
+    /// Returns the pattern for the file with this name. A `.wav` file begins with a WAV header.
     pub fn of(name: &str) -> Self {
         let hash = blake3::hash(name.as_bytes());
         let seed = hash
@@ -26,7 +26,7 @@ impl Pattern {
         }
     }
 
-    /// The bytes that belong at `offset`.
+    /// Returns the `len` bytes that are expected at `offset`.
     pub fn bytes(&self, offset: u64, len: usize) -> Vec<u8> {
         let skipped = (offset % 8) as usize;
         let mut bytes = Vec::with_capacity(skipped + len + 8);
@@ -44,7 +44,7 @@ impl Pattern {
         bytes
     }
 
-    /// Where `found` differs from what belongs at `offset`.
+    /// Compares `found` with the bytes expected at `offset`, and returns the file offset of the first difference.
     pub fn first_difference(&self, offset: u64, found: &[u8]) -> Option<u64> {
         let right = self.bytes(offset, found.len());
         if right == found {
@@ -55,7 +55,7 @@ impl Pattern {
     }
 }
 
-/// splitmix64: a different word at each place, none of them zero for long.
+/// The splitmix64 mixing function. Each input gives a different word, so the pattern has no long runs of zeros.
 fn mix(word: u64) -> u64 {
     let word = word.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

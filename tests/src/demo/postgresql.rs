@@ -1,4 +1,4 @@
-//! PostgreSQL as a unit of the PBX: its data directory on the mount, run as user postgres.
+//! Runs PostgreSQL as a PBX unit, as the user postgres and with its data directory on the mount.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -14,10 +14,10 @@ use crate::process::run_ok;
 
 pub const PORT: u16 = 5432;
 const INITDB_LIMIT: Duration = Duration::from_secs(90);
-/// As the first words of a command: PostgreSQL refuses to run as root.
+/// A command prefix that switches to the user postgres. PostgreSQL refuses to run as root.
 pub const AS_POSTGRES: [&str; 4] = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"];
 
-/// Folder of the newest PostgreSQL's programs, as Debian installs them.
+/// Returns the directory in which Debian installs the programs of the newest PostgreSQL version on this machine.
 pub fn programs() -> Result<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let newest = versions
@@ -34,20 +34,21 @@ pub fn programs() -> Result<PathBuf> {
         .context("the demo needs PostgreSQL: install the package `postgresql`")
 }
 
-/// The start command of the unit: makes the database at its first start ever, then becomes the server.
+/// The unit's start command. It creates the database if there is none, and then replaces this process with the server.
 pub fn serve(data: &Path) -> Result<()> {
     let bin = programs()?;
     if !data.exists() {
         make(&bin, data).context("creating the database")?;
     }
-    // vip-agent starts this unit on one node only, the one that holds the lease: a pid in there is of another node
-    // (which in this lab shares the process ids of the machine, as real servers and containers don't).
+    // vip-agent starts this unit only on the node that holds the lease, so an existing pid file is stale. The lab's
+    // nodes share the host's process ids, unlike real servers and containers, so that id may belong to a live process
+    // of another node.
     if let Err(error) = fs::remove_file(data.join("postmaster.pid"))
         && error.kind() != std::io::ErrorKind::NotFound
     {
         return Err(error).context("removing the former postmaster.pid");
     }
-    // Shared memory of its own: it goes with the server, however that ends.
+    // The server gets its own IPC namespace, so that its shared memory is freed however it exits.
     let mut command = Command::new("unshare");
     command
         .args(["--ipc", "--"])
@@ -78,7 +79,7 @@ fn make(bin: &Path, data: &Path) -> Result<()> {
     if fresh.exists() {
         fs::remove_dir_all(&fresh).context("removing an incomplete database")?;
     }
-    // The directory above has the class of databases, which what is made in it inherits.
+    // The parent directory has the class `database`, which everything created in it inherits.
     fs::create_dir_all(data.parent().context("the database has no parent directory")?)?;
     fs::create_dir(&fresh)?;
     let (user, group) = postgres_ids()?;
@@ -96,7 +97,7 @@ fn make(bin: &Path, data: &Path) -> Result<()> {
     let mut access = OpenOptions::new().append(true).open(fresh.join("pg_hba.conf"))?;
     writeln!(access, "host all all 10.77.0.0/16 trust")?;
     access.sync_all()?;
-    // A name leads to the database only when it is whole.
+    // The database gets its final name only when it is complete.
     fs::rename(&fresh, data).context("renaming the database")
 }
 

@@ -1,4 +1,4 @@
-//! Gives the demo's database client a way in. The PostgreSQL of the Kamailio profile listens only on a Unix socket, so a
+//! Lets the demo's database client reach the PostgreSQL of the Kamailio profile, which listens only on a Unix socket. A
 //! unit of the demo relays TCP connections to that socket, as the user postgres.
 
 use std::io;

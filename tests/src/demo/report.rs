@@ -8,14 +8,14 @@ use super::client::Ack;
 use super::verify::Finding;
 use crate::lab::cluster_status;
 
-/// One fault and what followed.
+/// One fault and the change of the active node that followed it.
 #[derive(Debug)]
 pub struct Fault {
     pub what: String,
     pub at: Instant,
     pub from: String,
     pub to: String,
-    /// `last_failover` of the node that took over.
+    /// The `last_failover` object from the status of the node that took over.
     pub phases: Value,
 }
 
@@ -37,7 +37,8 @@ pub fn phases(view: &Value, node: &str) -> Value {
     }
 }
 
-/// The client's own measure: from the fault to the first acknowledgement after the longest silence, and that silence.
+/// Finds the client's longest gap between acknowledgements from `fault` to `until`. Returns the time from the fault to
+/// the end of that gap, and the gap's length.
 pub fn silence(acks: &[Ack], fault: Instant, until: Instant) -> Option<(Duration, Duration)> {
     let from = acks.partition_point(|ack| ack.at < fault).saturating_sub(1);
     let window = acks.get(from..)?;
@@ -49,7 +50,8 @@ pub fn silence(acks: &[Ack], fault: Instant, until: Instant) -> Option<(Duration
     ))
 }
 
-/// The table of phases. Their times count from the former active node's last sign of life, the last two columns the client's.
+/// Formats the table of failover phases. The phases are timed from the last message of the former active node. The
+/// client measures the last two columns.
 pub fn table(faults: &[Fault], acks: &[Ack]) -> String {
     let mut out = format!("{:<34}{:<10}", "fault", "from, to");
     for (title, _) in COLUMNS {
@@ -79,7 +81,7 @@ pub fn table(faults: &[Fault], acks: &[Ack]) -> String {
     out
 }
 
-/// The findings, a line each, and the verdict.
+/// Formats one line for each finding, followed by the verdict. Also returns whether all checks passed.
 pub fn verdict(findings: &[Finding], faults: &str) -> (String, bool) {
     let mut out = String::new();
     for finding in findings {

@@ -1,4 +1,4 @@
-//! The demo's course: a lab, a PBX stand-in, three faults, the reckoning.
+//! The basic demo. It starts a lab with a simulated PBX, injects three faults and verifies all acknowledged data.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,11 +17,11 @@ use crate::lab::{Lab, LabOptions};
 use crate::process::{run_ok, show};
 
 pub(super) const CALLS: u32 = 50;
-/// Load before the first fault and after each recovery.
+/// How long the load runs before the first fault and after each recovery.
 const LOAD: Duration = Duration::from_secs(8);
 pub(super) const FAILOVER_LIMIT: Duration = Duration::from_secs(40);
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(60);
-/// The first start includes making the database.
+/// The time limit for the first start, which includes creating the database.
 const FIRST_START_LIMIT: Duration = Duration::from_secs(120);
 
 pub(super) struct Demo<'a> {
@@ -30,7 +30,8 @@ pub(super) struct Demo<'a> {
     pub(super) began: Instant,
 }
 
-/// Runs it in `dir`; true if all holds. Once `interrupted` is set, someone else takes the lab down.
+/// Runs the demo on a lab in `dir`. Returns true if all checks pass. Once `interrupted` is set, the signal handler
+/// takes the lab down.
 pub fn run(dir: &Path, interrupted: &AtomicBool) -> Result<bool> {
     let began = now();
     say(
@@ -43,7 +44,7 @@ pub fn run(dir: &Path, interrupted: &AtomicBool) -> Result<bool> {
     })
 }
 
-/// A lab with a PBX stand-in of these units, for as long as the course takes.
+/// Runs `course` on a new lab whose PBX consists of `units`, and then takes the lab down.
 pub fn in_lab(
     dir: &Path,
     log_mib: u64,
@@ -66,7 +67,8 @@ pub fn in_lab(
     })
 }
 
-/// Runs `scenario` on a new lab and takes the lab down. Unless it returns true, the ends of the nodes' logs are printed.
+/// Runs `scenario` on a new lab and takes the lab down. Unless the scenario returns true, the last lines of the nodes'
+/// logs are printed.
 pub(super) fn with_lab(
     options: LabOptions,
     interrupted: &AtomicBool,
@@ -91,7 +93,7 @@ pub fn own_program() -> Result<PathBuf> {
     std::env::current_exe().context("locating this executable")
 }
 
-/// Everything that was acknowledged against everything that is there.
+/// Runs the final checks: all acknowledged data is present, the replicas are equal, and no two nodes served at once.
 pub fn reckoning(lab: &Lab, place: &Place, acks: &[Ack], seen: &sampler::Verdict) -> Result<Vec<Finding>> {
     let active = lab.wait_active(FAILOVER_LIMIT)?;
     let mut findings = vec![verify::transactions(place, acks)];
@@ -121,7 +123,7 @@ impl Demo<'_> {
         Ok(good)
     }
 
-    /// SIGKILL to everything on the active node.
+    /// Sends SIGKILL to every process on the active node, waits for the failover and restarts the node.
     pub(super) fn crash(&self, client: &Client) -> Result<Fault> {
         let from = self.lab.wait_active(FAILOVER_LIMIT)?;
         self.say(&format!("fault 1: SIGKILL to everything on the active node, {from}"));
@@ -135,7 +137,7 @@ impl Demo<'_> {
         Ok(fault)
     }
 
-    /// The active node's cable is pulled.
+    /// Disconnects the active node, waits for the failover and reconnects the node.
     fn cut(&self, client: &Client) -> Result<Fault> {
         let from = self.lab.wait_active(FAILOVER_LIMIT)?;
         self.say(&format!("fault 2: the link of the active node, {from}, is cut"));
@@ -169,7 +171,7 @@ impl Demo<'_> {
             Ok(client.last().filter(|ack| ack.at > active))
         })?;
         let to_name = to.clone();
-        // The last phase is noted a moment after the address works.
+        // The status reports the last phase a moment after the VIP begins to work.
         let view = wait_for("the phases of the failover", Duration::from_secs(10), || {
             let view = self.lab.status()?;
             Ok(Some(view).filter(|view| phases(view, &to_name)["units_ms"].as_u64().is_some_and(|ms| ms > 0)))
@@ -185,7 +187,7 @@ impl Demo<'_> {
         })
     }
 
-    /// A time of load in which commits must go on.
+    /// Lets the load run for a while, and fails if no commit is acknowledged in that time.
     fn load(&self, client: &Client) -> Result<()> {
         let before = client.acks().len();
         pause(LOAD);
@@ -209,7 +211,8 @@ impl Demo<'_> {
     }
 }
 
-/// Waits for PostgreSQL to be made on the mount and to answer through the VIP.
+/// Waits until PostgreSQL has created its database on the mount and answers through the VIP, and creates the demo's
+/// table.
 pub fn prepare_database(lab: &Lab, place: &Place) -> Result<()> {
     wait_for("PostgreSQL behind the VIP", FIRST_START_LIMIT, || {
         let mut create = psql(place)?;
@@ -223,7 +226,7 @@ pub fn say(began: Instant, what: &str) {
     println!("[{:6.1} s] {what}", began.elapsed().as_secs_f64());
 }
 
-/// What the demo needs beside what the lab needs.
+/// Checks for the programs that the demo needs in addition to those of the lab.
 pub fn preflight() -> Result<()> {
     super::postgresql::programs()?;
     for program in ["setpriv", "unshare"] {

@@ -1,8 +1,10 @@
-//! Watches all nodes every 10 ms, from beside them: which holds the address, which accepts a write, which answers a question that no kernel
-//! has the answer to. Whether two ever did at the same time is decided afterwards, from what was seen.
+//! Samples all nodes every 10 ms, from outside the daemons. It records which node holds the VIP, which accepts a write,
+//! and which answers a read that the kernel cannot serve from its cache. Afterwards, the samples show whether two nodes
+//! ever did one of these at the same time.
 //!
-//! It is a process of its own (`Watcher` starts it): whoever starts programs while it has a file open on a mount hands
-//! that file on for a moment, and hangs if the mount does. So the demo itself opens none while there is a fault.
+//! The sampler is a separate process, which `Watcher` starts. If a process starts a program while it has a file open on
+//! a mount, the child inherits that file for a moment, and the start hangs if the mount hangs. The demo process
+//! therefore opens no such file during a fault.
 
 use std::fs::OpenOptions;
 use std::io::{BufRead, BufReader, Read, Write as _};
@@ -25,20 +27,20 @@ use crate::lab::{Lab, Node};
 pub const SAMPLE_EVERY: Duration = Duration::from_millis(10);
 const FUSE_MAGIC: i64 = 0x6573_5546;
 
-/// A look that found yes began and ended then.
+/// The start and end times of a positive sample.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Seen {
     pub began: Instant,
     pub ended: Instant,
 }
 
-/// What one node was seen to do: runs of yes, each unbroken by a no.
+/// The samples of one property on one node, stored as runs of consecutive positive samples.
 #[derive(Debug, Default)]
 pub struct Track {
     runs: Vec<Vec<Seen>>,
     broken: bool,
     looks: u64,
-    /// Looks that found yes.
+    /// The number of positive samples.
     found: u64,
 }
 
@@ -55,7 +57,8 @@ impl Track {
         self.broken = !yes;
     }
 
-    /// Some look of this one that found yes lies wholly between two of the other's, which had no no in between.
+    /// Returns a positive sample of this track that lies entirely between two samples of one run of `other`, if there
+    /// is one.
     fn inside(&self, other: &Self) -> Option<Seen> {
         let spans = other
             .runs
@@ -71,7 +74,7 @@ impl Track {
     }
 }
 
-/// The two tracks show that both said yes at the same time.
+/// Returns a sample that shows that both tracks were positive at the same time, if there is one.
 pub fn overlap(one: &Track, other: &Track) -> Option<Seen> {
     one.inside(other).or_else(|| other.inside(one))
 }
@@ -80,9 +83,10 @@ struct Watched {
     name: String,
     address: Mutex<Track>,
     writes: Mutex<Track>,
-    /// A write needs another node; to answer, a node needs nothing but to believe that its lease runs.
+    /// Whether the node answers reads. A write needs a second node, but a node answers reads as long as it believes
+    /// that its lease is valid.
     answers: Mutex<Track>,
-    /// A write that landed under the mount point.
+    /// True if a write went to the local directory under the mount point instead of to the mount.
     astray: AtomicBool,
 }
 
@@ -92,18 +96,18 @@ struct Sampler {
     began: Instant,
 }
 
-/// What the sampler can say at the end.
+/// The sampler's final result.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Verdict {
     pub looks: u64,
-    /// Of them, those that found a node with the address, one that took a write, and one that answered.
+    /// The numbers of positive samples: for holding the VIP, for accepting a write and for answering a read.
     pub found: [u64; 3],
-    /// Sentences; none if no promise was seen broken.
+    /// One sentence for each violated guarantee. The list is empty if no violation was seen.
     pub violations: Vec<String>,
 }
 
 impl Sampler {
-    /// Three threads a node: one whose write hangs must not keep the others from looking.
+    /// Starts three threads for each node, so that a hung write does not stop the other sampling.
     fn start(nodes: &[Node], vip: Ipv4Addr) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let mut watched = Vec::new();
@@ -134,7 +138,7 @@ impl Sampler {
         }
     }
 
-    /// Doesn't wait for a thread whose write hangs.
+    /// Stops sampling and evaluates the samples. It does not wait for the threads, since a write may hang.
     fn finish(self) -> Verdict {
         self.stop.store(true, Ordering::Relaxed);
         let (mut looks, mut found, mut violations) = (0, [0; 3], Vec::new());
@@ -179,7 +183,7 @@ pub fn watch(dir: &Path) -> Result<()> {
         .read_to_end(&mut Vec::new())
         .context("waiting for the end of the input")?;
     let verdict = serde_json::to_string(&sampler.finish())?;
-    // Whoever asked may have been interrupted: then nobody reads it.
+    // An error is ignored: if the parent process was interrupted, nothing reads the output.
     drop(writeln!(std::io::stdout(), "{verdict}"));
     Ok(())
 }
@@ -190,7 +194,7 @@ pub struct Watcher {
 }
 
 impl Watcher {
-    /// `program` has `watch` as its command of that name.
+    /// Starts the sampler. `program` must have a subcommand `watch` that calls the function `watch`.
     pub fn start(program: &Path, dir: &Path) -> Result<Self> {
         let mut command = Command::new(program);
         command
@@ -221,7 +225,7 @@ impl Watcher {
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        // Not waited for: one of its writes may hang until the mounts are gone.
+        // The process is not waited for, since one of its writes may hang until the mounts are removed.
         drop(self.child.kill());
     }
 }
@@ -234,28 +238,28 @@ fn watch_address(watched: &Watched, stop: &AtomicBool, netns: &Netns, vip: Ipv4A
     let mut entered = None;
     while !stop.load(Ordering::Relaxed) {
         let next = Deadline::after(SAMPLE_EVERY);
-        // A node that has lost its power comes back in another one. Without one it has no address.
+        // After a power cut, a node comes back in a new network namespace. While it has none, it cannot hold the VIP.
         let there = netns.inode();
         if there.is_some() && there != entered {
             entered = netns.enter_thread().ok().and(there);
         }
         let began = now();
-        // The second look excludes an address that was removed, and whose gate was retired, after the first.
+        // The address is checked twice, in case both the address and its gate were removed after the first check.
         let held = there.is_some() && there == entered && has_address(vip) && !is_silenced(vip) && has_address(vip);
         lock(&watched.address).note(began, held);
         pause(next.left());
     }
 }
 
-/// Whether the gate in the calling thread's network drops the packets of the address. A node whose agent hangs lists the
-/// address for a moment after its lease.
+/// Returns whether the gate (the agent's packet filter) in the calling thread's network namespace drops the VIP's
+/// packets. A node whose agent hangs still lists the VIP for a moment after its lease has expired.
 fn is_silenced(vip: Ipv4Addr) -> bool {
     // SAFETY: the name is a C string.
     let interface = unsafe { libc::if_nametoindex(c"eth0".as_ptr()) };
     vip_agent::gate::silences(interface, vip.into()).unwrap_or(false)
 }
 
-/// Whether the calling thread's network has that address.
+/// Returns whether an interface in the calling thread's network namespace has this address.
 pub(super) fn has_address(wanted: Ipv4Addr) -> bool {
     let mut list: *mut libc::ifaddrs = std::ptr::null_mut();
     // SAFETY: getifaddrs fills in the pointer or fails; the list is freed once, below.
@@ -266,9 +270,9 @@ pub(super) fn has_address(wanted: Ipv4Addr) -> bool {
     while !at.is_null() {
         // SAFETY: `at` is an entry of the list that getifaddrs made and that isn't freed yet.
         let entry = unsafe { &*at };
-        // SAFETY: an address that isn't null begins with its family.
+        // SAFETY: a non-null address points to a structure that begins with its family.
         if !entry.ifa_addr.is_null() && i32::from(unsafe { (*entry.ifa_addr).sa_family }) == libc::AF_INET {
-            // SAFETY: of this family it is a sockaddr_in; it may lie unaligned.
+            // SAFETY: an AF_INET address is a sockaddr_in, and `read_unaligned` allows any alignment.
             let address = unsafe { entry.ifa_addr.cast::<libc::sockaddr_in>().read_unaligned() };
             found |= Ipv4Addr::from(u32::from_be(address.sin_addr.s_addr)) == wanted;
         }
@@ -302,14 +306,15 @@ fn watch_answers(watched: &Watched, stop: &AtomicBool, root: &Path) {
     while !stop.load(Ordering::Relaxed) {
         let next = Deadline::after(SAMPLE_EVERY);
         let (began, mut class) = (now(), [0; 64]);
-        // The kernel keeps no such attribute, and what isn't the active node's mount has none.
+        // The kernel does not cache this extended attribute, and only the active node's mount has it.
         let answered = rustix::fs::getxattr(root, "holdfast.class", &mut class).is_ok();
         lock(&watched.answers).note(began, answered);
         pause(next.left());
     }
 }
 
-/// Opens anew each time: an old file handle belongs to an old role. False: written, but not into a mount.
+/// Writes to the file. It is opened each time, because a handle is only valid for one period as the active node.
+/// Returns false if the write succeeded on a file system other than a FUSE mount.
 fn try_write(path: &PathBuf, count: u64) -> Result<bool> {
     let file = OpenOptions::new()
         .create(true)
@@ -338,7 +343,7 @@ mod tests {
             began: at(*began),
             ended: at(*ended),
         };
-        // All tracks of a test count from about the same moment; their times differ by much more.
+        // Each track has its own start time. The starts differ by much less than the sample times that the tests use.
         Track {
             runs: runs.iter().map(|run| run.iter().map(seen).collect()).collect(),
             ..Track::default()

@@ -1,4 +1,4 @@
-//! How the demo's units are told to vip-agent, and the commands that it calls for them.
+//! The demo's unit definitions for vip-agent, and the commands that the agent runs for those units.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -13,19 +13,19 @@ use super::postgresql;
 use super::unit::{logger, recorder};
 use crate::process::ProcessId;
 
-/// What vip-agent calls. A start command stays in the foreground and notes its process in the pid file.
+/// The commands that vip-agent runs. A start command stays in the foreground and records its process in the pid file.
 #[derive(Debug, Subcommand)]
 pub enum Service {
-    /// PostgreSQL with its data at DATA.
+    /// Runs PostgreSQL with its data in DATA.
     Postgresql { data: PathBuf, pid_file: PathBuf },
-    /// So many calls at once, being recorded into FOLDER.
+    /// Records CALLS simultaneous synthetic calls into FOLDER.
     Recorder {
         calls: u32,
         folder: PathBuf,
         acks: PathBuf,
         pid_file: PathBuf,
     },
-    /// A log being written in FOLDER.
+    /// Writes a log file in FOLDER.
     Logger {
         folder: PathBuf,
         acks: PathBuf,
@@ -33,18 +33,19 @@ pub enum Service {
     },
     /// Relays TCP connections on ADDRESS to the PostgreSQL of the Kamailio profile.
     Relay { address: Ipv4Addr },
-    /// Asks a unit to stop; PostgreSQL by disconnecting its clients, which SIGTERM would wait for.
+    /// Asks a unit to stop. With --fast, sends SIGINT, so that PostgreSQL disconnects its clients instead of waiting
+    /// for them.
     Stop {
         pid_file: PathBuf,
         #[arg(long)]
         fast: bool,
     },
-    /// Exit code 0 while the unit runs.
+    /// Exits with code 0 if the unit is running.
     Status { pid_file: PathBuf },
 }
 
 impl Service {
-    /// Whether the answer is yes; only `Status` ever says no.
+    /// Runs the command. Only `Status` can return false, which means that the unit is not running.
     pub fn run(self) -> Result<bool> {
         match self {
             Self::Postgresql { data, pid_file } => {
@@ -76,13 +77,13 @@ impl Service {
     }
 }
 
-/// Notes the calling process in its pid file.
+/// Records the calling process in its pid file.
 pub fn note(pid_file: &Path) -> Result<()> {
     let own = ProcessId::own().context("reading /proc/self/stat")?;
     fs::write(pid_file, serde_json::to_vec(&own)?).with_context(|| format!("writing {}", pid_file.display()))
 }
 
-/// The unit does nothing more, and to vip-agent it runs.
+/// Pauses a unit with SIGSTOP. The unit does no more work, but vip-agent still considers it running.
 pub fn hold(pid_file: &Path) -> Result<()> {
     let unit = noted(pid_file)?.with_context(|| format!("{} contains no process id", pid_file.display()))?;
     unit.signal(Signal::STOP).map(drop)
@@ -98,7 +99,8 @@ fn noted(pid_file: &Path) -> Result<Option<ProcessId>> {
     }
 }
 
-/// The `[[unit]]` tables for the lab; `demo` is this program. Notes of what was acknowledged lie beside the mount.
+/// Returns the `[[unit]]` tables for the lab. `demo` is the path of this program. The units record their acknowledged
+/// writes in the node's directory, outside the mount.
 pub fn units(demo: &Path, calls: u32) -> Result<String> {
     let calls = calls.to_string();
     let recorder = [
@@ -116,13 +118,13 @@ pub fn units(demo: &Path, calls: u32) -> Result<String> {
     ])
 }
 
-/// As one text.
+/// Formats the units as TOML `[[unit]]` tables.
 pub fn tables(units: impl IntoIterator<Item = Table>) -> Result<String> {
     let all = Value::Array(units.into_iter().map(Value::Table).collect());
     Ok(toml::to_string(&Table::from_iter([("unit".to_owned(), all)]))?)
 }
 
-/// PostgreSQL, served by a program that has `Service` as its command `unit`.
+/// Returns the PostgreSQL unit. `program` must offer `Service` as its subcommand `unit`.
 pub fn database(program: &Path) -> Result<Table> {
     let pg_isready = postgresql::programs()?
         .join("pg_isready")
@@ -141,7 +143,7 @@ pub fn database(program: &Path) -> Result<Table> {
     ];
     database.insert("health_command".into(), words(probe));
     database.insert("health_every_ms".into(), Value::Integer(250));
-    // The first start makes the database.
+    // The timeout is long because the first start creates the database.
     database.insert("start_timeout_ms".into(), Value::Integer(120_000));
     database.insert("health_failures".into(), Value::Integer(8));
     if let Some(Value::Array(stop)) = database.get_mut("stop") {
@@ -150,7 +152,8 @@ pub fn database(program: &Path) -> Result<Table> {
     Ok(database)
 }
 
-/// A unit that such a program starts by these words and the path of the pid file.
+/// Returns a unit whose start command is `program` with the arguments `start` and the path of the pid file. `program`
+/// must offer `Service` as its subcommand `unit`.
 pub fn unit(program: &Path, name: &str, start: &[&str]) -> Table {
     let (program, pid_file) = (program.to_string_lossy(), format!("{{dir}}/{name}.pid"));
     let start = [&*program]

@@ -1,8 +1,8 @@
-//! The demo's load under random faults for as long as one likes: crashes, cuts, pauses and switches of nodes, links and
-//! single daemons, drawn from a seed; then the demo's reckoning of everything that was acknowledged.
+//! Runs the demo's load under random faults for a given time, and then verifies all acknowledged data. A seed
+//! determines the faults: crashes and pauses of nodes or single daemons, link cuts and switchovers.
 //!
-//! Only one node at a time loses its memory, and only when all three are up to date: then even bytes that nobody has
-//! synced must survive. Pauses and cuts lose nothing, so they come as they like, two at once included.
+//! Only one node at a time loses its unsynced data, and only when all three are up to date. Even unsynced writes must
+//! therefore survive. Pauses and cuts lose no data, so two of them may happen at once.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -21,11 +21,11 @@ use crate::clock::{now, pause, wait_for};
 use crate::faults::Faults;
 use crate::lab::{CheckVerdict, Lab, cluster_status};
 
-/// Service must be back so soon after the last fault of a round was mended.
+/// The service must be back within this time after a round's faults were undone.
 const BACK_LIMIT: Duration = Duration::from_secs(60);
 const UP_TO_DATE_LIMIT: Duration = Duration::from_secs(300);
 const CHECK_EVERY: u32 = 10;
-/// Minutes of this load: no node may fall behind the log here.
+/// The log holds minutes of this load, so that no node falls so far behind that it needs a resync.
 const LOG_MIB: u64 = 1024;
 
 struct Soak<'a> {
@@ -36,7 +36,8 @@ struct Soak<'a> {
     outages: Vec<Duration>,
 }
 
-/// Runs it in `dir`; true if all holds. Once `interrupted` is set, someone else takes the lab down.
+/// Runs the soak test on a lab in `dir`. Returns true if all checks pass. Once `interrupted` is set, the signal handler
+/// takes the lab down.
 pub fn run(dir: &Path, length: Duration, seed: u64, interrupted: &AtomicBool) -> Result<bool> {
     let began = now();
     say(
@@ -72,7 +73,7 @@ impl Soak<'_> {
         pause(Duration::from_secs(2));
         let acks = client.stop();
         let seen = watcher.finish()?;
-        // The last fault may have been a new disk.
+        // The last fault may have replaced a disk, so a resync may still be running.
         self.lab.wait_all_up_to_date(UP_TO_DATE_LIMIT)?;
         say(self.began, "verifying the data");
         let findings = reckoning(self.lab, place, &acks, &seen)?;
@@ -155,13 +156,13 @@ impl Soak<'_> {
     }
 }
 
-/// The longest silence since then.
+/// Returns the longest time without an acknowledged commit since `since`.
 fn outage(client: &Client, since: Instant) -> Duration {
     let acks = client.acks();
     let from = acks.partition_point(|ack| ack.at < since).saturating_sub(1);
     let pairs = acks[from..].windows(2);
     let silences = pairs.map(|pair| pair[1].at - pair[0].at);
-    // With nothing acknowledged before the fault, the silence began with it.
+    // If nothing was acknowledged before the fault, the first gap is counted from the fault.
     let first = acks.first().map(|ack| ack.at.saturating_duration_since(since));
     silences.chain(first).max().expect("a commit was waited for")
 }

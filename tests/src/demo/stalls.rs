@@ -1,5 +1,5 @@
-//! Checks that a slow cluster is left alone. The demo's load runs with every core saturated, while daemons and agents
-//! are stopped for 300 ms at a time. No election may follow.
+//! Checks that a slow cluster does not fail over. The demo's load runs with every core saturated, while daemons and
+//! agents are stopped for 300 ms at a time. No election may follow.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -69,7 +69,7 @@ fn verify_unchanged(lab: &Lab, (active, term): &(String, u64), stalls: u32) -> R
     ))
 }
 
-/// Runs `work` beside two spinning threads for each core.
+/// Runs `work` while two threads for each core spin in a busy loop.
 fn while_saturated<T>(work: impl FnOnce() -> T) -> T {
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -86,7 +86,7 @@ fn while_saturated<T>(work: impl FnOnce() -> T) -> T {
     })
 }
 
-/// Stops a random set of the six processes again and again, and returns how often.
+/// Repeatedly pauses a random subset of the three daemons and three agents. Returns the number of pauses.
 fn stall(lab: &Lab, until: Deadline) -> Result<u32> {
     let mut processes = Vec::new();
     for node in lab.nodes() {

@@ -1,5 +1,5 @@
-//! The recorder and the log writer, as units of the PBX: each appends to files on the mount and notes, outside of it,
-//! what a successful write has promised.
+//! The call recorder and the log writer, which run as PBX units. Each appends to files on the mount, and records every
+//! acknowledged write in a file outside the mount.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -16,29 +16,30 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use super::pattern::Pattern;
 use crate::clock::{Deadline, now, pause, unix_ms};
 
-/// 200 ms of sound.
+/// The size of 200 ms of audio, in bytes.
 const RECORDING_CHUNK: usize = 3200;
 const RECORDING_EVERY: Duration = Duration::from_millis(200);
-/// Three minutes; then the next call begins.
+/// The number of chunks in a call of three minutes. The next call then begins.
 const CALL_CHUNKS: u64 = 900;
 const LOG_CHUNK: usize = 96;
 const LOG_EVERY: Duration = Duration::from_millis(20);
 
-/// Files that grow one after the other, piece by piece.
+/// Writes a sequence of files, one at a time, by appending a chunk at regular intervals.
 struct Appender {
     folder: PathBuf,
     name: String,
     chunk: usize,
     every: Duration,
-    /// Before the first chunk, so that the calls don't all write at the same moment.
+    /// The delay before the first chunk, so that the calls do not all write at the same moment.
     delay: Duration,
-    /// After so many chunks, the first time and later, comes the next file; never if there is none.
+    /// The number of chunks in the first file and in each later file. With `None`, a single file grows without limit.
     chunks: Option<(u64, u64)>,
 }
 
-/// So many calls under way at any time; returns at the first error, which ends them all.
+/// Records `calls` simultaneous calls. Returns at the first error, which ends all calls.
 pub fn recorder(folder: &Path, acks: &Path, calls: u32) -> Result<()> {
-    // A file each, and a shell's own limit is about one thousand. What can't be opened is said then.
+    // Each call needs a descriptor, and the usual soft limit is about a thousand. If the limit cannot be raised, the
+    // failed open is reported later.
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     let all = Rlimit {
         current: maximum,
@@ -51,13 +52,13 @@ pub fn recorder(folder: &Path, acks: &Path, calls: u32) -> Result<()> {
         chunk: RECORDING_CHUNK,
         every: RECORDING_EVERY,
         delay: RECORDING_EVERY * line / calls,
-        // Some end at any time.
+        // The first calls have different lengths, so that calls end at evenly spread times.
         chunks: Some((1 + CALL_CHUNKS * u64::from(line) / u64::from(calls), CALL_CHUNKS)),
     };
     run_all(folder, acks, (0..calls).map(line).collect())
 }
 
-/// The PBX's log: small appends, often.
+/// Imitates the PBX's log file with small, frequent appends.
 pub fn logger(folder: &Path, acks: &Path) -> Result<()> {
     let appender = Appender {
         folder: folder.to_owned(),
@@ -77,7 +78,7 @@ fn run_all(folder: &Path, acks: &Path, appenders: Vec<Appender>) -> Result<()> {
     let (ended, wait) = std::sync::mpsc::channel();
     for appender in appenders {
         let (notes, ended) = (Arc::clone(&notes), ended.clone());
-        // The receiver is gone only when another one has failed already.
+        // The send fails only if another appender has already failed.
         thread::spawn(move || drop(ended.send(appender.run(&notes))));
     }
     drop(ended);
@@ -85,7 +86,8 @@ fn run_all(folder: &Path, acks: &Path, appenders: Vec<Appender>) -> Result<()> {
 }
 
 impl Appender {
-    /// In files of its own: whoever went on where a former node had ended would write again, the same, what was lost of it.
+    /// Writes new files, whose names include the start time. Continuing the files of a former active node would write
+    /// any lost bytes again with the same content, and so hide the loss.
     fn run(&self, notes: &File) -> Result<()> {
         let began = unix_ms();
         pause(self.delay);
@@ -116,7 +118,7 @@ impl Appender {
             let took = began.elapsed().as_micros();
             ensure!(written > 0, "a write to {} wrote nothing", path.display());
             end += written as u64;
-            // One short line in one write: also a thousand threads don't mix their notes.
+            // Each record is one short line in one write, so the records of even a thousand threads do not interleave.
             (&mut &*notes)
                 .write_all(format!("{name} {end} {took}\n").as_bytes())
                 .context("recording the acknowledged writes")?;
@@ -126,17 +128,17 @@ impl Appender {
     }
 }
 
-/// What the units of one or more nodes have noted.
+/// The acknowledged writes that the units of one or more nodes have recorded.
 #[derive(Default)]
 pub struct Noted {
-    /// The last acknowledged end of each file.
+    /// The acknowledged length of each file, by name.
     pub ends: BTreeMap<String, u64>,
     /// How long each acknowledged `write` took, µs.
     pub micros: Vec<u32>,
 }
 
 impl Noted {
-    /// A torn last line counts as not acknowledged.
+    /// Adds the records in the file `acks`, if it exists. An incomplete last line counts as not acknowledged.
     pub fn read(&mut self, acks: &Path) -> Result<()> {
         if !acks.exists() {
             return Ok(());
@@ -160,7 +162,7 @@ impl Noted {
     }
 }
 
-/// Compares a file with what belongs into it, up to its end, which must not lie before `acknowledged`.
+/// Checks that the whole file matches its pattern and has at least `acknowledged` bytes. Returns its length.
 pub fn verify(path: &Path, name: &str, acknowledged: u64) -> Result<u64> {
     let file = File::open(path).with_context(|| format!("opening {}", path.display()))?;
     let (pattern, mut buffer, mut at) = (Pattern::of(name), vec![0; 1 << 20], 0);

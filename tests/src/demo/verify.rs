@@ -1,4 +1,4 @@
-//! The reckoning: everything that was acknowledged against everything that is there.
+//! The final checks, which compare everything that was acknowledged with the data that the cluster holds.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,7 +12,7 @@ use crate::clock::wait_for;
 use crate::lab::{CheckVerdict, Lab};
 use crate::process::run_ok;
 
-/// One check and what came of it; the sentence is for people.
+/// The result of one check, with a sentence that describes it to the user.
 #[derive(Debug)]
 pub struct Finding {
     pub holds: bool,
@@ -31,13 +31,14 @@ impl Finding {
     }
 }
 
-/// Every acknowledged transaction is there.
+/// Checks that every acknowledged transaction is in the database.
 pub fn transactions(place: &Place, acks: &[Ack]) -> Finding {
     let look = || -> Result<String> {
         if acks.is_empty() {
             bail!("none was ever acknowledged");
         }
-        // The connection may meet the end of a switch; the answer itself is never tried again.
+        // A failed query is retried, since a switchover may still be finishing. A result with missing rows is never
+        // retried.
         let there = wait_for("an answer from PostgreSQL", Duration::from_secs(20), || {
             let mut query = psql(place)?;
             query.args(["-c", "SELECT number FROM demo ORDER BY number"]);
@@ -61,7 +62,7 @@ pub fn transactions(place: &Place, acks: &[Ack]) -> Finding {
     Finding::of("transactions", look())
 }
 
-/// Every acknowledged byte of recordings and log is there and right, read on the active node.
+/// Checks every acknowledged byte of the recordings and the log file, as read on the active node.
 pub fn files(lab: &Lab, active: &str) -> [Finding; 2] {
     let mount = lab.node(active).mnt();
     [
@@ -79,7 +80,7 @@ pub fn log(lab: &Lab, active: &str) -> Finding {
     Finding::of("log", folder(lab, &directory, "logger", "of the log"))
 }
 
-/// What this unit has noted, on whichever node it ran.
+/// Returns the acknowledged writes that this unit recorded on all nodes.
 pub fn noted(lab: &Lab, unit: &str) -> Result<Noted> {
     let mut noted = Noted::default();
     for node in lab.nodes() {
@@ -103,7 +104,7 @@ fn folder(lab: &Lab, folder: &Path, unit: &str, what: &str) -> Result<String> {
     ))
 }
 
-/// The replicas are the same.
+/// Checks that the three replicas are equal.
 pub fn replicas(lab: &Lab) -> Finding {
     let look = || -> Result<String> {
         let outcome = lab.check().context("`holdfast check`")?;
@@ -116,14 +117,14 @@ pub fn replicas(lab: &Lab) -> Finding {
     Finding::of("replicas", look())
 }
 
-/// No two nodes ever held the address or accepted writes.
+/// Checks that no two nodes held the VIP, accepted writes or answered reads at the same time.
 pub fn one_writer(verdict: &super::sampler::Verdict) -> Vec<Finding> {
     if verdict.violations.is_empty() {
         let sentence = format!(
             "in {} samples, no two nodes held the VIP, accepted writes or served reads at the same time",
             verdict.looks
         );
-        // Who never saw one wouldn't have seen two.
+        // A sampler that never saw even one node serve could not have detected two, so that counts as a failure.
         let holds = verdict.found.iter().all(|found| *found > 0);
         return vec![Finding { holds, sentence }];
     }

@@ -1,5 +1,5 @@
-//! The phones' audio. One thread sends a packet on every stream each 20 ms and notes what has arrived, so arrival times
-//! are accurate to 20 ms.
+//! The phones' audio. Every 20 ms, one thread sends a packet on each stream and records the packets that have arrived,
+//! so arrival times are accurate to 20 ms.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};

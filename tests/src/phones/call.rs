@@ -56,7 +56,7 @@ impl Leg {
             .with_audio(self.stream.local()?))
     }
 
-    /// Sends the ACK of an answered INVITE until the other phone has it.
+    /// Retransmits the ACK of an answered INVITE until the other phone has received it.
     fn acknowledge(&self, other: &Self, sequence: u32, deadline: Deadline) -> Result<()> {
         let ack = self.request("ACK", sequence);
         while other.phone.receive(&ack)?.is_none() {
@@ -69,7 +69,8 @@ impl Leg {
 }
 
 impl Call {
-    /// Sets a call up. It returns when the callee has the ACK; both phones then send audio until the call ends.
+    /// Sets up a call and returns once the callee has received the ACK. Both phones then send audio until the call
+    /// ends.
     pub fn dial(network: &Network, caller: &Arc<Phone>, callee: &Arc<Phone>, limit: Duration) -> Result<Self> {
         let deadline = Deadline::after(limit);
         let (caller_socket, callee_socket) = (network.socket()?, network.socket()?);
@@ -120,7 +121,7 @@ impl Call {
         Ok(call)
     }
 
-    /// The leg of that side, and the other one.
+    /// Returns the leg of `side`, followed by the other leg.
     fn legs(&self, side: Side) -> (&Leg, &Leg) {
         match side {
             Side::Caller => (&self.caller, &self.callee),
@@ -132,7 +133,7 @@ impl Call {
         self.sequence.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Sends a re-INVITE from one side, as a session timer does. It fails if either phone is told to move its audio.
+    /// Sends a re-INVITE from one side, as a session timer does. Fails if either phone is given a new audio address.
     pub fn refresh(&self, side: Side, limit: Duration) -> Result<()> {
         let ((near, far), sequence, deadline) = (self.legs(side), self.next_sequence(), Deadline::after(limit));
         let respond = &mut |offer: &Message| {
@@ -188,7 +189,7 @@ impl Call {
         Ok(status)
     }
 
-    /// The caller's stream and the callee's.
+    /// Returns the caller's stream and the callee's stream.
     pub fn streams(&self) -> [&Stream; 2] {
         [&self.caller.stream, &self.callee.stream]
     }

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Message {
     start_line: String,
-    /// Content-Length is not among them; it follows from the body.
+    /// All headers except Content-Length, which is computed from the body.
     headers: Vec<(String, String)>,
     body: String,
 }
@@ -127,7 +127,8 @@ impl Message {
         self.start_line.split(' ').nth(1).unwrap_or_default()
     }
 
-    /// Whether both messages have the same Call-ID and CSeq, as a request has with its forwarded copy and its responses.
+    /// Returns whether both messages have the same Call-ID and CSeq. A request shares them with its forwarded copy and
+    /// with its responses.
     pub(super) fn belongs_to(&self, request: &Self) -> bool {
         ["Call-ID", "CSeq"]
             .into_iter()

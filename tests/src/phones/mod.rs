@@ -23,7 +23,7 @@ pub use phone::{Account, Phone};
 
 const SIP_PORT: u16 = 5060;
 
-/// The network in which the phones live.
+/// The network namespace and the addresses that the phones use.
 pub struct Network {
     netns: Netns,
     address: Ipv4Addr,
@@ -42,7 +42,7 @@ impl Network {
         }
     }
 
-    /// Makes a phone and registers it.
+    /// Creates a phone and registers it with the server.
     pub fn register(&self, account: Account) -> Result<Arc<Phone>> {
         let phone = Phone::new(account, self.socket()?, self.server)?;
         phone.register()?;
@@ -59,7 +59,7 @@ impl Network {
     }
 }
 
-/// A random word for a tag, a branch or a Call-ID.
+/// Returns a random string for a tag, a branch or a Call-ID.
 fn unique() -> String {
     format!("{:016x}", rand::random::<u64>())
 }

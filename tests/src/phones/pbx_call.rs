@@ -1,4 +1,5 @@
-//! One phone's call with a PBX that ends each dialog itself, as Asterisk does.
+//! One phone's call with a PBX that is itself the other end of each dialog (a back-to-back user agent), such as
+//! Asterisk.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use crate::clock::Deadline;
 
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// The phone sends audio until this value is dropped.
+/// A call between a phone and the PBX. The phone sends audio until this value is dropped.
 pub struct PbxCall<'a> {
     phone: &'a Phone,
     bye: Message,
@@ -27,7 +28,7 @@ impl<'a> PbxCall<'a> {
         Self::dial_within(network, phone, number, LIMIT)
     }
 
-    /// Like `dial`. The limit also applies to hanging up.
+    /// Like `dial`, with a time limit that also applies to hanging up.
     pub fn dial_within(network: &Network, phone: &'a Phone, number: &str, limit: Duration) -> Result<Self> {
         let (socket, uri) = (network.socket()?, format!("sip:{number}@{}", network.server.ip()));
         let (audio, call_id, from) = (
@@ -101,7 +102,8 @@ impl<'a> PbxCall<'a> {
     }
 }
 
-/// A node's own address would work too, but only until a failover.
+/// Checks that the Contact header and the SDP contain the server address that the phones know. A node's own address
+/// would work too, but only until a failover.
 fn ensure_names_server(network: &Network, message: &Message) -> Result<()> {
     let server = network.server.ip();
     ensure!(

@@ -1,6 +1,6 @@
 //! One phone's SIP socket, its transactions and its registration.
 //!
-//! A phone has no thread. Whoever runs a transaction also reads the socket of the phone at the other end.
+//! A phone has no thread. The thread that runs a transaction also reads the socket of the phone at the other end.
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
@@ -13,8 +13,8 @@ use super::message::Message;
 use super::{digest, unique};
 use crate::clock::Deadline;
 
-/// RFC 3261 begins at 500 ms and doubles. A short, fixed interval shows when the server is back rather than when the
-/// phone tries again.
+/// The retransmission interval. In RFC 3261, it begins at 500 ms and doubles. With a short, fixed interval,
+/// measurements show when the server is back, rather than when the phone happens to retry.
 pub(super) const RETRANSMIT_EVERY: Duration = Duration::from_millis(100);
 const REGISTER_LIMIT: Duration = Duration::from_secs(20);
 
@@ -41,7 +41,7 @@ pub struct Phone {
     server: SocketAddr,
 }
 
-/// The phone that a request should reach, and what it does with each copy that arrives.
+/// The phone that a request should reach, and the function that answers each copy of the request that arrives.
 pub(super) struct Recipient<'a> {
     pub(super) phone: &'a Phone,
     pub(super) respond: &'a mut dyn FnMut(&Message) -> Result<Message>,
@@ -92,7 +92,8 @@ impl Phone {
             .map(drop)
     }
 
-    /// Sends `request(1)`, which the server must challenge, and then `request(2)` with credentials. Returns its 200.
+    /// Sends `request(1)`, which the server must challenge, and then `request(2)` with credentials. Returns the 200
+    /// response.
     pub(super) fn authenticate(
         &self,
         request: impl Fn(u32) -> Message,
@@ -166,12 +167,13 @@ impl Phone {
         sent.context("sending a SIP message").map(drop)
     }
 
-    /// The next waiting message from the server that belongs to `request`. Others are left over and are dropped.
+    /// Returns the next queued message from the server that belongs to `request`. Other messages before it are stale
+    /// and are dropped.
     pub(super) fn receive(&self, request: &Message) -> Result<Option<Message>> {
         self.receive_if(|message| message.belongs_to(request))
     }
 
-    /// Like `receive`, for any kind of message.
+    /// Like `receive`, but returns the next message that `is_wanted` accepts.
     pub(super) fn receive_if(&self, is_wanted: impl Fn(&Message) -> bool) -> Result<Option<Message>> {
         let mut buffer = [0; 8192];
         loop {

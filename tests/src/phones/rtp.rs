@@ -1,8 +1,8 @@
-//! RTP packets whose payload follows from their header, so that a packet can be verified wherever it is found.
+//! RTP packets whose payload is derived from their header, so that a packet can be verified wherever it is found.
 
 use std::time::Duration;
 
-/// The audio in one packet.
+/// The duration of the audio in one packet.
 pub const PACKET_TIME: Duration = Duration::from_millis(20);
 const SAMPLES: u32 = 160;
 const HEADER_BYTES: usize = 12;

@@ -22,7 +22,8 @@ pub fn lab_options(dir: &Path) -> LabOptions {
     )
 }
 
-/// Crashes the active node during `count` calls. The finding holds if the next node takes new calls but has lost these.
+/// Crashes the active node during `count` calls. The check passes if the next active node accepts new calls but has
+/// lost the earlier ones.
 pub fn run(lab: &Lab, count: usize, progress: &dyn Fn(&str)) -> Result<Finding> {
     let site = Site::new(lab)?;
     let calls = site.start_calls(count)?;

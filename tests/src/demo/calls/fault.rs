@@ -1,4 +1,4 @@
-//! The faults that the calls go through, and the measurement of the recovery from each.
+//! Injects faults during calls, and measures the recovery from each.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -48,7 +48,7 @@ impl Fault {
     /// The faults that restart the media server.
     pub const ALL: [Self; 4] = [Self::Crash, Self::Cut, Self::Switchover, Self::HungMediaServer];
 
-    /// The events through which the PBX keeps its processes.
+    /// The faults that must not restart the PBX's processes.
     pub const HARMLESS: [Self; 2] = [Self::SwitchOutage, Self::AgentRestart];
 
     pub fn name(self) -> &'static str {
@@ -109,7 +109,8 @@ impl Fault {
         })
     }
 
-    /// Causes the fault and runs `then` as soon as the old PBX can take no more calls. Also returns when the fault began.
+    /// Causes the fault and runs `then` as soon as the old PBX can take no more calls. Returns the time at which the
+    /// fault began, and the result of `then`.
     fn inject<T>(self, lab: &Lab, node: &Node, then: impl FnOnce() -> Result<T>) -> Result<(Instant, T)> {
         let kamailio = processes_named(node, "kamailio");
         let rtpengine = *processes_named(node, "rtpengine")

@@ -22,7 +22,8 @@ use crate::lab::LabOptions;
 pub use fault::{Fault, Recovery};
 use scenario::Scenario;
 
-/// The undisturbed time before each fault. It is longer than rtpengine's grace period, in which a hang does not count.
+/// The undisturbed time before each fault. It is longer than the grace period in which the agent ignores failed health
+/// checks of a new rtpengine.
 const STEADY: Duration = Duration::from_secs(11);
 
 /// Runs the demo in `dir`. Returns true if every call and all acknowledged data survived, and the control run lost its

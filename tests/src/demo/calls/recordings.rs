@@ -47,7 +47,7 @@ impl Recordings {
         Ok(())
     }
 
-    /// Checks that every file is at least as long as its writes were acknowledged.
+    /// Checks that every file is at least as long as its acknowledged length. `acknowledged` is keyed by inode number.
     pub(super) fn verify_acknowledged(&self, acknowledged: &BTreeMap<u64, u64>) -> Result<String> {
         ensure!(!acknowledged.is_empty(), "no write to a recording was observed");
         for (inode, written) in acknowledged {

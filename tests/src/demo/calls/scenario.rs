@@ -38,7 +38,8 @@ pub struct Outcome {
 }
 
 impl Scenario<'_> {
-    /// The profile, and two non-critical units for the checks of data: a log writer and the database client's relay.
+    /// Returns options for a lab with the Kamailio profile and two non-critical units that the data checks need: a log
+    /// writer and the database client's relay.
     pub fn lab_options(&self) -> Result<LabOptions> {
         let program = self.program.to_string_lossy();
         let unit = |name: &str, arguments: &[&str], after: &[&str]| {

@@ -11,13 +11,13 @@ use crate::lab::{Lab, LabOptions, cluster_status, configure};
 use crate::phones::{Account, Call, Network, Phone, Side};
 use crate::process::run_with_input;
 
-/// The first start of the PBX creates its database.
+/// The time limit for starting the PBX. The first start also creates the database.
 const START_LIMIT: Duration = Duration::from_secs(180);
 const SIP_LIMIT: Duration = Duration::from_secs(10);
 const NEW_CALL_LIMIT: Duration = Duration::from_secs(60);
 const AUDIO_LIMIT: Duration = Duration::from_secs(10);
 
-/// A lab whose configuration comes from `holdfast init --profile kamailio`.
+/// Returns options for a lab whose configuration comes from `holdfast init --profile kamailio`.
 pub fn lab_options() -> LabOptions {
     let arguments = ["--profile", "kamailio", "--public-address", &PUBLIC_ADDRESS.to_string()];
     LabOptions {
@@ -138,7 +138,7 @@ impl<'a> Site<'a> {
         Call::dial(&self.phones, &line.caller, &line.callee, SIP_LIMIT).context("setting up a call")
     }
 
-    /// Dials until a call is answered, checks its audio and ends it. Returns when it was answered.
+    /// Dials until a call is answered, checks its audio and ends it. Returns the time at which it was answered.
     pub fn make_new_call(&self, line: &Line) -> Result<Instant> {
         let call = wait_for("a new call", NEW_CALL_LIMIT, || self.dial(line).map(Some))?;
         let answered = now();
@@ -152,11 +152,11 @@ impl<'a> Site<'a> {
     }
 }
 
-/// Waits until every call has fresh audio in both directions, or until the limit. Returns how many have.
+/// Waits until every call has new audio in both directions, or until the time limit. Returns the number of such calls.
 pub fn count_audible(calls: &[Call]) -> usize {
     let since = now();
     let count = || calls.iter().filter(|call| call.has_audio_since(since)).count();
-    // Reaching the limit is a result here, which the count reports.
+    // A timeout is not an error here. The returned count shows it.
     drop(wait_for("audio", AUDIO_LIMIT, || {
         Ok((count() == calls.len()).then_some(()))
     }));

@@ -1,4 +1,4 @@
-//! Finds out how much of each recording rtpengine has been told is written, without touching the mount.
+//! Finds out how many bytes of each recording were acknowledged to rtpengine, without accessing the mount.
 //!
 //! The kernel advances a descriptor's position only when a write returns, and shows it in `/proc/PID/fdinfo`. Every
 //! position seen there is therefore a lower bound of the acknowledged length of that file.
@@ -15,7 +15,7 @@ use crate::clock::Deadline;
 use crate::lab::Node;
 use crate::process::ProcessId;
 
-/// This is shorter than the time in which a call fills one of rtpengine's 4 KiB buffers.
+/// The sampling interval. It is shorter than the time in which a call fills one of rtpengine's 4 KiB buffers.
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 const SEARCH_EVERY: Duration = Duration::from_secs(1);
 
@@ -72,14 +72,15 @@ fn monitor(nodes: &[Node], stopped: &Receiver<()>) -> Writes {
             }
         }
     }
-    // Each process writes from the start of a file. Adding them up exposes a file that was truncated and has grown again.
+    // Each process writes from the start of a file. Adding up their positions exposes a file that was truncated and has
+    // grown again.
     for ((inode, _), position) in positions {
         *writes.lengths.entry(inode).or_default() += position;
     }
     writes
 }
 
-/// The inode number and position of a descriptor, if it is that of a recording and something has been written to it.
+/// Returns the inode number and position of a descriptor, if it refers to a recording and has been written to.
 fn recording_position(pid: i32, link: &Path) -> Option<(u64, u64)> {
     let file = fs::read_link(link)
         .ok()
