@@ -1,4 +1,4 @@
-//! A Docker engine of its own for one node of a lab. It shares nothing with an engine that the machine may have.
+//! A private Docker engine for one node of a lab. It shares nothing with any engine that runs on the host.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
@@ -26,7 +26,7 @@ pub fn path() -> String {
     format!("{0}/usr/bin:{0}/usr/sbin:{rest}", root.display())
 }
 
-/// Writes the archive of an image that holds BusyBox and the stand-in for a service.
+/// Writes the tar archive of an image that contains BusyBox and a script that imitates a PBX service.
 pub fn write_image(archive: &Path, version: &str) {
     let tree = tempfile::tempdir().unwrap();
     let bin = tree.path().join("bin");
@@ -52,7 +52,7 @@ pub fn write_image(archive: &Path, version: &str) {
 
 pub struct Engine {
     node: Node,
-    /// Names the cgroups of its containers.
+    /// The name of the parent cgroup of this engine's containers.
     cgroup: String,
     dockerd: Child,
     dockerd_command: Command,
@@ -171,7 +171,8 @@ impl Engine {
     }
 }
 
-/// The lab kills whatever survives this, but it would leave the containers' cgroups behind.
+/// Removes the containers, stops the engine and removes its cgroups. Taking the lab down would also kill the processes,
+/// but would leave the containers' cgroups behind.
 impl Drop for Engine {
     fn drop(&mut self) {
         let _ = self.node.kill_daemon("vip-agent");

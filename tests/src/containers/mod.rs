@@ -1,4 +1,4 @@
-//! A compose unit on a lab with one real Docker engine for each node.
+//! Runs a Docker Compose unit on a lab, with one real Docker engine for each node.
 
 pub mod engine;
 
@@ -23,7 +23,7 @@ pub fn compose_program() -> Option<PathBuf> {
         .find(|program| program.is_file())
 }
 
-/// Returns the shipped PortSIP profile, with the paths and the probe of the stand-ins.
+/// Returns the shipped PortSIP profile, with its paths and health probe adapted to the containers that imitate PortSIP.
 pub fn portsip_unit() -> String {
     include_str!("../../../deploy/profiles/portsip/units.toml")
         .replace(
@@ -36,7 +36,7 @@ pub fn portsip_unit() -> String {
         + "docker_socket = '{dir}/docker/docker.sock'\n"
 }
 
-/// Starts the engines and adds the unit. The lab's `PATH` must be `engine::path`. The engines must end before the lab.
+/// Starts the engines and adds the unit. The lab's `PATH` must be `engine::path`. Drop the engines before the lab.
 pub fn install(lab: &Lab, file: &str, unit: &str) -> Result<Vec<Engine>> {
     fs::create_dir(lab.node(&lab.wait_ready(PATIENCE)?).mnt().join("pbx"))?;
     let engines: Vec<Engine> = lab.nodes().iter().map(Engine::start).collect();
@@ -44,7 +44,7 @@ pub fn install(lab: &Lab, file: &str, unit: &str) -> Result<Vec<Engine>> {
     engine::write_image(&tree, "old");
     for (node, engine) in lab.nodes().iter().zip(&engines) {
         engine.wait_ready();
-        // Each import gets another id for the same content.
+        // Each import gives the image a different id, although the content is the same.
         engine.docker(&format!("import {} pbx:22", tree.display()));
         fs::create_dir_all(node.dir().join("pbx/faults"))?;
         fs::write(node.dir().join("pbx/compose.yml"), file)?;

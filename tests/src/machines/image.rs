@@ -1,4 +1,5 @@
-//! A small system of this machine's own distribution, made once and shared by all machines of all tests.
+//! Minimal root file systems of the host's distribution. Each image is built once and shared by the machines of all
+//! tests.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,8 @@ const SHARED: &str = "/var/cache/holdfast";
 const PACKAGES: &str = "systemd,systemd-sysv,dbus,iproute2,procps,fuse3,libstdc++6";
 const LIMIT: Duration = Duration::from_secs(15 * 60);
 
-/// Its folder, to be laid under others and never written to.
+/// Returns the directory of the base image, and builds the image if necessary. The directory serves as the lower layer
+/// of overlay mounts and must never be written to.
 pub(super) fn prepare() -> Result<PathBuf> {
     let suite = suite()?;
     let image = Path::new(SHARED).join(format!("machine-{suite}"));
@@ -21,7 +23,7 @@ pub(super) fn prepare() -> Result<PathBuf> {
         return Ok(image);
     }
     fs::create_dir_all(SHARED)?;
-    // Another test may be making it as well: the first that is done names it.
+    // Another test may be building the image too. The first one to finish renames its copy to the final name.
     let fresh = tempfile::Builder::new().prefix("machine-new-").tempdir_in(SHARED)?;
     let root = fresh.path().join("root");
     eprintln!(

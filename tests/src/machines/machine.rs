@@ -1,4 +1,4 @@
-//! One booted machine.
+//! One machine: a systemd-nspawn container that boots systemd.
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -14,7 +14,7 @@ use crate::clock::wait_for;
 use crate::process::{ProcessId, collect, run_ok};
 
 const LIMIT: Duration = Duration::from_secs(30);
-/// Longer than an orderly stop of a daemon may take.
+/// The time limit for a command. It is longer than a daemon's graceful stop may take.
 const COMMAND_LIMIT: Duration = Duration::from_secs(160);
 const UNITS: [&str; 2] = ["holdfast.service", "vip-agent.service"];
 const SYSTEMD: &str = "etc/systemd/system";
@@ -26,7 +26,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// A root of its own over the image, and a folder for the store outside it.
+    /// Mounts the machine's root as an overlay on the image, and creates a directory for the store outside that root.
     pub(super) fn prepare(dir: &Path, name: &str, image: &Path) -> Result<Self> {
         for folder in ["upper", "work", "root", "store"] {
             fs::create_dir_all(dir.join(folder))?;
@@ -54,7 +54,7 @@ impl Machine {
         })
     }
 
-    /// As an operator would: the package, the configuration; both services are enabled.
+    /// Installs the package and the configuration as an operator would, and enables both services.
     pub(super) fn install(
         &self,
         package: &Path,
@@ -105,19 +105,20 @@ impl Machine {
         command.args(["--boot", "--private-network", "--bind=/dev/fuse", "--capability=all"]);
         command.args(["--register=no", "--keep-unit", "--console=pipe"]);
         if self.dir.join("root/usr/bin/docker").exists() {
-            // Docker needs these calls, and cgroups that it can write to.
+            // Docker needs these system calls, and cgroups that it can write to.
             command
                 .arg("--system-call-filter=@keyring bpf")
                 .env("SYSTEMD_NSPAWN_UNIFIED_HIERARCHY", "1");
         } else if self.dir.join("root/usr/sbin/asterisk").exists() {
-            // These machines get the VIP's gate, and the plain ones cover its absence.
+            // The agent needs the bpf system call for the gate, the packet filter that silences the VIP. Machines with
+            // the base image lack that call, so they test operation without the gate.
             command.arg("--system-call-filter=bpf");
         }
         command
             .stdin(Stdio::null())
             .stdout(console.try_clone()?)
             .stderr(console);
-        // In a session of its own: what a terminal sends to the test isn't meant for it.
+        // The container gets its own process group, so that terminal signals for the test do not reach it.
         command.process_group(0);
         let child = command
             .spawn()
@@ -146,7 +147,7 @@ impl Machine {
         &self.dir
     }
 
-    /// Freezes or thaws all that the machine has started. Its kernel and its clocks go on.
+    /// Freezes or thaws all processes of the machine. Its kernel and its clocks keep running.
     pub fn set_paused(&self, is_paused: bool) -> Result<()> {
         let freezer = cgroups(&self.dir)
             .map(|it| it.join("cgroup.freeze"))
@@ -161,7 +162,7 @@ impl Machine {
         &self.name
     }
 
-    /// The process id of its process 1, seen from here.
+    /// Returns the host's process id for the machine's init process.
     pub(super) fn init(&self) -> Result<i32> {
         let running = processes(&self.dir).filter(|[_, init]| init.alive());
         let [_, init] = running.with_context(|| format!("{} is not running", self.name))?;
@@ -173,7 +174,7 @@ impl Machine {
         Ok(format!("/proc/{}/root", self.init()?))
     }
 
-    /// A shell command on it; its output without the last line's end.
+    /// Runs a shell command on the machine, and returns its output without trailing whitespace.
     pub fn try_run(&self, script: &str) -> Result<String> {
         let mut command = Command::new("nsenter");
         command.args(["--target", &self.init()?.to_string()]);
@@ -181,7 +182,8 @@ impl Machine {
         Ok(run_ok(&mut command, COMMAND_LIMIT)?.trim_end().to_owned())
     }
 
-    /// A command of this machine's own, in the network of a machine that may not have booted yet.
+    /// Runs a program of the host in the machine's network namespace. This works before the machine has finished
+    /// booting.
     pub(super) fn try_run_early(&self, words: &[&str]) -> Result<()> {
         let mut command = Command::new("nsenter");
         command
@@ -196,7 +198,7 @@ impl Machine {
             .parse()?)
     }
 
-    /// What systemd says of a unit: `active`, `inactive`, `failed` and the like.
+    /// Returns the systemd state of a unit, such as `active`, `inactive` or `failed`.
     pub fn unit_state(&self, unit: &str) -> Result<String> {
         self.try_run(&format!("systemctl is-active {unit} || true"))
     }
@@ -214,8 +216,8 @@ fn unique_name(dir: &Path) -> String {
     format!("{}-{}", cluster.display(), machine.display())
 }
 
-/// Returns the machine's cgroup in each hierarchy that systemd uses. Machines in one cgroup would also share those of their
-/// services, so that freezing or killing a service would reach all three.
+/// Returns the machine's cgroup in each hierarchy that systemd uses. If the machines shared one cgroup, they would also
+/// share their services' cgroups, and freezing or killing a service would affect all three.
 fn cgroups(dir: &Path) -> impl Iterator<Item = PathBuf> {
     let roots = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/systemd"].map(Path::new);
     roots
@@ -227,7 +229,8 @@ fn cgroups(dir: &Path) -> impl Iterator<Item = PathBuf> {
 fn child_of(pid: i32) -> Option<i32> {
     let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).ok()?;
     let children = children.split_whitespace().filter_map(|child| child.parse().ok());
-    // Helpers come and go before it: only the container's own process 1 is 1 in a process namespace of its own.
+    // systemd-nspawn starts short-lived child processes first. Only the container's init has id 1 in a nested PID
+    // namespace.
     children.into_iter().find(|child| {
         let status = fs::read_to_string(format!("/proc/{child}/status")).unwrap_or_default();
         let ids = status
@@ -244,7 +247,7 @@ fn processes(dir: &Path) -> Option<[ProcessId; 2]> {
 }
 
 pub(super) fn kill_left_over(dir: &Path) {
-    // Its process 1 last seen: all others go with it.
+    // Kill the recorded init process first, which ends all processes in the container, and then systemd-nspawn.
     for process in processes(dir).into_iter().flatten().rev() {
         let _ = process.signal(Signal::KILL);
         collect(process.pid);

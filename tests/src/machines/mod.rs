@@ -1,5 +1,6 @@
-//! Three booted machines: systemd, D-Bus and our units as they are shipped, in containers. For what the lab's bare
-//! processes can't show: how the daemons live under systemd, and PBX units that are systemd's own.
+//! Three containers that boot like machines, with systemd, D-Bus and Holdfast's service units as they are shipped. They
+//! test what the lab's plain processes cannot: how the daemons behave under systemd, and PBX units that are systemd
+//! services.
 
 mod image;
 mod machine;
@@ -39,10 +40,10 @@ pub fn build_package(package: &Path) -> Result<()> {
     run_ok(command.arg(find_binaries(None)?).arg(package), BOOT_LIMIT).map(drop)
 }
 
-/// All of it goes with the value.
+/// Three machines and their switch. Dropping the value kills the machines and removes everything.
 pub struct Machines {
     dir: PathBuf,
-    /// Of the network namespace with the switch.
+    /// The name of the network namespace that contains the switch.
     switch: String,
     addresses: [&'static str; 3],
     vip: &'static str,
@@ -50,8 +51,8 @@ pub struct Machines {
 }
 
 impl Machines {
-    /// Boots three machines with a cluster on them. `configuration` is added to each node's file; each unit, a name and its
-    /// text, is known to systemd and not started by it.
+    /// Boots three machines that run a cluster. `configuration` is appended to each node's configuration file. `units`
+    /// holds the names and contents of systemd unit files, which are installed but not enabled.
     pub fn boot(configuration: &str, units: &[(&str, &str)]) -> Result<Self> {
         let machines = Self::prepare(ADDRESSES, VIP, [image::prepare; 3])?;
         let files = machines.make_configuration()?;
@@ -179,7 +180,7 @@ impl Machines {
         }
         for machine in &self.machines[numbers] {
             wait_for(&format!("{} to boot", machine.name()), BOOT_LIMIT, || {
-                // A question that comes too early may wait for its answer as long as the boot may take.
+                // A query early in the boot may block for as long as the whole boot may take, so it has a timeout.
                 let state = machine.try_run("timeout 5 systemctl is-system-running || true")?;
                 anyhow::ensure!(
                     matches!(state.as_str(), "running" | "degraded"),
@@ -204,7 +205,7 @@ impl Machines {
         self.vip
     }
 
-    /// As a machine that runs sees it.
+    /// Returns the cluster status from the first machine that answers.
     pub fn status(&self) -> Result<Value> {
         let mut last = None;
         for machine in &self.machines {
@@ -216,7 +217,7 @@ impl Machines {
         Err(last.context("there are machines")?)
     }
 
-    /// Waits until a node other than this one is active with a healthy PBX, and the two or three that run are well.
+    /// Waits until a node other than `former` is active and holds the VIP, and its first PBX unit is healthy.
     pub fn wait_active_other_than(&self, former: &str) -> Result<&Machine> {
         wait_for("another active machine with a healthy PBX", BOOT_LIMIT, || {
             let status = self.status()?;
@@ -241,7 +242,7 @@ impl Machines {
         self.switch(&["link", "set", "br0", "up"])
     }
 
-    /// Gives the machine its network card.
+    /// Creates the machine's network interface, connects it to the switch and assigns its address.
     fn plug(&self, number: usize) -> Result<()> {
         let (machine, port) = (&self.machines[number], format!("port{number}"));
         let init = machine.init()?.to_string();
@@ -309,7 +310,7 @@ fn remove(dir: &Path, switch: &str) {
     }
 }
 
-/// Removes the machines of tests that died.
+/// Removes the machines that dead test processes left behind.
 fn sweep() {
     let Ok(entries) = fs::read_dir(FOLDERS) else { return };
     for entry in entries.flatten() {
