@@ -1,13 +1,14 @@
-//! Bytes that were recorded once, as lines of a name and hexadecimal digits: what a node of the release before sends, or has left on
-//! a disk. A module of several crates' tests.
+//! Reads and extends golden fixtures: bytes that a node of the previous release sends or has left on disk. Each line of
+//! a fixture holds a name and hexadecimal digits. The tests of several crates include this file.
 //!
-//! A line is never changed: whoever does breaks the upgrade that it stands for. What is new gets a line of its own.
+//! Never change an existing line: if a line has to change, upgrades from that release break. Add a line for each new
+//! encoding.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-/// Tests run in their package's directory.
+/// Returns the path of a fixture, relative to the package's directory, in which tests run.
 fn path(file: &str) -> PathBuf {
     Path::new("tests/fixtures").join(file)
 }
@@ -26,7 +27,7 @@ pub(crate) fn read(file: &str) -> BTreeMap<String, Vec<u8>> {
     text.lines().map(line).collect()
 }
 
-/// Adds lines for what has none.
+/// Appends a line for each name in `all` that the fixture does not have yet.
 pub(crate) fn add(file: &str, all: &[(&str, Vec<u8>)]) {
     let mut text = std::fs::read_to_string(path(file)).unwrap_or_default();
     for (name, bytes) in all {
@@ -45,7 +46,7 @@ pub(crate) fn add(file: &str, all: &[(&str, Vec<u8>)]) {
 }
 
 #[allow(dead_code, reason = "not each test names what it records")]
-/// Every one is recorded, and what is recorded is among them.
+/// Asserts that the fixture has exactly the given names.
 pub(crate) fn same_names<'a>(recorded: &BTreeMap<String, Vec<u8>>, names: impl Iterator<Item = &'a str>) {
     let mut names: Vec<&str> = names.collect();
     names.sort_unstable();

@@ -1,5 +1,5 @@
-//! `holdfast serve` as if it were of another release: it says to speak another version of the replication stream. For
-//! `tests/tests/versions/`; no customer's server has it.
+//! Runs `holdfast serve` with a chosen version of the replication protocol, to imitate another release. The tests in
+//! `tests/tests/versions/` use this program. It is not shipped to customers.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,7 @@ use clap::Parser;
 
 #[derive(Parser)]
 struct Arguments {
-    /// The version of the stream.
+    /// The protocol version to announce to peers.
     #[arg(long)]
     protocol: u32,
     #[arg(long, value_name = "FILE")]

@@ -1,4 +1,5 @@
 #![no_main]
 
-// A byte stands for a block that three nodes may have otherwise, and a difference names each of them.
+// The memory limit is raised because one input byte can stand for a block that differs between the three nodes, and
+// each reported difference names all of them.
 holdfast_fuzz::decoder!(holdfast::fuzzing::answers, 2048, 256 << 10);

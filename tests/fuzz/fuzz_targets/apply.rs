@@ -1,5 +1,5 @@
 #![no_main]
 
-// A whole store in memory, twice, for it may crash: what is written lies there in blocks of 4 KiB, also the first of a few bytes, and
-// a MiB of zeros is written by twenty.
+// The memory limit is raised because the whole store is in memory, in two copies so that a crash can be simulated. Even
+// a write of a few bytes takes a 4 KiB block, and twenty input bytes can write 1 MiB of zeros.
 holdfast_fuzz::decoder!(holdfast_storage::fuzzing::apply, 1024, 96 << 20);

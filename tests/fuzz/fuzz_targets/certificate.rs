@@ -1,4 +1,4 @@
 #![no_main]
 
-// Names of no letters take two bytes there.
+// The memory limit is raised because an empty name takes only two bytes in a certificate, but much more once parsed.
 holdfast_fuzz::decoder!(holdfast_config::fuzzing::certificate, 128, 64 << 10);

@@ -1,4 +1,5 @@
 #![no_main]
 
-// An effect of no bytes but its tag and lengths takes some forty times as much in memory.
+// The memory limit is raised because an effect that is only a tag and lengths takes about forty times its encoded size
+// in memory.
 holdfast_fuzz::decoder!(holdfast_storage::fuzzing::entry, 64, 64 << 10);

@@ -1,4 +1,5 @@
 #![no_main]
 
-// An entry takes two bytes of a header at least, and some hundred in memory; and the first step of a frame is taken at once.
+// The memory limit is raised because an entry can take as little as two bytes in a frame header, but about a hundred in
+// memory. Also, the reader allocates the first part of a frame's buffer (about 1 MiB) before the data arrives.
 holdfast_fuzz::decoder!(holdfast_replicator::fuzzing::stream, 256, 3 << 20);

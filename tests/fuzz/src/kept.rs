@@ -1,4 +1,4 @@
-//! What was kept of all fuzzing, tried again by each crate's own tests: this file is a module of theirs.
+//! Replays the saved fuzzing corpus in ordinary tests. Each crate with fuzz targets includes this file as a module.
 
 use std::path::Path;
 
@@ -12,10 +12,11 @@ fn corpus() -> &'static Path {
         .expect("the package is one or two levels below the workspace")
 }
 
-/// Name and what an input is given to.
+/// The name of a fuzz target and the function that takes its input.
 type Named<'a> = (&'a str, fn(&[u8]));
 
-/// The files of `tests/fuzz/corpus/TARGET`, and the real encodings, which must be among what the target takes.
+/// Runs each target on its `seeds`, which are valid encodings, on an empty input, and on every file in
+/// `tests/fuzz/corpus/TARGET`.
 pub(crate) fn run(targets: &[Named<'_>], seeds: &[(&str, Vec<u8>)]) {
     for (target, bytes) in seeds {
         let (_, take) = targets
@@ -32,7 +33,7 @@ pub(crate) fn run(targets: &[Named<'_>], seeds: &[(&str, Vec<u8>)]) {
         for file in files {
             let file = file.expect("a file of the corpus").path();
             let bytes = std::fs::read(&file).expect("a file of the corpus");
-            // Whatever panics, the name of its file stands before it.
+            // Print the path first, so that the output shows which file caused a panic.
             println!("{}", file.display());
             take(&bytes);
             tried += 1;
@@ -41,7 +42,7 @@ pub(crate) fn run(targets: &[Named<'_>], seeds: &[(&str, Vec<u8>)]) {
     }
 }
 
-/// Puts the real encodings into the corpus, after a format has changed.
+/// Writes the valid encodings into the corpus. Use this after a format has changed.
 pub(crate) fn write(seeds: &[(&str, Vec<u8>)]) {
     for (number, (target, bytes)) in seeds.iter().enumerate() {
         let folder = corpus().join(target);

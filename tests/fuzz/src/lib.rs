@@ -1,6 +1,7 @@
-//! What each target of `fuzz_targets/` has in common: one decode may take no more memory than its input allows.
+//! Shared code for the targets in `fuzz_targets/`. It checks that the memory used for one input stays within a limit
+//! that depends on the input's size.
 //!
-//! The decoders' own promises are kept where they are, in each crate's `fuzzing` module.
+//! The checks that are specific to each decoder are in the `fuzzing` module of its crate.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -8,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 #[doc(hidden)]
 pub use libfuzzer_sys::fuzz_target;
 
-/// All of it is what Rust code asks for: libFuzzer's own memory comes from elsewhere.
+/// An allocator that counts the bytes in use. It sees only allocations by Rust code, not those of libFuzzer.
 struct Counting;
 
 static USED: AtomicUsize = AtomicUsize::new(0);
@@ -22,36 +23,36 @@ fn count(bytes: usize) {
     MOST.fetch_max(used, Relaxed);
 }
 
-// SAFETY: every call is handed on to the system's allocator as it came.
+// SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size());
-        // SAFETY: the caller keeps the contract.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         count(layout.size());
-        // SAFETY: the caller keeps the contract.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc_zeroed`.
         unsafe { System.alloc_zeroed(layout) }
     }
 
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
         USED.fetch_sub(layout.size(), Relaxed);
-        // SAFETY: the caller keeps the contract.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::dealloc`.
         unsafe { System.dealloc(memory, layout) }
     }
 
     unsafe fn realloc(&self, memory: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // Both are there while it is copied.
+        // Count the new block first, because both blocks exist while the data is copied.
         count(size);
         USED.fetch_sub(layout.size(), Relaxed);
-        // SAFETY: the caller keeps the contract.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::realloc`.
         unsafe { System.realloc(memory, layout, size) }
     }
 }
 
-/// Runs a target on an input; at no moment may it hold more than `times` as many bytes, and `least` besides.
+/// Runs `target` on `data`, and panics if its peak memory use exceeds `times * data.len() + least` bytes.
 pub fn within(times: usize, least: usize, data: &[u8], target: fn(&[u8])) {
     let before = USED.load(Relaxed);
     MOST.store(before, Relaxed);
@@ -65,7 +66,8 @@ pub fn within(times: usize, least: usize, data: &[u8], target: fn(&[u8])) {
     );
 }
 
-/// A target that only decodes: sixteen times its input and 64 KiB, or more where it says why.
+/// Defines a fuzz target with a memory limit. The default is 16 times the input size plus 64 KiB. A target that needs
+/// more passes its own factor and base, and explains why in a comment.
 #[macro_export]
 macro_rules! decoder {
     ($target:path) => {

@@ -1,4 +1,5 @@
-//! Work that would be another machine's: it gets the processor time that all else on this one leaves.
+//! Lowers the priority of work that would run on another machine in production. With `SCHED_IDLE`, that work gets only
+//! the processor time that everything else leaves unused.
 
 use std::fs;
 
@@ -6,7 +7,7 @@ use anyhow::{Context, Result};
 
 use crate::lab::Node;
 
-/// A node's daemons, until this is dropped.
+/// Runs a node's daemons at idle priority until this value is dropped.
 pub(super) struct Aside {
     pids: Vec<i32>,
 }
@@ -22,11 +23,12 @@ impl Aside {
 
     fn set(&self, policy: i32, nice: i32) -> Result<()> {
         for pid in &self.pids {
-            // Where the kernel groups by session, each daemon has an equal share whatever the policy of its threads.
+            // With autogroup scheduling, each session gets an equal share regardless of the policy of its threads, so
+            // the nice value of the group must change too.
             if fs::exists("/proc/self/autogroup")? {
                 fs::write(format!("/proc/{pid}/autogroup"), nice.to_string())?;
             }
-            // Again for threads that were started meanwhile. Later ones have the policy of who starts them.
+            // The second pass covers threads that started during the first. Later threads inherit the policy.
             for _ in 0..2 {
                 for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
                     if let Some(thread) = thread?.file_name().to_str().and_then(|name| name.parse().ok()) {
@@ -41,12 +43,12 @@ impl Aside {
 
 impl Drop for Aside {
     fn drop(&mut self) {
-        // A daemon that has ended is missed by whatever comes next.
+        // Errors are ignored: if a daemon has exited, the next step of the benchmark detects it.
         let _ = self.set(libc::SCHED_OTHER, 0);
     }
 }
 
-/// The same for some work of this process, and for the processes that it starts.
+/// Runs `work` in a new thread at idle priority. Processes that it starts inherit that priority.
 pub(super) fn run<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {
@@ -57,9 +59,10 @@ pub(super) fn run<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     })
 }
 
-/// 0: this thread. One that has ended is none to schedule.
+/// Sets the scheduling policy of a thread; 0 means the calling thread. Ignores errors, because the thread may have
+/// exited.
 fn schedule(thread: i32, policy: i32) {
     let parameter = libc::sched_param { sched_priority: 0 };
-    // SAFETY: takes numbers and a structure that outlives the call.
+    // SAFETY: the arguments are integers and a pointer to a structure that outlives the call.
     unsafe { libc::sched_setscheduler(thread, policy, &raw const parameter) };
 }

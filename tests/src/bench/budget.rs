@@ -1,4 +1,5 @@
-//! The cost of one small write from a single writer: its latency, and each thread's processor time and context switches.
+//! Measures the cost of one small write from a single writer: its latency, and each thread's processor time and context
+//! switches.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -51,7 +52,8 @@ pub(super) fn of_cluster(lab: &Lab, active: &Node, dir: &Path, length: Duration)
     Ok(figures)
 }
 
-/// The floor answers a write at once, and a sync when two hosts have one page on disk.
+/// Measures the same operations on the minimal file system in `floor`. It answers a write immediately, and a sync when
+/// two hosts have one page on disk.
 pub(super) fn of_floor(lab: &Lab, dir: &Path, length: Duration) -> Result<Vec<Figure>> {
     floor::behind_fuse_with_processes(lab, dir, PAGE, |mount, processes| {
         let mut figures = Vec::new();
@@ -97,7 +99,8 @@ impl Operation {
         Ok((count, laps))
     }
 
-    /// `processes` starts with the active node's. Their work counts until `settle` has seen all writes applied.
+    /// Measures this operation. `processes` lists directories in `/proc`, with the active node's first. Their work is
+    /// counted until `settle` returns, which waits for all writes to be applied.
     fn measure(
         self,
         name: &str,
@@ -154,7 +157,7 @@ fn counters(thread: &Path) -> Option<Counters> {
     Some([numbers.next()? / 1000.0, numbers.nth(1)?])
 }
 
-/// Returns the counters of all threads, by the position of their process and by their directory in `/proc`.
+/// Returns the counters of all threads, keyed by the index in `processes` and the thread's directory in `/proc`.
 fn threads(processes: &[String]) -> Result<BTreeMap<(usize, PathBuf), Counters>> {
     let mut all = BTreeMap::new();
     for (node, process) in processes.iter().enumerate() {

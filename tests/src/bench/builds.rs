@@ -1,4 +1,4 @@
-//! Two builds under the same loads, by turns: what something costs, throughput and processor time.
+//! Runs the same workloads alternately on two builds, and compares their throughput and processor time.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,21 +13,21 @@ use super::usage::cluster_seconds;
 use crate::lab::{Lab, LabOptions};
 
 const LOG_MIB: u64 = 256;
-/// Their first figure says how often something was done.
+/// The default workloads. The first result of each is a rate or a time per operation, which gives its throughput.
 const LOADS: [Load; 4] = [Load::Append, Load::Overwrite, Load::Record, Load::Files];
 
 #[derive(Debug, Args)]
 pub struct Builds {
-    /// Folder of the other build's `holdfast` and `vip-agent`.
+    /// The directory with the other build's `holdfast` and `vip-agent`.
     #[arg(long, value_name = "DIR")]
     other: PathBuf,
-    /// These loads alone.
+    /// Run only these workloads.
     #[arg(long, value_delimiter = ',')]
     only: Vec<Load>,
-    /// Each load so often on each; the table has medians of the ratios of the two, round by round.
+    /// The number of runs of each workload on each build. The table shows the medians of the per-round ratios.
     #[arg(long, default_value_t = 10)]
     rounds: u32,
-    /// How long each load goes on.
+    /// The duration of each timed workload.
     #[arg(long, default_value_t = 6)]
     seconds: u64,
     /// The throughput ratio to print as the target. Missing it fails nothing.
@@ -37,12 +37,12 @@ pub struct Builds {
 
 struct Measured {
     figure: Figure,
-    /// Processor time of all three daemons for what was done, in no unit.
+    /// Processor time of the three daemons divided by the throughput. Only ratios of this value are meaningful.
     work: f64,
 }
 
 impl Measured {
-    /// How much more often something is done in the same time.
+    /// Returns this throughput as a multiple of the throughput of `other`.
     fn faster_than(&self, other: &Self) -> f64 {
         match self.figure.better {
             Better::More => self.figure.value / other.figure.value,
@@ -70,7 +70,7 @@ impl Builds {
             let (mut throughput, mut work) = (Vec::new(), Vec::new());
             let mut row = "";
             for round in 0..self.rounds {
-                // Whoever comes first has other neighbours.
+                // The builds take turns at running first, because the preceding run can affect a result.
                 let (this, that) = if round % 2 == 0 {
                     let this = measure(&one, load, length)?;
                     (this, measure(&two, load, length)?)
@@ -119,7 +119,7 @@ fn measure(lab: &Lab, load: Load, length: Duration) -> Result<Measured> {
     let before = cluster_seconds(lab)?;
     let figures = load.run(&dir, length, 1)?;
     fs::remove_dir_all(&dir).with_context(|| format!("removing {}", dir.display()))?;
-    // What was acknowledged is carried out.
+    // The processor time must include applying all acknowledged writes on every node.
     lab.wait_all_up_to_date(Duration::from_secs(60))?;
     let spent = cluster_seconds(lab)? - before;
     let figure = figures.into_iter().next().context("a workload returned no result")?;
@@ -133,7 +133,7 @@ fn measure(lab: &Lab, load: Load, length: Duration) -> Result<Measured> {
     })
 }
 
-/// Median, least and greatest.
+/// Formats the median, the minimum and the maximum.
 fn spread(ratios: &mut [f64]) -> String {
     ratios.sort_by(f64::total_cmp);
     let (low, high) = ((ratios.len() - 1) / 2, ratios.len() / 2);

@@ -1,4 +1,5 @@
-//! How fast a node comes back, how much of the store crosses the network for it, and what those notice who go on meanwhile.
+//! Measures how fast a returning node catches up or resyncs, how much data it receives, and how that affects the write
+//! latency of recordings. Also measures `holdfast check`.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -24,46 +25,48 @@ use crate::lab::{CheckVerdict, Lab, LabOptions, Node};
 
 const MIB: usize = 1 << 20;
 const CHANGED_MIB: usize = 64;
-/// Of the second lab: changes soon outrun it.
+/// The log size of the second lab. It is small so that an absent node soon falls behind the log and needs a resync.
 const SHORT_LOG_MIB: u64 = 64;
-/// Of the first lab, as by default.
+/// The log size of the first lab, which is the product's default.
 const LOG_MIB: usize = 1024;
-/// Of that log.
+/// The data that a killed standby misses during recordings. It fits in a log of `LOG_MIB`.
 const MISSED_MIB: usize = 256;
 const LIMIT: Duration = Duration::from_secs(300);
-/// A part of a check.
+/// The size of one plain read. It equals the amount that a check reads in one step.
 const READ_AT_ONCE: usize = 4 * MIB;
-/// Where one per cent of the store has changed, no more of it may cross the network.
+/// The largest share of the store that a resync may transfer after 1 % of the store has changed.
 const CROSSES_AT_MOST_PERCENT: f64 = 5.0;
-/// Recordings go on for so long without a copy.
+/// How long recordings run without a resync or a check, to measure their undisturbed latency.
 const QUIET: Duration = Duration::from_secs(12);
 
 #[derive(Debug, Args)]
 pub struct CatchUp {
-    /// Size of the store that is copied.
+    /// The size of the store that is resynced.
     #[arg(long, default_value_t = 1024)]
     mib: usize,
-    /// Each measurement so often; the table has medians.
+    /// The number of runs of each measurement. The table shows medians.
     #[arg(long, default_value_t = 3)]
     rounds: u32,
-    /// Only what recordings notice.
+    /// Run only the measurements with recordings.
     #[arg(long)]
     recordings: bool,
-    /// Only what needs no recordings.
+    /// Run only the measurements without recordings.
     #[arg(long, conflicts_with = "recordings")]
     no_recordings: bool,
-    /// The node that comes back competes with the recordings for this machine's processors, which it doesn't where the nodes are three machines.
+    /// Let the returning node compete equally with the recordings for this machine's processors. By default it runs at
+    /// idle priority, because in production it has its own machine.
     #[arg(long)]
     equal_share: bool,
 }
 
-/// What goes on beside the recordings.
+/// The activity that runs at the same time as the recordings.
 enum Phase {
     Alone,
-    /// A node comes back.
+    /// A node catches up or resyncs.
     Return,
     Check,
-    /// A node is killed, and what it misses is written: counted as alone, that would flatter every ratio.
+    /// A node is taken down, and the data that it will miss is written. Counting this time as `Alone` would raise the
+    /// baseline latency and make every ratio look better.
     Preparing,
 }
 
@@ -75,7 +78,7 @@ impl Measured {
         self.0.add(HOLDFAST, figure);
     }
 
-    /// The writes of recordings beside something, and without it.
+    /// Adds the write latencies of recordings with and without the activity `what`, and the ratio of their p99.
     fn beside(&mut self, what: &str, with: &Laps, without: &Laps) {
         for (name, part) in [("median", 0.5), ("p99", 0.99)] {
             for (how, laps) in [("without", without), ("during", with)] {
@@ -89,7 +92,7 @@ impl Measured {
     }
 }
 
-/// Bytes that no compression shortens and no two blocks share.
+/// Returns 1 MiB of pseudo-random bytes, which can be neither compressed nor deduplicated.
 fn noise(seed: u64) -> Vec<u8> {
     let mut out = vec![0; MIB];
     blake3::Hasher::new()
@@ -107,7 +110,7 @@ fn write(path: &Path, mib: usize, seed: u64) -> Result<()> {
     file.sync_all().with_context(|| format!("syncing {}", path.display()))
 }
 
-/// What the node has heard so far, in bytes.
+/// Returns the number of bytes that the node has received on all network interfaces except loopback.
 fn received(lab: &Lab, node: &Node) -> Result<u64> {
     let said = lab.exec(node.name(), &["cat", "/proc/net/dev"])?;
     let text = String::from_utf8_lossy(&said.stdout).into_owned();
@@ -127,7 +130,8 @@ fn lose_store(node: &Node) -> Result<()> {
     fs::remove_dir_all(&store).with_context(|| format!("removing {}", store.display()))
 }
 
-/// In order: a node that was killed first does again all since its last checkpoint, however little it has missed.
+/// Stops the daemon gracefully. A killed node would first replay its log from the last checkpoint, however few changes
+/// it has missed.
 fn stop(node: &Node) -> Result<()> {
     node.signal_daemon("holdfast", Signal::TERM)?;
     wait_for("the daemon to exit", LIMIT, || {
@@ -143,8 +147,10 @@ fn back(lab: &Lab, node: &Node) -> Result<f64> {
 }
 
 impl CatchUp {
+    /// Runs the selected measurements in labs below `dir`.
+    ///
     /// # Errors
-    /// A node doesn't come back, or only by much more than what changed, or the replicas differ.
+    /// Fails if a node does not catch up, a resync transfers much more than what changed, or the replicas differ.
     pub fn run(&self, dir: &Path) -> Result<Report> {
         println!("three nodes in network namespaces of this machine");
         let mut measured = Measured(Report::default());
@@ -180,7 +186,7 @@ impl CatchUp {
             log_mib: LOG_MIB as u64,
             ..LabOptions::default()
         })?;
-        // As after a day in use: the log is full, and that is checkpointed.
+        // Create the state after a day in use: fill the log, then restart each node so that it is checkpointed.
         let active = lab.wait_ready(LIMIT)?;
         write(&lab.node(&active).mnt().join("before"), LOG_MIB, 1 << 21)?;
         for node in lab.nodes() {
@@ -200,13 +206,14 @@ impl CatchUp {
         lab.down(false)
     }
 
-    /// `holdfast check` beside the rate at which the disk gives the same bytes to three readers at once, just before and just after; and to
-    /// three that read into huge pages, as a check does and `dd` doesn't.
+    /// Compares the rate of `holdfast check` with the rate at which three parallel readers read the same data files,
+    /// just before and just after the check. Also measures readers that read into huge pages, as a check does and `dd`
+    /// does not.
     fn compared(&self, lab: &Lab, measured: &mut Measured) -> Result<()> {
         println!("comparing the replicas on an idle cluster");
         let stores = lab.nodes().iter().map(|node| files(&node.dir().join("store/data")));
         let stores = stores.collect::<Result<Vec<_>>>()?;
-        // Disks that are rented give more for the first seconds after a rest.
+        // Discard the first pass: cloud disks are faster for the first seconds after an idle period.
         read_together(&stores, Pages::Ordinary)?;
         let mut before = read_together(&stores, Pages::Ordinary)?;
         for _ in 0..self.rounds {
@@ -235,7 +242,8 @@ impl CatchUp {
         Ok(())
     }
 
-    /// One per cent of the store changes, again and again, until the log doesn't reach back.
+    /// Measures a resync of differences. While a standby is down, the same 1 % of the store is overwritten until the
+    /// log no longer holds the entries that the standby needs.
     fn by_differences(&self, lab: &Lab, active: &str, round: u64, measured: &mut Measured) -> Result<()> {
         let away = lab.others(active)[0];
         away.kill()?;
@@ -267,18 +275,18 @@ impl CatchUp {
         Ok(())
     }
 
-    /// Seconds until it is up to date.
+    /// Starts `node` during recordings, and returns the seconds until it is up to date.
     fn back_beside(&self, lab: &Lab, active: &str, node: &Node) -> Result<f64> {
         let began = now();
         node.start()?;
         let aside = (!self.equal_share).then(|| Aside::new(node)).transpose()?;
-        // Each look starts a process, and nobody looks while the recordings are measured alone.
+        // Poll at idle priority: each poll starts a process, and the baseline is measured without polling.
         aside::run(|| lab.wait_up_to_date_with(active, LIMIT))?;
         drop(aside);
         Ok(began.elapsed().as_secs_f64())
     }
 
-    /// A standby comes back by the log, while 200 calls are recorded at their own pace.
+    /// Measures how a standby catches up from the log while 200 calls are recorded in real time.
     fn by_log_under_load(&self, lab: &Lab, measured: &mut Measured) -> Result<()> {
         println!("recording 200 calls in real time: undisturbed, then while a standby catches up on {MISSED_MIB} MiB");
         let active = &lab.wait_ready(LIMIT)?;
@@ -296,7 +304,7 @@ impl CatchUp {
                 let row = "catch-up on 256 MiB during recordings";
                 measured.add(Figure::less(row, "s", took));
             }
-            // Too short to tell what the recordings notice.
+            // These catch-ups are too short to measure their effect on the recordings, so their latencies are ignored.
             enter(Phase::Preparing);
             for round in 0..u64::from(self.rounds) {
                 stop(away)?;
@@ -311,7 +319,7 @@ impl CatchUp {
         Ok(())
     }
 
-    /// A new disk, then checks, under the same load.
+    /// Measures resyncs to an empty disk, and then checks, while 200 calls are recorded in real time.
     fn under_load(&self, lab: &Lab, active: &str, measured: &mut Measured) -> Result<()> {
         println!("recording 200 calls in real time: undisturbed, during a resync and during a check");
         let lost = lab.others(active)[0];
@@ -350,7 +358,8 @@ impl CatchUp {
     }
 }
 
-/// How long the writes of recordings took in each `Phase` that the work enters.
+/// Records calls while `work` runs, and returns the write latencies for each `Phase`. `work` gets a function that sets
+/// the current phase.
 fn recorded(lab: &Lab, active: &str, work: impl FnOnce(&dyn Fn(Phase)) -> Result<()>) -> Result<[Laps; 4]> {
     let calls = lab.node(active).mnt().join("calls");
     fs::create_dir(&calls)?;
@@ -366,7 +375,7 @@ fn recorded(lab: &Lab, active: &str, work: impl FnOnce(&dyn Fn(Phase)) -> Result
     })
 }
 
-/// A standby was away, then the active node crashed; what came meanwhile is in the log.
+/// Measures the catch-up from the log, first of a killed standby and then of a killed active node.
 fn by_the_log(lab: &Lab, round: u64, measured: &mut Measured) -> Result<()> {
     let active = lab.wait_ready(LIMIT)?;
     lab.wait_all_up_to_date(LIMIT)?;
@@ -411,7 +420,7 @@ fn files(dir: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// For how long the disk under a folder has had something to do since the machine's start, if it is one disk.
+/// Returns how long the block device that holds `dir` has been busy since boot, or `None` if no single device holds it.
 fn busy(dir: &Path) -> Option<Duration> {
     let device = fs::metadata(dir).ok()?.dev();
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
@@ -427,14 +436,14 @@ struct Read {
     rate: f64,
 }
 
-/// What is read into.
+/// The kind of memory pages in the read buffer.
 #[derive(Clone, Copy)]
 enum Pages {
     Ordinary,
     Huge,
 }
 
-/// The files of each store by a reader of its own.
+/// Reads the files of all stores in parallel, with one thread per store.
 fn read_together(stores: &[Vec<PathBuf>], pages: Pages) -> Result<Read> {
     let began = now();
     let bytes = std::thread::scope(|scope| {
@@ -456,7 +465,7 @@ fn read_together(stores: &[Vec<PathBuf>], pages: Pages) -> Result<Read> {
     Ok(Read { bytes, rate })
 }
 
-/// Around the page cache. Gives the bytes that were read.
+/// Reads the files with `O_DIRECT`, and returns the number of bytes read.
 fn read_directly(files: &[PathBuf], block: &mut [u8]) -> Result<u64> {
     let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC;
     let mut read = 0;

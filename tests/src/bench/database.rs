@@ -1,4 +1,4 @@
-//! PostgreSQL with its own benchmark.
+//! Measures PostgreSQL with `pgbench`.
 
 use std::fs;
 use std::os::unix::fs::chown;
@@ -18,17 +18,17 @@ const SCALE: &str = "10";
 const GROWN_SETTINGS: &str = "-c shared_buffers=1GB";
 const LIMIT: Duration = Duration::from_secs(180);
 
-/// Dropping it stops the server as a crash would.
+/// A PostgreSQL server. Dropping this value stops the server as a crash would.
 pub(super) struct Server {
     bin: PathBuf,
     data: PathBuf,
-    /// Socket and log, on the local disk.
+    /// The directory for the server's socket and log file, on the local disk.
     aside: tempfile::TempDir,
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // This fails if it does not run.
+        // The command fails if the server is not running, which is harmless.
         let _ = self.control(&["-m", "immediate", "stop"]);
     }
 }
@@ -113,7 +113,7 @@ impl Server {
         self.run("pg_ctl", &[&["-D", &*data, "-w", "-t", "120"], arguments].concat())
     }
 
-    /// With the words that lead a client to the server.
+    /// Runs a client program with the arguments that connect it to this server.
     fn client(&self, program: &str, arguments: &[&str]) -> Result<String> {
         let socket = self.aside.path().to_string_lossy();
         self.run(program, &[&["-h", &*socket, "-U", "bench"], arguments].concat())
@@ -146,7 +146,8 @@ pub fn postgresql(dir: &Path, length: Duration) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// Measures PostgreSQL's own quorum replication. Its two standbys stream over a Unix socket without TLS, which favours it.
+/// Measures PostgreSQL's own quorum replication. Its two standbys stream over a Unix socket without TLS, which favours
+/// it.
 pub(super) fn with_own_replication(dir: &Path, length: Duration) -> Result<Vec<Figure>> {
     let (primary, mut standbys) = (Server::new(dir)?, [Server::new(dir)?, Server::new(dir)?]);
     primary.create()?;

@@ -1,4 +1,4 @@
-//! What a load measured.
+//! Types for the results of a workload.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ pub enum Better {
     More,
 }
 
-/// One number, with the words and the unit of its row in the report.
+/// One measured value, with the label and the unit of its row in the report.
 #[derive(Debug, Clone)]
 pub struct Figure {
     pub row: &'static str,
@@ -39,7 +39,7 @@ impl Figure {
     }
 }
 
-/// How long each of many equal operations took.
+/// The durations of many repetitions of one operation.
 #[derive(Default)]
 pub struct Laps {
     micros: Vec<f64>,
@@ -47,12 +47,12 @@ pub struct Laps {
 }
 
 impl Laps {
-    /// The next operation begins now.
+    /// Starts timing an operation.
     pub fn begin(&mut self) {
         self.last = Some(now());
     }
 
-    /// It has ended, and the next one begins.
+    /// Records the duration of the current operation and starts timing the next one.
     pub fn lap(&mut self) {
         let at = now();
         if let Some(last) = self.last.replace(at) {
@@ -68,7 +68,7 @@ impl Laps {
         self.micros.iter().sum::<f64>() / self.micros.len().max(1) as f64
     }
 
-    /// `part` of 0.99: one of a hundred took longer.
+    /// Returns a quantile of the durations in microseconds. A `part` of 0.99 gives the 99th percentile.
     pub fn quantile(&self, part: f64) -> f64 {
         let mut sorted = self.micros.clone();
         sorted.sort_by(f64::total_cmp);
@@ -81,7 +81,7 @@ pub fn rate(count: f64, took: Duration) -> f64 {
     count / took.as_secs_f64()
 }
 
-/// In MB/s, of a million bytes.
+/// Returns the rate in MB/s, where one MB is a million bytes.
 pub fn megabytes(bytes: u64, took: Duration) -> f64 {
     rate(bytes as f64 / 1e6, took)
 }

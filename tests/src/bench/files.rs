@@ -1,4 +1,4 @@
-//! Loads of plain files.
+//! Workloads on plain files.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Write};
@@ -22,10 +22,10 @@ pub const PAGE: usize = 8 << 10;
 const PAGES: u64 = 32 << 10;
 pub(super) const STREAM_MIB: usize = 768;
 pub(super) const SMALL_FILES: usize = 1500;
-/// One pass over cached files is too short to time.
+/// How long the warm `stat` workload repeats. One pass over cached files is too short to time.
 const WARM_FOR: Duration = Duration::from_millis(200);
 const DU_PASSES: usize = 10;
-/// As PBX recorders do: 200 ms of a call at a time.
+/// The number of simultaneous recordings. Like PBX recorders, each writes 200 ms of audio at a time.
 const RECORDINGS: usize = 200;
 pub(super) const PIECE: usize = 3200;
 const PIECE_EVERY: Duration = Duration::from_millis(200);
@@ -54,13 +54,13 @@ fn create(path: &Path) -> Result<File> {
     File::create_new(path).with_context(|| format!("creating {}", path.display()))
 }
 
-/// Whatever was read or written comes from the disk the next time.
+/// Syncs and drops the kernel's caches, so that the next access reads from the disk.
 pub(super) fn drop_caches() -> Result<()> {
     rustix::fs::sync();
     fs::write("/proc/sys/vm/drop_caches", "3\n").context("dropping the page cache")
 }
 
-/// A log: each record is appended and made durable before the next one.
+/// Imitates a log: appends a record and syncs it before the next one.
 pub fn append_and_sync(dir: &Path, length: Duration) -> Result<Vec<Figure>> {
     let (mut file, record) = (create(&dir.join("log"))?, noise(APPEND));
     let (deadline, mut laps) = (Deadline::after(length), Laps::default());
@@ -73,7 +73,7 @@ pub fn append_and_sync(dir: &Path, length: Duration) -> Result<Vec<Figure>> {
     Ok(vec![Figure::less(APPEND_ROW, "µs", laps.mean())])
 }
 
-/// As above, by many at once, each with a file of his own: they share the disks' syncs.
+/// Runs the workload of `append_and_sync` in many threads, each with its own file, so that they can share disk syncs.
 pub fn append_together(dir: &Path, length: Duration) -> Result<Vec<Figure>> {
     let logs = (0..TOGETHER).map(|client| create(&dir.join(format!("log{client}"))));
     let logs: Vec<File> = logs.collect::<Result<_>>()?;
@@ -101,7 +101,7 @@ pub fn append_together(dir: &Path, length: Duration) -> Result<Vec<Figure>> {
     )])
 }
 
-/// A database's table: pages at random places, each durable before the next.
+/// Imitates a database table: overwrites a page at a random offset and syncs it before the next one.
 pub fn overwrite_and_sync(dir: &Path, length: Duration) -> Result<Vec<Figure>> {
     let mut file = create(&dir.join("table"))?;
     let block = noise(1 << 20);
@@ -183,7 +183,7 @@ pub(super) fn small_files_of(dir: &Path, count: usize) -> Result<Vec<Figure>> {
         "/s",
         rate(done as f64, began.elapsed()),
     ));
-    // The floor's file system cannot list a directory.
+    // The minimal FUSE file system in `floor` cannot list a directory, so `du` is skipped there.
     if fs::read_dir(dir)?.all(|entry| entry.is_ok()) {
         du(dir, 1)?;
         let per_second = rate((DU_PASSES * count) as f64, du(dir, DU_PASSES)?);
@@ -204,7 +204,7 @@ fn du(dir: &Path, passes: usize) -> Result<Duration> {
     Ok(began.elapsed())
 }
 
-/// Many calls are recorded at once; nothing is synced before the end.
+/// Appends to many recordings as fast as possible, and syncs them only at the end.
 pub fn record(dir: &Path, length: Duration) -> Result<Vec<Figure>> {
     let (bytes, start) = (AtomicU64::new(0), Barrier::new(RECORDERS + 1));
     let piece = noise(PIECE);
@@ -260,7 +260,7 @@ pub(super) fn record_as(row: &'static str, dir: &Path, length: Duration) -> Resu
     Ok(figures.map(|(figure, row)| Figure { row, ..figure }).collect())
 }
 
-/// Calls that are recorded at their own pace, for as long as one likes.
+/// Records calls in real time until it is told to stop.
 pub struct Recorders {
     calls: Vec<File>,
 }
@@ -272,10 +272,10 @@ impl Recorders {
         Ok(Self { calls })
     }
 
-    /// How long each write took, by what `phase` was when it began.
+    /// Records until `stop` is set. Returns the write latencies, grouped by the value of `phase` when each write began.
     ///
     /// # Errors
-    /// A write fails.
+    /// Fails if a write fails.
     pub fn run<const PHASES: usize>(&self, phase: &AtomicUsize, stop: &AtomicBool) -> Result<[Laps; PHASES]> {
         let (piece, began) = (noise(PIECE), now());
         let recorder = |calls: &[File]| -> Result<[Laps; PHASES]> {

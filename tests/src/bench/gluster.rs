@@ -1,4 +1,4 @@
-//! GlusterFS beside Holdfast: a volume of three replicas on the lab's three hosts, mounted on the first of them.
+//! Sets up GlusterFS for comparison: a volume with three replicas on the lab's three hosts, mounted on the first.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -15,13 +15,14 @@ use crate::process::run_ok;
 const LIMIT: Duration = Duration::from_secs(60);
 const VOLUME: &str = "bench";
 
-/// Ends with the value; the lab's end ends what is left of it.
+/// A mounted volume. Dropping this value unmounts it and kills `glusterd`. Taking the lab down ends the other
+/// processes.
 pub struct Gluster {
     mnt: PathBuf,
     daemons: Vec<Child>,
 }
 
-/// Whether the programs are on this machine.
+/// Returns true if the GlusterFS programs are in `PATH`.
 pub fn is_installed() -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     ["glusterd", "glusterfs", "gluster"]
@@ -30,7 +31,7 @@ pub fn is_installed() -> bool {
 }
 
 impl Gluster {
-    /// Bricks, state and the mount lie below `dir`.
+    /// Creates and mounts the volume. The bricks, the state and the mount point are below `dir`.
     pub fn up(lab: &Lab, dir: &Path) -> Result<Self> {
         let mnt = dir.join("mnt");
         fs::create_dir_all(&mnt)?;
@@ -49,7 +50,7 @@ impl Gluster {
         let address = |node: &Node| lab.id().address(node.name()).to_string();
         for (before, node) in others.iter().enumerate() {
             said(&["peer", "probe", &address(node)])?;
-            // A peer that is told of the next one before it has settled may never be one of the cluster.
+            // Wait for each peer to join. If the next peer is probed earlier, this one may never join the cluster.
             wait_for("GlusterFS's peers", LIMIT, || {
                 let settled = said(&["peer", "status"])?
                     .matches("Peer in Cluster (Connected)")
@@ -85,7 +86,7 @@ impl Gluster {
         &self.mnt
     }
 
-    /// A `gluster` command, where the first node's daemon has its socket.
+    /// Runs a `gluster` command in the mount namespace of the first node's daemon, which contains its socket.
     fn command(&self, node: &Node, words: &[&str]) -> Result<String> {
         let daemon = self.daemons.first().context("there is a daemon")?.id().to_string();
         let mut command = node.command("nsenter")?;
@@ -96,7 +97,7 @@ impl Gluster {
     }
 }
 
-/// A daemon that sees folders of its own where GlusterFS keeps its state.
+/// Starts `glusterd` in its own mount namespace, with private directories for its state, logs and sockets.
 fn start(node: &Node, dir: &Path) -> Result<Child> {
     let own = dir.join(node.name());
     for folder in ["brick", "lib", "log"] {

@@ -1,4 +1,5 @@
-//! What the PBX of a grown site does when it starts: it recovers its database and sets the permissions of every file.
+//! Measures the start of a PBX on a "grown" site, which has a large database and many recordings. The PBX recovers its
+//! database and sets the permissions of every file.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -24,7 +25,7 @@ const FILES_PER_DIRECTORY: usize = 500;
 const WRITERS: usize = 32;
 const LIMIT: Duration = Duration::from_secs(1200);
 
-/// The files are empty, because a start does not read them.
+/// Creates the recordings. The files are empty, because a starting PBX does not read them.
 fn fill(dir: &Path, files: usize) -> Result<()> {
     let writer = |first: usize| {
         for day in (first..files / FILES_PER_DIRECTORY).step_by(WRITERS) {
@@ -70,7 +71,8 @@ pub fn report(dir: &Path, runs: u32) -> Result<()> {
     lab.down(false)
 }
 
-/// Starts the site with cold caches after a crash on the local disk and after a failover, by turns. Returns the table.
+/// Starts the site with cold caches, alternately on the local disk after a crash and on Holdfast after a failover.
+/// Returns the table of results.
 fn start_after_crash(lab: &Lab, runs: u32, progress: &dyn Fn(&str)) -> Result<String> {
     progress(&format!(
         "creating a site with {SITE_FILES} recordings and a database of 750 MB"

@@ -16,7 +16,7 @@ const TENTHS: u64 = 10;
 const FILES_PER_TENTH: u64 = 100_000;
 const FILES_PER_DIRECTORY: u64 = 1000;
 const CREATORS: u64 = 20;
-/// Three replicas of 10 GiB, and room to spare.
+/// The free space needed for three replicas of 10 GiB, with a margin.
 const NEEDED_GIB: u64 = 36;
 
 /// Does ten equal pieces of work, and returns the time and the processor time of the last relative to the first.

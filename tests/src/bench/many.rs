@@ -1,5 +1,5 @@
-//! Very many files: how long they take to be walked through, what they cost in memory, and whether a failover with them is
-//! as short as without.
+//! Measures a file system with a very large number of files: the time for a tree walk, the memory use, and the failover
+//! time, which should not grow with the number of files.
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Read as _};
@@ -31,13 +31,13 @@ const BACK_LIMIT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Args)]
 pub struct Many {
-    /// So many empty files, a thousand in a folder.
+    /// The number of empty files to create, with a thousand in each directory.
     #[arg(long, default_value_t = 1_000_000)]
     files: u64,
-    /// So many of them open at once.
+    /// The number of files to keep open at the same time.
     #[arg(long, default_value_t = 0)]
     open: u64,
-    /// Walk through them with `du` and `ls -lR`, beside the local disk.
+    /// Also walk the tree with `du` and `ls -lR`, and compare with the local disk.
     #[arg(long)]
     walk: bool,
 }
@@ -57,7 +57,8 @@ impl Tree {
         self.folder(file).join(format!("call-{file:09}.wav"))
     }
 
-    /// Several at once, each whole folders.
+    /// Creates the files in several threads, each of which fills whole directories. Returns the files created per
+    /// second.
     fn make(&self) -> Result<f64> {
         let (began, next, made) = (now(), AtomicU64::new(0), AtomicU64::new(0));
         let maker = || -> Result<()> {
@@ -106,7 +107,7 @@ impl Tree {
         Ok(began.elapsed().as_secs_f64())
     }
 
-    /// Files anywhere, in no order.
+    /// Calls `stat` on random files, and returns the calls per second.
     fn look(&self) -> Result<f64> {
         let began = now();
         for _ in 0..LOOKED_AT {
@@ -117,7 +118,8 @@ impl Tree {
         Ok(rate(LOOKED_AT as f64, began.elapsed()))
     }
 
-    /// By as many processes as it takes.
+    /// Opens `count` files, in as many processes as the limit on open files requires. Returns the files opened per
+    /// second, and the processes.
     fn open(&self, count: u64) -> Result<(f64, Vec<Holder>)> {
         let (began, each) = (now(), may_open()?);
         let holders = (0..count).step_by(usize::try_from(each)?).map(|from| {
@@ -133,7 +135,7 @@ impl Tree {
     }
 }
 
-/// How many files a process may have open, less what it needs for itself.
+/// Returns the limit on open files per process, minus a reserve for the process's own use.
 fn may_open() -> Result<u64> {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(1 << 20);
     limit
@@ -141,7 +143,8 @@ fn may_open() -> Result<u64> {
         .context("the limit on open files is too low; see `ulimit -n`")
 }
 
-/// What a process of its own does: it opens them, says so, and keeps them open until its input ends.
+/// The arguments of a helper process. It opens a range of files, prints `open`, and keeps them open until its standard
+/// input ends.
 #[derive(Debug, Args)]
 pub struct HoldOpen {
     root: PathBuf,
@@ -149,7 +152,7 @@ pub struct HoldOpen {
     count: u64,
 }
 
-/// Its files are closed when it is dropped.
+/// A helper process that holds files open. Dropping this value kills it, which closes the files.
 struct Holder(Child);
 
 impl Drop for Holder {
@@ -172,8 +175,10 @@ impl HoldOpen {
         Ok(holder)
     }
 
+    /// Runs the helper process.
+    ///
     /// # Errors
-    /// A file can't be opened.
+    /// Fails if a file cannot be opened.
     pub fn run(&self) -> Result<()> {
         let tree = Tree {
             root: self.root.clone(),
@@ -193,11 +198,11 @@ impl HoldOpen {
     }
 }
 
-/// MiB that a daemon may be resident with, however many files there are.
+/// The limits on a daemon's resident memory in MiB, regardless of the number of files.
 const ACTIVE_MAX: f64 = 256.0;
 const STANDBY_MAX: f64 = 128.0;
 
-/// In MiB: the active node, and the larger of the others.
+/// Returns the resident memory in MiB of the active node and of the standby that uses more.
 fn memory(lab: &Lab, active: &str) -> Result<(f64, f64)> {
     let view = lab.status()?;
     let of = |node: &str| {
@@ -211,7 +216,7 @@ fn memory(lab: &Lab, active: &str) -> Result<(f64, f64)> {
     Ok((of(active)?, largest))
 }
 
-/// What was measured so far; each figure is told when it is there.
+/// The results so far. Each is printed when it is added.
 #[derive(Default)]
 struct Measured(Report);
 
@@ -248,10 +253,11 @@ impl Measured {
 }
 
 impl Many {
-    /// In `dir`, which lies on the disk that all of it shares; says as it goes what it sees.
+    /// Runs the measurements in `dir` and prints each result. All nodes and the local comparison share that disk.
     ///
     /// # Errors
-    /// A file isn't as it was made, the replicas differ, or no node takes over.
+    /// Fails if a file is missing or changed, a daemon uses too much memory, the replicas differ, or no node takes
+    /// over.
     pub fn run(&self, dir: &Path) -> Result<Report> {
         ensure!(
             self.files > 0 && self.open <= self.files,
@@ -272,7 +278,7 @@ impl Many {
         let mut measured = Measured::default();
         println!("creating {} files", self.files);
         fs::create_dir(&shared.root)?;
-        // Programs that sync what must stay, as on the local disk.
+        // In the class `database`, as on a local disk, a change is safe only after the program has synced it.
         setxattr(&shared.root, "holdfast.class", b"database", XattrFlags::empty())?;
         measured.memory(
             &lab,
@@ -318,7 +324,7 @@ impl Many {
         lab.node(&active).kill()?;
         let next = lab.wait_active_other_than(&active, BACK_LIMIT)?;
         lab.wait_writable(&next, BACK_LIMIT)?;
-        // Their files went with the mount.
+        // The open files belonged to the killed node's mount, so they are no longer usable.
         drop(held);
         measured.add(
             HOLDFAST,

@@ -1,5 +1,6 @@
-//! The same loads on a local disk, on GlusterFS and on Holdfast, by turns on one machine, with the least that any
-//! replicated write could cost beside them. What counts is the ratios of one run.
+//! Benchmarks. They run the same workloads in turn on the local disk, on GlusterFS and on Holdfast, all on one machine,
+//! and also measure the lowest possible cost of a replicated write (`floor`). Only ratios within one run are
+//! meaningful.
 
 mod aside;
 mod budget;

@@ -1,4 +1,4 @@
-//! Records calls at the pace of speech. A write is late by the time from when it was due until it has returned.
+//! Records calls in real time. The lateness of a write is the time from when it was due until it returned.
 
 use std::fs::File;
 use std::io::Write as _;

@@ -1,4 +1,4 @@
-//! The table of a run.
+//! Collects the results of a run and formats them as a table, as chart bars or as JSON.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -9,7 +9,7 @@ use super::files::{RECORD_DEFAULT_ROW, RECORD_ROW, WRITE_BEHIND_ROW};
 use super::targets::{self, Target};
 use super::usage::IDLE_UNIT;
 
-/// What was measured, by row and place, in the order in which the rows came first.
+/// The results, by row and by measured system (called `place`). Rows keep the order in which they were first added.
 #[derive(Default)]
 pub struct Report {
     rows: Vec<Figure>,
@@ -32,7 +32,7 @@ impl Report {
         }
     }
 
-    /// Of all rounds.
+    /// Returns the median of all rounds.
     pub(super) fn median(&self, row: &'static str, place: &'static str) -> Option<f64> {
         let mut sorted = self.values.get(&(row, place))?.clone();
         sorted.sort_by(f64::total_cmp);
@@ -51,7 +51,7 @@ impl Report {
         })
     }
 
-    /// How many times better Holdfast did.
+    /// Returns how many times better Holdfast's result is than that of the system `than`.
     fn times_better(&self, figure: &Figure, than: &'static str) -> Option<f64> {
         let theirs = match (self.median(figure.row, than), figure.row) {
             // A system without classes or write-behind has only one way to record.
@@ -66,7 +66,7 @@ impl Report {
         (times.is_finite() && figure.unit != IDLE_UNIT).then_some(times)
     }
 
-    /// The row's target. A relative target is followed by the measured ratio, if the other place was measured.
+    /// Formats the row's target. A relative target is followed by the measured ratio, if the other system was measured.
     fn target(&self, figure: &Figure) -> Option<String> {
         let own = self.median(figure.row, HOLDFAST)?;
         let (text, is_missed) = match targets::of(figure.row)? {
@@ -132,7 +132,7 @@ impl Report {
     }
 }
 
-/// Three digits are as many as anybody can repeat.
+/// Formats a value with few decimals, because measurements are reproducible to about three digits at best.
 fn number(value: f64) -> String {
     match value {
         v if v >= 1000.0 => format!("{},{:03}", v as u64 / 1000, v as u64 % 1000),

@@ -1,4 +1,4 @@
-//! A run: the places, the loads by turns, the report.
+//! Runs the benchmark: sets up the systems to compare, runs each workload on them in turn, and collects the report.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use crate::lab::{Lab, LabOptions, Node, delay};
 
 const LOG_MIB: u64 = 1024;
 const LIMIT: Duration = Duration::from_secs(60);
-/// With the time that the relay itself takes, this gives a round trip of about 1 ms.
+/// The one-way delay between nodes. With the relay's own latency, this gives a round trip of about 1 ms.
 const LINK_DELAY: Duration = Duration::from_micros(450);
 const IDLE_FOR: Duration = Duration::from_secs(20);
 pub(super) const AMPLIFICATION_ROW: &str = "stream: disk bytes per byte, three nodes";
@@ -52,9 +52,9 @@ pub enum Load {
     Growth,
     /// `chown -R` and `chmod -R` of unchanged recordings, as at the start of FreePBX.
     Permissions,
-    /// Recordings at the pace of speech.
+    /// Recordings that are written in real time.
     Paced,
-    /// The same with `write_behind = true`.
+    /// Recordings that are written in real time, with `write_behind = true`.
     PacedWriteBehind,
 }
 
@@ -74,7 +74,7 @@ pub enum Place {
 pub struct Settings {
     pub loads: Vec<Load>,
     pub rounds: u32,
-    /// Of each load that goes on for as long as one likes.
+    /// The duration of each timed workload.
     pub length: Duration,
     pub with_gluster: bool,
     pub places: Vec<Place>,
@@ -105,7 +105,7 @@ impl Load {
         }
     }
 
-    /// Returns true if the workload runs on each build by turns.
+    /// Returns true if the workload runs on each build in turn.
     fn is_compared(self) -> bool {
         !matches!(self, Self::Loss | Self::Idle | Self::IoUring | Self::Growth)
     }
@@ -118,7 +118,7 @@ impl Load {
         )
     }
 
-    /// The class of the PBX's directory for such work, on our mount; the others have the default.
+    /// Returns the class that a PBX's directory has for this workload on Holdfast, or `None` for the default class.
     fn class(self) -> Option<&'static str> {
         match self {
             Self::Record
@@ -132,7 +132,8 @@ impl Load {
         }
     }
 
-    /// The length of the records and how many are under way at once, if the floor has something to say about it.
+    /// Returns the record size and the number of records in flight for `floor::measure`, or `None` if the workload has
+    /// no equivalent there.
     fn floor(self) -> Option<(usize, usize)> {
         match self {
             Self::Append => Some((files::APPEND, 1)),
@@ -142,7 +143,7 @@ impl Load {
         }
     }
 
-    /// What is synced at a time, if a FUSE file system without content can take the load.
+    /// Returns the bytes per sync if the workload can run on the FUSE file system in `floor`, which stores no contents.
     fn synced(self) -> Option<usize> {
         match self {
             Self::Append | Self::Together | Self::Files => Some(files::APPEND),
@@ -152,7 +153,7 @@ impl Load {
     }
 }
 
-/// Measures in `dir`, which lies on the disk that all of it shares; says as it goes what it sees.
+/// Runs the workloads in `dir` and prints each result. All measured systems share that disk.
 pub fn run(dir: &Path, settings: &Settings) -> Result<Report> {
     println!("three nodes in network namespaces of this machine");
     let mut report = Report::default();
@@ -263,7 +264,7 @@ fn compare(dir: &Path, lab: &Lab, settings: &Settings, report: &mut Report) -> R
                     report,
                 );
             }
-            // GlusterFS needs minutes just to create the files of these two.
+            // GlusterFS needs minutes just to create the files of these two workloads.
             let is_skipped = |place| place == GLUSTER && matches!(load, Load::Permissions | Load::Paced);
             for (place, root) in places.iter().filter(|it| load.runs_anywhere() && !is_skipped(it.0)) {
                 let figures = in_directory(*load, root, false, |dir| {
@@ -309,7 +310,7 @@ fn compare(dir: &Path, lab: &Lab, settings: &Settings, report: &mut Report) -> R
     other.map_or(Ok(()), |other| other.down(false))
 }
 
-/// A folder for the load in this place, with the class of the PBX's if it is ours.
+/// Creates a directory for the workload below `root`. On Holdfast (`is_ours`), also sets the workload's class.
 pub(super) fn prepared(load: Load, root: &Path, is_ours: bool) -> Result<PathBuf> {
     let dir = root.join(format!("bench-{load:?}").to_lowercase());
     fs::create_dir(&dir).with_context(|| format!("creating {}", dir.display()))?;

@@ -10,7 +10,7 @@ use super::{grown, growth};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Target {
-    /// Holdfast's speed is at least this multiple of another place's speed in the same run.
+    /// Holdfast's speed is at least this multiple of the named system's speed in the same run.
     Speedup(f64, &'static str),
     /// The row's own value is at most this.
     AtMost(f64),

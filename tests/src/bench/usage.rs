@@ -1,4 +1,4 @@
-//! What the daemons of a lab use: processor time, memory and disk writes.
+//! Measures the processor time, memory and disk writes of a lab's daemons.
 
 use std::fs;
 use std::time::Duration;

@@ -42,7 +42,7 @@ fn queued_work(lab: &Lab, mount: &Path, active: &str) -> Result<[f64; 3]> {
         anyhow::Ok(megabytes(MIB << 20, began.elapsed()))
     };
     let (stream, overwrite) = (write()?, write()?);
-    // The first check waits until everything is applied.
+    // The first check also waits until everything is applied, so only the second one is measured.
     let check = || {
         let began = now();
         ensure!(

@@ -1,4 +1,5 @@
-//! Switches write-behind for recordings, and measures how much acknowledged audio a failover loses with and without it.
+//! Turns write-behind for recordings on or off, and measures how much acknowledged audio a failover loses with and
+//! without it.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -55,7 +56,8 @@ pub(super) fn lost_audio(lab: &Lab) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// Records calls through one failover, and returns what each recording lacks on the new active node.
+/// Records calls through one failover. Returns, for each recording, the milliseconds of acknowledged audio that are
+/// missing on the new active node.
 fn lost_ms(lab: &Lab, dies: bool) -> Result<Vec<f64>> {
     let old = lab.node(&lab.wait_ready(LIMIT)?);
     let dir = old.mnt().join("calls");
@@ -96,7 +98,8 @@ fn lost_ms(lab: &Lab, dies: bool) -> Result<Vec<f64>> {
 /// Disconnects the active node until another one has taken over.
 fn fail_over(lab: &Lab, old: &Node, dies: bool) -> Result<()> {
     if dies {
-        // Cutting and killing take many milliseconds, during which a dead machine would acknowledge nothing.
+        // Freeze the daemon first. Cutting the link and killing the node take many milliseconds, during which a dead
+        // machine would acknowledge nothing.
         old.signal_daemon("holdfast", Signal::STOP)?;
         net::cut(lab.id(), old.name()).and(old.kill())?;
     } else {

@@ -1,4 +1,5 @@
-//! `holdfast-bench`: what `make bench` runs. It makes a lab of its own, and leaves nothing behind, however it ends.
+//! `holdfast-bench`, the program behind `make bench`. It creates its own lab and removes it afterwards, also after an
+//! error or an interrupt.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -16,8 +17,8 @@ use holdfast_tests::clock::pause;
 use holdfast_tests::lab::{mounts, options::find_binaries, take_down::take_down, temporary_folder};
 use holdfast_tests::signals::{self, clean_up_at_signals};
 
-/// Runs the same workloads on the local disk, on GlusterFS (if installed) and on Holdfast. Compare numbers only within one
-/// run. Needs root, PostgreSQL and 8 GiB in /var/tmp, or 40 GiB for `growth`.
+/// Runs the same workloads on the local disk, on GlusterFS (if installed) and on Holdfast. Compare numbers only within
+/// one run. Needs root, PostgreSQL and 8 GiB in /var/tmp, or 40 GiB for `growth`.
 #[derive(Parser)]
 #[command(
     name = "holdfast-bench",
@@ -89,7 +90,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             if signals::are_cleaning_up() {
-                // The thread that heard the signal is cleaning up and will end this process.
+                // The thread that received the signal is cleaning up and will end this process.
                 pause(Duration::from_secs(60));
             }
             eprintln!("holdfast-bench: {error:#}");
@@ -138,7 +139,7 @@ fn measure(json: Option<&Path>, run: impl FnOnce(&Path) -> Result<Report>) -> Re
     })
 }
 
-/// Which is gone afterwards; shows the table that comes out.
+/// Calls `run` with a temporary directory, removes that directory, and prints the table that `run` returns.
 fn in_own_folder(run: impl FnOnce(&Path) -> Result<String>) -> Result<()> {
     let dir = temporary_folder()?;
     let made = dir.clone();

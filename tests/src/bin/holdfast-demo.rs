@@ -1,4 +1,5 @@
-//! `holdfast-demo`: what `make demo` runs. It makes a lab of its own, and leaves nothing behind, however it ends.
+//! `holdfast-demo`, the program behind `make demo`. It creates its own lab and removes it afterwards, also after an
+//! error or an interrupt.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -15,8 +16,8 @@ use holdfast_tests::lab::{take_down::take_down, temporary_folder};
 use holdfast_tests::signals;
 
 /// Runs Kamailio and rtpengine on a cluster on this machine, and takes recorded calls through a crash, a link cut, a
-/// switchover and a hung media server. Exits with 0 only if every call and all acknowledged data survived, and a control
-/// run without replicated state lost its calls. Needs root and the packages that scripts/setup.sh installs.
+/// switchover and a hung media server. Exits with 0 only if every call and all acknowledged data survived, and a
+/// control run without replicated state lost its calls. Needs root and the packages that scripts/setup.sh installs.
 #[derive(Parser)]
 #[command(
     name = "holdfast-demo",
@@ -90,7 +91,7 @@ enum Part {
         #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=5000))]
         calls: u32,
     },
-    /// Internal. What vip-agent calls for the demo's PBX.
+    /// Internal. The commands that vip-agent runs for the units of the demo's PBX.
     #[command(subcommand, hide = true)]
     Unit(Service),
     /// Internal. Watches all nodes of a lab until its input ends.
@@ -98,7 +99,7 @@ enum Part {
     Watch { dir: PathBuf },
 }
 
-/// Set when a signal has ended the demo: errors that follow from it aren't worth printing.
+/// Set when a signal has interrupted the demo. Errors that the interruption causes are not printed.
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
 fn main() -> ExitCode {
@@ -150,7 +151,7 @@ fn main() -> ExitCode {
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
             if signals::are_cleaning_up() {
-                // The thread that heard the signal is cleaning up and will end this process.
+                // The thread that received the signal is cleaning up and will end this process.
                 pause(Duration::from_secs(60));
             }
             eprintln!("holdfast-demo: {error:#}");
@@ -180,7 +181,7 @@ fn within_a_lab(course: impl FnOnce(&Path) -> Result<bool>) -> Result<bool> {
     outcome
 }
 
-/// Empty by now, unless someone has put files there.
+/// Removes the lab's directory. It stays if it is not empty, for example because a user has put files there.
 fn remove_folder(dir: &Path) {
     drop(std::fs::remove_dir(dir));
 }

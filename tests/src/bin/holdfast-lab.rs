@@ -39,12 +39,12 @@ enum Verb {
     Up {
         #[command(flatten)]
         place: Place,
-        /// TOML file with [[unit]] tables for the nodes' PBX; {mnt}, {dir} (DIR/NODE), {node}, {vip} and {bin} (directory
-        /// of the binaries) are filled in.
+        /// TOML file with [[unit]] tables for the nodes' PBX; {mnt}, {dir} (DIR/NODE), {node}, {vip} and {bin}
+        /// (directory of the binaries) are filled in.
         #[arg(long, value_name = "FILE")]
         unit_file: Option<PathBuf>,
-        /// TOML file that is merged into each node's configuration, with the same placeholders. Tables are merged key by
-        /// key; any other value replaces the lab's.
+        /// TOML file that is merged into each node's configuration, with the same placeholders. Tables are merged key
+        /// by key; any other value replaces the lab's.
         #[arg(long, value_name = "FILE")]
         settings: Option<PathBuf>,
         /// The size of each node's log.
@@ -196,7 +196,8 @@ fn up(dir: &Path, unit_file: Option<&Path>, settings: Option<&Path>, log_mib: u6
     Ok(())
 }
 
-/// The status once the address is up and all nodes have spoken; or what there is when the time is over.
+/// Returns the status once a node holds the VIP and all nodes have reported. At the deadline, returns the status as it
+/// is.
 fn settled_view(lab: &Lab, deadline: Deadline) -> Result<Value> {
     loop {
         let view = lab.status()?;
@@ -249,7 +250,7 @@ fn cut(lab: &Lab, what: &str) -> Result<()> {
     }
 }
 
-/// Becomes the command: its input, output and exit code are the caller's.
+/// Replaces this process with the command, so the caller gets its input, output and exit code directly.
 fn exec(dir: &Path, node: Option<&str>, words: &[OsString]) -> Result<()> {
     let lab = Lab::open(dir)?;
     let (program, arguments) = words.split_first().context("no command given")?;

@@ -1,4 +1,5 @@
-//! `holdfast-power`: what `make power` runs. It makes a lab of its own, and leaves nothing behind, however it ends.
+//! `holdfast-power`, the program behind `make power`. It creates its own lab and removes it afterwards, also after an
+//! error or an interrupt.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -12,8 +13,8 @@ use holdfast_tests::lab::{take_down::take_down, temporary_folder};
 use holdfast_tests::power::{course::Course, load::Load, look};
 use holdfast_tests::signals::{Interrupt, clean_up_at_signals};
 
-/// Cuts the power of one, two or three nodes on this machine at random moments under load, discarding their page cache and
-/// disk cache. Verifies that all acknowledged data survives. Needs root and PostgreSQL.
+/// Cuts the power of one, two or three nodes on this machine at random moments under load, discarding their page cache
+/// and disk cache. Verifies that all acknowledged data survives. Needs root and PostgreSQL.
 #[derive(Parser)]
 #[command(
     name = "holdfast-power",
@@ -37,24 +38,24 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Part {
-    /// Internal. What vip-agent calls for PostgreSQL, and to stop a unit.
+    /// Internal. The commands that vip-agent runs for PostgreSQL and to stop a unit.
     #[command(subcommand, hide = true)]
     Unit(Service),
-    /// Internal. What vip-agent calls for the load.
+    /// Internal. The commands that vip-agent runs to start the workload.
     #[command(subcommand, hide = true)]
     Load(Load),
     /// Internal. Watches all nodes of a lab until its input ends.
     #[command(hide = true)]
     Watch { dir: PathBuf },
-    /// Internal. Says what is on a mount.
+    /// Internal. Verifies the workload's files on a mount and prints the result as JSON.
     #[command(hide = true)]
     Look { root: PathBuf },
-    /// Internal. Removes the files that its input names.
+    /// Internal. Removes the files that are listed on standard input.
     #[command(hide = true)]
     Remove { root: PathBuf },
 }
 
-/// Set when a signal has ended it: errors that follow from it aren't worth printing.
+/// Set when a signal has interrupted the run. Errors that the interruption causes are not printed.
 static INTERRUPT: Interrupt = Interrupt::new();
 
 fn main() -> ExitCode {
@@ -72,7 +73,7 @@ fn main() -> ExitCode {
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
             if INTERRUPT.is_set() {
-                // The thread that heard the signal is cleaning up and will end this process.
+                // The thread that received the signal is cleaning up and will end this process.
                 pause(Duration::from_secs(60));
             }
             eprintln!("holdfast-power: {error:#}");

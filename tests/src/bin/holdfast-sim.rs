@@ -1,4 +1,5 @@
-//! `holdfast-sim`: the whole product in one thread under a virtual clock, seed after seed, and what must hold meanwhile.
+//! `holdfast-sim` simulates a whole cluster in one thread with a virtual clock, once per seed, and checks the
+//! invariants (called promises) during each run.
 
 use clap::Parser;
 use holdfast_tests::clock::now;
@@ -9,7 +10,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Seeds: some twenty seconds on two cores.
+/// The number of seeds between progress messages, which is about twenty seconds on two cores.
 const PROGRESS_EVERY: u64 = 200;
 
 /// Simulates one cluster per seed, until one breaks a promise or all have passed. The last line is a summary.
@@ -44,7 +45,7 @@ struct Cli {
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    // What a run panics of is part of its story.
+    // Do not print panics here. The simulator catches a panic and reports it with the run's other events.
     std::panic::set_hook(Box::new(|_| {}));
     match cli.seed {
         Some(seed) => one(seed, &cli),
@@ -134,7 +135,7 @@ fn many(cli: &Cli) -> ExitCode {
                     if outcome.broken.is_some() {
                         stop.store(true, Ordering::Relaxed);
                         let mut failed = failed.lock().expect("no panic under the lock");
-                        // The first of two that failed at once, so that the answer is the same each time.
+                        // If several seeds fail at the same time, keep the lowest, so that the result is reproducible.
                         if failed.as_ref().is_none_or(|other| seed < other.seed) {
                             *failed = Some(outcome);
                         }

@@ -1,5 +1,5 @@
-//! `holdfast-torture`: random operations on a cluster of its own under random faults, against a model that knows what
-//! must be there. It leaves nothing behind, however it ends.
+//! `holdfast-torture` runs random file operations on its own cluster under random faults, and compares the results with
+//! a model. It removes the cluster afterwards, also after an error or an interrupt.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -15,8 +15,8 @@ use holdfast_tests::torture::course::{CLASSES, Course, Figures};
 use holdfast_tests::torture::place::Place;
 use holdfast_tests::torture::work::{self, Kind};
 
-/// Runs random data and name operations, like fsx and fsstress, while nodes and links fail, and compares the results with a
-/// model. Needs root.
+/// Runs random data and name operations, like fsx and fsstress, while nodes and links fail, and compares the results
+/// with a model. Needs root.
 #[derive(Parser)]
 #[command(
     name = "holdfast-torture",
@@ -33,7 +33,8 @@ struct Cli {
     /// Repeats the operations and faults of an earlier run. Their effects still depend on timing.
     #[arg(long)]
     seed: Option<u64>,
-    /// The number of workers, up to six: two on private data, one on private names and three on shared files.
+    /// The number of workers, at most 64. Of every six, two work on private data, one on private names and three on
+    /// shared files.
     #[arg(long, default_value_t = 6)]
     workers: u64,
     /// The class of the directory. The default is a random one.
@@ -46,7 +47,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Part {
-    /// Internal. One worker.
+    /// Internal. Runs one worker.
     #[command(hide = true)]
     Work {
         kind: Kind,
@@ -67,7 +68,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             if signals::are_cleaning_up() {
-                // The thread that heard the signal is cleaning up and will end this process.
+                // The thread that received the signal is cleaning up and will end this process.
                 pause(Duration::from_secs(60));
             }
             eprintln!("{error:#}");
@@ -123,7 +124,7 @@ fn in_a_lab(course: &Course) -> Result<Figures> {
     })?;
     let lab = Lab::up(LabOptions {
         dir: Some(dir.clone()),
-        // Minutes of this load: no node may fall behind the log here.
+        // This holds minutes of the workload. No node may fall behind the log in this test.
         log_mib: 1024,
         ..LabOptions::default()
     })?;

@@ -1,8 +1,9 @@
-//! The course: a cluster with a disk for each node, a PBX's load on it, and power cuts, each followed by a reckoning.
+//! Runs the power test: starts a cluster with one disk per node, runs a PBX workload on it, cuts the power repeatedly,
+//! and verifies the data after each cut.
 //!
-//! What was synced or closed must be there after any cut, and all that was acknowledged before it in any way: changes form one
-//! order. What a write alone was acknowledged for since then must be there if one node was cut and all three were up to
-//! date. Without a majority nothing may be acknowledged.
+//! Data that was synced or closed must survive any cut. So must every change that was acknowledged before it, because
+//! all changes are in one ordered log. Later writes, which were acknowledged but not synced, must survive if only one
+//! node lost power and all three were up to date. Nothing may be acknowledged without a quorum.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -30,34 +31,34 @@ use crate::lab::{Lab, LabOptions};
 use crate::process::{run, run_ok, run_with_input};
 use crate::signals::Interrupt;
 
-/// Service must be back so soon after power is.
+/// The time limit for the service to resume after the power returns.
 const BACK_LIMIT: Duration = Duration::from_secs(60);
 const UP_TO_DATE_LIMIT: Duration = Duration::from_secs(120);
-/// Reading all of the load's files.
+/// The time limit for reading all files of the workload.
 const LOOK_LIMIT: Duration = Duration::from_secs(120);
 const CHECK_EVERY: u32 = 5;
-/// Files of each kind that stay; what is older is removed once it was found right.
+/// The number of files of each kind to keep. Older files are removed after they have been verified.
 const KEPT_FILES: usize = 60;
-/// An acknowledgement on its way when the power went is read so soon.
+/// An acknowledgement that was in flight when the power failed reaches the client within this time.
 const ON_ITS_WAY: Duration = Duration::from_secs(1);
-/// Cuts that a failure tells of.
+/// The number of recent cuts that a failure message lists.
 const STORY: usize = 8;
 
 pub struct Course {
     pub cuts: u32,
     pub seed: u64,
-    /// The program that has the hidden commands `unit`, `load`, `look`, `remove` and `watch`.
+    /// The program that has the hidden subcommands `unit`, `load`, `look`, `remove` and `watch`.
     pub program: PathBuf,
-    /// Folder of the daemons, if not the program's own.
+    /// The directory of the daemons' binaries, if they are not in the same directory as the program.
     pub binaries: Option<PathBuf>,
 }
 
 impl Course {
-    /// In `dir`, which becomes the lab's. Prints each cut, and the figures at the end. After an
-    /// interrupt someone else takes the lab down.
+    /// Runs the test in a new lab in `dir`. Prints each cut, and a summary at the end. After an interrupt, the signal
+    /// handler takes the lab down instead of this function.
     ///
     /// # Errors
-    /// A broken promise, with the cuts before it; or the cluster doesn't come back.
+    /// Fails if a guarantee is violated or the cluster does not recover. The error lists the preceding cuts.
     pub fn run(&self, dir: &Path, interrupt: &Interrupt) -> Result<()> {
         let began = now();
         let mut random = StdRng::seed_from_u64(self.seed);
@@ -137,7 +138,7 @@ impl Course {
     }
 }
 
-/// Two of one kind and one of the other, or so.
+/// Chooses the nodes' file systems at random, so that both ext4 and XFS are used.
 fn file_systems(random: &mut StdRng) -> [FileSystem; 3] {
     let mut kinds = [FileSystem::Ext4, FileSystem::Xfs, FileSystem::Ext4];
     if random.random_bool(0.5) {
@@ -173,7 +174,7 @@ impl Run<'_> {
         pause(Duration::from_millis(self.random.random_range(500..3000)));
         let active = self.lab.wait_active(BACK_LIMIT)?;
         let names: Vec<String> = self.lab.nodes().iter().map(|node| node.name().to_owned()).collect();
-        // However short a run is, all three fall together in it, and two.
+        // Cuts 2 and 4 are fixed, so that even a short run includes a failure of three nodes and one of two.
         let cut = match number {
             2 => Cut::of(3, &mut self.random, &names, &active),
             4 => Cut::of(2, &mut self.random, &names, &active),
@@ -194,7 +195,8 @@ impl Run<'_> {
             self.figures.note(&cut, first);
             first
         } else {
-            // Before anything new is written: what the dead have noted is all that they were told.
+            // Read the notes before anything new is written, while they hold exactly the acknowledgements from before
+            // the cut.
             self.read_notes()?;
             self.ledger.excuse_received();
             let back = now();
@@ -226,7 +228,7 @@ impl Run<'_> {
     }
 
     fn first_commit_after(&self, moment: Instant) -> Result<Duration> {
-        // The first, not the last at the time of the look.
+        // Use the first commit after `moment`, not the latest one at the time of polling.
         wait_for("a commit after the power cut", BACK_LIMIT, || {
             let acks = self.client.acks();
             let first = acks.get(acks.partition_point(|ack| ack.at <= moment));
@@ -247,11 +249,12 @@ impl Run<'_> {
         }
     }
 
-    /// What is noted now lies before a transaction that is committed when this returns.
+    /// Reads the notes, then waits for a later transaction to commit. All writes in those notes precede that
+    /// transaction in the log, so they are durable too.
     fn put_in_order(&mut self) -> Result<()> {
         self.read_notes()?;
         let noted = now();
-        // The second one after it began after it.
+        // Wait for two commits: the first may have begun before `noted`, but the second began after it.
         wait_for("two commits", BACK_LIMIT, || {
             let acks = self.client.acks();
             let after = acks.len() - acks.partition_point(|ack| ack.at <= noted);
@@ -270,7 +273,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// All that was acknowledged against all that is there, on the node that is active now.
+    /// Verifies that everything acknowledged is present on the node that is now active.
     fn reckon(&mut self, number: u32) -> Result<()> {
         self.lab.wait_all_up_to_date(UP_TO_DATE_LIMIT)?;
         let active = self.lab.wait_active(BACK_LIMIT)?;
@@ -304,14 +307,14 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// The three replicas are the same.
+    /// Verifies that the three replicas are identical.
     fn check(&self) -> Result<()> {
         let replicas = verify::replicas(self.lab);
         ensure!(replicas.holds, "{}", replicas.sentence);
         Ok(())
     }
 
-    /// PostgreSQL's own look at its tables and indexes.
+    /// Verifies PostgreSQL's tables and indexes with `pg_amcheck`.
     fn amcheck(&self) -> Result<()> {
         let mut extension = psql(&self.place)?;
         extension.args(["-c", "CREATE EXTENSION IF NOT EXISTS amcheck"]);

@@ -1,5 +1,5 @@
-//! One power cut: which nodes, what becomes of their disks' caches, how long it lasts, drawn from a seed; and carrying
-//! it out.
+//! Plans and performs one power cut. A seed determines which nodes lose power, what happens to their disk caches, and
+//! how long the cut lasts.
 
 use std::time::{Duration, Instant};
 
@@ -12,32 +12,34 @@ use crate::lab::Lab;
 use crate::lab::disk::{Cache, Disk};
 use crate::signals::Interrupt;
 
-/// Longer than the durable logs wait for a third node (`timers`, 10 s unless set).
+/// A delay longer than the time for which two nodes wait for the third after an unclean shutdown
+/// (`timers.forgetful_wait_ms`, 10 s by default).
 const LATE: Duration = Duration::from_secs(12);
 
 #[derive(Debug, Clone)]
 pub struct Cut {
-    /// In the order in which they fall: some milliseconds lie between them.
+    /// The nodes in the order in which they lose power, a few milliseconds apart.
     pub nodes: Vec<String>,
     pub caches: Vec<Cache>,
-    /// The node that was active then.
+    /// The node that was active before the cut.
     pub active: String,
     pub off: Duration,
-    /// The last of several nodes comes back so much later than the others.
+    /// If several nodes lose power, the last one returns this much later than the others.
     pub late: Duration,
 }
 
-/// The moments of a cut.
+/// The times at which the stages of a cut happened.
 pub struct Struck {
     pub began: Instant,
-    /// Cables and disks are gone.
+    /// When the nodes' network links and disks had been cut.
     pub silent: Instant,
-    /// And the processes. That can be seconds later, for one that waits in its own mount and whose guard has died with it.
+    /// When the nodes' processes had exited too. This can be seconds later if a process is blocked in its own mount and
+    /// `holdfast-guard`, which would abort that mount, was killed with it.
     pub gone: Instant,
 }
 
 impl Cut {
-    /// Of one node it is the active one as often as both others together.
+    /// Chooses a random cut. Half of the cuts of a single node hit the active node.
     pub fn draw(random: &mut StdRng, names: &[String], active: &str) -> Self {
         let count = [1, 1, 2, 2, 3][random.random_range(0..5)];
         Self::of(count, random, names, active)
@@ -54,7 +56,7 @@ impl Cut {
             nodes.push(left.remove(random.random_range(0..left.len())));
         }
         let caches = nodes.iter().map(|_| Cache::ALL[random.random_range(0..3)]).collect();
-        // Shorter than the active role's grace, about it, and longer.
+        // The upper limits are far below, near and above the active node's grace period.
         let longest = [300, 2000, 5000][random.random_range(0..3)];
         let off = Duration::from_millis(random.random_range(50..=longest));
         let late = match random.random_range(0..20) {
@@ -72,7 +74,7 @@ impl Cut {
         }
     }
 
-    /// Whether it leaves a majority that goes on.
+    /// Returns true if a quorum keeps running during the cut.
     pub fn leaves_a_majority(&self) -> bool {
         self.nodes.len() < 2
     }
@@ -91,8 +93,8 @@ impl Cut {
         told
     }
 
-    /// Power goes. First the cables: nothing that a node says while it dies is heard. Then its disk, in the midst of
-    /// whatever it is doing. Its processes last: until then nothing that they can still do reaches anyone.
+    /// Cuts the power in three steps. The network goes first, so that no message leaves a dying node. The disks go
+    /// next, in the middle of any I/O. The processes are killed last, when they can no longer affect anything.
     pub fn strike(&self, lab: &Lab, random: &mut StdRng) -> Result<Struck> {
         let began = now();
         lab.cut_together(&self.nodes)?;
@@ -109,7 +111,7 @@ impl Cut {
         Ok(Struck { began, silent, gone })
     }
 
-    /// Power is back, for all but the last if that one is late. Returns the moment.
+    /// Restores the power, to the last node only after the delay `late`. Returns the time at which restoring began.
     pub fn end(&self, lab: &Lab, interrupt: &Interrupt) -> Result<Instant> {
         let (last, others) = self.nodes.split_last().context("a cut of no node")?;
         let began = now();
@@ -123,7 +125,7 @@ impl Cut {
     }
 }
 
-/// Networks and disks before any daemon: machines that boot at the same time.
+/// Restores all networks and disks before it starts any daemon, to imitate machines that boot at the same time.
 fn boot(lab: &Lab, names: &[String], interrupt: &Interrupt) -> Result<()> {
     let _step = interrupt.step()?;
     for name in names {

@@ -1,4 +1,4 @@
-//! What a run of power cuts came to.
+//! Statistics of a run of power cuts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use super::cut::Cut;
 use super::ledger::Totals;
 use crate::lab::disk::Cache;
 
-/// Of cuts of one kind.
+/// The times to the first commit for each kind of cut, and how often each outcome for a disk cache was used.
 #[derive(Debug, Default)]
 pub struct Figures {
     kinds: BTreeMap<&'static str, Vec<Duration>>,
@@ -15,7 +15,8 @@ pub struct Figures {
 }
 
 impl Figures {
-    /// `first_commit`: after the cut, where a majority goes on, else after power is back.
+    /// Records one cut. `first_commit` is measured from the cut if a quorum survived, otherwise from the return of
+    /// power.
     pub fn note(&mut self, cut: &Cut, first_commit: Duration) {
         let kind = match cut.nodes.as_slice() {
             [one] if *one == cut.active => "one node, active",
@@ -33,7 +34,7 @@ impl Figures {
         self.kinds.values().map(Vec::len).sum()
     }
 
-    /// A line a kind, then one line for all.
+    /// Formats one line for each kind of cut, followed by the totals.
     pub fn summary(&self, seed: u64, transactions: usize, totals: Totals) -> String {
         let mut out = format!(
             "{:<20}{:>6}{:>26}{:>10}\n",

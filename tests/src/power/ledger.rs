@@ -1,4 +1,5 @@
-//! What was acknowledged, from the notes of the load's units, and whether all of it is there.
+//! Tracks what the file system has acknowledged, and verifies that all of it survived. The workload's units record each
+//! acknowledgement as a `Note` in a file outside the mount.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -10,16 +11,16 @@ use anyhow::{Context, Result};
 use super::load::RECORDINGS;
 use super::look::Seen;
 
-/// One acknowledgement. Names are relative to the mount; numbers are the file's length.
+/// One acknowledgement. The string is a path relative to the mount, and the number beside it is the file's length.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Note {
-    /// A write has returned: two machines have it.
+    /// A write has returned, so two nodes have the data at least in memory.
     Received(String, u64),
-    /// A sync has returned: two disks have it.
+    /// A sync has returned, so the data is on two disks.
     Durable(String, u64),
-    /// The close of a recording has returned: as durable, and nothing more follows.
+    /// Closing a recording has returned, so the data is on two disks and the file will not grow.
     Sealed(String, u64),
-    /// A setting has replaced the one before, and the sync of its folder has returned.
+    /// The setting with this number has replaced the previous one, and the sync of its directory has returned.
     Setting(u64),
 }
 
@@ -58,15 +59,16 @@ pub struct Totals {
 #[derive(Debug, Default)]
 pub struct Ledger {
     received: BTreeMap<String, u64>,
-    /// What was received before something that is durable now: changes form one order, so it is durable as well.
+    /// The lengths that were received before a change that is now durable. All changes are in one ordered log, so these
+    /// lengths are durable too.
     ordered: BTreeMap<String, u64>,
     durable: BTreeMap<String, u64>,
     sealed: BTreeSet<String>,
-    /// Removed, with a sync of the folder: never to be seen again.
+    /// Files that were removed, with a sync of their directory. They must never reappear.
     gone: BTreeSet<String>,
     setting: u64,
     totals: Totals,
-    /// How far each file of notes has been read.
+    /// The offset up to which each file of notes has been read.
     read: BTreeMap<PathBuf, u64>,
 }
 
@@ -75,7 +77,7 @@ impl Ledger {
         self.totals
     }
 
-    /// Takes in what was noted since the last time. A line that isn't whole yet is left for the next.
+    /// Reads the notes that were added since the last call. An incomplete line is left for the next call.
     pub fn read(&mut self, notes: &Path) -> Result<()> {
         let Ok(file) = File::open(notes) else {
             // The unit has never run on this node.
@@ -118,17 +120,19 @@ impl Ledger {
         }
     }
 
-    /// A change that began after the last `read` is durable.
+    /// Marks everything received so far as durable. Call this when a change that began after the last `read` is
+    /// durable.
     pub fn order(&mut self) {
         self.ordered.clone_from(&self.received);
     }
 
-    /// More than one node has lost its memory: what was only received by then may be lost, unless it is `order`ed.
+    /// Stops requiring data that was only received, unless `order` has marked it as durable. Call this when more than
+    /// one node has lost power.
     pub fn excuse_received(&mut self) {
         self.received = std::mem::take(&mut self.ordered);
     }
 
-    /// Sentences about what isn't as it was acknowledged; none if all is.
+    /// Returns one message for each way in which `seen` contradicts the acknowledgements.
     pub fn judge(&self, seen: &Seen) -> Vec<String> {
         let mut broken = Vec::new();
         for (promise, floor) in [("durable", &self.durable), ("received", &self.received)] {
@@ -167,7 +171,7 @@ impl Ledger {
         broken
     }
 
-    /// Files that nobody writes any more, all but the newest so many of each kind: what a PBX would have moved away.
+    /// Returns the finished files, except for the newest `keep` of each kind. A PBX would have moved such files away.
     pub fn old(&self, keep: usize) -> Vec<String> {
         let (recordings, records): (Vec<_>, Vec<_>) =
             self.durable.keys().partition(|name| name.starts_with(RECORDINGS));
@@ -176,7 +180,7 @@ impl Ledger {
             let count = names.len().saturating_sub(keep);
             names.into_iter().take(count).cloned().collect::<Vec<_>>()
         };
-        // Names begin with the time: the oldest come first.
+        // Names begin with a timestamp, so the oldest files come first.
         [old(closed.collect()), old(records)].concat()
     }
 

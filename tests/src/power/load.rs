@@ -1,9 +1,9 @@
-//! Units of the PBX that write what a power cut must not take: calls being recorded, closed when they end; records that
-//! are synced one by one; a setting that is replaced again and again. Each notes, outside of the mount, what the file
-//! system has acknowledged (see `ledger::Note`).
+//! The workload of the power test, which runs as PBX units. It records calls and closes each when it ends, appends
+//! records and syncs each one, and repeatedly replaces a settings file. Each unit notes what the file system has
+//! acknowledged, in a file outside the mount (see `ledger::Note`).
 //!
-//! A file's name is used once: each start of a unit has names of its own. Its bytes follow from the name
-//! (`demo::pattern`).
+//! The names of recordings and record files are never reused, because they contain the unit's start time. A file's
+//! contents are derived from its name (`demo::pattern`).
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -23,36 +23,36 @@ use crate::clock::{Deadline, pause, unix_ms};
 use crate::demo::pattern::Pattern;
 use crate::demo::service;
 
-/// Below the mount, as `holdfast init` gives it the class `recordings`.
+/// The directory for recordings, relative to the mount. `holdfast init` gives this path the class `recordings`.
 pub const RECORDINGS: &str = "pbx/recordings";
 pub const RECORDS: &str = "records";
-/// Below `RECORDS`.
+/// The name of the settings file in the directory `RECORDS`.
 pub const SETTING: &str = "setting";
-/// What the units are called, and their notes.
+/// The names of the units, which also name their files of notes.
 pub const UNITS: [&str; 2] = ["calls", "records"];
 
 const CALLS: usize = 20;
 const CALL_CHUNK: usize = 6400;
 const CALL_EVERY: Duration = Duration::from_millis(80);
-/// Chunks of one call.
+/// The range for the number of chunks in one call.
 const CALL_CHUNKS: std::ops::Range<u64> = 1..40;
 const RECORD: usize = 512;
-/// Then the next file begins.
+/// The size at which a file of records ends and the next one begins.
 const RECORDS_BYTES: u64 = 1 << 20;
 const RECORD_EVERY: Duration = Duration::from_millis(5);
 const SETTING_BYTES: usize = 64 << 10;
 const SETTING_EVERY: Duration = Duration::from_millis(50);
 
-/// What vip-agent calls, beside `demo::service::Service`.
+/// The commands that vip-agent runs for the workload, in addition to those of `demo::service::Service`.
 #[derive(Debug, Subcommand)]
 pub enum Load {
-    /// Calls being recorded below the mount at ROOT.
+    /// Records calls below the mount at ROOT.
     Calls {
         root: PathBuf,
         notes: PathBuf,
         pid_file: PathBuf,
     },
-    /// Records and a setting, synced.
+    /// Appends records and replaces a settings file, with a sync after each change.
     Records {
         root: PathBuf,
         notes: PathBuf,
@@ -60,7 +60,8 @@ pub enum Load {
     },
 }
 
-/// The `[[unit]]` tables; `program` has `Load` as its command `load` and `demo::service::Service` as `unit`.
+/// Returns the `[[unit]]` tables. `program` must have `Load` as its subcommand `load`, and `demo::service::Service` as
+/// `unit`.
 pub fn units(program: &Path) -> Result<String> {
     let ours = |name: &str| -> Table {
         let notes = format!("{{dir}}/{name}.notes");
@@ -70,7 +71,7 @@ pub fn units(program: &Path) -> Result<String> {
 }
 
 impl Load {
-    /// Returns at the first error, which ends the unit.
+    /// Runs the workload until the first error, which ends the unit.
     pub fn run(self) -> Result<()> {
         match self {
             Self::Calls { root, notes, pid_file } => {
@@ -100,7 +101,7 @@ fn make(root: &Path, folder: &str) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// Where all threads of a unit note what was acknowledged.
+/// The file in which all threads of a unit note what was acknowledged.
 #[derive(Clone)]
 struct Notes(Arc<File>);
 
@@ -112,7 +113,7 @@ impl Notes {
         )))
     }
 
-    /// One short line in one write: threads don't mix their notes.
+    /// Appends a note in a single short write, so that lines from different threads do not interleave.
     fn add(&self, note: &Note) -> Result<()> {
         (&mut &*self.0)
             .write_all(format!("{}\n", note.line()).as_bytes())
@@ -128,7 +129,7 @@ where
     let (ended, wait) = std::sync::mpsc::channel();
     for (number, worker) in workers.into_iter().enumerate() {
         let (notes, ended) = (notes.clone(), ended.clone());
-        // The receiver is gone only when another one has failed already.
+        // Sending fails only if another worker has already failed.
         thread::spawn(move || drop(ended.send(worker(&notes, number))));
     }
     drop(ended);
@@ -137,7 +138,7 @@ where
 
 fn record_calls(folder: &Path, notes: &Notes, line: usize) -> Result<()> {
     let began = unix_ms();
-    // Lines don't all write at the same moment.
+    // Stagger the phone lines so that they do not all write at the same moment.
     pause(CALL_EVERY * u32::try_from(line)? / u32::try_from(CALLS)?);
     for number in 0_u64.. {
         let name = format!("{began}-{line:02}-{number}.wav");
@@ -162,9 +163,9 @@ fn record_calls(folder: &Path, notes: &Notes, line: usize) -> Result<()> {
     Ok(())
 }
 
-/// Dropping a file would keep what the close says to itself.
+/// Closes the file and returns the result. Dropping a `File` would discard an error from `close`.
 fn close(file: File) -> std::io::Result<()> {
-    // SAFETY: the descriptor was the file's own and nobody uses it any more.
+    // SAFETY: `into_raw_fd` gives up ownership of the descriptor, so nothing else uses or closes it.
     match unsafe { libc::close(file.into_raw_fd()) } {
         0 => Ok(()),
         _ => Err(std::io::Error::last_os_error()),
@@ -191,7 +192,8 @@ fn append_records(folder: &Path, notes: &Notes) -> Result<()> {
     Ok(())
 }
 
-/// As programs do it that know how: write another one, sync it, rename it over the first, sync the folder.
+/// Replaces the settings file repeatedly in the crash-safe way: write a new file, sync it, rename it over the old one,
+/// and sync the directory.
 fn replace_setting(folder: &Path, notes: &Notes) -> Result<()> {
     let (fresh, target) = (folder.join("setting.new"), folder.join(SETTING));
     let replace = |number: u64| -> std::io::Result<()> {
@@ -201,7 +203,7 @@ fn replace_setting(folder: &Path, notes: &Notes) -> Result<()> {
         fs::rename(&fresh, &target)?;
         File::open(folder)?.sync_all()
     };
-    // Later ones are greater, also on another node after a failover.
+    // The numbers follow the clock, so they keep increasing on another node after a failover.
     let mut number = 0;
     loop {
         let next = Deadline::after(SETTING_EVERY);
@@ -218,7 +220,7 @@ fn setting(number: u64) -> Vec<u8> {
     bytes
 }
 
-/// Which setting these bytes are, whole and nothing else.
+/// Returns the number of the setting if `bytes` is exactly one complete setting.
 pub fn setting_in(bytes: &[u8]) -> Option<u64> {
     let number = u64::from_le_bytes(bytes.get(..8)?.try_into().ok()?);
     (bytes == setting(number)).then_some(number)

@@ -1,5 +1,5 @@
-//! What the load's files on a mount are now. It runs as a process of its own, which can be given up if the mount hangs,
-//! and which leaves no open file behind in the program that takes power away.
+//! Reads and verifies the workload's files on a mount. This runs as a separate process, which can be abandoned if the
+//! mount hangs, and which leaves no file open in the program that cuts the power.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,22 +13,22 @@ use serde::{Deserialize, Serialize};
 use super::load::{RECORDINGS, RECORDS, SETTING, setting_in};
 use crate::demo::pattern::Pattern;
 
-/// As they were found, by their names relative to the mount.
+/// The files that were found, by their paths relative to the mount.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Seen {
     pub files: BTreeMap<String, Found>,
-    /// None: there is no whole one.
+    /// The number of the setting, or `None` if the settings file is missing or not intact.
     pub setting: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Found {
     pub length: u64,
-    /// The first byte that isn't what belongs there.
+    /// The offset of the first byte that differs from the expected contents.
     pub wrong: Option<u64>,
 }
 
-/// Reads all of them, and says what it found in one line of JSON.
+/// Reads all files of the workload, and prints the result as one line of JSON.
 pub fn look(root: &Path) -> Result<()> {
     let mut seen = Seen::default();
     for folder in [RECORDINGS, RECORDS] {
@@ -69,7 +69,7 @@ fn found(path: &Path, name: &str) -> Result<Found> {
     }
 }
 
-/// Removes the files whose names are on the standard input, a line each, and syncs the folders.
+/// Removes the files that are listed on standard input, one per line, and syncs their directories.
 pub fn remove(root: &Path) -> Result<()> {
     for name in io::stdin().lines() {
         let path = root.join(name.context("reading names")?);

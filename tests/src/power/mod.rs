@@ -1,8 +1,9 @@
-//! Power loss: nodes of a real cluster under a PBX's load lose power at random moments, one, two or all three at once,
-//! with the page cache and the disks' own caches; what was acknowledged must be there when they are back.
+//! The power-loss test. One, two or all three nodes of a real cluster lose power at random moments under a PBX
+//! workload, which discards their page caches and affects their disk caches. Acknowledged data must be present when
+//! they return.
 //!
-//! `load` writes and notes what it was told, `cut` takes power away and gives it back, `look` says what is there,
-//! `ledger` compares; `course` does it as often as one likes and `figures` adds up.
+//! `load` writes and notes each acknowledgement, `cut` cuts and restores the power, `look` reads the files, and
+//! `ledger` compares them with the notes. `course` repeats these steps, and `figures` collects the statistics.
 
 pub mod course;
 pub mod cut;

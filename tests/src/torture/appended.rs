@@ -1,5 +1,5 @@
-//! A file to whose end many processes append records: each must be there once, whole, in its writer's order, wherever
-//! others' come between.
+//! Checks a file to which many processes append records. Each record must appear exactly once, complete, and in its
+//! writer's order. Records of different writers may interleave.
 
 use std::collections::BTreeSet;
 
@@ -9,16 +9,16 @@ use rustix::io::pread;
 use super::fault::{Fault, fault, wrong};
 
 const MAGIC: &[u8; 16] = b"\x89record of many\n";
-/// The magic, the writer, its record's number, the payload's length and a hash of all that.
+/// The size of a record's header: the magic, the writer's id, the record number, the payload length and a hash.
 const HEAD: usize = MAGIC.len() + 8 + 8 + 4 + 8;
 const LONGEST: usize = 4096;
 const CHUNK: usize = 1 << 20;
 
-/// As far as one has come.
+/// A position up to which the file has been checked.
 #[derive(Debug, Clone, Copy, Default)]
 struct Mark {
     at: u64,
-    /// The next own record that can come.
+    /// The lowest number that this writer's next record can have.
     next: u64,
 }
 
@@ -27,11 +27,11 @@ pub(super) struct Appended {
     /// Whether a record may have been torn by a fault.
     may_tear: bool,
     written: u64,
-    /// Own records that may be there or not.
+    /// The numbers of this writer's records whose append has an unknown outcome. They may be present or missing.
     open: BTreeSet<u64>,
     seen: Mark,
-    /// What was before it when a sync succeeded is there for good. What comes later may be gone after a failover, if
-    /// nobody was told that it is there.
+    /// The position reached before the last successful sync. Data before it is durable. Later data may disappear in a
+    /// failover if its write was never acknowledged.
     stable: Mark,
 }
 
@@ -52,7 +52,7 @@ enum Found {
         number: u64,
         len: usize,
     },
-    /// More of it may come.
+    /// The bytes may be the start of a record whose remainder has not been read yet.
     Beginning,
     Nothing,
 }
@@ -100,7 +100,7 @@ impl Appended {
         }
     }
 
-    /// The record that is to be appended next.
+    /// Encodes the next record to append.
     pub(super) fn next(&mut self, payload: &[u8]) -> Vec<u8> {
         let mut record = MAGIC.to_vec();
         record.extend(self.owner.to_le_bytes());
@@ -120,12 +120,12 @@ impl Appended {
         self.written += 1;
     }
 
-    /// What `follow` saw before is there for good.
+    /// Marks everything that `follow` has read as durable. Call this after a successful sync.
     pub(super) fn synced(&mut self) {
         self.stable = self.seen;
     }
 
-    /// After a failover.
+    /// Rewinds to the last durable position. Call this after a failover.
     pub(super) fn again(&mut self) {
         self.seen = self.stable;
     }
@@ -134,7 +134,7 @@ impl Appended {
         self.seen = Mark::default();
     }
 
-    /// Reads what has come since.
+    /// Reads and checks the records from the current position to the end of the file.
     pub(super) fn follow(&mut self, file: BorrowedFd<'_>) -> Result<(), Fault> {
         let mut buffer = vec![0; CHUNK];
         loop {
@@ -147,7 +147,8 @@ impl Appended {
         }
     }
 
-    /// How many bytes are of records that are whole, or of none.
+    /// Checks the records in `bytes`. Returns the number of bytes consumed, which includes torn records but not an
+    /// incomplete record at the end.
     fn take(&mut self, bytes: &[u8]) -> Result<usize, Fault> {
         let mut at = 0;
         while at < bytes.len() {
@@ -158,7 +159,7 @@ impl Appended {
                     }
                     at += len;
                 }
-                // It was torn if another one follows: nobody comes between the pieces of a write.
+                // An incomplete record is torn if a complete one follows it, because appends never interleave.
                 Found::Beginning if self.may_tear && another_follows(&bytes[at + 1..]) => at += 1,
                 Found::Beginning => break,
                 Found::Nothing if self.may_tear => at += 1,
@@ -181,7 +182,8 @@ impl Appended {
         Ok(())
     }
 
-    /// Those that were left out may be missing.
+    /// Checks that all of this writer's unseen records below the number `before` have an unknown outcome. Only such
+    /// records may be missing.
     fn all_open(&self, before: u64) -> Result<(), Fault> {
         match (self.seen.next..before).find(|number| !self.open.contains(number)) {
             Some(number) => wrong!("this worker's record {number} of {} is not in the log", self.written),
@@ -189,7 +191,7 @@ impl Appended {
         }
     }
 
-    /// Once all was followed.
+    /// Checks that no acknowledged record is missing. Call this after `follow` has read the whole file.
     pub(super) fn nothing_is_missing(&self) -> Result<(), Fault> {
         self.all_open(self.written)
     }
@@ -214,7 +216,7 @@ mod tests {
         let mut other = Appended::new(2, true);
         let mut bytes = log(&mut one, &[10, 2000]);
         bytes.extend(log(&mut other, &[500]));
-        // Torn: the rest never came.
+        // This record is torn: only its beginning is written.
         let torn = other.next(&[9; 300]);
         bytes.extend(&torn[..200]);
         other.left_open();

@@ -1,10 +1,10 @@
-//! What was found against what must be there.
+//! Helpers that compare actual results with expected ones.
 
 use rustix::io::Errno;
 
 use super::fault::{Fault, fault, wrong};
 
-/// Each byte old or new, the size between both.
+/// Returns true if each byte of `found` has its old or its new value, and the size is between the old and the new size.
 pub(super) fn mixed(before: &[u8], after: &[u8], found: &[u8]) -> bool {
     let sizes = before.len().min(after.len())..=before.len().max(after.len());
     let byte = |of: &[u8], at: usize| of.get(at).copied().unwrap_or(0);
@@ -15,7 +15,7 @@ pub(super) fn mixed(before: &[u8], after: &[u8], found: &[u8]) -> bool {
 pub(super) fn whole(call: &str, moved: Result<usize, Errno>, len: usize) -> Result<(), Fault> {
     match moved {
         Ok(moved) if moved == len => Ok(()),
-        // A failing piece after a good one: the next call would say why.
+        // A short count means that a later part of the request failed. Only another call would return the errno.
         Ok(_) => Err(Fault::Lost(Errno::IO)),
         Err(errno) => Err(fault(call, errno)),
     }

@@ -1,4 +1,4 @@
-//! Workers of all kinds at once, on a cluster under faults or on a folder of any file system.
+//! Runs workers of all kinds in parallel, either on a cluster under faults or in a directory of any file system.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,38 +17,39 @@ use crate::process::wait_child;
 
 const BACK_LIMIT: Duration = Duration::from_secs(60);
 const UP_TO_DATE_LIMIT: Duration = Duration::from_secs(120);
-/// A worker ends with its operation, after a failover at the latest.
+/// The time limit for a worker to exit. It first finishes its current operation, which may wait for a failover.
 const END_LIMIT: Duration = Duration::from_secs(180);
-/// Each has a place of its own in what they share.
+/// The largest number of workers. The shared file has record slots for this many.
 const MOST_WORKERS: u64 = 64;
 
 pub struct Course {
-    /// The program that has the hidden command `work`.
+    /// The program that has the hidden subcommand `work`.
     pub program: PathBuf,
     pub seed: u64,
-    /// Of the directory on a cluster; one of `CLASSES`.
+    /// The class of the test directory on a cluster. It is one of `CLASSES`.
     pub class: &'static str,
     pub workers: u64,
     pub length: Duration,
 }
 
 pub const CLASSES: [&str; 6] = ["default", "recordings", "durable", "database", "logs", "prompts"];
-/// Those in which a failover may undo what wasn't synced, from the last on.
+/// The classes in which a failover may undo the most recent unsynced operations.
 const SEQUENCED: [&str; 3] = ["database", "logs", "prompts"];
 
 #[derive(Debug, Default, Clone, Copy)]
 pub struct Figures {
     pub operations: u64,
-    /// Operations whose outcome a fault left open.
+    /// The number of operations whose outcome is unknown because of a fault.
     pub open: u64,
     pub faults: u64,
 }
 
 impl Course {
-    /// On a folder that must behave as the model does, without excuse: how the model itself is tested.
+    /// Runs the workers in a directory without faults, where every result must match the model. This tests the model
+    /// itself.
     ///
     /// # Errors
-    /// What was wrong, with the last operations of the worker that saw it.
+    /// Fails if a worker finds a mismatch. The error lists that worker's last operations.
     pub fn on_folder(&self, folder: &Path) -> Result<Figures> {
         let workers = self.start(&[folder.to_owned()])?;
         let end = Deadline::after(self.length);
@@ -58,10 +59,10 @@ impl Course {
         workers.finish()
     }
 
-    /// On a cluster, under random faults.
+    /// Runs the workers on a cluster under random faults.
     ///
     /// # Errors
-    /// As of `on_folder`, or the cluster doesn't come back, or its replicas differ.
+    /// Fails if a worker finds a mismatch, the cluster does not recover, or its replicas differ.
     pub fn on_lab(&self, lab: &Lab, say: impl Fn(&str)) -> Result<Figures> {
         let roots: Vec<PathBuf> = lab.nodes().iter().map(|node| node.mnt()).collect();
         let active = lab.wait_ready(BACK_LIMIT)?;
@@ -72,7 +73,7 @@ impl Course {
         sync_folder(&folder)?;
         let workers = self.start(&roots)?;
         let count = self.strike(lab, &workers, say);
-        // What a worker has found comes first: that the lab is unwell may follow from it.
+        // Report a worker's error first, because it may be the cause of an unhealthy lab.
         let figures = workers.finish()?;
         let count = count?;
         lab.wait_all_up_to_date(UP_TO_DATE_LIMIT)?;
@@ -86,7 +87,7 @@ impl Course {
             faults: count,
             ..figures
         };
-        // Most operations end as they should; only what a fault met may not.
+        // Only operations that a fault interrupted may have an unknown outcome, so there must be few of them.
         ensure!(
             figures.open < figures.operations / 5 && figures.open <= 10 * (count + 1),
             "too many operations have an unknown outcome: {figures:?}"
@@ -94,7 +95,7 @@ impl Course {
         Ok(figures)
     }
 
-    /// Faults until the time is over or a worker ends; returns how many.
+    /// Injects faults until the time is up or a worker exits. Returns the number of faults.
     fn strike(&self, lab: &Lab, workers: &Workers, say: impl Fn(&str)) -> Result<u64> {
         let mut faults = Faults::new(lab, self.seed);
         let mut count = 0;
@@ -112,7 +113,7 @@ impl Course {
         Ok(count)
     }
 
-    /// Below the mount's root. Several courses can follow each other on one lab.
+    /// Returns the test directory, relative to the mount. Its name contains the seed, so several runs can use one lab.
     fn folder(&self) -> String {
         format!("torture-{}", self.seed)
     }
@@ -126,11 +127,12 @@ impl Course {
         let sequenced = roots.len() > 1 && SEQUENCED.contains(&self.class);
         let mut workers = Workers(Vec::new());
         for number in 0..self.workers {
-            // Half of them alone, on bytes most of the time: that is where most of the code is.
+            // Half of the workers use private directories. Most of those test file data, which involves the most code.
             let (kind, folder) = match number % 6 {
                 0 | 2 => (Kind::Data, format!("{own}/{number}")),
                 4 => (Kind::Names, format!("{own}/{number}")),
-                // Nobody can tell how much of the others' work a failover has undone.
+                // These classes get no shared workers: a worker cannot tell how much of the others' work a failover has
+                // undone.
                 1 | 3 if sequenced => (Kind::Data, format!("{own}/{number}")),
                 _ if sequenced => (Kind::Names, format!("{own}/{number}")),
                 _ => (Kind::Shared, format!("{own}/shared")),
@@ -157,13 +159,13 @@ impl Course {
     }
 }
 
-/// A failover mustn't undo what the workers stand on.
+/// Syncs a directory, so that a failover cannot undo the creation of the directories that the workers use.
 fn sync_folder(folder: &Path) -> Result<()> {
     let synced = fs::File::open(folder).and_then(|folder| folder.sync_all());
     synced.context("syncing a directory")
 }
 
-/// The root that can be written to: before any fault.
+/// Returns the root that contains `folder`, which on a cluster is the active node's mount. Call this before any fault.
 fn existing<'a>(roots: &'a [PathBuf], folder: &str) -> Result<&'a PathBuf> {
     match roots {
         [one] => Ok(one),
@@ -174,7 +176,7 @@ fn existing<'a>(roots: &'a [PathBuf], folder: &str) -> Result<&'a PathBuf> {
     }
 }
 
-/// Killed when dropped.
+/// The worker processes. Dropping this value kills them.
 struct Workers(Vec<Child>);
 
 impl Workers {
@@ -204,7 +206,8 @@ impl Workers {
     }
 }
 
-/// What a worker says at its end; one that doesn't end is killed.
+/// Waits for a worker and returns its counts of all operations and of those with an unknown outcome. Kills the worker
+/// if it does not exit in time.
 fn result(mut child: Child) -> Result<(u64, u64)> {
     if !wait_child(&mut child, END_LIMIT)? {
         drop(child.kill());
@@ -227,7 +230,7 @@ fn result(mut child: Child) -> Result<(u64, u64)> {
 impl Drop for Workers {
     fn drop(&mut self) {
         for child in &mut self.0 {
-            // One that hangs in a system call ends with the mount.
+            // A worker that hangs in a system call exits only when the mount ends.
             drop(child.kill());
             drop(wait_child(child, Duration::from_secs(1)));
             crate::process::collect(child.id().cast_signed());

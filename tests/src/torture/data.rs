@@ -1,4 +1,5 @@
-//! One file's bytes: every way to write them, to move its end, to make holes and to read, against a copy in memory.
+//! A worker that tests the contents of one file. It writes, resizes, punches holes and reads in every available way,
+//! and compares the results with a model in memory.
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _, SeedableRng as _};
@@ -17,12 +18,12 @@ use super::place::{MOST_UNSYNCED, Place};
 use super::story::Story;
 use super::work::Work;
 
-/// Of the file's part that the model knows.
+/// The largest size of the modelled part of the file.
 const MOST: usize = 256 << 10;
 const LONGEST: usize = 64 << 10;
 const PAGE: usize = 4096;
 const BLOCK: usize = 4096;
-/// Where that part begins: at the start, or behind a hole of gigabytes.
+/// The offsets at which the modelled part can begin: at the start of the file, or after a hole of 3 GiB or 5 TiB.
 const BASES: [u64; 3] = [0, 3 << 30, 5 << 40];
 const NAME: &str = "data";
 
@@ -50,15 +51,16 @@ enum Op {
     Verify,
 }
 
-/// In which parts an operation whose outcome is open may be there.
+/// The granularity at which an operation with an unknown outcome may have taken effect.
 #[derive(Clone, Copy, PartialEq)]
 enum Grain {
     Whole,
-    /// One or more requests of the kernel, in order, each ending where a page of the file or the operation does.
+    /// A prefix of the write that starts at `from` may be applied. The kernel sends one or more requests in order, and
+    /// each ends at a page boundary or at the end of the write.
     Pages {
         from: usize,
     },
-    /// As requests of the kernel, anyhow.
+    /// Any subset of the bytes may be applied, because the kernel may split and order its requests freely.
     Bytes,
 }
 
@@ -68,11 +70,12 @@ pub(super) struct Data {
     base: u64,
     file: OwnedFd,
     direct: OwnedFd,
-    /// Carries bytes to and from mappings: a page that can't be had is an error of a call then, not a signal.
+    /// A memfd through which data is copied to and from mappings. An inaccessible page then fails a system call instead
+    /// of raising `SIGBUS`.
     ferry: OwnedFd,
     buffer: Aligned,
     model: Vec<u8>,
-    /// What was changed since the last sync, where a failover may undo that.
+    /// The changes since the last sync. They are tracked only in classes in which a failover may undo them.
     unsynced: Vec<Change>,
     random: StdRng,
     story: Story,
@@ -85,7 +88,7 @@ struct Change {
 }
 
 impl Change {
-    /// As before it, after it, or with a part of it.
+    /// Returns true if `found` is the state before this change, after it, or after an allowed part of it.
     fn may_leave(&self, found: &Vec<u8>) -> bool {
         let Self { before, after, grain } = self;
         match *grain {
@@ -96,7 +99,7 @@ impl Change {
     }
 }
 
-/// Memory as O_DIRECT wants it.
+/// A buffer that is aligned for `O_DIRECT`.
 struct Aligned {
     bytes: Vec<u8>,
     from: usize,
@@ -159,14 +162,14 @@ impl Data {
             1 => self.random.random_range(1..=PAGE),
             _ => self.random.random_range(1..=LONGEST),
         };
-        // Near the end as often as anywhere: that is where the cases are.
+        // Prefer offsets near the end of the file, where most edge cases are.
         let near = if self.random.random_bool(0.3) {
             size.saturating_sub(self.random.random_range(0..2 * PAGE))
         } else {
             self.random.random_range(0..MOST)
         };
         let at = near.min(MOST - len);
-        // Within the file, for what needs bytes that are there.
+        // This range is inside the file, for operations that need existing bytes.
         let inside = at.min(size.saturating_sub(1));
         let within = len.min(size - inside.min(size));
         let block = at / BLOCK * BLOCK;
@@ -207,7 +210,8 @@ impl Data {
         }
     }
 
-    /// What the file is once the operation is done. New bytes are random, so that no two are mistaken for each other.
+    /// Returns the expected contents after the operation, and its granularity. New bytes are random, so that the data
+    /// of different writes cannot be confused.
     fn after(&mut self, op: &Op) -> (Vec<u8>, Grain) {
         let mut model = self.model.clone();
         let mut grain = Grain::Whole;
@@ -323,7 +327,8 @@ impl Data {
         Ok(())
     }
 
-    /// Between there and the data that is found all must be zeros, and a hole must be one.
+    /// Checks `SEEK_DATA` and `SEEK_HOLE` from `at`. The first may skip only zeros. The second must find a zero byte or
+    /// the end of the file.
     fn seek(&self, at: usize) -> Result<(), Fault> {
         let (size, from) = (self.model.len(), self.base + at as u64);
         let zeros = |range: std::ops::Range<usize>| self.model[range].iter().all(|byte| *byte == 0);
@@ -370,7 +375,7 @@ impl Data {
         let (mapping, from) = self.map(at, len, ProtFlags::READ | ProtFlags::WRITE)?;
         pwrite(&self.ferry, content, 0).map_err(|errno| Fault::Wrong(format!("the staging file: {errno}")))?;
         whole("writing to a mapping", mapping.load(from, len, self.ferry.as_fd()), len)?;
-        // read() must see it before anybody wrote it back.
+        // read() must return the new data even before the pages are written back.
         let mut found = vec![0; len];
         if read(&self.file, &mut found, self.base + at as u64)? < len {
             return Err(Fault::Lost(Errno::IO));
@@ -384,7 +389,7 @@ impl Data {
         let buffer = self.buffer.first(len);
         let expected = self.model.get(at..).unwrap_or_default();
         let expected = &expected[..expected.len().min(len)];
-        // A call that meets an error after some bytes gives the bytes; the next one says the error.
+        // A read that hits an error after some bytes returns those bytes. Only the next read returns the error.
         let mut have = 0;
         loop {
             let more = read(file, &mut buffer[have..], self.base + (at + have) as u64)?;
@@ -400,7 +405,7 @@ impl Data {
         }
     }
 
-    /// Whether what was wrong stays so, for whoever has to find the cause.
+    /// Reads the file again and describes whether the mismatch persists, to help with debugging.
     fn second_look(&self) -> String {
         let looks = [&self.file, &self.direct].map(|file| {
             let size = fstat(file).map_or(-1, |shown| shown.st_size) - self.base.cast_signed();
@@ -439,7 +444,8 @@ impl Data {
         Ok(found)
     }
 
-    /// After an error: on the mount that works now, the file must be as before the operation or as after it.
+    /// Recovers from an interrupted operation. Reopens the file on the mount that works now, checks that its contents
+    /// are a state that the fault may have left, and adopts them as the model.
     fn settle(&mut self, after: &[u8], grain: Grain, errno: Errno) -> Result<(), String> {
         self.story.open += 1;
         self.story.tell(&format!("lost: {errno}"));
@@ -449,7 +455,7 @@ impl Data {
             let read = opened.and_then(|files| {
                 (self.file, self.direct) = files;
                 let found = self.content()?;
-                // The same node may be active still, and go only later.
+                // Sync what was found: the same node may still be active, and a later failover could undo it.
                 if self.place.sequenced {
                     fsync(&self.file).map_err(|errno| fault("fsync", errno))?;
                 }
@@ -461,7 +467,7 @@ impl Data {
                 Err(Fault::Wrong(what)) => return Err(what),
             }
         };
-        // Had a first piece been taken, the call would have said how long it is.
+        // After `EAGAIN`, nothing was written. If a first part had succeeded, the call would have returned its length.
         let nothing_done = errno == Errno::AGAIN && grain != Grain::Bytes;
         let last = Change {
             before: std::mem::take(&mut self.model),
@@ -490,7 +496,8 @@ impl Data {
         Ok(())
     }
 
-    /// Where a failover may undo what isn't synced, it is remembered.
+    /// Updates the model after a successful operation. Remembers the change if a failover may undo it before the next
+    /// sync.
     fn done(&mut self, op: &Op, after: Vec<u8>, grain: Grain) {
         let before = std::mem::replace(&mut self.model, after);
         if matches!(op, Op::Sync | Op::SyncData) {
@@ -532,7 +539,7 @@ impl Work for Data {
     }
 }
 
-/// The file as it is after none, one, two, ... pages of a write, the last left out.
+/// Returns the file's contents after zero, one, two or more pages of a write, up to but excluding the last page.
 fn pieces<'a>(before: &'a [u8], after: &'a [u8], from: usize) -> impl Iterator<Item = Vec<u8>> + 'a {
     let boundaries = (from / PAGE + 1..)
         .map(|page| page * PAGE)
@@ -552,7 +559,7 @@ fn open_one(folder: BorrowedFd<'_>, how: OFlags) -> Result<OwnedFd, Fault> {
     openat(folder, NAME, how, Mode::from_raw_mode(0o600)).map_err(|errno| fault("open", errno))
 }
 
-/// Twice: through the page cache, and around it.
+/// Opens the file twice: once with the page cache and once with `O_DIRECT`.
 fn open(folder: BorrowedFd<'_>, how: OFlags) -> Result<(OwnedFd, OwnedFd), Fault> {
     Ok((open_one(folder, how)?, open_one(folder, how | OFlags::DIRECT)?))
 }

@@ -1,12 +1,13 @@
-//! How an operation can fail: by a failover, which leaves its outcome open, or by being wrong.
+//! The two ways in which an operation can fail: a failover leaves its outcome unknown, or its result is wrong.
 
 use rustix::io::Errno;
 
 #[derive(Debug)]
 pub(super) enum Fault {
-    /// The role ended, or the deadline passed: `docs/semantics.md` says what each errno leaves open.
+    /// The node stopped being active, or the request timed out. `docs/semantics.md` describes what each errno means for
+    /// the outcome.
     Lost(Errno),
-    /// Something that must never happen.
+    /// The file system returned a result that must never occur.
     Wrong(String),
 }
 
@@ -15,11 +16,11 @@ const LOST: &[Errno] = &[
     Errno::AGAIN,
     Errno::NOTCONN,
     Errno::CONNABORTED,
-    // A page of a mapping that can't be read any more.
+    // A mapped page can no longer be read.
     Errno::FAULT,
 ];
 
-/// What nobody expected of this call.
+/// Classifies an unexpected errno from `call`. It is `Lost` if a failover can cause it, and `Wrong` otherwise.
 pub(super) fn fault(call: &str, errno: Errno) -> Fault {
     if LOST.contains(&errno) {
         Fault::Lost(errno)

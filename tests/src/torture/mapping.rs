@@ -1,4 +1,5 @@
-//! Mappings of files, reached through system calls alone: a page that can't be had is an error then, not a signal.
+//! File mappings that are accessed only through system calls. An inaccessible page then causes an error instead of
+//! `SIGBUS`.
 
 use std::ptr::NonNull;
 
@@ -14,33 +15,33 @@ pub(super) struct Mapping {
 }
 
 impl Mapping {
-    /// Of the pages around a range, and where in it the range begins.
+    /// Maps the pages that contain a range of the file. Returns the mapping and the offset of the range within it.
     pub(super) fn around(file: impl AsFd, at: u64, len: usize, how: ProtFlags) -> Result<(Self, usize), Errno> {
         let first = at / PAGE * PAGE;
         let from = usize::try_from(at - first).expect("less than a page");
         let length = from + len;
-        // SAFETY: a new mapping at an address of the kernel's choice; it is only ever handed to system calls.
+        // SAFETY: the kernel chooses the address of this new mapping, and that address is only passed to system calls.
         let mapped = unsafe { mmap(std::ptr::null_mut(), length, how, MapFlags::SHARED, file, first) };
         let address = NonNull::new(mapped?.cast()).expect("never at 0");
         Ok((Self { address, length }, from))
     }
 
-    /// Out of the mapping into a file.
+    /// Copies `len` bytes at offset `from` of the mapping to the start of the file `to`.
     pub(super) fn save(&self, from: usize, len: usize, to: BorrowedFd<'_>) -> Result<usize, Errno> {
         assert!(from + len <= self.length);
-        // SAFETY: within the mapping; a page that can't be had makes the call fail.
+        // SAFETY: the range is within the mapping, and an inaccessible page only makes the call fail.
         moved(unsafe { libc::pwrite(to.as_raw_fd(), self.address.as_ptr().add(from).cast(), len, 0) })
     }
 
-    /// Out of a file into the mapping.
+    /// Copies `len` bytes from the start of the file `from` to offset `into` of the mapping.
     pub(super) fn load(&self, into: usize, len: usize, from: BorrowedFd<'_>) -> Result<usize, Errno> {
         assert!(into + len <= self.length);
-        // SAFETY: as above.
+        // SAFETY: the range is within the mapping, and an inaccessible page only makes the call fail.
         moved(unsafe { libc::pread(from.as_raw_fd(), self.address.as_ptr().add(into).cast(), len, 0) })
     }
 
     pub(super) fn sync(&self) -> Result<(), Errno> {
-        // SAFETY: the mapping's own range.
+        // SAFETY: the address and the length are those of this mapping.
         unsafe { msync(self.address.as_ptr().cast(), self.length, MsyncFlags::SYNC) }
     }
 }
@@ -51,7 +52,7 @@ fn moved(count: isize) -> Result<usize, Errno> {
 
 impl Drop for Mapping {
     fn drop(&mut self) {
-        // SAFETY: mapped once, ended once; nothing else holds the address.
+        // SAFETY: the mapping is unmapped only here, and nothing else holds its address.
         let _only_fails_on_a_bad_range = unsafe { munmap(self.address.as_ptr().cast(), self.length) };
     }
 }

@@ -1,5 +1,7 @@
-//! Random operations on a real file system against a model in memory, as fsx and fsstress do, and through failovers: what
-//! was acknowledged must be there on the next node, what ended with an error must be there as a whole or not at all.
+//! Runs random operations on a real file system and compares the results with a model in memory, as fsx and fsstress
+//! do, but also through failovers. An acknowledged operation must be present on the next active node, unless its class
+//! allows unsynced changes to be lost. A failed operation must be applied completely or not at all, except for writes
+//! that the kernel splits into several requests.
 
 mod appended;
 mod compare;

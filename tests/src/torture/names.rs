@@ -1,5 +1,5 @@
-//! A small tree of names: create, link, remove and rename in every way that makes sense or doesn't, and give modes, owners, times and
-//! attributes, against a tree in memory that knows the answer.
+//! A worker that tests a small directory tree. It creates, links, removes and renames in valid and invalid ways, and
+//! sets modes, owners, times and extended attributes. It compares the results with a model in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ use super::work::Work;
 const NAMES: [&str; 6] = ["a", "b", "c", "d", "a-name-of-some-length.wav", "ü"];
 const DEEPEST: usize = 4;
 
-/// What an operation ended with; whether an errno is right, the model knows.
+/// How an operation failed. The model decides whether an errno is the expected one.
 enum Said {
     Errno(Errno),
     Wrong(String),
@@ -41,9 +41,10 @@ pub(super) struct Names {
     place: Place,
     folder: OwnedFd,
     tree: Tree,
-    /// As it was before each operation since the last sync, where a failover may go back to that; and whether that operation changed a name.
+    /// The tree before each unsynced operation, and whether that operation changed a name. This is tracked only in
+    /// classes in which a failover may return to such a state.
     unsynced: Vec<(Tree, bool)>,
-    /// The inode of each node that was seen: it is one for ever, on every machine.
+    /// The inode number of each model node that was seen. It must never change, even after a failover.
     inodes: BTreeMap<usize, u64>,
     random: StdRng,
     story: Story,
@@ -106,7 +107,7 @@ impl Names {
         }
     }
 
-    /// Mostly through directories that are there.
+    /// Returns a random path, which usually leads through existing directories.
     fn random_path(&mut self) -> Path {
         let mut path = Vec::new();
         let mut at = 0;
@@ -196,14 +197,15 @@ impl Names {
         }
     }
 
-    /// After an error: the tree must be as before the operation or as after it.
+    /// Recovers from an interrupted operation. The tree must be in its state before the operation, after it, or before
+    /// an earlier unsynced one. That state becomes the model.
     fn settle(&mut self, after: Tree, errno: Errno) -> Result<(), String> {
         self.story.open += 1;
         self.story.tell(&format!("lost: {errno}"));
         let found = loop {
             self.folder = self.place.open().map_err(|error| format!("{error:#}"))?;
             let mut found = Listing::new();
-            // The same node may be active still, and go only later.
+            // Sync first: the same node may still be active, and a later failover could undo what is found now.
             let synced = if self.place.sequenced {
                 sync_all(self.folder.as_fd())
             } else {
@@ -248,7 +250,7 @@ impl Work for Names {
             (Ok(()), Ok(())) => {
                 let before = std::mem::replace(&mut self.tree, after);
                 if matches!(op, Op::SyncDirectory) {
-                    // Of a directory that is all names, and what came before the last of them.
+                    // A directory sync makes all name changes durable, and everything before the last of them.
                     let last = self.unsynced.iter().rposition(|(_, names)| *names);
                     self.unsynced.drain(..last.map_or(0, |last| last + 1));
                 } else if self.place.sequenced {
@@ -282,7 +284,8 @@ impl Work for Names {
 
 const COLOUR: &str = "user.colour";
 
-/// A sync of a directory covers attributes only if a name was changed after them.
+/// Makes all earlier changes durable. A directory sync covers attribute changes only if a name changed after them, so
+/// this first creates and removes a directory.
 fn sync_all(folder: BorrowedFd<'_>) -> Result<(), Fault> {
     const NAME: &str = "sync";
     match mkdirat(folder, NAME, Mode::RWXU) {
@@ -293,7 +296,7 @@ fn sync_all(folder: BorrowedFd<'_>) -> Result<(), Fault> {
     removed.map_err(|errno| fault("rmdir and fsync", errno))
 }
 
-/// There is no call that takes a directory's descriptor.
+/// Builds a path through `/proc/self/fd`, because the calls for extended attributes take no directory descriptor.
 fn by_path(folder: BorrowedFd<'_>, path: &[&str]) -> String {
     format!("/proc/self/fd/{}/{}", folder.as_raw_fd(), path.join("/"))
 }

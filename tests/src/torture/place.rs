@@ -1,4 +1,4 @@
-//! Where the file system is: of several mounts the one that works now.
+//! Finds a worker's directory on whichever mount currently works.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,32 +9,33 @@ use rustix::fs::{CWD, Mode, OFlags, openat};
 
 use crate::clock::wait_for;
 
-/// A failover, and a fault of the next node right after it.
+/// How long to wait for a working mount. This covers a failover followed immediately by a fault of the new active node.
 const BACK_LIMIT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Place {
-    /// The mounts of a cluster's nodes, or one folder of a local file system.
+    /// The mounts of a cluster's nodes, or one directory of a local file system.
     pub roots: Vec<PathBuf>,
-    /// The worker's own folder below them.
+    /// The worker's directory, relative to each root.
     #[arg(long)]
     pub folder: String,
-    /// A failover may undo the last operations that weren't synced, in their order.
+    /// Allow a failover to undo the most recent unsynced operations, newest first.
     #[arg(long)]
     pub sequenced: bool,
 }
 
-/// So many operations at most may be undone by a failover: then there is a sync.
+/// A worker syncs after this many unsynced operations, to limit how many a failover can undo.
 pub(super) const MOST_UNSYNCED: usize = 32;
 
 impl Place {
-    /// On a local file system no error is excused.
+    /// Returns true on a cluster, where a failover can cause errors. On a local file system, no such error is
+    /// tolerated.
     pub(super) fn fails_over(&self) -> bool {
         self.roots.len() > 1
     }
 
-    /// The folder, where it can be opened. What is done relative to it ends with the mount's role, and never reaches
-    /// another node's mount or the bare directory below it.
+    /// Waits until the worker's directory can be opened on one of the mounts. Operations relative to the descriptor
+    /// fail once that mount ends. They never reach another node's mount or the directory underneath the mount.
     pub(super) fn open(&self) -> Result<OwnedFd> {
         wait_for("a mount that works", BACK_LIMIT, || {
             let mut why = anyhow!("there is no mount");

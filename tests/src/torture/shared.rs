@@ -1,5 +1,6 @@
-//! What many processes share: one file in which each has its own records, beside those of others on the same page; one to
-//! whose end all append; one folder in which all have names. Each knows what it did itself, and sees what others do.
+//! A worker that shares two files and a directory with other workers. In one file, each worker has its own records,
+//! which share pages with those of others. All workers append to the other file, and all create names in the directory.
+//! Each worker verifies its own changes while the others make theirs.
 
 use std::collections::BTreeSet;
 
@@ -21,12 +22,12 @@ use super::place::Place;
 use super::story::Story;
 use super::work::Work;
 
-/// At most so many workers.
+/// The largest number of workers.
 const OWNERS: u64 = 64;
 const RECORDS: usize = 8;
-/// Divides no page.
+/// The record size. It does not divide the page size, so some records cross page boundaries.
 const RECORD: usize = 700;
-/// Of the records of all.
+/// The total size of the records of all workers.
 const LENGTH: u64 = OWNERS * (RECORDS * RECORD) as u64;
 const NAMES: u32 = 24;
 const PAGE: usize = 4096;
@@ -46,7 +47,7 @@ enum Op {
         from: usize,
         record: usize,
     },
-    /// Moves the end of the file, behind everybody's records.
+    /// Resizes the file. The new end is never before the end of the last record.
     Resize {
         beyond: u64,
     },
@@ -106,7 +107,8 @@ impl Files {
             let how = how | OFlags::CLOEXEC | OFlags::CREATE;
             openat(&folder, name, how, Mode::from_raw_mode(0o600)).map_err(|errno| fault("open", errno))
         };
-        // The mount handles a close and a failed write differently if the descriptor could have a mapping.
+        // Use both access modes. The mount handles a close and a failed write differently if the descriptor could have
+        // a mapping.
         let append = if (owner / 2).is_multiple_of(2) {
             OFlags::WRONLY
         } else {
@@ -269,7 +271,7 @@ impl Shared {
         }
     }
 
-    /// What the model is once the operation is done.
+    /// Updates the model after a successful operation.
     fn done(&mut self, op: Op, after: Vec<u8>) {
         match op {
             Op::Write { record } | Op::MapWrite { record } | Op::Punch { record } | Op::Copy { record, .. } => {
@@ -342,7 +344,7 @@ impl Shared {
         same("O_DIRECT", record, &self.records[record], &buffer[from..from + RECORD])
     }
 
-    /// Own names, once each, whatever others do to theirs.
+    /// Checks that `readdir` shows each of this worker's names exactly once, while other workers change theirs.
     fn list(&self) -> Result<(), Fault> {
         let prefix = format!("of-{}-", self.owner);
         let mut found = Vec::new();
@@ -373,7 +375,8 @@ impl Shared {
         }
     }
 
-    /// After an error: on the mount that works now, what is this worker's own is as before the operation or as after it.
+    /// Recovers from an interrupted operation. On the mount that works now, this worker's records and names must be in
+    /// their state before or after the operation. A record may also be a mixture of both.
     fn settle(&mut self, op: Op, after: &[u8], mut errno: Errno) -> Result<(), String> {
         self.story.open += 1;
         loop {
@@ -388,7 +391,7 @@ impl Shared {
 
     fn settle_once(&mut self, op: Op, after: &[u8]) -> Result<(), Fault> {
         match op {
-            // A page may have gone to the daemon with somebody else's record: pieces, in any order.
+            // Another worker may have flushed a shared page, so any parts of the record may have been written.
             Op::Write { record } | Op::MapWrite { record } | Op::Punch { record } | Op::Copy { record, .. } => {
                 let found = self.content(record)?;
                 if !mixed(&self.records[record], after, &found) {

@@ -1,4 +1,4 @@
-//! The last operations of a worker, for whoever has to understand a failure.
+//! Keeps a worker's last operations, which are printed with a failure to help with debugging.
 
 use std::collections::VecDeque;
 use std::fmt::{self, Debug, Display};
@@ -9,7 +9,7 @@ const KEPT: usize = 60;
 pub(super) struct Story {
     told: VecDeque<String>,
     pub(super) operations: u64,
-    /// Operations whose outcome a fault left open.
+    /// The number of operations whose outcome is unknown because of a fault.
     pub(super) open: u64,
 }
 

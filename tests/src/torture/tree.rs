@@ -1,17 +1,18 @@
-//! A tree of names in memory that knows what each operation does, and what must be seen of it then.
+//! A model of a directory tree. It predicts the result of each operation, and what the file system must show
+//! afterwards.
 
 use std::collections::BTreeMap;
 
 use rustix::fs::RenameFlags;
 use rustix::io::Errno;
 
-/// A path below the worker's folder.
+/// A path relative to the worker's directory.
 pub(super) type Path = Vec<&'static str>;
 
 #[derive(Debug, Clone)]
 pub(super) enum Op {
     Create(Path),
-    /// Made without a name, then given one.
+    /// Creates a file with `O_TMPFILE` and then links it to the path.
     CreateUnnamed(Path),
     MakeDirectory(Path),
     Symlink(Path),
@@ -28,7 +29,8 @@ pub(super) enum Op {
     },
     Mode(Path, u32),
     Owner(Path, u32),
-    /// Of its last change, in seconds. Not of a directory: that one's goes with its names.
+    /// Sets the modification time, in seconds. The model ignores this for a directory, whose time changes with its
+    /// entries.
     Time(Path, i64),
     Colour(Path, u8),
     SyncDirectory,
@@ -72,14 +74,14 @@ pub(super) struct Node {
     pub(super) children: BTreeMap<&'static str, usize>,
 }
 
-/// What was given to an inode.
+/// The attributes of an inode that operations can set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Given {
     pub(super) mode: u32,
     pub(super) owner: u32,
-    /// None in the model: it is the clock's.
+    /// The modification time. In the model, `None` means that the clock set it, so any value matches.
     pub(super) time: Option<i64>,
-    /// An extended attribute.
+    /// The value of the extended attribute `user.colour`.
     pub(super) colour: Option<u8>,
 }
 
@@ -99,11 +101,13 @@ impl Given {
     }
 }
 
-/// Nodes by number, the root being 0; what has no name any more stays, unseen.
+/// The nodes of the tree by index, with the root at 0. A node that has lost its last name stays here but is
+/// unreachable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Tree(pub(super) Vec<Node>);
 
-/// What `stat` and `readdir` show of a name; numbers stand for inodes.
+/// What `stat` and `readdir` show for a name. `N` is a node index in the model, or an inode number on the real file
+/// system.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Shown<N> {
     pub(super) node: N,
@@ -118,7 +122,7 @@ impl Tree {
     pub(super) fn find(&self, path: &[&'static str]) -> Result<usize, Errno> {
         path.iter().try_fold(0, |at, name| {
             if self.0[at].kind != Kind::Directory {
-                // A symbolic link here leads nowhere.
+                // All symbolic links in this test are dangling.
                 return Err(if self.0[at].kind == Kind::Link {
                     Errno::NOENT
                 } else {
@@ -129,7 +133,7 @@ impl Tree {
         })
     }
 
-    /// The directory that a path's last name is in, and what it leads to.
+    /// Returns the path's parent directory, its last component, and the node with that name if there is one.
     pub(super) fn named(&self, path: &Path) -> Result<(usize, &'static str, Option<usize>), Errno> {
         let (name, above) = path.split_last().expect("a path has a name");
         let directory = self.find(above)?;
@@ -171,7 +175,7 @@ impl Tree {
             Op::Rename { from, to, how } => self.rename(from, to, *how),
             Op::Mode(path, mode) => {
                 let number = self.find(path)?;
-                // chmod follows the link, which leads nowhere.
+                // chmod follows the link, which is dangling.
                 if self.0[number].kind == Kind::Link {
                     return Err(Errno::NOENT);
                 }
@@ -192,7 +196,7 @@ impl Tree {
             }
             Op::Colour(path, colour) => {
                 let number = self.find(path)?;
-                // Those of users belong to files and directories alone.
+                // Linux allows `user.*` attributes only on regular files and directories.
                 if self.0[number].kind == Kind::Link {
                     return Err(Errno::PERM);
                 }
@@ -231,7 +235,8 @@ impl Tree {
         Ok(())
     }
 
-    /// In the order in which Linux looks (`do_renameat2`, `vfs_rename`).
+    /// Renames in the model. The checks are in the same order as in Linux (`do_renameat2`, `vfs_rename`), so that the
+    /// errno matches.
     pub(super) fn rename(&mut self, from: &Path, to: &Path, how: RenameFlags) -> Result<(), Errno> {
         let (from_directory, from_name, source) = self.named(from)?;
         let (to_directory, to_name, target) = self.named(to)?;
@@ -243,7 +248,7 @@ impl Tree {
             return Err(Errno::NOENT);
         }
         let exchange = how == RenameFlags::EXCHANGE;
-        // A directory can't go below itself, and none that holds the other can be replaced by it.
+        // A directory cannot move into its own subtree, and the source cannot replace one of its ancestors.
         if self.holds(source, to_directory) {
             return Err(Errno::INVAL);
         }
@@ -313,7 +318,8 @@ impl Tree {
     }
 }
 
-/// None if both show the same names, and the same ones of them are the same inode, now and before.
+/// Describes the first difference between the model and the real tree, or returns `None` if there is none. Names of one
+/// model node must share one inode number, which must match `known_inodes`. A match updates `known_inodes`.
 pub(super) fn difference(
     expected: &Listing<usize>,
     found: &Listing<u64>,
@@ -337,7 +343,7 @@ pub(super) fn difference(
     if let Some(path) = found.keys().find(|path| !expected.contains_key(*path)) {
         return Some(format!("{path} exists but should not"));
     }
-    // What has no name any more is forgotten.
+    // Forget the nodes that no longer have a name.
     inodes.retain(|node, _| expected.values().any(|shown| shown.node == *node));
     *known_inodes = inodes;
     None

@@ -1,4 +1,5 @@
-//! One worker: a process of its own, since an operating system treats the files of one process as one's.
+//! Runs one worker. Each worker is a separate process, because the kernel treats all files of a process as having one
+//! owner.
 
 use std::io::Read as _;
 use std::sync::Arc;
@@ -17,18 +18,18 @@ use super::story::Story;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
-    /// The bytes of one file.
+    /// Tests the contents of one private file.
     Data,
-    /// A small tree of names.
+    /// Tests a small private directory tree.
     Names,
-    /// Records of one file, names of one folder: each worker's own beside those of the others.
+    /// Tests files and a directory that are shared with other workers.
     Shared,
 }
 
 pub(super) trait Work {
-    /// One operation.
+    /// Performs and checks one random operation.
     fn step(&mut self) -> Result<(), String>;
-    /// At the end: all of it, once more.
+    /// Verifies the whole state once more at the end of the run.
     fn finish(&mut self) -> Result<(), String>;
     fn story(self) -> Story;
 }
@@ -41,17 +42,19 @@ fn drive(mut work: impl Work, go_on: impl Fn() -> bool) -> (Result<(), String>, 
     (outcome.and_then(|()| work.finish()), work.story())
 }
 
-/// Goes on until its input ends; then says `OPERATIONS OPEN`, the latter being those whose outcome a fault left open.
+/// Runs a worker until its standard input ends. Then prints two numbers: all operations, and those whose outcome is
+/// unknown because of a fault.
 ///
 /// # Errors
-/// What is wrong with the file system, with the last operations.
+/// Fails if the file system does not match the model. The error lists the last operations.
 pub fn run(kind: Kind, seed: u64, place: &Place) -> Result<()> {
-    // One that waits for a mount wouldn't notice for long that whoever started it was killed.
+    // Die with the parent. A worker that waits for a mount would otherwise take long to notice that the parent was
+    // killed.
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
     let stop = Arc::new(AtomicBool::new(false));
     let ended = Arc::clone(&stop);
     thread::spawn(move || {
-        // Whoever started it has gone, or wants it to end.
+        // The input ends when the parent has exited or wants this worker to stop.
         drop(std::io::stdin().read_to_end(&mut Vec::new()));
         ended.store(true, Ordering::Relaxed);
     });

@@ -1,5 +1,6 @@
-//! The least that FUSE adds to the floor: a file system that knows names and lengths alone, in memory, and whose `fsync` is one record on
-//! two of three disks. It has no content, no order, no log to replay and no failures.
+//! A minimal FUSE file system that shows the least overhead that FUSE adds to a replicated write. It keeps only file
+//! names and lengths, in memory, and its `fsync` syncs one record on two of three disks. It stores no file contents,
+//! does not order changes, has no log to replay and handles no failures.
 
 use std::collections::HashMap;
 use std::ffi::{CString, OsStr, OsString};
@@ -20,12 +21,12 @@ use rustix::mount::{MountFlags, mount};
 
 use super::hosts::Hosts;
 
-/// Each `fsync` holds one; the product's wait without a thread.
+/// The number of FUSE threads. Each `fsync` blocks one here, whereas in Holdfast a waiting `fsync` needs no thread.
 const THREADS: usize = 32;
 const KEPT: Duration = Duration::from_secs(3600);
 const MAX_WRITE: u32 = 1 << 20;
 
-/// Until the file system is unmounted.
+/// Mounts the file system at `path` and serves it until it is unmounted.
 pub(super) fn serve(path: &Path, hosts: Hosts) -> Result<()> {
     let device = open("/dev/fuse", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty()).context("opening /dev/fuse")?;
     let options = format!(
@@ -61,7 +62,7 @@ struct Names {
     hosts: Hosts,
 }
 
-/// All files are in one directory.
+/// The names and lengths of all files. There is only one directory.
 #[derive(Default)]
 struct Known {
     names: HashMap<OsString, u64>,
@@ -105,7 +106,7 @@ fn attr(ino: INodeNo, kind: FileType, size: u64) -> FileAttr {
 
 impl Filesystem for Names {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // Without the latter the kernel asks for an attribute before every single write.
+        // Without `FUSE_HANDLE_KILLPRIV_V2`, the kernel asks for an extended attribute before every write.
         let _ = config.add_capabilities(InitFlags::FUSE_PARALLEL_DIROPS | InitFlags::FUSE_HANDLE_KILLPRIV_V2);
         let _ = config.set_max_write(MAX_WRITE);
         Ok(())

@@ -1,4 +1,5 @@
-//! Records that two of three hosts have synced: bytes sent to two peers and written to a zeroed log on all three.
+//! Minimal replication. Each record is sent to two peers, and all three hosts write it to a zero-filled log. A record
+//! is durable when two hosts have synced it.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};
@@ -16,7 +17,7 @@ use crate::clock::{Deadline, now};
 
 const PORT: u16 = 7499;
 const LOG_BYTES: u64 = 64 << 20;
-/// Records that are written together, at most.
+/// The largest number of records in one write.
 const BATCH: usize = 64;
 
 /// A log written once with zeros, so that no later write changes the file's metadata.
@@ -46,7 +47,7 @@ impl Log {
     }
 }
 
-/// Serves one writer: writes all records that come, and says how many are durable.
+/// Serves one writer: writes and syncs each record that arrives, and replies with the number of synced records.
 pub(super) fn peer(listen: Ipv4Addr, log: &Path) -> Result<()> {
     let listener = TcpListener::bind((listen, PORT))?;
     let mut log = Log::make(log)?;
@@ -58,7 +59,7 @@ pub(super) fn peer(listen: Ipv4Addr, log: &Path) -> Result<()> {
     let size = u32::from_le_bytes(size) as usize;
     let mut come = vec![0; size * BATCH];
     let (mut have, mut count) = (0, 0u64);
-    // What came during a sync is written together.
+    // Records that arrive during a sync are written together in the next batch.
     loop {
         have += match stream.read(&mut come[have..]) {
             Ok(0) | Err(_) => return Ok(()),
@@ -90,7 +91,7 @@ struct Sending {
 
 #[derive(Default)]
 struct Synced {
-    /// Records that each host has.
+    /// The number of records that each host has synced.
     counts: Mutex<[u64; 3]>,
     more: Condvar,
 }
@@ -101,7 +102,7 @@ impl Synced {
         self.more.notify_all();
     }
 
-    /// Until two of three have that many; says how many those have.
+    /// Waits until two of the three hosts have synced `count` records. Returns the number that two hosts have synced.
     fn wait(&self, count: u64) -> u64 {
         let counts = self.counts.lock().expect("no panic under the lock");
         let counts = self.more.wait_while(counts, |counts| by_two(counts) < count);
@@ -139,7 +140,7 @@ impl Hosts {
         })
     }
 
-    /// The number of the record.
+    /// Sends one record to both peers and to the local log, and returns its sequence number.
     fn send(&self) -> Result<u64> {
         let mut sending = self.sending.lock().expect("no panic under the lock");
         for stream in &mut sending.streams {
@@ -151,13 +152,14 @@ impl Hosts {
         Ok(sending.sent)
     }
 
-    /// One more record, until two have synced it.
+    /// Sends one record and waits until two hosts have synced it.
     pub(super) fn sync(&self) -> Result<()> {
         self.synced.wait(self.send()?);
         Ok(())
     }
 
-    /// The mean in microseconds from one durable record to the next, with so many under way.
+    /// Keeps `at_once` records in flight for `length`, and returns the mean interval between durable records in
+    /// microseconds.
     pub(super) fn pace(&self, at_once: u64, length: Duration) -> Result<f64> {
         let (deadline, began) = (Deadline::after(length), now());
         let (mut sent, mut durable) = (0, 0);

@@ -1,5 +1,5 @@
-//! The least that a durable write on two of three hosts can cost here, with and without a FUSE file system before it. No order, no
-//! encryption, no failures.
+//! Measures the "floor": the lowest possible cost, on this machine, of a write that is durable on two of three hosts.
+//! It is measured with and without FUSE. This code does not order changes, encrypt or handle failures.
 
 mod fuse;
 mod hosts;
@@ -19,15 +19,15 @@ use crate::lab::{Lab, Node, mounts};
 use crate::process::run_ok;
 use hosts::Hosts;
 
-/// A process of it may take so long to begin or to end.
+/// The time limit for a helper process to start or to exit.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// Its processes on the hosts; not for people.
+/// Internal subcommands for the helper processes that run on the lab's hosts.
 #[derive(Debug, Clone, Subcommand)]
 pub enum Part {
-    /// Writes all records that come, and says how many are durable.
+    /// Writes and syncs each record that arrives, and replies with the number of synced records.
     Peer { listen: Ipv4Addr, log: PathBuf },
-    /// Sends records, so many at once, and waits until they are durable; prints the mean in microseconds.
+    /// Keeps `at_once` records in flight, and prints the mean interval between durable records in microseconds.
     Writer {
         log: PathBuf,
         size: usize,
@@ -35,7 +35,7 @@ pub enum Part {
         seconds: f64,
         peers: Vec<Ipv4Addr>,
     },
-    /// A FUSE file system whose `fsync` is such a record.
+    /// Serves a FUSE file system whose `fsync` makes one record durable on two hosts.
     Mount {
         path: PathBuf,
         log: PathBuf,
@@ -64,11 +64,11 @@ impl Part {
     }
 }
 
-/// A process that goes on until it is told to end; ends with the value at the latest.
+/// A running helper process. Dropping this value kills it.
 struct Running(Child);
 
 impl Running {
-    /// Returns when it is ready.
+    /// Starts the process on `node` and waits until it reports that it is ready.
     fn start(node: &Node, words: &[String]) -> Result<Self> {
         let program = std::env::current_exe().context("locating this executable")?;
         let mut command = node.command(&program)?;
@@ -98,7 +98,7 @@ impl Drop for Running {
     }
 }
 
-/// Two hosts of the lab that wait for a third one's records, with their logs in `dir`.
+/// Peer processes on two of the lab's hosts, which wait for records from the remaining one, `host`.
 struct Peers<'a> {
     host: &'a Node,
     own_log: PathBuf,
@@ -131,7 +131,7 @@ impl<'a> Peers<'a> {
         Ok(peers)
     }
 
-    /// Once whoever wrote to them has gone.
+    /// Waits for the peers to exit and removes the logs. Call this after the writer has disconnected.
     fn end(self) -> Result<()> {
         for peer in self.running {
             peer.ended()?;
@@ -143,7 +143,8 @@ impl<'a> Peers<'a> {
     }
 }
 
-/// Mean microseconds from one durable write of `size` bytes to the next on the lab's three hosts, with so many under way at once; logs in `dir`.
+/// Returns the mean interval in microseconds between durable writes of `size` bytes on the lab's three hosts, with
+/// `at_once` writes in flight. The logs are created in `dir`.
 pub fn measure(lab: &Lab, dir: &Path, size: usize, at_once: usize, length: Duration) -> Result<f64> {
     let peers = Peers::start(lab, dir)?;
     let mut command = peers.host.command(std::env::current_exe()?)?;
@@ -157,7 +158,7 @@ pub fn measure(lab: &Lab, dir: &Path, size: usize, at_once: usize, length: Durat
         .with_context(|| format!("unexpected output from the floor's writer: {said:?}"))
 }
 
-/// Runs `load` on a FUSE file system whose `fsync` is a record of `size` bytes on two of the lab's three hosts.
+/// Runs `load` on a FUSE file system whose `fsync` syncs a record of `size` bytes on two of the lab's three hosts.
 pub fn behind_fuse<T>(lab: &Lab, dir: &Path, size: usize, load: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
     behind_fuse_with_processes(lab, dir, size, |path, _| load(path))
 }

@@ -1,5 +1,5 @@
-//! What `storage::meta::rocks` calls of RocksDB, without it: to compile it for fuzzing takes a quarter of an hour, and no
-//! target opens one (they use `storage::meta::sim`). Whoever opens it all the same gets an error.
+//! A stub of the RocksDB API that `storage::meta::rocks` uses. Compiling the real RocksDB for fuzzing takes a quarter
+//! of an hour, and no fuzz target needs it, because they use `storage::meta::sim`. Opening a database returns an error.
 
 use std::fmt;
 use std::path::Path;

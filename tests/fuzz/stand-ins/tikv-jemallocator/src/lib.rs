@@ -1,1 +1,1 @@
-//! Nothing: the daemon's allocator isn't used in a build for fuzzing, where allocations are counted, and needn't be compiled.
+//! An empty stub that avoids compiling jemalloc. Fuzzing builds use an allocator that counts allocations instead.
