@@ -1,15 +1,17 @@
-//! Decides whether an entry may be proposed. Every node logs and applies the same entries, so one that cannot be logged
-//! or applied would stop all of them, again at every start. The limits depend on no node's configuration.
+//! Decides whether an entry may be proposed. Every node logs and applies the same entries, so an entry that cannot be
+//! logged or applied would stop all nodes, and would stop them again at every start. The limits do not depend on any
+//! node's configuration.
 
 use super::effects::{Effect, Entry};
 use crate::meta::key;
 use crate::types::{MAX_FILE, MAX_WRITE};
 use bytes::Bytes;
 
-/// The longest entry, and the most bytes that one entry writes to files. It is half of the smallest log segment, and
-/// half of what a message of a resync or repair carries.
+/// The maximum size of an encoded entry, and the most bytes that one entry may write to files. It is half of the
+/// smallest log segment, and half of what one resync or repair message can carry.
 pub const MAX_ENTRY: usize = 2 << 20;
-/// The longest new key. It holds a path of PATH_MAX, and the keys that a check lists still fit into one message.
+/// The maximum length of a new metadata key. Such a key can hold a path of PATH_MAX bytes, and the keys that a check
+/// lists still fit into one message.
 pub const MAX_KEY: usize = 8 << 10;
 
 /// The reason why an entry must not be proposed.
@@ -31,7 +33,7 @@ pub fn admit(entry: &Entry) -> Result<Bytes, Inadmissible> {
             Effect::Put { key, .. } | Effect::Delete { key } if key.is_empty() || key::is_own(key) => {
                 return Err(Inadmissible::Malformed);
             }
-            // A longer key of an earlier release can still be deleted.
+            // Only puts are limited, so that a longer key that an earlier release wrote can still be deleted.
             Effect::Put { key, .. } if key.len() > MAX_KEY => return Err(Inadmissible::KeyTooLong),
             Effect::Check { .. } if entry.effects.len() > 1 => return Err(Inadmissible::Malformed),
             Effect::Write { data, .. } if data.len() > MAX_WRITE => return Err(Inadmissible::TooLarge),

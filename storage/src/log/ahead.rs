@@ -1,4 +1,5 @@
-//! Batches that lie behind each other on the disk, read together: a disk that is busy lets each read wait.
+//! Read-ahead for the log. Batches that are adjacent on disk are fetched with one read, because on a busy disk every
+//! separate read has to wait.
 
 use super::index::BatchRef;
 use crate::disk::DiskFile;
@@ -6,7 +7,7 @@ use crate::disk::aligned::AlignedBuf;
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// Entries hold on to all that was read with them.
+/// The most bytes in one combined read. It is limited because each returned entry keeps the whole buffer in memory.
 const TOGETHER: u64 = 1 << 20;
 
 #[derive(Default)]
@@ -14,12 +15,13 @@ pub(super) struct Ahead {
     segment: u64,
     offset: u64,
     bytes: Bytes,
-    /// A place among them can't be read: one by one, so that the others can.
+    /// True after a combined read has failed. Batches are then read one by one, so that a bad sector affects only its
+    /// own batch.
     has_failed: bool,
 }
 
 impl Ahead {
-    /// The first of these as it lies on the disk; none if it is to be read by itself.
+    /// Returns the raw bytes of the first batch in `batches`, or `None` if the caller must read that batch separately.
     pub(super) fn take(&mut self, batches: &[(BatchRef, Arc<impl DiskFile>)]) -> Option<Bytes> {
         let ((batch, file), behind) = batches.split_first()?;
         if !self.holds(batch) {

@@ -1,4 +1,5 @@
-//! Making a log: segments written full of zeros, so that no later write has to change the file system's own records.
+//! Creates a log. Its segments are filled with zeros in advance, so that later writes do not have to update the file
+//! system's metadata.
 
 use super::format::{self, Geometry, Hash};
 use super::grow;
@@ -61,12 +62,12 @@ pub(super) fn zero_segment<D: Disk>(disk: &D, path: &str, len: u64, zeros: &[u8]
         },
     )?;
     file.set_len(len)?;
-    // In one piece on disk where possible.
+    // Preallocate the file, so that it is contiguous on disk where possible.
     file.reserve(0, len)?;
     fill(&file, len, zeros)
 }
 
-/// So that nothing of what was there is left, sectors that can't be read among it.
+/// Overwrites a segment with zeros. This removes its old contents, and makes unreadable sectors readable again.
 pub(super) fn clear<F: DiskFile>(file: &F, len: u64) -> io::Result<()> {
     fill(file, len, &AlignedBuf::zeroed(PIECE.min(len) as usize))
 }
@@ -81,7 +82,7 @@ fn fill<F: DiskFile>(file: &F, len: u64, zeros: &[u8]) -> io::Result<()> {
     file.sync_data()
 }
 
-/// Whether anything was ever written to the log that lies there, whole or not.
+/// Returns true if the log on this disk was ever written to, whether or not it is still intact.
 pub fn was_used<D: Disk>(disk: &D) -> Result<bool, LogError> {
     match disk.list(FOLDER) {
         Ok(names) => Ok(names.iter().any(|name| name.ends_with(".seg"))),
@@ -90,11 +91,11 @@ pub fn was_used<D: Disk>(disk: &D) -> Result<bool, LogError> {
     }
 }
 
-/// Gives up all that the segments hold: the log is empty, of another id, and its files are as large as they were. They
-/// aren't zeroed anew, for a batch with another log's id is none.
+/// Discards all entries and gives the log a new id. The segment files keep their size. They are not zeroed again,
+/// because a batch with another log's id is ignored.
 pub(super) fn give_up<D: Disk>(disk: &D, new_id: Hash) -> Result<(), LogError> {
     let (_, geometry) = read_description(disk)?;
-    // So that each name that is free is free.
+    // Finish or undo an interrupted growth first, so that its new segments do not claim the names chosen below.
     grow::finish(disk, geometry)?;
     let names = disk
         .list(FOLDER)
@@ -109,11 +110,13 @@ pub(super) fn give_up<D: Disk>(disk: &D, new_id: Hash) -> Result<(), LogError> {
     }
     disk.sync_dir(FOLDER)
         .map_err(LogError::io("syncing the directory", FOLDER))?;
-    // Crash before: an empty log of the old id, or some segments without the ones before them; it is given up once more.
+    // A crash before the next step leaves an empty log with the old id, or some segments without their predecessors.
+    // This function is then run again.
     describe(disk, geometry, new_id).map_err(LogError::io("writing", DESCRIPTION))
 }
 
-/// An interrupted earlier attempt may have made more segments.
+/// Removes the files that are not segments of the new log. An interrupted earlier attempt may have created more
+/// segments.
 fn remove_others<D: Disk>(disk: &D, names: &[String], geometry: Geometry) -> Result<(), LogError> {
     let ours: Vec<String> = (0..geometry.segments).map(free_path).collect();
     for path in names
@@ -126,7 +129,8 @@ fn remove_others<D: Disk>(disk: &D, names: &[String], geometry: Geometry) -> Res
     Ok(())
 }
 
-/// Crash before the rename is stable: no log yet, it is made again; or the description that there was.
+/// Replaces `log/format` atomically. A crash before the rename is durable leaves the previous file. If there was none,
+/// the log does not exist yet and is created again.
 pub(super) fn describe<D: Disk>(disk: &D, geometry: Geometry, log_id: Hash) -> io::Result<()> {
     let file = disk.open(
         NEW_DESCRIPTION,
@@ -140,7 +144,7 @@ pub(super) fn describe<D: Disk>(disk: &D, geometry: Geometry, log_id: Hash) -> i
     disk.sync_dir(FOLDER)
 }
 
-/// The description of the log that is there.
+/// Reads the log's id and geometry from `log/format`.
 pub(super) fn read_description<D: Disk>(disk: &D) -> Result<(Hash, Geometry), LogError> {
     let file = match disk.open(DESCRIPTION, OpenHow::default()) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(LogError::NotFormatted),

@@ -1,7 +1,8 @@
-//! What one log entry does, already decided: metadata to put and delete, bytes to write.
+//! The contents of a log entry: *effects*, such as metadata keys to put or delete and bytes to write.
 //!
-//! Followers decide nothing. The layout of an entry's data (docs/formats.md, *Log entry*), little-endian:
-//! version u8, planning term u64, then effects, each a tag u8 and its fields.
+//! The leader has already made every decision, so followers only apply the effects. An entry's data is little-endian: a
+//! version (u8), the term in which it was planned (u64), and then the effects, each as a tag (u8) and its fields. See
+//! *Log entry* in docs/formats.md.
 
 pub use crate::error::BadEntry;
 use crate::types::{BLOCK, Ino, LogIndex, MAX_OFFSET, MAX_WRITE, Term};
@@ -17,45 +18,49 @@ pub enum Effect {
     Delete {
         key: Bytes,
     },
-    /// Bytes of a file, exactly those that were written; where they are nothing but zeros, an entry has their number instead.
+    /// Writes exactly these bytes to a file. If they are all zeros and at least a block long, the encoded entry stores
+    /// only their length.
     Write {
         ino: Ino,
         offset: u64,
         data: Bytes,
     },
-    /// All from `size` on is gone: reads as zeros and takes no space.
+    /// Discards the file's data from `size` on. That range then reads as zeros and takes no disk space.
     Truncate {
         ino: Ino,
         size: u64,
     },
-    /// Reads as zeros and takes no space.
+    /// Punches a hole. The range then reads as zeros and takes no disk space.
     Zero {
         ino: Ino,
         offset: u64,
         len: u64,
     },
-    /// The inode is gone for good: its data, checksums and attributes. Its `i` and `o` keys are deleted by effects of their own.
+    /// Permanently removes an inode's data, checksums and attributes. Separate effects delete its inode record (the `i`
+    /// key) and its orphan record (the `o` key).
     Purge {
         ino: Ino,
     },
-    /// Each replica hashes this part of its state here and tells the node that asked.
+    /// Makes each replica hash a part of its state at this log index and report the result to the node that asked.
     Check {
         id: u64,
         part: CheckPart,
     },
 }
 
-/// A part of the replicated state that is compared at one index.
+/// A part of the replicated state that a check compares between replicas at one log index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CheckPart {
-    /// Metadata keys from `from` (included) on, at most `limit` keys, `b` keys left out; the next part begins where this one ended. With a
-    /// limit of 0 the digest of all keys is compared instead, `b` keys included.
+    /// At most `limit` metadata keys, starting at `from` (inclusive), without the block checksums (the `b` keys). The
+    /// next part starts where this one ended. If `limit` is 0, the check compares the digest of all keys instead,
+    /// including the block checksums.
     Meta { from: Bytes, limit: u32 },
-    /// Data of a file, read from disk.
+    /// A range of a file's data, read from disk.
     Data { ino: Ino, offset: u64, len: u64 },
 }
 
-/// Data of a log entry: effects, and the term in which they were planned. Apply refuses a mismatch.
+/// The data of a log entry: its effects, and the term in which they were planned. An entry that was logged in a
+/// different term is not applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub term: Term,
@@ -64,17 +69,18 @@ pub struct Entry {
 
 const VERSION: u8 = 1;
 const CHECK: u8 = 7;
-/// A write of nothing but zeros.
+/// The tag of a write that consists only of zeros.
 const BLANK: u8 = 8;
-/// Version and term.
+/// The length of an entry's header, which holds the version and the term.
 const HEAD: usize = 9;
 
-/// Whether an entry's data asks for a comparison of the replicas. Such an entry has no other effect.
+/// Returns true if the encoded entry requests a comparison of the replicas. Such an entry has no other effect.
 pub fn is_check(data: &[u8]) -> bool {
     data.get(HEAD) == Some(&CHECK)
 }
 
-/// Returns the bytes of files that an entry writes, which may be many more than it carries.
+/// Returns how many bytes an entry writes to files. This can be far more than the entry's size, because a write of
+/// zeros is stored as a length.
 pub fn written(data: &Bytes) -> usize {
     let is_write = |change: &DataChange<'_>| matches!(change.kind, ChangeKind::Write | ChangeKind::WriteZeros);
     let writes = data_changes(data).filter(is_write);
@@ -100,7 +106,7 @@ pub struct DataChange<'a> {
     pub data: &'a [u8],
 }
 
-/// A put or a delete.
+/// An encoded put or delete of a metadata key.
 pub(crate) struct KeyChange<'a> {
     pub(crate) is_put: bool,
     pub(crate) encoded: &'a [u8],
@@ -112,7 +118,8 @@ enum Skimmed<'a> {
     Data(DataChange<'a>),
 }
 
-/// The list ends at a check, and early if the entry is invalid; applying it reports why.
+/// Lists an entry's effects without allocating. The list ends at a check. It also ends early if the entry is invalid;
+/// applying the entry reports why.
 fn skim(entry: &[u8]) -> impl Iterator<Item = Skimmed<'_>> {
     fn bytes<'a>(from: &mut &'a [u8]) -> Option<&'a [u8]> {
         let len = from.try_get_u32_le().ok()? as usize;
@@ -155,7 +162,8 @@ pub fn data_changes(entry: &[u8]) -> impl Iterator<Item = DataChange<'_>> {
     })
 }
 
-/// Lists an entry's changes to the metadata. They are the same in its outline.
+/// Lists an entry's changes to the metadata. The result is the same for the entry's outline, in which zeros replace the
+/// written data (see `placement::record`).
 pub(crate) fn key_changes(entry: &[u8]) -> impl Iterator<Item = KeyChange<'_>> {
     skim(entry).filter_map(|effect| match effect {
         Skimmed::Key(change) => Some(change),
@@ -163,7 +171,8 @@ pub(crate) fn key_changes(entry: &[u8]) -> impl Iterator<Item = KeyChange<'_>> {
     })
 }
 
-/// Whether only the number of these bytes is carried. Fewer aren't worth a second form.
+/// Returns true if a write of this data is encoded as a length only. For less than a block of zeros, the saving is not
+/// worth a separate encoding.
 fn is_blank(data: &[u8]) -> bool {
     data.len() as u64 >= BLOCK && zeros::are_all(data)
 }
@@ -185,7 +194,8 @@ impl Entry {
         out.freeze()
     }
 
-    /// Replaces the data of each write with the same bytes in `encoded`, which is what `encode` returned.
+    /// Makes each write refer to its bytes in `encoded` instead of keeping its own copy. `encoded` must be what
+    /// `encode` returned for this entry.
     pub fn share_data_with(&mut self, encoded: &Bytes) {
         let is_write = |change: &DataChange<'_>| matches!(change.kind, ChangeKind::Write | ChangeKind::WriteZeros);
         let writes = self.effects.iter_mut().filter_map(|effect| match effect {
@@ -200,7 +210,7 @@ impl Entry {
         }
     }
 
-    /// Without copying: what the effects carry are slices of `data`.
+    /// Decodes an entry without copying: the keys, values and bytes in the effects are slices of `data`.
     pub fn decode(index: LogIndex, data: &Bytes) -> Result<Self, BadEntry> {
         let bad = |what: &str| BadEntry {
             index,
@@ -359,7 +369,7 @@ impl Effect {
     }
 }
 
-/// Apply relies on it: rounded to blocks, nothing overflows.
+/// Rejects a range that ends beyond `MAX_OFFSET`. Applying relies on this to round offsets to blocks without overflow.
 fn within_a_file(offset: u64, len: u64) -> Result<(), String> {
     match offset.checked_add(len) {
         Some(end) if end <= MAX_OFFSET => Ok(()),
@@ -367,7 +377,7 @@ fn within_a_file(offset: u64, len: u64) -> Result<(), String> {
     }
 }
 
-/// Takes fields off the front, refusing to run past the end.
+/// Reads fields from the front of a buffer, and returns an error if the buffer is too short.
 struct Cut<'a>(&'a mut Bytes);
 
 impl Cut<'_> {

@@ -1,61 +1,62 @@
-//! Layout of the log's files. All numbers are little-endian; a *hash* is the first 16 bytes of a blake3.
+//! The layout of the log's files. All numbers are little-endian. A *hash* is the first 16 bytes of a BLAKE3 hash.
 //!
-//! The log lies in the folder `log`:
+//! The directory `log` contains these files:
 //!
-//! | name | what |
+//! | name | contents |
 //! |---|---|
-//! | `format` | the description below, 64 bytes; there only once every segment is made and zeroed |
-//! | `NNNNNNNNNNNNNNNN.seg` | a segment in use; its number in 16 hexadecimal digits, from 1, without gaps |
-//! | `NNNN.free` | a segment that isn't in use: full of zeros, or with what a log of another id has left; its place in decimal digits |
+//! | `format` | the log's *description*, 64 bytes; it exists only after all segments are created and zeroed |
+//! | `NNNNNNNNNNNNNNNN.seg` | a segment in use, with its number in 16 hexadecimal digits, from 1 and without gaps |
+//! | `NNNN.free` | an unused segment, with a decimal number; it holds zeros or the data of a log with another id |
 //!
 //! **`format`**
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
 //! | 0 | 8 | magic `HFLOG\0\0\1`; the last byte is the version |
-//! | 8 | 16 | log id: made at random when a node's store is made, never used again |
-//! | 24 | 8 | bytes of a segment, a multiple of 4096 |
+//! | 8 | 16 | log id: chosen at random when a node's store is created, and never reused |
+//! | 24 | 8 | size of a segment in bytes, a multiple of 4096 |
 //! | 32 | 4 | number of segments |
 //! | 36 | 24 | zeros |
 //! | 60 | 4 | crc32c of bytes 0..60 |
 //!
-//! **A segment** is a sequence of batches from offset 0, each written by one write and one sync. It ends where no
-//! valid batch with the next batch number begins; what follows are zeros, or batches of the segment's earlier use,
-//! told by their segment number. A batch never spans two segments: one that doesn't fit begins the next segment.
-//! To use the oldest segment again, its file is renamed to the next number, the folder is synced, and its first
-//! batch is written over what it held.
+//! **A segment** is a sequence of batches that starts at offset 0. Each batch is written with one write and one sync.
+//! The sequence ends at the first offset that has no valid batch with the next batch number. The rest of the file holds
+//! zeros, or batches from an earlier use of the file, which are recognized by their old segment number. A batch never
+//! spans two segments: if it does not fit, it starts the next segment. To reuse the oldest segment, the writer renames
+//! its file to the next number, syncs the directory, and then overwrites the file from the start.
 //!
-//! **A batch** begins at a multiple of 4096 and is padded with zeros to one: a header of 128 bytes, then records.
+//! **A batch** is a header of 128 bytes followed by records. It starts at a multiple of 4096 and is padded with zeros
+//! to a multiple of 4096. The header has these fields:
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
 //! | 0 | 8 | magic `HFBATCH\1`; the last byte is the version |
 //! | 8 | 16 | log id |
-//! | 24 | 8 | number of the segment that holds it |
-//! | 32 | 8 | number of the batch, from 1, without gaps over all segments |
-//! | 40 | 16 | chain: hash of the header (its 128 bytes) of the batch before; zeros for batch 1 |
-//! | 56 | 8 | index of the entry before this batch's first, or the last index if the batch has no entries |
-//! | 64 | 8 | its term; 0 is "unknown" (or "no entry" where the index is 0) |
-//! | 72 | 8 | index of the first entry, 0 if it has none |
+//! | 24 | 8 | number of the segment that holds the batch |
+//! | 32 | 8 | number of the batch, from 1, without gaps across all segments |
+//! | 40 | 16 | chain: hash of the previous batch's 128-byte header; zeros for batch 1 |
+//! | 56 | 8 | index of the entry before this batch's first entry, or the log's last index if the batch has no entries |
+//! | 64 | 8 | term of that entry; 0 means "unknown", or "no entry" if the index is 0 |
+//! | 72 | 8 | index of the first entry, or 0 if the batch has no entries |
 //! | 80 | 4 | number of entries |
-//! | 84 | 4 | bytes of records |
+//! | 84 | 4 | length of the records in bytes |
 //! | 88 | 16 | hash of the records |
 //! | 104 | 20 | zeros |
 //! | 124 | 4 | crc32c of bytes 0..124 |
 //!
-//! Entries of a batch have consecutive indexes. A first index at or below the last one of the log so far means
-//! that all entries from it on are replaced (a conflict of terms): readers keep the later.
+//! The entries of a batch have consecutive indexes. If the first index is at or below the log's last index, the batch
+//! replaces all entries from that index on (a Raft conflict). Readers use the entries that were written later.
 //!
 //! **A record** is a tag and its fields:
 //!
-//! | tag | what | then |
+//! | tag | record | fields |
 //! |---|---|---|
 //! | 1 | entry | kind u8, zeros 2, length u32, index u64, term u64, data |
 //! | 2 | hard state | zeros 7, term u64, vote u64, commit u64 |
-//! | 3 | entry with placed blocks | as for an entry, with the data that `placement::record` describes |
+//! | 3 | entry with directly written blocks | the same as for tag 1, with the data that `placement::record` describes |
 //!
-//! The first record of each segment's first batch is a hard state, so that using a segment again never loses it;
-//! the last one of the log is the one that counts.
+//! The first batch of each segment starts with a hard state record, so that reusing an older segment never loses the
+//! hard state. The last such record in the log is the current one.
 
 use super::{HardState, LogEntry};
 use crate::types::{BLOCK, LogIndex, NUMBER_MAX, Term};
@@ -98,7 +99,7 @@ fn put_crc(bytes: &mut [u8], at: usize) {
     bytes[at..at + 4].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// A description with magic and checksum as they should be, for fuzzing.
+/// Gives a description the correct magic and checksum, for fuzzing.
 #[cfg(any(test, fuzzing))]
 pub(super) fn seal_description(bytes: &mut [u8; DESCRIPTION]) {
     bytes[..8].copy_from_slice(&FORMAT_MAGIC);
@@ -111,7 +112,7 @@ pub(super) fn seal_header(bytes: &mut [u8]) {
     put_crc(&mut bytes[..HEADER], CRC_AT);
 }
 
-/// How many segments of what size. The size is the same for the life of a log, and their number never falls.
+/// The number and size of a log's segments. The size never changes, and the number can only grow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Geometry {
     pub segment_bytes: u64,
@@ -119,7 +120,8 @@ pub struct Geometry {
 }
 
 impl Geometry {
-    /// Sixteenths of the whole, but between 4 and 64 MiB each and at least four.
+    /// Divides `total_bytes` into 16 segments where possible. A segment has between 4 and 64 MiB, and there are at
+    /// least four.
     pub fn of_total(total_bytes: u64) -> Self {
         let segment = (total_bytes / 16).clamp(4 << 20, 64 << 20) / BLOCK * BLOCK;
         let segments = (total_bytes / segment).clamp(4, 1 << 20);
@@ -133,7 +135,7 @@ impl Geometry {
         self.segment_bytes * u64::from(self.segments)
     }
 
-    /// Whether a log can be made so.
+    /// Returns true if a log can be created with this geometry.
     pub(super) fn is_valid(&self) -> bool {
         self.segment_bytes >= BLOCK
             && self.segment_bytes.is_multiple_of(BLOCK)
@@ -153,7 +155,7 @@ pub(super) fn encode_description(log_id: Hash, geometry: Geometry) -> [u8; DESCR
     bytes
 }
 
-/// `None`: not a description that this version can read.
+/// Returns the log's id and geometry, or `None` if the bytes are not a description that this version can read.
 pub(super) fn decode_description(bytes: &[u8; DESCRIPTION]) -> Option<(Hash, Geometry)> {
     let mut from = bytes.strip_prefix(&FORMAT_MAGIC)?;
     if !crc_holds(bytes, DESCRIPTION_CRC_AT) {
@@ -173,7 +175,8 @@ pub(super) struct Header {
     pub(super) segment: u64,
     pub(super) batch: u64,
     pub(super) chain: Hash,
-    /// The entry before the first one of this batch, or the last one.
+    /// The index and term of the entry before this batch's first entry. In a batch without entries, they are those of
+    /// the log's last entry.
     pub(super) before: (LogIndex, Term),
     pub(super) first: LogIndex,
     pub(super) entries: u32,
@@ -225,16 +228,16 @@ impl Header {
         Ok(header)
     }
 
-    /// Bytes of the batch with its padding.
+    /// Returns the size of the batch in bytes, including its padding.
     pub(super) fn disk_len(&self) -> u64 {
         padded(HEADER as u64 + u64::from(self.records_len))
     }
 }
 
-/// Why a block doesn't begin a batch.
+/// The reason why a block is not the start of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NoHeader {
-    /// It begins as a header does, but its checksum doesn't hold.
+    /// The block has a header's magic, but its checksum is wrong or a number in it is out of range.
     Broken,
     Other,
 }
@@ -264,7 +267,7 @@ pub(super) fn put_hard_state(out: &mut impl BufMut, state: &HardState) {
     out.put_u64_le(state.commit.0);
 }
 
-/// One record; an entry's data by its place among the bytes of the records.
+/// One record of a batch. An entry's data is given as a byte range within the batch's records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Record {
     Entry {
@@ -277,7 +280,8 @@ pub(super) enum Record {
     HardState(HardState),
 }
 
-/// Records whose checksum holds and that still can't be read: another version wrote them, or a defect.
+/// A record that cannot be decoded although the batch's checksum is correct. Another version wrote it, or there is a
+/// bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BadRecord {
     pub(super) at: usize,

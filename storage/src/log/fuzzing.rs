@@ -1,4 +1,5 @@
-//! The log's own decoders, for `tests/fuzz/`: a batch, and a whole log made of anything.
+//! Fuzz targets for the log's decoders, used by `tests/fuzz/`. One decodes a single batch, and the other opens a whole
+//! log that is built from arbitrary input.
 
 use super::format::{self, DESCRIPTION, HEADER, Header, NoHeader, Record};
 use super::segments::segment_path;
@@ -11,7 +12,8 @@ use bytes::Bytes;
 
 const ID: Hash = [0x1d; 16];
 
-/// A description, a header with its records, and the same with checksums that hold.
+/// Decodes the input as a log description, as a batch header and as records. The description and the header are decoded
+/// a second time with their magic and checksum corrected.
 pub fn batch(data: &[u8]) {
     let mut description = [0; DESCRIPTION];
     let len = data.len().min(DESCRIPTION);
@@ -72,13 +74,14 @@ fn header(bytes: &[u8]) {
     }
 }
 
-/// Batches with checksums that hold, in any segment at any place with any numbers, some of them rotten afterwards. What opens
-/// gives all its entries, takes another one, and opens again with the same.
+/// Writes batches with valid checksums and arbitrary numbers to arbitrary segments and offsets, and corrupts some of
+/// them. If the log then opens, it must return all its entries, accept another entry, and open again with the same
+/// contents.
 pub fn log(data: &[u8]) {
     let disk = SimDisk::new();
     Log::format_as(disk.clone(), SMALL, ID).expect("formats");
     let mut input = Input(data);
-    // The log counts on from what it finds.
+    // The log continues from the segment numbers that it finds, so they must stay well below `NUMBER_MAX`.
     let first = match input.u8() {
         0 => 1,
         _ => input.number() % (NUMBER_MAX / 2),
@@ -136,7 +139,8 @@ fn go_on(disk: &SimDisk, trimmed: LogIndex, before: &[LogEntry], last: LogIndex,
     let (log, _) = Log::open(disk.clone(), ID, trimmed).expect("what was appended is whole");
     let all = read_all(&log);
     assert_eq!(all.last(), Some(&next));
-    // The oldest segment may have been used again; and with it what kept one behind it from counting may be gone.
+    // Either list may be the longer one. The append may have reused the oldest segment. That removes the segment's
+    // entries, but it may also remove the corruption that made the log skip a later segment.
     let kept = &all[..all.len() - 1];
     assert!(before.ends_with(kept) || kept.ends_with(before));
 }
@@ -155,7 +159,8 @@ fn read_all(log: &Log<SimDisk>) -> Vec<LogEntry> {
     entries
 }
 
-/// Returns its hash, for the one after it.
+/// Writes one batch that is built from the input. Returns the hash of its header, which the next batch needs for the
+/// chain.
 fn put_batch(disk: &SimDisk, number: u64, chain: Hash, input: &mut Input<'_>) -> Hash {
     let how = input.u8();
     let offset = u64::from(input.u8() % 4) * BLOCK;
@@ -247,7 +252,8 @@ pub(crate) fn seeds() -> Vec<(&'static str, Vec<u8>)> {
         records_hash: format::hash(&records),
     };
     let description = format::encode_description(ID, SMALL).to_vec();
-    // Two batches in the first segment, one in the second: a hard state and an entry, an entry, the entry replaced.
+    // The first segment has two batches: one with a hard state and entry 1, and one with entry 2. The second segment
+    // has one batch, which replaces entry 2.
     let log = [
         &[0, 2, 0][..],
         &[0, 0, 0, 1, 2, 0, 1, 2, 0, 2, 1, 3, b'o', b'n', b'e', 1, 0],

@@ -1,4 +1,4 @@
-//! A log made longer: segments of the same size are added to those that it has.
+//! Enlarges a log by adding segments of the same size.
 
 use super::create::{describe, zero_segment, zeros};
 use super::format::{Geometry, Hash};
@@ -6,16 +6,17 @@ use super::segments::{DESCRIPTION, FOLDER, free_path};
 use crate::disk::Disk;
 use crate::error::LogError;
 
-/// Behind the name that a new segment will have, until the description counts it.
+/// The suffix on a new segment's name until `log/format` counts that segment.
 const NEW: &str = ".new";
 const NEW_FREE: &str = ".free.new";
-/// Each is an open file.
+/// The log grows to at most this many segments, because each segment needs an open file.
 const SEGMENTS_MAX: u64 = 1024;
 
-/// Added at once. What a start that is broken off has added stays, so that the next one comes further.
+/// The number of segments that one step adds. Completed steps survive an interrupted start, so the next start continues
+/// from there.
 const AT_ONCE: u32 = 4;
 
-/// What a log of these segments comes to next, on its way to so many bytes; none: it is there.
+/// Returns the geometry after the next step towards `total_bytes`, or `None` if the log needs no more steps.
 pub(super) fn next_step(geometry: Geometry, total_bytes: u64) -> Option<Geometry> {
     let wanted = (total_bytes / geometry.segment_bytes).min(SEGMENTS_MAX);
     let wanted = u32::try_from(wanted).expect("no more than the most");
@@ -23,17 +24,18 @@ pub(super) fn next_step(geometry: Geometry, total_bytes: u64) -> Option<Geometry
     (segments > geometry.segments).then_some(Geometry { segments, ..geometry })
 }
 
-/// Crash before the description: a shorter log, and files that `finish` removes. After it: `finish` gives them their names.
+/// Adds segments and returns their paths. A crash before `log/format` is updated leaves the smaller log, and `finish`
+/// removes the new files. After a later crash, `finish` gives them their final names.
 pub(super) fn grow<D: Disk>(disk: &D, log_id: Hash, from: Geometry, to: Geometry) -> Result<Vec<String>, LogError> {
     let made = make(disk, from, to).inspect_err(|_| {
-        // No room, mostly: it is given back, here or at the next start.
+        // The usual cause is a full disk. Free the space now; if that fails, the next start frees it.
         let _ = remove_new(disk);
     })?;
     describe(disk, to, log_id).map_err(LogError::io("writing", DESCRIPTION))?;
     name(disk, made)
 }
 
-/// New segments, zeroed and stable, under names that nothing looks at.
+/// Creates the new segments, zeroed and synced, under temporary names that the log ignores.
 fn make<D: Disk>(disk: &D, from: Geometry, to: Geometry) -> Result<Vec<String>, LogError> {
     let names = list(disk)?;
     let zeros = zeros(to);
@@ -49,7 +51,8 @@ fn make<D: Disk>(disk: &D, from: Geometry, to: Geometry) -> Result<Vec<String>, 
     Ok(made)
 }
 
-/// What an interrupted growth has left: it is brought to its end if the description counts the new segments, else taken back.
+/// Cleans up after an interrupted growth. It completes the growth if `log/format` already counts the new segments, and
+/// otherwise removes them.
 pub(super) fn finish<D: Disk>(disk: &D, geometry: Geometry) -> Result<(), LogError> {
     let (new, others): (Vec<String>, Vec<String>) = list(disk)?.into_iter().partition(|path| path.ends_with(NEW_FREE));
     if new.is_empty() {

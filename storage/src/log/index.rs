@@ -1,24 +1,25 @@
-//! Where each entry lies and which term it has: in memory, one small record a batch. No I/O here.
+//! The in-memory index of the log: where each entry is on disk, and which term it has. The index keeps one small record
+//! per batch and does no I/O.
 
 use crate::types::{LogIndex, Term};
 use std::collections::VecDeque;
 
-/// Entries `first..=last` lie in the batch at `offset` of segment `segment`. (The batch may hold later ones too,
-/// replaced since.)
+/// The location of entries `first..=last`: the batch at `offset` in segment `segment`. The batch may also hold later
+/// entries that have since been replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BatchRef {
     pub(super) first: LogIndex,
     pub(super) last: LogIndex,
     pub(super) segment: u64,
     pub(super) offset: u32,
-    /// With padding.
+    /// The batch's length in bytes, including padding.
     pub(super) len: u32,
-    /// The bytes of its entries that are placed in data files.
+    /// The number of bytes of its entries that were written directly to data files.
     pub(super) placed: u32,
 }
 
 impl BatchRef {
-    /// Returns the bytes that reading its entries takes.
+    /// Returns how many bytes must be read from disk to get the batch's entries.
     pub(super) fn bytes(&self) -> u64 {
         u64::from(self.len) + u64::from(self.placed)
     }
@@ -30,18 +31,18 @@ impl BatchRef {
 
 #[derive(Debug)]
 pub(super) struct Index {
-    /// Ascending by index and by place.
+    /// The batches, in ascending order of both log index and position on disk.
     batches: VecDeque<BatchRef>,
-    /// The entry before the oldest one held, and its term if it is known.
+    /// The index of the entry before the oldest one in the log, and its term if that is known.
     before: (LogIndex, Option<Term>),
-    /// From this index on entries have this term, up to the next run.
+    /// The first index and the term of each run of entries that share a term.
     runs: VecDeque<(LogIndex, Term)>,
     /// The entries that have no data, in ascending order.
     empty_entries: Vec<LogIndex>,
 }
 
 impl Index {
-    /// Nothing held; the next entry comes right after `before`.
+    /// Returns an empty index whose first entry will directly follow `before`.
     pub(super) fn after(before: LogIndex, term: Option<Term>) -> Self {
         Self {
             batches: VecDeque::new(),
@@ -55,7 +56,7 @@ impl Index {
         self.batches.is_empty()
     }
 
-    /// The oldest one held, or the one that will be.
+    /// Returns the index of the oldest entry, or of the next entry if the log is empty.
     pub(super) fn first(&self) -> LogIndex {
         self.before.0.next()
     }
@@ -75,8 +76,8 @@ impl Index {
         after.checked_sub(1).map(|run| self.runs[run].1)
     }
 
-    /// All entries from `from` on are replaced by others. `before_term` is the term of the one before it, for the
-    /// case that it isn't held any more.
+    /// Removes all entries from `from` on, because others replace them. `before_term` is the term of the entry before
+    /// `from`. It is used only if that entry is no longer in the index.
     pub(super) fn truncate(&mut self, from: LogIndex, before_term: Option<Term>) {
         while self.batches.back().is_some_and(|batch| batch.first >= from) {
             self.batches.pop_back();
@@ -93,13 +94,13 @@ impl Index {
         }
     }
 
-    /// The next batch; it begins right after the last entry.
+    /// Adds the next batch, which must start directly after the last entry.
     pub(super) fn push(&mut self, batch: BatchRef) {
         debug_assert_eq!(batch.first, self.last().next());
         self.batches.push_back(batch);
     }
 
-    /// Terms are told entry by entry, in order, before the batch is pushed.
+    /// Records an entry's term. Call it for each entry of a batch, in order, before `push`.
     pub(super) fn push_term(&mut self, index: LogIndex, term: Term) {
         if self.runs.back().is_none_or(|(_, last)| *last != term) {
             self.runs.push_back((index, term));
@@ -115,14 +116,14 @@ impl Index {
         self.empty_entries.binary_search(&index).is_ok()
     }
 
-    /// The last live entry in a segment, none if nothing in it is needed.
+    /// Returns the last entry in a segment that has not been replaced, or `None` if the segment has no such entry.
     pub(super) fn last_in(&self, segment: u64) -> Option<LogIndex> {
         let after = self.batches.partition_point(|batch| batch.segment <= segment);
         let batch = self.batches.get(after.checked_sub(1)?)?;
         (batch.segment == segment).then_some(batch.last)
     }
 
-    /// The oldest segment is used again: what it held is gone.
+    /// Removes the entries of the oldest segment, which is about to be reused.
     pub(super) fn forget_segment(&mut self, segment: u64) {
         let Some(last) = self.last_in(segment) else { return };
         let term = self.term(last);
@@ -131,7 +132,7 @@ impl Index {
         }
         self.before = (last, term);
         self.empty_entries.retain(|index| *index > last);
-        // The run that holds the oldest entry stays, also where it begins earlier.
+        // Keep the run that contains the oldest remaining entry, even if the run starts before that entry.
         while self.runs.get(1).is_some_and(|(first, _)| *first <= last.next()) {
             self.runs.pop_front();
         }
@@ -140,7 +141,8 @@ impl Index {
         }
     }
 
-    /// Begins with what the segments before its own hold, if that reaches up to here. What they have beyond was replaced since.
+    /// Puts the index of the older segments in front of this one, unless there would be a gap between them. Where the
+    /// two overlap, the entries of `older` have since been replaced and are dropped.
     pub(super) fn prepend(&mut self, mut older: Self) {
         older.truncate(self.first(), None);
         if older.is_empty() || older.last() != self.before.0 {
@@ -152,14 +154,14 @@ impl Index {
         *self = older;
     }
 
-    /// Of the batches that end behind `after`, and at `up_to` at the latest.
+    /// Returns the total size of the batches whose last entry is above `after` and at most `up_to`.
     pub(super) fn bytes_between(&self, after: LogIndex, up_to: LogIndex) -> u64 {
         let behind = |index| self.batches.partition_point(|batch| batch.last <= index);
         let batches = self.batches.range(behind(after)..behind(up_to.max(after)));
         batches.map(BatchRef::bytes).sum()
     }
 
-    /// The batch that holds an entry.
+    /// Returns the batch that holds an entry.
     pub(super) fn find(&self, index: LogIndex) -> Option<BatchRef> {
         let after = self.batches.partition_point(|batch| batch.first <= index);
         let batch = self.batches.get(after.checked_sub(1)?)?;
@@ -186,7 +188,8 @@ mod tests {
         }
     }
 
-    /// 1..=9 in three batches over two segments; terms 1 (1..=4), 2 (5..=9).
+    /// Returns an index of entries 1..=9, in three batches and two segments. Entries 1..=4 have term 1, and entries
+    /// 5..=9 have term 2.
     fn nine() -> Index {
         let mut index = Index::after(LogIndex::ZERO, None);
         for (first, last, segment) in [(1, 3, 1), (4, 6, 1), (7, 9, 2)] {

@@ -1,29 +1,33 @@
-//! The replicated log on disk: a ring of zeroed segments, batches chained by hash, one write and one sync each.
+//! The replicated log on disk. It is a ring of segment files that are zeroed in advance. Entries are appended in
+//! batches, which are chained by hashes. Each batch takes one write and one sync.
 //!
-//! It stores what it is given and decides nothing about Raft. The layout is in `format`.
+//! The log stores what it is given and makes no Raft decisions. The module `format` describes the layout.
 //!
-//! Which crash each step survives:
-//! - *Making a log.* Segments are zeroed and synced first, `log/format` appears last, by rename. A crash before
-//!   that leaves no log; it is made again.
-//! - *Making it longer.* New segments are zeroed and synced under names that nothing looks at, then `log/format` counts them, then
-//!   they get their names. A crash before the second leaves the shorter log, and they are removed; after it the next start names them.
-//! - *Appending.* A batch is one write followed by one sync, and the next begins only after that. A crash leaves the
-//!   batch whole, torn or absent; torn and absent are the same: the log ends before it. What `append` has returned
-//!   for is never the torn one. An append of more than one batch can survive in part, from the front.
-//! - *Replacing entries* (conflict). The new batch says so by its first index; nothing old is overwritten, so until
-//!   the batch is stable the old entries stand, and afterwards the new ones.
-//! - *Going on in another segment.* The file gets its new number by rename, the folder is synced, then the first
-//!   batch is written. A crash before the sync leaves either number: under the old one its old entries are valid
-//!   still; under the new one nothing in it has the right number and it is empty.
-//! - *Using a segment again* happens only when all its entries are at or below the trimmed index and a new
-//!   segment is needed. Every segment begins with the hard state, so that goes on too.
-//! - *Cutting a torn tail.* Its header is zeroed and synced, so that a block that couldn't be read once can't come
-//!   back to life later. A crash before leaves it torn, to be cut again.
-//! - *Going past damage* in what is checkpointed. The segments up to its end are used again, the lowest number first, before
-//!   any other; until then each start finds the damage again, or what is left of it.
-//! - *Reading the older segments* after a start changes nothing on the disk.
+//! Each operation survives a crash as follows:
+//! - *Creating a log.* The segments are zeroed and synced first. `log/format` is created last, by a rename. A crash
+//!   before that leaves no log, and the log is created again.
+//! - *Growing.* New segments are zeroed and synced under temporary names. Then `log/format` is updated to count them,
+//!   and then they get their final names. After a crash, the next start removes them if `log/format` was not yet
+//!   updated, and renames them if it was.
+//! - *Appending.* A batch is written only after the previous batch is synced. A crash leaves the last batch complete,
+//!   torn or absent. If it is torn or absent, the log ends before it. A batch can be torn only if `append` has not
+//!   returned for it. If an append needs several batches, a crash may leave only the first ones.
+//! - *Replacing entries* after a Raft conflict. The first index of the new batch shows which entries it replaces, and
+//!   nothing is overwritten. The old entries stay valid until the new batch is durable.
+//! - *Starting the next segment.* The file is renamed to its new number, the directory is synced, and then the first
+//!   batch is written. A crash before the sync leaves either number. With the old number, the file's old entries are
+//!   still valid. With the new number, no batch in the file has the matching segment number, so the segment is empty.
+//! - *Reusing a segment.* This happens only when a new segment is needed and all entries of the oldest one are at or
+//!   below the trimmed index (see `Log::trim`). Every segment starts with the hard state, so the hard state is not
+//!   lost.
+//! - *Truncating a torn tail.* The torn batch's header is zeroed and synced. Otherwise a block that was unreadable once
+//!   could become readable later and bring the batch back. After a crash before that sync, the next start truncates the
+//!   tail again.
+//! - *Skipping corruption* in checkpointed entries. The segments up to the end of the corruption are reused before any
+//!   others, lowest number first. Until all of them are reused, each start finds and skips the remaining corruption.
+//! - *Reading the older segments* after a start changes nothing on disk.
 //!
-//! After a failed write or sync nothing more is written (`LogError::Failed`); the caller ends the process.
+//! After a failed write or sync, the log writes nothing more (`LogError::Failed`), and the caller ends the process.
 
 pub mod admission;
 mod ahead;
@@ -51,7 +55,7 @@ pub use writer::Log;
 use crate::types::{LogIndex, Term};
 use bytes::Bytes;
 
-/// Longest batch, with header and padding; no longer than a segment either.
+/// The maximum size of a batch, including header and padding. A batch must also fit into one segment.
 pub const MAX_BATCH: u64 = 8 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,7 +66,7 @@ pub struct LogEntry {
     pub data: Bytes,
 }
 
-/// What Raft must not forget besides entries.
+/// The state that Raft must keep on disk in addition to the entries.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct HardState {
     pub term: Term,
@@ -70,7 +74,7 @@ pub struct HardState {
     pub commit: LogIndex,
 }
 
-/// Proof that everything up to an index was synced here; only `Log` makes one.
+/// Proof that all entries up to an index are synced on this node. Only `Log` can create it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Synced {
     index: LogIndex,
@@ -82,7 +86,7 @@ impl Synced {
         self.index
     }
 
-    /// The term of the entry at `index`; `None` if the log holds no entry yet and was told none.
+    /// Returns the term of the entry at `index`, or `None` if the log has no entries yet and was not given that term.
     pub fn term(&self) -> Option<Term> {
         self.term
     }
@@ -92,7 +96,8 @@ impl Synced {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extent {
     All,
-    /// What isn't checkpointed, and a little more. The log begins there until `LogReader::read_older`.
+    /// Reads the entries that are not checkpointed, and a few before them. Older entries are unavailable until
+    /// `LogReader::read_older` has run.
     Recent,
 }
 
@@ -100,13 +105,13 @@ pub enum Extent {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
     pub hard_state: HardState,
-    /// Oldest entry held; `last` + 1 if there is none.
+    /// The oldest entry in the log, or `last` + 1 if the log is empty.
     pub first: LogIndex,
     pub last: LogIndex,
-    /// 0 if it isn't known: no entry was ever stored here.
+    /// The term of the last entry. It is 0 if the term is unknown because this log has never stored an entry.
     pub last_term: Term,
-    /// What was cut from the end, in words.
+    /// A message that describes the torn tail, if one was truncated.
     pub torn: Option<String>,
-    /// What was damaged, in segments that weren't needed any more and are left out.
+    /// A message that describes the corruption, if corrupt segments were skipped because they were no longer needed.
     pub passed: Option<String>,
 }

@@ -1,5 +1,5 @@
-//! Segments in which all is checkpointed. A node needs nothing of them to go on, only its peers may: so a start leaves them unread, and they
-//! are read beside the writer, who may use them again meanwhile.
+//! Reads the older segments, whose entries are all checkpointed. This node does not need them, but a lagging peer may.
+//! A start therefore skips them, and they are read later while the writer runs. The writer may reuse them meanwhile.
 
 use super::format::{Geometry, Hash, Header};
 use super::recover::{Replay, Scanner};
@@ -8,18 +8,19 @@ use crate::disk::DiskFile;
 use crate::disk::aligned::AlignedBuf;
 use crate::types::{BLOCK, LogIndex};
 
-/// The segments before this one are still to be read.
+/// Identifies the first segment that was read at the start. The segments before it have not been read yet.
 #[derive(Clone, Copy)]
 pub(super) struct Unread {
     geometry: Geometry,
     segment: u64,
-    /// Number of its first batch, and the hash of the one before.
+    /// The number of that segment's first batch. `chain` is the hash of the batch before it.
     batch: u64,
     chain: Hash,
 }
 
-/// How many segments at the beginning hold nothing behind `trimmed`, by what the next one's first batch says; none: no such. The last two are
-/// never among them: they say which files were changed last.
+/// Returns how many of the oldest segments a start can skip because they hold no entry above `trimmed`, or `None` if it
+/// can skip none. The first batch header of a segment shows where the previous segment ends. The last two segments are
+/// never skipped, because they show which files were changed last.
 pub(super) fn unneeded<F: DiskFile>(
     log_id: Hash,
     geometry: Geometry,
@@ -41,11 +42,12 @@ pub(super) fn unneeded<F: DiskFile>(
     })
 }
 
-/// Makes their entries part of the log, from behind the last damage on. `rest` is called after each segment.
+/// Adds the entries of the unread segments to the log's index. If a segment is corrupt, only the entries after the last
+/// corruption are added. Calls `rest` after each segment.
 pub(super) fn read<F: DiskFile>(shared: &Shared<F>, mut rest: impl FnMut()) {
     let Some(unread) = shared.read().unread else { return };
     let mut replay = Replay::default();
-    // Up to this segment the chain is broken.
+    // The number of the last segment that must be left out because the hash chain is broken, or 0.
     let mut broken = 0;
     let oldest = shared.read().oldest();
     for number in oldest..unread.segment {
@@ -59,7 +61,7 @@ pub(super) fn read<F: DiskFile>(shared: &Shared<F>, mut rest: impl FnMut()) {
             scanner.goes_on(replay)
         };
         if !follows(&mut replay) {
-            // It may be sound itself, and lack only what came before it.
+            // This segment may be intact and only lack its predecessor, so try it as the start of a new chain.
             (replay, broken) = (Replay::default(), number.saturating_sub(1));
             if !follows(&mut replay) {
                 (replay, broken) = (Replay::default(), number);
@@ -74,7 +76,7 @@ pub(super) fn read<F: DiskFile>(shared: &Shared<F>, mut rest: impl FnMut()) {
     if held.unread.take().is_none() {
         return;
     }
-    // What was used again meanwhile is gone, and no damage.
+    // Drop the segments that the writer has reused meanwhile. Failures to read them are not corruption.
     let kept = held.oldest();
     (oldest..kept.min(unread.segment)).for_each(|number| replay.index.forget_segment(number));
     held.index.prepend(replay.index);

@@ -1,4 +1,4 @@
-//! Reading entries back: for catch-up, and for applying again after a restart.
+//! Reads entries back from the log, for a peer that catches up and for redo after a restart.
 
 use super::LogEntry;
 use super::ahead::Ahead;
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Sees what the writer has made stable. Each clone keeps the last batch that it read.
+/// Reads the entries that the writer has made durable. Each clone caches the last batch that it read.
 pub struct LogReader<D: Disk> {
     disk: D,
     shared: Arc<Shared<D::File>>,
@@ -24,7 +24,7 @@ pub struct LogReader<D: Disk> {
     recent: Mutex<Option<Batch>>,
 }
 
-/// A batch in memory, verified.
+/// A batch in memory whose checksums have been verified.
 #[derive(Clone)]
 struct Batch {
     segment: u64,
@@ -48,18 +48,20 @@ impl<D: Disk> LogReader<D> {
         }
     }
 
-    /// The oldest entry held; `last_index` + 1 if there is none.
+    /// Returns the index of the oldest entry, or `last_index` + 1 if the log is empty.
     pub fn first_index(&self) -> LogIndex {
         self.shared.read().index.first()
     }
 
-    /// False: it was opened to `Extent::Recent`, and may yet begin earlier.
+    /// Returns false if the log was opened with `Extent::Recent` and its older segments have not been read yet.
+    /// `first_index` may then still decrease.
     pub fn is_whole(&self) -> bool {
         self.shared.read().unread.is_none()
     }
 
-    /// Makes it whole, beside the writer; that takes as long as reading it, and `rest` after each segment. Damage is said in the log output:
-    /// it begins behind that. Ends early when the writer is gone.
+    /// Reads the segments that were skipped when the log was opened, and makes their entries available. It can run
+    /// concurrently with the writer, and ends early if the writer is dropped. Calls `rest` after each segment. If it
+    /// finds corruption, it logs a warning and the log starts after the corruption.
     pub fn read_older(&self, rest: impl FnMut()) {
         older::read(&self.shared, rest);
     }
@@ -68,12 +70,14 @@ impl<D: Disk> LogReader<D> {
         self.shared.read().index.last()
     }
 
-    /// From memory: what the entries behind `after`, up to `up_to`, take on the disk, with their placed blocks. A batch counts with its last entry.
+    /// Returns the size on disk of the entries above `after` and up to `up_to`, including their directly written
+    /// blocks. A batch counts in full if its last entry is in that range. This does not read the disk.
     pub fn bytes_between(&self, after: LogIndex, up_to: LogIndex) -> u64 {
         self.shared.read().index.bytes_between(after, up_to)
     }
 
-    /// From memory. Known for all entries held and, unless nothing was ever said of it, the one before the oldest.
+    /// Returns an entry's term without reading the disk. The term is known for all entries in the log. It is also known
+    /// for the entry before the oldest one, unless the log was never given that term.
     pub fn term(&self, index: LogIndex) -> Option<Term> {
         self.shared.read().index.term(index)
     }
@@ -89,23 +93,23 @@ impl<D: Disk> LogReader<D> {
         Ok((term, held.index.is_empty_entry(index)))
     }
 
-    /// Entries `low..high` from the front: as many as fit into `max_bytes` of data, but at least one. Checksums are
-    /// verified. The data shares the memory of its batch.
+    /// Reads the entries `low..high` in order, and verifies their checksums. Returns as many as fit into `max_bytes` of
+    /// data, but at least one. An entry's data shares the memory of its batch.
     pub fn read(&self, low: LogIndex, high: LogIndex, max_bytes: usize) -> Result<Vec<LogEntry>, LogError> {
         self.read_with(low..high, max_bytes, |index, record| self.restore(index, record))
     }
 
-    /// Does what `read` does, but a write with placed blocks appears as a write of zeros. It serves callers that need
-    /// to know only what changed. The entries must never be applied or sent to a peer.
+    /// Works like `read`, but returns a direct write (see `placement`) as a write of zeros. This is for callers that
+    /// only need to know what changed. The entries must never be applied or sent to a peer.
     pub fn read_outlines(&self, low: LogIndex, high: LogIndex, max_bytes: usize) -> Result<Vec<LogEntry>, LogError> {
         self.read_with(low..high, max_bytes, |_, record| {
             Ok(Bytes::copy_from_slice(record.outline))
         })
     }
 
-    /// Does what `read` does, but leaves out the placed blocks that applying would skip: they read as zeros. Redo thus
-    /// neither reads them nor fails on a corrupt one, which is repaired like any other. The entries must never be sent to
-    /// a peer.
+    /// Works like `read`, but returns zeros for the directly written blocks that applying would skip. Redo therefore
+    /// does not read these blocks, and does not fail if one is corrupt. Such a block is repaired like any other. The
+    /// entries must never be sent to a peer.
     pub fn read_to_apply(&self, low: LogIndex, high: LogIndex, max_bytes: usize) -> Result<Vec<LogEntry>, LogError> {
         self.read_with(low..high, max_bytes, |index, record| {
             let placement = self.placements.get(index).filter(|placed| **placed == record.placement);
@@ -122,7 +126,8 @@ impl<D: Disk> LogReader<D> {
     ) -> Result<Vec<LogEntry>, LogError> {
         let mut entries = Vec::new();
         let mut bytes = 0;
-        // Looked up at once: a conflict that replaces entries meanwhile leaves the old ones where they were.
+        // Look up all batches in one step. If a conflict replaces entries during the read, the old batches stay on
+        // disk, so the result is still consistent.
         let found = self.find(low, high, max_bytes)?;
         let mut ahead = Ahead::default();
         for (at, (batch, _)) in found.iter().enumerate() {
@@ -141,7 +146,7 @@ impl<D: Disk> LogReader<D> {
                         return Ok(entries);
                     }
                     entry.data = match of_placed(entry.index, &record) {
-                        // The next read starts at this entry and reports it.
+                        // Return what was read so far. The next read starts at this entry and reports the error.
                         Err(_) if !entries.is_empty() => return Ok(entries),
                         data => data?,
                     };
@@ -182,20 +187,21 @@ impl<D: Disk> LogReader<D> {
             let Some(batch) = held.index.find(at) else { break };
             let Some(file) = held.file(batch.segment) else { break };
             at = batch.last.next();
-            // Of the first batch perhaps only a part is asked for.
+            // The first batch does not count, because the caller may want only a part of it.
             bytes += if found.is_empty() { 0 } else { batch.bytes() as usize };
             found.push((batch, file));
         }
         Ok(found)
     }
 
-    /// If an entry's segment was used again meanwhile, what was read there wasn't its batch, and that is no damage.
+    /// Returns `Trimmed` if the entry's segment was reused during a read. The read then saw other data, and its failure
+    /// is not corruption.
     fn gone(&self, index: LogIndex) -> Option<LogError> {
         let first = self.first_index();
         (index < first).then_some(LogError::Trimmed { index, first })
     }
 
-    /// The records of the first of these.
+    /// Returns the verified records of the first batch in `batches`. The other batches may be read ahead.
     fn batch(&self, batches: &[(BatchRef, Arc<D::File>)], ahead: &mut Ahead) -> Result<Bytes, LogError> {
         let (batch, file) = &batches[0];
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
@@ -247,7 +253,7 @@ fn damaged(batch: &BatchRef, what: String) -> LogError {
     }
 }
 
-/// Yields each entry, and whether its data is the record of a placement.
+/// Yields each entry in `from..=to`, and whether its data is the record of a direct write (see `placement::record`).
 fn entries_of(
     records: &Bytes,
     from: LogIndex,

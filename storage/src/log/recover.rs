@@ -1,4 +1,5 @@
-//! Opening a log: reads its segments, follows the chain, cuts a torn tail; goes past damage in what is checkpointed, refuses it elsewhere.
+//! Opens a log: reads its segments, follows the hash chain and truncates a torn tail. Corruption in checkpointed
+//! entries is skipped. Corruption anywhere else is an error.
 
 use super::create::read_description;
 use super::format::{self, BadRecord, Geometry, HEADER, Hash, Header, NoHeader, Record};
@@ -16,12 +17,14 @@ use crate::types::{BLOCK, LogIndex, Term};
 use std::collections::BTreeMap;
 use std::io;
 
-/// Read at once; more for a longer batch.
+/// The number of bytes that the scanner reads at once. It reads more for a longer batch.
 const WINDOW: u64 = 1 << 20;
-/// Blocks behind the end that may be unreadable. More, and it is the disk or its cable that has failed.
+/// The most unreadable blocks that are tolerated after the end of the log. More than this means that the disk or its
+/// cable has failed.
 const UNREAD_MAX: u32 = 256;
 
-/// Where the next batch goes: into the newest segment (if it fits), with this number after this one.
+/// Describes the next batch: its offset in the newest segment (if it fits there), its number, and the hash of the
+/// previous batch's header.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Cursor {
     pub(super) offset: u64,
@@ -35,7 +38,7 @@ pub(super) struct Opened<F> {
     pub(super) free: Vec<Free<F>>,
     pub(super) cursor: Cursor,
     pub(super) recovered: Recovered,
-    /// Those of the entries above the checkpoint.
+    /// The direct writes of the entries above the checkpoint.
     pub(super) placements: BTreeMap<LogIndex, Placement>,
 }
 
@@ -70,14 +73,16 @@ pub(super) fn open<D: Disk>(
         ..
     } = replay;
     let passed = passed.map(|Passed { segments, why }| {
-        // The writer takes the last one first, so the lowest number: the files of a log follow on each other.
+        // The writer takes free segments from the end of the list. Reverse them so that it reuses the lowest number
+        // first, which keeps the segment numbers free of gaps.
         free.extend(used.drain(..segments).rev().map(|segment| segment.given_up(true)));
         let first = index.first();
         tracing::warn!(what = why, %first, "log: corruption in checkpointed entries; no data is lost, and the log now starts after them");
         format!("{why}; everything up to there is checkpointed, so the log now starts at entry {first}")
     });
     let torn = cut(used.make_contiguous(), &end, index.last())?;
-    // A log that never began has no segment in use: the first batch takes one.
+    // A log that was never written to has no segment in use. An offset at the segment's end makes the first batch take
+    // one.
     let at_newest = end.segment + 1 == used.len();
     let offset = if used.is_empty() {
         geometry.segment_bytes
@@ -113,27 +118,28 @@ pub(super) fn open<D: Disk>(
     })
 }
 
-/// Where the chain ends, and what lies there that isn't whole.
+/// The position where the hash chain ends, and the torn batches that were found there.
 struct End {
-    /// Place among the segments in use.
+    /// The position in the list of segments in use, not the segment's number.
     segment: usize,
     offset: u64,
     torn: Vec<Torn>,
 }
 
-/// What of the log can be trusted.
+/// The intact part of the log.
 struct Sound {
     replay: Replay,
     end: End,
 }
 
-/// Segments at the beginning that aren't needed, one of them damaged.
+/// The oldest segments, which are skipped because one of them is corrupt and none of them is needed.
 struct Passed {
     segments: usize,
     why: String,
 }
 
-/// The log as if the segments that aren't needed had been used again. None: there are no such, or something is amiss, of which all of it tells more.
+/// Scans only the recent segments, as if the older ones had already been reused. Returns `None` if no segment can be
+/// skipped or if the scan finds a problem. The caller then scans the whole log, which gives a better diagnosis.
 fn recent<F: DiskFile>(
     log_id: Hash,
     geometry: Geometry,
@@ -148,8 +154,9 @@ fn recent<F: DiskFile>(
     Some((sound, unread))
 }
 
-/// All of the log; or if that is damaged, the segments behind the damage, which hold whatever isn't checkpointed and, as each
-/// one does, the hard state: what is left is a log whose older segments were used again.
+/// Scans the whole log. If it is corrupt, scans only the segments after the corruption, which must hold every entry
+/// that is not checkpointed. Every segment has the hard state, so the result looks like a log whose older segments were
+/// reused.
 fn sound<F: DiskFile>(
     log_id: Hash,
     geometry: Geometry,
@@ -170,7 +177,7 @@ fn sound<F: DiskFile>(
     while segments < used.len() {
         let mut scanner = Scanner::new(log_id, geometry, &used[segments..]);
         match scanner.scan(trimmed) {
-            // What holds no batch has no hard state either.
+            // Require at least one batch, because otherwise the hard state would be lost.
             Ok(sound) if sound.replay.batch > 0 => return Ok((sound, Some(Passed { segments, why: place }))),
             Ok(_) => break,
             Err(_) => segments += scanner.suspects(),
@@ -196,11 +203,12 @@ pub(super) struct Scanner<'a, F> {
     geometry: Geometry,
     segments: &'a [Segment<F>],
     buffer: AlignedBuf,
-    /// What the buffer holds: place of the segment, first byte, bytes.
+    /// The range that the buffer holds: the position in `segments`, the offset and the length.
     window: Option<(usize, u64, u64)>,
-    /// Up to here in that segment no more is read at once than is asked for: something there can't be read.
+    /// A position in `segments` and an offset. A large read has failed there, so below that offset the scanner reads
+    /// only the requested bytes.
     narrow: Option<(usize, u64)>,
-    /// The segment that an error speaks of.
+    /// The position in `segments` of the segment that the last error is about.
     refused: usize,
 }
 
@@ -228,13 +236,15 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
         Ok(Sound { replay, end })
     }
 
-    /// Whether they begin with the next batch of that chain, which is followed to its end.
+    /// Follows the chain in `replay` through these segments to its end. Returns true if they start with the chain's
+    /// next batch and no error occurs.
     pub(super) fn goes_on(mut self, replay: &mut Replay) -> bool {
         self.follow(replay).is_ok_and(|end| end.offset > 0)
     }
 
-    /// After a refusal: so many segments to leave out before the next try. The refused one may be sound and only not fit those
-    /// before it, which were given up at an earlier start and wait to be used again; so it is tried as the first one.
+    /// Returns how many segments to skip before a failed scan is retried. The segment that failed may be intact and
+    /// only not match its predecessors, which an earlier start abandoned and which have not been reused yet. The next
+    /// scan therefore starts with that segment, unless it was already the first.
     fn suspects(&self) -> usize {
         self.refused.max(1)
     }
@@ -260,7 +270,7 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
                 });
             }
             let next = end.segment + 1;
-            // The chain goes on at the beginning of the next segment or ends here.
+            // The chain either continues at the start of the next segment or ends here.
             if end.offset == 0 || next == self.segments.len() {
                 break;
             }
@@ -290,7 +300,7 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
         if offset + BLOCK > self.geometry.segment_bytes {
             return Ok(At::Nothing);
         }
-        // What the power's end leaves of a block that is just being written may be that nobody can read it.
+        // A power failure during a write can leave the block unreadable, so an unreadable block counts as torn.
         let unread = |source: io::Error| Ok(At::Torn(format!("it is unreadable: {source}")));
         let header = match self.bytes(segment, offset, BLOCK).map(Header::decode) {
             Ok(Ok(header)) => header,
@@ -341,9 +351,11 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
         done.map_err(|what| self.damaged(segment, offset, what))
     }
 
-    /// Batches are written one after the other: one that is whole behind one that isn't is no torn tail.
+    /// Fails if a later batch exists after the end of the chain. Batches are written strictly in order, so a bad batch
+    /// that is followed by a valid one is corruption and not a torn tail.
     ///
-    /// What the disk doesn't read there holds nothing that anybody needs, unless a batch that is whole says otherwise.
+    /// Unreadable blocks after the end are ignored, because they hold nothing that is needed unless such a later batch
+    /// exists.
     fn refuse_batches_after(&mut self, end: &End, last_batch: u64) -> Result<(), LogError> {
         let mut offset = end.offset;
         let mut unread = 0;
@@ -359,7 +371,8 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
                     Err(error) => return Err(error),
                 };
                 if let Ok(header) = header {
-                    // Or the segments before this one aren't those that it followed.
+                    // An old batch number in a later segment means that the earlier segments are not that segment's
+                    // real predecessors.
                     let again = segment > end.segment && header.batch <= last_batch;
                     let later = header.batch > last_batch + 1 || again;
                     if header.log_id == self.log_id && header.segment == number && later {
@@ -374,7 +387,8 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
             }
             offset = 0;
         }
-        // Only one segment can be empty: a new one is taken when the one before has no room for the next batch.
+        // At most one segment can be empty, because the writer starts a new one only when the next batch does not fit
+        // into the current one.
         let empty = self
             .segments
             .len()
@@ -391,7 +405,8 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
         Ok(())
     }
 
-    /// `offset` and `len` are whole blocks within the segment.
+    /// Reads a range of a segment through the buffer. `offset` and `len` must be multiples of the block size, and the
+    /// range must lie within the segment.
     fn bytes(&mut self, segment: usize, offset: u64, len: u64) -> Result<&[u8], LogError> {
         self.refused = segment;
         let inside =
@@ -435,14 +450,14 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
     }
 }
 
-/// What the batches so far add up to.
+/// The state that is built from the batches scanned so far.
 pub(super) struct Replay {
     pub(super) index: Index,
     hard_state: HardState,
-    /// Number of the last one; 0 before the first.
+    /// The number of the last batch scanned, or 0 before the first.
     pub(super) batch: u64,
     pub(super) chain: Hash,
-    /// The placements of the entries above `checkpoint`.
+    /// The direct writes of the entries above `checkpoint`.
     placements: BTreeMap<LogIndex, Placement>,
     checkpoint: LogIndex,
 }
@@ -472,7 +487,8 @@ fn known(term: Term) -> Option<Term> {
 }
 
 impl Replay {
-    /// Number of the next batch; the first one of a log whose beginning is gone can have any.
+    /// Returns the number that the next batch must have. Returns `None` for the first batch of a log whose segment 1
+    /// has been reused, because that batch can have any number.
     fn expects(&self, segment: u64) -> Option<u64> {
         (self.batch != 0 || segment == 1).then_some(self.batch + 1)
     }
@@ -545,7 +561,7 @@ impl Replay {
         if before < last {
             self.index.truncate(header.first, term);
         } else if before > last && self.index.is_empty() {
-            // The node got all up to here by other means than its log.
+            // The node got the state up to `before` without this log, for example by a resync.
             self.index = Index::after(before, term);
         } else if before > last {
             return Err(format!(
@@ -556,7 +572,8 @@ impl Replay {
         Ok(())
     }
 
-    /// With what is stored elsewhere (up to `trimmed`) it is all that this node had.
+    /// Fails if entries are missing. The log must continue from the checkpoint (`trimmed`) without a gap, and it must
+    /// reach both the checkpoint and the commit index.
     fn refuse_gaps(&self, trimmed: LogIndex) -> Result<(), LogError> {
         let (first, last) = (self.index.first(), self.index.last());
         if first > trimmed.next() {
@@ -573,7 +590,8 @@ impl Replay {
     }
 }
 
-/// Makes what isn't whole at the end of the log unreadable for good; says what it was.
+/// Zeroes the header of each torn batch at the end of the log, so that the batch can never be read again. Returns a
+/// message that describes what was truncated.
 fn cut<F: DiskFile>(segments: &[Segment<F>], end: &End, last: LogIndex) -> Result<Option<String>, LogError> {
     let mut said = Vec::new();
     for Torn { segment, offset, what } in &end.torn {

@@ -28,7 +28,8 @@ pub(super) struct Segment<F> {
 }
 
 impl<F> Segment<F> {
-    /// Nothing in it is needed. `damaged`: or in one that was given up with it.
+    /// Turns a segment that is no longer needed into a free one. `damaged` is true if this segment, or one that is
+    /// freed together with it, may be corrupt.
     pub(super) fn given_up(self, damaged: bool) -> Free<F> {
         Free {
             path: segment_path(self.number),
@@ -38,11 +39,12 @@ impl<F> Segment<F> {
     }
 }
 
-/// A segment that can be used: it never was, or nothing in it is needed.
+/// A segment that is available to the writer, because it was never used or nothing in it is needed.
 pub(super) struct Free<F> {
     pub(super) path: String,
     pub(super) file: Arc<F>,
-    /// It is written over with zeros first: what can't be read in it would be met again at the next start, as the log's end.
+    /// True if the segment must be zeroed before it is reused. Otherwise the next start would find its unreadable
+    /// blocks again, this time at the end of the log.
     pub(super) damaged: bool,
 }
 
@@ -56,19 +58,19 @@ impl<F: DiskFile> Free<F> {
     }
 }
 
-/// What is held and in which files; the writer changes it, readers look things up.
+/// The log's index and its segments in use. The writer changes them, and readers look up entries in them.
 pub(super) struct Held<F> {
     pub(super) index: Index,
-    /// Ascending, without gaps; the last one is being written.
+    /// The segments in ascending order, without gaps. The last one is being written.
     pub(super) segments: VecDeque<Segment<F>>,
-    /// The index doesn't know the oldest of them yet.
+    /// Set while the oldest segments have not been read into the index yet.
     pub(super) unread: Option<Unread>,
-    /// Number of the last one that was found damaged when those were read; 0: none.
+    /// The number of the last segment that was found corrupt when the older segments were read, or 0 if none was.
     pub(super) damaged_to: u64,
 }
 
 impl<F> Held<F> {
-    /// Number of the first segment; 0: there is none.
+    /// Returns the number of the oldest segment, or 0 if no segment is in use.
     pub(super) fn oldest(&self) -> u64 {
         self.segments.front().map_or(0, |segment| segment.number)
     }
@@ -102,10 +104,10 @@ impl<F> Shared<F> {
     }
 }
 
-/// All segments of a log, opened.
+/// The open files of all segments of a log.
 pub(super) struct Files<F> {
     pub(super) used: VecDeque<Segment<F>>,
-    /// The next one to use comes last.
+    /// The free segments. The last one in the list is used next.
     pub(super) free: Vec<Free<F>>,
 }
 

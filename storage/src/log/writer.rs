@@ -1,4 +1,4 @@
-//! Appending: one aligned buffer, one write and one sync a batch.
+//! Appends to the log. Each batch is built in one aligned buffer and takes one write and one sync.
 
 use super::create;
 use super::format::{self, Geometry, HARD_STATE, HEADER, Hash, Header};
@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 type AllPlaced = BTreeMap<LogIndex, Placed>;
 
-/// The log's only writer. Readers follow what it has made stable.
+/// The log's only writer. Readers see entries after it has made them durable.
 pub struct Log<D: Disk> {
     disk: D,
     geometry: Geometry,
@@ -35,24 +35,28 @@ pub struct Log<D: Disk> {
 }
 
 impl<D: Disk> Log<D> {
-    /// Makes an empty log of about this size; takes as long as writing that many zeros, and says how far it is.
+    /// Creates an empty log of about `total_bytes`. This takes as long as writing that many zeros, and logs its
+    /// progress.
     pub fn format(disk: D, total_bytes: u64, log_id: Hash) -> Result<(), LogError> {
         Self::format_as(disk, Geometry::of_total(total_bytes), log_id)
     }
 
-    /// `format` with sizes chosen by the caller.
+    /// Works like `format`, with the number and size of the segments chosen by the caller.
     #[expect(clippy::needless_pass_by_value, reason = "a disk is a handle, passed as everywhere")]
     pub fn format_as(disk: D, geometry: Geometry, log_id: Hash) -> Result<(), LogError> {
         create::create(&disk, geometry, log_id)
     }
 
-    /// Reads all segments and checks the chain. A torn tail is cut and said; so is a damaged beginning if all up to its end is
-    /// checkpointed (entries up to `trimmed` may be absent). Other damage is refused.
+    /// Opens the log, reads all segments and verifies the hash chain. Entries up to `trimmed` are checkpointed and may
+    /// be absent.
+    ///
+    /// A torn tail is truncated, and corruption that affects only checkpointed entries is skipped. `Recovered` reports
+    /// both. Any other corruption is an error.
     pub fn open(disk: D, log_id: Hash, trimmed: LogIndex) -> Result<(Self, Recovered), LogError> {
         Self::open_to(disk, log_id, trimmed, Extent::All)
     }
 
-    /// `open`, reading so much of it.
+    /// Works like `open`, but reads only as much of the log as `extent` asks for.
     pub fn open_to(disk: D, log_id: Hash, trimmed: LogIndex, extent: Extent) -> Result<(Self, Recovered), LogError> {
         let Opened {
             geometry,
@@ -86,8 +90,8 @@ impl<D: Disk> Log<D> {
         Ok((log, recovered))
     }
 
-    /// Makes the log that is there an empty one of another id, which goes on behind an entry that it doesn't hold: the node
-    /// got all up to there by other means.
+    /// Replaces the existing log with an empty one that has the id `new_id` and continues after the entry `before`. The
+    /// store must already contain the state up to that entry, for example from a resync.
     pub fn begin_after(disk: D, new_id: Hash, before: (LogIndex, Term), state: HardState) -> Result<(), LogError> {
         create::give_up(&disk, new_id)?;
         let (mut log, _) = Self::open(disk, new_id, LogIndex::ZERO)?;
@@ -95,18 +99,20 @@ impl<D: Disk> Log<D> {
         log.append(Some(state), &[]).map(drop)
     }
 
-    /// Appends and syncs; all of it is stable when it returns. Consecutive entries; a first index at or below the
-    /// last one replaces everything from it on. What is longer than one batch becomes several: if the later ones
-    /// fail, the earlier ones stay.
+    /// Appends consecutive entries and syncs them. Everything is durable on return. If the first index is at or below
+    /// the log's last index, all entries from that index on are replaced. Entries that do not fit into one batch are
+    /// written as several batches. If a later batch fails, the earlier ones stay in the log.
     ///
-    /// The hard state's commit is at most the last entry after this append: what it says is committed is stored here.
+    /// The hard state's commit index must not exceed the last index after this append, so that this node has every
+    /// entry that it records as committed.
     ///
-    /// `Full` leaves the log usable: trim, then append again. After an `Io` error nothing more is written.
+    /// After `LogError::Full` the log is still usable: trim it and append again. After `LogError::Io`, nothing more is
+    /// written.
     pub fn append(&mut self, hard_state: Option<HardState>, entries: &[LogEntry]) -> Result<Synced, LogError> {
         self.append_placing(hard_state, entries, None)
     }
 
-    /// Does what `append` does. With thresholds, it writes large appends directly to their data files.
+    /// Works like `append`. If `thresholds` is given, large appends to files are written directly to their data files.
     pub fn append_placing(
         &mut self,
         hard_state: Option<HardState>,
@@ -123,7 +129,8 @@ impl<D: Disk> Log<D> {
         if let Some(first) = replaced_from {
             self.placer.restart_after(LogIndex(first.0 - 1));
         }
-        // The log's size still limits how far applying and checkpoints can fall behind.
+        // Direct writes above the checkpoint are limited to the log's size, so that this size still bounds how far
+        // applying and checkpoints can fall behind.
         let may_place = replaced_from.is_none() && self.placements.bytes() < self.geometry.total_bytes();
         let placed = self.placer.place(entries, thresholds.filter(|_| may_place));
         let placed = self.or_fail(placed)?;
@@ -131,7 +138,8 @@ impl<D: Disk> Log<D> {
         let mut rest = &records[..];
         while !rest.is_empty() || self.hard_state != target {
             let written = self.write_next(target, rest, &placed);
-            // The old entries stand until the batch that replaces them is durable, and so must their blocks.
+            // The old entries stay valid until the batch that replaces them is durable, so their directly written
+            // blocks must be kept until then.
             let discard_from = match &written {
                 Ok(_) => replaced_from.take(),
                 Err(_) if self.failed || placed.is_empty() => None,
@@ -171,26 +179,32 @@ impl<D: Disk> Log<D> {
         &self.placements
     }
 
-    /// Places nothing until the checkpoint has reached `index`, because the data files may be ahead of the log up to it.
+    /// Disables direct writes until the checkpoint has reached `index`. Up to that index, the data files may be ahead
+    /// of the log.
     pub(crate) fn place_only_after(&mut self, index: LogIndex) {
         self.placer.restart_after(index);
     }
 
-    /// Makes it as long as that, in whole segments of the size that it has, up to 1,024 of them; never shorter. Takes as long as writing that
-    /// many zeros, a few segments at a time: those that were added stay, whatever comes in the way (no room: `Io`) of the next.
+    /// Enlarges the log to `total_bytes`, in whole segments of the current size and to at most 1,024 segments. The log
+    /// never shrinks. This takes as long as writing that many zeros.
+    ///
+    /// Segments are added a few at a time. If a step fails, for example with `LogError::Io` on a full disk, the
+    /// segments of the earlier steps stay.
     pub fn grow(&mut self, total_bytes: u64) -> Result<(), LogError> {
         while let Some(to) = grow::next_step(self.geometry, total_bytes) {
             let new = grow::grow(&self.disk, self.shared.log_id, self.geometry, to)?;
             let new = new.into_iter().map(|path| Free::open(&self.disk, path, to));
             let new: Vec<_> = new.collect::<Result<_, _>>()?;
-            // They are used last: what was given up with damage goes first.
+            // Put the new segments at the front, so that they are used last. Segments that were freed because of
+            // corruption must be reused first.
             self.free.splice(0..0, new);
             self.geometry = to;
         }
         Ok(())
     }
 
-    /// Entries up to `index` aren't needed any more by this node. They stay readable until their segment is needed.
+    /// Records that this node no longer needs the entries up to `index`. They stay readable until their segment is
+    /// reused.
     pub fn trim(&mut self, index: LogIndex) {
         let last = self.shared.read().index.last();
         self.trimmed = self.trimmed.max(index.min(last));
@@ -208,7 +222,7 @@ impl<D: Disk> Log<D> {
         self.geometry
     }
 
-    /// Bytes that can be appended before the log is full, if nothing more is trimmed.
+    /// Returns how many bytes can be appended before the log is full, if nothing more is trimmed.
     pub fn free_bytes(&self) -> u64 {
         let held = self.shared.read();
         let older = held.segments.len().saturating_sub(1);
@@ -222,12 +236,14 @@ impl<D: Disk> Log<D> {
         whole + (self.geometry.segment_bytes - self.cursor.offset)
     }
 
-    /// Bytes that can't be written over: entries that aren't trimmed, and what shares a segment with them.
+    /// Returns how many bytes cannot be overwritten: the entries that are not trimmed, and everything that shares a
+    /// segment with them.
     pub fn used(&self) -> u64 {
         self.geometry.total_bytes().saturating_sub(self.free_bytes())
     }
 
-    /// Bytes that were in use when it was opened, and all that were appended since: trimming takes nothing from it.
+    /// Returns the bytes that were in use when the log was opened, plus all bytes appended since. Trimming does not
+    /// reduce this number.
     pub fn written(&self) -> u64 {
         self.written
     }
@@ -264,7 +280,7 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// How many of these entries one batch holds.
+    /// Returns how many of these entries fit into one batch.
     fn fitting(&self, entries: &[LogEntry]) -> Result<usize, LogError> {
         let most = self.batch_most();
         let mut bytes = (HEADER + HARD_STATE) as u64;
@@ -332,11 +348,11 @@ impl<D: Disk> Log<D> {
         for entry in entries {
             format::put_entry(&mut out, entry, placed.contains_key(&entry.index));
         }
-        // An earlier, longer batch may have left its bytes here.
+        // Zero the padding, because the buffer may still hold bytes of an earlier, longer batch.
         self.buffer[len..padded].fill(0);
     }
 
-    /// Returns the header's hash, which the next batch carries.
+    /// Writes the batch's header into the buffer. Returns the header's hash, which the next batch stores.
     fn fill_header(&mut self, entries: &[LogEntry], len: usize) -> Hash {
         let header = Header {
             log_id: self.shared.log_id,
@@ -368,7 +384,7 @@ impl<D: Disk> Log<D> {
         (newest.number, newest.file.clone())
     }
 
-    /// What is stable now can be found.
+    /// Adds a batch that is now durable to the index, which makes it visible to readers.
     fn show(&self, entries: &[LogEntry], placed: &AllPlaced, segment: u64, len: u64) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return;
@@ -400,7 +416,8 @@ impl<D: Disk> Log<D> {
         });
     }
 
-    /// The next batch begins a segment: one that was never used, or the oldest if nothing in it is needed.
+    /// Starts a new segment for the next batch. It uses a free segment if there is one, and otherwise the oldest
+    /// segment if none of its entries is needed.
     fn take_segment(&mut self) -> Result<(), LogError> {
         let Some(Free { path, file, damaged }) = self.free.pop().or_else(|| self.oldest_if_trimmed()) else {
             return Err(LogError::Full);
@@ -416,7 +433,8 @@ impl<D: Disk> Log<D> {
                 source,
             });
         }
-        // Crash before the folder is synced: it has either name, and neither makes its old batches current ones.
+        // A crash before the directory is synced leaves the file with either name. With neither name can its old
+        // batches be mistaken for new ones.
         let renamed = self
             .disk
             .rename(&path, &new_path)
@@ -438,7 +456,8 @@ impl<D: Disk> Log<D> {
         self.shared.read().segments.back().map_or(0, |segment| segment.number)
     }
 
-    /// Readers don't find it any more when this returns.
+    /// Removes and returns the oldest segment if all its entries are trimmed. From then on, readers no longer find
+    /// these entries.
     fn oldest_if_trimmed(&self) -> Option<Free<D::File>> {
         let mut held = self.shared.write();
         let oldest = held.segments.front()?.number;
@@ -447,20 +466,21 @@ impl<D: Disk> Log<D> {
             return None;
         }
         held.index.forget_segment(oldest);
-        // What hasn't been read yet may be.
+        // A segment that has not been read yet may be corrupt too.
         let damaged = held.unread.is_some() || oldest <= held.damaged_to;
         held.segments.pop_front().map(|segment| segment.given_up(damaged))
     }
 }
 
-/// Its files may become another log's now.
+/// Stops a running `LogReader::read_older`, because another log may now take over the files.
 impl<D: Disk> Drop for Log<D> {
     fn drop(&mut self) {
         self.shared.write().unread = None;
     }
 }
 
-/// Returns the entries as the log stores them: those with placed blocks have their record as their data.
+/// Returns the entries as the log stores them. In an entry with a direct write, the record of that write replaces the
+/// data.
 fn with_records<'a>(entries: &'a [LogEntry], placed: &AllPlaced) -> Cow<'a, [LogEntry]> {
     let mut records = Cow::Borrowed(entries);
     for (index, placed) in placed {
@@ -469,8 +489,8 @@ fn with_records<'a>(entries: &'a [LogEntry], placed: &AllPlaced) -> Cow<'a, [Log
     records
 }
 
-/// The hard state for a batch that isn't the last of its append: it must not say that entries are committed
-/// which come only in the next batch.
+/// Returns the hard state for a batch that is not the last one of its append. Its commit index must not cover entries
+/// that only a later batch contains.
 fn held_back(target: HardState, current: HardState, entries: &[LogEntry]) -> HardState {
     let last = entries.last().map_or(current.commit, |entry| entry.index);
     HardState {

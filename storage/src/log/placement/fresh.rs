@@ -1,4 +1,5 @@
-//! Follows the entries above the checkpoint, to tell which writes go to offsets that none of them has changed.
+//! Tracks the entries above the checkpoint to find *fresh* writes: writes to offsets that none of these entries has
+//! changed. Only a fresh write may be written directly to its data file.
 
 use crate::log::effects::{ChangeKind, DataChange};
 use crate::types::{Ino, LogIndex};
@@ -8,11 +9,11 @@ use std::collections::HashMap;
 #[derive(Default)]
 struct File {
     last: LogIndex,
-    /// The last entry that truncated or deleted it.
+    /// The last entry that truncated or deleted the file.
     cut: LogIndex,
-    /// The end of everything that was written or punched since then.
+    /// The highest end offset of any write or hole punch since `cut`.
     end: u64,
-    /// The bytes that were appended since any other change.
+    /// The number of bytes that were appended since the last change of another kind.
     appended: u64,
 }
 

@@ -1,16 +1,17 @@
-//! Writes large appends once. Their whole blocks are *placed* directly in the data file, and the log stores only their
-//! checksums (docs/adr/0028-write-large-data-once.md).
+//! Direct writes, which save the disk from writing large appends twice. The whole blocks of such an append are written
+//! directly to the data file, and the log stores only their checksums (docs/adr/0028-write-large-data-once.md).
+//! Identifiers call these blocks *placed*, and one direct write a `Placement`.
 //!
-//! Placement is local to one log. Entries are complete in memory and on the network, and a reader restores them. Four
-//! rules keep it safe:
+//! Each node's log decides on direct writes independently. Entries are complete in memory and on the network, and a
+//! reader of the log restores the blocks from the data file. Four rules keep this safe:
 //!
-//! 1. Blocks are placed only beyond the end of the data file, where no entry above the checkpoint has changed anything
-//!    (`fresh`). They overwrite nothing, and redo never writes over them out of order.
-//! 2. The blocks are synced before their record is written (`placer`), so a record is never found without them.
+//! 1. Blocks are written directly only beyond the end of the data file, where no entry above the checkpoint has changed
+//!    anything (`fresh`). They overwrite nothing, and redo never writes over them out of order.
+//! 2. The blocks are synced before their log record is written (`placer`), so a record is never found without them.
 //! 3. Blocks whose entry is replaced, or never reached the log, are removed before anything else is applied
 //!    (`reclaim`). Until then they have no checksum and read as holes.
-//! 4. Apply publishes a checkpoint before it changes placed blocks ([`Placements::is_changed_by`]). Redo can
-//!    therefore skip them. The checkpoint first copies those that a peer still lacks (`retained`).
+//! 4. The applier publishes a checkpoint before it changes directly written blocks ([`Placements::is_changed_by`]).
+//!    Redo can therefore skip them. The checkpoint first copies the blocks that a peer still lacks (`retained`).
 
 mod fresh;
 mod placer;
@@ -32,13 +33,14 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Which writes are placed.
+/// The conditions under which a write goes directly to its data file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Thresholds {
-    /// The fewest bytes in whole blocks that a write must have.
+    /// The minimum size of the write in bytes, counting only its whole blocks.
     pub write_bytes: u64,
-    /// The bytes that must have been appended to the file since any other change. They pay for the extra syncs at the
-    /// start, and for a checkpoint if the file is changed or deleted soon afterwards.
+    /// How many bytes must already have been appended to the file since any other change. Only a long run of appends
+    /// saves enough to outweigh the extra syncs at its start, and the checkpoint that is needed if the file is changed
+    /// or deleted soon afterwards.
     pub after_bytes: u64,
 }
 
@@ -51,7 +53,7 @@ impl Default for Thresholds {
     }
 }
 
-/// The blocks of one entry that are in the data file and not in the log.
+/// One direct write: the blocks of an entry that are in the data file and not in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placement {
     pub ino: Ino,
@@ -85,11 +87,12 @@ impl Placement {
     }
 }
 
-/// The placements of the entries above the published checkpoint. The log's writer adds them and apply looks them up.
+/// The direct writes of the entries above the published checkpoint. The log's writer adds them, and the applier looks
+/// them up.
 #[derive(Default)]
 pub struct Placements {
     state: Mutex<State>,
-    /// Held while blocks are placed, and during a repair.
+    /// This lock is held during a direct write and during a repair.
     turn: Mutex<()>,
     was_allowed: AtomicBool,
     has_failed_sync: AtomicBool,
@@ -101,7 +104,7 @@ struct State {
     /// A peer may need the entries after this index. It is `None` in a process that knows nothing of peers.
     retain_after: Option<LogIndex>,
     by_index: BTreeMap<LogIndex, Arc<Placement>>,
-    /// The range that covers all placements of each file.
+    /// For each file, the range that covers all its direct writes.
     by_file: BTreeMap<Ino, Range<u64>>,
     bytes: u64,
 }
@@ -115,7 +118,7 @@ impl State {
         self.by_index.insert(index, placement);
     }
 
-    /// Keeps the placements that `keep` selects, and returns the others.
+    /// Keeps the direct writes whose log index `keep` selects, and returns the others.
     fn retain(&mut self, keep: impl Fn(LogIndex) -> bool) -> Vec<Arc<Placement>> {
         (self.bytes, self.by_file) = (0, BTreeMap::new());
         let mut removed = Vec::new();
@@ -131,8 +134,8 @@ impl State {
 }
 
 impl Placements {
-    /// Returns true if the sync of a placement has failed. That may have dropped any unsynced page of the file, so no
-    /// checkpoint may follow: redo must write those pages again.
+    /// Returns true if the sync of a direct write has failed. The kernel may then have dropped any unsynced page of the
+    /// file. No checkpoint may follow, because redo must write those pages again.
     pub(crate) fn has_failed_sync(&self) -> bool {
         self.has_failed_sync.load(Ordering::Acquire)
     }
@@ -159,17 +162,18 @@ impl Placements {
         self.state().retain_after = Some(index);
     }
 
-    /// Returns the placed bytes of all entries above the checkpoint.
+    /// Returns how many bytes the entries above the checkpoint have written directly.
     pub fn bytes(&self) -> u64 {
         self.state().bytes
     }
 
-    /// Returns the range that covers the placed blocks of a file.
+    /// Returns the range that covers the directly written blocks of a file.
     pub(crate) fn range_of(&self, ino: Ino) -> Option<Range<u64>> {
         self.state().by_file.get(&ino).cloned()
     }
 
-    /// Returns true if applying the entry with this index and data would change blocks that an earlier entry placed.
+    /// Returns true if applying the entry with this index and data would change blocks that an earlier entry wrote
+    /// directly.
     pub(crate) fn is_changed_by(&self, index: LogIndex, data: &[u8]) -> bool {
         let state = self.state();
         if state.by_index.is_empty() || state.by_index.contains_key(&index) {
@@ -183,19 +187,19 @@ impl Placements {
         })
     }
 
-    /// Returns true if the log has placed blocks or has been allowed to place them.
+    /// Returns true if the log contains direct writes or has been allowed to make them.
     pub(crate) fn is_enabled(&self) -> bool {
         self.was_allowed.load(Ordering::Relaxed) || self.bytes() > 0
     }
 
-    /// Records that this checkpoint is published.
+    /// Records that this checkpoint is published, and forgets the direct writes up to it.
     pub(crate) fn release(&self, checkpoint: LogIndex) {
         let mut state = self.state();
         state.checkpoint = checkpoint;
         state.retain(|index| index > checkpoint);
     }
 
-    /// Prevents new placements until the guard is dropped.
+    /// Prevents new direct writes until the guard is dropped.
     pub(crate) fn pause(&self) -> MutexGuard<'_, ()> {
         self.turn.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -204,7 +208,7 @@ impl Placements {
         self.state().insert(index, placement);
     }
 
-    /// Removes and returns the placements of the entries from `first` on.
+    /// Removes and returns the direct writes of the entries from `first` on.
     pub(super) fn discard_from(&self, first: LogIndex) -> Vec<Arc<Placement>> {
         self.state().retain(|index| index < first)
     }

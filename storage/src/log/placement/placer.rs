@@ -1,4 +1,5 @@
-//! Selects the entries of a batch whose blocks are placed, and makes those blocks durable.
+//! Selects the entries of a batch whose blocks are written directly to their data files, and makes those blocks
+//! durable.
 
 use super::fresh::Fresh;
 use super::{Placement, Placements, Thresholds, reclaim, record};
@@ -14,13 +15,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The most writes in flight.
+/// The maximum number of writes in flight.
 const DEPTH: usize = 4;
 
-/// The most files that one batch opens. Writes to further files go through the log.
+/// The maximum number of files that one batch opens. Writes to further files go through the log.
 const FILES_MAX: usize = 32;
 
-/// A write that may be placed.
+/// A write that qualifies for being written directly.
 struct Candidate<'a> {
     index: LogIndex,
     ino: Ino,
@@ -29,7 +30,7 @@ struct Candidate<'a> {
     record: Vec<u8>,
 }
 
-/// A data file that is open for placement, and the offset of the first block that goes into it.
+/// A data file that is open for direct writes, and the offset of the first block that goes into it.
 struct Target<F> {
     file: Arc<F>,
     start: u64,
@@ -62,13 +63,15 @@ impl<D: Disk> Placer<D> {
         }
     }
 
-    /// Places nothing until the checkpoint has reached `index`, because the entries up to it are unknown.
+    /// Disables direct writes until the checkpoint has reached `index`, because the entries up to that index were not
+    /// observed.
     pub(in crate::log) fn restart_after(&mut self, index: LogIndex) {
         self.fresh.restart_after(index);
     }
 
-    /// Observes entries that are about to be logged, and places those that qualify. Their blocks are durable on return.
-    /// An error means that blocks without a record may remain or that a sync has failed, so nothing more may be logged.
+    /// Observes entries that are about to be logged, and writes the blocks of those that qualify directly to their data
+    /// files. The blocks are durable on return. An error means that a sync has failed or that blocks without a log
+    /// record may remain, so nothing more may be logged.
     pub(in crate::log) fn place(
         &mut self,
         entries: &[LogEntry],
@@ -168,7 +171,8 @@ impl<D: Disk> Placer<D> {
         Ok(placed)
     }
 
-    /// Opens the files that end before their first candidate, and makes their names and their listing durable.
+    /// Opens each data file that does not extend past the offset of its first candidate. Makes the file's name durable,
+    /// and also its entry in the list that `reclaim` reads.
     fn open(
         &mut self,
         candidates: &[Candidate<'_>],
@@ -186,7 +190,8 @@ impl<D: Disk> Placer<D> {
             if file.len().map_err(StoreError::disk("reading the length of", &path))? > start {
                 continue;
             }
-            // An earlier placement above the checkpoint proves that the name is durable and has not been removed.
+            // An earlier direct write above the checkpoint proves that the file's name is durable and has not been
+            // removed.
             if self.placements.range_of(ino).is_none() {
                 let directory = data::directory(ino);
                 self.disk

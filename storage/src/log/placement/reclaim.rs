@@ -1,7 +1,7 @@
-//! Removes placed blocks that no entry refers to. They always lie at the end of their data file.
+//! Removes directly written blocks that no log entry refers to. They are always at the end of their data file.
 //!
-//! The state file `placed` lists every file that may have such blocks. A file is listed before blocks are placed in it,
-//! so that a start after a crash knows where to look.
+//! The state file `placed` lists every file that may have such blocks. A file is listed before blocks are written
+//! directly to it, so that the start after a crash knows where to look.
 
 use super::{Placement, Placements};
 use crate::data::{self, DataFiles, sums};
@@ -20,7 +20,7 @@ pub(super) fn write_list(disk: &impl Disk, files: &BTreeSet<Ino>) -> Result<(), 
     state_file::write(disk, FILE, &text)
 }
 
-/// Removes the blocks that a crash left without a record. `placements` are those that the log has.
+/// Removes the blocks that a crash left without a log record. `placements` holds the direct writes that have a record.
 pub(crate) fn after_start<D: Disk>(
     files: &DataFiles<D>,
     meta: &impl Meta,
@@ -51,7 +51,8 @@ pub(super) fn discard<'a>(disk: &impl Disk, placements: impl Iterator<Item = &'a
         .try_for_each(|(ino, start)| truncate(disk, ino, start))
 }
 
-/// The change is durable on return. Otherwise a crash could bring the blocks back among later data.
+/// Shortens a data file to `len`. The change is durable on return, because otherwise a crash could bring the removed
+/// blocks back among later data.
 pub(super) fn truncate(disk: &impl Disk, ino: Ino, len: u64) -> Result<(), StoreError> {
     let path = data::path(ino);
     let truncated = disk.open(&path, OpenHow::default()).and_then(|file| {

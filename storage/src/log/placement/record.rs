@@ -1,9 +1,9 @@
-//! The data of a log record for an entry with placed blocks (docs/formats.md, *Placed entries*):
+//! The data of the log record for an entry with directly written blocks (docs/formats.md, *Placed entries*):
 //!
 //! | bytes | field |
 //! |---|---|
 //! | 4 | length of the outline |
-//! | variable | outline: the entry with zeros as the data of its write, so that it is short |
+//! | variable | outline: the entry with zeros as the data of its write, which makes its encoding short |
 //! | below 4096 | the bytes of the write before its first whole block |
 //! | below 4096 | the bytes after its last whole block |
 //! | 16 each | the checksums of the whole blocks |
@@ -29,7 +29,8 @@ fn with_data(entry: &Bytes, replace: impl FnOnce(&Bytes) -> Bytes) -> Option<Byt
     Some(entry.encode())
 }
 
-/// Encodes the record up to its checksums, which the caller appends. `data` is that of the entry's only write.
+/// Encodes the record without its checksums, which the caller appends. `offset` and `data` describe the entry's only
+/// write.
 pub(super) fn begin(entry: &Bytes, offset: u64, data: &[u8]) -> Option<Vec<u8>> {
     let outline = with_data(entry, |data| zeros::of(data.len()))?;
     let (head, _, tail) = split_blocks(data, offset);
@@ -76,7 +77,8 @@ impl<'a> Record<'a> {
     /// Returns the complete entry, or `None` if neither its file nor a retained copy has its blocks.
     pub(in crate::log) fn restore(&self, disk: &impl Disk, index: LogIndex) -> io::Result<Option<Bytes>> {
         let placed = &self.placement;
-        // The copy is made before the file changes, so this order misses neither.
+        // A retained copy is made before the data file changes. Reading the data file first therefore finds the blocks
+        // in one of the two, even during such a change.
         let blocks = match placed.read(disk, &data::path(placed.ino), placed.offset)? {
             None => placed.read(disk, &retained::path(index), 0)?,
             blocks => blocks,
@@ -84,7 +86,7 @@ impl<'a> Record<'a> {
         Ok(blocks.and_then(|blocks| self.with_blocks(&blocks)))
     }
 
-    /// Returns the entry with these bytes in the place of its placed blocks.
+    /// Returns the entry with `blocks` as the contents of its directly written blocks.
     pub(in crate::log) fn with_blocks(&self, blocks: &[u8]) -> Option<Bytes> {
         let data = [self.head, blocks, self.tail].concat();
         with_data(&Bytes::copy_from_slice(self.outline), |_| data.into())

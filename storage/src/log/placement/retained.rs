@@ -1,8 +1,9 @@
-//! Keeps a copy of the placed blocks that a peer may still need, so that it can catch up whatever happens to their file.
+//! Keeps a copy of the directly written blocks that a peer may still need, so that the peer can catch up even if their
+//! data file changes.
 //!
-//! Placed blocks change only after a checkpoint has passed their entry, so the checkpoint makes the copies. While the
-//! peers keep up there is nothing to copy. Readers verify a copy against the checksums in the log, so a torn or stale one
-//! does no harm, and a missing one costs only a resync.
+//! Such blocks change only after a checkpoint has passed their entry, so the checkpoint makes the copies. While the
+//! peers keep up, there is nothing to copy. Readers verify a copy against the checksums in the log, so a torn or stale
+//! copy does no harm. A missing copy only means that the peer needs a resync.
 
 use super::{Placement, Placements};
 use crate::data;
