@@ -10,7 +10,7 @@ pub(super) struct Handle<F> {
     /// The descriptor for I/O through the page cache.
     pub(super) cached: Arc<F>,
     direct: OnceLock<Arc<F>>,
-    /// The bytes written through the page cache since the file was opened, minus those written past it.
+    /// The bytes written through the page cache since the file was opened, minus the bytes written with direct I/O.
     cached_surplus: AtomicI64,
 }
 
@@ -40,8 +40,8 @@ impl<F> Handle<F> {
         self.cached_surplus.fetch_sub(bytes as i64, Ordering::Relaxed);
     }
 
-    /// Returns true if the file was recently written in small pieces. A direct read would have to write them back and
-    /// read them again.
+    /// Returns true if the file was recently written mostly in small pieces, through the page cache. A direct read
+    /// would make the kernel write those pages back and then read them from disk again.
     pub(super) fn is_mostly_cached(&self) -> bool {
         self.cached_surplus.load(Ordering::Relaxed) > 0
     }

@@ -1,7 +1,7 @@
-//! Contents of files: one plain sparse file an inode, at the same offsets, so that an operator can always
-//! get the data out with nothing but `cp`. An empty inode has none.
+//! The contents of files. Each inode has one plain sparse file with the data at the same offsets, so that an operator
+//! can always extract the data with `cp`. An empty inode has no data file.
 //!
-//! Nothing here is synced until a checkpoint asks for it; redo from the log mends what a crash tore.
+//! Changes are synced only when a checkpoint asks for it. After a crash, redo from the log repairs torn writes.
 
 mod cache;
 mod handle;
@@ -22,12 +22,12 @@ use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// Files lie in this many folders, by the low bits of the inode's number.
+/// The number of directories that hold data files. The low bits of the inode number select the directory.
 const FOLDERS: u64 = 256;
-/// Reads and writes of at least this length bypass the page cache. The mount has its own cache and a standby serves
-/// nobody, so a second copy would only cost memory and time.
+/// Reads and writes of at least this length bypass the page cache. The mount has its own cache and a standby serves no
+/// reads, so a second cached copy would only cost memory and time.
 pub(crate) const LARGE: usize = 256 << 10;
-/// The most large writes in flight.
+/// The maximum number of large writes in flight.
 const WRITE_DEPTH: usize = 4;
 /// With more dirty files than this a checkpoint syncs the whole file system at once.
 const SYNC_ONE_BY_ONE: usize = 64;
@@ -36,13 +36,15 @@ pub struct DataFiles<D: Disk> {
     disk: D,
     open: Arc<HandleCache<D::File>>,
     dirty: Mutex<Dirty<D>>,
-    /// A sync has failed: the kernel may have dropped what it couldn't write, and wouldn't say so again.
+    /// True after a failed sync. The kernel may have dropped the pages that it could not write, and it reports that
+    /// only once.
     failed: AtomicBool,
 }
 
 struct Dirty<D: Disk> {
-    /// With the handles that the changes were made by, unless they are so many that the whole file system is synced at once: the kernel
-    /// tells a handle that is opened later nothing of what it couldn't write before.
+    /// The changed files, each with the descriptor through which it was changed. The sync must use that descriptor,
+    /// because one that is opened later may not see earlier writeback errors. No descriptor is kept once there are so
+    /// many files that the whole file system will be synced.
     files: BTreeMap<Ino, Option<Arc<D::File>>>,
     folders: BTreeSet<u64>,
 }
@@ -60,7 +62,7 @@ fn folder(ino: Ino) -> u64 {
     ino.0 % FOLDERS
 }
 
-/// Where an inode's bytes are, relative to the store.
+/// Returns the path of an inode's data file, relative to the store's directory.
 pub fn path(ino: Ino) -> String {
     format!("data/{:02x}/{:016x}", folder(ino), ino.0)
 }
@@ -82,7 +84,7 @@ impl<D: Disk> DataFiles<D> {
         for folder in 0..FOLDERS {
             let folder = format!("data/{folder:02x}");
             make(&folder)?;
-            // Of a store that was deleted in part: the new one's files get the same names.
+            // Remove the files of a partly deleted store, because the new store will use the same names.
             for file in disk.list(&folder).map_err(StoreError::disk("listing", &folder))? {
                 let path = format!("{folder}/{file}");
                 disk.remove(&path).map_err(StoreError::disk("removing", &path))?;
@@ -104,7 +106,7 @@ impl<D: Disk> DataFiles<D> {
         self.dirty.lock().expect("no panic under the lock")
     }
 
-    /// `None`: there is no file, so all reads as zeros.
+    /// Returns an inode's data file, or `None` if it has none. All its data then reads as zeros.
     fn file(&self, ino: Ino, create: bool) -> Result<Option<Arc<D::File>>, StoreError> {
         Ok(self.handle(ino, create)?.map(|handle| handle.cached.clone()))
     }
@@ -122,7 +124,7 @@ impl<D: Disk> DataFiles<D> {
             },
         ) {
             Ok(file) => {
-                // A failed placement leaves an empty file whose name may not be durable.
+                // A failed direct write by the log leaves an empty file whose name may not be durable.
                 if file.len().map_err(StoreError::disk("reading the length of", &path))? == 0 {
                     self.dirty().folders.insert(folder(ino));
                 }
@@ -148,7 +150,7 @@ impl<D: Disk> DataFiles<D> {
         Ok(Some(self.open.insert(ino, file, self.disk.descriptor_limit())))
     }
 
-    /// Fills the buffer; what lies beyond the file's end or in a hole reads as zeros.
+    /// Fills the buffer. Holes and bytes beyond the end of the file read as zeros.
     pub fn read(&self, ino: Ino, buffer: &mut [u8], offset: u64) -> Result<(), StoreError> {
         let got = match self.file(ino, false)? {
             Some(file) => file
@@ -160,7 +162,8 @@ impl<D: Disk> DataFiles<D> {
         Ok(())
     }
 
-    /// As `read`, from the disk itself and not from the page cache. Offset and length are whole blocks.
+    /// Works like `read`, but always bypasses the page cache. The offset and the length must be multiples of the block
+    /// size.
     pub fn read_from_disk(&self, ino: Ino, buffer: &mut [u8], offset: u64) -> Result<(), StoreError> {
         let path = path(ino);
         let got = match self.disk.open(
@@ -198,7 +201,7 @@ impl<D: Disk> DataFiles<D> {
         Ok(())
     }
 
-    /// Writes any bytes, by the way that suits their length.
+    /// Writes data of any length and alignment. The whole blocks of a large write bypass the page cache.
     pub fn write_any(&self, ino: Ino, data: &[u8], offset: u64) -> Result<(), StoreError> {
         let (head, whole, tail) = split_blocks(data, offset);
         if whole.len() < LARGE {
@@ -219,8 +222,8 @@ impl<D: Disk> DataFiles<D> {
         Ok(())
     }
 
-    /// Writes whole blocks past the page cache, and calls `meanwhile` while the disk works. Each write has an inode and
-    /// an offset, and they must not overlap.
+    /// Writes whole blocks with direct I/O, and calls `meanwhile` while the disk works. Each write consists of an
+    /// inode, an offset and the data. The writes must not overlap.
     pub(crate) fn write_large<T>(
         &self,
         writes: &[(Ino, u64, impl AsRef<[u8]>)],
@@ -255,20 +258,21 @@ impl<D: Disk> DataFiles<D> {
         Ok(outcome)
     }
 
-    /// Records that the log has written this many bytes of the file past the page cache.
+    /// Records that the log has written this many bytes directly to the file, bypassing the page cache.
     pub(crate) fn count_placed(&self, ino: Ino, bytes: usize) {
         if let Some(handle) = self.open.get(ino) {
             handle.count_direct(bytes);
         }
     }
 
-    /// Cuts the file at `len`; one that is shorter stays as it is, since what lies beyond its end reads as zeros.
+    /// Truncates the file to `len`. A shorter file is not extended, because bytes beyond its end read as zeros anyway.
     pub fn truncate(&self, ino: Ino, len: u64) -> Result<(), StoreError> {
         let Some(file) = self.file(ino, false)? else {
             return Ok(());
         };
         let path = path(ino);
-        // Also one that has this length: after a sync that failed, redo sees a cut that the disk never got.
+        // Truncate even if the file already has this length. After a failed sync, redo may see a truncation that never
+        // reached the disk.
         if file.len().map_err(StoreError::disk("reading the length of", &path))? >= len {
             file.set_len(len).map_err(StoreError::disk("truncating", &path))?;
             self.changed(ino, file);
@@ -306,15 +310,15 @@ impl<D: Disk> DataFiles<D> {
         Ok(())
     }
 
-    /// To be called after the change and never before it: a checkpoint beside the apply thread that came between
-    /// would sync too early, and the next one would know of nothing to sync.
+    /// Marks a file as dirty. Call this after the change, never before it. Otherwise a concurrent checkpoint could sync
+    /// the file before the change, and the next checkpoint would not know that the file needs a sync.
     fn changed(&self, ino: Ino, file: Arc<D::File>) {
         let mut dirty = self.dirty();
         let few = dirty.files.len() <= SYNC_ONE_BY_ONE;
         dirty.files.entry(ino).or_insert_with(|| few.then_some(file));
     }
 
-    /// All inodes that have a file, in no order.
+    /// Returns all inodes that have a data file, in no particular order.
     pub(crate) fn list(&self) -> Result<Vec<Ino>, StoreError> {
         let mut found = Vec::new();
         for folder in 0..FOLDERS {
@@ -326,15 +330,15 @@ impl<D: Disk> DataFiles<D> {
         Ok(found)
     }
 
-    /// How many files a checkpoint would have to sync.
+    /// Returns how many files a checkpoint would have to sync.
     pub fn dirty_files(&self) -> usize {
         self.dirty().files.len()
     }
 
-    /// All that was written before the call is stable when it returns.
+    /// Makes everything that was written before the call durable.
     ///
-    /// If it fails the caller must stop the process: what was dirty has been forgotten here, and the page
-    /// cache can't be trusted after a failed sync. From then on it fails always.
+    /// If this fails, the caller must stop the process: the list of dirty files is lost, and the page cache cannot be
+    /// trusted after a failed sync. All later calls fail too.
     pub fn sync(&self) -> Result<(), StoreError> {
         if self.failed.load(Ordering::Acquire) {
             return Err(StoreError::disk("syncing", "data")(earlier_sync_failed()));
@@ -348,7 +352,8 @@ impl<D: Disk> DataFiles<D> {
 
     fn sync_dirty(&self) -> Result<(), StoreError> {
         let dirty = std::mem::take(&mut *self.dirty());
-        // Some without a handle may be left of more that were there for a while.
+        // A file has no descriptor if the list was over the limit when it was added. Removals may have shortened the
+        // list since then.
         if dirty.files.len() > SYNC_ONE_BY_ONE || dirty.files.values().any(Option::is_none) {
             return self
                 .disk
@@ -368,8 +373,8 @@ impl<D: Disk> DataFiles<D> {
         Ok(())
     }
 
-    /// Around the page cache, with a file handle of its own: what fails here is said here, and no later sync of what was
-    /// written before is told less for it. Stable after `sync_through`.
+    /// Writes a repaired block with direct I/O, through a separate descriptor. A failure is therefore reported by this
+    /// call, and does not hide an error from a later sync of earlier writes. The block is durable after `sync_through`.
     pub(crate) fn write_through(&self, ino: Ino, block: &AlignedBuf, offset: u64) -> Result<(), StoreError> {
         let (path, is_new) = (path(ino), self.file(ino, false)?.is_none());
         let how = OpenHow {
@@ -414,7 +419,7 @@ pub(crate) fn split_blocks(data: &[u8], offset: u64) -> (&[u8], &[u8], &[u8]) {
     (head, whole, tail)
 }
 
-/// The whole blocks that a byte range touches: first block and one past the last.
+/// Returns the numbers of the blocks that a byte range touches.
 pub fn blocks(offset: u64, len: u64) -> std::ops::Range<u64> {
     if len == 0 {
         return 0..0;

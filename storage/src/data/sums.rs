@@ -1,4 +1,5 @@
-//! Checksums of 4 KiB blocks: the first 16 bytes of each block's blake3, 128 of them to a key.
+//! Checksums of 4 KiB blocks. A checksum is the first 16 bytes of the block's BLAKE3 hash. One metadata key holds a
+//! *group* of 128 checksums.
 
 use super::wide;
 use crate::error::StoreError;
@@ -13,22 +14,23 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::OnceLock;
 
-/// Blocks whose checksums share a key.
+/// The number of blocks whose checksums share a metadata key.
 pub const GROUP: u64 = 128;
-/// Of the last group that a file can have.
+/// The number of the last group that a file can have.
 pub(crate) const GROUP_MAX: u64 = MAX_OFFSET / BLOCK / GROUP;
 const LEN: usize = 16;
 
 pub type Sum = [u8; LEN];
 
-/// A block without a checksum is a hole: it reads as zeros, and the disk isn't asked.
+/// The value for a block without a checksum. Such a block is a hole, and reads as zeros without disk access.
 pub const HOLE: Sum = [0; LEN];
 
-/// A block found rotten while part of it was overwritten: it must not get a checksum that makes it look
-/// sound, so it gets one that nothing has. Reads fail until a peer's bytes mend it.
+/// The checksum of a block that was found corrupt while a part of it was overwritten. A newly computed checksum would
+/// make the block look intact, so it gets a value that matches no data. Reads fail until the block is repaired from a
+/// peer.
 pub const DAMAGED: Sum = [0xff; LEN];
 
-/// Of a whole block, zeros after the file's end included.
+/// Returns the checksum of a whole block. The last block of a file must be padded with zeros.
 pub fn of(block: &[u8]) -> Sum {
     static BLANK: OnceLock<Sum> = OnceLock::new();
     debug_assert_eq!(block.len() as u64, BLOCK);
@@ -39,7 +41,8 @@ pub fn of(block: &[u8]) -> Sum {
     hash()
 }
 
-/// Of each of the whole blocks that these bytes begin with. From 64 KiB on it takes half the time of `of`.
+/// Returns the checksum of each whole block in `bytes`, and ignores a partial block at the end. For 64 KiB or more,
+/// this takes half the time of calling `of` for each block.
 pub fn of_each(bytes: &[u8]) -> impl Iterator<Item = Sum> {
     let (together, rest) = bytes.as_chunks().0.as_chunks();
     let together = together.iter().flat_map(|blocks: &wide::Blocks| {
@@ -77,7 +80,7 @@ impl Group {
         Ok(value.map_or_else(Self::empty, |value| Self::decode(&value)))
     }
 
-    /// This group, as it is to be stored.
+    /// Returns the metadata change that stores this group. A group that has only holes is deleted.
     pub(crate) fn change(&self, ino: Ino, group: u64) -> Change {
         let key = key::sums(ino, group);
         match self.encode() {
@@ -86,14 +89,14 @@ impl Group {
         }
     }
 
-    /// Only up to the last block that has one.
+    /// Encodes the checksums up to the last block that is not a hole. Returns `None` if all blocks are holes.
     pub(crate) fn encode(&self) -> Option<Bytes> {
         let used = self.0.iter().rposition(|sum| *sum != HOLE)? + 1;
         Some(Bytes::copy_from_slice(self.0[..used].as_flattened()))
     }
 }
 
-/// Checksum of each block of a range, as stored.
+/// Returns the stored checksum of each block in a range.
 pub fn read(meta: &impl Meta, ino: Ino, blocks: Range<u64>) -> Result<Vec<Sum>, StoreError> {
     let mut sums = Vec::with_capacity((blocks.end - blocks.start) as usize);
     let mut block = blocks.start;
@@ -113,7 +116,7 @@ pub fn read(meta: &impl Meta, ino: Ino, blocks: Range<u64>) -> Result<Vec<Sum>, 
     Ok(sums)
 }
 
-/// The next block from `block` on that isn't a hole, as stored.
+/// Returns the first block at or after `block` that is not a hole, according to the stored checksums.
 pub fn next(meta: &impl Meta, ino: Ino, block: u64) -> Result<Option<u64>, StoreError> {
     let mut found = None;
     let prefix = &key::sums(ino, 0)[..9];
@@ -132,7 +135,7 @@ pub fn next(meta: &impl Meta, ino: Ino, block: u64) -> Result<Option<u64>, Store
     Ok(found)
 }
 
-/// Returns the number of the block after the last one that is not a hole, as stored.
+/// Returns the number of the block after the last one that is not a hole, according to the stored checksums.
 pub(crate) fn end(meta: &impl Meta, ino: Ino) -> Result<u64, StoreError> {
     let (first, mut end) = (key::sums(ino, 0), 0);
     meta.scan(&first[..9], &first, &mut |key, value| {
@@ -146,20 +149,21 @@ pub(crate) fn end(meta: &impl Meta, ino: Ino) -> Result<u64, StoreError> {
 
 struct Kept {
     group: Group,
-    /// As the metadata store has it, or will when what this batch deletes is gone.
+    /// The group's encoded value in the metadata database. It is `None` if there is none, or if the current batch
+    /// deletes it.
     stored: Option<Bytes>,
 }
 
-/// The apply thread's working copy; only it changes checksums.
+/// The apply thread's working copy of the checksums. No other thread changes checksums.
 #[derive(Default)]
 pub struct Working {
     groups: BTreeMap<(Ino, u64), Kept>,
     dirty: BTreeSet<(Ino, u64)>,
-    /// Groups that this batch deletes: the metadata store still shows them until the batch is written.
+    /// The groups that the current batch deletes. The metadata database still has them until the batch is written.
     deleted: HashMap<Ino, Vec<Range<u64>>>,
 }
 
-/// Groups kept between batches: 2 KiB each.
+/// The maximum number of groups that stay cached between batches. Each takes 2 KiB.
 const KEPT: usize = 4096;
 
 impl Working {
@@ -208,7 +212,7 @@ impl Working {
         Ok(())
     }
 
-    /// The blocks of a range become holes; `changes` gets the groups that go as a whole.
+    /// Marks a range of blocks as holes. The deletions of groups that lie entirely in the range are added to `changes`.
     pub fn clear(
         &mut self,
         meta: &impl Meta,
@@ -231,7 +235,7 @@ impl Working {
             .try_for_each(|block| self.set(meta, ino, block, HOLE))
     }
 
-    /// All blocks from `block` on become holes.
+    /// Marks all blocks from `block` on as holes.
     pub fn cut(
         &mut self,
         meta: &impl Meta,
@@ -247,7 +251,7 @@ impl Working {
         self.delete(meta, ino, block.div_ceil(GROUP)..u64::MAX, changes, digest)
     }
 
-    /// The inode is gone.
+    /// Deletes all checksums of an inode.
     pub fn purge(
         &mut self,
         meta: &impl Meta,
@@ -275,7 +279,8 @@ impl Working {
             }
             if !key::tail_number(key).is_some_and(before) {
                 digest.remove(key, value);
-                // A range tombstone would slow down every later read of the database until it is compacted.
+                // Delete each key separately. A range tombstone would slow down every later read of the database until
+                // it is compacted.
                 changes.push(Change::Delete(Bytes::copy_from_slice(key)));
             }
             true
@@ -290,7 +295,8 @@ impl Working {
         Ok(())
     }
 
-    /// Adds what changed since the last call, to be written in the same batch as the entries that caused it.
+    /// Adds the checksums that changed since the last call to `changes`. They must be written in the same batch as the
+    /// entries that changed them.
     pub fn flush(&mut self, changes: &mut Vec<Change>, digest: &mut Digest) {
         for at in std::mem::take(&mut self.dirty) {
             let Some(kept) = self.groups.get_mut(&at) else {
@@ -322,7 +328,8 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// `wide` rests on a part of `blake3` that may change with any release, and checksums are on disks.
+        /// `wide` uses an unstable part of the `blake3` crate that may change with any release. Its results must not
+        /// change, because checksums are stored on disk.
         #[test]
         fn blocks_that_are_hashed_together_have_the_blake3_of_each(
             seed: u64,

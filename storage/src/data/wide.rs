@@ -1,13 +1,13 @@
-//! The blake3 of sixteen blocks at once. A block has only four chunks to hash side by side, and a processor has room for eight or
-//! sixteen; so the same chunk of each block goes through together, and then the same node of each one's tree
-//! (docs/adr/0023-checks-at-the-disks-rate.md).
+//! Computes the BLAKE3 hashes of sixteen blocks at once. One block has only four BLAKE3 chunks to hash in parallel, but
+//! a processor's SIMD units can hash eight or sixteen. This module therefore hashes the same chunk of all blocks
+//! together, and then the same node of each block's hash tree (docs/adr/0023-checks-at-the-disks-rate.md).
 
 use crate::types::BLOCK;
 use blake3::platform::Platform;
 use blake3::{CHUNK_LEN, IncrementCounter, OUT_LEN};
 use std::array::from_fn;
 
-/// The most that any processor hashes side by side.
+/// The largest number of inputs that any processor hashes in parallel.
 pub(super) const BLOCKS: usize = 16;
 pub(super) type Blocks = [[u8; BLOCK as usize]; BLOCKS];
 type Hashes = [[u8; OUT_LEN]; BLOCKS];
@@ -28,7 +28,7 @@ const CHUNK_END: u8 = 2;
 const PARENT: u8 = 4;
 const ROOT: u8 = 8;
 
-/// What `blake3::hash` gives for each.
+/// Returns the same hash for each block as `blake3::hash` does.
 pub(super) fn hash(blocks: &Blocks) -> Hashes {
     let [a, b, c, d]: [Hashes; BLOCK as usize / CHUNK_LEN] = from_fn(|number| chunks(blocks, number));
     parents(&parents(&a, &b, PARENT), &parents(&c, &d, PARENT), PARENT | ROOT)
@@ -48,7 +48,8 @@ fn parents(left: &Hashes, right: &Hashes, flags: u8) -> Hashes {
     compress(pairs.each_ref(), 0, [flags, 0, 0])
 }
 
-/// The flags are for all 64 bytes of an input, for its first, and for its last.
+/// Compresses sixteen inputs in parallel. The flags `all` apply to every 64-byte part of an input, `first` to its first
+/// part and `last` to its last part.
 fn compress<const LEN: usize>(inputs: [&[u8; LEN]; BLOCKS], counter: u64, [all, first, last]: [u8; 3]) -> Hashes {
     let mut hashes = [[0; OUT_LEN]; BLOCKS];
     let out = hashes.as_flattened_mut();

@@ -1,4 +1,4 @@
-//! Memory for direct I/O: begins at and fills whole blocks, grows, and is reused.
+//! A growable, reusable buffer for direct I/O. Its address and its length are multiples of the block size.
 
 use crate::types::BLOCK;
 
@@ -8,21 +8,21 @@ const PAGE: usize = BLOCK as usize;
 #[derive(Clone, Copy)]
 struct Page([u8; PAGE]);
 
-/// Bytes whose address is aligned to `BLOCK`. What was in it stays when it grows or is used again.
+/// A byte buffer whose address is aligned to `BLOCK`. It keeps its contents when it grows or is reused.
 #[derive(Default)]
 pub struct AlignedBuf {
     pages: Vec<Page>,
 }
 
 impl AlignedBuf {
-    /// Zeros, at least `len` bytes.
+    /// Returns a buffer of at least `len` zero bytes.
     pub fn zeroed(len: usize) -> Self {
         let mut buffer = Self::default();
         buffer.grow(len);
         buffer
     }
 
-    /// At least `len` bytes long from now on; new bytes are zeros.
+    /// Makes the buffer at least `len` bytes long. The new bytes are zeros.
     pub fn grow(&mut self, len: usize) {
         let pages = len.div_ceil(PAGE);
         if pages > self.pages.len() {
@@ -41,7 +41,8 @@ impl std::ops::Deref for AlignedBuf {
 
 impl std::ops::DerefMut for AlignedBuf {
     fn deref_mut(&mut self) -> &mut [u8] {
-        // SAFETY: as above, and `&mut self` makes it the only reference.
+        // SAFETY: the pages are contiguous, initialised bytes as in `deref`, and `&mut self` makes this the only
+        // reference.
         unsafe { std::slice::from_raw_parts_mut(self.pages.as_mut_ptr().cast(), self.pages.len() * PAGE) }
     }
 }

@@ -7,9 +7,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The largest buffer that is reused.
 pub const POOLED_MAX: usize = huge::BYTES;
-/// The allocator serves buffers below this size from memory that it already has.
+/// Smaller buffers are not pooled, because the allocator serves them from memory that it already has.
 const POOLED_MIN: usize = 128 << 10;
-/// The most idle buffers that are kept.
+/// The maximum number of idle buffers that are kept.
 const IDLE_MAX: usize = 8;
 
 struct Pool {

@@ -1,5 +1,5 @@
-//! What the store's file system must be able to do, tried before anything is stored in it: found out later it would stop a node
-//! in the midst of its work.
+//! Checks that the file system and the process's limits are suitable for a store. The checks run in advance, because a
+//! problem that appeared later would stop a node in service.
 
 use super::resources::descriptor_limit;
 use crate::disk::{Disk, DiskFile, OpenHow};
@@ -10,12 +10,12 @@ use rustix::process::{Resource, getrlimit};
 use std::io;
 use std::path::Path;
 
-/// A name that an interrupted formatting may leave.
+/// The name of the test file. An interrupted format may also leave this name, so a leftover file does no harm.
 const PROBE: &str = "identity.new";
 const ADVICE: &str =
     "the store requires a local file system such as XFS, or ext4 with 4 KiB blocks (`mkfs.ext4 -b 4096`)";
 
-/// What keeps files in memory, or on another machine's word.
+/// The `statfs` types of file systems that keep files in memory, or that rely on another machine to store them.
 const FOREIGN: [(i64, &str); 6] = [
     (0x0102_1994, "tmpfs"),
     (0x8584_58f6, "ramfs"),
@@ -25,7 +25,7 @@ const FOREIGN: [(i64, &str); 6] = [
     (0x6573_5546, "FUSE"),
 ];
 
-/// Names a file system that cannot hold a store, given the `f_type` that `statfs` reports for it.
+/// Returns the name of the file system if it cannot hold a store. `kind` is the `f_type` that `statfs` reports.
 pub fn unsuitable_kind(kind: i64) -> Option<&'static str> {
     FOREIGN
         .iter()
@@ -33,7 +33,8 @@ pub fn unsuitable_kind(kind: i64) -> Option<&'static str> {
         .map(|(_, name)| *name)
 }
 
-/// Before a store is made in this folder, which the disk is.
+/// Fails if the file system of `folder` cannot hold a store. Call it before a store is created there. `disk` must refer
+/// to the same directory.
 pub fn refuse_unfit<D: Disk>(disk: &D, folder: &Path) -> Result<(), StoreError> {
     let kind = rustix::fs::statfs(folder).map_or(0, |stat| stat.f_type);
     if let Some(name) = unsuitable_kind(kind) {
@@ -56,7 +57,8 @@ struct Machine {
 }
 
 impl Machine {
-    /// The descriptors that are needed besides those of the log. Three eighths of all may be cached.
+    /// The number of descriptors that are needed in addition to those of the log. Caches may use three eighths of the
+    /// process's limit.
     const OPEN_FILES_MIN: u64 = 448;
 
     fn objection(self, log_files: u64) -> Option<String> {
@@ -84,8 +86,9 @@ impl Machine {
     }
 }
 
-/// Refuses limits that would stop the node later, under load and together with its peers. Call it at each start, with
-/// the store locked, because stores are moved and services are edited.
+/// Fails if the sector size or a resource limit would stop the node later, under load and at the same time as its
+/// peers. Call it at each start, with the store locked, because the store may have been moved or the service's settings
+/// changed.
 pub fn refuse_limits(store: &Path, log_files: u64) -> Result<(), StoreError> {
     let stat = rustix::fs::statx(CWD, store.join("lock"), AtFlags::empty(), StatxFlags::DIOALIGN);
     let machine = Machine {
@@ -112,7 +115,7 @@ fn probe<D: Disk>(disk: &D, folder: &Path) -> Result<(), StoreError> {
             why: format!("{why} ({source})"),
         }
     };
-    // Every replica must be able to hold what one of them takes.
+    // Every replica must be able to hold the largest file that any replica accepts.
     file.set_len(MAX_FILE).map_err(unfit("hold files of 16 TiB"))?;
     file.punch(0, BLOCK).map_err(unfit("punch holes in files"))?;
     let direct = OpenHow {

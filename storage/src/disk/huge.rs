@@ -1,15 +1,16 @@
-//! Memory for long direct reads that is all in one piece. Of ordinary pages each one may be a segment of its own for the disk's
-//! driver, and a request has only so many (docs/adr/0022-huge-pages.md).
+//! Physically contiguous memory for large direct I/O. With ordinary pages, each page may be a separate segment for the
+//! disk driver, and a request can have only a limited number of segments (docs/adr/0022-huge-pages.md).
 
 use memmap2::{Advice, MmapMut};
 use std::alloc::{Layout, handle_alloc_error};
 
-/// Of a huge page where ordinary ones have 4 KiB.
+/// The size of a huge page on a machine with 4 KiB pages.
 pub(crate) const BYTES: usize = 2 << 20;
 
-/// 2 MiB: one huge page if the kernel gives one, else ordinary ones.
+/// A buffer of 2 MiB. It is one huge page if the kernel provides one, and ordinary pages otherwise.
 pub struct HugePage {
-    /// Twice as long, to begin at a multiple of its length. What is never touched takes no memory.
+    /// The mapping has twice the needed size, so that it contains a range aligned to 2 MiB. The part that is never
+    /// touched uses no memory.
     map: MmapMut,
     begin: usize,
 }
@@ -19,7 +20,7 @@ impl Default for HugePage {
         let map = MmapMut::map_anon(2 * BYTES).unwrap_or_else(|_| handle_alloc_error(Layout::new::<[u8; BYTES]>()));
         let address = map.as_ptr().addr();
         let begin = address.next_multiple_of(BYTES) - address;
-        // A kernel without them refuses.
+        // This fails on a kernel without huge pages, and ordinary pages are used instead.
         let _ = map.advise_range(Advice::HugePage, begin, BYTES);
         Self { map, begin }
     }

@@ -67,7 +67,8 @@ pub struct DirectWrite<'a, F> {
     pub tag: u64,
 }
 
-/// Copies writes into aligned buffers, each when its request is taken. Adjacent writes share a request.
+/// Turns writes into requests with aligned buffers. The data is copied only when the iterator yields its request.
+/// Adjacent writes share a request.
 pub fn pack<'a, F: DiskFile>(mut writes: &'a [DirectWrite<'a, F>]) -> impl Iterator<Item = Io<F>> {
     std::iter::from_fn(move || {
         let first = writes.first()?;

@@ -1,4 +1,4 @@
-//! Keeps a second process, and the unfinished writes of a dead one, away from a store.
+//! Protects a store from a second process, and from the unfinished writes of a killed process.
 //!
 //! The kernel closes a killed process's descriptors without waiting for its io_uring requests, so such a write could
 //! land after a successor has taken the file `lock`. The owner therefore also locks the store's directory and registers
@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The directories that this process has locked.
 pub(super) struct Locked {
-    /// This counts the locks taken, so that a ring can tell whether it has all of them.
+    /// The number of locks taken so far. A ring uses it to detect that a new directory must be registered.
     pub(super) generation: u64,
     pub(super) directories: Vec<Arc<File>>,
 }
@@ -34,7 +34,8 @@ pub struct StoreLock {
 }
 
 impl StoreLock {
-    /// Fails with `WouldBlock` if a living process has the store. It waits for the writes of a dead one.
+    /// Locks the store. Fails with `WouldBlock` if a running process has the lock. If the previous owner has died,
+    /// waits until its writes have completed.
     pub fn acquire(store: &Path) -> io::Result<Self> {
         let file = OpenOptions::new()
             .create(true)

@@ -1,6 +1,7 @@
-//! The seam through which all I/O of log and data files goes: the machine's disk (`real`), or one that
-//! tears, loses and rots (`sim`). Paths are relative to the store's folder, with `/` between parts; the empty path is
-//! the folder itself.
+//! The interface for all I/O on log and data files. `real` implements it for the machine's disk. `sim` implements it
+//! for a simulated disk that tears, loses and corrupts writes.
+//!
+//! Paths are relative to the store's directory and use `/` as the separator. The empty path is the directory itself.
 
 use self::io::{Completed, Io};
 use std::io::{ErrorKind, Result};
@@ -22,9 +23,9 @@ pub use ring::io_uring_refusal;
 /// How a file is opened. Nothing is ever truncated by opening.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OpenHow {
-    /// Make it if it isn't there.
+    /// Create the file if it does not exist.
     pub create: bool,
-    /// Around the page cache: offsets, lengths and memory are aligned to `types::BLOCK`.
+    /// Bypass the page cache (`O_DIRECT`). Offsets, lengths and buffers must be aligned to `types::BLOCK`.
     pub direct: bool,
 }
 
@@ -36,27 +37,29 @@ impl OpenHow {
     };
 }
 
-/// Of the file system that holds the store.
+/// The size and free space of the file system that holds the store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Space {
-    /// Bytes.
+    /// The free space in bytes. `total` is in bytes too.
     pub free: u64,
     pub total: u64,
-    /// Files that can still be made, and in all; u64::MAX where there is no such limit.
+    /// The number of free inodes; `files` is the total number. Both are `u64::MAX` if the file system has no such
+    /// limit.
     pub free_files: u64,
     pub files: u64,
 }
 
-/// Whoever keeps so many bytes free keeps a file free, too; but no more than a share of all, for volumes are made with
-/// few inodes as well as with many; and no fewer than are made before anybody looks again.
+/// A reserve of free space also reserves one inode per `BYTES_A_FILE` bytes. Some volumes have few inodes, so the inode
+/// reserve is capped at one in `SHARE_OF_FILES` of all inodes. The cap is at least `LEAST_FILES`, to cover the files
+/// that are created between two measurements of the free space.
 const BYTES_A_FILE: u64 = 4096;
 const SHARE_OF_FILES: u64 = 16;
 const LEAST_FILES: u64 = 2048;
-/// Below that applying waits: the metadata store makes files, too.
+/// Applying entries pauses when only this many inodes are free, because the metadata database also creates files.
 const LAST_FILES: u64 = 16;
 
 impl Space {
-    /// Bytes above what is to be kept free.
+    /// Returns the free bytes above a reserve of `kept` bytes, or 0 if only reserved inodes are left.
     pub fn above(&self, kept: u64) -> u64 {
         if self.files_above(kept) == 0 {
             return 0;
@@ -64,18 +67,19 @@ impl Space {
         self.free.saturating_sub(kept)
     }
 
-    /// Returns the free inodes above those that are reserved together with `kept` bytes.
+    /// Returns the number of free inodes above the inode reserve that corresponds to `kept` bytes.
     pub fn files_above(&self, kept: u64) -> u64 {
         let files = (kept / BYTES_A_FILE).min((self.files / SHARE_OF_FILES).max(LEAST_FILES));
         self.free_files.saturating_sub(files)
     }
 
-    /// Whether what is committed can be carried out while so many bytes are kept free.
+    /// Returns true if there is room to apply committed entries while `kept` bytes are reserved.
     pub fn can_apply(&self, kept: u64) -> bool {
         self.entries_to_apply(kept) > 0
     }
 
-    /// As many entries as surely can be: each may make one file.
+    /// Returns how many entries can safely be applied, given that each may create one file. Returns 0 if fewer than
+    /// `kept` bytes are free.
     pub fn entries_to_apply(&self, kept: u64) -> u64 {
         if self.free < kept {
             return 0;
@@ -91,7 +95,8 @@ pub trait Disk: Clone + Send + Sync + 'static {
     const MANY_AT_ONCE: bool = false;
 
     fn open(&self, path: &str, how: OpenHow) -> Result<Self::File>;
-    /// Bytes that a file takes; one that isn't there takes none. Where that can't be told, as if it had no holes.
+    /// Returns the disk space that a file uses, in bytes, or 0 if the file does not exist. The default implementation
+    /// cannot see holes and returns the file's length.
     fn allocated(&self, path: &str) -> Result<u64> {
         match self.open(path, OpenHow::default()) {
             Ok(file) => file.len(),
@@ -99,7 +104,7 @@ pub trait Disk: Clone + Send + Sync + 'static {
             Err(error) => Err(error),
         }
     }
-    /// A missing file is an error (`NotFound`).
+    /// Removes a file. Fails with `NotFound` if it does not exist.
     fn remove(&self, path: &str) -> Result<()>;
     /// Replaces `to` atomically.
     fn rename(&self, from: &str, to: &str) -> Result<()>;
@@ -107,13 +112,13 @@ pub trait Disk: Clone + Send + Sync + 'static {
     fn link(&self, _from: &str, _to: &str) -> Result<()> {
         Err(ErrorKind::Unsupported.into())
     }
-    /// Makes the folder if it isn't there, not its parents.
+    /// Creates a directory if it does not exist. Does not create its parents.
     fn create_dir(&self, path: &str) -> Result<()>;
-    /// Names in a folder, in no order.
+    /// Returns the names in a directory, in no particular order.
     fn list(&self, path: &str) -> Result<Vec<String>>;
-    /// Names made, removed and renamed in this folder are stable when it returns.
+    /// Makes all creations, removals and renames in this directory durable.
     fn sync_dir(&self, path: &str) -> Result<()>;
-    /// Everything written to the store's file system so far, names included, is stable when it returns.
+    /// Makes everything that was written to the store's file system durable, including directory entries.
     fn sync_all(&self) -> Result<()>;
     fn space(&self) -> Result<Space>;
     /// Returns how many files the process may have open.
@@ -121,8 +126,10 @@ pub trait Disk: Clone + Send + Sync + 'static {
         u64::MAX
     }
     /// Carries out requests with up to `depth` of them in flight, and yields the outcomes in the order of the requests.
-    /// Requests in flight are not ordered, so a sync covers only the writes whose outcomes were taken before it was.
-    /// Some may start at once; all are certain to be done only when the iterator has ended.
+    ///
+    /// Requests in flight may complete in any order. A sync therefore covers only the writes whose outcomes were
+    /// yielded before the sync was taken from `requests`. Some requests may start immediately, but all are certain to
+    /// be complete only when the iterator has ended.
     fn run(
         &self,
         _depth: usize,
@@ -134,26 +141,27 @@ pub trait Disk: Clone + Send + Sync + 'static {
 
 #[expect(clippy::len_without_is_empty, reason = "a file's length, not a collection's")]
 pub trait DiskFile: Send + Sync + 'static {
-    /// Reads up to the end of the file; returns how many bytes there were.
+    /// Fills the buffer, stopping early only at the end of the file. Returns the number of bytes read.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize>;
-    /// Writes all of it; extends the file where needed.
+    /// Writes all of `data`, and extends the file if needed.
     fn write_at(&self, data: &[u8], offset: u64) -> Result<()>;
-    /// Writes all of it and returns when it is stable, in one submission where the machine can do that.
-    /// `data` is aligned as `OpenHow::direct` asks when the file was opened so.
+    /// Writes all of `data` and returns when it is durable, with a single system call where possible. If the file was
+    /// opened with `OpenHow::direct`, `data` must be aligned accordingly.
     fn write_synced(&self, data: &[u8], offset: u64) -> Result<()>;
     fn set_len(&self, len: u64) -> Result<()>;
     fn len(&self) -> Result<u64>;
-    /// Space is given back and the range reads as zeros; the length stays.
+    /// Punches a hole: frees the range's disk space, after which it reads as zeros. The file's length does not change.
     fn punch(&self, offset: u64, len: u64) -> Result<()>;
-    /// As if so many zeros had been written, without writing them: the file takes the room and reaches over it. `Unsupported` where
-    /// the file system knows no such thing.
+    /// Has the same result as writing `len` zeros, but without transferring them: it allocates the range and extends
+    /// the file if needed. Fails with `Unsupported` if the file system cannot do this.
     fn fill(&self, _offset: u64, _len: u64) -> Result<()> {
         Err(ErrorKind::Unsupported.into())
     }
-    /// Reserves space without changing what is read or the length.
+    /// Allocates disk space for a range without changing the file's contents or length.
     fn reserve(&self, offset: u64, len: u64) -> Result<()>;
-    /// Where data begins again, from `offset` on; none if only a hole or the end follows.
+    /// Returns the first offset at or after `offset` that holds data, or `None` if only a hole or the end of the file
+    /// follows.
     fn next_data(&self, offset: u64) -> Result<Option<u64>>;
-    /// Data and the length needed to read it are stable when it returns.
+    /// Makes the file's data and length durable, like `fdatasync`.
     fn sync_data(&self) -> Result<()>;
 }

@@ -1,7 +1,8 @@
-//! The machine's own disk: one folder, its files as the kernel offers them.
+//! The real disk: a directory of ordinary files, accessed through system calls.
 //!
-//! Calls wait out a shortage of descriptors or memory. Other errors are returned as they are, and so is every error of a
-//! sync: after one, the page cache may hold data that is not on the disk, and the caller stops writing.
+//! A call that fails for lack of descriptors or memory waits and is retried. Other errors are returned unchanged. A
+//! failed sync is never retried: the page cache may then hold data that is not on the disk, so the caller stops
+//! writing.
 
 use super::io::{Completed, Io};
 use super::resources::{self, retry};
@@ -17,7 +18,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A folder of the machine; clones share it.
+/// A store's directory on the real disk. Clones refer to the same directory.
 #[derive(Clone, Debug)]
 pub struct RealDisk {
     root: Arc<Root>,
@@ -36,7 +37,7 @@ pub struct RealFile {
 }
 
 impl RealDisk {
-    /// The folder must be there.
+    /// Opens the directory `root`, which must exist.
     pub fn open(root: &Path) -> io::Result<Self> {
         let folder = File::open(root)?;
         if !folder.metadata()?.is_dir() {
@@ -138,7 +139,7 @@ impl Disk for RealDisk {
 
     fn space(&self) -> io::Result<Space> {
         let stat = rustix::fs::fstatvfs(&self.root.folder)?;
-        // Some file systems make inodes as they are needed.
+        // A file system that allocates inodes dynamically reports a total of 0.
         let no_limit = stat.f_files == 0;
         // Blocks that the file system reserves are neither used nor available, and `df` leaves them out of `Use%` too.
         let reserved = stat.f_bfree.saturating_sub(stat.f_bavail);
@@ -158,14 +159,15 @@ impl AsRawFd for RealFile {
 }
 
 impl RealFile {
-    /// Returns true if a read that returned `len` bytes has met the end of the file. A direct read stops within a block
-    /// only there. It must not be continued, because the file may have grown and the offset is no longer aligned.
+    /// Returns true if a read that returned `len` bytes has reached the end of the file. A direct read ends in the
+    /// middle of a block only at the end of the file. Such a read must not be continued, because the file may have
+    /// grown and the offset is no longer aligned.
     pub(super) fn is_end(&self, len: usize) -> bool {
         len == 0 || (self.is_direct && !(len as u64).is_multiple_of(BLOCK))
     }
 
     fn allocate(&self, mode: FallocateFlags, offset: u64, len: u64) -> io::Result<()> {
-        // The kernel refuses an empty range; here it means that nothing is to be done.
+        // The kernel rejects an empty range, so treat it as nothing to do.
         if len == 0 {
             return Ok(());
         }
@@ -198,7 +200,7 @@ impl DiskFile for RealFile {
             match retry(|| rustix::io::pwritev2(&self.file, &rest, offset + done as u64, ReadWriteFlags::DSYNC)) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(count) => done += count,
-                // A file system that can't write and sync in one call.
+                // This file system cannot write and sync in one call.
                 Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
                     self.write_at(&data[done..], offset + done as u64)?;
                     return self.sync_data();
@@ -219,8 +221,9 @@ impl DiskFile for RealFile {
 
     fn punch(&self, offset: u64, len: u64) -> io::Result<()> {
         self.allocate(FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, len)?;
-        // On Linux 6.1, ext4 reports success but punches nothing from just above this offset. The data that is left
-        // would fail its checksum on every node. Only that data is zeroed, because zeroing a hole allocates it.
+        // On Linux 6.1, ext4 reports success but punches no hole beyond roughly this offset. The remaining data would
+        // fail its checksum on every node, so zero it here. Existing holes are skipped, because zeroing a hole
+        // allocates it.
         const EXT4_PUNCH_LIMIT: u64 = 4 << 40;
         let (mut at, end) = (offset.max(EXT4_PUNCH_LIMIT), offset + len);
         while at < end

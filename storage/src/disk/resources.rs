@@ -1,7 +1,8 @@
-//! Shares out the process's file descriptors, and waits when they or the kernel's memory run out.
+//! Divides the process's file descriptors among their users, and waits when descriptors or kernel memory run out.
 //!
-//! The three nodes have the same limits and do the same work, so a shortage tends to hit all of them. It says nothing
-//! about the disk and must never stop a node. A call that meets one frees the cached descriptors and is repeated.
+//! The three nodes have the same limits and do the same work, so a shortage tends to hit all of them. A shortage is not
+//! a disk failure and must never stop a node. A call that fails because of one closes the cached descriptors and is
+//! retried.
 
 use rustix::process::{Resource, getrlimit};
 use std::io;
@@ -9,9 +10,9 @@ use std::sync::{Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 const RETRY_EVERY: Duration = Duration::from_millis(20);
-/// A shortage is logged when it has outlasted the first retry, and then about once a minute.
+/// A shortage is logged if the first retry fails too, and then about once a minute.
 const LOG_EVERY_RETRIES: u64 = 3000;
-/// The descriptors that one call of the metadata database may open.
+/// The number of descriptors that one call to the metadata database may open.
 const SPARE: usize = 8;
 
 /// Descriptors that are kept open only to save time.
@@ -21,7 +22,7 @@ pub(crate) trait DescriptorCache: Send + Sync {
 
 static CACHES: Mutex<Vec<Weak<dyn DescriptorCache>>> = Mutex::new(Vec::new());
 
-/// Has the cache cleared during each shortage.
+/// Registers a cache, which is then cleared during each shortage.
 pub(crate) fn register(cache: Weak<dyn DescriptorCache>) {
     let mut caches = CACHES.lock().unwrap_or_else(PoisonError::into_inner);
     caches.retain(|cache| cache.strong_count() > 0);
@@ -41,7 +42,8 @@ pub fn is_shortage(error: &io::Error) -> bool {
     )
 }
 
-/// Repeats a call until it meets no shortage. Never pass a sync: a repeated sync would hide that data was dropped.
+/// Retries a call until it no longer fails for lack of descriptors or memory. Never pass a sync: a repeated sync would
+/// hide that data was dropped.
 pub(super) fn retry<T, E: Into<io::Error>>(mut call: impl FnMut() -> Result<T, E>) -> io::Result<T> {
     let mut retries = 0_u64;
     loop {
@@ -69,10 +71,10 @@ pub(super) fn retry<T, E: Into<io::Error>>(mut call: impl FnMut() -> Result<T, E
     }
 }
 
-/// Waits until a few descriptors are free. It serves RocksDB, which opens its own files and reports no errno.
+/// Waits until a few descriptors are free. This is for RocksDB, which opens its own files and reports no errno.
 pub(crate) fn wait_for_descriptors() {
     let open = |_| rustix::event::eventfd(0, rustix::event::EventfdFlags::CLOEXEC);
-    // Any other error means that the probe is forbidden, which leaves nothing to wait for.
+    // Any error other than a shortage means that `eventfd` is forbidden, so there is nothing to wait for.
     let _ = retry(|| (0..SPARE).map(open).collect::<Result<Vec<_>, _>>());
 }
 

@@ -60,7 +60,7 @@ pub(super) struct Queue<I> {
     depth: usize,
     /// The submitted requests, each with the kernel's result once it has completed.
     submitted: VecDeque<(Io<RealFile>, Option<i32>)>,
-    /// The `user_data` of the first of them.
+    /// The `user_data` of the first request in `submitted`.
     first: u64,
 }
 
@@ -89,7 +89,7 @@ impl<I: Iterator<Item = Io<RealFile>>> Queue<I> {
             // SAFETY: `submitted` keeps the file and the buffer, whose address does not change, until `wait_first` has
             // seen the completion. `drop` waits for all of them, and `enter` does not unwind.
             unsafe { ring.submission().push(&entry) }.expect("the ring is at least as large as the depth");
-            // The disk can start while the next request is prepared.
+            // Submit now, so that the disk can start while the next request is prepared.
             enter(ring, 0);
         }
     }
@@ -134,7 +134,7 @@ impl<I> Drop for Queue<I> {
 
 fn entry(request: &mut Io<RealFile>) -> squeue::Entry {
     let fd = types::Fd(request.file.as_raw_fd());
-    // `finish` treats a clipped length like any other short transfer.
+    // A length that does not fit into 32 bits is reduced. `finish` treats the result like any other short transfer.
     let len = u32::try_from(request.buffer.len()).unwrap_or(1 << 30);
     let (memory, offset) = (request.buffer.as_mut_ptr(), request.offset);
     match request.kind {
@@ -168,7 +168,8 @@ fn finish(mut request: Io<RealFile>, result: i32) -> Completed<RealFile> {
         // The whole request is repeated, because its remainder may not be aligned.
         Ok(_) => request.perform(),
         Err(_) if -result == libc::ENOMEM && request.kind != Kind::Sync => request.perform(),
-        // These mean that the request was not carried out. Other errors are final: a repeated sync would hide them.
+        // These errors mean that the request was not carried out. Other errors are final, because a repeated sync would
+        // hide them.
         Err(_) if matches!(-result, libc::EINTR | libc::EAGAIN | libc::ECANCELED) => request.perform(),
         Err(_) => (request, Err(io::Error::from_raw_os_error(-result))),
     }

@@ -1,8 +1,8 @@
-//! A disk in memory that tears, loses and rots, the same way each time for the same seed.
+//! An in-memory disk for tests. It tears, loses and corrupts writes, always in the same way for the same seed.
 //!
-//! For tests. What is written is seen at once by all who read; what a power cut leaves of it is decided by
-//! `crash`: all that was synced, and of the rest any subset of writes (a write torn at any sector boundaries)
-//! and any subset of names made, renamed and removed. A synced file whose name was not synced may be lost.
+//! All readers see a write immediately. `crash` simulates a power failure. Everything that was synced survives it. Any
+//! subset of the unsynced writes survives, and a write may be torn at any sector boundaries. Any subset of the unsynced
+//! creations, renames and removals survives too. A synced file may be lost if its directory was not synced.
 
 mod content;
 mod state;
@@ -14,7 +14,7 @@ use state::State;
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
-/// A seeded source of decisions (splitmix64).
+/// A seeded random number generator (splitmix64).
 struct Dice(u64);
 
 impl Dice {
@@ -32,7 +32,7 @@ struct Machine {
     released: Condvar,
 }
 
-/// A handle; clones lead to the same disk.
+/// A handle to a simulated disk. Clones refer to the same disk.
 #[derive(Clone)]
 pub struct SimDisk {
     machine: Arc<Machine>,
@@ -73,31 +73,32 @@ impl SimDisk {
         copy
     }
 
-    /// Power is cut and comes back. Files opened before are dead, held syncs end with an error.
+    /// Simulates a power failure and a restart. Files that were open become unusable, and syncs that `hold_syncs` has
+    /// blocked return an error.
     pub fn crash(&self, seed: u64) {
         self.lock().crash(&mut Dice(seed));
         self.machine.released.notify_all();
     }
 
-    /// `calls` more calls that change or sync something work; the one after them is the last thing the
-    /// machine does (a write or a name may or may not survive it, a sync has not happened), and every call
-    /// from then on is an error until `crash`.
+    /// Lets `calls` more calls that change or sync something succeed, and stops the machine during the next one. If
+    /// that call is a write or a change of a name, it may or may not survive. If it is a sync, it has no effect. All
+    /// later calls fail until `crash` is called.
     pub fn fail_after(&self, calls: u64) {
         let mut state = self.lock();
         state.fail_at = Some(state.calls + calls + 1);
     }
 
-    /// Calls so far that change or sync something.
+    /// Returns the number of calls so far that change or sync something.
     pub fn calls(&self) -> u64 {
         self.lock().calls
     }
 
-    /// Bytes that reads have asked for so far.
+    /// Returns the number of bytes that reads have requested so far.
     pub fn bytes_read(&self) -> u64 {
         self.lock().bytes_read
     }
 
-    /// Whether a file holds nothing but zeros. One can be far too long to be read for that.
+    /// Returns true if a file contains only zeros. This also works for a sparse file that is far too long to read.
     pub fn is_blank(&self, path: &str) -> io::Result<bool> {
         self.lock().is_blank(path)
     }
@@ -107,13 +108,13 @@ impl SimDisk {
         self.lock().rot(path, offset)
     }
 
-    /// So many syncs work; the one after them says that it failed, and what it was for never gets to the disk, although programs
-    /// go on to see it.
+    /// Lets `syncs` more syncs succeed, and makes the next one fail. The data of the failed sync never reaches the
+    /// disk, but reads through the page cache still return it.
     pub fn fail_sync_after(&self, syncs: u64) {
         self.lock().fail_sync = Some(syncs);
     }
 
-    /// This block can't be read any more until it is written.
+    /// Makes a block unreadable until it is overwritten.
     pub fn spoil(&self, path: &str, block: u64) -> io::Result<()> {
         let mut state = self.lock();
         let ino = state.open_existing(path)?;
@@ -121,12 +122,12 @@ impl SimDisk {
         Ok(())
     }
 
-    /// From now on the disk holds this many bytes; what needs more is refused with ENOSPC.
+    /// Sets the disk's capacity in bytes. A call that needs more space fails with ENOSPC.
     pub fn full(&self, bytes: u64) {
         self.lock().limit = bytes;
     }
 
-    /// While held, syncs don't return (what they sync isn't stable yet).
+    /// Blocks or releases all syncs. The data of a blocked sync is not durable yet.
     pub fn hold_syncs(&self, hold: bool) {
         self.lock().hold = hold;
         self.machine.released.notify_all();
@@ -136,14 +137,15 @@ impl SimDisk {
         self.machine.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The state of the machine as started for the `boot`-th time, if it is still alive.
+    /// Locks the machine's state. Fails if the machine has stopped, or if `boot` is given and the machine has restarted
+    /// since that boot.
     fn alive(&self, boot: Option<u64>) -> io::Result<MutexGuard<'_, State>> {
         let state = self.lock();
         let same = boot.is_none_or(|boot| boot == state.boot);
         if state.dead || !same { Err(crashed()) } else { Ok(state) }
     }
 
-    /// Counts a call. True if the machine dies in it.
+    /// Counts a call. Returns true if the machine stops during this call.
     fn count(state: &mut State) -> bool {
         state.calls += 1;
         state.dead = state.fail_at == Some(state.calls);
@@ -324,7 +326,7 @@ impl DiskFile for SimFile {
         self.change(Change::Reserve { offset, len })
     }
 
-    /// As a file system that knows of no holes.
+    /// Behaves like a file system that does not report holes.
     fn next_data(&self, offset: u64) -> io::Result<Option<u64>> {
         Ok((offset < self.len()?).then_some(offset))
     }

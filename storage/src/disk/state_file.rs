@@ -46,7 +46,7 @@ pub fn write<D: Disk>(disk: &D, path: &str, text: &str) -> Result<(), StoreError
     write_plain(disk, path, &format!("{text}{CHECKSUM}{sum}\n"))
 }
 
-/// Reads one of the files of a single short line that have no checksum. Returns `None` if it does not exist.
+/// Reads a state file that has a single short line and no checksum. Returns `None` if it does not exist.
 pub fn read_plain<D: Disk>(disk: &D, path: &str) -> Result<Option<String>, StoreError> {
     let file = match disk.open(path, OpenHow::default()) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -74,7 +74,7 @@ pub fn write_plain<D: Disk>(disk: &D, path: &str, text: &str) -> Result<(), Stor
         .map_err(StoreError::disk("syncing", "the store directory"))
 }
 
-/// Removes a file for good; there may be none.
+/// Removes a file durably. A missing file is not an error.
 pub(crate) fn remove<D: Disk>(disk: &D, path: &str) -> Result<(), StoreError> {
     match disk.remove(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),

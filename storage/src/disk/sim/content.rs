@@ -1,4 +1,4 @@
-//! Bytes of a simulated file, sparse, and the changes that may still be lost.
+//! The sparse contents of a simulated file, and the unsynced changes that a crash may lose.
 
 use super::Dice;
 use crate::types::BLOCK;
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const PAGE: usize = BLOCK as usize;
-/// What a disk writes whole or not at all.
+/// The unit that a disk writes atomically, in bytes.
 const SECTOR: u64 = 512;
 
 #[derive(Clone, Default)]
@@ -24,7 +24,8 @@ pub(super) enum Change {
     Reserve { offset: u64, len: u64 },
 }
 
-/// Parts of a range by block: (block, first byte in the block, number of bytes).
+/// Splits a range at block boundaries. Yields the block number, the offset within the block and the length of each
+/// part.
 fn parts(offset: u64, len: u64) -> impl Iterator<Item = (u64, usize, usize)> {
     let end = offset + len;
     let mut at = offset;
@@ -51,7 +52,7 @@ impl Content {
         self.blocks.values().all(|block| zeros::are_all(&block[..]))
     }
 
-    /// Space that writing or reserving this range takes in addition.
+    /// Returns the additional disk space that writing or reserving this range would use.
     pub(super) fn missing(&self, offset: u64, len: u64) -> u64 {
         parts(offset, len)
             .filter(|(block, ..)| !self.blocks.contains_key(block))
@@ -82,7 +83,8 @@ impl Content {
         }
     }
 
-    /// What a power cut leaves of an unsynced change: all, nothing, or of a write any of its sectors.
+    /// Applies the part of an unsynced change that survives a power failure: all of it, nothing, or a random subset of
+    /// a write's sectors.
     pub(super) fn apply_what_survives(&mut self, change: &Change, dice: &mut Dice) {
         match (dice.below(3), change) {
             (0, _) => {}
@@ -101,7 +103,7 @@ impl Content {
         }
     }
 
-    /// Flips the bits of one byte; false if there is no such byte.
+    /// Flips the bits of one byte. Returns false if the offset is beyond the end of the file.
     pub(super) fn flip(&mut self, offset: u64) -> bool {
         let mut byte = [0];
         if self.read(&mut byte, offset) == 0 {
@@ -133,7 +135,7 @@ impl Content {
 
     fn punch(&mut self, offset: u64, len: u64) {
         let end = offset + len;
-        // Only those that are there: a range may be as long as the longest file.
+        // Visit only the allocated blocks, because the range may be as long as the largest file.
         let touched = self.blocks.range(offset / BLOCK..end.div_ceil(BLOCK));
         for block in touched.map(|(block, _)| *block).collect::<Vec<_>>() {
             let from = offset.saturating_sub(block * BLOCK) as usize;

@@ -1,4 +1,4 @@
-//! The simulated machine: what programs see, and what its disk would still have after a power cut.
+//! The state of the simulated machine: what programs see, and what its disk would still have after a power failure.
 
 use super::Dice;
 use super::content::{Change, Content};
@@ -14,7 +14,7 @@ struct Inode {
     live: Content,
     stable: Content,
     unsynced: Vec<Change>,
-    /// A sync has failed: what programs see never got to the disk, and no later sync writes it.
+    /// True after a failed sync. Some data that programs see never reached the disk, and no later sync writes it.
     is_lost: bool,
 }
 
@@ -34,17 +34,17 @@ pub(super) struct State {
     next_ino: u64,
     pub(super) used: u64,
     pub(super) limit: u64,
-    /// Counts starts of the machine: files opened before a crash are dead.
+    /// The number of restarts of the machine. Files that were opened before the last restart are unusable.
     pub(super) boot: u64,
-    /// Calls so far that change or sync something.
+    /// The number of calls so far that change or sync something.
     pub(super) calls: u64,
     pub(super) bytes_read: u64,
     pub(super) fail_at: Option<u64>,
     pub(super) dead: bool,
     pub(super) hold: bool,
-    /// Inode and number of each block that can't be read.
+    /// The inode and block number of each unreadable block.
     pub(super) unreadable: BTreeSet<(u64, u64)>,
-    /// Syncs until one fails.
+    /// The number of syncs that will succeed before one fails.
     pub(super) fail_sync: Option<u64>,
 }
 
@@ -78,7 +78,7 @@ impl NameChange {
                 names.insert(path.clone(), *ino);
             }
             Self::Remove { path, ino } => forget(names, path, *ino),
-            // An inode has one name, also when the rename before this one was lost.
+            // An inode has only one name, even if a crash lost the previous rename.
             Self::Rename { from, to, ino } => {
                 forget(names, from, *ino);
                 names.insert(to.clone(), *ino);
@@ -247,8 +247,8 @@ impl State {
         Ok(())
     }
 
-    /// A sector that can't be read is given out anew when it is written. Of a block in which only a part changes the kernel has to read the
-    /// rest first.
+    /// Makes unreadable blocks readable when they are overwritten, as a disk does by remapping the sector. A write to
+    /// only a part of such a block fails, because the kernel has to read the rest first.
     fn write_over_unreadable(&mut self, ino: u64, from: u64, to: u64) -> io::Result<()> {
         let touched = (ino, from / BLOCK)..(ino, to.div_ceil(BLOCK));
         let is_whole = |block: u64| from <= block * BLOCK && (block + 1) * BLOCK <= to;
@@ -260,7 +260,8 @@ impl State {
         Ok(())
     }
 
-    /// Past the page cache, which is written back first.
+    /// Returns the contents that a direct read sees. The kernel writes dirty pages back before such a read, so only the
+    /// data that a failed sync has lost is missing.
     pub(super) fn on_disk(&self, ino: u64) -> Cow<'_, Content> {
         let inode = &self.inodes[&ino];
         if !inode.is_lost {
@@ -271,7 +272,8 @@ impl State {
         Cow::Owned(content)
     }
 
-    /// Whether this sync is the one that fails. The kernel says so once, and calls what it didn't write clean.
+    /// Returns true if this sync is the one that must fail. Like Linux, the simulation reports the error once and then
+    /// treats the unwritten pages as clean.
     pub(super) fn fails_to_sync(&mut self, is_for: impl Fn(u64) -> bool) -> bool {
         let fails = self.fail_sync == Some(0);
         self.fail_sync = self.fail_sync.and_then(|left| left.checked_sub(1));
@@ -330,7 +332,7 @@ impl State {
         }
     }
 
-    /// The machine is dead and starts again with what the dice leave on its disk.
+    /// Restarts the machine after a power failure. `dice` decides which unsynced changes survive.
     pub(super) fn crash(&mut self, dice: &mut Dice) {
         for change in std::mem::take(&mut self.unsynced_names) {
             if dice.below(2) == 0 {
@@ -345,7 +347,7 @@ impl State {
             inode.is_lost = false;
         }
         self.names = BTreeMap::new();
-        // Parents sort before what is inside them; what lies in a folder whose own name was lost is lost with it.
+        // A directory sorts before its contents. If the crash lost the directory's own name, its contents are lost too.
         for (path, ino) in std::mem::take(&mut self.stable_names) {
             if self.is_dir(parent(&path)) {
                 self.names.insert(path, ino);
