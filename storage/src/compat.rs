@@ -22,7 +22,7 @@ pub fn scrub_step<D: Disk, M: crate::meta::Meta>(
     crate::integrity::scrub::step(store, from)
 }
 
-/// The crate's root re-exports these.
+/// The released module paths, which the crate's root re-exports.
 pub mod paths {
     pub use crate::disk::{fit, state_file};
     pub use crate::integrity::{check, repair as mend, verify};

@@ -2,7 +2,7 @@
 //!
 //! Each module uses only those listed before it:
 //!
-//! - [`types`], [`zeros`] and [`error`]: what all others share;
+//! - [`types`], [`zeros`] and [`error`]: definitions that all other modules share;
 //! - [`disk`]: the real and the simulated disk;
 //! - [`meta`]: the metadata database with its keys, records and digest;
 //! - [`data`]: the data files and their checksums;
@@ -40,5 +40,5 @@ pub mod zeros;
 #[doc(hidden)]
 pub use compat::paths::*;
 
-/// The store as the daemon runs it.
+/// The store that the daemon uses, with the real disk and RocksDB.
 pub type RealStore = store::Store<disk::real::RealDisk, meta::rocks::Rocks>;

@@ -1,4 +1,4 @@
-//! Numbers that cross modules, each a type of its own.
+//! Types and limits that several modules share. Each kind of number has its own type.
 
 use std::fmt;
 
@@ -16,15 +16,16 @@ macro_rules! number {
 }
 
 number!(
-    /// Position of an entry in the replicated log; the first is 1, 0 is "before all".
+    /// The position of an entry in the replicated log. The first entry has index 1, and 0 means "before the first
+    /// entry".
     LogIndex
 );
 number!(
-    /// A Raft term; 0 is "before all".
+    /// A Raft term. 0 means "before the first term".
     Term
 );
 number!(
-    /// Number of an inode; never reused. The root is 1, as FUSE wants it.
+    /// An inode number, which is never reused. The root directory is 1, as FUSE requires.
     Ino
 );
 
@@ -39,7 +40,7 @@ impl Ino {
     pub const ROOT: Self = Self(1);
 }
 
-/// A point in time as files carry it: seconds and nanoseconds since 1970, UTC; seconds may be negative.
+/// A file timestamp: seconds and nanoseconds since 1970, UTC. The seconds may be negative.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time {
     pub secs: i64,
@@ -47,7 +48,7 @@ pub struct Time {
 }
 
 impl Time {
-    /// The next one that can be told from this one.
+    /// Returns the time one nanosecond later.
     #[must_use]
     pub fn next(self) -> Self {
         if self.nanos >= 999_999_999 {
@@ -64,22 +65,24 @@ impl Time {
     }
 }
 
-/// No index, term or count that was ever given out comes near it. Bytes that say more are damaged; below it nothing overflows.
+/// An upper bound for indexes, terms and counters. Real values never come near it, so a stored value that reaches it is
+/// corrupt. Arithmetic on smaller values does not overflow.
 pub const NUMBER_MAX: u64 = 1 << 62;
 
-/// Checksums and file offsets are kept in blocks of this size.
+/// The block size in bytes. Each block of a file has one checksum, and direct I/O is aligned to this size.
 pub const BLOCK: u64 = 4096;
 
-/// Largest file: what ext4 with blocks of 4 KiB takes, with room to spare. An entry that one node's disk can't carry out would stop
-/// them all, at each start anew, so it must not get into the log.
+/// The maximum file size, slightly below the limit of ext4 with 4 KiB blocks. An entry that exceeds it must not get
+/// into the log: if a disk could not apply the entry, it would stop all nodes, and again at every start.
 pub const MAX_FILE: u64 = (1 << 44) - 2 * BLOCK;
 
-/// Where the bytes of a file end at the latest in what others send and disks hold: releases before took in as much. What a signed
-/// 64-bit offset can address, less one block so that no rounding overflows.
+/// The largest end offset that is accepted in data from a peer or a disk. It exceeds `MAX_FILE` because earlier
+/// releases accepted offsets up to this value. It is the largest signed 64-bit offset minus one block, so that rounding
+/// to blocks cannot overflow.
 pub const MAX_OFFSET: u64 = i64::MAX as u64 - BLOCK;
 
-/// Largest name of a directory entry, in bytes.
+/// The maximum length of a name in a directory, in bytes.
 pub const MAX_NAME: usize = 255;
 
-/// Most bytes of data that one write effect carries; larger writes are split by the caller.
+/// The maximum number of bytes in one write effect. The caller splits larger writes.
 pub const MAX_WRITE: usize = 1 << 20;

@@ -1,17 +1,18 @@
-//! Zeros that programs write to take up room, as PostgreSQL does with each new file of its log: nobody carries, logs or hashes them
-//! one by one.
+//! Helpers for runs of zeros. Programs write zeros to allocate space, as PostgreSQL does for each new WAL file. The
+//! store detects such writes, so that it does not have to send, log or hash every byte.
 
 use crate::types::MAX_WRITE;
 use bytes::Bytes;
 
 static ZEROS: [u8; MAX_WRITE] = [0; MAX_WRITE];
 
-/// So many zeros, without memory of their own. `len` is at most `MAX_WRITE`.
+/// Returns `len` zeros without allocating. `len` must be at most `MAX_WRITE`.
 pub fn of(len: usize) -> Bytes {
     Bytes::from_static(&ZEROS[..len])
 }
 
-/// Whether there is nothing else in it. Each byte is compared with the next one, which the machine does many at a time.
+/// Returns true if all bytes are zero. It compares the slice with itself shifted by one byte, because slice comparison
+/// checks many bytes at a time.
 pub fn are_all(bytes: &[u8]) -> bool {
     match bytes {
         [] => true,

@@ -1,4 +1,4 @@
-//! What the log refuses or fails at.
+//! The errors of the log.
 
 use crate::types::LogIndex;
 use std::io;

@@ -1,4 +1,4 @@
-//! What can go wrong in the local store; each says what was attempted.
+//! The errors of the local store. Each error names what was attempted.
 
 mod log;
 
@@ -54,7 +54,7 @@ pub enum StoreError {
     Log(#[from] LogError),
 }
 
-/// A value that doesn't have the layout that its key promises.
+/// A metadata value that does not have the layout that its key requires.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("cannot decode a {what} record of {len} bytes")]
 pub struct BadRecord {
@@ -62,7 +62,7 @@ pub struct BadRecord {
     pub len: usize,
 }
 
-/// An entry's data that can't be read.
+/// A log entry whose data cannot be decoded.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("log entry {index}: {what}")]
 pub struct BadEntry {
@@ -71,7 +71,7 @@ pub struct BadEntry {
 }
 
 impl StoreError {
-    /// The disk says that it can't give back what it was given: of one sector or more. What else it holds may be sound.
+    /// Returns true if the disk reports that it cannot read one or more sectors. The rest of the disk may be intact.
     pub fn is_unreadable(&self) -> bool {
         matches!(self, Self::Disk { source, .. } if is_unreadable(source))
     }
@@ -82,14 +82,15 @@ impl StoreError {
     }
 }
 
-/// As `StoreError::is_unreadable`.
+/// Returns true if the I/O error means that the disk cannot read one or more sectors.
 pub(crate) fn is_unreadable(error: &io::Error) -> bool {
-    // Past the page cache the kernel says more closely what the disk has said: an error of the medium, or of its integrity data.
+    // With direct I/O, the kernel reports the disk's error more precisely: ENODATA for a medium error, and EILSEQ for
+    // an error in the disk's integrity data.
     const SAID: [i32; 3] = [libc::EIO, libc::ENODATA, libc::EILSEQ];
     error.raw_os_error().is_some_and(|code| SAID.contains(&code))
 }
 
-/// An error and all its causes in one line.
+/// Formats an error and all its causes as one line.
 pub fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

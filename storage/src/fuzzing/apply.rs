@@ -1,4 +1,5 @@
-//! What a peer's entries make of a store: nothing in them ends the process, and the digest says what the store holds.
+//! Fuzzes the applying of entries from a peer. No entry may crash the process, and the digest must match the store's
+//! contents afterwards.
 
 use super::records::{effects, inode};
 use super::{Input, SMALL, of_a_store};
@@ -18,7 +19,7 @@ use std::sync::Arc;
 const TERM: Term = Term(1);
 const WRITTEN_MAX: usize = 16 << 20;
 
-/// Entries, each as long as the two bytes before it say.
+/// Applies the input as a sequence of entries, each preceded by its length in two bytes.
 pub fn apply(data: &[u8]) {
     let (store, mut applier) = with_a_file();
     let mut index = LogIndex(1);
@@ -28,13 +29,15 @@ pub fn apply(data: &[u8]) {
         let len = usize::from(input.u8()) | usize::from(input.u8()) << 8;
         let data = Bytes::copy_from_slice(input.bytes(len));
         index = index.next();
-        // Twenty bytes can stand for a MiB of zeros, which this store keeps in memory.
+        // Limit the bytes written: about twenty bytes of input can encode 1 MiB of zeros, and the simulated store keeps
+        // them in memory.
         written += effects::written(&data);
         if written > WRITTEN_MAX {
             return;
         }
         if let Ok(entry) = Entry::decode(index, &data) {
-            // Whoever plans checksums or what one replica alone keeps gets what it asked for; nobody does.
+            // Skip the digest check if an entry changes checksums or keys that are local to one replica. The planner
+            // never produces such an entry.
             plain &= !entry.effects.iter().any(writes_own_keys);
         }
         let committed = Committed {
@@ -58,7 +61,7 @@ fn writes_own_keys(effect: &Effect) -> bool {
     }
 }
 
-/// A file with bytes, a hole and bytes.
+/// Returns the effects that create a file with data, a hole and more data.
 fn first() -> Vec<Effect> {
     let write = |offset, byte| Effect::Write {
         ino: Ino(2),

@@ -1,5 +1,7 @@
-//! Every decoder of this crate that reads bytes from a disk or from a peer, for `tests/fuzz/`: no panic, and what was decoded and is
-//! encoded again gives the same value. Not there in any other build.
+//! Fuzz targets for every decoder in this crate that reads bytes from a disk or a peer, used by `tests/fuzz/`. No input
+//! may cause a panic, and a decoded value must stay the same when it is encoded and decoded again.
+//!
+//! This module is compiled only for tests and fuzzing.
 
 mod apply;
 mod records;
@@ -18,10 +20,10 @@ pub use records::{entry, records};
 pub use resync::copy;
 pub use text::{checkpoint, identity, marks};
 
-/// What one input is given to.
+/// A fuzz target: a function that is called with one input.
 pub type Target = fn(&[u8]);
 
-/// With the names that they have in `tests/fuzz/`.
+/// All fuzz targets, with the names that they have in `tests/fuzz/`.
 pub const TARGETS: [(&str, Target); 9] = [
     ("apply", apply),
     ("checkpoint", checkpoint),
@@ -34,7 +36,7 @@ pub const TARGETS: [(&str, Target); 9] = [
     ("records", records),
 ];
 
-/// Real encodings to begin with, each with the target that it is for.
+/// Returns valid encodings for the initial corpus, each with the name of its target.
 pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     let mut all = text::seeds();
     all.extend(records::seeds());
@@ -58,7 +60,7 @@ fn of_a_store() -> Identity {
     }
 }
 
-/// A file with these bytes.
+/// Creates a file with these bytes.
 pub(crate) fn put(disk: &SimDisk, path: &str, bytes: &[u8]) {
     let how = OpenHow {
         create: true,
@@ -68,7 +70,7 @@ pub(crate) fn put(disk: &SimDisk, path: &str, bytes: &[u8]) {
     file.write_at(bytes, 0).expect("the simulated disk has room");
 }
 
-/// Takes numbers and pieces off an input; zeros and nothing at its end.
+/// Reads numbers and byte strings from a fuzz input. After the end of the input, it returns zeros and empty strings.
 pub(crate) struct Input<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Input<'a> {
@@ -82,7 +84,8 @@ impl<'a> Input<'a> {
         self.bytes(1).first().copied().unwrap_or(0)
     }
 
-    /// A small number as one byte, any as nine.
+    /// Reads a number. One byte encodes a number below 255. The byte 255 is followed by eight bytes that encode any
+    /// number.
     pub(crate) fn number(&mut self) -> u64 {
         match self.u8() {
             255 => {
@@ -95,7 +98,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// As long as the byte before it says.
+    /// Reads a byte string that is preceded by its length in one byte.
     pub(crate) fn piece(&mut self) -> &'a [u8] {
         let len = self.u8().into();
         self.bytes(len)

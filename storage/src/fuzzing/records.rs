@@ -1,4 +1,4 @@
-//! Values and keys of the metadata, and entries of the log.
+//! Fuzz targets for metadata keys, metadata values and log entries.
 
 use crate::data::sums::Group;
 use crate::log::effects::{CheckPart, Effect, Entry, is_check};
@@ -13,7 +13,7 @@ use crate::zeros;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// The first byte says as what the others are read.
+/// Decodes a metadata record or key. The first byte selects the decoder for the remaining bytes.
 pub fn records(data: &[u8]) {
     let Some((kind, value)) = data.split_first() else {
         return;
@@ -84,7 +84,8 @@ pub fn entry(data: &[u8]) {
     let Ok(read) = Entry::decode(LogIndex(1), &data) else {
         return;
     };
-    // Zeros are written as their number, and may come as themselves.
+    // Compare decoded values, not bytes: the encoder stores a write of zeros as a length, but the input may contain the
+    // zeros themselves.
     let again = read.encode();
     assert_eq!(Entry::decode(LogIndex(1), &again).as_ref(), Ok(&read));
     assert_eq!(
@@ -119,7 +120,7 @@ pub(super) fn inode() -> Inode {
     }
 }
 
-/// One of each kind.
+/// Returns an example of each kind of effect except `Check`.
 pub(super) fn effects() -> Vec<Effect> {
     let ino = Ino(2);
     vec![
@@ -182,7 +183,7 @@ pub(super) fn seeds() -> Vec<(&'static str, Vec<u8>)> {
         (Bytes::from_static(b"user.a"), Bytes::from_static(b"1")),
         (Bytes::from_static(b"user.b"), Bytes::new()),
     ]));
-    // Owner, a user, the owning group, the mask, others.
+    // The ACL entries are for the owner, a named user, the owning group, the mask and others.
     let acl = [(1, 6), (2, 7), (4, 4), (16, 7), (32, 0)].map(|(tag, permissions)| [tag, 0, permissions, 0, 1, 0, 0, 0]);
     let check = |part| Entry {
         term: Term(3),

@@ -1,4 +1,5 @@
-//! What the source of a copy answers, and what its receiver asks for: the other side takes it or refuses it.
+//! Fuzzes both ends of a resync: the source's answers and the receiver's requests. Each end must accept or reject what
+//! the other end sends, without a panic.
 
 use super::apply::with_a_file;
 use super::records::inode;
@@ -14,7 +15,8 @@ use crate::resync::{BLOCKS_MAX, Blocks, Piece, Source, Target, Wanted, is_copied
 use crate::types::{BLOCK, Ino, MAX_FILE};
 use bytes::Bytes;
 
-/// A block that the source says to have: with its bytes, as a hole, as unreadable, or with bytes that don't fit.
+/// Builds the source's answer to a request for blocks. Each block is valid data, a hole, marked as damaged, or a
+/// checksum without matching data.
 fn answer(wanted: &Wanted, input: &mut Input<'_>) -> Blocks {
     let (mut sums, mut data) = (Vec::new(), Vec::new());
     for _ in wanted.blocks.clone() {
@@ -37,13 +39,14 @@ fn answer(wanted: &Wanted, input: &mut Input<'_>) -> Blocks {
     }
 }
 
-/// Rounds of keys and the blocks that they make this side want.
+/// Gives a receiver several rounds of metadata keys, and answers the requests for blocks that they cause. The rest of
+/// the input is used for requests to a source.
 pub fn copy(data: &[u8]) {
     let disk = SimDisk::new();
     open::format_as(&disk, &of_a_store(), SMALL).expect("formats");
     let mut target = Target::begin(disk, SimMeta::new(), &of_a_store(), true, &mut |_, _| {}).expect("an empty store");
     let mut input = Input(data);
-    // A few: each may want hundreds of blocks.
+    // Run only a few rounds, because each may request hundreds of blocks.
     for _ in 0..4 {
         let mut pairs: Vec<(Bytes, Bytes)> = Vec::new();
         for _ in 0..input.u8() % 16 {
@@ -52,7 +55,7 @@ pub fn copy(data: &[u8]) {
                 Bytes::copy_from_slice(input.piece()),
             ));
         }
-        // What the receiver asks of an answer before it takes it.
+        // The real receiver accepts only keys that a resync transfers, sorted and without duplicates.
         pairs.retain(|(key, _)| is_copied(key));
         pairs.sort();
         pairs.dedup_by(|one, two| one.0 == two.0);
@@ -70,7 +73,7 @@ pub fn copy(data: &[u8]) {
             hash: [0; 32],
         };
         assert!(!target.has(&piece).expect("the simulated store reads"));
-        // Of the key space, so an answer and not a defect.
+        // The history is read from the fuzzed keys, so an error here is a valid result and not a bug.
         let _ = target.history();
         if input.is_empty() {
             return;
@@ -79,7 +82,7 @@ pub fn copy(data: &[u8]) {
     requests(&mut input);
 }
 
-/// What is left of the input: parts of the key space and blocks that a receiver asks for.
+/// Uses the rest of the input as a receiver's requests for key ranges and blocks.
 fn requests(input: &mut Input<'_>) {
     let (store, _applier) = with_a_file();
     let source = Source::new(store);
@@ -88,7 +91,7 @@ fn requests(input: &mut Input<'_>) {
         let (pairs, next) = source.keys(from, to).expect("the simulated store reads");
         assert!(next.is_none() && pairs.iter().all(|(key, _)| is_copied(key) && &key[..] >= from));
         assert!(source.piece(from).expect("the simulated store reads").to.is_empty());
-        // What the daemon lets through.
+        // Keep the range within the limits that the daemon enforces.
         let first = input.number() % (MAX_FILE / BLOCK + 1);
         let end = (first + 1 + input.number() % BLOCKS_MAX).min(MAX_FILE / BLOCK + 1);
         let ino = Ino(input.number());
@@ -130,7 +133,7 @@ pub(super) fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     let answers = [5, 7, 5, 7, 5, 7, 5, 0];
     let less = pair(&key::sums(Ino(2), 0), &sums[..16]);
     let all = [&[3][..], &keys.concat(), &answers, &[0, 0, 3], &[1], &less, &[5, 7]].concat();
-    // Four rounds of nothing, then all keys and the file's first blocks.
+    // This input has four empty rounds, and then requests all keys and the file's first blocks.
     let asked = [&[0; 16][..], &[0, 0, 0, 4, 2], &piece(b"i"), &piece(b"j"), &[1, 0, 2]].concat();
     vec![("copy", all), ("copy", asked)]
 }

@@ -1,4 +1,4 @@
-//! Small files in the store's folder: identity, checkpoint, marks.
+//! Fuzz targets for the small files in the store's directory: the identity, the checkpoint slots and the marker files.
 
 use super::put;
 use crate::disk::sim::SimDisk;
@@ -10,7 +10,6 @@ use crate::store::checkpoint;
 use crate::store::identity::{FORMAT, Identity, WITHOUT_PLACEMENT};
 use crate::types::{LogIndex, Term};
 
-/// As it is, and once more with a checksum that holds: what lies behind it must bear anything, too.
 fn identity_text(text: &str) {
     if let Ok(read) = Identity::decode(text) {
         assert_eq!(Identity::decode(&read.encode(FORMAT)), Ok(read));
@@ -25,6 +24,8 @@ fn identity_file(data: &[u8]) {
     }
 }
 
+/// Decodes the input as an identity file. It is decoded a second time with a valid checksum, so that the parser behind
+/// the checksum is fuzzed too.
 pub fn identity(data: &[u8]) {
     identity_file(data);
     let Ok(text) = std::str::from_utf8(data) else { return };
@@ -33,7 +34,8 @@ pub fn identity(data: &[u8]) {
     identity_text(&format!("{body}blake3 {}\n", blake3::hash(body.as_bytes()).to_hex()));
 }
 
-/// Two slots. Whatever stands there, publishing once more leads to what was published.
+/// Uses the input as the two checkpoint slots. Whatever they contain, a checkpoint that is published afterwards must be
+/// read back.
 pub fn checkpoint(data: &[u8]) {
     let (a, b) = data.split_at(data.len() / 2);
     for sealed in [false, true] {
@@ -54,7 +56,7 @@ pub fn checkpoint(data: &[u8]) {
     }
 }
 
-/// What is left of an interrupted recovery, the mark of a copy, the mark of a clean stop.
+/// Uses the input as three marker files: those of an interrupted forced recovery, a resync and a clean shutdown.
 pub fn marks(data: &[u8]) {
     let disk = SimDisk::new();
     for path in ["copying", "recovering.rest", "clean-stop"] {
@@ -65,7 +67,7 @@ pub fn marks(data: &[u8]) {
         assert_eq!(mark::read(&disk).expect("just written"), voted);
     }
     let is_under_way = recover::is_under_way(&disk);
-    // As much as is read of it.
+    // `state_file::read_plain` reads only the first 256 bytes.
     let text = String::from_utf8_lossy(&data[..data.len().min(256)]);
     let rest = Rest::decode(&text);
     assert_eq!(is_under_way.ok(), rest.is_some().then_some(true));

@@ -20,8 +20,8 @@ use crate::store::identity::{Identity, WITHOUT_PLACEMENT};
 use crate::types::LogIndex;
 use std::sync::Arc;
 
-/// The names that a directory may contain before it is formatted: the file system's own, and what an interrupted format
-/// leaves.
+/// The names that a directory may contain before it is formatted: the file system's `lost+found`, and the files that an
+/// interrupted format leaves.
 pub const UNFORMATTED_ENTRIES: [&str; 9] = [
     "data",
     "log",
@@ -34,30 +34,31 @@ pub const UNFORMATTED_ENTRIES: [&str; 9] = [
     "lock",
 ];
 
-/// A store that is open, and what its log says. Nothing has been redone yet: entries behind `checkpoint`
-/// are applied again as the cluster confirms that they are committed.
+/// An open store and the state found in its log. Redo has not run yet: the entries after `checkpoint` are applied again
+/// when the cluster confirms that they are committed.
 pub struct Opened<D: Disk, M: Meta> {
     pub store: Arc<Store<D, M>>,
     pub log: Log<D>,
     pub recovered: Recovered,
     pub identity: Identity,
-    /// Redo starts behind it.
+    /// The published checkpoint. Redo starts with the entry after it.
     pub checkpoint: LogIndex,
-    /// The daemon stopped in order, so nothing that it had received is missing.
+    /// True after a clean shutdown, in which case the log holds everything that the node had received.
     pub clean: bool,
-    /// Until that is done nothing may be served.
+    /// The extent of redo. The node must not serve anything until redo is complete.
     pub redo: Redo,
 }
 
-/// Makes an empty store in an empty folder. Until the identity stands, at the very end, it can be done again.
+/// Creates an empty store in an empty directory. The identity is written last. Until then, an interrupted format can be
+/// repeated.
 pub fn format<D: Disk>(disk: &D, identity: &Identity, log_bytes: u64) -> Result<(), StoreError> {
     format_as(disk, identity, Geometry::of_total(log_bytes))
 }
 
-/// `format` with the log's sizes chosen by the caller.
+/// Works like `format`, with the log's geometry chosen by the caller.
 pub fn format_as<D: Disk>(disk: &D, identity: &Identity, log: Geometry) -> Result<(), StoreError> {
     DataFiles::format(disk)?;
-    // An interrupted formatting may have made a log, of another id; nothing was ever stored in it.
+    // An interrupted format may have created a log with another id. That log never held data, so discard it.
     remove(disk, log::DESCRIPTION)?;
     Log::format_as(disk.clone(), log, identity.store)?;
     checkpoint::publish(disk, LogIndex::ZERO)?;
@@ -65,22 +66,24 @@ pub fn format_as<D: Disk>(disk: &D, identity: &Identity, log: Geometry) -> Resul
     identity.write(disk)
 }
 
-/// Opens a formatted store to go on with it; `meta` is the metadata store beside it.
+/// Opens a formatted store for reading and writing. `meta` is the store's metadata database.
 pub fn open<D: Disk, M: Meta>(disk: D, meta: M, identity: Identity) -> Result<Opened<D, M>, StoreError> {
     let opened = open_with_log(disk, meta, identity, 0)?;
     opened.log.reader().read_older(|| {});
     Ok(opened)
 }
 
-/// As `open`, but `LogReader::read_older` is left to the caller; a log of fewer bytes than these is made longer, if the last stop was in order and there is room for it.
+/// Works like `open`, but leaves the call of `LogReader::read_older` to the caller. It also enlarges a log that is
+/// smaller than `log_bytes`, if the last shutdown was clean and the disk has enough free space.
 pub fn open_with_log<D: Disk, M: Meta>(
     disk: D,
     meta: M,
     identity: Identity,
     log_bytes: u64,
 ) -> Result<Opened<D, M>, StoreError> {
-    // The process before may have been killed between a write and its sync. What it left, a batch at the end of the log or
-    // the name of a new data file, looks like what is on disk, is taken for durable from here on, and is never synced again.
+    // The previous process may have been killed between a write and its sync. What it left in the page cache, such as
+    // the log's last batch or the name of a new data file, looks as if it were on disk. From here on it is treated as
+    // durable and is never synced again, so sync it now.
     disk.sync_all()
         .map_err(StoreError::disk("syncing", "the store's file system"))?;
     if recover::was_begun(&disk)? {
@@ -93,23 +96,25 @@ pub fn open_with_log<D: Disk, M: Meta>(
         });
     }
     let mut opened = open_to(disk, meta, identity, Extent::Recent)?;
-    // After a crash others wait for this node.
+    // Do not spend time on growing the log after a crash, because other nodes may be waiting for this one.
     if opened.clean {
         grow(&mut opened.log, opened.store.data.disk(), log_bytes);
     }
     Identity::upgrade_to(opened.store.data.disk(), WITHOUT_PLACEMENT)?;
-    // So that a crash from here on is no clean stop.
+    // Remove the marker, so that a crash from here on is not mistaken for a clean shutdown.
     unmark_clean(opened.store.data.disk())?;
     Ok(opened)
 }
 
-/// Whatever comes in its way, there is a log, as long as it was or longer.
+/// Enlarges the log to `bytes` if possible. A failure is only logged: the log stays usable and at least as large as
+/// before.
 fn grow<D: Disk>(log: &mut Log<D>, disk: &D, bytes: u64) {
     let has = log.geometry().total_bytes();
     if bytes <= has {
         return;
     }
-    // As much again, and something to fill, stays free, or the store would be full from then on.
+    // After the growth, there must still be room for the reserve, which equals the log's size, and for some data.
+    // Otherwise the store would be full from then on.
     let needed = bytes - has + bytes + bytes / 4;
     let free = disk.space().map_or(u64::MAX, |space| space.free);
     if free < needed {
@@ -134,12 +139,12 @@ fn grow<D: Disk>(log: &mut Log<D>, disk: &D, bytes: u64) {
     }
 }
 
-/// What was opened to read is about to be changed.
+/// Removes the clean shutdown marker. Call this before changing a store that was opened with `open_to_read`.
 pub fn unmark<D: Disk, M: Meta>(opened: &Opened<D, M>) -> Result<(), StoreError> {
     unmark_clean(opened.store.data.disk())
 }
 
-/// As `open`, for a caller that appends nothing: the mark of a clean stop is left for the next start.
+/// Works like `open`, for a caller that appends nothing. It keeps the clean shutdown marker for the next start.
 pub fn open_to_read<D: Disk, M: Meta>(disk: D, meta: M, identity: Identity) -> Result<Opened<D, M>, StoreError> {
     open_to(disk, meta, identity, Extent::All)
 }
@@ -159,7 +164,8 @@ fn open_to<D: Disk, M: Meta>(disk: D, meta: M, identity: Identity, extent: Exten
     }
     let checkpoint = checkpoint::published(&disk)?;
     let (mut log, recovered) = Log::open_to(disk.clone(), identity.store, checkpoint, extent)?;
-    // The cut is final: whoever opens the log next would take it for the end that the mark speaks of.
+    // Truncating a torn tail leaves no trace. If the marker stayed, the next start could mistake the truncated log for
+    // that of a clean shutdown.
     if recovered.torn.is_some() {
         unmark_clean(&disk)?;
     }
@@ -181,7 +187,8 @@ fn open_to<D: Disk, M: Meta>(disk: D, meta: M, identity: Identity, extent: Exten
     reclaim::after_start(&store.data, &store.meta, &store.placements)?;
     log.place_only_after(identity.joined);
     let store = Arc::new(store);
-    // A copy holds what its source had applied meanwhile; the log that brings it in order may not be here yet.
+    // A resynced store contains changes that its source applied during the resync, up to `joined`. It is consistent
+    // only after redo has reached that index, and the log may not have these entries yet.
     let redo = Redo {
         until: recovered.last.max(identity.joined),
         last_term: recovered.last_term,
@@ -200,14 +207,14 @@ fn open_to<D: Disk, M: Meta>(disk: D, meta: M, identity: Identity, extent: Exten
     Ok(opened)
 }
 
-/// What was applied, and up to which entry, for a caller that gets files out of a store that can't be opened. Nothing says that
-/// the files' bytes are of the moment of that entry.
+/// Returns the store as it is on disk, without its log, and the last index that its metadata contains. This is for
+/// extracting files from a store that cannot be opened normally. The file data is not guaranteed to match that index.
 pub fn as_it_lies<D: Disk, M: Meta>(disk: D, meta: M) -> Result<(Arc<Store<D, M>>, LogIndex), StoreError> {
     let stored = stored_index(&meta)?;
     Ok((Arc::new(Store::new(disk, meta, stored)), stored))
 }
 
-/// The index that the metadata store has come to; everything up to it is surely committed.
+/// Returns the last log index that the metadata database contains. All entries up to it are committed.
 pub fn stored<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreError> {
     stored_index(&store.meta)
 }

@@ -1,5 +1,6 @@
-//! The only replica that is left becomes the beginning of a new history: all that its log holds counts from now on, and
-//! whoever has another history, the lost nodes' old stores too, is refused by it and by all that are copied from it.
+//! Forced recovery, which starts a new history from the only remaining replica. Every entry in its log then counts as
+//! committed. This replica and all replicas that are resynced from it refuse any store with another history, including
+//! the old stores of the lost nodes.
 
 use crate::apply::{Applier, Committed, Redo};
 use crate::disk::state_file;
@@ -21,31 +22,32 @@ use bytes::Bytes;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-/// Says that this replica waits for the first of its new peers.
+/// The recovery mark. This file exists while the recovered replica waits for the first of its new peers.
 const MARK: &str = "recovering";
 const REST: &str = "recovering.rest";
 const NEW: &str = "recovering.new";
-/// What the log holds is being carried out, committed or not.
+/// This file exists while a recovery applies the whole log, including entries that are not committed.
 const BEGUN: &str = "recovering.begun";
-/// Another replica was recovered, and goes on with others: holds the name of the node that said so.
+/// This file exists if another replica was recovered and has superseded this store. It holds the name of the node that
+/// reported this.
 const OUTLIVED: &str = "outlived";
-/// This store was empty while another node had the file system: holds that one's name.
+/// This file exists if the store was empty while another node had the file system. It holds that node's name.
 const ELSEWHERE: &str = "data-elsewhere";
-/// Which stores the peers had; they are gone.
+/// The file with the store ids of the peers. A recovery removes it, because those stores are lost.
 const PEERS: &str = "peers";
-/// Bytes of the log that are applied at once.
+/// The number of bytes of log entries that are applied at once.
 const BATCH: usize = 4 << 20;
-/// Entries in which the last change is looked for.
+/// How many entries at the end of the log `last_change` searches.
 const LAST: u64 = 64;
 
 pub fn is_recovering<D: Disk>(disk: &D) -> Result<bool, StoreError> {
     is_there(disk, MARK)
 }
 
-/// What a recovered store was before its recovery. The recovery mark holds it.
+/// Facts about a store before its forced recovery. They are stored in the recovery mark.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Replaced {
-    /// Zero if an older release has written the mark.
+    /// The store's previous history, or zero if an older release wrote the mark.
     pub history: u64,
     /// The term of the last entry in its log.
     pub last_term: Term,
@@ -55,7 +57,7 @@ pub struct Replaced {
     pub had_lone_node: bool,
 }
 
-/// Returns the default if the store has no recovery mark, or one without these facts.
+/// Reads the facts from the recovery mark. Returns the default if the store has no mark, or a mark without these facts.
 pub fn replaced<D: Disk>(disk: &D) -> Result<Replaced, StoreError> {
     let text = state_file::read_plain(disk, MARK)?.unwrap_or_default();
     let numbers: Result<Vec<u64>, _> = text.split_ascii_whitespace().map(str::parse).collect();
@@ -70,7 +72,8 @@ pub fn replaced<D: Disk>(disk: &D) -> Result<Replaced, StoreError> {
     })
 }
 
-/// An existing mark stays. The store has had no quorum since, so it still replaces the same one.
+/// Writes the recovery mark, unless one exists. An existing mark means that the store has had no quorum since the
+/// previous recovery, so it still replaces the same history.
 fn mark<D: Disk>(disk: &D, replaced: Replaced) -> Result<(), StoreError> {
     if is_recovering(disk)? {
         return Ok(());
@@ -88,8 +91,8 @@ fn mark<D: Disk>(disk: &D, replaced: Replaced) -> Result<(), StoreError> {
     )
 }
 
-/// A recovery was interrupted while it carried out what the log holds. For a member of the cluster all of that would count as
-/// committed.
+/// Returns true if a recovery was interrupted while it applied the log. The store may then contain uncommitted changes,
+/// which a cluster member would wrongly treat as committed.
 pub(crate) fn was_begun<D: Disk>(disk: &D) -> Result<bool, StoreError> {
     is_there(disk, BEGUN)
 }
@@ -102,12 +105,13 @@ fn is_there<D: Disk>(disk: &D, path: &str) -> Result<bool, StoreError> {
     }
 }
 
-/// A majority works with it.
+/// Removes the recovery mark. Call this when a quorum works with the recovered store.
 pub fn end<D: Disk>(disk: &D) -> Result<(), StoreError> {
     state_file::remove(disk, MARK)
 }
 
-/// Another file system goes on from this one: this store must never again be part of a majority.
+/// Records that a newer history has superseded this store, as reported by the node `by`. This store must never again be
+/// part of a quorum.
 pub fn outlive<D: Disk>(disk: &D, by: &str) -> Result<(), StoreError> {
     write(disk, OUTLIVED, &format!("{by}\n"))
 }
@@ -116,7 +120,8 @@ pub fn outlived<D: Disk>(disk: &D) -> Result<Option<String>, StoreError> {
     Ok(state_file::read_plain(disk, OUTLIVED)?.map(|by| by.trim_end().to_owned()))
 }
 
-/// Another node has the file system, and this store nothing yet: it must not begin a new one, whoever is there at its next start.
+/// Records that the node `at` has the file system while this store is still empty. This store must then never create a
+/// new file system, whichever peers are reachable at its next start.
 pub fn note_elsewhere<D: Disk>(disk: &D, at: &str) -> Result<(), StoreError> {
     write(disk, ELSEWHERE, &format!("{at}\n"))
 }
@@ -125,7 +130,8 @@ pub fn elsewhere<D: Disk>(disk: &D) -> Result<Option<String>, StoreError> {
     Ok(state_file::read_plain(disk, ELSEWHERE)?.map(|at| at.trim_end().to_owned()))
 }
 
-/// Whether it can be that: not while a copy that it is isn't whole.
+/// Fails if the store cannot be recovered because it was resynced and its log does not yet reach the index at which it
+/// becomes consistent.
 pub fn check<D: Disk, M: Meta>(opened: &Opened<D, M>) -> Result<(), StoreError> {
     if opened.identity.joined <= opened.recovered.last {
         return Ok(());
@@ -140,7 +146,7 @@ pub fn check<D: Disk, M: Meta>(opened: &Opened<D, M>) -> Result<(), StoreError> 
     })
 }
 
-/// When the active node changed something last, by its clock, as far as this log knows.
+/// Returns the time of the last change in this log, according to the clock of the node that was active.
 pub fn last_change<D: Disk>(log: &LogReader<D>, last: LogIndex) -> Option<Time> {
     let first = log.first_index().0.max(last.0.saturating_sub(LAST));
     let entries = log.read_outlines(LogIndex(first), last.next(), usize::MAX).ok()?;
@@ -155,15 +161,15 @@ pub fn last_change<D: Disk>(log: &LogReader<D>, last: LogIndex) -> Option<Time> 
     times.max()
 }
 
-/// What is still to be done when all is applied: the log begins anew behind that, for a node that took its entries from
-/// before the recovery one by one would be of the old history on its way.
+/// The information for the steps of a recovery that remain after the whole log is applied. These steps start an empty
+/// log after `last`. If the old log stayed, a new peer could replay its entries and would adopt the old history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rest {
     pub(crate) last: LogIndex,
     pub(crate) last_term: Term,
     pub(crate) state: HardState,
     pub(crate) store: [u8; 16],
-    /// Of the new history; 0: that has begun already.
+    /// The number of the new history, or 0 if that history has already been started.
     pub(crate) epoch: u64,
 }
 
@@ -194,7 +200,7 @@ impl Rest {
             commit: last,
         };
         let store = unhex(words.next()?)?;
-        // A release before this one began the history before it wrote this.
+        // An older release wrote no epoch, because it started the history before it wrote this file.
         let epoch = words.next().map_or(Some(0), |word| word.parse().ok())?;
         if words.next().is_some() {
             return None;
@@ -209,7 +215,7 @@ impl Rest {
     }
 }
 
-/// A recovery was interrupted after all had been applied: nothing but `go_on` may open this store.
+/// Returns true if a recovery was interrupted after the whole log was applied. Only `go_on` may open such a store.
 pub fn is_under_way<D: Disk>(disk: &D) -> Result<bool, StoreError> {
     Ok(read_rest(disk)?.is_some())
 }
@@ -224,7 +230,7 @@ fn read_rest<D: Disk>(disk: &D) -> Result<Option<Rest>, StoreError> {
     })
 }
 
-/// By rename: it is there as a whole or not at all.
+/// Writes a file atomically and durably, by renaming a temporary file.
 fn write<D: Disk>(disk: &D, path: &str, text: &str) -> Result<(), StoreError> {
     let how = OpenHow {
         create: true,
@@ -240,10 +246,10 @@ fn write<D: Disk>(disk: &D, path: &str, text: &str) -> Result<(), StoreError> {
         .map_err(StoreError::disk("syncing", "the store directory"))
 }
 
-/// Carries out all that the log holds and begins the history of this number, which nobody else may have: draw it, and the
-/// store's new id as well. What the log ends at.
+/// Runs a forced recovery: applies the whole log and starts the history with the number `epoch`. Returns the last log
+/// index. `epoch` and `store_id` must be unique, so choose them at random.
 ///
-/// A crash anywhere leaves a store that is as before, one for `force` again, or one for `go_on`.
+/// After a crash at any point, the store is unchanged, or needs `force` again, or needs `go_on`.
 pub fn force<D: Disk, M: Meta>(opened: Opened<D, M>, epoch: u64, store_id: [u8; 16]) -> Result<LogIndex, StoreError> {
     check(&opened)?;
     let Opened {
@@ -254,7 +260,7 @@ pub fn force<D: Disk, M: Meta>(opened: Opened<D, M>, epoch: u64, store_id: [u8; 
         redo,
         ..
     } = opened;
-    // What the process before had written and not synced looks like what is on disk.
+    // The previous process may have left unsynced writes, which look as if they were on disk.
     let disk = store.data.disk();
     disk.sync_all()
         .map_err(StoreError::disk("syncing", "the store's file system"))?;
@@ -272,7 +278,7 @@ pub fn force<D: Disk, M: Meta>(opened: Opened<D, M>, epoch: u64, store_id: [u8; 
     }
     let last_term = log.reader().term(last).unwrap_or(recovered.hard_state.term);
     checkpoint::run(&store)?;
-    // Also if nothing was to be applied.
+    // Flush the metadata even if there was nothing to apply.
     store.meta.flush()?;
     drop(log);
     let replaced = Replaced {
@@ -296,7 +302,7 @@ pub fn force<D: Disk, M: Meta>(opened: Opened<D, M>, epoch: u64, store_id: [u8; 
     steps(disk, applier, rest, &identity)
 }
 
-/// The last steps, each of which may be done again.
+/// Finishes an interrupted recovery. Each of the remaining steps can safely be repeated.
 pub fn go_on<D: Disk, M: Meta>(disk: &D, meta: M, identity: &Identity) -> Result<LogIndex, StoreError> {
     let Some(rest) = read_rest(disk)? else {
         return Ok(LogIndex::ZERO);
@@ -307,7 +313,7 @@ pub fn go_on<D: Disk, M: Meta>(disk: &D, meta: M, identity: &Identity) -> Result
 }
 
 /// Lets the node with this Raft id serve without a quorum. Its store must not have run since `force` returned `last`.
-/// A crash leaves either this or an ordinary forced recovery.
+/// After a crash, the store either has this permission or is the result of an ordinary forced recovery.
 pub fn allow_alone<D: Disk, M: Meta>(disk: &D, meta: M, last: LogIndex, id: u64) -> Result<(), StoreError> {
     let store = Arc::new(Store::new(disk.clone(), meta, last));
     let survivor = Key {
@@ -333,7 +339,8 @@ pub fn survivor(meta: &impl Meta) -> Result<Option<u64>, StoreError> {
     meta.get(&key::own(key::SURVIVOR))?.map(decode).transpose()
 }
 
-/// Once more, if it was interrupted: then some of it is there.
+/// Stores the new history's number, and adds the previous history to the list of superseded ones. It can be repeated
+/// after an interruption that left some of these keys written.
 fn begin_history<D: Disk, M: Meta>(applier: &mut Applier<D, M>, epoch: u64) -> Result<(), StoreError> {
     let put = |name, value: &[u8]| Key {
         key: key::own(name),
@@ -386,13 +393,13 @@ fn steps<D: Disk, M: Meta>(
     };
     identity.write(disk)?;
     state_file::remove(disk, PEERS)?;
-    // The operator has decided: this is the one that counts.
+    // The operator has chosen this store as the authoritative one, so it is no longer superseded.
     state_file::remove(disk, OUTLIVED)?;
-    // An older release that was interrupted has not written the mark yet.
+    // If an older release began this recovery and was interrupted, the mark does not exist yet.
     mark(disk, Replaced::default())?;
     open::mark_clean(disk, last)?;
     state_file::remove(disk, BEGUN)?;
-    // Crash here: the same once more.
+    // After a crash here, `go_on` repeats these steps.
     state_file::remove(disk, REST)?;
     Ok(last)
 }
