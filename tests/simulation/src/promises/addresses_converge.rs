@@ -1,4 +1,5 @@
-//! After a node has been moved, all three nodes come to have the same membership and listen where it says.
+//! After a node has been moved, all three nodes eventually have the same membership, and each listens on the address
+//! that the membership gives it.
 
 use crate::world::World;
 

@@ -1,13 +1,14 @@
-//! Only the node that the operator has recovered commits without a quorum, and never again once it has required one.
+//! Only a node that the operator has recovered to serve alone may commit without a quorum. Once it requires a quorum
+//! again, it never returns to serving alone.
 
 use crate::machine::Machine;
 use crate::world::World;
 
 #[derive(Default)]
 pub struct Alone {
-    /// The node that may be alone.
+    /// The node that may serve alone.
     pub allowed: Option<u64>,
-    /// The end of its log when it was last seen alone.
+    /// The last index in that node's log when it was last seen serving alone.
     last_index: u64,
 }
 
@@ -26,7 +27,8 @@ impl Alone {
 }
 
 impl World {
-    /// Returns true if this entry may have been acknowledged by one node. What is committed must stay all the same.
+    /// Returns true if this entry may have been acknowledged while only one node had it. A committed entry must survive
+    /// even then.
     pub(crate) fn was_alone_at(&self, id: u64, index: u64) -> bool {
         let alone = &self.timeline(id).alone;
         alone.allowed.is_some() || index <= alone.last_index

@@ -1,8 +1,12 @@
-//! Each operation takes effect at one moment between its call and its answer, and the answer is the one that a file system gives at that moment.
+//! Each operation takes effect at one moment between its call and its answer, and gets the answer that a file system
+//! would give at that moment.
 //!
-//! No search for an order is needed: the moment is that of its planning, and the order is the log's (`one_order`). So a change that gets an entry must be
-//! allowed by the model of all before it, and one that gets none must be refused, or change nothing, in a state that the model goes through in that very
-//! turn of the loop. That no other node answers meanwhile is `one_writer`; what is read is judged by `no_stale_read`.
+//! The check need not search for a valid order: an operation takes effect when it is planned, and the log defines the
+//! order (`one_order`). A change that gets a log entry must be valid in the model after all earlier entries. A change
+//! that gets no entry must be refused, or have no effect, in one of the states that the model passes through while the
+//! node handles the same event.
+//!
+//! `one_writer` checks that no other node answers meanwhile, and `no_stale_read` checks reads.
 
 use crate::model::{Change, Files};
 use bytes::Bytes;
@@ -11,7 +15,7 @@ use holdfast_storage::types::Ino;
 
 pub const PROMISE: &str = "answers are linearizable";
 
-/// Of a change that stands in the log.
+/// Checks that a change which got a log entry is valid in the model and has an effect.
 pub fn is_allowed(change: &Change, files: &Files) -> Result<(), String> {
     match refusals(change, files).first() {
         Some(refusal) => Err(format!("{change:?} was done, and should be refused: {refusal}")),
@@ -20,7 +24,7 @@ pub fn is_allowed(change: &Change, files: &Files) -> Result<(), String> {
     }
 }
 
-/// Whether a change may get this answer and no entry.
+/// Returns true if `answer` is correct for a change that got no log entry.
 pub fn is_right(answer: Result<(), Refusal>, change: &Change, files: &Files) -> bool {
     let refusals = refusals(change, files);
     match answer {
@@ -40,7 +44,8 @@ fn changes_nothing(change: &Change, files: &Files) -> bool {
     }
 }
 
-/// All that apply, for POSIX doesn't say which comes first. Clients never give a file the name of a directory.
+/// Returns every error that applies to a change, because POSIX does not say which has priority. Errors for mixing up
+/// files and directories are not needed, because clients use different names for the two.
 fn refusals(change: &Change, files: &Files) -> Vec<Refusal> {
     let named = |dir: &Ino, name: &Bytes| files.names.get(&(*dir, name.clone())).copied();
     let no_file = |ino: &Ino| (!files.files.contains_key(ino), Refusal::NotFound);
@@ -79,7 +84,7 @@ fn refusals(change: &Change, files: &Files) -> Vec<Refusal> {
     reasons.into_iter().filter_map(applies).collect()
 }
 
-/// Or is it.
+/// Returns true if `dir` is `above` or one of its descendants.
 fn lies_in(dir: Ino, above: Ino, files: &Files) -> bool {
     let parent = |ino: &Ino| {
         files

@@ -52,8 +52,8 @@ impl Consensus {
         self.transferred.contains(&term)
     }
 
-    /// `is_transfer` tells whether the sender's term began with a leadership transfer in any timeline. An empty node
-    /// votes in that of its peers.
+    /// Checks a message that a node sends. `is_transfer` is true if the sender's term began with a leadership transfer
+    /// in any timeline. That matters for a node with an empty store, which votes in the timeline of its peers.
     pub fn sent(&mut self, sender: &Machine, message: &PeerMessage, is_transfer: bool) -> Result<(), String> {
         let (PeerMessage::Raft(raft), Some(replica)) = (message, sender.replica()) else {
             return Ok(());

@@ -1,4 +1,4 @@
-//! A copy ends: once nothing fails any more, no node stays without its store.
+//! Every resync ends once the faults have stopped.
 
 use crate::world::World;
 

@@ -1,8 +1,8 @@
-//! A replica that differs from the other two is detected, is not chosen while another standby is fit, and is repaired by
-//! `holdfast check --repair`. No intact replica is ever reported as divergent.
+//! A replica that differs from the other two is detected, is not made active while another standby is eligible, and is
+//! repaired by `holdfast check --repair`. No intact replica is ever reported as divergent.
 //!
-//! Nothing can tell which side is correct if the difference has spread through a resync, or if an intact replica was
-//! resynced and not compared since. Only the alarm is promised then.
+//! The correct side cannot be determined if the difference has spread through a resync, or if an intact replica was
+//! resynced and has not been compared since. Only the alarm is required then.
 
 use crate::clock::SECOND;
 use crate::look;
@@ -18,11 +18,12 @@ const DETECTED: &str = "divergence is detected";
 const NOT_CHOSEN: &str = "a divergent replica is not chosen";
 const REPAIRED: &str = "divergence is repaired";
 
-/// An idle cluster compares its digests every six seconds, confirms a difference after two more, and tells the standbys.
+/// The time limit for detection. An idle cluster compares its digests every six seconds, confirms a difference after
+/// two more, and then tells the standbys.
 const DETECTED_WITHIN_US: u64 = 15 * SECOND;
 const STEP_WITHIN_US: u64 = 30 * SECOND;
 
-/// The promise that is broken, and the facts.
+/// An error holds the name of the broken promise and a description of the violation.
 type Verdict<T = ()> = Result<T, (&'static str, String)>;
 
 impl Machine {
@@ -33,7 +34,8 @@ impl Machine {
 }
 
 impl World {
-    /// The digest watch or a check has found that these groups of nodes differ.
+    /// Checks that a difference between these groups of nodes, reported by the digest watch or a check, is no false
+    /// alarm.
     pub(crate) fn difference_is_reported(&mut self, groups: &[Vec<NodeId>], divergent: Option<NodeId>) {
         self.tell(&format!("the replicas differ: {groups:?}, divergent {divergent:?}"));
         let was_damaged = |node: &NodeId| self.machines[node.0 as usize - 1].was_damaged;
@@ -50,7 +52,8 @@ impl World {
         }
     }
 
-    /// Runs when all else has recovered, and does what the manual tells an operator to do about a divergent replica.
+    /// Does what the manual tells an operator to do about a divergent replica. Call this after the cluster has
+    /// recovered from all other faults.
     pub(crate) fn settle_divergence(&mut self) {
         if self.machines.iter().any(Machine::may_be_divergent)
             && let Err((promise, facts)) = self.find_and_repair()
@@ -69,7 +72,8 @@ impl World {
         let suspects = self.machines.iter().filter(|machine| machine.may_be_divergent());
         let suspects: Vec<u64> = suspects.map(|machine| machine.id).collect();
         let resynced = self.machines[self.active_or(1) as usize - 1].memory.trust.resynced.node;
-        // A write may have replaced the difference, or a node may have repaired its unverified blocks.
+        // The difference may be gone: a write may have overwritten it, or a node may have repaired its unverified
+        // blocks.
         if self.replicas_differ()? {
             if !has_alarm(self) {
                 return Err((DETECTED, format!("one of {suspects:?} differs, and there is no alarm")));
@@ -119,7 +123,8 @@ impl World {
         self.machines.iter().all(knows)
     }
 
-    /// Switches over if an intact standby is fit. Returns false if the divergent node is active and has to stay so.
+    /// Checks that a switchover avoids the divergent node, if an intact standby is eligible. Returns false if no repair
+    /// can follow, because the divergent node has to stay active or the difference has disappeared.
     fn is_avoided(&mut self, id: u64) -> Verdict<bool> {
         let what = format!("all nodes know that n{id} is divergent");
         let is_known = |world: &Self| world.is_known_divergent(id);

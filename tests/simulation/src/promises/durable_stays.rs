@@ -1,4 +1,5 @@
-//! What was acknowledged as durable stays, whatever crashes: every later active node has it, and it is in the log for good.
+//! An entry that was acknowledged as durable survives all crashes. Every later active node has it, and it is eventually
+//! committed.
 
 use super::OneOrder;
 use crate::replica::Replica;
@@ -6,7 +7,7 @@ use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub struct DurableStays {
-    /// Index to term.
+    /// The index and term of each entry that was acknowledged as durable and has not been seen committed yet.
     acknowledged: BTreeMap<u64, u64>,
 }
 
@@ -24,7 +25,8 @@ impl DurableStays {
         }
     }
 
-    /// This entry is the log's next committed one. `disks`: how many hold it synced; none if one of them may be gone since.
+    /// Checks the entry that has just been committed. `disks` is the number of nodes that have synced it, or `None` if
+    /// that count is unreliable, as it is after a crash.
     pub fn committed(&mut self, index: u64, term: u64, disks: Option<usize>) -> Result<(), String> {
         if let Some(disks) = disks.filter(|disks| *disks < 2) {
             return Err(format!(
@@ -39,7 +41,8 @@ impl DurableStays {
         }
     }
 
-    /// A node becomes active: it has all that was committed, and all that was acknowledged.
+    /// Checks that a node which becomes active has every committed entry and every entry that was acknowledged as
+    /// durable.
     pub fn promoted(&self, replica: &Replica, order: &OneOrder) -> Result<(), String> {
         let last = replica.core().last();
         if last < order.last() {

@@ -1,8 +1,10 @@
-//! No deadlock: every request ends by its deadline, as long as the daemon that has it runs. That they succeed again is `it_recovers`.
+//! There is no deadlock: every request ends by its deadline, as long as its daemon runs. `it_recovers` checks that
+//! requests eventually succeed again.
 
 use crate::world::World;
 
-/// A tick looks for what is late, and ticks are a little late themselves.
+/// How long after its deadline a request may end. The node checks deadlines only at each tick, and ticks are a little
+/// late.
 pub const LATE_MS: u64 = 250;
 
 impl World {

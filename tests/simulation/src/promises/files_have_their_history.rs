@@ -1,4 +1,4 @@
-//! A replica's files are, at each index of the log, what the committed operations up to there made of them.
+//! At each log index, a replica's files are exactly the result of the committed operations up to that index.
 
 use super::{OneOrder, Rot};
 use crate::look;
@@ -6,7 +6,7 @@ use crate::model::Files;
 use crate::replica::Replica;
 use crate::world::World;
 
-/// The model beside one machine's store, at one index.
+/// The model of one machine's files at one log index.
 #[derive(Clone)]
 pub struct Shadow {
     pub index: u64,
@@ -33,7 +33,8 @@ impl Shadow {
     }
 }
 
-/// Only what is applied is compared, and only where nothing is pending over it.
+/// Compares a replica with the model at its applied index. Returns `None` if that is not possible now, for example
+/// during redo or while the overlay has unapplied changes.
 fn compare(
     replica: &Replica,
     shadow: &mut Shadow,

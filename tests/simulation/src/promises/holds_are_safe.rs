@@ -1,4 +1,5 @@
-//! A held node acknowledges nothing, and its PBX never runs again once another node has acknowledged a request.
+//! A suspended node acknowledges nothing. If its PBX is frozen for a hold, that PBX is never thawed once another node
+//! has acknowledged a request.
 
 use crate::machine::Machine;
 use holdfast_replicator::node::role::Role;

@@ -1,4 +1,5 @@
-//! Once faults have stopped, within a bound a node serves, has the address, and all three have caught up and hold the same.
+//! Within a time limit after the last fault, one node serves with the VIP and the PBX, and all three replicas have
+//! caught up and are identical.
 
 use super::{Judge, memory_is_bounded, orders_keep_to_their_history, replicas_agree};
 use crate::machine::Machine;
@@ -6,7 +7,7 @@ use crate::world::World;
 use holdfast_replicator::node::role::Role;
 
 impl World {
-    /// The one that serves, with its address.
+    /// Returns the active node if it has the VIP and runs the PBX.
     fn serving(&self) -> Result<u64, String> {
         let active = |id: &u64| {
             let machine = &self.machines[*id as usize - 1];
@@ -35,7 +36,7 @@ impl World {
         self.machines.iter().filter_map(of).collect::<Vec<_>>().join("; ")
     }
 
-    /// Why not all is well yet.
+    /// Checks that the cluster has recovered fully. An error says what is still missing.
     pub(crate) fn is_well(&self) -> Result<(), String> {
         self.copies_have_ended()?;
         let active = self.serving()?;

@@ -1,4 +1,4 @@
-//! The log takes no more of the disk than was configured, whoever is away and however long a checkpoint takes.
+//! The log never takes more disk space than configured, even if a node is down or a checkpoint is slow.
 
 use crate::machine::Machine;
 

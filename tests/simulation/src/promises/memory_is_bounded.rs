@@ -1,14 +1,16 @@
-//! What is sequenced and not applied, what Raft's log has in memory, and the requests that wait, stay below their bounds.
+//! Memory use is bounded for the overlay of unapplied changes, the in-memory part of the Raft log, and the waiting
+//! requests.
 
 use crate::client::STORM_MAX;
 use crate::machine::Machine;
 use crate::timers;
 
-/// Each client waits for one request, and what it removed is reaped beside; those that it gave up with their node wait until their deadline.
-/// Two storms may be there at once.
+/// The most requests that may wait on one node. Each client waits for one request, and may have a reap of a removed
+/// file pending too. Requests that a client has abandoned wait until their deadline. Two bursts of requests
+/// (`Kind::Storm`) may overlap.
 const WAITING_MAX: usize = 4 * (timers::CLIENTS + STORM_MAX as usize);
 
-/// With everything applied and nobody asking, nothing stays behind.
+/// Checks that no overlay data and no request remain once all entries are applied and the clients have stopped.
 pub fn at_the_end(machines: &[Machine]) -> Result<(), String> {
     for machine in machines {
         let Some(replica) = machine.replica() else { continue };
@@ -26,7 +28,7 @@ pub fn at_the_end(machines: &[Machine]) -> Result<(), String> {
 pub fn check(machines: &[Machine]) -> Result<(), String> {
     for machine in machines {
         let Some(replica) = machine.replica() else { continue };
-        // All of it has to fit into the log on disk.
+        // The overlay and the in-memory Raft log must each fit into the log on disk.
         let log = machine.geometry.total_bytes();
         let (pending, held) = (
             replica.store.overlay.pending_bytes(),

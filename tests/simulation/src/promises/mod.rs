@@ -1,4 +1,5 @@
-//! What must hold whatever happens; one file a promise. The first that is broken ends the run.
+//! The invariants that must hold under all faults, called promises. Each has its own file. The first broken promise
+//! ends the run.
 
 pub mod addresses_converge;
 mod alone_ends_once;
@@ -46,7 +47,8 @@ pub struct Broken {
 pub struct Judge {
     pub timelines: Vec<Timeline>,
     meetings: one_side_goes_on::Meetings,
-    /// The membership after the last move. A node that loses its store may give up a move that it has not passed on.
+    /// The expected membership after the last move. It is cleared when a disk is replaced, because a move that has not
+    /// spread yet may be lost with that store.
     pub addresses: Option<Members>,
     pub broken: Option<Broken>,
 }
@@ -76,13 +78,13 @@ impl Judge {
 }
 
 impl World {
-    /// At each fault, and at the end: it takes a look at the disks.
+    /// Checks the size of each log. This reads the disks, so it runs only at each fault and at the end of a run.
     pub(crate) fn measure_logs(&mut self) {
         let bounded = log_is_bounded::check(&self.machines);
         self.judge.judge(self.now_us, "the log is bounded", bounded);
     }
 
-    /// After each event.
+    /// Checks the promises that must hold after each event.
     pub(crate) fn suspect(&mut self) {
         for machine in &mut self.machines {
             machine.was_damaged |= machine.is_tampered || machine.has_faulty_reads || !machine.rot.is_empty();

@@ -1,11 +1,12 @@
-//! A read on the active node shows every change that was sequenced there before it, so every acknowledged one.
+//! A read on the active node sees every change that was sequenced there earlier, and therefore every acknowledged
+//! change.
 
 use crate::look;
 use crate::world::World;
 use holdfast_storage::types::Ino;
 
 impl World {
-    /// One file, or all that there is.
+    /// Reads one file, or the whole tree if `ino` is `None`, and compares it with the model.
     pub(crate) fn read(&mut self, id: u64, ino: Option<Ino>) {
         let machine = &self.machines[id as usize - 1];
         let (Some(replica), Some(sequenced)) = (machine.replica(), &machine.sequenced) else {

@@ -1,4 +1,5 @@
-//! Two machines never answer for the VIP. An address behind a closed gate does not answer.
+//! Two machines never answer for the VIP at the same time. A machine whose gate (packet filter) has closed does not
+//! answer, even if it still has the address.
 
 use crate::machine::Machine;
 

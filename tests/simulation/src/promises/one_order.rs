@@ -1,4 +1,4 @@
-//! All changes form one log: what one node calls committed at an index, all do, for ever.
+//! All changes form one log. Once a node has committed an entry, no node ever commits a different one at that index.
 
 use crate::model::Change;
 use holdfast_storage::apply::Committed;
@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Entry {
     pub term: u64,
     hash: blake3::Hash,
-    /// What a client asked for; none of what the nodes themselves put into the log.
+    /// The client's change, or `None` for an entry that a node created for its own purposes.
     pub change: Option<Change>,
 }
 
@@ -18,12 +18,13 @@ pub struct Entry {
 pub struct OneOrder {
     /// The committed log, from index 1 on.
     pub truth: Vec<Entry>,
-    /// What was proposed, by index and term. A forced recovery may commit it long after another entry took its place.
+    /// The proposed changes, by index and term. A forced recovery may commit one long after another entry was committed
+    /// at its index.
     proposed: BTreeMap<(u64, u64), Change>,
 }
 
-/// Hashes an entry without the whole blocks of its writes, because redo leaves out those that the log has placed. Other
-/// promises compare the bytes of the files.
+/// Hashes an entry without the whole blocks of its writes, because redo leaves out the blocks that the log wrote
+/// directly to their data files. Other promises compare the contents of the files.
 fn fingerprint(entry: &Committed) -> blake3::Hash {
     let Ok(mut decoded) = effects::Entry::decode(entry.index, &entry.data) else {
         return blake3::hash(&entry.data);
@@ -53,7 +54,8 @@ impl OneOrder {
         Some(self.truth.get(index.checked_sub(1)? as usize)?.term)
     }
 
-    /// Files whose bytes these entries of a log change, given with their terms: the last ones may not be known to be committed yet.
+    /// Returns the files whose contents these entries change. Each entry is given as index and term, because the last
+    /// ones may not be known to be committed yet.
     pub fn written(&self, entries: impl Iterator<Item = (u64, u64)>) -> BTreeSet<Ino> {
         let change = |(index, term): (u64, u64)| match self.truth.get(index as usize - 1) {
             Some(entry) => entry.change.as_ref(),
@@ -66,17 +68,18 @@ impl OneOrder {
         self.proposed.insert((index, term), change);
     }
 
-    /// Forgets the entries that only lost nodes had, because the survivor may use their terms again.
+    /// Forgets all proposals after the loss of the nodes that had them, because the surviving node may reuse their
+    /// terms.
     pub fn forget_proposals(&mut self) {
         self.proposed.clear();
     }
 
-    /// Forgets the entries that a restored node does not have, because it may use their terms again.
+    /// Forgets the proposals that a restored node does not have, because that node may reuse their terms.
     pub fn forget_proposals_after(&mut self, last: u64) {
         self.proposed.split_off(&(last + 1, 0));
     }
 
-    /// Returns the order as it was when this entry was the last committed one.
+    /// Returns a copy of the order that ends with the committed entry `last`.
     pub fn until(&self, last: u64) -> Self {
         Self {
             truth: self.truth[..last as usize].to_vec(),
@@ -89,7 +92,7 @@ impl OneOrder {
         known.is_some_and(|known| (known.term, known.hash) == (entry.term.0, fingerprint(entry)))
     }
 
-    /// Returns how many entries both orders have at their beginning.
+    /// Returns the length of the common prefix of both orders.
     pub fn shared_with(&self, other: &Self) -> u64 {
         let pairs = self.truth.iter().zip(&other.truth);
         pairs
@@ -101,7 +104,8 @@ impl OneOrder {
         self.proposed.get(&(index, term))
     }
 
-    /// True: it is the next one.
+    /// Records that a node has committed an entry, and fails if it conflicts with the known order. Returns true if no
+    /// node had committed the entry before.
     pub fn committed(&mut self, node: u64, entry: &Committed) -> Result<bool, String> {
         let (index, term, hash) = (entry.index.0, entry.term.0, fingerprint(entry));
         if index == self.last() + 1 {

@@ -1,5 +1,6 @@
-//! When two sides that serve meet, one of them stops within five seconds. So does a restored copy of a lone node that
-//! meets any node with a record of the quorum's return. That the other side goes on follows from `it_recovers`.
+//! If the cluster has split into two sides that both serve, one side stops within five seconds after they can reach
+//! each other. A restored backup of a node that served alone also stops that soon after it reaches any node which knows
+//! that the quorum has returned. `it_recovers` checks that the other side keeps serving.
 
 use super::one_writer::writes;
 use crate::clock::SECOND;
@@ -10,7 +11,7 @@ use holdfast_proto::history::Stage;
 pub const PROMISE: &str = "one side goes on";
 const WITHIN_US: u64 = 5 * SECOND;
 
-/// For each pair of nodes, since when it has been in a conflict that it could resolve.
+/// For each pair of nodes, the time since which they have been in conflict and able to reach each other.
 pub type Meetings = [[Option<u64>; 3]; 3];
 
 impl World {

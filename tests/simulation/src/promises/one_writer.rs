@@ -1,4 +1,5 @@
-//! At most one node accepts changes and answers: it has a role that does, and its lease runs by its own clock.
+//! At most one node at a time accepts changes and answers requests. A node does so if its role allows it and its lease
+//! is valid by its own clock.
 
 use crate::machine::Machine;
 

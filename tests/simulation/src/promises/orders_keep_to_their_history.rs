@@ -1,4 +1,5 @@
-//! A node obeys only orders that were given in its own history, or in an earlier one before it was replaced.
+//! A node obeys only operator's orders that were given in its own history, or in an ancestor of that history before the
+//! two separated.
 
 use crate::world::World;
 use holdfast_status::orders;

@@ -1,5 +1,8 @@
-//! What was acknowledged as received stays as long as one of the nodes that had it keeps it, in memory or on its disk; so no
-//! single node's loss takes it. The stated exception: after the configured wait the durable logs alone decide.
+//! An entry that was acknowledged as received survives as long as one node still has it, in memory or on disk. The
+//! failure of a single node therefore never loses it.
+//!
+//! There is one documented exception. After an unclean shutdown, a node waits `forgetful_wait_ms` for the third node.
+//! It then allows an election based only on the durable logs, which may lack such entries.
 
 use super::timeline::on;
 use crate::machine::Machine;
@@ -10,11 +13,12 @@ use std::collections::BTreeMap;
 #[derive(Default)]
 pub struct ReceivedStays {
     timeline: usize,
-    /// Index to term, of what isn't committed yet.
+    /// The index and term of each entry that was acknowledged as received and is not committed yet.
     acknowledged: BTreeMap<u64, u64>,
-    /// Acknowledged, and lost with all nodes that held it, or where the durable logs alone decided.
+    /// The number of acknowledged entries that were lost with all nodes that had them, or that were uncommitted when an
+    /// election relied only on the durable logs.
     pub lost: u64,
-    /// Processes that have ended.
+    /// The number of times that a process has ended or a store was lost.
     pub ends: u64,
 }
 
@@ -34,7 +38,8 @@ impl ReceivedStays {
         }
     }
 
-    /// Two have it by then, unless a process has ended since the entry was made (`ends`: how many had by then).
+    /// Checks that two nodes have an entry when it is acknowledged, unless a process has ended since it was sequenced.
+    /// `ends` is the value that `self.ends` had when the entry was sequenced.
     pub fn acknowledged(&mut self, index: u64, term: u64, machines: &[Machine], ends: u64) -> Result<(), String> {
         self.acknowledged.insert(index, term);
         let holders = on(self.timeline, machines)
@@ -71,7 +76,7 @@ impl ReceivedStays {
         Ok(())
     }
 
-    /// A process, or its disk, is gone.
+    /// Call this when a process has ended or a store is lost. Entries that no node has any more are counted as lost.
     pub fn ended(&mut self, machines: &[Machine]) {
         self.ends += 1;
         let before = self.acknowledged.len();

@@ -1,4 +1,5 @@
-//! Replicas at the same entry have the same state: the product's own check, at entries of the log, and all keys at the end.
+//! Replicas at the same log index have the same state. During a run, the results of the product's check entries are
+//! compared. At the end, all keys are compared.
 
 use crate::look;
 use crate::machine::Machine;
@@ -7,16 +8,18 @@ use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub struct ReplicasAgree {
-    /// By the entry that asked: who found what first.
+    /// For the index of each check entry, the first node that reported a result, and that result.
     found: BTreeMap<u64, (u64, Found)>,
     pub compared: u64,
 }
 
 impl ReplicasAgree {
-    /// A replica whose blocks are known to be rotten says so, or nothing; what redo may have taken for sound is left out.
+    /// Compares a replica's result of a check with the first result for the same entry. A failed check and a result
+    /// that reports damage are skipped. So is a replica that was tampered with, or in which redo may have accepted
+    /// corrupt data.
     pub fn found(&mut self, machine: &Machine, part: Part) -> Result<(), String> {
         let Ok(found) = part.found else { return Ok(()) };
-        // A digest counts the marks of damaged blocks.
+        // A digest includes the marks of damaged blocks, so it may differ on a replica with corruption.
         let is_digest = found.hash.len() != blake3::OUT_LEN;
         let may_differ = machine.is_tampered || machine.rot.is_in_doubt();
         if found.is_damaged() || may_differ || (is_digest && !machine.rot.is_empty()) {
@@ -51,7 +54,7 @@ fn difference(one: &Found, other: &Found) -> String {
     block.map_or("a digest".into(), |block| format!("block {block} of that part"))
 }
 
-/// All replicas have applied the same.
+/// Checks that all undamaged replicas have the same keys. All of them must have applied the same entries.
 pub fn at_the_end(machines: &[Machine]) -> Result<(), String> {
     let mut first = None;
     for machine in machines

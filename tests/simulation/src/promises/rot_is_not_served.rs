@@ -1,23 +1,23 @@
-//! A rotten block is never served and never spread. What is served is compared with the model everywhere (`look`): where a
-//! block is known to be rotten a read may fail, but not give other bytes. Here is which inodes that may be so for: those
-//! that rotted on this machine, and on a copy those that the source couldn't read.
+//! A corrupt block is never served and never spreads as valid data. The module `look` compares every read with the
+//! model: a read of a corrupt block may fail, but must not return wrong data. This module tracks the inodes whose reads
+//! may fail. They are those that were corrupted on this machine, and those that were corrupt on the source of a resync.
 //!
-//! One case is left out: redo can't tell rot from what a crash has torn, so a rotten block of which a part was written between
-//! the last checkpoint and a crash gets a checksum that fits. Inodes that were rotten when their process ended, and that redo writes to, are
-//! doubtful.
+//! One case is exempt. Redo cannot distinguish corruption from a write that a crash has torn. A corrupt block that was
+//! partly overwritten between the last checkpoint and a crash therefore gets a valid checksum. An inode is called
+//! "doubtful" if it was corrupt when its process ended and redo then writes to it.
 
 use holdfast_storage::types::Ino;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// More blocks than are ever mended.
+/// Stands for an unknown number of corrupt blocks. It is more than a run ever repairs.
 const MANY: u64 = u32::MAX as u64;
 
 #[derive(Clone, Default)]
 pub struct Rot {
-    /// How often.
+    /// The number of corrupt blocks in each inode.
     rotten: BTreeMap<Ino, u64>,
     doubtful: BTreeSet<Ino>,
-    /// Were rotten when the process ended; what redo writes to is known at the next start.
+    /// The inodes that were corrupt when the process ended. Only the next start shows whether redo writes to them.
     undecided: BTreeSet<Ino>,
 }
 
@@ -26,7 +26,7 @@ impl Rot {
         *self.rotten.entry(ino).or_default() += 1;
     }
 
-    /// Nobody knows how many of its blocks don't fit their checksums.
+    /// Records that an unknown number of this inode's blocks do not match their checksums.
     pub fn insert_all_of(&mut self, ino: Ino) {
         self.rotten.insert(ino, MANY);
     }
@@ -35,27 +35,27 @@ impl Rot {
         self.rotten.is_empty()
     }
 
-    /// Reads may fail.
+    /// Returns true if reads of this inode may fail.
     pub fn contains(&self, ino: Ino) -> bool {
         self.rotten.contains_key(&ino)
     }
 
-    /// Reads may give anything.
+    /// Returns true if reads of this inode may return wrong data.
     pub fn is_doubtful(&self, ino: Ino) -> bool {
         self.doubtful.contains(&ino) || self.undecided.contains(&ino)
     }
 
-    /// It rotted while redo was under way.
+    /// Records that this inode may have wrong data with a valid checksum, as after corruption during redo.
     pub fn doubt(&mut self, ino: Ino) {
         self.doubtful.insert(ino);
     }
 
-    /// Redo may have given something rotten a checksum that fits.
+    /// Returns true if redo may have given a corrupt block a valid checksum.
     pub fn is_in_doubt(&self) -> bool {
         !self.doubtful.is_empty() || !self.undecided.is_empty()
     }
 
-    /// What redo makes of it isn't known.
+    /// Marks all corrupt inodes as undecided, because it is not known yet which of them redo will write to.
     pub fn process_ended(&mut self) {
         self.undecided.extend(self.rotten.keys().copied());
     }
@@ -66,7 +66,7 @@ impl Rot {
             .extend(undecided.into_iter().filter(|ino| is_redone(*ino)));
     }
 
-    /// One block of it got its bytes back.
+    /// Records that one block of this inode was repaired.
     pub fn mended_one(&mut self, ino: Ino) {
         let left = self.rotten.get_mut(&ino).map_or(0, |times| {
             *times = times.saturating_sub(1);
@@ -77,12 +77,13 @@ impl Rot {
         }
     }
 
-    /// All that was damaged has its bytes again; what redo made of some of it isn't known.
+    /// Records that a scrub has found no corrupt block. Doubtful inodes stay marked, because their data may still be
+    /// wrong.
     pub fn mended(&mut self) {
         self.rotten = self.doubtful.iter().map(|ino| (*ino, 1)).collect();
     }
 
-    /// The store was copied from one where these are rotten.
+    /// Adds the corrupt and doubtful inodes of the store from which this one was resynced.
     pub fn spreads_from(&mut self, source: &Self) {
         for (ino, times) in &source.rotten {
             let own = self.rotten.entry(*ino).or_default();

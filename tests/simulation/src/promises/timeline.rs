@@ -1,11 +1,15 @@
-//! The promises about the log hold within a timeline. A run has one, until something happens that may lose data:
+//! The promises about the log hold within a timeline, which is one sequence of committed entries. A run has a single
+//! timeline until one of these events may lose data:
 //!
 //! - An operator recovers a store by force. Only the entries that its log lacks may be lost.
-//! - A machine is restored from a backup of its recovery, or its disk loses writes. Two machines are restored at once.
-//!   Two machines are restored after all stores of their timeline are gone. Only the entries that their logs lack may be lost.
-//! - An operator confirms an empty file system, or two stores are emptied before their nodes have recorded that there is one.
+//! - A recovered machine is restored from a backup taken during its recovery, or its disk loses writes. Only the
+//!   entries that its log lacks may be lost.
+//! - Two machines are restored at once, or after all stores of their timeline are gone. Only the entries that their
+//!   logs lack may be lost.
+//! - An operator confirms an empty file system, or two stores are emptied before their nodes have recorded that a file
+//!   system exists.
 //!
-//! The machine then starts a timeline of its own. The stores of the previous one must keep what they have committed.
+//! The affected machines then start a new timeline. The stores of the previous one must keep what they have committed.
 
 use super::alone_ends_once::Alone;
 use super::consensus::Consensus;
@@ -18,11 +22,12 @@ pub const ONE_HISTORY: &str = "one history";
 
 #[derive(Default)]
 pub struct Timeline {
-    /// The first timeline of its file system. Those that begin with a restored machine share it.
+    /// The number of the first timeline of this file system. A timeline that begins with a restored machine keeps its
+    /// parent's family.
     pub family: usize,
-    /// The timeline from which it was forked, and when.
+    /// The timeline from which this one was forked, and the time of the fork.
     pub parent: Option<(usize, u64)>,
-    /// True once none of its stores was left, so that only backups have its entries.
+    /// True once all stores of this timeline were lost, so that only backups have its entries.
     pub is_lost: bool,
     pub consensus: Consensus,
     pub alone: Alone,
@@ -46,7 +51,8 @@ impl World {
         &mut self.judge.timelines[self.machines[id as usize - 1].timeline]
     }
 
-    /// Starts a timeline for these machines, with the entries up to `last` of the first one's.
+    /// Starts a new timeline for these machines. It inherits the entries up to `last` from the first machine's
+    /// timeline.
     pub(crate) fn fork(&mut self, ids: &[u64], last: u64, is_new_history: bool) {
         let (number, parent) = (self.judge.timelines.len(), self.timeline(ids[0]));
         let timeline = Timeline {
@@ -68,10 +74,12 @@ impl World {
         }
     }
 
-    /// A node may follow a leader of another timeline as long as it knows of no committed entry that only its own has.
+    /// Moves a node to another timeline if it commits an entry of that timeline. This is allowed only if both timelines
+    /// have the same entries before that one.
     pub(crate) fn follow_timeline(&mut self, id: u64, entry: &Committed) {
         let (own, index) = (self.timeline(id), entry.index.0);
-        // The empty first entries of two leaders can be equal.
+        // The empty entries with which two leaders begin their terms can be identical, so prefer the node's own
+        // timeline.
         let is_own_next = entry.data.is_empty() && index == own.order.last() + 1 && own.consensus.was_led(entry.term.0);
         if self.judge.timelines.len() == 1 || own.order.has(entry) || is_own_next {
             return;
