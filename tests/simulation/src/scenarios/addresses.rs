@@ -14,7 +14,7 @@ fn settle(world: &mut World) -> u64 {
     world.expect_recovery()
 }
 
-/// The command runs on any node. Then that node or another one fails before the change has spread.
+/// The move is requested on a random node. That node or another one then fails before the change has spread.
 pub fn standbys_move_while_nodes_fail(world: &mut World) {
     for _ in 0..3 {
         let active = settle(world);
@@ -38,7 +38,8 @@ pub fn standbys_move_while_nodes_fail(world: &mut World) {
     world.expect_nothing_lost();
 }
 
-/// Two changes get the same revision, so neither spreads. The conflict is reported, and repeating the command ends it.
+/// Two moves get the same revision, so neither spreads. The conflict is reported, and repeating the command resolves
+/// it.
 pub fn two_operators_move_a_node_at_once(world: &mut World) {
     let active = settle(world);
     let (moved, other) = world.others(active);
@@ -53,7 +54,7 @@ pub fn two_operators_move_a_node_at_once(world: &mut World) {
     settle(world);
 }
 
-/// The third node cannot hear of the move before the node that accepted the command has lost its store.
+/// The node that accepted a move loses its store while the third node is cut off. The move must still reach all nodes.
 pub fn a_move_outlasts_the_disk_of_the_only_peer_that_knew(world: &mut World) {
     let active = world.expect_recovery();
     let (moved, unaware) = world.others(active);
@@ -70,7 +71,8 @@ pub fn a_move_outlasts_the_disk_of_the_only_peer_that_knew(world: &mut World) {
     world.judge.addresses = Some(members);
 }
 
-/// No peer has heard of the move, so only the empty node's own file has its address.
+/// A node moves itself and loses its store before any peer hears of the move. Only its own configuration file has the
+/// new address.
 pub fn a_node_moves_itself_and_loses_its_store(world: &mut World) {
     let active = settle(world);
     let (moved, _) = world.others(active);

@@ -25,7 +25,8 @@ pub fn one_failure_at_a_time(world: &mut World) {
     world.expect_nothing_lost();
 }
 
-/// Only two nodes have the newest entries, and the standby among them loses some. Returns the active node and that standby.
+/// Cuts one standby off, so that only two nodes have the newest entries. The other standby then loses some of them in a
+/// power failure. Returns the active node and the standby that lost power.
 fn crash_one_of_two_holders(world: &mut World) -> (u64, u64) {
     let active = world.expect_recovery();
     let (standby, deaf) = world.others(active);
@@ -37,7 +38,8 @@ fn crash_one_of_two_holders(world: &mut World) -> (u64, u64) {
     (active, standby)
 }
 
-/// What the standby has lost must not be outvoted when the active node goes before the standby has caught up.
+/// The active node is cut off before a crashed standby has caught up. The two standbys must not elect a leader that
+/// lacks the entries which were lost in the crash.
 pub fn a_standby_crashes_and_then_the_active_node_is_cut_off(world: &mut World) {
     for _ in 0..3 {
         let (active, standby) = crash_one_of_two_holders(world);
@@ -52,7 +54,8 @@ pub fn a_standby_crashes_and_then_the_active_node_is_cut_off(world: &mut World) 
     world.expect_nothing_lost();
 }
 
-/// A graceful stop does not bring back what a crash has taken. Only the active node, which is cut off, has it.
+/// A standby loses entries in a crash, and then stops gracefully. That stop must not count as a clean shutdown, because
+/// only the active node, which is cut off, still has the entries.
 pub fn a_standby_that_lost_entries_stops_gracefully(world: &mut World) {
     for _ in 0..3 {
         let (active, standby) = crash_one_of_two_holders(world);
@@ -70,7 +73,8 @@ pub fn a_standby_that_lost_entries_stops_gracefully(world: &mut World) {
     world.expect_nothing_lost();
 }
 
-/// The standby hears only the other standby, which follows the leader. No election takes place, and none is reported.
+/// A restarted standby reaches only the other standby, which follows the leader. No election takes place, so none may
+/// be reported.
 pub fn one_link_keeps_a_restarted_standby_from_the_leader(world: &mut World) {
     let active = world.expect_recovery();
     let (standby, _) = world.others(active);
@@ -87,7 +91,8 @@ pub fn one_link_keeps_a_restarted_standby_from_the_leader(world: &mut World) {
     );
 }
 
-/// The other two still have the entries, so the standby gets them again.
+/// A standby's disk loses a synced write to the log. The other two nodes still have the entries, so the standby gets
+/// them again.
 pub fn a_standby_loses_a_synced_write(world: &mut World) {
     for _ in 0..3 {
         let active = world.expect_recovery();
@@ -140,7 +145,7 @@ pub fn a_new_disk(world: &mut World) {
     world.expect_recovery();
 }
 
-/// The remaining two keep serving through further crashes and cuts.
+/// One node never returns. The remaining two keep serving through further crashes and network cuts.
 pub fn one_node_is_gone_for_good(world: &mut World) {
     world.expect_recovery();
     let gone = world.random.between(1, 4);
@@ -160,7 +165,7 @@ pub fn one_node_is_gone_for_good(world: &mut World) {
     world.expect_service(FAILOVER_US + UNCLEAN_WAIT_US);
 }
 
-/// Leaves a running cluster with entries that not all nodes have synced, and returns the active node.
+/// Hangs all disks briefly, so that the cluster has entries that not all nodes have synced. Returns the active node.
 fn make_busy(world: &mut World) -> u64 {
     let active = world.expect_recovery();
     for id in NODES {
@@ -201,7 +206,7 @@ pub fn all_three_lose_power(world: &mut World) {
     world.expect_recovery();
 }
 
-/// The active node lacks nothing that it has acknowledged, so no operator is sent to look for lost data.
+/// The active node still has everything that it has acknowledged, so no node may report a possible loss of data.
 pub fn both_standbys_lose_power(world: &mut World) {
     let active = make_busy(world);
     let (one, other) = world.others(active);
@@ -230,7 +235,8 @@ pub fn only_two_come_back(world: &mut World) {
     );
 }
 
-/// The third node is heard again and again, and dies each time before it can be elected. Its log may be the longest.
+/// After a power failure on all nodes, the third node keeps returning and dying before it can be elected. Its log may
+/// be the longest, but the other two must not wait for it for ever.
 pub fn the_third_node_never_stays(world: &mut World) {
     make_busy(world);
     NODES.into_iter().for_each(|id| world.cut_power(id));

@@ -8,8 +8,8 @@ use crate::world::World;
 use holdfast_replicator::NodeId;
 use holdfast_replicator::integrity::check::Scope;
 
-/// Makes the chosen node diverge, and waits until all nodes know it. Returns the active node and the divergent one.
-/// Clients rest from then on, unless they cannot overwrite the difference.
+/// Makes the chosen node diverge, and waits until all nodes know it. Returns the active node and the divergent one. The
+/// clients are paused if their writes could overwrite the difference.
 fn diverge(world: &mut World, how: Divergence, choose: fn(&mut World, u64) -> u64) -> (u64, u64) {
     world.expect_recovery();
     world.run_for(2 * SECOND);
@@ -45,7 +45,8 @@ fn check(world: &mut World, active: u64, repair: bool) -> (u64, u64) {
     (summary.differences, summary.repaired)
 }
 
-/// The promise `divergence_is_repaired` does the work. No client may overwrite the difference first.
+/// Expects the divergent replica to be repaired by the steps in `divergence_is_repaired`. The clients are paused, so
+/// that they cannot overwrite the difference first.
 fn expect_repair(world: &mut World) {
     world.clients.rest_until_us = FOR_GOOD;
     world.restore_everything();
@@ -54,7 +55,7 @@ fn expect_repair(world: &mut World) {
     assert_eq!(world.figures.divergences_repaired, 1);
 }
 
-/// Neither an operator nor a failover gives it the role while the other standby is fit.
+/// Neither a switchover nor a failover makes the divergent standby active while the other standby is eligible.
 pub fn a_divergent_standby_is_passed_over(world: &mut World) {
     let how = world.random.one_of(&Divergence::ALL);
     let (mut active, divergent) = diverge(world, how, a_standby);
@@ -72,7 +73,7 @@ pub fn a_divergent_standby_is_passed_over(world: &mut World) {
     expect_repair(world);
 }
 
-/// A repair must not change what the active node may have served.
+/// A check does not repair the active node, because a repair must not change data that it may have served.
 pub fn the_active_node_diverges(world: &mut World) {
     let how = world.random.one_of(&Divergence::ALL);
     let (active, _) = diverge(world, how, |_, active| active);
@@ -80,7 +81,8 @@ pub fn the_active_node_diverges(world: &mut World) {
     expect_repair(world);
 }
 
-/// Calls matter more than the difference.
+/// A divergent standby takes over if no other node can, because keeping phone calls working matters more than the
+/// difference.
 pub fn a_divergent_standby_serves_if_no_other_can(world: &mut World) {
     let (active, divergent) = diverge(world, Divergence::StrayKey, a_standby);
     world.kill_agent(6 - active - divergent);
@@ -90,7 +92,8 @@ pub fn a_divergent_standby_serves_if_no_other_can(world: &mut World) {
     expect_repair(world);
 }
 
-/// Each node knows the divergent replica from its own store, before any digests are compared again.
+/// After a power failure, each node reads from its own store which replica is divergent, before any digests are
+/// compared again.
 pub fn the_finding_survives_a_power_failure(world: &mut World) {
     // Redo could overwrite a changed value or block, but not this key.
     let (_, divergent) = diverge(world, Divergence::StrayKey, a_standby);
@@ -101,7 +104,8 @@ pub fn the_finding_survives_a_power_failure(world: &mut World) {
     expect_repair(world);
 }
 
-/// The active node diverges unnoticed and is the source of a resync. Two equal replicas then face the intact one.
+/// The active node diverges unnoticed and is the source of a resync. The two equal replicas must not outvote the intact
+/// one.
 pub fn a_resync_does_not_outvote_the_intact_replica(world: &mut World) {
     let active = world.expect_recovery();
     world.run_for(2 * SECOND);

@@ -1,4 +1,4 @@
-//! Scenarios that repeat one narrow window, which a random run hits only now and then. The promises judge the outcome.
+//! Scenarios that repeat a race which random runs hit only rarely. The promises check the outcome.
 
 use super::script::{FAILOVER_US, FOR_GOOD, NODES};
 use crate::agent::Agent;
@@ -13,7 +13,7 @@ fn strike(world: &mut World, kind: Kind, active: u64) {
     world.strike_in_turn(kind, active, &mut dice);
 }
 
-/// The fetched block must not replace what was written while it was on its way.
+/// A block that a repair fetches from a peer must not replace data that a client wrote during the fetch.
 pub fn blocks_are_overwritten_during_their_repair(world: &mut World) {
     for _ in 0..10 {
         let active = world.expect_recovery();
@@ -23,14 +23,15 @@ pub fn blocks_are_overwritten_during_their_repair(world: &mut World) {
     }
 }
 
-/// Requests fail at their deadline although the lease goes on.
+/// Requests fail at their deadline, although the lease stays valid.
 pub fn the_disks_of_both_standbys_hang(world: &mut World) {
     let active = world.expect_recovery();
     strike(world, Kind::StandbysHang, active);
     world.run_for(15 * SECOND);
 }
 
-/// The node gives the leadership away at once, so it must stop answering although its lease has time left.
+/// A node whose log fails gives up the leadership at once. It must then stop answering, although its lease has time
+/// left.
 pub fn the_log_of_the_active_node_fails(world: &mut World) {
     for _ in 0..3 {
         let active = world.expect_recovery();
@@ -43,7 +44,7 @@ pub fn the_log_of_the_active_node_fails(world: &mut World) {
     }
 }
 
-/// A node gets the role back within its grace period, after another node has written.
+/// A node becomes active again within its grace period, after another node has written.
 pub fn the_role_returns_within_the_grace_period(world: &mut World) {
     for _ in 0..3 {
         let first = world.expect_recovery();
@@ -58,7 +59,8 @@ pub fn the_role_returns_within_the_grace_period(world: &mut World) {
     }
 }
 
-/// The agent hangs just before the lease expires, and it has no gate, so only the address's lifetime ends it.
+/// An agent without a gate hangs just before the lease expires. The VIP is then removed only when its lifetime in the
+/// kernel ends.
 pub fn the_agent_hangs_as_the_lease_expires(world: &mut World) {
     world.vip_mix.ungated_agents = 1000;
     world.expect_recovery();
@@ -83,7 +85,8 @@ pub fn the_agent_hangs_as_the_lease_expires(world: &mut World) {
     }
 }
 
-/// Every node gives up on the PBX. One of them must still take the role, and start the PBX soon after the cause is gone.
+/// Every node gives up on the PBX. One of them must still become active, and start the PBX soon after the cause is
+/// gone.
 pub fn the_pbx_fails_on_all_nodes(world: &mut World) {
     world.expect_recovery();
     world.clients.rest_until_us = FOR_GOOD;

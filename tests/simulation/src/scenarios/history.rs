@@ -25,7 +25,7 @@ impl World {
         machine.answers_for_vip(self.now_us) && machine.unit_runs
     }
 
-    /// Heals the network, and expects the winner to go on undisturbed while the others stand down.
+    /// Heals the network, and expects the winner to keep serving undisturbed while the losers stop and become obsolete.
     fn expect_winner(&mut self, winner: u64, losers: &[u64]) {
         let (epoch, copies) = (self.epoch_of(winner), self.figures.copies);
         self.net.heal();
@@ -49,20 +49,22 @@ impl World {
         self.timeline(pair[0]).order.last()
     }
 
-    /// Like `back_up_at_rest`, but the clients then write again.
+    /// Takes snapshots as `back_up_at_rest` does, and then lets the clients write for a second.
     fn back_up(&mut self, pair: [u64; 2]) -> u64 {
         let last = self.back_up_at_rest(pair);
         self.run_for(SECOND);
         last
     }
 
-    /// Restores two nodes while the third is off, and lets them serve until their log has turned over.
+    /// Restores two nodes while the third is off, and lets them serve until their logs have been trimmed past the lost
+    /// entries.
     fn restore_and_outrun(&mut self, pair: [u64; 2], last: u64) {
         let lost_until = self.restore_pair(pair, last);
         self.outrun(lost_until);
     }
 
-    /// Restores two nodes while the third is off, and waits until they serve. Returns the last entry that they have lost.
+    /// Restores two nodes while the third is off, and waits until they serve. Returns the last entry that they have
+    /// lost.
     fn restore_pair(&mut self, pair: [u64; 2], last: u64) -> u64 {
         NODES.into_iter().for_each(|id| self.cut_power(id));
         let lost_until = self.timeline(pair[0]).order.last();
@@ -74,11 +76,13 @@ impl World {
         lost_until
     }
 
-    /// Reverts all machines of a new world together with their memory, except those that `choose` returns.
+    /// Simulates a revert of machines together with their memory. The world must be new. The machines that `choose`
+    /// returns are not reverted.
     ///
-    /// A process cannot be copied, but a second world with the same seed reaches the same state. That world runs on after
-    /// the snapshot, for anything from one change to many seconds, and the chosen machines get their disks from it. They
-    /// boot after `meanwhile`, which is given the leader and the last entry that it has lost.
+    /// A process cannot be copied, but a second world with the same seed reaches the same state. This world stays at
+    /// the snapshot, while the second one runs on for anything from one change to many seconds. The chosen machines
+    /// then get their disks from the second world. They boot after `meanwhile`, which receives the leader and the last
+    /// entry that the leader has lost.
     fn revert_with_memory<const N: usize>(
         &mut self,
         choose: fn(&mut Self, u64) -> [u64; N],
@@ -90,7 +94,7 @@ impl World {
             (active, choose(world, active))
         });
         assert_eq!((same, original.now_us), ((active, current), self.now_us));
-        // Real machines do not repeat a change at the same nanosecond either.
+        // Shift the wall clock, because a real machine would not repeat a change with the same timestamp either.
         original.machines[active as usize - 1].clock.jump(1);
         let snapshot = original.replica(active).core().last();
         let has_change = |world: &Self, id: u64| {
@@ -117,12 +121,13 @@ impl World {
         current
     }
 
-    /// Expects that a node takes no entries, and no resync either after the log has turned over and it has restarted.
+    /// Expects that a node accepts no entries from the other side. It must not be resynced either, even after the
+    /// leader's log has been trimmed and the node has restarted.
     fn expect_left_out(&mut self, id: u64) {
         let ignores_it = |replica: &Replica| replica.node.view().peers.get(&id).is_some_and(|peer| peer.has_forked);
         let is_reported = |world: &Self| world.reports_conflict(id) || world.any_replica(ignores_it);
         let (kept, copies) = (self.replica(id).core().last(), self.figures.copies);
-        // A leader may still end its section with an entry of its own.
+        // A leader may still append one entry of its own, which ends its current section of the term.
         let expected = kept..=kept + u64::from(self.replica(id).core().is_leader());
         self.expect_service(FAILOVER_US + UNCLEAN_WAIT_US);
         // If the leader's log does not reach back to the node, only the offer of a resync reveals the fork.
@@ -156,7 +161,8 @@ impl World {
     }
 }
 
-/// The copy first serves where nobody hears it, and gets an order there.
+/// A backup of a node that served alone is restored after the quorum has returned, and must become obsolete. In half of
+/// the runs it first serves while cut off, and gets an order that must not spread.
 pub fn a_restored_survivor_is_obsolete(world: &mut World) {
     world.has_register = true;
     let (survivor, lost) = world.serve_alone();
@@ -212,8 +218,9 @@ pub fn two_restored_nodes_do_not_overwrite_the_third(world: &mut World) {
     assert!(world.any_replica(|replica| replica.node.view().peers.values().any(|peer| peer.has_forked)));
 }
 
-/// The backup is from the end of a term, so the restored nodes usually begin the next term at the same index again. The
-/// third node has changes of that term in its log, and has not applied them when it meets the others.
+/// Two nodes are restored from a backup that was taken at the end of a term, so they usually begin the next term at the
+/// same index again. The third node has changes from the first use of that term in its log, and has not applied them
+/// when it meets the others.
 pub fn two_uses_of_one_term_are_never_mixed(world: &mut World) {
     world.expect_recovery();
     let third = world.random.one_of(&NODES);
@@ -242,7 +249,8 @@ pub fn two_uses_of_one_term_are_never_mixed(world: &mut World) {
     world.expect_service(FAILOVER_US);
 }
 
-/// The leader has created entries under indexes that its peers have committed. It cannot know which ones count.
+/// The reverted leader creates entries at indexes where its peers have committed others. It cannot know which ones are
+/// valid.
 pub fn a_leader_that_is_reverted_with_its_memory_is_left_out(world: &mut World) {
     let write_until_suspended = |world: &mut World, leader, _| {
         world.storm(leader, 10);
@@ -256,9 +264,10 @@ pub fn a_leader_that_is_reverted_with_its_memory_is_left_out(world: &mut World) 
     world.expect_left_out(reverted.expect("there are three nodes"));
 }
 
-/// The two keep their connection and their term, and write past the third node's last entry. That node may have been
-/// away at the snapshot, and may return only after their logs have turned over and they have restarted. Or the
-/// second node was far behind, is resynced after the revert, and leads when the third returns.
+/// The two reverted nodes keep their connection and their term, and write past the third node's last entry. In one
+/// variant, the third node was down at the time of the snapshot. In another, it returns only after the two have trimmed
+/// their logs and restarted. In a further one, the second node was far behind, is resynced after the revert, and leads
+/// when the third returns.
 pub fn two_nodes_that_are_reverted_with_their_memory_leave_the_third_alone(world: &mut World) {
     let write_past = |world: &mut World, leader, lost_until: u64| {
         let is_behind = |id: &u64| {
@@ -302,7 +311,8 @@ pub fn two_nodes_that_are_reverted_with_their_memory_leave_the_third_alone(world
         [third]
     };
     let [third] = world.revert_with_memory(choose, write_past);
-    // A change without a time can be the same on both sides. If the third node has no other, there is no fork.
+    // A change without a timestamp can be identical on both sides. If the third node has only such changes, there is no
+    // fork.
     let (reverted, last) = (third % 3 + 1, world.replica(third).core().last());
     if world.has_entries_of(reverted, third, last) {
         world.expect_recovery();
@@ -311,7 +321,8 @@ pub fn two_nodes_that_are_reverted_with_their_memory_leave_the_third_alone(world
     }
 }
 
-/// A node that has stopped for a resync has no replication stream, on which it would notice the fork.
+/// A node that has stopped for a resync has no replication stream on which it could notice that its peers were
+/// restored from a backup. It must still refuse them as sources, because they lack some of its entries.
 pub fn a_resync_takes_no_source_that_lacks_its_entries(world: &mut World) {
     let active = world.expect_recovery();
     let (behind, other) = world.others(active);
@@ -328,7 +339,8 @@ pub fn a_resync_takes_no_source_that_lacks_its_entries(world: &mut World) {
     assert!(world.machines[behind as usize - 1].is_copying());
 }
 
-/// The recovered node may have been the active one, and one of the others may have restarted since.
+/// A node is recovered by mistake while the other two keep their quorum, and the quorum wins. The recovered node may
+/// have been the active one, and one of the others may have restarted since.
 pub fn an_unbroken_quorum_outranks_a_recovery(world: &mut World) {
     world.has_register = true;
     world.expect_recovery();
@@ -360,7 +372,7 @@ pub fn a_recovery_outranks_a_quorum_that_boots_later(world: &mut World) {
     world.expect_winner(survivor, &lost);
 }
 
-/// The pair elects a leader in a term that the survivor has seen as a member.
+/// The two restored nodes elect a leader in a term that the survivor saw before its forced recovery. The survivor wins.
 pub fn a_recovery_outranks_two_nodes_that_were_restored(world: &mut World) {
     let survivor = world.expect_recovery();
     let pair: [u64; 2] = world.others(survivor).into();
@@ -381,7 +393,8 @@ pub fn a_recovery_outranks_two_nodes_that_were_restored(world: &mut World) {
     world.expect_winner(survivor, &pair);
 }
 
-/// The backup of a mistaken recovery is restored after the node has rejoined and all nodes have restarted.
+/// A backup is taken of a node that was recovered by mistake. It is restored after the node has rejoined, and all nodes
+/// restart. The restored node must become obsolete.
 pub fn a_copy_does_not_repeat_a_recovery(world: &mut World) {
     let active = world.expect_recovery();
     let (mistaken, _) = world.others(active);
@@ -403,7 +416,8 @@ pub fn a_copy_does_not_repeat_a_recovery(world: &mut World) {
     world.expect_winner(winner, &[mistaken]);
 }
 
-/// Either of the two may have the lower id, and the winner may be the earlier or the later recovery.
+/// Two nodes each serve alone, and the one that has served longer without a break wins. Either may have the lower id,
+/// and the winner may have been recovered first or second.
 pub fn the_lone_node_that_has_served_longer_goes_on(world: &mut World) {
     let (first, [second, _]) = world.serve_alone();
     world.isolate(first, FOR_GOOD);
@@ -434,7 +448,7 @@ pub fn empty_nodes_found_a_file_system_only_when_told_to(world: &mut World) {
     }
     assert!(!world.run_until(world.now_us + FAILOVER_US, elects));
 
-    // The confirmation counts neither beside the data, nor after a restart.
+    // The confirmation has no effect while a node with data is reachable, and it does not survive a restart.
     world.boot(away);
     world.run_for(SECOND);
     confirm(world);
@@ -470,8 +484,8 @@ pub fn a_stop_without_a_quorum_stays_on_its_node(world: &mut World) {
     world.expect_within(FAILOVER_US, "the PBX runs there again", |world| world.serves(isolated));
 }
 
-/// An empty node meets the survivor's second recovery, and is resynced only after the survivor has gone back to its first.
-/// The quorum may have returned without it by then.
+/// The survivor is recovered a second time, and an empty node meets it. That node's resync completes only after the
+/// survivor has been reverted to its first recovery. By then, the quorum may have returned without that node.
 pub fn a_resynced_node_accepts_the_stores_of_its_new_history(world: &mut World) {
     let (survivor, [late, other]) = world.serve_alone();
     [late, other].into_iter().for_each(|id| world.replace_disk(id));

@@ -1,4 +1,5 @@
-//! Scenarios in which no node can take over, so the active node holds its PBX.
+//! Scenarios in which no node can take over, so the active node holds its PBX: it freezes the PBX instead of killing
+//! it.
 
 use super::SCENARIOS;
 use super::script::{FAILOVER_US, FOR_GOOD, NODES};
@@ -27,7 +28,7 @@ impl World {
         !self.machines[id as usize - 1].unit_runs
     }
 
-    /// Runs for this long, and fails if the PBX or a request fails meanwhile.
+    /// Runs for `us`, and fails if the PBX ends, the node's role ends or a request fails meanwhile.
     fn run_unharmed(&mut self, id: u64, us: u64) {
         let (epoch, failed) = (self.epoch_of(id), self.clients.failed);
         let is_harmed =
@@ -38,7 +39,7 @@ impl World {
         );
     }
 
-    /// Like `run_unharmed`, but the PBX must also keep running and keep the VIP.
+    /// Runs as `run_unharmed` does, and also fails if the PBX is frozen or the node stops answering for the VIP.
     fn expect_no_silence(&mut self, id: u64, us: u64) {
         for _ in 0..us / 100_000 {
             self.run_unharmed(id, 100_000);
@@ -53,7 +54,7 @@ impl World {
     }
 }
 
-/// The agent crashes during the hold, and the standbys' ports return first.
+/// The agent crashes during the hold, and the standbys' switch ports return before that of the active node.
 pub fn the_pbx_is_held_while_the_switch_restarts(world: &mut World) {
     let active = world.serve_with_hold();
     let (standby, _) = world.others(active);
@@ -87,8 +88,9 @@ pub fn the_pbx_is_held_while_both_standbys_are_down_or_all_nodes_pause(world: &m
     world.expect_thaw(active);
 }
 
-/// The active node's disk is the last to return. In two of three runs it also stalls first, and the standbys have nothing
-/// left to write when theirs do. In one of those, a standby is still recovering from an earlier stall then.
+/// All disks stall, and the active node's disk is the last to return. In two of three variants it also stalls first, so
+/// the standbys have nothing left to write when their disks stall. In one of those two, a standby is also still
+/// recovering from an earlier stall.
 pub fn a_stall_of_all_disks_is_held_and_forgiven(world: &mut World) {
     let active = world.serve_with_hold();
     let variant = world.options.seed / SCENARIOS.len() as u64 % 3;
@@ -123,7 +125,8 @@ pub fn a_stalled_disk_without_a_successor_silences_no_call(world: &mut World) {
     assert_eq!(world.expect_service(SECOND), active);
 }
 
-/// The lagging standby needs entries that only the two disks have. The run has a hold or none.
+/// The lagging standby needs entries that are only on the disks of the other two nodes. The hold is enabled in half of
+/// the runs.
 pub fn a_leader_whose_disk_hangs_lets_two_good_nodes_go_on(world: &mut World) {
     let hold_us = world.random.one_of(&[0, 300 * SECOND]);
     world.set_hold(hold_us);
@@ -158,7 +161,8 @@ pub fn a_held_pbx_is_killed_when_another_node_has_served_or_the_hold_ends(world:
     world.expect_within(5 * SECOND, "the hold ends", has_ended);
 }
 
-/// The held node is heard, but hears nothing, so it cannot win the election that the standbys leave to it.
+/// The held node can send but not receive. It therefore cannot win the election, although the standbys give it the
+/// first chance.
 pub fn a_deaf_held_node_does_not_block_the_failover(world: &mut World) {
     let old = world.serve_with_hold();
     NODES.into_iter().for_each(|id| world.net.cut(id, old, FOR_GOOD));
@@ -167,7 +171,7 @@ pub fn a_deaf_held_node_does_not_block_the_failover(world: &mut World) {
     });
 }
 
-/// Both standbys vote, but each is barred or unable. Once one of them can serve, it takes over at once.
+/// Both standbys vote, but each has the grade `barred` or `unable`. Once one of them can serve, it takes over at once.
 pub fn nodes_that_cannot_serve_leave_a_hold_alone(world: &mut World) {
     let active = world.serve_with_hold();
     let (one, other) = world.others(active);

@@ -79,7 +79,8 @@ pub fn clocks_are_being_slewed(world: &mut World) {
     }
 }
 
-/// Each node restarts with another timeout while the active node's lease may still rely on its previous one.
+/// Each node restarts with a different election timeout, while the active node's lease may still rely on the previous
+/// one.
 pub fn timers_change_node_by_node(world: &mut World) {
     world.expect_recovery();
     for _ in 0..10 {
@@ -92,8 +93,9 @@ pub fn timers_change_node_by_node(world: &mut World) {
     }
 }
 
-/// A role may end while its node stays the leader. The next role waits until what the last one sequenced is applied.
-/// A standby gets that role if the leader's agent reports first that its PBX has not stopped yet.
+/// A node may lose the active role and stay the leader. The next promotion must wait until all entries that were
+/// sequenced before are applied. A standby is promoted instead if the leader's agent first reports that its PBX has not
+/// stopped yet.
 pub fn a_role_begins_again_in_its_term(world: &mut World) {
     let id = world.expect_recovery();
     let has_unapplied = |world: &World| world.replica(id).core().last() > world.replica(id).core().applied;
@@ -116,8 +118,8 @@ pub fn a_role_begins_again_in_its_term(world: &mut World) {
     );
 }
 
-/// A node votes for one candidate and restarts before another asks in the same term. In a random run, its silence after
-/// a start nearly always hides what a second vote would do.
+/// A node votes for one candidate, and restarts before another one asks for its vote in the same term. Random runs
+/// rarely test this, because a node does not vote for a while after its start.
 pub fn a_vote_outlives_its_process(world: &mut World) {
     world.expect_recovery();
     let voter = world.random.between(1, 4);
@@ -125,7 +127,7 @@ pub fn a_vote_outlives_its_process(world: &mut World) {
     world.cut_power(one);
     world.cut_power(other);
     let gets_vote = |world: &mut World, candidate: u64, term: u64| {
-        // This is longer than it stays loyal to a leader, or silent after a start.
+        // Wait until the voter no longer refuses votes because of a recent leader or its own recent start.
         world.run_for(FAILOVER_US);
         let core = world.replica(voter).core();
         let mut message = Message::default();
@@ -145,7 +147,7 @@ pub fn a_vote_outlives_its_process(world: &mut World) {
     };
     let term = world.replica(voter).core().term() + 1;
     assert!(gets_vote(world, one, term));
-    // The stop is graceful, because after a crash the node would refuse for what it may have lost.
+    // The stop is graceful, because after a crash the node would refuse the vote anyway, as it may have lost entries.
     world.stop_replica(voter);
     world.boot(voter);
     assert!(!gets_vote(world, other, term), "a second vote in one term");
@@ -174,9 +176,9 @@ fn restart_agents(world: &mut World, older_daemons: u64, ungated_agents: u64) {
     }
 }
 
-/// After a crash the old lease has expired by the election. A switchover ends it early, so the new active node waits
-/// for a whole lease, unless the old node's agent has confirmed that the address is released. The time in which the
-/// address expires is added unless the successor knows of a gate.
+/// After a crash, the old lease has expired by the time of the election. A switchover ends the lease early, so the new
+/// active node waits for a whole lease, unless the old node's agent has confirmed that the VIP is released. The
+/// successor also waits for the old VIP to expire, unless it knows that a gate silences it.
 pub fn the_wait_for_the_vip_depends_on_how_the_lease_ended(world: &mut World) {
     for (older_daemons, expiry_ms) in [(1000, VIP_WAIT_MS), (0, 0)] {
         restart_agents(world, older_daemons, 0);
@@ -195,7 +197,8 @@ fn lose_gate(world: &mut World, id: u64) {
     world.machines[id as usize - 1].agent.as_mut().expect("it runs").kind = AgentKind::Ungated;
 }
 
-/// The agent has then renewed the VIP for as long as it may, and cannot remove it.
+/// Kills the agent just before the lease expires. It has then renewed the VIP for as long as it may, and cannot remove
+/// it.
 fn kill_agent_as_the_lease_expires(world: &mut World, id: u64) {
     let is_about_to_expire = |world: &World| {
         let now_ms = world.machines[id as usize - 1].clock.at_ms(world.now_us);
@@ -217,14 +220,16 @@ fn lose_gate_unnoticed(world: &mut World, old: u64, unaware: u64) {
     world.run_for(SECOND);
     world.net.cut(old, unaware, FOR_GOOD);
     lose_gate(world, old);
-    // The second campaign of `unaware` then often comes between the end of the other standby's promise and its campaign.
+    // After this delay, the second campaign of `unaware` often comes when the other standby may vote again but has not
+    // campaigned yet.
     world.run_between(SECOND * 11 / 10, SECOND * 13 / 10);
     assert!(world.machines[old as usize - 1].answers_for_vip(world.now_us));
     world.cut_off(old);
 }
 
-/// Only one standby hears the heartbeats of a node that has lost its gate. That standby restarts, or leaves the role to
-/// the other. The winner must not add the VIP early, although one of the two remembers nothing but a gate.
+/// Only one standby hears the heartbeats of an active node that has lost its gate. That standby restarts, or lets the
+/// other one become active. The winner must not add the VIP early, although one of the two standbys believes that the
+/// gate still works.
 pub fn one_standby_knows_that_the_gate_is_lost(world: &mut World) {
     restart_agents(world, 0, 0);
     for _ in 0..3 {
@@ -240,7 +245,8 @@ pub fn one_standby_knows_that_the_gate_is_lost(world: &mut World) {
     let believes_its_voter = |_| {
         let wait_ms = vip_wait_after(world, |world, old| {
             let (witness, unaware) = world.others(old);
-            // Without its agent it cannot become active. If it wins, the other standby follows after the VIP has expired.
+            // Without its agent, the witness cannot become active. If it wins the election, the other standby takes
+            // over after the VIP has expired.
             world.kill_agent(witness);
             lose_gate_unnoticed(world, old, unaware);
             kill_agent_as_the_lease_expires(world, old);

@@ -1,5 +1,5 @@
-//! Scripted runs. Each brings about one situation that chance would rarely produce, and asserts what must come of it.
-//! The promises are checked after each event as in any other run, and every scenario ends with a full recovery.
+//! Scripted runs. Each creates one situation that random faults would rarely produce, and asserts its outcome. The
+//! promises are checked after each event as in any other run, and every scenario ends with a full recovery.
 
 mod addresses;
 mod crashes;

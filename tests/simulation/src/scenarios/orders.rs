@@ -10,7 +10,8 @@ use crate::clock::SECOND;
 use crate::world::World;
 
 impl World {
-    /// Returns the active node and the two others.
+    /// Starts a cluster with the register enabled, and waits until the PBX runs. Returns the active node and the two
+    /// others.
     fn serve_with_register(&mut self) -> (u64, u64, u64) {
         self.has_register = true;
         let active = self.expect_recovery();
@@ -71,7 +72,8 @@ pub fn a_pin_holds_until_the_agent_is_lost(world: &mut World) {
 }
 
 pub fn a_new_agent_knows_the_failures_and_the_due_orders(world: &mut World) {
-    // A release without gates has no records either, and cannot take over a PBX whose lease relies on a gate.
+    // An agent of a release without gates keeps no records in the register either, and cannot take over a PBX whose
+    // lease relies on a gate.
     world.vip_mix.has_older_agents = false;
     let (failed, ..) = world.serve_with_register();
     world.break_pbx(failed);

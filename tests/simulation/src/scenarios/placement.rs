@@ -9,17 +9,17 @@ use holdfast_storage::data;
 use holdfast_storage::disk::{Disk, DiskFile, OpenHow};
 use holdfast_storage::types::{BLOCK, Ino};
 
-/// Appends qualify for placement after this many bytes in every seed.
+/// With every seed, appends are written directly to the data file once this many bytes have been appended.
 const FIRST_APPEND: u64 = 5 * BLOCK;
 
-/// An empty file has no data file.
+/// Returns the length of an inode's data file, or 0 if there is none, as for an empty file.
 fn data_file_len(world: &World, id: u64, ino: Ino) -> u64 {
     let disk = &world.machines[id as usize - 1].disk;
     let file = disk.open(&data::path(ino), OpenHow::default());
     file.map_or(0, |file| file.len().expect("the disk works"))
 }
 
-/// Stops the clients and creates a file whose appends are placed.
+/// Stops the clients and creates a file whose appends can be written directly.
 fn create_stream(world: &mut World, active: u64) -> Ino {
     world.clients.quiet = true;
     let name = (Ino::ROOT, Bytes::from_static(b"stream"));
@@ -27,12 +27,13 @@ fn create_stream(world: &mut World, active: u64) -> Ino {
     world.run_for(SECOND);
     let files = world.machines[active as usize - 1].sequenced.as_ref();
     let ino = files.expect("the node is active").names[&name];
-    // Nothing is placed before the first checkpoint.
+    // The log does no direct writes before the first checkpoint.
     world.run_for(FAILOVER_US);
     ino
 }
 
-/// A standby misses an append that is placed and then overwritten. Its peers restart, so their memory cannot help.
+/// A standby misses an append that is written directly and then overwritten. Its peers restart, so they no longer have
+/// the original data in memory.
 pub fn a_standby_catches_up_on_placed_blocks_that_have_changed(world: &mut World) {
     let active = world.expect_recovery();
     let ino = create_stream(world, active);
@@ -53,7 +54,7 @@ pub fn a_standby_catches_up_on_placed_blocks_that_have_changed(world: &mut World
     assert_eq!(world.figures.copies, resyncs, "the standby was resynced");
 }
 
-/// The active node is cut off and then places an append that no standby receives.
+/// The active node is cut off, and then writes an append directly to its data file. No standby receives that append.
 pub fn the_blocks_of_a_discarded_append_are_removed(world: &mut World) {
     let old = world.expect_recovery();
     let ino = create_stream(world, old);

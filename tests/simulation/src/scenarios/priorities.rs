@@ -10,7 +10,8 @@ use holdfast_replicator::node::Command;
 use holdfast_replicator::node::role::Role;
 
 impl World {
-    /// Cuts the power of the active node while only `winner` has its newest entries, and waits for that election.
+    /// Cuts the power of the active node while only `winner` has its newest entries, and waits until `winner` is
+    /// elected.
     fn fail_towards(&mut self, active: u64, winner: u64) {
         let other = 6 - active - winner;
         self.net.cut(active, other, FOR_GOOD);
@@ -35,7 +36,7 @@ impl World {
         self.run_for(3 * SECOND);
     }
 
-    /// Turns failback on, as an idle PBX does, or off.
+    /// Enables failback after the given time and makes the PBX idle. `None` disables failback.
     fn set_failback(&mut self, after_ms: Option<u64>) {
         self.failback_after_ms = after_ms;
         self.machines
@@ -45,7 +46,8 @@ impl World {
     }
 }
 
-/// The successor may add the VIP at most 0.3 s later than the winner could have, and no earlier.
+/// A node with priority 0 wins the election and hands over. Its successor may add the VIP no earlier than the winner
+/// could have, and at most 0.3 s later.
 pub fn a_winner_with_priority_zero_hands_over_at_once(world: &mut World) {
     world.set_priorities([2, 1, 0]);
     for _ in 0..3 {
@@ -68,7 +70,8 @@ pub fn a_winner_with_priority_zero_hands_over_at_once(world: &mut World) {
     }
 }
 
-/// The only server that is left has had a PBX failure, and cannot win an election.
+/// The only remaining node that may serve has had a PBX failure, and cannot win an election. The winner hands over to
+/// it anyway.
 pub fn a_winner_with_priority_zero_accepts_the_last_resort(world: &mut World) {
     world.set_priorities([1, 1, 0]);
     world.make_active(1);
@@ -120,7 +123,8 @@ pub fn failback_waits_for_a_stable_node_and_an_idle_pbx(world: &mut World) {
     assert_eq!(world.active(), Some(2), "it fails back twice in a day");
 }
 
-/// The other server votes, but has no agent and so cannot serve.
+/// The leader has priority 0, and the other remaining node votes but has no agent. Only the node with the new disk can
+/// serve.
 pub fn a_leader_with_priority_zero_resyncs_a_new_disk(world: &mut World) {
     world.set_priorities([1, 1, 0]);
     world.make_active(1);
@@ -132,7 +136,8 @@ pub fn a_leader_with_priority_zero_resyncs_a_new_disk(world: &mut World) {
     assert_eq!(world.expect_service(3 * FAILOVER_US), 1);
 }
 
-/// The winner is only second best, and the last report of the dead node says that it is eligible.
+/// The winner is divergent, and the dead node's last report says that it is eligible. The winner must still become
+/// active itself.
 pub fn a_winner_does_not_hand_over_to_the_node_that_has_died(world: &mut World) {
     world.set_priorities([1, 1, 0]);
     world.make_active(1);

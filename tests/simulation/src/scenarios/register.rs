@@ -1,4 +1,5 @@
-//! Scenarios for the state outside the log. Each seed draws other nodes, faults and moments.
+//! Scenarios for the register, which replicates state outside the log. Each seed chooses different nodes, faults and
+//! times.
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -15,7 +16,7 @@ use crate::world::World;
 
 /// A command takes at most about this long while all nodes answer.
 const COMMAND_US: u64 = 300_000;
-/// Two polls of the status, and the installation of a configuration.
+/// The time that a change needs to reach all nodes: two status polls and the installation of a configuration.
 const SPREADS_US: u64 = 4 * SECOND;
 
 fn begin(world: &mut World) -> u64 {
@@ -41,7 +42,8 @@ fn runs_pbx(world: &World) -> bool {
     world.machines.iter().any(|machine| machine.unit_runs)
 }
 
-/// The node becomes active before its next poll, or while its control port is still blocked.
+/// A node misses the order to stop the PBX. It then becomes active before its next status poll, or while its control
+/// port is still blocked.
 pub fn a_node_that_missed_a_stop_starts_no_pbx(world: &mut World) {
     let mut active = begin(world);
     for _ in 0..3 {
@@ -99,7 +101,8 @@ pub fn an_acknowledged_order_outranks_every_failed_one(world: &mut World) {
     world.clients.quiet = false;
 }
 
-/// The coordinator loses power at any moment, and another node may be away.
+/// The node that coordinates a change of configuration loses power at a random time, and another node may be
+/// unreachable.
 pub fn a_configuration_reaches_all_nodes_or_none(world: &mut World) {
     begin(world);
     let files = |world: &World| NODES.map(|id| world.register(id).file.clone());
@@ -142,7 +145,8 @@ pub fn a_configuration_reaches_all_nodes_or_none(world: &mut World) {
     world.clients.quiet = false;
 }
 
-/// All nodes start a job that outlasts a claim. The first one to run it loses power.
+/// All nodes try to run a job that only one may run at a time, and that lasts so long that the claim to it must be
+/// renewed. The first node to run it loses power.
 pub fn one_node_at_a_time_has_the_turn(world: &mut World) {
     begin(world);
     let (running, finished) = (Rc::new(Cell::new(None)), Rc::new(Cell::new(0)));

@@ -6,7 +6,8 @@ use crate::revert::Step;
 use crate::world::World;
 use holdfast_storage::types::Ino;
 
-/// The snapshot holds entries that were never committed. The cluster then commits fewer of its own, or more.
+/// The snapshot holds entries that were never committed. The cluster then commits other entries: fewer than those in
+/// the first round, and more in the second.
 pub fn a_reverted_node_applies_nothing_of_its_divergent_tail(world: &mut World) {
     for (lost, committed) in [(6, 1), (2, 6)] {
         let old = world.expect_recovery();

@@ -1,4 +1,4 @@
-//! The verbs and questions that scenarios are written in.
+//! The actions, queries and assertions that scenarios use.
 
 use crate::clock::SECOND;
 use crate::replica::Replica;
@@ -9,7 +9,8 @@ use holdfast_replicator::node::role::Role;
 pub const NODES: [u64; 3] = [1, 2, 3];
 /// A fault that lasts this long ends only when the scenario heals it.
 pub const FOR_GOOD: u64 = u64::MAX / 2;
-/// This is enough for a restart, a few split votes and a mount. It is shorter than the wait for a third node.
+/// The time allowed for a failover, including a restart, a few split votes and a mount. It is shorter than the wait for
+/// the third node after an unclean shutdown.
 pub const FAILOVER_US: u64 = 9 * SECOND;
 pub const UNCLEAN_WAIT_US: u64 = timers::FORGETFUL_WAIT_MS * 1000;
 
@@ -62,7 +63,8 @@ impl World {
         self.active().expect("seen just now")
     }
 
-    /// Waits until all three nodes run, have the active node's committed entries and could take over. Returns the active one.
+    /// Waits until all three nodes run, have the active node's committed entries and could take over. Returns the
+    /// active one.
     pub(super) fn expect_recovery(&mut self) -> u64 {
         self.expect_service(FAILOVER_US + UNCLEAN_WAIT_US);
         self.expect_within(6 * FAILOVER_US, "all nodes have caught up", |world| {
@@ -81,21 +83,21 @@ impl World {
         self.active().expect("seen just now")
     }
 
-    /// Waits until another node than `old` is active, and returns it.
+    /// Waits until a node other than `old` is active, and returns it.
     pub(super) fn expect_successor(&mut self, old: u64) -> u64 {
         let is_replaced = |world: &Self| world.active().is_some_and(|id| id != old);
         self.expect_within(2 * FAILOVER_US, "another node is active", is_replaced);
         self.active().expect("seen just now")
     }
 
-    /// The hold takes effect at each daemon's next start.
+    /// Sets how long a suspended node may keep its PBX frozen. This takes effect at each daemon's next start.
     pub(crate) fn set_hold(&mut self, us: u64) {
         for machine in &mut self.machines {
             machine.timers.hold = std::time::Duration::from_micros(us);
         }
     }
 
-    /// Call this before the daemons start.
+    /// Sets the priorities of nodes 1 to 3. Call this before the daemons start.
     pub(crate) fn set_priorities(&mut self, priorities: [u32; 3]) {
         for (machine, priority) in self.machines.iter_mut().zip(priorities) {
             machine.priority = priority;

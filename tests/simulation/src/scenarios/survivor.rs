@@ -5,7 +5,8 @@ use crate::clock::SECOND;
 use crate::world::World;
 
 impl World {
-    /// Returns the survivor, once it serves, and the two machines that are off.
+    /// Turns two machines off and recovers the third to serve alone. Returns that survivor, once it serves, and the
+    /// other two.
     pub(super) fn serve_alone(&mut self) -> (u64, [u64; 2]) {
         self.expect_recovery();
         self.clients.rest_until_us = self.now_us + 2 * SECOND;
@@ -52,12 +53,13 @@ pub fn two_new_nodes_do_not_replace_the_survivor(world: &mut World) {
         world.cut_off(survivor);
         let is_replaced =
             |world: &World| world.any_replica(|replica| replica.id != survivor && replica.core().is_leader());
-        // This outlasts the wait after an unclean start.
+        // This is longer than a node waits after an unclean shutdown.
         assert!(!world.run_until(world.now_us + 15 * SECOND, is_replaced));
         assert!(!world.any_replica(|replica| replica.core().follows_other()));
         world.net.heal();
     }
-    // The record is not deleted yet, and a restart must not make the survivor the only voter again.
+    // The record of the forced recovery is not deleted yet, but a restart must not make the survivor the only voter
+    // again.
     world.cut_power(survivor);
 }
 

@@ -1,4 +1,5 @@
-//! Scenarios about a crashed daemon, short outages and drills. They bound the time as well as the outcome.
+//! Scenarios about a crashed daemon, short outages and failover drills. They check the time taken as well as the
+//! outcome.
 
 use super::script::{FAILOVER_US, FOR_GOOD, NODES};
 use crate::clock::SECOND;
@@ -26,7 +27,7 @@ impl World {
         }
     }
 
-    /// Returns the active node once it has held the VIP for a while, with the clients at rest. All logs are then equal,
+    /// Returns the active node once it has held the VIP for a while, with the clients paused. All logs are then equal,
     /// so any node could win an election.
     fn settle(&mut self) -> u64 {
         self.clients.rest_until_us = 0;
@@ -55,11 +56,12 @@ impl World {
     }
 }
 
-/// The standbys elect one of them in the very next term, and it does not wait for the VIP.
+/// After a daemon crashes, the standbys elect a leader in the very next term. That leader does not wait for the old VIP
+/// to expire.
 pub fn a_crashed_daemon_is_replaced_at_once(world: &mut World) {
     for _ in 0..4 {
         let old = world.settle();
-        // Its last heartbeats arrive after its agent's notice.
+        // The daemon's last heartbeats arrive after its agent's exit notice.
         for peer in NODES.into_iter().filter(|peer| *peer != old) {
             world.net.delay(old, peer, 120 * MS, FOR_GOOD);
         }
@@ -82,7 +84,8 @@ pub fn a_crashed_daemon_is_replaced_at_once(world: &mut World) {
     assert!(!skips_wait, "a notice counts for one election only");
 }
 
-/// One standby hears heartbeats after its notice. It still votes as soon as the other one has the notice too.
+/// One standby receives heartbeats after the exit notice. It still votes as soon as the other standby has the notice
+/// too.
 pub fn a_late_heartbeat_does_not_undo_the_notice(world: &mut World) {
     let old = world.settle();
     let (first, second) = world.others(old);
@@ -99,7 +102,8 @@ pub fn a_late_heartbeat_does_not_undo_the_notice(world: &mut World) {
     world.expect_within(200 * MS, "another node is promoted", is_replaced);
 }
 
-/// The lease rests on one standby alone, and the other would vote for anybody. No notice may free the first.
+/// Only one standby supports the lease, and the other would vote for any candidate. A stale exit notice must not
+/// release the first standby from its promise not to vote.
 pub fn a_stale_notice_ends_no_lease(world: &mut World) {
     let old = world.settle();
     let ended = world.leadership_of(old);
@@ -117,7 +121,8 @@ pub fn a_stale_notice_ends_no_lease(world: &mut World) {
         ..live
     };
     for (from, stale) in [(old, ended), (old, live), (active, other_start)] {
-        // The next heartbeat would renew the promise, so the notice is repeated until the other standby has campaigned.
+        // The next heartbeat would renew the standby's promise not to vote, so the notice is repeated until the other
+        // standby has campaigned.
         for _ in 0..300 {
             world.deliver_exit_notice(from, voter, stale);
             world.run_for(5 * MS);
@@ -139,7 +144,8 @@ pub fn a_closed_socket_is_no_exit(world: &mut World) {
     assert_eq!((world.active(), world.leadership_of(active)), (Some(active), live));
 }
 
-/// The node before the crashed one did not confirm the release of the VIP. The third node must wait for it as well.
+/// A switchover leaves the release of the VIP unconfirmed, and the successor crashes while it waits for that VIP to
+/// expire. The third node must wait just as long.
 pub fn a_daemon_crashes_while_it_waits_for_the_vip(world: &mut World) {
     let first = world.settle();
     world.kill_agent(first);
@@ -158,7 +164,7 @@ pub fn a_daemon_crashes_while_it_waits_for_the_vip(world: &mut World) {
     assert!(world.machines[second as usize - 1].clock.at_ms(world.now_us) >= wait_ends_ms);
 }
 
-/// All nodes lose each other. The standbys find each other first, and the leader may have stepped down meanwhile.
+/// All nodes lose contact briefly. The standbys reconnect first, and the leader may have stepped down meanwhile.
 pub fn a_short_outage_keeps_the_active_node(world: &mut World) {
     for _ in 0..6 {
         let active = world.settle();
@@ -172,7 +178,8 @@ pub fn a_short_outage_keeps_the_active_node(world: &mut World) {
     }
 }
 
-/// The leader steps down for lack of answers, while the standbys' promises to it are still fresh.
+/// The leader steps down for lack of answers. The standbys' promises not to vote are still in force, but must not keep
+/// them from electing the same leader again.
 pub fn a_promise_does_not_hold_against_its_leader(world: &mut World) {
     let active = world.settle();
     world.expect_resumption(active, |world| {
@@ -184,8 +191,8 @@ pub fn a_promise_does_not_hold_against_its_leader(world: &mut World) {
     });
 }
 
-/// A standby that has just started may have promised anything before, so not even its leader gets a vote. The consensus
-/// check fails the run if it grants one.
+/// A standby that has just started does not know to which leader it had promised not to vote. It must therefore refuse
+/// a vote even to its current leader. The consensus check fails the run if it grants one.
 pub fn earlier_promises_hold_against_the_leader(world: &mut World) {
     let active = world.expect_recovery();
     let (voter, _) = world.others(active);
@@ -211,7 +218,7 @@ pub fn earlier_promises_hold_against_the_leader(world: &mut World) {
     world.run_for(SECOND);
 }
 
-/// A drill moves the role under load and loses nothing. It is refused while a standby is away.
+/// A drill causes a failover under load and loses nothing. It is refused while a standby is down.
 pub fn a_drill_is_a_failover(world: &mut World) {
     let drill = |world: &mut World, id: u64| {
         let (dry_run, done) = (false, Box::new(drop));
